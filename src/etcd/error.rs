@@ -244,6 +244,7 @@ fn of_access(refusal: AccessRefusal) -> Status {
         | AccessRefusal::AdminStays
         | AccessRefusal::TooMany
         | AccessRefusal::TooManyRanges
+        | AccessRefusal::TooLarge
         | AccessRefusal::NoRootPassword => impossible(refusal),
     }
 }

@@ -14,6 +14,7 @@ use sha2::{Digest, Sha256};
 
 use super::{LeaseId, Operation};
 use crate::api::access::Role;
+use crate::codec;
 
 mod accounts;
 mod rights;
@@ -29,6 +30,10 @@ pub const ANONYMOUS: &str = "anonymous";
 
 pub const MAX_USERS: usize = 4_096;
 pub const MAX_ROLES: usize = 1_024;
+
+/// Users and roles together, as they are stored. With the most tokens beside them they still fit into what `codec` takes; a table
+/// that does not would stop every node that applies its entry.
+const MAX_RULES_MIB: usize = 8;
 
 /// Tokens of one user. Then the oldest makes room for the next, but those that last until they are removed.
 pub const MAX_TOKENS_OF_USER: usize = 64;
@@ -149,6 +154,10 @@ pub enum AccessRefusal {
     NoRootPassword,
     #[error("root stays while everybody has to sign in")]
     RootStays,
+    #[error(
+        "users and roles would take more than {MAX_RULES_MIB} MiB: remove some, or give roles fewer and shorter prefixes"
+    )]
+    TooLarge,
 }
 
 /// An operation of a user, judged by the rules of an epoch.
@@ -203,7 +212,13 @@ impl Access {
         if next.users.len() > MAX_USERS || next.roles.len() > MAX_ROLES {
             return Err(AccessRefusal::TooMany);
         }
-        next.epoch += u64::from(!matches!(change, AccessChange::AddToken { .. }));
+        if !matches!(change, AccessChange::AddToken { .. }) {
+            let rules = codec::encode(&(&next.users, &next.roles, &next.ranges));
+            if !rules.is_ok_and(|rules| rules.len() <= MAX_RULES_MIB << 20) {
+                return Err(AccessRefusal::TooLarge);
+            }
+            next.epoch += 1;
+        }
         *self = next;
         Ok(())
     }

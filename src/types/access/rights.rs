@@ -39,7 +39,7 @@ impl Rights<'_> {
 
     /// Whether all keys of a range may be read. A part of them is not enough, and is not what was asked for.
     pub fn may_read(&self, range: &KeyRange) -> bool {
-        self.is_admin || covers(|| self.allowed(|role| &role.read, |right| right.read), range)
+        self.may(range, |role| &role.read, |right| right.read)
     }
 
     /// Whether there is a key that may be written.
@@ -48,7 +48,24 @@ impl Rights<'_> {
     }
 
     pub fn may_write(&self, range: &KeyRange) -> bool {
-        self.is_admin || covers(|| self.allowed(|role| &role.write, |right| right.write), range)
+        self.may(range, |role| &role.write, |right| right.write)
+    }
+
+    /// Whether one kind of right covers a range.
+    fn may(
+        &self,
+        range: &KeyRange,
+        prefixes: fn(&Role) -> &Vec<String>,
+        counts: fn(&RangeRight) -> bool,
+    ) -> bool {
+        // Mostly both ends begin with one prefix, and so does all between them. To see that, no range has to be made of each.
+        let has_both_ends = |prefix: &String| {
+            range.start.starts_with(prefix.as_bytes())
+                && range.end.as_ref().is_some_and(|end| end.starts_with(prefix.as_bytes()))
+        };
+        self.is_admin
+            || self.roles.iter().flat_map(|role| prefixes(role)).any(has_both_ends)
+            || covers(|| self.allowed(prefixes, counts), range)
     }
 
     /// The ranges of one kind of right.

@@ -1,8 +1,10 @@
 //! Who may do what, as a part of the state.
 
 use super::*;
+use crate::api::access::Role;
 use crate::types::{
-    ADMIN, AccessChange, AccessRefusal, Caller, Judged, LeaseId, NotOwner, Operation,
+    ADMIN, AccessChange, AccessRefusal, Caller, Judged, LeaseId, MAX_PREFIX_BYTES, MAX_PREFIXES,
+    NotOwner, Operation,
 };
 
 fn access(change: AccessChange) -> Operation {
@@ -91,4 +93,21 @@ fn users_outlast_a_restart_and_a_refused_change_leaves_them() {
     }
     drop(kv);
     assert_eq!(open(&disk).access(), &before);
+}
+
+#[test]
+fn roles_that_would_outgrow_their_place_are_refused_and_the_store_goes_on() {
+    let mut driver = Driver::new();
+    let set = |number: usize| {
+        let prefixes = vec!["p".repeat(MAX_PREFIX_BYTES); MAX_PREFIXES];
+        let role = Role { read: prefixes.clone(), write: prefixes, ..Role::default() };
+        access(AccessChange::SetRole { name: format!("role{number}"), role })
+    };
+    for number in 0..15 {
+        assert_eq!(driver.apply(set(number)), Outcome::None);
+    }
+    assert_eq!(driver.apply(set(15)), Outcome::AccessRefused(AccessRefusal::TooLarge));
+    assert_eq!((driver.kv.access().roles.len(), driver.kv.access().epoch), (15, 15));
+    driver.apply(access(AccessChange::RemoveRole { name: "role0".to_owned() }));
+    assert_eq!(driver.apply(set(15)), Outcome::None);
 }
