@@ -216,7 +216,7 @@ mod tests {
     fn every_name_carries_the_prefix_and_durations_are_in_seconds() {
         let metrics = Metrics::new("1.2.3");
         metrics.observe_request("kv", "PUT", 204, Duration::from_millis(3));
-        metrics.observe_request("kv", "PUT", 599, Duration::from_millis(3));
+        metrics.observe_request("kv", "PUT", 403, Duration::from_millis(3));
         metrics.observe_rejected("writes");
         metrics.log_fsync.observe(Duration::from_micros(60));
         metrics.leader_changes.inc();
@@ -232,7 +232,7 @@ mod tests {
         for line in [
             "conuredb_build_info{version=\"1.2.3\"} 1",
             "conuredb_http_requests_total{route=\"kv\",method=\"PUT\",status=\"204\"} 1",
-            "conuredb_http_requests_total{route=\"kv\",method=\"PUT\",status=\"other\"} 1",
+            "conuredb_http_requests_total{route=\"kv\",method=\"PUT\",status=\"403\"} 1",
             "conuredb_http_request_duration_seconds_count{route=\"kv\",method=\"PUT\"} 2",
             "conuredb_http_rejected_total{limit=\"writes\"} 1",
             "conuredb_http_rejected_total{limit=\"reads\"} 0",

@@ -9,12 +9,12 @@ use prometheus_client::registry::{Registry, Unit};
 
 use super::kinds::{Counter, buckets};
 
-/// Names a finished request. All three come from fixed sets.
+/// Names a finished request. All three come from fixed sets: no client chooses them.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct RequestLabels {
     route: &'static str,
     method: &'static str,
-    status: &'static str,
+    status: u16,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -30,32 +30,6 @@ struct LimitLabels {
 
 /// The limits whose refusals are counted; there from the start, so that a rate of them is 0 and not unknown.
 const LIMITS: [&str; 6] = ["writes", "reads", "admin", "watchers", "backups", "body_bytes"];
-
-/// The statuses of the contract.
-const STATUSES: [(u16, &str); 22] = [
-    (200, "200"),
-    (201, "201"),
-    (202, "202"),
-    (204, "204"),
-    (206, "206"),
-    (304, "304"),
-    (307, "307"),
-    (400, "400"),
-    (404, "404"),
-    (405, "405"),
-    (408, "408"),
-    (409, "409"),
-    (410, "410"),
-    (412, "412"),
-    (413, "413"),
-    (415, "415"),
-    (429, "429"),
-    (431, "431"),
-    (500, "500"),
-    (503, "503"),
-    (504, "504"),
-    (507, "507"),
-];
 
 pub struct Http {
     requests: Family<RequestLabels, Counter>,
@@ -93,8 +67,6 @@ impl Http {
         status: u16,
         elapsed: Duration,
     ) {
-        let known = STATUSES.iter().find(|(number, _)| *number == status);
-        let status = known.map_or("other", |(_, name)| name);
         self.requests.get_or_create(&RequestLabels { route, method, status }).inc();
         self.seconds.get_or_create(&RouteLabels { route, method }).observe(elapsed.as_secs_f64());
     }
