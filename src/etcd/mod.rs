@@ -39,7 +39,7 @@ mod defragment;
 mod endpoint;
 mod error;
 mod gateway;
-mod gathered;
+pub mod gathered;
 mod hash;
 mod json;
 mod kv;

@@ -38,9 +38,14 @@ mod table;
 use std::process::ExitCode;
 
 use clap::Parser;
+use mimalloc::MiMalloc;
 
 use cli::{Cli, Command};
 use error::BenchError;
+
+/// That of `conure-db`: engines are measured with what a node has, and clients take less of the nodes' processors.
+#[global_allocator]
+static ALLOCATOR: MiMalloc = MiMalloc;
 
 fn main() -> ExitCode {
     let done = match Cli::parse().command {

@@ -41,18 +41,26 @@ pub fn parse(text: &str, name: &str) -> Option<u64> {
 mod tests {
     use super::*;
 
+    const LARGE_BYTES: usize = 64 << 20;
+
+    /// On a stack, which goes back to the system with its thread. The allocator keeps what is freed for a while.
+    fn take_and_give_back() {
+        let thread = std::thread::Builder::new().stack_size(4 * LARGE_BYTES);
+        let fill = || std::hint::black_box(&mut [1_u8; LARGE_BYTES])[0];
+        thread.spawn(fill).unwrap().join().unwrap();
+    }
+
     #[test]
     fn the_peak_is_of_what_came_after_it_was_forgotten() {
         assert_eq!(parse("VmHWM:\t  12 kB\nVmRSS:\t   7 kB\n", "VmRSS:"), Some(7 * 1024));
         assert_eq!(parse("VmHWM:\t  12 kB\n", "VmRSS:"), None);
 
-        let large = 64 << 20;
-        drop(vec![1_u8; large]);
+        take_and_give_back();
         let before = peak_bytes().unwrap();
         forget_peak().unwrap();
         let after = peak_bytes().unwrap();
-        assert!(before >= after + large as u64 / 2, "{before} and then {after}");
-        drop(vec![1_u8; large]);
-        assert!(peak_bytes().unwrap() >= after + large as u64 / 2);
+        assert!(before >= after + LARGE_BYTES as u64 / 2, "{before} and then {after}");
+        take_and_give_back();
+        assert!(peak_bytes().unwrap() >= after + LARGE_BYTES as u64 / 2);
     }
 }

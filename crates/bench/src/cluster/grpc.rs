@@ -3,15 +3,19 @@
 //! A generated client would cost more for each call. Clients share connections, which is how etcd's own load generator
 //! gets the most out of it: streams of one connection share system calls.
 
+use std::io;
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use conuredb::etcd::gathered::Gathered;
 use conuredb::etcd::proto::{
     PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, StatusRequest, StatusResponse,
     TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse,
 };
 use h2::client::{ResponseFuture, SendRequest};
 use h2::{RecvStream, SendStream};
+use http::header::{CONTENT_TYPE, HeaderValue, TE};
+use http::uri::{Authority, PathAndQuery, Scheme, Uri};
 use prost::Message;
 use tokio::net::TcpStream;
 
@@ -39,6 +43,7 @@ const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 #[derive(Clone)]
 pub struct Connection {
     address: Arc<str>,
+    authority: Authority,
     sender: SendRequest<Bytes>,
 }
 
@@ -52,13 +57,14 @@ impl Connection {
         let shaken = h2::client::Builder::new()
             .initial_window_size(CALL_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-            .handshake(stream)
+            .handshake(Gathered::new(stream))
             .await;
         let (sender, connection) =
             shaken.map_err(|source| ClientError::Http2 { address: address.to_owned(), source })?;
         // How the connection ends, its requests are told.
         tokio::spawn(async move { drop(connection.await) });
-        Ok(Connection { address: address.into(), sender })
+        let authority = address.parse().map_err(|error| failed(io::Error::other(error)))?;
+        Ok(Connection { address: address.into(), authority, sender })
     }
 
     pub async fn put(&self, key: &str, value: Bytes) -> Result<(), ClientError> {
@@ -143,9 +149,11 @@ impl Connection {
         frame.put_u8(0);
         frame.put_u32(message.encoded_len() as u32);
         message.encode(&mut frame).map_err(|error| self.not_grpc(error))?;
-        let request = http::Request::post(format!("http://{}{method}", self.address))
-            .header("content-type", "application/grpc")
-            .header("te", "trailers")
+        let uri = Uri::builder().scheme(Scheme::HTTP).authority(self.authority.clone());
+        let uri = uri.path_and_query(PathAndQuery::from_static(method)).build();
+        let request = http::Request::post(uri.map_err(|error| self.not_grpc(error))?)
+            .header(CONTENT_TYPE, const { HeaderValue::from_static("application/grpc") })
+            .header(TE, const { HeaderValue::from_static("trailers") })
             .body(())
             .map_err(|error| self.not_grpc(error))?;
         let mut sender = self.sender.clone().ready().await.map_err(|error| self.broken(error))?;

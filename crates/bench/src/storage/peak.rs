@@ -34,7 +34,10 @@ pub fn run(round: &mut Round<'_>) -> Result<(), BenchError> {
     for turn in round.turns(Work::RssPeak, engines.len()) {
         let kind = engines[turn];
         let dir = round.make_dir(&format!("{kind}-peak"))?;
-        let ratio = number(process(round, "peak", kind, &dir)?, "measures its memory", &dir)?;
+        let mut process = process(round, "peak", kind, &dir)?;
+        // What was freed before the engine opens has to be gone by then, or the engine would use it uncounted.
+        process.env("MIMALLOC_PURGE_DELAY", "0");
+        let ratio = number(process, "measures its memory", &dir)?;
         round.record(Work::RssPeak, kind, ratio);
         remove(&dir)?;
     }
