@@ -297,3 +297,12 @@ async fn a_node_whose_data_directory_is_deleted_stops_and_names_it() {
     let told = format!("the data directory {directory} was deleted");
     assert!(node.log().contains(&told), "{}", node.last_words());
 }
+
+/// The tables alone of the library that `crates/histogram` stands in for are more.
+#[tokio::test]
+async fn an_idle_node_has_less_than_25_mb_beside_its_program() {
+    let node = Node::start("node1", &[]).await;
+    node.wait_until_ready().await;
+    let allocated = node.allocated_bytes().expect("it runs");
+    assert!(allocated < 25_000_000, "{allocated} bytes");
+}

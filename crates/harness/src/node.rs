@@ -296,6 +296,11 @@ impl NodeProcess {
         self.memory_bytes("VmHWM:")
     }
 
+    /// What of its memory is not read from files.
+    pub fn allocated_bytes(&self) -> Result<u64, ProcessError> {
+        self.memory_bytes("RssAnon:")
+    }
+
     fn memory_bytes(&self, field: &str) -> Result<u64, ProcessError> {
         let pid = self.pid().ok_or_else(|| self.not_running())?;
         let path = format!("/proc/{}/status", pid.as_raw_nonzero());
