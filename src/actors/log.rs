@@ -23,7 +23,7 @@ use crate::metrics::Metrics;
 use crate::storage::disk::Disk;
 use crate::storage::log::{Log, LogError, LogOptions, LogWriter};
 
-/// Quiet time after a flush before the next segment is prepared ahead of need.
+/// Quiet time after a flush before it is marked as durable, and the next segment is prepared ahead of need.
 const MAINTAIN_AFTER: Duration = Duration::from_millis(20);
 
 /// Time for others between two pieces of that.
@@ -33,6 +33,10 @@ const MAINTAIN_AGAIN_AFTER: Duration = Duration::from_millis(2);
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 const LOOK_PART: u64 = 8;
 
+/// A log that has not filled that part between two looks for so long is at rest, and keeps so many spare segments.
+const REST_AFTER: Duration = Duration::from_secs(10);
+const SPARES_AT_REST: usize = 4;
+
 /// See the module.
 pub struct LogActor {
     writer: LogWriter,
@@ -41,9 +45,13 @@ pub struct LogActor {
     waiting: Vec<Persisted>,
     scheduled: bool,
     maintenance: bool,
+    /// When those were answered last who waited for a flush.
+    flushed_at: Instant,
     place: Arc<Place>,
     /// Bytes written since the room was looked at.
     unseen_bytes: u64,
+    /// When they were so many last that it was looked at early.
+    busy_at: Instant,
     space: Arc<Space>,
     metrics: Arc<Metrics>,
     on_fatal: OnFatal,
@@ -70,8 +78,10 @@ impl LogActor {
             waiting: Vec::new(),
             scheduled: false,
             maintenance: false,
+            flushed_at: Instant::now(),
             place,
             unseen_bytes: 0,
+            busy_at: Instant::now(),
             space,
             metrics,
             on_fatal,
@@ -89,7 +99,8 @@ impl LogActor {
         }
         match flushed {
             Ok(_) => {
-                self.metrics.log_fsync.observe(begun.elapsed());
+                self.flushed_at = Instant::now();
+                self.metrics.log_fsync.observe(self.flushed_at - begun);
                 self.space.note_written();
                 self.waiting.drain(..).for_each(|done| done(Ok(())));
             }
@@ -136,6 +147,11 @@ impl LogActor {
         }
         ctx.run_later(after, |actor, ctx| {
             actor.maintenance = false;
+            // Under load each flush proves the one before, and a mark would be one more fsync in the clients' way.
+            let left = MAINTAIN_AFTER.saturating_sub(actor.flushed_at.elapsed());
+            if !left.is_zero() {
+                return actor.schedule_maintenance(left, ctx);
+            }
             let maintained = match (actor.space.room(), actor.space.is_scarce()) {
                 (Room::Enough, false) => actor.writer.maintain(),
                 // What little room there is is not for later: purged segments will do.
@@ -160,9 +176,14 @@ impl LogActor {
     /// Looks how much room the disk has, and goes on with what waits for it.
     fn look_for_room(&mut self) {
         self.unseen_bytes = 0;
-        if self.space.is_scarce()
-            && let Err(error) = self.writer.give_back_spares()
-        {
+        let shed = match self.space.is_scarce() {
+            true => self.writer.give_back_spares(),
+            false if self.busy_at.elapsed() >= REST_AFTER => {
+                self.writer.keep_spares(SPARES_AT_REST)
+            }
+            false => Ok(()),
+        };
+        if let Err(error) = shed {
             self.stop(&error);
         }
         // What waits goes first: an entry that is longer than the reserve would take it again at once.
@@ -214,6 +235,7 @@ impl Handler<Flush> for LogActor {
         self.metrics.log_waiting.set(self.waiting.len() as u64);
         self.unseen_bytes += self.writer.flushed_bytes();
         if self.unseen_bytes >= self.options.segment_bytes / LOOK_PART {
+            self.busy_at = Instant::now();
             self.look_for_room();
         }
         if !self.space.is_scarce() {
@@ -252,6 +274,9 @@ impl Handler<Close> for LogActor {
 mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
+    use tokio::time::sleep;
+
+    use super::super::in_paused_time;
     use super::super::place::tests::place;
     use super::*;
     use crate::storage::disk::MemDisk;
@@ -261,9 +286,7 @@ mod tests {
     /// Two segments.
     const RESERVE_BYTES: u64 = 16 << 10;
 
-    #[test]
-    fn a_disk_with_room_for_the_reserve_and_not_for_what_waits_stays_full() {
-        let memory = MemDisk::new();
+    fn opened(memory: &MemDisk) -> (Log, LogActor) {
         let disk: Arc<dyn Disk> = Arc::new(memory.clone());
         let options = LogOptions {
             segment_bytes: RESERVE_BYTES / 2,
@@ -276,9 +299,52 @@ mod tests {
         let space = Arc::new(space);
         let on_fatal: OnFatal = Arc::new(|reason| panic!("{reason}"));
         let place = Arc::new(place(disk.clone()));
-        let segment = writer.file_name();
-        let mut actor =
-            LogActor::new(writer, disk, options, place.clone(), space.clone(), metrics, on_fatal);
+        (log, LogActor::new(writer, disk, options, place, space, metrics, on_fatal))
+    }
+
+    #[test]
+    fn flushes_are_marked_when_they_end_and_not_while_they_go_on() {
+        in_paused_time(async {
+            let (log, actor) = opened(&MemDisk::new());
+            let (before, actor) = (log.durable().0, actor.start());
+            for index in 1..=10 {
+                let entry = LogEntry { id: LogId { term: 1, index }, payload: "entry".into() };
+                log.append(vec![entry]).expect("staged");
+                actor.send(Persist { done: Box::new(drop) }).await.expect("it runs");
+                sleep(MAINTAIN_AFTER / 2).await;
+            }
+            assert_eq!(log.durable().0 - before, 10, "records beside the entries");
+            sleep(MAINTAIN_AFTER).await;
+            assert_eq!(log.durable().0 - before, 11, "one mark");
+        });
+    }
+
+    #[test]
+    fn purged_segments_stay_as_spares_until_the_log_is_at_rest() {
+        in_paused_time(async {
+            let memory = MemDisk::new();
+            let (log, actor) = opened(&memory);
+            let spares =
+                || memory.contents().keys().filter(|name| name.ends_with(".spare")).count();
+            let (actor, id) = (actor.start(), |index| LogId { term: 1, index });
+            // Each fills a segment.
+            let entry = |index| LogEntry { id: id(index), payload: vec![7; 3_000].into() };
+            log.append((1..=13).map(entry).collect()).expect("staged");
+            log.purge(id(12)).expect("staged");
+            actor.send(Persist { done: Box::new(drop) }).await.expect("it runs");
+            sleep(REST_AFTER / 2).await;
+            assert_eq!(spares(), 12);
+            sleep(REST_AFTER).await;
+            assert_eq!(spares(), SPARES_AT_REST);
+        });
+    }
+
+    #[test]
+    fn a_disk_with_room_for_the_reserve_and_not_for_what_waits_stays_full() {
+        let memory = MemDisk::new();
+        let (log, mut actor) = opened(&memory);
+        let (place, space) = (actor.place.clone(), actor.space.clone());
+        let segment = actor.writer.file_name();
 
         let used_bytes: usize = memory.contents().values().map(Vec::len).sum();
         memory.set_capacity(Some(used_bytes as u64 + 2 * RESERVE_BYTES));

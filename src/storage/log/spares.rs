@@ -30,9 +30,9 @@ use super::segment::{
 use crate::storage::disk::{Disk, DiskFile};
 use crate::storage::error::is_full;
 
-/// Spare files that are kept; more purged segments than that are removed. A checkpoint lets go of as
-/// many as were filled since the one before, four by default, and needs as many until the next.
-const MAX_SPARES: usize = 4;
+/// Spare files that are kept; more purged segments than that are removed. Under load a purge lets go of a dozen or more at once, and
+/// as many are needed until the next. Each one that is removed has to be made again, and its blocks may have to be discarded by the disk.
+const MAX_SPARES: usize = 16;
 
 /// See the module.
 const PIECE_BYTES: usize = 256 * 1024;
@@ -202,12 +202,12 @@ impl Spares {
         synced.map_err(|error| LogError::io("sync the names in", self.disk.locate(""), 0, error))
     }
 
-    /// Removes all spares but one, and what was to become another, as far as the disk has room even to forget them.
-    pub fn shed(&mut self) -> Result<(), LogError> {
+    /// Removes all spares but so many, and what was to become another, as far as the disk has room even to forget them.
+    pub fn shed(&mut self, kept: usize) -> Result<(), LogError> {
         if !self.names.is_empty() && self.part.take().is_some() {
             self.remove(PART_NAME)?;
         }
-        while self.names.len() > 1 && self.remove(&self.names[self.names.len() - 1])? {
+        while self.names.len() > kept && self.remove(&self.names[self.names.len() - 1])? {
             self.names.pop();
         }
         Ok(())

@@ -13,6 +13,9 @@ use super::record::Record;
 use super::{LogEntry, LogError, LogState, Lsn};
 use crate::types::LogId;
 
+/// Durable entries that are cached at most: twice as many as may be under way to a follower. Who is further behind reads the file.
+const CACHED_ENTRIES: usize = 64;
+
 /// Where an entry stands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum EntryLocation {
@@ -141,7 +144,7 @@ impl View {
 
     /// Brings the cache under its budget, as far as its entries are durable.
     pub fn evict(&mut self, budget_bytes: usize) {
-        while self.cache_bytes > budget_bytes {
+        while self.cache_bytes > budget_bytes || self.cache.len() > CACHED_ENTRIES {
             let oldest = self.slots[self.slots.len() - self.cache.len()];
             if matches!(oldest.place, EntryLocation::Staged(_)) {
                 return;

@@ -143,8 +143,13 @@ impl LogWriter {
 
     /// Gives up all spares but one, for a disk that is full.
     pub fn give_back_spares(&mut self) -> Result<(), LogError> {
+        self.keep_spares(1)
+    }
+
+    /// Gives up all spares but so many.
+    pub fn keep_spares(&mut self, kept: usize) -> Result<(), LogError> {
         drop(self.shared.staging()?);
-        self.spares.shed().map_err(|error| self.poison(error))
+        self.spares.shed(kept).map_err(|error| self.poison(error))
     }
 
     /// Writes and syncs those of the pending records that fit into the active segment.

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use super::model::Snapshot;
 use super::*;
-use crate::storage::disk::Disk;
 use crate::storage::log::record::HEADER_BYTES;
 use crate::storage::log::segment::{SEGMENT_HEADER_BYTES, SegmentHeader};
 
@@ -138,7 +137,7 @@ fn a_purged_segment_that_shows_up_again_is_cleared_away() {
     log.purge(id(1, 350)).unwrap();
     writer.maintain().unwrap();
     let snapshot = Snapshot::of(&log);
-    let expected_files = disk.list().unwrap().len();
+    let expected = segments(&disk.contents());
     for name in segments(&before) {
         let mut contents = disk.contents();
         contents.entry(name.clone()).or_insert_with(|| before[&name].clone());
@@ -147,7 +146,7 @@ fn a_purged_segment_that_shows_up_again_is_cleared_away() {
         assert_eq!(Snapshot::of(&log), snapshot, "{name}");
         log.save_vote(vote(1)).unwrap();
         writer.flush().unwrap();
-        assert!(disk.list().unwrap().len() <= expected_files, "{:?}", disk.list());
+        assert_eq!(segments(&disk.contents()), expected);
     }
 }
 
