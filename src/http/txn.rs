@@ -84,8 +84,7 @@ fn lists(body: &[u8]) -> Result<[Vec<Fields>; 3], Problem> {
     let mut body = Fields::of(object.map_err(|error| bad(error.to_string()))?);
     let mut lists = [const { Vec::new() }; 3];
     for (name, list) in LISTS.into_iter().zip(&mut lists) {
-        let object = |item| serde_json::from_value(item).map_err(|error| bad(error.to_string()));
-        *list = each(name, body.take::<Vec<Value>>(name)?, |item| object(item).map(Fields::of))?;
+        *list = each(name, body.list(name)?, Fields::of_value)?;
     }
     body.end()?;
     Ok(lists)
@@ -111,6 +110,9 @@ type Spellings = [&'static str; 2];
 const KEY: Spellings = ["key", "key_base64"];
 const VALUE: Spellings = ["value", "value_base64"];
 
+/// Names that an object of the body may have.
+const MOST_FIELDS: usize = 9;
+
 /// An object of the body, whose fields are taken by their names. An error names the field.
 struct Fields {
     object: Map<String, Value>,
@@ -120,7 +122,21 @@ struct Fields {
 
 impl Fields {
     fn of(object: Map<String, Value>) -> Fields {
-        Fields { object, names: Vec::new() }
+        Fields { object, names: Vec::with_capacity(MOST_FIELDS) }
+    }
+
+    /// serde is asked for its words on what is no object: of one that is, it would build a copy.
+    fn of_value(value: Value) -> Result<Fields, Problem> {
+        Ok(Fields::of(match value {
+            Value::Object(object) => object,
+            other => serde_json::from_value(other).map_err(|error| bad(error.to_string()))?,
+        }))
+    }
+
+    /// Takes a list, likewise without a copy.
+    fn list(&mut self, name: &'static str) -> Result<Vec<Value>, Problem> {
+        let items = self.object.get_mut(name).and_then(Value::as_array_mut).map(std::mem::take);
+        self.take(name).map(|none| items.unwrap_or(none))
     }
 
     fn take<T: DeserializeOwned + Default>(&mut self, name: &'static str) -> Result<T, Problem> {
@@ -159,11 +175,9 @@ impl Fields {
 
     /// Refuses what was not taken.
     fn end(self) -> Result<(), Problem> {
+        let Some(name) = self.object.keys().next() else { return Ok(()) };
         let names = self.names.join("`, `");
-        match self.object.keys().next() {
-            Some(name) => Err(bad(format!("unknown field `{name}`, expected one of `{names}`"))),
-            None => Ok(()),
-        }
+        Err(bad(format!("unknown field `{name}`, expected one of `{names}`")))
     }
 }
 

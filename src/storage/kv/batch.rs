@@ -26,8 +26,8 @@ use crate::storage::engine::{Present, WriteTxn};
 use crate::storage::error::StorageError;
 use crate::storage::txn::PREFETCH_KEYS;
 use crate::types::{
-    Access, Caller, Command, Condition, End, EtcdState, Key, KeyRange, Lifetime, Operation,
-    Outcome, Record, Revision,
+    Access, Caller, Condition, End, EtcdState, Key, KeyRange, Lifetime, Operation, Outcome, Record,
+    Revision,
 };
 
 /// Keys that a delete of a range collects before it deletes them: a mebibyte of the longest.
@@ -67,23 +67,23 @@ pub(super) struct Progress {
 impl Batch<'_> {
     /// Has the processor fetch what the first of these entries will need.
     pub(super) fn prefetch(&self, entries: &[Entry]) -> Result<(), StorageError> {
-        let mut keys = [&[][..]; PREFETCH_KEYS];
-        let mut count = 0;
-        for entry in entries.iter().take(PREFETCH_KEYS) {
-            if let Payload::Command(Command {
-                operation: Operation::Put { key, .. } | Operation::Delete { key, .. },
-                ..
-            }) = &entry.payload
-            {
-                keys[count] = key.as_bytes();
-                count += 1;
-            }
-        }
-        self.prefetch_keys(&keys[..count])
+        self.prefetch_keys(entries.iter().filter_map(|entry| match &entry.payload {
+            Payload::Command(command) => only_key(&command.operation),
+            Payload::Blank | Payload::Membership { .. } => None,
+        }))
     }
 
-    pub(super) fn prefetch_keys(&self, keys: &[&[u8]]) -> Result<(), StorageError> {
-        self.txn.prefetch(KV, keys)
+    /// The same for writes of the first of these keys.
+    pub(super) fn prefetch_keys<'k>(
+        &self,
+        keys: impl Iterator<Item = &'k Key>,
+    ) -> Result<(), StorageError> {
+        let (mut first, mut count) = ([&[][..]; PREFETCH_KEYS], 0);
+        for key in keys.take(PREFETCH_KEYS) {
+            first[count] = key.as_bytes();
+            count += 1;
+        }
+        self.txn.prefetch(KV, &first[..count])
     }
 
     pub(super) fn apply_entry(&mut self, entry: &Entry) -> Result<Outcome, StorageError> {
@@ -379,6 +379,15 @@ impl Batch<'_> {
             self.tombstones -= 1;
         }
         Ok(())
+    }
+}
+
+/// The key of an operation that writes one.
+fn only_key(operation: &Operation) -> Option<&Key> {
+    match operation {
+        Operation::Put { key, .. } | Operation::Delete { key, .. } => Some(key),
+        Operation::Judged(judged) => only_key(&judged.operation),
+        _ => None,
     }
 }
 

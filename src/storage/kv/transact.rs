@@ -14,8 +14,9 @@ use super::{KV, bad};
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::engine::EntryRef;
 use crate::storage::error::StorageError;
+use crate::storage::txn::PREFETCH_KEYS;
 use crate::types::{
-    Compare, Condition, ITEM_OVERHEAD_BYTES, Key, KeyRange, MAX_TXN_RANGE_ITEMS,
+    Compare, Condition, ITEM_OVERHEAD_BYTES, Key, KeyRange, Lifetime, MAX_TXN_RANGE_ITEMS,
     MAX_TXN_RESULT_BYTES, Outcome, Record, Txn, TxnOp, TxnResult,
 };
 
@@ -33,19 +34,18 @@ impl Batch<'_> {
         for compare in txn.compare() {
             succeeded = succeeded && self.holds(compare)?;
         }
-        let puts = txn.branch(succeeded).iter().filter_map(|operation| match operation {
-            TxnOp::Put { key, lifetime, .. } => Some((key, *lifetime)),
-            TxnOp::Get { .. } | TxnOp::Range { .. } | TxnOp::Delete { .. } => None,
-        });
-        if let Some(refusal) = self.refuses(puts)? {
+        if let Some(refusal) = self.refuses(puts(txn.branch(succeeded)))? {
             return Ok(refusal);
         }
         let mut left_bytes = MAX_TXN_RESULT_BYTES;
-        let mut results = Vec::new();
-        for operation in txn.branch(succeeded) {
-            match self.claims(operation, results.is_empty()) {
-                Some(claimed) => results.push(claimed),
-                None => results.push(self.carry_out(operation, &mut left_bytes)?),
+        let mut results = Vec::with_capacity(txn.branch(succeeded).len());
+        for window in txn.branch(succeeded).chunks(PREFETCH_KEYS) {
+            self.prefetch_keys(puts(window).map(|(key, _)| key))?;
+            for operation in window {
+                match self.claims(operation, results.is_empty()) {
+                    Some(claimed) => results.push(claimed),
+                    None => results.push(self.carry_out(operation, &mut left_bytes)?),
+                }
             }
         }
         Ok(Outcome::Txn { succeeded, revision: self.metadata.revision, results })
@@ -130,6 +130,13 @@ impl Batch<'_> {
         ended.unwrap_or(Ok(()))?;
         Ok(TxnResult::Found { items, has_more })
     }
+}
+
+fn puts(operations: &[TxnOp]) -> impl Iterator<Item = (&Key, Lifetime)> + Clone {
+    operations.iter().filter_map(|operation| match operation {
+        TxnOp::Put { key, lifetime, .. } => Some((key, *lifetime)),
+        TxnOp::Get { .. } | TxnOp::Range { .. } | TxnOp::Delete { .. } => None,
+    })
 }
 
 fn item(

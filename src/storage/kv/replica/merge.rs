@@ -39,8 +39,7 @@ impl Batch<'_> {
         }
         did.is_done = true;
         for window in records.chunks(PREFETCH_KEYS) {
-            let keys: Vec<&[u8]> = window.iter().map(|it| it.key.as_bytes()).collect();
-            self.prefetch_keys(&keys)?;
+            self.prefetch_keys(window.iter().map(|carried| &carried.key))?;
             for carried in window {
                 self.merge(carried, &mut did)?;
             }
