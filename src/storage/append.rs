@@ -33,8 +33,28 @@ pub struct Edge {
     pub leaf: PageRef,
 }
 
+/// The edges of the trees that were appended to last. A write of an eventually consistent store appends to two in turns.
+#[derive(Default)]
+pub struct Edges([Option<Edge>; 2]);
+
+impl Edges {
+    pub fn note(&mut self, edge: Edge) {
+        let other = self.0.into_iter().flatten().find(|other| other.root != edge.root);
+        self.0 = [Some(edge), other];
+    }
+
+    /// Forgets those with a page that is given up.
+    pub fn forget(&mut self, at: PageRef) {
+        self.0 = self.0.map(|edge| edge.filter(|edge| !edge.has(at)));
+    }
+
+    pub fn under(&self, root: PageRef) -> Option<Edge> {
+        self.0.iter().flatten().find(|edge| edge.root == root).copied()
+    }
+}
+
 impl Edge {
-    pub fn has(&self, at: PageRef) -> bool {
+    fn has(&self, at: PageRef) -> bool {
         self.leaf == at || self.parent == Some(at) || self.root == at
     }
 }
@@ -46,7 +66,7 @@ pub fn is_behind(
     key: &[u8],
     guard: &Guard,
 ) -> Result<bool, StorageError> {
-    match draft.edge.filter(|edge| edge.root == root) {
+    match draft.edges.under(root) {
         Some(edge) => Ok(Node::of(&draft.page(edge.leaf, guard)?).is_below(key)),
         None => Ok(false),
     }
@@ -60,7 +80,7 @@ pub fn append(
     cell: &Cell<'_>,
     guard: &Guard,
 ) -> Result<bool, StorageError> {
-    let Some(edge) = draft.edge.filter(|edge| edge.root == root) else { return Ok(false) };
+    let Some(edge) = draft.edges.under(root) else { return Ok(false) };
     let page = draft.page(edge.leaf, guard)?;
     let leaf = Node::of(&page);
     if !leaf.has_room_for(cell, 0) {
@@ -104,6 +124,6 @@ fn open_leaf(
     drop(page);
     let leaf = draft.create(PageKind::Leaf, 1, guard, fill)?;
     draft.edit(parent, guard, |bytes| NodeMut::of(bytes).push(&child(leaf)))?;
-    draft.edge = Some(Edge { leaf, ..edge });
+    draft.edges.note(Edge { leaf, ..edge });
     Ok(true)
 }

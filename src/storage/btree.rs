@@ -293,7 +293,7 @@ fn change_in_place(
     let path = std::mem::take(&mut draft.path);
     // The branches above a leaf that the transaction had made already are its own too.
     if is_last && new.is_some() && (was_present, changed) == (false, leaf) {
-        draft.edge = Some(Edge { root, parent: path.last().map(|step| step.at), leaf });
+        draft.edges.note(Edge { root, parent: path.last().map(|step| step.at), leaf });
     }
     if let Some(root) = relink(draft, &path, changed, guard)? {
         tree.root = Some(root);

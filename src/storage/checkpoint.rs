@@ -38,6 +38,10 @@ const WRITE_BYTES: usize = 1 << 20;
 /// From so many commits on since the checkpoint before, more are expected beside the next one. A load has a few long ones.
 const STEADY_COMMITS: u64 = 16;
 
+/// Commits beside a checkpoint copy pages that it has yet to write. It lets go of each when it is written, long before the sync,
+/// so memory is made ahead for this part of them alone.
+const PREPARED_PART: usize = 8;
+
 /// A root on its way to the disk.
 pub struct Checkpoint {
     pub(super) pager: Arc<Pager>,
@@ -98,8 +102,7 @@ impl Checkpoint {
         let long = self.pages.iter().filter(|at| at.span > 1);
         long.for_each(|at| self.pager.cache().mark_clean(at));
         if self.commits >= STEADY_COMMITS {
-            // While the next checkpoint writes as many, as many may be made beside it.
-            self.pager.cache().prepare(self.pages.iter().count());
+            self.pager.cache().prepare(self.pages.iter().count() / PREPARED_PART);
         }
         let written_bytes = self.len_bytes() + PAGE_BYTES as u64;
         Ok(CheckpointDone { meta: self.meta, written_bytes, has_hole: hole.is_some() })

@@ -9,7 +9,7 @@
 
 use std::sync::Arc;
 
-use crate::storage::append::Edge;
+use crate::storage::append::Edges;
 use crate::storage::btree::Step;
 use crate::storage::cache::{CacheWriter, Guard, PageView};
 use crate::storage::error::StorageError;
@@ -35,21 +35,22 @@ pub struct Draft {
     pub(super) value: Vec<u8>,
     /// A value that a change is to leave alone when it gives up the entry: another will have it.
     pub(super) kept: Option<PageRef>,
-    /// Where the transaction last put into the last leaf of a tree.
-    pub(super) edge: Option<Edge>,
+    /// Where the transaction last put into the last leaves of trees.
+    pub(super) edges: Edges,
 }
 
 impl Draft {
     pub fn new(pager: Arc<Pager>, cache: CacheWriter, space: Freemap) -> Draft {
         let (fresh, retired, path, value) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-        Draft { pager, cache, space, txn: 0, fresh, retired, path, value, kept: None, edge: None }
+        let edges = Edges::default();
+        Draft { pager, cache, space, txn: 0, fresh, retired, path, value, kept: None, edges }
     }
 
     /// Starts the transaction after `committed`.
     pub fn begin(&mut self, committed: TxnId) {
         debug_assert!(self.fresh.is_empty() && self.retired.is_empty());
         self.txn = committed + 1;
-        self.edge = None;
+        self.edges = Edges::default();
         assert!(self.txn < MAX_TXN, "transactions are numbered in 48 bits");
     }
 
@@ -121,7 +122,7 @@ impl Draft {
         if !self.is_fresh(at) {
             return self.note_retired(at);
         }
-        self.edge = self.edge.filter(|edge| !edge.has(at));
+        self.edges.forget(at);
         let was_there = self.cache.drop_private(at);
         assert!(was_there, "{at} was given up before");
         self.space.free(at);
@@ -186,6 +187,7 @@ fn allocate(
 }
 
 impl Pages for Draft {
+    #[inline]
     fn page<'g>(&'g self, at: PageRef, guard: &'g Guard) -> Result<PageView<'g>, StorageError> {
         if self.is_fresh(at) { Ok(self.cache.private(at)) } else { self.pager.page(at, guard) }
     }

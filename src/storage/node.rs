@@ -160,45 +160,54 @@ impl<'a> Node<'a> {
         Node { bytes }
     }
 
+    #[inline]
     pub fn count(&self) -> usize {
         u16_at(self.bytes, COUNT).into()
     }
 
     /// Distance from the leaves.
+    #[inline]
     pub fn level(&self) -> u8 {
         self.bytes[LEVEL]
     }
 
+    #[inline]
     pub fn is_leaf(&self) -> bool {
         self.level() == 0
     }
 
     /// What all keys begin with.
+    #[inline]
     pub fn prefix(&self) -> &'a [u8] {
         &self.bytes[NODE_HEADER_BYTES..][..self.prefix_len()]
     }
 
+    #[inline]
     pub fn prefix_len(&self) -> usize {
         u16_at(self.bytes, PREFIX_LEN).into()
     }
 
     /// What follows the prefix in a key that begins with it.
+    #[inline]
     fn behind_prefix<'k>(&self, key: &'k [u8]) -> Option<&'k [u8]> {
         // Random keys have little in common, and a comparison of nothing is a call all the same.
         if self.prefix_len() == 0 { Some(key) } else { key.strip_prefix(self.prefix()) }
     }
 
     /// The child at `slot` of a branch.
+    #[inline]
     pub fn child(&self, slot: usize) -> PageRef {
         debug_assert!(!self.is_leaf());
         PageRef::decode(&self.bytes[self.slot(slot).offset..])
     }
 
     /// What the cell at `slot` carries.
+    #[inline]
     pub fn payload(&self, slot: usize) -> Payload<'a> {
         self.payload_of(&self.slot(slot))
     }
 
+    #[inline]
     fn payload_of(&self, slot: &Slot) -> Payload<'a> {
         let cell = &self.bytes[slot.offset..];
         if !self.is_leaf() {
@@ -271,6 +280,7 @@ impl<'a> Node<'a> {
     }
 
     /// Bytes that the node needs once compacted.
+    #[inline]
     pub fn used_bytes(&self) -> usize {
         self.slots_start() + self.count() * SLOT_BYTES + (self.bytes.len() - self.heap())
             - self.dead()
@@ -303,6 +313,7 @@ impl<'a> Node<'a> {
     }
 
     /// The part of the key that stands in the cell.
+    #[inline]
     fn tail(&self, slot: &Slot) -> &'a [u8] {
         let fixed = match (self.is_leaf(), slot.is_out_of_line) {
             (false, _) => BRANCH_CELL_BYTES,
@@ -312,22 +323,27 @@ impl<'a> Node<'a> {
         &self.bytes[slot.offset + fixed..][..slot.tail_len()]
     }
 
+    #[inline]
     fn slot(&self, slot: usize) -> Slot {
         decode_slot(&self.slots()[slot])
     }
 
+    #[inline]
     fn slots(&self) -> &'a [[u8; SLOT_BYTES]] {
         self.bytes[self.slots_start()..][..self.count() * SLOT_BYTES].as_chunks().0
     }
 
+    #[inline]
     fn slots_start(&self) -> usize {
         NODE_HEADER_BYTES + self.prefix_len()
     }
 
+    #[inline]
     fn heap(&self) -> usize {
         u16_at(self.bytes, HEAP).into()
     }
 
+    #[inline]
     fn dead(&self) -> usize {
         u16_at(self.bytes, DEAD).into()
     }
@@ -346,6 +362,7 @@ impl Keys {
     }
 }
 
+#[inline]
 fn decode_slot(bytes: &[u8; SLOT_BYTES]) -> Slot {
     let len = u16_at(bytes, 6);
     Slot {
@@ -366,6 +383,7 @@ fn encode_slot(slot: &Slot) -> [u8; SLOT_BYTES] {
 }
 
 /// The first four bytes as a number that orders as they do; zeros where there are fewer.
+#[inline]
 fn head_of(rest: &[u8]) -> u32 {
     match rest.first_chunk() {
         Some(head) => u32::from_be_bytes(*head),

@@ -100,6 +100,7 @@ impl PageRef {
         out[10..14].copy_from_slice(&self.span.to_le_bytes());
     }
 
+    #[inline]
     pub fn decode(bytes: &[u8]) -> PageRef {
         PageRef {
             number: u32_at(bytes, 0).into(),
@@ -155,16 +156,19 @@ pub fn readdress(bytes: &mut [u8], at: PageRef) {
 }
 
 /// Who the page says it is.
+#[inline]
 pub fn reference(bytes: &[u8]) -> PageRef {
     PageRef { number: u64_at(bytes, 8), birth: u64_at(bytes, 16), span: u32_at(bytes, 24) }
 }
 
 /// The kind of a page that was verified, or made here.
+#[inline]
 pub fn kind(bytes: &[u8]) -> PageKind {
     kind_of(bytes).expect("kinds are checked when a page is loaded")
 }
 
 /// The kind of a page, if it has one.
+#[inline]
 pub fn kind_of(bytes: &[u8]) -> Option<PageKind> {
     PageKind::decode(bytes[7])
 }
@@ -285,14 +289,17 @@ pub fn checksum(bytes: &[u8]) -> u32 {
     crc32fast::hash(&bytes[4..])
 }
 
+#[inline]
 pub(super) fn u16_at(bytes: &[u8], at: usize) -> u16 {
     u16::from_le_bytes(bytes[at..at + 2].try_into().expect("two bytes"))
 }
 
+#[inline]
 pub(super) fn u32_at(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"))
 }
 
+#[inline]
 pub(super) fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"))
 }

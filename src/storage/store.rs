@@ -294,6 +294,10 @@ impl Store {
             Ok(done) => {
                 assert_eq!(done.meta, flight.meta, "the checkpoint that ends is the one begun");
                 self.draft.space.drawn_durable();
+                // What commits replaced before it was written stayed in memory for the checkpoint alone.
+                for page in flight.pages.iter().filter(|page| !self.draft.space.is_live(*page)) {
+                    self.draft.cache.let_go(page);
+                }
                 let before = std::mem::replace(&mut self.durable, flight.meta);
                 let free_pages = self.draft.space.free_pages();
                 self.draft.release(before.root.txn);

@@ -191,13 +191,27 @@ fn the_edge_is_known_after_two_appends_until_one_of_its_pages_is_given_up() {
         let key = format!("{nth:09}");
         btree::replace(draft, &mut tree, key.as_bytes(), Body::Bytes(&[7; 100]), |_, _| Ok(true))
             .unwrap();
-        unknown += u32::from(draft.edge.is_none_or(|edge| tree.root != Some(edge.root)));
+        unknown += u32::from(draft.edges.under(tree.root.unwrap()).is_none());
     }
     assert!(unknown < 2_000, "{unknown} of 20000 appends left no edge behind");
-    let leaf = draft.edge.expect("the last append did not split").leaf;
+    let root = tree.root.unwrap();
+    let leaf = draft.edges.under(root).expect("the last append did not split").leaf;
     assert!(btree::remove(draft, &mut tree, b"000000000").unwrap());
-    assert_eq!(draft.edge.map(|edge| edge.leaf), Some(leaf), "a change far from it");
+    assert_eq!(draft.edges.under(root).map(|edge| edge.leaf), Some(leaf), "a change far from it");
     btree::clear(draft, &mut tree).unwrap();
-    assert!(draft.edge.is_none());
+    assert!(draft.edges.under(root).is_none());
+    draft.roll_back();
+}
+
+#[test]
+fn two_trees_that_are_appended_to_in_turns_keep_their_edges() {
+    let mut store = open(&MemDisk::new()).unwrap();
+    store.draft.begin(0);
+    let (draft, mut trees) = (&mut store.draft, [Tree::default(); 2]);
+    for nth in 0..8_u8 {
+        let tree = &mut trees[usize::from(nth % 2)];
+        btree::replace(draft, tree, &[nth], Body::Bytes(b"value"), |_, _| Ok(true)).unwrap();
+    }
+    assert!(trees.iter().all(|tree| draft.edges.under(tree.root.unwrap()).is_some()));
     draft.roll_back();
 }

@@ -110,8 +110,22 @@ fn memory_is_made_ahead_of_steady_commits_and_not_behind_a_load() {
     keys.iter().for_each(|key| put_all(&mut store, [(&key[..], &[2; 100][..])]));
     let dirty_bytes = store.stats().dirty_bytes;
     checkpoint(&mut store).unwrap();
-    let prepared_bytes = store.pager.cache().prepared_frames() as usize * PAGE_BYTES;
-    assert_eq!(prepared_bytes as u64, dirty_bytes);
+    let prepared = u64::from(store.pager.cache().prepared_frames());
+    assert!(prepared > 0);
+    assert_eq!(prepared, dirty_bytes / PAGE_BYTES as u64 / 8);
+}
+
+#[test]
+fn pages_that_were_replaced_beside_their_checkpoint_leave_memory_with_its_end() {
+    let mut store = open(&MemDisk::new()).unwrap();
+    put_all(&mut store, [(&b"key"[..], &b"old"[..])]);
+    let (old, leaf) = (store.snapshot(), store.root().tree(T).root.unwrap());
+    let begun = store.begin_checkpoint().unwrap().unwrap();
+    put_all(&mut store, [(&b"key"[..], &b"new"[..])]);
+    assert!(store.draft.cache.frame(leaf).is_some());
+    store.finish_checkpoint(begun.write()).unwrap();
+    assert_eq!(store.draft.cache.frame(leaf), None);
+    assert_eq!(old.get(T, b"key").unwrap().unwrap(), b"old"[..], "the file has it");
 }
 
 #[test]
