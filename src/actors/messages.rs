@@ -9,6 +9,7 @@ mod backup;
 pub mod inside;
 pub mod replica;
 mod security;
+mod service;
 mod state;
 mod view;
 mod watch;
@@ -20,9 +21,11 @@ use std::time::Duration;
 use actix::prelude::*;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch::Receiver;
+use tokio::time::Instant;
 
 pub use self::backup::{Backup, Chunks, EtcdFile, TakeBackup, TakeEtcdFile};
 pub use self::security::Security;
+pub use self::service::Service;
 pub use self::state::NodeState;
 pub use self::view::{
     ChangeId, ChangeKind, History, KeyValue, LeaseKeys, Leases, NotKept, Scan, Version, View,
@@ -36,8 +39,8 @@ use crate::types::{
 /// Where requests from outside enter the node. Cheap to clone, usable from any thread.
 #[derive(Clone)]
 pub struct Gateway {
-    pub write: Recipient<Write>,
-    pub read: Recipient<Read>,
+    pub write: Service<Write>,
+    pub read: Service<Read>,
     pub status: Recipient<GetStatus>,
     pub members: Recipient<GetMembers>,
     pub join: Recipient<Join>,
@@ -141,6 +144,8 @@ pub struct Write {
 pub enum Consistency {
     /// Sees every write acknowledged before the read began (a read index, Raft dissertation 6.4).
     Linearizable,
+    /// The same, of a read that began when its request arrived, a moment ago.
+    AsOf { arrived: Instant },
     /// The same without asking anybody, where this node leads and its lease holds, by its clock (`raft::read`); else as
     /// [`Consistency::Linearizable`].
     Lease,

@@ -45,9 +45,11 @@ use super::raft::context::{self, RaftTiming};
 use super::raft::freshness::Freshness;
 use super::raft::members::admin::Admin;
 use super::raft::members::hindrance::Hindrance;
+use super::raft::read::rounds::Rounds;
 use super::raft::replication::peers::Peers;
 use super::raft::replication::reach::Reach;
 use super::raft::serve::PeerService;
+use super::raft::services;
 use super::raft::timing::clock::LogClock;
 use super::replica::ReplicaActor;
 use super::scrub::{CurrentLog, ScrubActor};
@@ -267,11 +269,13 @@ impl Node {
             })
         };
 
+        let (rounds, waiting_reads) = Rounds::new();
         let context = Arc::new(context::Context {
             timing: options.timing,
             retention: options.retention,
             raft: ArcSwapOption::empty(),
             peers: Peers::new(dialer),
+            rounds,
             identity,
             storage: storage.clone(),
             reader,
@@ -292,6 +296,7 @@ impl Node {
             reach: Reach::default(),
             elected_ms: AtomicU64::new(0),
         });
+        spawner.spawn(waiting_reads.serve(context.clone()));
         let raft = {
             let (context, spawner) = (context.clone(), spawner.clone());
             let log_actor = log_actor.clone();
@@ -339,7 +344,6 @@ impl Node {
         let here = context.clone();
         let service = PeerService {
             context,
-            read_index: raft.clone().recipient(),
             invitation: raft.clone().recipient(),
             removal: raft.clone().recipient(),
             way_back: raft.clone().recipient(),
@@ -366,8 +370,8 @@ impl Node {
         spawner.spawn(answerer.run(listener));
 
         let gateway = Gateway {
-            write: raft.clone().recipient(),
-            read: raft.clone().recipient(),
+            write: services::writes(&here, &raft),
+            read: services::reads(&here, &raft),
             status: raft.clone().recipient(),
             members: raft.clone().recipient(),
             join: membership.clone().recipient(),

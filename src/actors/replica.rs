@@ -43,7 +43,7 @@ use super::messages::inside::Close;
 use super::messages::replica::{
     AddReplica, AwaitVersion, DataDigest, Exchange, GetDigest, GetLives, GetReplicas, Leave, Mode,
 };
-use super::messages::{RequestError, Write};
+use super::messages::{RequestError, Service, Write};
 use super::peer::handshake::Secret;
 use crate::env::{Clock, Random};
 use crate::eventual::step::{Carried, Conflict, Knowledge, Step, Stepped};
@@ -96,7 +96,7 @@ pub struct ReplicaEnvironment {
     pub reader: KvReader,
     /// Wakes whoever waits for a newer state.
     pub applied: watch::Receiver<u64>,
-    pub write: Recipient<Write>,
+    pub write: Service<Write>,
     pub courier: Arc<dyn Courier>,
     pub clock: Arc<dyn Clock>,
     pub random: Arc<dyn Random>,

@@ -84,15 +84,17 @@ impl At {
                 At::Preface(seen) if *seen + 1 < PREFACE.len() => (At::Preface(*seen + 1), 1),
                 At::Preface(_) => (At::frame(), 1),
                 At::Header(header, seen) => {
-                    header[*seen] = bytes[0];
+                    let taken = bytes.len().min(FRAME_HEADER_BYTES - *seen);
+                    header[*seen..][..taken].copy_from_slice(&bytes[..taken]);
                     let len_bytes = u32::from_be_bytes([0, header[0], header[1], header[2]]);
-                    match *seen + 1 < FRAME_HEADER_BYTES {
-                        true => (At::Header(*header, *seen + 1), 1),
+                    let next = match *seen + taken < FRAME_HEADER_BYTES {
+                        true => At::Header(*header, *seen + taken),
                         false if header[3] == HEADERS => {
-                            (At::Headers(len_bytes as usize, Default::default()), 1)
+                            At::Headers(len_bytes as usize, Default::default())
                         }
-                        false => (At::Frame(len_bytes as usize), 1),
-                    }
+                        false => At::Frame(len_bytes as usize),
+                    };
+                    (next, taken)
                 }
                 At::Frame(0) | At::Headers(0, _) => (At::frame(), 0),
                 At::Frame(left) => {
@@ -100,8 +102,9 @@ impl At {
                     (At::Frame(*left - taken), taken)
                 }
                 At::Headers(left, found) => {
-                    bytes[0] |= look(bytes[0], found);
-                    (At::Headers(*left - 1, *found), 1)
+                    let taken = bytes.len().min(*left);
+                    bytes[..taken].iter_mut().for_each(|byte| *byte |= look(*byte, found));
+                    (At::Headers(*left - taken, *found), taken)
                 }
             };
             *self = next;

@@ -23,6 +23,7 @@ pub struct Call {
     pub etcd: Arc<Etcd>,
     /// Where its client is.
     pub from: IpAddr,
+    arrived: Instant,
     /// When the client has left, or the node gives up.
     pub deadline: Instant,
     longest: Duration,
@@ -36,17 +37,23 @@ pub struct Call {
 
 impl Call {
     /// A call that has as much time as its client gives it, and at most the longest.
-    pub fn new(etcd: Arc<Etcd>, from: IpAddr, headers: &HeaderMap, longest: Duration) -> Arc<Call> {
+    pub fn new(
+        etcd: Arc<Etcd>,
+        from: IpAddr,
+        headers: &HeaderMap,
+        arrived: Instant,
+        longest: Duration,
+    ) -> Arc<Call> {
         let timeout = headers.get("grpc-timeout").and_then(|it| grpc_timeout(it.to_str().ok()?));
         let hold = Mutex::new(etcd.frontend.admission.hold());
-        let deadline = Instant::now() + timeout.unwrap_or(longest).min(longest);
+        let deadline = arrived + timeout.unwrap_or(longest).min(longest);
         let (kept_bytes, key) = (AtomicUsize::new(0), OnceLock::new());
-        Arc::new(Call { etcd, from, deadline, longest, hold, kept_bytes, key })
+        Arc::new(Call { etcd, from, arrived, deadline, longest, hold, kept_bytes, key })
     }
 
     /// The next question of the same conversation, with a time of its own.
     pub fn next(&self) -> Arc<Call> {
-        Call::new(self.etcd.clone(), self.from, &HeaderMap::new(), self.longest)
+        Call::new(self.etcd.clone(), self.from, &HeaderMap::new(), Instant::now(), self.longest)
     }
 
     pub fn frontend(&self) -> &Frontend {
@@ -101,11 +108,24 @@ impl Call {
 
     /// A state to read from: the newest there is anywhere, or that of this node.
     pub async fn read(&self, is_serializable: bool) -> Result<(ReadView, Permit), Status> {
+        self.read_as_of(Instant::now(), is_serializable).await
+    }
+
+    /// The same for a call that only reads: the newest state when it arrived will do.
+    pub async fn read_once(&self, is_serializable: bool) -> Result<(ReadView, Permit), Status> {
+        self.read_as_of(self.arrived, is_serializable).await
+    }
+
+    async fn read_as_of(
+        &self,
+        arrived: Instant,
+        is_serializable: bool,
+    ) -> Result<(ReadView, Permit), Status> {
         // A store that has not begun has no revision to tell: 0 is none to clients. It has one in a moment.
         let is_serializable = is_serializable && self.state().revision > 0;
         let consistency = match is_serializable {
             true => Consistency::Stale { max_stale: None },
-            false => Consistency::Linearizable,
+            false => Consistency::AsOf { arrived },
         };
         let (question, permit) = self.question(consistency).await?;
         node::read(question, permit, self.frontend()).await.map_err(error::of_node)

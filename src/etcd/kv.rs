@@ -54,7 +54,8 @@ pub async fn put(request: PutRequest, call: Arc<Call>) -> Result<PutResponse, St
                 outcome => Err(not_written(outcome)),
             }
         }
-        part => Answer::to_write(part, &call).await?.put(&request).await,
+        // In a box, so that a plain put does not carry its room.
+        part => Box::pin(async { Answer::to_write(part, &call).await?.put(&request).await }).await,
     }
 }
 

@@ -43,13 +43,13 @@ pub struct Client {
     pub cut: Notify,
 }
 
-/// Answers a request.
+/// Answers a request whose head was read at a time.
 pub async fn serve(
     request: Request<Incoming>,
+    started: Instant,
     client: Arc<Client>,
     etcd: Arc<Etcd>,
 ) -> Response<Body> {
-    let started = Instant::now();
     let frontend = etcd.frontend.clone();
     let _in_flight = InFlight::new(&frontend.metrics.http_in_flight);
     let endpoint = Endpoint::of(request.version(), request.uri().path());
@@ -57,7 +57,7 @@ pub async fn serve(
     let given = request.headers().get(&REQUEST_ID).and_then(|id| id.to_str().ok());
     let current = Current::new(given, &frontend.ids);
     let longest = endpoint.longest(&frontend.options);
-    let call = Call::new(etcd, client.address.ip(), request.headers(), longest);
+    let call = Call::new(etcd, client.address.ip(), request.headers(), started, longest);
     let method = if *request.method() == Method::GET { "GET" } else { "POST" };
 
     let answering = current.clone().scope(answer(request, endpoint, &client, call.clone()));

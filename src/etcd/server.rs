@@ -20,7 +20,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Runtime;
 use tokio::sync::{Notify, Semaphore, oneshot};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::Etcd;
 use super::authority::Mended;
@@ -165,6 +165,7 @@ async fn converse(
     builder
         .http2()
         .timer(TokioTimer::new())
+        .auto_date_header(false)
         .max_concurrent_streams(MAX_STREAMS)
         .max_pending_accept_reset_streams(MAX_PENDING_RESETS)
         .max_header_list_size(u32::try_from(options.limits.max_header_bytes).unwrap_or(u32::MAX))
@@ -172,7 +173,8 @@ async fn converse(
         .keep_alive_timeout(options.stall_timeout);
     let answer = service_fn(|request| {
         // In a box, it is gone when the reply begins, which may go on for days.
-        let answered = Box::pin(route::serve(request, client.clone(), etcd.clone()));
+        let answered =
+            Box::pin(route::serve(request, Instant::now(), client.clone(), etcd.clone()));
         async { Ok::<_, Infallible>(answered.await) }
     });
     let connection = watcher

@@ -79,7 +79,7 @@ impl<'a> Answer<'a> {
 
     /// Reads the newest state there is anywhere, or that of this node.
     pub async fn to_read(is_serializable: bool, call: &'a Call) -> Result<Answer<'a>, Status> {
-        let state = call.read(is_serializable).await?;
+        let state = call.read_once(is_serializable).await?;
         let path = TxnPath { before: state.0.view.revision(), ..TxnPath::default() };
         Ok(Answer::new(false, path, Some(state), call))
     }
@@ -210,7 +210,7 @@ impl<'a> Answer<'a> {
     /// This node's state, which has what was written.
     async fn state(&mut self) -> Result<ReadView, Status> {
         if self.state.is_none() {
-            self.state = Some(self.call.read_since(self.revision).await?);
+            self.state = Some(Box::pin(self.call.read_since(self.revision)).await?);
         }
         Ok(self.state.as_ref().expect("it was just read").0.clone())
     }

@@ -104,7 +104,11 @@ impl Admission {
         limit: &'static str,
         until: Instant,
     ) -> Result<Permit, Refusal> {
-        match timeout_at(until, semaphore.clone().acquire_owned()).await {
+        // Those who wait have taken what is free, so nobody passes them.
+        if let Ok(permit) = semaphore.clone().try_acquire_owned() {
+            return Ok(permit);
+        }
+        match Box::pin(timeout_at(until, semaphore.clone().acquire_owned())).await {
             Ok(Ok(permit)) => Ok(permit),
             _ => Err(self.full(limit)),
         }

@@ -81,7 +81,7 @@ pub async fn enter<'a>(
     if needs == Needs::Nothing || is_open(state) {
         return Ok(());
     }
-    let signed = Arc::new(credentials::who(shown(), state).await?);
+    let signed = Arc::new(Box::pin(credentials::who(shown(), state)).await?);
     trace::note_caller(signed.clone());
     let may = May { access: state.security.access(), signed };
     let (is_allowed, right) = match needs {

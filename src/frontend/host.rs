@@ -37,7 +37,7 @@ pub async fn check(
     }
     for host in named.into_iter().map(host_of) {
         let is_known = is_private(host) || state.options.hosts.iter().any(|known| known.is(host));
-        if !is_known && !is_advertised(host, state).await {
+        if !is_known && !Box::pin(is_advertised(host, state)).await {
             return Err(Refusal::UnknownHost(format!(
                 "this node is not known as {host}; add the name to http_hosts if it is, or ask it by its address"
             )));

@@ -43,7 +43,17 @@ where
     T: Send + 'static,
     H: Send + 'static,
 {
-    let answer = Box::pin(tokio::time::timeout(timeout + GRACE, recipient.send(message)));
+    wait(recipient.send(message), timeout, held, lost).await
+}
+
+/// The same for the answer to a message that was sent.
+async fn wait<T: Send + 'static, H: Send + 'static>(
+    answer: impl Future<Output = Result<Result<T, RequestError>, MailboxError>> + Send + 'static,
+    timeout: Duration,
+    held: H,
+    lost: fn(String) -> RequestError,
+) -> Result<(T, H), RequestError> {
+    let answer = Box::pin(tokio::time::timeout(timeout + GRACE, answer));
     let mut question = guard((answer, held), |(answer, held)| {
         tokio::spawn(async move {
             let _ = answer.await;
@@ -88,7 +98,7 @@ pub async fn write(
         let message =
             Write { operation: allowed, request_id: own, timeout, forward, trace: trace::id() };
         let (outcome, back) =
-            ask(&state.gateway.write, message, timeout, held, lost_change).await?;
+            wait(state.gateway.write.send(message), timeout, held, lost_change).await?;
         held = back;
         if outcome != Outcome::Outdated {
             return Ok(outcome);
@@ -124,7 +134,7 @@ pub async fn read_all(
     permit: Permit,
     state: &Frontend,
 ) -> Result<(ReadView, Permit), RequestError> {
-    ask(&state.gateway.read, question, question.timeout, permit, lost_read).await
+    wait(state.gateway.read.send(question), question.timeout, permit, lost_read).await
 }
 
 /// Waits until this node has applied what was acknowledged before.
@@ -132,7 +142,7 @@ pub async fn catch_up(state: &Frontend) -> Result<(), Refusal> {
     let timeout = state.options.barrier_timeout;
     let question = Read { consistency: Consistency::Linearizable, timeout, forward: true };
     let permit = state.admission.read()?;
-    let view = ask(&state.gateway.read, question, timeout, permit, lost_read).await;
+    let view = read_all(question, permit, state).await;
     Ok(view.map(drop)?)
 }
 

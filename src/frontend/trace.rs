@@ -6,6 +6,7 @@
 //!
 //! What belongs to a request is found through the task that answers it, so that no handler has to pass it on.
 
+use std::fmt::Write;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -24,18 +25,22 @@ tokio::task_local! {
 /// Makes the ids of requests that bring none: unique in this process by a counter, among processes by a number that
 /// was drawn at its start.
 pub struct Ids {
-    base: u64,
+    /// The drawn number, spelt.
+    base: String,
     last: AtomicU64,
 }
 
 impl Ids {
     pub fn new(base: u64) -> Ids {
-        Ids { base, last: AtomicU64::new(0) }
+        Ids { base: format!("{base:016x}-"), last: AtomicU64::new(0) }
     }
 
     fn next(&self) -> Arc<str> {
         let nth = self.last.fetch_add(1, Ordering::Relaxed) + 1;
-        format!("{:016x}-{nth:x}", self.base).into()
+        let mut id = String::with_capacity(2 * self.base.len());
+        id.push_str(&self.base);
+        write!(id, "{nth:x}").expect("a string takes every write");
+        id.into()
     }
 }
 
@@ -93,8 +98,8 @@ impl Current {
     }
 
     /// Answers the request as this one.
-    pub async fn scope<F: Future>(self: Arc<Current>, answer: F) -> F::Output {
-        CURRENT.scope(self, answer).await
+    pub fn scope<F: Future>(self: Arc<Current>, answer: F) -> impl Future<Output = F::Output> {
+        CURRENT.scope(self, answer)
     }
 }
 

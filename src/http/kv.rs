@@ -25,7 +25,7 @@ use crate::types::{Condition, End, Key, Lifetime, NotOwner, Operation, Outcome, 
 pub async fn get(request: &HttpRequest, in_path: Option<&str>, state: &State) -> Answer {
     let (key, params) = parse(request, in_path, READ_KEY)?;
     if params.flag("history")? {
-        return past::history(&key, &params, request, state).await;
+        return Box::pin(past::history(&key, &params, request, state)).await;
     }
     if params.has("limit") {
         return Err(Problem::parameter("limit", "goes with history=true, or with a range"));

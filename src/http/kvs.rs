@@ -110,9 +110,11 @@ pub async fn answer(
         }
     }
     Some(match resource? {
-        Resource::Value(raw) => value(raw, replicas, request, body, state).await,
-        Resource::Members(rest) => members::answer(rest, replicas, request, body, state).await,
-        Resource::Health => members::health(replicas, state).await,
+        Resource::Value(raw) => Box::pin(value(raw, replicas, request, body, state)).await,
+        Resource::Members(rest) => {
+            Box::pin(members::answer(rest, replicas, request, body, state)).await
+        }
+        Resource::Health => Box::pin(members::health(replicas, state)).await,
         Resource::Ready => Err(check_ready(replicas).err()?),
         // Other methods are refused as everywhere.
         Resource::Document if [Method::GET, Method::HEAD].contains(method) => Ok(document()),

@@ -48,6 +48,9 @@ const ALWAYS: [(HeaderName, HeaderValue); 4] = [
     (header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
 ];
 
+/// Headers that the reply to a read has beside these.
+const USUAL_HEADERS: usize = 6;
+
 /// Status, headers and body of a reply.
 pub struct Reply {
     status: StatusCode,
@@ -67,13 +70,9 @@ enum Content {
 
 impl Reply {
     pub fn new(status: StatusCode, media_type: &'static str, body: impl Into<Bytes>) -> Reply {
-        Reply {
-            status,
-            headers: vec![(header::CONTENT_TYPE, HeaderValue::from_static(media_type))],
-            body: Content::Bytes(body.into()),
-            hold: None,
-            is_last: false,
-        }
+        let mut headers = Vec::with_capacity(USUAL_HEADERS);
+        headers.push((header::CONTENT_TYPE, HeaderValue::from_static(media_type)));
+        Reply { status, headers, body: Content::Bytes(body.into()), hold: None, is_last: false }
     }
 
     /// An answer that comes in pieces.

@@ -141,7 +141,7 @@ async fn other_api(
     state: &State,
 ) -> Option<Answer> {
     let replicas = state.gateway.replica.as_ref()?;
-    Box::pin(kvs::answer(path, replicas, request, body, state)).await
+    kvs::answer(path, replicas, request, body, state).await
 }
 
 async fn answer(
@@ -165,29 +165,30 @@ async fn answer(
     // What the path says of a lease; only paths that do are asked for one.
     let id = rest.unwrap_or_default();
     let is_range = rest.is_none() && scan::is_asked(request);
+    // A future is moved several times, and is as large as its largest arm: all but the most frequent are in boxes.
     match operation.endpoint {
         Endpoint::Plain(_, handler) => {
             let params = Params::parse(request.uri().query(), operation.parameters)?;
             handler(params, request, state).await
         }
-        Endpoint::Read if is_range => scan::get(request, state).await,
+        Endpoint::Read if is_range => Box::pin(scan::get(request, state)).await,
         Endpoint::Read => kv::get(request, rest, state).await,
         Endpoint::Put => kv::put(request, rest, body, state).await,
-        Endpoint::Delete if is_range => scan::delete(request, state).await,
-        Endpoint::Delete => kv::delete(request, rest, state).await,
-        Endpoint::Txn => txn::post(request, body, state).await,
-        Endpoint::Leases => leases::list(request, state).await,
-        Endpoint::Grant => leases::grant(request, body, state).await,
-        Endpoint::Lease => leases::show(request, id, state).await,
-        Endpoint::Revoke => leases::revoke(request, id, state).await,
-        Endpoint::KeepAlive => leases::keep_alive(request, id, state).await,
-        Endpoint::Watch => watch::get(request, state).await,
-        Endpoint::Join => cluster::join(request, body, state).await,
-        Endpoint::Remove => cluster::remove(request, body, state).await,
-        Endpoint::Transfer => cluster::transfer(request, body, state).await,
-        Endpoint::SetLogLevel => log_level::put(request, body, state).await,
-        Endpoint::Login => users::login(request, body, state).await,
-        Endpoint::ChangeAccess => users::change(request, body, state).await,
+        Endpoint::Delete if is_range => Box::pin(scan::delete(request, state)).await,
+        Endpoint::Delete => Box::pin(kv::delete(request, rest, state)).await,
+        Endpoint::Txn => Box::pin(txn::post(request, body, state)).await,
+        Endpoint::Leases => Box::pin(leases::list(request, state)).await,
+        Endpoint::Grant => Box::pin(leases::grant(request, body, state)).await,
+        Endpoint::Lease => Box::pin(leases::show(request, id, state)).await,
+        Endpoint::Revoke => Box::pin(leases::revoke(request, id, state)).await,
+        Endpoint::KeepAlive => Box::pin(leases::keep_alive(request, id, state)).await,
+        Endpoint::Watch => Box::pin(watch::get(request, state)).await,
+        Endpoint::Join => Box::pin(cluster::join(request, body, state)).await,
+        Endpoint::Remove => Box::pin(cluster::remove(request, body, state)).await,
+        Endpoint::Transfer => Box::pin(cluster::transfer(request, body, state)).await,
+        Endpoint::SetLogLevel => Box::pin(log_level::put(request, body, state)).await,
+        Endpoint::Login => Box::pin(users::login(request, body, state)).await,
+        Endpoint::ChangeAccess => Box::pin(users::change(request, body, state)).await,
     }
 }
 

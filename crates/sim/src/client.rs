@@ -8,8 +8,8 @@ use tokio::time::{Instant, sleep, timeout};
 use super::environment::raft_addr;
 use super::world::World;
 use conuredb::actors::messages::{
-    Consistency, GetMembers, GetStatus, Join, Member, Read, ReadView, Remove, RequestError, Status,
-    Transfer, Watch, Watching, Write,
+    Consistency, GetMembers, GetStatus, Join, Member, Read, ReadView, Remove, RequestError,
+    Service, Status, Transfer, Watch, Watching, Write,
 };
 use conuredb::types::{
     AskedBy, Caller, Condition, Judged, Key, Lifetime, Operation, Outcome, Record, RequestId,
@@ -38,7 +38,7 @@ fn lost() -> RequestError {
 /// Sends a message to a node that may die, or stand still, before it answers; waits twice what the node was
 /// given.
 async fn ask<M>(
-    recipient: Option<actix::Recipient<M>>,
+    recipient: Option<impl Into<Service<M>>>,
     message: M,
     limit: Duration,
 ) -> Option<M::Result>
@@ -46,7 +46,7 @@ where
     M: actix::Message + Send + 'static,
     M::Result: Send,
 {
-    timeout(limit * 2, recipient?.send(message)).await.ok()?.ok()
+    timeout(limit * 2, recipient?.into().send(message)).await.ok()?.ok()
 }
 
 pub fn key_of(key: &str) -> Key {

@@ -185,18 +185,18 @@ impl Link {
                 return Err(LinkError::Unreachable { address, reason: "queue is full".into() });
             }
         }
+        let closing = |address| LinkError::Lost { address, reason: "closing".into() };
         if let Some(decided) = decided {
             match timeout_at(queued_by, &mut answer).await {
-                Ok(Ok(result)) => return result,
+                Ok(answered) => return answered.unwrap_or_else(|_| Err(closing(address))),
                 Err(_) if !decided.swap(true, Ordering::AcqRel) => {
                     return Err(LinkError::TakenBack { address });
                 }
-                _ => {}
+                Err(_) => {}
             }
         }
         match timeout_at(deadline, answer).await {
-            Ok(Ok(result)) => result,
-            Ok(Err(_)) => Err(LinkError::Lost { address, reason: "closing".into() }),
+            Ok(answered) => answered.unwrap_or_else(|_| Err(closing(address))),
             Err(_) => {
                 self.stalled.notify_one();
                 Err(LinkError::Lost { address, reason: "out of time".into() })

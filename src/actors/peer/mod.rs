@@ -59,6 +59,11 @@ impl Spawner {
         });
     }
 
+    /// Whether the node's tasks were ended.
+    pub fn has_ended(&self) -> bool {
+        self.ended.has_changed().is_err()
+    }
+
     /// The runtime itself, for work that must outlive or precede the node's tasks.
     pub fn runtime(&self) -> &tokio::runtime::Handle {
         &self.runtime

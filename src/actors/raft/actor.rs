@@ -1,7 +1,7 @@
 //! The Raft actor: owns the running Raft and this node's place in a cluster.
 //!
 //! Requests are carried out by [`super::write`] and [`super::read`] in futures that share the
-//! [`Context`]; the actor itself holds what must change in one place: the read rounds, the identity, and the
+//! [`Context`]; the actor itself holds what must change in one place: the identity, and the
 //! life cycle below.
 //!
 //! ```text
@@ -33,7 +33,6 @@ use super::log_store::LogStore;
 use super::members::admin::Admin;
 use super::members::{level, removal};
 use super::purge::CatchUps;
-use super::read::{self, Rounds};
 use super::replication::network::NetworkFactory;
 use super::replication::pipeline::Signals;
 use super::rpc::MemberStanding;
@@ -41,17 +40,14 @@ use super::serve::AcceptInvitation;
 use super::state_machine::StateMachine;
 use super::timing::{clocks, expiry, retention};
 use super::types::Raft;
-use super::{watch as watcher, write};
+use super::watch as watcher;
 use crate::actors::log::LogActor;
 use crate::actors::messages::inside::{Close, WipeLog, WipeStore};
-use crate::actors::messages::{GetMembers, GetStatus, RequestError, Write};
+use crate::actors::messages::{GetMembers, GetStatus, RequestError};
 use crate::actors::peer::Spawner;
 use crate::actors::place::Place;
-use crate::actors::storage::Ahead;
-use crate::metrics::InFlight;
-use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::identity::{Identity, Standing};
-use crate::types::{ClusterId, NodeId, Outcome};
+use crate::types::{ClusterId, NodeId};
 
 /// How long a closing leader waits for another to take over.
 const HAND_OVER_LIMIT: Duration = Duration::from_secs(2);
@@ -71,7 +67,6 @@ pub struct RaftActor {
     pub place: Arc<Place>,
     pub spawner: Spawner,
     pub log_actor: Addr<LogActor>,
-    pub(super) rounds: Rounds,
     /// Held by whatever changes which Raft runs, so that two of them never share a log or a store.
     life: Arc<Mutex<()>>,
 }
@@ -83,14 +78,7 @@ impl RaftActor {
         spawner: Spawner,
         log_actor: Addr<LogActor>,
     ) -> RaftActor {
-        RaftActor {
-            context,
-            place,
-            spawner,
-            log_actor,
-            rounds: Rounds::default(),
-            life: Arc::default(),
-        }
+        RaftActor { context, place, spawner, log_actor, life: Arc::default() }
     }
 
     pub(super) fn parts(&self) -> Parts {
@@ -101,24 +89,6 @@ impl RaftActor {
             log_actor: self.log_actor.clone(),
             life: self.life.clone(),
         }
-    }
-
-    /// Begins a round for the reads that wait for one.
-    pub(super) fn begin_round(&mut self, ctx: &mut actix::Context<Self>) {
-        let readers = self.rounds.begin();
-        let round = read::round(self.context.clone()).into_actor(self);
-        ctx.spawn(round.map(move |result, actor, ctx| {
-            let late = match planted(PlantedBug::ReadRoundReused) {
-                true => actor.rounds.begin(),
-                false => Vec::new(),
-            };
-            for reader in readers.into_iter().chain(late) {
-                let _ = reader.send(result.clone());
-            }
-            if actor.rounds.end() {
-                actor.begin_round(ctx);
-            }
-        }));
     }
 }
 
@@ -164,8 +134,12 @@ impl Parts {
         let peers = self.context.peers.clone();
         let log_end = watch::Sender::new(log.state().last.map_or(0, |last| last.index + 1));
         let hurry_until = watch::Sender::new(Instant::now());
-        let signals =
-            Signals { log_end: log_end.subscribe(), hurry_until: hurry_until.subscribe() };
+        let turns = Arc::<Turns>::default();
+        let signals = Signals {
+            log_end: log_end.subscribe(),
+            hurry_until: hurry_until.subscribe(),
+            turns: turns.clone(),
+        };
         let catch_ups = CatchUps::default();
         let network = NetworkFactory::new(
             identity.node_id,
@@ -175,7 +149,6 @@ impl Parts {
             snapshot_bytes_per_second,
             self.context.departures.clone(),
         );
-        let turns = Arc::<Turns>::default();
         let log_store =
             LogStore::new((*log).clone(), self.log_actor.clone(), turns.clone(), log_end);
         if identity.standing == Standing::Founder {
@@ -351,20 +324,6 @@ impl Parts {
         self.place.change(|identity| identity.standing = Standing::Invited)?;
         self.start().await.map_err(failed)?;
         Ok(node_id)
-    }
-}
-
-impl Handler<Write> for RaftActor {
-    type Result = ResponseFuture<Result<Outcome, RequestError>>;
-
-    fn handle(&mut self, message: Write, _: &mut Self::Context) -> Self::Result {
-        let context = self.context.clone();
-        let held = InFlight::new(&context.metrics.raft_requests);
-        Box::pin(async move {
-            let _held = held;
-            let outcome = write::write(&context, message).await?;
-            Ok(Ahead(context.log_clock.ahead_ms()).outcome(outcome))
-        })
     }
 }
 

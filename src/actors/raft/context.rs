@@ -3,6 +3,8 @@
 //! Handlers run concurrently, so they hold an `Arc<Context>` and no reference to the actor. The running Raft
 //! can be absent (starting, being reset, closed); then every request says so.
 
+mod timing;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -15,10 +17,12 @@ use openraft::async_runtime::WatchReceiver;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
+pub use self::timing::RaftTiming;
 use super::batching::propose::Running;
 use super::freshness::Freshness;
 use super::leadership::departures::Departures;
 use super::members::hindrance::Hindrance;
+use super::read::rounds::Rounds;
 use super::replication::peers::Peers;
 use super::replication::reach::Reach;
 use super::timing::clock::LogClock;
@@ -34,55 +38,6 @@ use crate::storage::kv::KvReader;
 use crate::storage::log::Log;
 use crate::types::{EtcdState, NodeId, Retention};
 
-/// Timing of consensus.
-#[derive(Debug, Clone, Copy)]
-pub struct RaftTiming {
-    pub heartbeat_interval: Duration,
-    pub election_timeout_min: Duration,
-    pub election_timeout_max: Duration,
-    /// Applied entries after which a checkpoint is taken.
-    pub checkpoint_entries: u64,
-    /// Bytes of log after which a checkpoint is taken.
-    pub checkpoint_bytes: u64,
-    /// Entries kept behind the last checkpoint, for followers that lag a little.
-    pub keep_entries: u64,
-    /// How fast a snapshot is sent to a follower; 0 for as fast as it goes.
-    pub snapshot_bytes_per_second: u64,
-    /// By how much the clocks of two nodes may differ after the shortest election timeout; `None` where nobody has said, and
-    /// no read goes by the lease.
-    pub lease_clock_drift: Option<Duration>,
-}
-
-impl RaftTiming {
-    /// For how long after a quorum last acknowledged it a leader may take itself for one: openraft's leader
-    /// lease. Followers vote for another only after it.
-    pub fn leader_lease(&self) -> Duration {
-        self.election_timeout_max
-    }
-
-    /// For how long after it was sent what a quorum acknowledged a leader answers reads without asking.
-    pub fn lease_of_reads(&self) -> Option<Duration> {
-        Some(self.election_timeout_min.saturating_sub(self.lease_clock_drift?))
-    }
-
-    /// After how long a silence a follower takes its leader for lost. Others may have stood for election by then, and more
-    /// than once; that none was won says that no quorum is within reach.
-    pub fn leader_silence(&self) -> Duration {
-        self.election_timeout_max * 2
-    }
-
-    /// How long a request that nobody took goes on looking for a leader: several elections, of which the
-    /// first usually succeeds.
-    pub fn patience(&self) -> Duration {
-        self.election_timeout_max * 4
-    }
-
-    /// How long a request waits before it looks again where the leader is.
-    pub fn retry_pause(&self) -> Duration {
-        self.heartbeat_interval / 4
-    }
-}
-
 /// Shared by all handlers of a node's Raft actor.
 pub struct Context {
     pub timing: RaftTiming,
@@ -90,6 +45,7 @@ pub struct Context {
     pub retention: Retention,
     pub raft: ArcSwapOption<Running>,
     pub peers: Peers,
+    pub rounds: Rounds,
     pub identity: watch::Receiver<Identity>,
     pub storage: Addr<StorageActor>,
     pub reader: KvReader,
@@ -284,10 +240,10 @@ impl Context {
         self.reach.note_caller(info.node_id);
     }
 
-    /// Waits a moment for another leader to be known, at most until `deadline`.
+    /// Waits a moment for another leader to be known, at most until `deadline`. A node that has ended will know of none.
     pub async fn pause(&self, deadline: Instant) -> bool {
         let until = Instant::now() + self.timing.retry_pause();
-        if until >= deadline {
+        if until >= deadline || self.peers.dialer().spawner.has_ended() {
             return false;
         }
         sleep_until(until).await;

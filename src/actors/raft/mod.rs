@@ -4,7 +4,8 @@
 //! * [`types`]: how openraft's type parameters are filled;
 //! * [`log_store`], [`state_machine`]: its storage, over the log and the storage actor; `purge`: how much of the log may go;
 //! * [`context`]: what the handlers share;
-//! * [`mod@write`] and [`batching`], [`mod@read`] and [`freshness`]: the life of a PUT and of a GET; `pinned`: who asks for states;
+//! * [`mod@write`] and [`batching`], [`mod@read`] and [`freshness`]: the life of a PUT and of a GET; [`services`]: where they enter;
+//!   `pinned`: who asks for states;
 //! * [`rpc`], [`serve`]: what nodes ask each other, and who answers; [`replication`]: over which links;
 //! * [`watch`]: metrics, and when to take a checkpoint; [`timing`]: what ends by the time that passes;
 //! * `leadership`: who leads next; [`members`]: who takes part;
@@ -27,6 +28,7 @@ pub mod read;
 pub mod replication;
 pub mod rpc;
 pub mod serve;
+pub mod services;
 mod state;
 pub mod state_machine;
 pub mod timing;

@@ -4,85 +4,39 @@ use std::sync::Arc;
 
 use actix::prelude::*;
 use bytes::Bytes;
-use tokio::sync::oneshot;
 
 use super::actor::RaftActor;
-use super::read::{self, Pinned, Round};
-use super::serve::AskReadIndex;
+use super::context::Context;
+use super::read::{Pinned, read};
 use crate::actors::messages::{
-    Backup, Chunks, Consistency, EtcdFile, Read, ReadView, RequestError, TakeBackup, TakeEtcdFile,
-    View, name_of,
+    Backup, Chunks, EtcdFile, Read, ReadView, RequestError, TakeBackup, TakeEtcdFile, View, name_of,
 };
 use crate::actors::storage::{Ahead, HidingView, PinnedView};
-use crate::metrics::InFlight;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::backup::file;
 use crate::storage::bolt::write;
 use crate::storage::error::StorageError;
 
-fn closing<E>(_: E) -> RequestError {
-    RequestError::NotReady { reason: "this node is closing".into() }
-}
-
-impl RaftActor {
-    /// The state that a read asks for.
-    fn pinned(
-        &mut self,
-        read: Read,
-        ctx: &mut Context<RaftActor>,
-    ) -> impl Future<Output = Result<Pinned, RequestError>> + use<> {
-        let is_usual = read.consistency == Consistency::Linearizable && read.forward;
-        // The planted bug looks at the state before it asks.
-        let joined =
-            (is_usual && !planted(PlantedBug::AppliedNotAwaited)).then(|| self.join_round(ctx));
-        let own = ctx.address();
-        let ask = move || {
-            let asked = own.send(AskReadIndex);
-            async move { asked.await.unwrap_or_else(|error| Err(closing(error))) }
-        };
-        read::read(self.context.clone(), read, joined, ask)
+/// The state that a read asks for, as clients see it.
+pub async fn view(context: Arc<Context>, message: Read) -> Result<ReadView, RequestError> {
+    let Pinned { state, life, stale_for } = read(&context, message).await?;
+    let now_ms = context.log_ms().max(state.clock_ms());
+    let mut view: Arc<dyn View> = Arc::new(PinnedView(state));
+    if planted(PlantedBug::ExpiryByLocalClock) {
+        view = Arc::new(HidingView { view, now_ms });
     }
-
-    /// What the next round gives.
-    fn join_round(&mut self, ctx: &mut Context<RaftActor>) -> oneshot::Receiver<Round> {
-        let (reply, answer) = oneshot::channel();
-        if self.rounds.join(reply) {
-            self.begin_round(ctx);
-        }
-        answer
-    }
-}
-
-impl Handler<Read> for RaftActor {
-    type Result = ResponseFuture<Result<ReadView, RequestError>>;
-
-    fn handle(&mut self, message: Read, ctx: &mut Self::Context) -> Self::Result {
-        let context = self.context.clone();
-        let reading = self.pinned(message, ctx);
-        let held = InFlight::new(&context.metrics.raft_requests);
-        Box::pin(async move {
-            let _held = held;
-            let Pinned { state, life, stale_for } = reading.await?;
-            let now_ms = context.log_ms().max(state.clock_ms());
-            let mut view: Arc<dyn View> = Arc::new(PinnedView(state));
-            if planted(PlantedBug::ExpiryByLocalClock) {
-                view = Arc::new(HidingView { view, now_ms });
-            }
-            let ahead = Ahead(context.log_clock.ahead_ms());
-            let (view, now_ms) = (ahead.view(view), ahead.wall_ms(now_ms));
-            Ok(ReadView { view, life, stale_for, now_ms })
-        })
-    }
+    let ahead = Ahead(context.log_clock.ahead_ms());
+    let (view, now_ms) = (ahead.view(view), ahead.wall_ms(now_ms));
+    Ok(ReadView { view, life, stale_for, now_ms })
 }
 
 impl Handler<TakeBackup> for RaftActor {
     type Result = ResponseFuture<Result<Backup, RequestError>>;
 
-    fn handle(&mut self, message: TakeBackup, ctx: &mut Self::Context) -> Self::Result {
+    fn handle(&mut self, message: TakeBackup, _: &mut Self::Context) -> Self::Result {
         let context = self.context.clone();
-        let reading = self.pinned(message.of, ctx);
         Box::pin(async move {
-            let state = reading.await?.state;
+            let state = read(&context, message.of).await?.state;
             let (cluster_id, now_ms) =
                 (context.identity.borrow().cluster_id, context.clock.unix_ms());
             let mut backup = file::Backup::new(state, cluster_id, now_ms).ok_or_else(|| {
@@ -103,11 +57,11 @@ impl Handler<TakeBackup> for RaftActor {
 impl Handler<TakeEtcdFile> for RaftActor {
     type Result = ResponseFuture<Result<EtcdFile, RequestError>>;
 
-    fn handle(&mut self, message: TakeEtcdFile, ctx: &mut Self::Context) -> Self::Result {
+    fn handle(&mut self, message: TakeEtcdFile, _: &mut Self::Context) -> Self::Result {
         let TakeEtcdFile { of, trace } = message;
-        let reading = self.pinned(of, ctx);
+        let context = self.context.clone();
         Box::pin(async move {
-            let state = reading.await?.state;
+            let state = read(&context, of).await?.state;
             let (revision, request_id) = (state.revision(), name_of(&trace));
             log::info!("a snapshot for etcd of revision {revision} begins request_id={request_id}");
             let file: EtcdFile = Box::new(move || {
@@ -136,13 +90,4 @@ fn chunks(
         has_failed = chunk.is_err();
         Some(chunk.map_err(unreadable))
     }))
-}
-
-impl Handler<AskReadIndex> for RaftActor {
-    type Result = ResponseFuture<Round>;
-
-    fn handle(&mut self, _: AskReadIndex, ctx: &mut Self::Context) -> Self::Result {
-        let answer = self.join_round(ctx);
-        Box::pin(async move { answer.await.unwrap_or_else(|error| Err(closing(error))) })
-    }
 }

@@ -2,9 +2,7 @@
 //!
 //! A read needs a log index that was committed when the read began, confirmed by a leader that a quorum
 //! still follows; it then waits until this node has applied that far and reads its own state. One
-//! round serves many reads: those that arrive while a round is under way share the next one, never the
-//! current one, which may have begun before they did. A follower's round is one question to the
-//! leader, whose own rounds are shared in turn.
+//! round serves many reads ([`rounds`]), and mostly asks no more voters than it has to ([`quorum`]).
 //!
 //! A read that asks for it is spared the round where the leader's lease holds (dissertation, section 6.4.1). From when it
 //! sent what a quorum acknowledged last, no other can lead before the shortest election timeout has passed: a node that
@@ -13,110 +11,28 @@
 //! what clocks may differ in that time, as the operator says (`raft.lease_clock_drift`). A leader that hands over
 //! answers none of these any more.
 
-use std::sync::Arc;
+pub mod quorum;
+pub mod rounds;
+
 use std::time::Duration;
 
+use openraft::LinearizerOption;
 use openraft::async_runtime::WatchReceiver;
-use openraft::errors::{LinearizableReadError, RaftError};
-use openraft::{LinearizerOption, ReadPolicy};
-use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
-use super::batching::propose::Running;
 use super::context::{Context, DAMAGED};
-use super::replication::peers::{Lane, PeerError};
-use super::rpc::{Request, Response};
-use super::types::Raft;
+use super::types::{Raft, log_id};
 use crate::actors::messages::{Consistency, Read, RequestError};
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::kv::KvSnapshot;
-
-/// What a round gives: a log index, or why there is none (and whether to try again).
-pub type Round = Result<u64, RequestError>;
-
-/// Reads waiting for a round. Lives in the actor; rounds run outside it.
-#[derive(Default)]
-pub struct Rounds {
-    waiting: Vec<oneshot::Sender<Round>>,
-    under_way: bool,
-}
-
-impl Rounds {
-    /// Adds a read to the next round. True when the caller has to start that round.
-    pub fn join(&mut self, reply: oneshot::Sender<Round>) -> bool {
-        self.waiting.push(reply);
-        !std::mem::replace(&mut self.under_way, true)
-    }
-
-    /// The reads that the round about to begin serves.
-    pub fn begin(&mut self) -> Vec<oneshot::Sender<Round>> {
-        std::mem::take(&mut self.waiting)
-    }
-
-    /// A round ended. True when another has to begin.
-    pub fn end(&mut self) -> bool {
-        self.under_way = !self.waiting.is_empty();
-        self.under_way
-    }
-}
-
-/// One round: asks a quorum here, or the leader there. Bounded by an election timeout, after which
-/// leadership is in doubt anyway.
-pub async fn round(context: Arc<Context>) -> Round {
-    let begun = Instant::now();
-    let round = ask(&context).await;
-    match &round {
-        Ok(_) => context.metrics.read_index.observe(begun.elapsed()),
-        Err(_) => {
-            context.metrics.read_indexes_failed.inc();
-        }
-    }
-    round
-}
-
-async fn ask(context: &Context) -> Round {
-    let raft = context.raft()?;
-    let limit = context.timing.election_timeout_max;
-    match context.leader(&raft) {
-        None => Err(no_leader("an election is under way, or no quorum is reachable")),
-        Some((leader, _)) if leader == context.own_id() => confirm(&raft, limit).await,
-        Some((leader, node)) => {
-            let request = Request::ReadIndex { timeout_ms: limit.as_millis() as u64 };
-            match context.peers.ask(leader, &node, Lane::Forward, &request, limit).await {
-                Ok(Response::ReadIndex { index }) => Ok(index),
-                Ok(_) => Err(no_leader(&PeerError::Mismatch.to_string())),
-                Err(error) => {
-                    if error.surely_unsent() {
-                        context.reach.doubt();
-                    }
-                    Err(no_leader(&error.to_string()))
-                }
-            }
-        }
-    }
-}
+use crate::types::LogId;
 
 fn no_leader(reason: &str) -> RequestError {
     RequestError::NoLeader { reason: reason.into() }
 }
 
-/// Has a quorum confirm that this node leads, and returns the index reads must wait for.
-pub(super) async fn confirm(raft: &Running, limit: Duration) -> Round {
-    if planted(PlantedBug::ReadWithoutQuorum) {
-        let committed = raft.metrics().borrow_watched().local_committed;
-        return Ok(committed.map_or(0, |id| id.index));
-    }
-    raft.hurry();
-    let confirmed = timeout(limit, raft.get_read_linearizer(ReadPolicy::ReadIndex)).await;
-    raft.hurry();
-    match confirmed {
-        Ok(Ok(linearizer)) => Ok(linearizer.read_log_id().index()),
-        Ok(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_)))) => {
-            Err(no_leader("leadership is changing"))
-        }
-        Ok(Err(error)) => Err(no_leader(&error.to_string())),
-        Err(_) => Err(no_leader("no quorum answered the leader in time")),
-    }
+fn closing<E>(_: E) -> RequestError {
+    RequestError::NotReady { reason: "this node is closing".into() }
 }
 
 /// The index that a read by the lease waits for; `None` where this node has no lease.
@@ -128,9 +44,15 @@ async fn leased(context: &Context) -> Option<u64> {
         let leads = metrics.current_leader == Some(metrics.id);
         return leads.then(|| metrics.local_committed.map_or(0, |id| id.index));
     }
-    let at_once = LinearizerOption::new(Some(lease), false).with_wait_timeout(Duration::ZERO);
+    acknowledged_within(&raft, lease).await.map(|id| id.index)
+}
+
+/// The entry that reads wait for, which is of this node's term, if it leads and a quorum has acknowledged that so lately.
+async fn acknowledged_within(raft: &Raft, age: Duration) -> Option<LogId> {
+    let at_once = LinearizerOption::new(Some(age), false).with_wait_timeout(Duration::ZERO);
     let linearizer = raft.get_read_linearizer(at_once).await.ok()?;
-    Some(linearizer.read_log_id().index())
+    let id = linearizer.read_log_id();
+    Some(log_id(id.log_id()))
 }
 
 /// A state to read from.
@@ -141,64 +63,39 @@ pub struct Pinned {
     pub stale_for: Option<Duration>,
 }
 
-/// Carries out a read that has joined a round if it needs one; `ask` joins another. A future is moved as often as
-/// it is handed on, so this one has only what most reads need, and the rest is made where it is called for.
-pub async fn read<F, Fut>(
-    context: Arc<Context>,
-    read: Read,
-    joined: Option<oneshot::Receiver<Round>>,
-    ask: F,
-) -> Result<Pinned, RequestError>
-where
-    F: Fn() -> Fut,
-    Fut: Future<Output = Round>,
-{
+/// Carries out a read: asks until a round gives an index, or it is of no use.
+pub async fn read(context: &Context, read: Read) -> Result<Pinned, RequestError> {
     if let Consistency::Stale { max_stale } = read.consistency {
-        return stale(&context, max_stale);
+        return stale(context, max_stale);
     }
-    let deadline = Instant::now() + read.timeout;
-    if let Some(answer) = joined
-        && let Ok(Ok(Ok(index))) = timeout_at(deadline, answer).await
-    {
-        wait_applied(&context, index, deadline).await?;
-        return Ok(pin(&context, None));
-    }
-    Box::pin(insist(context, read, deadline, ask)).await
-}
-
-/// Asks until a round gives an index, or it is of no use.
-async fn insist<F, Fut>(
-    context: Arc<Context>,
-    read: Read,
-    deadline: Instant,
-    ask: F,
-) -> Result<Pinned, RequestError>
-where
-    F: Fn() -> Fut,
-    Fut: Future<Output = Round>,
-{
-    let give_up = deadline.min(Instant::now() + context.timing.patience());
+    let begun = Instant::now();
+    let arrived = match read.consistency {
+        Consistency::AsOf { arrived } => arrived,
+        _ => begun,
+    };
+    let deadline = begun + read.timeout;
+    let give_up = deadline.min(begun + context.timing.patience());
     if read.consistency == Consistency::Lease
-        && let Some(index) = leased(&context).await
+        && let Some(index) = Box::pin(leased(context)).await
     {
-        wait_applied(&context, index, deadline).await?;
-        return Ok(pin(&context, None));
+        wait_applied(context, index, deadline).await?;
+        return Ok(pin(context, None));
     }
     // A planted bug: the state that is there, as if it were that of the index which the round will bring.
-    let early = planted(PlantedBug::AppliedNotAwaited).then(|| pin(&context, None));
+    let early = planted(PlantedBug::AppliedNotAwaited).then(|| pin(context, None));
     loop {
-        if let Ok(raft) = context.raft()
-            && !read.forward
+        if !read.forward
+            && let Ok(raft) = context.raft()
         {
-            refuse_unless_leader(&context, &raft)?;
+            refuse_unless_leader(context, &raft)?;
         }
-        match timeout_at(deadline, ask()).await {
+        match timeout_at(deadline, context.rounds.after(arrived)).await {
             Ok(Ok(index)) => {
                 if let Some(early) = early {
                     return Ok(early);
                 }
-                wait_applied(&context, index, deadline).await?;
-                return Ok(pin(&context, None));
+                wait_applied(context, index, deadline).await?;
+                return Ok(pin(context, None));
             }
             Ok(Err(error @ RequestError::NoLeader { .. })) => {
                 if !context.pause(give_up).await {
@@ -234,7 +131,7 @@ pub(super) async fn wait_applied(
     let waiting = Box::pin(applied.wait_for(|next| *next > index));
     match timeout_at(deadline, waiting).await {
         Ok(Ok(_)) => Ok(()),
-        Ok(Err(_)) => Err(RequestError::NotReady { reason: "this node is closing".into() }),
+        Ok(Err(error)) => Err(closing(error)),
         Err(_) => Err(RequestError::TimedOut {
             waiting_for: format!("this node to apply log index {index}"),
         }),

@@ -82,6 +82,8 @@ pub enum Request {
         leader: NodeId,
         vote: VoteRequest<TypeConfig>,
     },
+    /// Asks for the term of the vote in the node's log.
+    AskTerm,
 }
 
 /// The answer to the [`Request`] of the same name.
@@ -119,6 +121,7 @@ pub enum Response {
     Gone {
         last: Option<LogId>,
     },
+    Term(u64),
 }
 
 /// What a node knows of another's membership.

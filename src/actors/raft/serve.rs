@@ -13,7 +13,8 @@ use super::context::Context;
 use super::leadership::takeover;
 use super::members::callers;
 use super::members::removal::{NoteRemoval, NoteWayBack};
-use super::read::{Round, confirm};
+use super::read::quorum;
+use super::read::rounds::{Round, confirm};
 use super::replication::peers::Lane;
 use super::replication::transfer;
 use super::rpc::{MemberStanding, Request, Response};
@@ -27,11 +28,6 @@ use crate::types::{ClusterId, NodeId};
 /// No peer may keep a request alive for longer than this.
 const LONGEST_REQUEST: Duration = Duration::from_secs(60);
 
-/// Asks for a linearizable read index, by a round shared with others.
-#[derive(Message)]
-#[rtype(result = "Round")]
-pub struct AskReadIndex;
-
 /// Invites this node into a cluster. The answer is its incarnation there.
 #[derive(Message)]
 #[rtype(result = "Result<NodeId, RequestError>")]
@@ -42,10 +38,8 @@ pub struct AcceptInvitation {
 }
 
 /// Where the answering side passes requests on.
-#[derive(Clone)]
 pub struct PeerService {
     pub context: Arc<Context>,
-    pub read_index: Recipient<AskReadIndex>,
     pub invitation: Recipient<AcceptInvitation>,
     pub removal: Recipient<NoteRemoval>,
     pub way_back: Recipient<NoteWayBack>,
@@ -57,9 +51,10 @@ pub struct PeerService {
 impl PeerService {
     /// The function that the peer listener calls for every request.
     pub fn into_serve(self) -> Serve {
+        let service = Arc::new(self);
         Arc::new(
             move |info: PeerInfo, purpose: Purpose, payload: Bytes| -> BoxFuture<'static, Bytes> {
-                let service = self.clone();
+                let service = service.clone();
                 Box::pin(async move {
                     let response = match codec::decode::<Request>(&payload) {
                         Ok(request) => service.answer(&info, purpose, request).await,
@@ -186,6 +181,7 @@ impl PeerService {
             Request::AskLease => {
                 Ok(Response::Lease { reads: self.context.timing.lease_clock_drift.is_some() })
             }
+            Request::AskTerm => quorum::tell_term(&self.context),
             Request::AskGone { leader } => takeover::tell_gone(&self.context, leader).await,
             Request::Succeed { leader, vote } => {
                 self.keep_promises(false)?;
@@ -211,7 +207,8 @@ impl PeerService {
         let raft = self.context.raft()?;
         match self.context.leader(&raft) {
             Some((leader, _)) if leader == self.context.own_id() => {
-                self.read_index.send(AskReadIndex).await.map_err(closing)?
+                // The follower's reads wait until it hears that the index is committed.
+                self.context.rounds.next().await.inspect(|_| raft.hurry())
             }
             _ => Err(RequestError::NoLeader { reason: "the node asked does not lead".into() }),
         }

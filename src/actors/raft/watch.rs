@@ -5,6 +5,7 @@
 //! little room checkpoints come earlier, and on a full one as long as they hold anything new: what was deleted gives its
 //! room back by them.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,6 +32,8 @@ pub async fn follow(context: Arc<Context>, raft: Arc<Running>) {
     let mut leader: Option<NodeId> = None;
     let mut elected_in = None;
     let mut membership = None;
+    // Outlives the changes, of which each entry makes several.
+    let mut look = pin!(context.next_look(LOOK_EVERY));
     loop {
         {
             let now = changes.borrow_watched();
@@ -76,7 +79,10 @@ pub async fn follow(context: Arc<Context>, raft: Arc<Running>) {
         let has_ended = tokio::select! {
             biased;
             changed = changes.changed() => changed.is_err(),
-            () = context.next_look(LOOK_EVERY) => false,
+            () = &mut look => {
+                look.set(context.next_look(LOOK_EVERY));
+                false
+            }
         };
         if has_ended {
             break;

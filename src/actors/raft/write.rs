@@ -16,7 +16,7 @@ use super::types::PeerNode;
 use crate::actors::messages::{RequestError, Write, name_of};
 use crate::metrics::InFlight;
 use crate::planted_bugs::{PlantedBug, planted};
-use crate::types::{Command, Condition, NodeId, Operation, Outcome};
+use crate::types::{Command, Condition, FIRST_LEVEL, NodeId, Operation, Outcome};
 
 /// What became of one attempt.
 pub enum Attempt {
@@ -35,11 +35,13 @@ pub enum Attempt {
 
 /// Carries out a write from outside within its time.
 pub async fn write(context: &Context, write: Write) -> Result<Outcome, RequestError> {
-    let deadline = Instant::now() + write.timeout;
+    let begun = Instant::now();
+    let deadline = begun + write.timeout;
     // While nobody took it, its caller is better served by a certain "not applied" than by all of the wait.
-    let give_up = deadline.min(Instant::now() + context.timing.patience());
+    let give_up = deadline.min(begun + context.timing.patience());
     // A cluster that was founded in this moment is about to have it.
-    while context.level() < write.operation.level() {
+    let level = write.operation.level();
+    while level > FIRST_LEVEL && context.level() < level {
         if !context.pause(give_up).await {
             let detail = "some members are of a release that does not know this write; upgrade all of them first";
             return Err(RequestError::Refused { detail: detail.to_owned() });
@@ -100,7 +102,8 @@ async fn attempt(context: &Context, raft: &Running, write: &Write, deadline: Ins
             leader_raft: node.raft_addr,
             leader_http: node.http_addr,
         }),
-        Some((leader, node)) => pass_on(context, leader, &node, write, deadline).await,
+        // In a box, so that a leader's writes do not carry its room.
+        Some((leader, node)) => Box::pin(pass_on(context, leader, &node, write, deadline)).await,
     }
 }
 

@@ -145,8 +145,8 @@ impl Fake {
         let node = Node(self.clone()).start();
         *self.node.lock().unwrap() = Some(node.clone());
         Gateway {
-            write: node.clone().recipient(),
-            read: node.clone().recipient(),
+            write: node.clone().recipient().into(),
+            read: node.clone().recipient().into(),
             status: node.clone().recipient(),
             members: node.clone().recipient(),
             join: node.clone().recipient(),
@@ -276,7 +276,7 @@ impl Handler<Read> for Node {
                 scanned: fake.scanned.clone(),
             };
             let stale_for = match read.consistency {
-                Consistency::Linearizable | Consistency::Lease => None,
+                Consistency::Linearizable | Consistency::AsOf { .. } | Consistency::Lease => None,
                 Consistency::Stale { .. } => Some(Duration::from_millis(120)),
             };
             let (view, life) = (Arc::new(view), fake.life.load(Ordering::Relaxed));

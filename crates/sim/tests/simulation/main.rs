@@ -12,6 +12,7 @@ mod lease_reads;
 mod levels;
 mod membership;
 mod reach;
+mod read_rounds;
 mod removal;
 mod rollback;
 mod slow_disk;

@@ -5,11 +5,13 @@ use std::time::Duration;
 use conure_simulation::client as clients;
 use conure_simulation::environment::options;
 use conure_simulation::world::World;
+use conuredb::actors::messages::RequestError;
 use conuredb::actors::node::NodeOptions;
 use conuredb::actors::raft::context::RaftTiming;
+use conuredb::types::RequestId;
 use tokio::time::{Instant, sleep};
 
-use super::{NAMES, cut_off};
+use super::{NAMES, cut_off, others_than};
 
 /// Three voters, of which the first leads. With `drift` they answer reads by their leases.
 async fn start(world: &World, drift: Option<Duration>) {
@@ -92,4 +94,22 @@ fn a_write_does_not_wait_for_a_connection_to_a_leader_that_is_gone() {
             assert!(took < Duration::from_millis(1_500), "{took:?} with seed {seed}");
         });
     }
+}
+
+#[test]
+fn a_write_that_was_passed_on_ends_with_its_node_and_nobody_knows_its_outcome() {
+    World::run(9, |world| async move {
+        super::found(&world).await;
+        let follower = others_than(&clients::leader(&world, &NAMES).await)[0];
+        clients::put(&world, follower, "k", b"connects", None).await.expect("a write");
+        cut_off(&world, follower, &NAMES);
+        let (id, begun) = (RequestId { client: "c".into(), sequence: 1 }, Instant::now());
+        let end = async {
+            sleep(Duration::from_millis(5)).await;
+            world.kill(follower);
+        };
+        let (written, ()) = tokio::join!(clients::put(&world, follower, "k", b"v", Some(id)), end);
+        assert!(matches!(written, Err(RequestError::OutcomeUnknown { .. })), "{written:?}");
+        assert!(begun.elapsed() < Duration::from_millis(50), "it was tried again");
+    });
 }

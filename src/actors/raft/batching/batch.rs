@@ -63,6 +63,12 @@ impl Batch {
         self.len() >= uncommitted.min(ENTRY_COMMANDS) || self.sealed.len() >= LARGE_BYTES
     }
 
+    /// After how many more commands like its own it is large beside so many.
+    pub fn lacks_beside(&self, uncommitted: usize) -> usize {
+        let by_bytes = (LARGE_BYTES * self.len()).div_ceil(self.sealed.len().max(1));
+        uncommitted.min(ENTRY_COMMANDS).min(by_bytes).saturating_sub(self.len())
+    }
+
     /// Adds a command for which there is room, or tells who waits for it why that cannot be.
     pub fn add(&mut self, Proposal { command, reply }: Proposal) {
         // Whoever gave up was told that nobody knows; what was not proposed is not applied.

@@ -6,7 +6,7 @@
 //! * nothing is in flight: at once, so a single client waits for nothing;
 //! * the last entry is flushed here, or committed without this disk, and the queue holds as many commands as are
 //!   uncommitted and as many as `pace` expects, or enough for a large entry;
-//! * the last entry was full, or two milliseconds have passed since its flush.
+//! * the last entry was full, or the next one has waited for two milliseconds, and for longer where `pace` expects many.
 //!
 //! While the last entry is neither flushed nor committed nothing is proposed: the next flush would begin no sooner. A leader
 //! whose disk lags behind proposes nothing until it has caught up, or has lost its leadership.
@@ -16,7 +16,7 @@
 
 use std::ops::Deref;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -26,12 +26,13 @@ use openraft::errors::{ClientWriteError, Fatal};
 use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResult;
 use openraft::type_config::alias::OneshotReceiverOf;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{oneshot, watch};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use super::batch::{Batch, Proposal};
 use super::pace::BatchWindow;
+use super::queue;
 use crate::actors::messages::RequestError;
 use crate::actors::peer::Spawner;
 use crate::actors::raft::purge::CatchUps;
@@ -46,8 +47,11 @@ const QUEUE_COMMANDS: usize = 8 * 1024;
 /// How often a proposer that waits for a disk that lags looks whether it leads still.
 const CATCH_UP: Duration = Duration::from_secs(1);
 
-/// How long an entry waits at most to become larger.
+/// How long an entry waits at most to become larger: so long, and for each client that is expected back what a slow machine takes
+/// to answer it and read its next request, up to a bound.
 const HOLD: Duration = Duration::from_millis(2);
+const HOLD_PER_CLIENT: Duration = Duration::from_micros(50);
+const LONGEST_HOLD: Duration = Duration::from_millis(8);
 
 /// For so long after a read peers hear at once what is committed: the read's own node may be one of them, and more reads may
 /// follow.
@@ -56,7 +60,7 @@ const HURRY: Duration = Duration::from_millis(10);
 /// A Raft that runs, and the way of commands into it.
 pub struct Running {
     raft: Raft,
-    proposals: mpsc::Sender<Proposal>,
+    proposals: queue::Sender<Proposal>,
     hurry_until: watch::Sender<Instant>,
     catch_ups: CatchUps,
 }
@@ -80,9 +84,9 @@ impl Running {
         catch_ups: CatchUps,
         spawner: &Spawner,
     ) -> Running {
-        let (proposals, queue) = mpsc::channel(QUEUE_COMMANDS);
+        let (proposals, queue) = queue::bounded(QUEUE_COMMANDS);
         let (raft_of_queue, log) = (raft.clone(), log.clone());
-        let proposer = Proposer { raft: raft_of_queue, log, queue, left_over: None, turns };
+        let proposer = Proposer { raft: raft_of_queue, log, queue, turns };
         spawner.spawn(proposer.run());
         Running { raft, proposals, hurry_until, catch_ups }
     }
@@ -129,6 +133,8 @@ enum Turn {
 /// Entries that were proposed, counted, up to which of them the next need not wait any more, and flushes.
 pub struct Turns {
     begun: AtomicU64,
+    /// Commands of the entry that was proposed last.
+    commands: AtomicUsize,
     ended: watch::Sender<u64>,
     flushes: watch::Sender<()>,
 }
@@ -136,18 +142,25 @@ pub struct Turns {
 impl Default for Turns {
     fn default() -> Turns {
         let (ended, flushes) = (watch::Sender::new(0), watch::Sender::new(()));
-        Turns { begun: AtomicU64::new(0), ended, flushes }
+        Turns { begun: AtomicU64::new(0), commands: AtomicUsize::new(0), ended, flushes }
     }
 }
 
 impl Turns {
-    fn begin(&self) -> u64 {
+    /// Begins the turn of an entry of so many commands.
+    pub fn begin(&self, commands: usize) -> u64 {
+        self.commands.store(commands, Ordering::Relaxed);
         self.begun.fetch_add(1, Ordering::AcqRel) + 1
     }
 
     /// The turn of the entry that was proposed last.
     pub fn begun(&self) -> u64 {
         self.begun.load(Ordering::Acquire)
+    }
+
+    /// How many commands that entry has.
+    pub fn commands(&self) -> usize {
+        self.commands.load(Ordering::Relaxed)
     }
 
     /// Ends a turn and those before it, whose entries are flushed.
@@ -192,9 +205,7 @@ impl Committed {
 struct Proposer {
     raft: Raft,
     log: Log,
-    queue: mpsc::Receiver<Proposal>,
-    /// The command for which the last entry had no room.
-    left_over: Option<Proposal>,
+    queue: queue::Receiver<Proposal>,
     turns: Arc<Turns>,
 }
 
@@ -212,6 +223,7 @@ impl Proposer {
         // Until when what is gathered waits to become more.
         let mut held_until = None;
         loop {
+            let lacking = gathered.lacks_beside(uncommitted.max(pace.company()));
             tokio::select! {
                 biased;
                 Some(()) = answering.next() => continue,
@@ -219,23 +231,24 @@ impl Proposer {
                     let entry: Committed = entry;
                     uncommitted -= entry.waiting.len();
                     if entry.is_committed {
-                        let waiting = gathered.len() + self.queue.len();
+                        let waiting = gathered.len() + self.queue.waiting();
                         pace.committed(entry.waiting.len(), uncommitted, waiting);
                     }
                     answering.push(entry.answer());
                 }
                 () = turns.pass(turn, &self.log, &self.raft), if turn.is_some() => turn = None,
                 () = passing_of(held_until) => {}
-                first = next(&mut self.left_over, &mut self.queue), if turn.is_none() => {
-                    let Some(first) = first else { break };
-                    self.gather(first, &mut gathered);
-                }
+                is_open = self.queue.wait_for(lacking), if turn.is_none() => if !is_open { break },
             }
-            if turn.is_some() || gathered.is_empty() {
+            if turn.is_some() {
                 continue;
             }
-            let (is_full, now) = (self.left_over.is_some(), Instant::now());
-            let has_waited = now >= *held_until.get_or_insert_with(|| now + HOLD);
+            let is_full = self.gather(&mut gathered);
+            if gathered.is_empty() {
+                continue;
+            }
+            let now = Instant::now();
+            let has_waited = now >= *held_until.get_or_insert_with(|| now + hold(pace.company()));
             let company = uncommitted.max(pace.company());
             if is_full || gathered.is_large_beside(company) || has_waited {
                 held_until = None;
@@ -261,24 +274,22 @@ impl Proposer {
         while answering.next().await.is_some() {}
     }
 
-    /// Adds what waits, up to an entry's worth.
-    fn gather(&mut self, first: Proposal, batch: &mut Batch) {
-        let mut next = Some(first);
-        while let Some(proposal) = next {
-            if !batch.has_room_for(&proposal.command) {
-                self.left_over = Some(proposal);
-                break;
+    /// Adds what waits, up to an entry's worth. Says whether a command is left for which it has no room.
+    fn gather(&mut self, batch: &mut Batch) -> bool {
+        while let Some(next) = self.queue.peek() {
+            if !batch.has_room_for(&next.command) {
+                return true;
             }
-            batch.add(proposal);
-            next = self.queue.try_recv().ok();
+            batch.add(self.queue.pop().expect("it was peeked at"));
         }
+        false
     }
 
     /// Proposes an entry. What is returned waits until it is committed, or will not be.
     async fn propose(&self, batch: Batch) -> (u64, impl Future<Output = Committed> + use<>) {
         let (sealed, waiting) = batch.into_parts();
         let (responder, committed, completed) = ProgressResponder::new();
-        let (turns, turn) = (self.turns.clone(), self.turns.begin());
+        let (turns, turn) = (self.turns.clone(), self.turns.begin(waiting.len()));
         let taken = self.raft.client_write_ff(EncodedBatch::new(sealed), Some(responder)).await;
         let committed = async move {
             // It fails when the entry is refused.
@@ -313,22 +324,17 @@ impl Watched {
     }
 }
 
+/// How long an entry waits for so many clients, in the whole milliseconds that timers count.
+fn hold(company: usize) -> Duration {
+    let hold = LONGEST_HOLD.min(HOLD + HOLD_PER_CLIENT * company as u32);
+    Duration::from_millis(hold.as_millis() as u64)
+}
+
 /// Waits until a time, if there is one.
 async fn passing_of(time: Option<Instant>) {
     match time {
         Some(time) => sleep_until(time).await,
         None => std::future::pending().await,
-    }
-}
-
-/// What is next: what the last entry had no room for, or what comes.
-async fn next(
-    left_over: &mut Option<Proposal>,
-    queue: &mut mpsc::Receiver<Proposal>,
-) -> Option<Proposal> {
-    match left_over.take() {
-        Some(proposal) => Some(proposal),
-        None => queue.recv().await,
     }
 }
 

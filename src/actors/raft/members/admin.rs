@@ -17,7 +17,8 @@ use crate::actors::peer::handshake::{HandshakeError, PeerInfo, Purpose, Reject};
 use crate::actors::peer::link::Link;
 use crate::actors::raft::context::Context;
 use crate::actors::raft::leadership::{hand_over, step_aside};
-use crate::actors::raft::read::{confirm, round, wait_applied};
+use crate::actors::raft::read::rounds::confirm;
+use crate::actors::raft::read::wait_applied;
 use crate::actors::raft::replication::peers::{Lane, PeerError, ask};
 use crate::actors::raft::rpc::{MemberStanding, Request, Response};
 use crate::actors::raft::state_machine::stored_members;
@@ -105,7 +106,7 @@ impl Admin {
 
     /// Waits until this node has applied what was committed before.
     pub async fn catch_up(&self, deadline: Instant) -> Result<(), RequestError> {
-        let index = round(self.context.clone()).await?;
+        let index = self.context.rounds.next().await?;
         wait_applied(&self.context, index, deadline).await
     }
 
