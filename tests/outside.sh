@@ -42,6 +42,8 @@ $1 = { git = "file://$CHECKOUT", rev = "$REVISION" }
 rand = "0.9"
 tokio = { version = "1", features = ["macros", "rt-multi-thread"] }
 TOML
+    # And the same profile, or little of what was compiled for the programs would serve here.
+    sed -n '/^\[profile\.dev\.package]/,/^$/p' "$CHECKOUT/Cargo.toml" >>"with-$1/Cargo.toml"
     cargo build --quiet --manifest-path "with-$1/Cargo.toml"
 }
 program conure-client conure_client

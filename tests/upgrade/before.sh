@@ -1,6 +1,5 @@
 #!/usr/bin/env bash
 # Builds conure-db of the release before from git history, once, and prints where it is: for `CONURE_DB_BEFORE`, see main.rs.
-# BEFORE_TARGET_DIR names a target directory to build in whose own conure-db may be replaced; it shares the dependencies.
 set -euo pipefail
 
 cd "$(dirname "$0")/../.."
@@ -13,13 +12,13 @@ if [[ ! -x $kept/conure-db ]]; then
         printf 'the release before is commit %s, which this clone has not: git fetch --unshallow\n' "$COMMIT" >&2
         exit 1
     fi
-    built=$(realpath -m "${BEFORE_TARGET_DIR:-$kept/target}")
+    built=$kept/target
     mkdir -p "$kept/source"
     git archive "$COMMIT" | tar -x -C "$kept/source"
     # It lies below this project, and is no part of its workspace.
     printf '\n[workspace]\n' >>"$kept/source/Cargo.toml"
-    # As this release is compiled, so that both share their dependencies.
-    CARGO_PROFILE_RELEASE_LTO=off CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16 CARGO_PROFILE_RELEASE_DEBUG=0 \
+    # Unoptimised, as the nodes beside it in that test are: it compiles in a third of the time.
+    CARGO_PROFILE_RELEASE_OPT_LEVEL=0 CARGO_PROFILE_RELEASE_LTO=off CARGO_PROFILE_RELEASE_DEBUG=0 \
         cargo build --release --locked --quiet --bin conure-db \
         --manifest-path "$kept/source/Cargo.toml" --target-dir "$built" >&2
     cp "$built/release/conure-db" "$kept/conure-db.new"
