@@ -365,11 +365,13 @@ impl Parts {
         self.announce_at.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Cut off for long, a member asks whether it was removed meanwhile.
+    /// Cut off for long, a member asks whether it was removed meanwhile. So does one whose own log has its removal: a
+    /// leader that finishes the change of another tells nobody.
     async fn doubt(&self) {
         let context = self.admin.context();
         let silence = context.silence().unwrap_or_else(|| context.started.elapsed());
-        if self.own_member().is_none() || silence < DOUBT_AFTER || self.admin.leads() {
+        let may_be_removed = || self.own_member().is_some() || self.admin.was_member();
+        if silence < DOUBT_AFTER || self.admin.leads() || !may_be_removed() {
             return;
         }
         if self.admin.ask_standing().await == MemberStanding::NotMember {
