@@ -108,6 +108,11 @@ pub enum RequestError {
 }
 
 impl RequestError {
+    /// The part of the node that would answer has ended.
+    pub fn closing() -> RequestError {
+        RequestError::NotReady { reason: "this node is closing".into() }
+    }
+
     /// What is known of the effect of the failed request.
     pub fn applied(&self) -> Applied {
         match self {

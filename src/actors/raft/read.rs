@@ -31,10 +31,6 @@ fn no_leader(reason: &str) -> RequestError {
     RequestError::NoLeader { reason: reason.into() }
 }
 
-fn closing<E>(_: E) -> RequestError {
-    RequestError::NotReady { reason: "this node is closing".into() }
-}
-
 /// The index that a read by the lease waits for; `None` where this node has no lease.
 async fn leased(context: &Context) -> Option<u64> {
     let lease = context.timing.lease_of_reads()?;
@@ -131,7 +127,7 @@ pub(super) async fn wait_applied(
     let waiting = Box::pin(applied.wait_for(|next| *next > index));
     match timeout_at(deadline, waiting).await {
         Ok(Ok(_)) => Ok(()),
-        Ok(Err(error)) => Err(closing(error)),
+        Ok(Err(_)) => Err(RequestError::closing()),
         Err(_) => Err(RequestError::TimedOut {
             waiting_for: format!("this node to apply log index {index}"),
         }),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix::{MailboxError, Message, Recipient};
+use actix::{Message, Recipient};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
@@ -159,19 +159,22 @@ impl PeerService {
             }
             Request::Invite { cluster_id, replaces } => {
                 let asked = self.invitation.send(AcceptInvitation { cluster_id, replaces }).await;
-                Ok(Response::Invited { node_id: asked.map_err(closing)?? })
+                Ok(Response::Invited { node_id: asked.map_err(|_| RequestError::closing())?? })
             }
             Request::Standing { node_id } => {
                 let asks_for_itself = info.node_id == node_id;
                 Ok(Response::Standing(self.standing(node_id, asks_for_itself).await))
             }
             Request::Removed { node_id } => {
-                self.removal.send(NoteRemoval { node_id }).await.map_err(closing)?;
+                self.removal
+                    .send(NoteRemoval { node_id })
+                    .await
+                    .map_err(|_| RequestError::closing())?;
                 Ok(Response::Done)
             }
             Request::LogRegressed { node_id, acknowledged } => {
                 let note = NoteWayBack { node_id, acknowledged };
-                self.way_back.send(note).await.map_err(closing)?;
+                self.way_back.send(note).await.map_err(|_| RequestError::closing())?;
                 Ok(Response::Done)
             }
             Request::AskClock => Ok(Response::Clock {
@@ -262,12 +265,8 @@ async fn pass<M>(recipient: &Recipient<M>, message: M) -> Result<Response, Reque
 where
     M: Message<Result = Result<(), RequestError>> + Send + 'static,
 {
-    recipient.send(message).await.map_err(closing)??;
+    recipient.send(message).await.map_err(|_| RequestError::closing())??;
     Ok(Response::Done)
-}
-
-fn closing(_: MailboxError) -> RequestError {
-    RequestError::NotReady { reason: "this node is closing".into() }
 }
 
 fn fatal(error: impl std::fmt::Display) -> RequestError {

@@ -129,7 +129,7 @@ impl Handler<Compact> for StorageActor {
 
     fn handle(&mut self, message: Compact, ctx: &mut Self::Context) -> Self::Result {
         if self.closing {
-            return Err(RequestError::NotReady { reason: "this node is closing".into() });
+            return Err(RequestError::closing());
         }
         if IS_ROCKSDB {
             let detail = "this node keeps its state in RocksDB, which compacts by itself".into();

@@ -366,11 +366,12 @@ impl Admin {
 
     /// Whether this node takes part, and what it has applied knows it as a member, present or former.
     pub fn was_member(&self) -> bool {
+        if !self.context.takes_part() {
+            return false;
+        }
         let (state, own) = (self.context.reader.snapshot(), self.context.own_id());
-        let members = stored_members(&state).unwrap_or_default();
-        self.context.takes_part()
-            && (members.iter().any(|member| member.node_id == own)
-                || state.was_removed(own).unwrap_or(false))
+        stored_members(&state).unwrap_or_default().iter().any(|member| member.node_id == own)
+            || state.was_removed(own).unwrap_or(false)
     }
 
     /// Tells a node that it was removed. It may be down; then it finds out by asking.

@@ -14,8 +14,8 @@ use openraft::errors::{LinearizableReadError, RaftError};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 
+use super::no_leader;
 use super::quorum::Quorum;
-use super::{closing, no_leader};
 use crate::actors::messages::RequestError;
 use crate::actors::raft::batching::propose::Running;
 use crate::actors::raft::context::Context;
@@ -61,8 +61,8 @@ impl Rounds {
             return Ok(index);
         }
         let (reply, answer) = oneshot::channel();
-        self.queue.send(Reader { arrived, reply }).await.map_err(closing)?;
-        answer.await.map_err(closing)?
+        self.queue.send(Reader { arrived, reply }).await.map_err(|_| RequestError::closing())?;
+        answer.await.map_err(|_| RequestError::closing())?
     }
 
     fn last(&self) -> MutexGuard<'_, Option<(Instant, u64)>> {
