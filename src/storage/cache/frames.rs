@@ -43,6 +43,19 @@ fn bit(id: FrameId) -> u32 {
 #[cfg(target_arch = "x86_64")]
 const LINE_BYTES: usize = 64;
 
+/// Has the processor fetch bytes all at once: one line after the other would cost a wait each.
+#[inline]
+pub fn prefetch(start: *const u8, len: usize) {
+    #[cfg(target_arch = "x86_64")]
+    for at in (0..len).step_by(LINE_BYTES) {
+        use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
+        // SAFETY: a prefetch changes nothing and cannot fault, whatever its address.
+        unsafe { _mm_prefetch::<_MM_HINT_T0>(start.wrapping_add(at).cast()) };
+    }
+    #[cfg(not(target_arch = "x86_64"))]
+    let _ = (start, len);
+}
+
 /// All frames of a pool.
 pub struct Frames {
     mappings: [OnceLock<Mapping>; MAPPINGS],
@@ -126,21 +139,10 @@ impl Frames {
         self.mappings[bucket].get_or_init(|| Mapping::new(bucket));
     }
 
-    /// Has the processor fetch the first bytes of a reserved frame, all at once: one after the other
-    /// they would cost a wait each.
+    /// Has the processor fetch the first bytes of a reserved frame.
     #[inline]
     pub fn prefetch(&self, id: FrameId, len: usize) {
-        #[cfg(target_arch = "x86_64")]
-        {
-            use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
-            let start = self.pointer(id).as_ptr().cast::<i8>();
-            for at in (0..len.min(PAGE_BYTES)).step_by(LINE_BYTES) {
-                // SAFETY: the line lies in the frame; a prefetch changes nothing and cannot fault.
-                unsafe { _mm_prefetch::<_MM_HINT_T0>(start.add(at)) };
-            }
-        }
-        #[cfg(not(target_arch = "x86_64"))]
-        let _ = (id, len);
+        prefetch(self.pointer(id).as_ptr().cast(), len.min(PAGE_BYTES));
     }
 
     /// Where a reserved frame begins.

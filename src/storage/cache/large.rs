@@ -5,11 +5,14 @@
 //! clean; of the clean ones a ring keeps as many as the limit allows, giving each that was read since the
 //! hand last passed another round.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard};
 
-use crate::storage::page::Page;
+use foldhash::fast::FixedState;
+
+use super::frames::prefetch;
+use crate::storage::page::{PAGE_BYTES, Page};
 
 /// Maps by the lowest bits of the page number, so that readers seldom meet at one lock.
 const SHARDS: usize = 16;
@@ -17,10 +20,16 @@ const SHARDS: usize = 16;
 /// A page larger than this part of the limit is not kept: one such value would drive out all others.
 const LARGEST_PART: usize = 4;
 
-/// The large pages in memory, by number.
+/// A reader has the first bytes of so many pages of memory fetched at once: a tenth more gets of 4 to 256 KiB.
+const PREFETCH_PAGES: usize = 2;
+const PREFETCH_BYTES: usize = 1024;
+
+type Shard = HashMap<u64, Cached, FixedState>;
+
+/// The large pages in memory, by number. Whoever changes a shard locks the clock first.
 #[derive(Default)]
 pub struct LargePages {
-    shards: [RwLock<HashMap<u64, Arc<Cached>>>; SHARDS],
+    shards: [RwLock<Shard>; SHARDS],
     clock: Mutex<Clock>,
 }
 
@@ -28,14 +37,35 @@ struct Cached {
     page: Arc<Page>,
     /// Read since the clock's hand last passed.
     referenced: AtomicBool,
+    /// Where a clean page is in the ring.
+    turn: Option<u64>,
 }
 
+/// The clean pages and no others: a freed page that still counted would take the room of a live one.
 #[derive(Default)]
 struct Clock {
-    /// `Weak`, so that a page that left the map by another way dies by itself; its bytes count until
-    /// the hand meets it.
-    ring: VecDeque<(Weak<Cached>, u64, usize)>,
+    /// Page numbers, in the order in which the hand meets them.
+    ring: BTreeMap<u64, u64>,
+    next_turn: u64,
     bytes: usize,
+}
+
+impl Clock {
+    /// Puts a page where the hand comes last.
+    fn enter(&mut self, number: u64, cached: &mut Cached) {
+        self.leave(cached);
+        cached.turn = Some(self.next_turn);
+        self.ring.insert(self.next_turn, number);
+        self.next_turn += 1;
+        self.bytes += cached.page.bytes().len();
+    }
+
+    fn leave(&mut self, cached: &mut Cached) {
+        if let Some(turn) = cached.turn.take() {
+            self.ring.remove(&turn);
+            self.bytes -= cached.page.bytes().len();
+        }
+    }
 }
 
 impl LargePages {
@@ -43,41 +73,38 @@ impl LargePages {
         let shard = self.shard(number).read().unwrap_or_else(PoisonError::into_inner);
         let cached = shard.get(&number)?;
         cached.referenced.store(true, Ordering::Relaxed);
+        // The processor's own prefetching stops at the end of each page of memory.
+        for part in cached.page.bytes().chunks(PAGE_BYTES).take(PREFETCH_PAGES) {
+            prefetch(part.as_ptr(), PREFETCH_BYTES);
+        }
         Some(Arc::clone(&cached.page))
     }
 
     /// Enters a dirty page.
     pub fn publish(&self, number: u64, page: Arc<Page>) {
-        self.insert(number, Cached::new(page));
+        self.insert(&mut self.clock(), number, page);
     }
 
     /// Enters a page read from the disk, unless it is too large to be kept.
     pub fn install(&self, number: u64, page: Arc<Page>, limit_bytes: usize) {
         if page.bytes().len() <= limit_bytes / LARGEST_PART {
-            let cached = Cached::new(page);
-            self.insert(number, Arc::clone(&cached));
-            self.admit(number, &cached, limit_bytes);
+            let (mut clock, birth) = (self.clock(), page.reference().birth);
+            self.insert(&mut clock, number, page);
+            self.admit(&mut clock, number, birth, limit_bytes);
         }
     }
 
     /// Hands a dirty page that is on the disk now to the clock.
     pub fn mark_clean(&self, number: u64, birth: u64, limit_bytes: usize) {
-        let mut shard = self.shard(number).write().unwrap_or_else(PoisonError::into_inner);
-        let Some(cached) = shard.get(&number).filter(|c| c.page.reference().birth == birth) else {
-            return; // freed since
-        };
-        if cached.page.bytes().len() > limit_bytes / LARGEST_PART {
-            shard.remove(&number);
-            return;
-        }
-        let cached = Arc::clone(cached);
-        drop(shard);
-        self.admit(number, &cached, limit_bytes);
+        self.admit(&mut self.clock(), number, birth, limit_bytes);
     }
 
     /// Drops a page that nobody holds any more.
     pub fn forget(&self, number: u64) {
-        self.shard(number).write().unwrap_or_else(PoisonError::into_inner).remove(&number);
+        let mut clock = self.clock();
+        if let Some(mut cached) = self.change(number).remove(&number) {
+            clock.leave(&mut cached);
+        }
     }
 
     /// Bytes of the clean pages kept.
@@ -85,39 +112,51 @@ impl LargePages {
         self.clock().bytes
     }
 
-    fn insert(&self, number: u64, cached: Arc<Cached>) {
-        let mut shard = self.shard(number).write().unwrap_or_else(PoisonError::into_inner);
-        shard.insert(number, cached);
-    }
-
-    /// Enters a clean page in the ring and drops others until the limit is kept. Every entry gets
-    /// at most one more round, so that readers cannot keep the hand going.
-    fn admit(&self, number: u64, cached: &Arc<Cached>, limit_bytes: usize) {
-        let mut clock = self.clock();
-        let bytes = cached.page.bytes().len();
-        clock.ring.push_back((Arc::downgrade(cached), number, bytes));
-        clock.bytes += bytes;
-        for _ in 0..2 * clock.ring.len() {
-            if clock.bytes <= limit_bytes {
-                return;
-            }
-            let Some((weak, number, bytes)) = clock.ring.pop_front() else { return };
-            if let Some(cached) = weak.upgrade() {
-                if cached.referenced.swap(false, Ordering::Relaxed) {
-                    clock.ring.push_back((weak, number, bytes));
-                    continue;
-                }
-                let mut shard = self.shard(number).write().unwrap_or_else(PoisonError::into_inner);
-                if shard.get(&number).is_some_and(|present| Arc::ptr_eq(present, &cached)) {
-                    shard.remove(&number);
-                }
-            }
-            clock.bytes -= bytes;
+    fn insert(&self, clock: &mut Clock, number: u64, page: Arc<Page>) {
+        let cached = Cached { page, referenced: AtomicBool::new(false), turn: None };
+        if let Some(mut former) = self.change(number).insert(number, cached) {
+            clock.leave(&mut former);
         }
     }
 
-    fn shard(&self, number: u64) -> &RwLock<HashMap<u64, Arc<Cached>>> {
+    /// Enters a clean page in the ring, or drops it if it is too large.
+    fn admit(&self, clock: &mut Clock, number: u64, birth: u64, limit_bytes: usize) {
+        let mut shard = self.change(number);
+        let cached = shard.get_mut(&number).filter(|it| it.page.reference().birth == birth);
+        let Some(cached) = cached else { return }; // freed since
+        if cached.page.bytes().len() > limit_bytes / LARGEST_PART {
+            clock.leave(cached);
+            shard.remove(&number);
+            return;
+        }
+        clock.enter(number, cached);
+        drop(shard);
+        self.evict(clock, limit_bytes);
+    }
+
+    /// Drops pages until the limit is kept. Each gets at most one more round, so that readers cannot keep the hand going.
+    fn evict(&self, clock: &mut Clock, limit_bytes: usize) {
+        let second_round = clock.next_turn;
+        while clock.bytes > limit_bytes
+            && let Some((&turn, &number)) = clock.ring.first_key_value()
+        {
+            let mut shard = self.change(number);
+            let cached = shard.get_mut(&number).expect("pages leave the ring with their shard");
+            if std::mem::take(cached.referenced.get_mut()) && turn < second_round {
+                clock.enter(number, cached);
+            } else {
+                clock.leave(cached);
+                shard.remove(&number);
+            }
+        }
+    }
+
+    fn shard(&self, number: u64) -> &RwLock<Shard> {
         &self.shards[number as usize % SHARDS]
+    }
+
+    fn change(&self, number: u64) -> RwLockWriteGuard<'_, Shard> {
+        self.shard(number).write().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn clock(&self) -> MutexGuard<'_, Clock> {
@@ -126,16 +165,10 @@ impl LargePages {
     }
 }
 
-impl Cached {
-    fn new(page: Arc<Page>) -> Arc<Cached> {
-        Arc::new(Cached { page, referenced: AtomicBool::new(false) })
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::page::{PAGE_BYTES, PageKind, PageRef};
+    use crate::storage::page::{PageKind, PageRef};
 
     const LIMIT: usize = 16 * PAGE_BYTES;
 
@@ -153,6 +186,21 @@ mod tests {
             assert!(pages.get(7).is_some(), "read on every round, dropped at {number}");
         }
         assert!(pages.get(100).is_none());
+    }
+
+    #[test]
+    fn a_value_that_is_overwritten_again_and_again_drives_no_others_out() {
+        let pages = LargePages::default();
+        (0..7).for_each(|number| pages.install(number, page(number), LIMIT));
+        for number in 100..200 {
+            pages.publish(number, page(number));
+            pages.mark_clean(number, 1, LIMIT);
+            pages.forget(number);
+        }
+        // Two readers may bring the same page.
+        pages.install(0, page(0), LIMIT);
+        assert_eq!(pages.clean_bytes(), 14 * PAGE_BYTES);
+        assert!((0..7).all(|number| pages.get(number).is_some()));
     }
 
     #[test]
