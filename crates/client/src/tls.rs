@@ -47,7 +47,11 @@ pub fn builder(_: &Tls, servers: &Servers) -> Result<ClientBuilder, ClientError>
     reason = "the other provider, aws-lc-rs, is a C library that takes minutes to compile"
 )]
 pub fn crypto() -> rustls::crypto::CryptoProvider {
-    rustls::crypto::ring::default_provider()
+    let mut provider = rustls::crypto::ring::default_provider();
+    // First, as in browsers and Go: the key exchange is no stronger, and it takes ten rounds where AES-256 takes fourteen.
+    let first = rustls::CipherSuite::TLS13_AES_128_GCM_SHA256;
+    provider.cipher_suites.sort_by_key(|suite| suite.suite() != first);
+    provider
 }
 
 /// What makes the HTTP client. Without servers at `https://` it reads no certificates of the system.
