@@ -9,6 +9,7 @@
 #
 #   deploy/release.sh [archive] [deb] [image] [charts]     those that are named, else all
 #
+# deploy/optimise.sh compiles the programs, and says what it needs.
 # The package needs cargo-deb, the image Docker, the charts Helm. Where no registry of images can be reached, CONURE_BASE_IMAGE names
 # a Debian image that is there, with a C library as new as this machine's. CONURE_PROGRAMS names the folder of programs that were
 # compiled before; the package is always compiled.
@@ -26,7 +27,7 @@ trap 'rm -rf "$WORK"' EXIT
 
 compile() {
     [[ -z $PROGRAMS ]] || return 0
-    cargo build --locked --profile dist --bin conure-db --bin conuresh
+    deploy/optimise.sh
     PROGRAMS=${CARGO_TARGET_DIR:-target}/dist
 }
 
@@ -51,7 +52,12 @@ archive() {
 }
 
 deb() {
-    deploy/deb.sh
+    if [[ ${CONURE_PROGRAMS:-} ]]; then
+        deploy/deb.sh
+    else
+        compile
+        deploy/deb.sh --built
+    fi
     cp target/debian/conuredb_*.deb "$OUT"
 }
 

@@ -7,7 +7,7 @@ use std::net::TcpListener;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rustix::fs::{major, minor};
 use rustix::process::{Pid, Signal, kill_process};
@@ -22,6 +22,9 @@ pub const START_LIMIT: Duration = Duration::from_secs(60);
 
 /// Pause between two looks at whether it has.
 pub const LOOK_EVERY: Duration = Duration::from_millis(50);
+
+/// How long a node may take to end before it is killed.
+const STOP_LIMIT: Duration = Duration::from_secs(3);
 
 /// Lines of a node's log that an error shows.
 const LOG_TAIL_LINES: usize = 15;
@@ -117,7 +120,14 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // A node that counts for deploy/optimise.sh writes its counts only when it ends in order.
+        let deadline = Instant::now() + STOP_LIMIT;
+        if self.check().is_ok() && self.signal(Signal::TERM).is_ok() {
+            while self.check().is_ok() && Instant::now() < deadline {
+                std::thread::sleep(LOOK_EVERY);
+            }
+        }
+        // It may have ended by now.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
