@@ -2,8 +2,7 @@
 //!
 //! Each node has a `LocalSet` for its actors, a memory disk and a place in the memory network. A crash drops the
 //! `LocalSet`, fences the disk (what was not synced is lost or torn by chance) and ends the connections;
-//! tasks of the dead node that still run on the shared runtime can no longer reach anything. Nor can its reads and writes, which
-//! run in the tasks of their clients.
+//! the dead node reaches nothing from its tasks on the shared runtime, or from its reads and writes in the tasks of clients.
 //! Time is paused and steps only when everything waits, so a run is a function of its seed.
 //!
 //! A slow disk is a machine whose actors are not polled for a while: they are what waits for a disk, and the

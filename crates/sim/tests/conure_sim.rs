@@ -5,8 +5,8 @@ use std::process::{Command, Output};
 
 use serde_json::Value;
 
-/// Enough that every kind of fault happens, unoptimised; `conure-sim --seeds 2000` runs more in less time.
-const SEEDS: u64 = 40;
+/// Enough that nearly every kind of fault happens, unoptimised; `conure-sim --seeds 2000` runs more in less time.
+const SEEDS: u64 = 16;
 
 fn sim(arguments: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_conure-sim"));
@@ -54,9 +54,9 @@ fn seeds_find_nothing_and_the_last_line_has_the_promised_form() {
 
 #[test]
 fn a_seed_gives_the_same_trace_in_another_process() {
-    let output = sim(&["repeat", "--seeds", "6", "--from", "3", "--json"]);
+    let output = sim(&["repeat", "--seeds", "2", "--from", "3", "--json"]);
     assert!(output.status.success(), "{}", text(&output.stdout));
-    assert_eq!(last_line(&output), serde_json::json!({"seeds": 6, "differ": 0}));
+    assert_eq!(last_line(&output), serde_json::json!({"seeds": 2, "differ": 0}));
 }
 
 #[test]

@@ -174,6 +174,32 @@ fn a_node_that_was_removed_while_it_was_down_learns_it_from_followers() {
     });
 }
 
+/// The next leader finishes the removal, and may be the removed node itself.
+#[test]
+fn a_node_learns_of_a_removal_whose_leader_died_in_the_middle() {
+    let removals = (0..40).filter(|&seed| {
+        World::run(seed, |world| async move {
+            found(&world).await;
+            let leads = leader(&world, &NAMES).await;
+            let out = others_than(&leads)[0];
+            let dies = async {
+                sleep(Duration::from_millis(seed % 20)).await;
+                world.kill(&leads);
+            };
+            let _ = tokio::join!(remove(&world, &leads, out), dies);
+            world.start(&leads, &[]).await;
+            sleep(Duration::from_secs(20)).await;
+            let is_removed = names(&world, &leads).await.len() == 2;
+            let reasons = status(&world, out).await.expect("it runs").not_ready;
+            let knows = reasons.iter().any(|reason| reason.contains("removed"));
+            assert_eq!(knows, is_removed, "seed {seed}: {reasons:?}");
+            is_removed
+        })
+        .0
+    });
+    assert!(removals.count() > 0, "each leader died before it began");
+}
+
 async fn start_returning(world: &World, name: &str, seeds: &[&str]) {
     let rules = Rules { rejoins: true, ..Rules::default() };
     let options = NodeOptions { rules, ..options(name, seeds) };
