@@ -158,8 +158,8 @@ raft:
   # How often a leader says that it is there. At most half of the next.
   #heartbeat_interval: 100ms
 
-  # A follower that hears nothing for a time drawn between these two stands for election. On a slow network, raise all
-  # three together.
+  # A leader whose machine is silent is replaced after the least of these two; one that hangs after the most and a time
+  # drawn between the two. On a slow network, raise all three together.
   #election_timeout_min: 300ms
   #election_timeout_max: 600ms
 

@@ -178,7 +178,7 @@ pub struct Timeouts {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RaftSettings {
     pub heartbeat_interval: Duration,
-    /// A follower that hears nothing for a time drawn between these two stands for election.
+    /// A leader whose machine is silent is replaced after the least; one that hangs after the most and a time between the two.
     pub election_timeout_min: Duration,
     pub election_timeout_max: Duration,
     /// Log written since the last checkpoint that starts the next one.

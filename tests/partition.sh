@@ -4,64 +4,22 @@
 #
 #   tests/partition.sh [SECONDS]      for how long they are apart, 10 by default
 #
-# Needs root for the network namespaces, which are removed at the end, `ip` and `curl`, and the released conure-db.
+# Needs `curl`, and what tests/machines.sh needs.
 set -euo pipefail
 
 cd "$(dirname "$0")/.."
 readonly APART=${1:-10} NODES=10 WRITES=2000 SHARED=500 PORT=8080
 readonly WITHIN_MS=3000
-PROGRAM=$(realpath "${CARGO_TARGET_DIR:-target}/release/conure-db")
-readonly PROGRAM
-WORK=$(mktemp -d "${TMPDIR:-/tmp}/conuredb-partition.XXXXXX")
-readonly WORK HUB=conure-$$
-started=()
-
-clean_up() {
-    local status=$? node
-    trap - EXIT
-    if ((${#started[@]})); then
-        kill -9 "${started[@]}" || true
-        wait "${started[@]}" 2>/dev/null || true
-    fi
-    for ((node = 1; node <= NODES; node++)); do ip netns del "$HUB-$node" 2>/dev/null || true; done
-    ip netns del "$HUB" 2>/dev/null || true
-    if ((status)); then tail -n 3 "$WORK"/*.log >&2 || true; fi
-    rm -rf "$WORK"
-    exit "$status"
-}
-trap clean_up EXIT
+# shellcheck source=tests/machines.sh
+. tests/machines.sh
 
 address() { printf '10.77.0.%d:%d' "$1" "$PORT"; }
-
-# The first half of the nodes is at one bridge, the second at the other; one cable connects them.
-lay_cables() {
-    local node side
-    ip netns add "$HUB"
-    for side in left right; do
-        ip -n "$HUB" link add "$side" type bridge
-        ip -n "$HUB" link set "$side" up
-    done
-    ip -n "$HUB" link add cable type veth peer name elbac
-    ip -n "$HUB" link set cable master left up
-    ip -n "$HUB" link set elbac master right up
-    ip -n "$HUB" address add 10.77.0.100/24 dev left
-    for ((node = 1; node <= NODES; node++)); do
-        side=$( ((node <= NODES / 2)) && echo left || echo right)
-        ip netns add "$HUB-$node"
-        ip -n "$HUB" link add "port$node" type veth peer name eth0 netns "$HUB-$node"
-        ip -n "$HUB" link set "port$node" master "$side" up
-        ip -n "$HUB-$node" address add "10.77.0.$node/24" dev eth0
-        ip -n "$HUB-$node" link set eth0 up
-        ip -n "$HUB-$node" link set lo up
-    done
-}
 
 start() {
     local file=$WORK/node$1.yaml
     printf 'node_id: node%d\nbind_address: 10.77.0.%d\nport: %d\ndata_dir: %s\nseed_nodes: ["%s"]\n' \
         "$1" "$1" "$PORT" "$WORK" "$(address 1)" >"$file"
-    ip netns exec "$HUB-$1" "$PROGRAM" kvs "$file" 2>"$WORK/node$1.log" &
-    started+=($!)
+    start_at "$1" kvs "$file"
 }
 
 # ask PATH: what each node answers, a line each.
@@ -80,21 +38,6 @@ equal() {
 
 # Whether each node knows of all others.
 all_met() { (($(ask /health | grep -c "\"member_count\":$NODES,") == NODES)); }
-
-# await MILLISECONDS COMMAND…: waits until it succeeds, and says after how many milliseconds.
-await() {
-    local limit=$1 since=${EPOCHREALTIME/./} passed=0
-    shift
-    until "$@"; do
-        passed=$(((${EPOCHREALTIME/./} - since) / 1000))
-        if ((passed > limit)); then
-            printf 'not so within %d ms: %s\n' "$limit" "$*" >&2
-            ask /members/digest >&2
-            return 1
-        fi
-    done
-    printf '%d\n' $(((${EPOCHREALTIME/./} - since) / 1000))
-}
 
 # Writes at a node, the first ones to keys that the other half writes, too; says how many were acknowledged.
 write() {
@@ -125,6 +68,9 @@ fi
 while ((SECONDS - since < APART)); do sleep 0.1; done
 
 ip -n "$HUB" link set cable up
-took=$(await "$WITHIN_MS" equal /members/digest "\"keys\":$((NODES * WRITES - SHARED)),")
+took=$(await "$WITHIN_MS" equal /members/digest "\"keys\":$((NODES * WRITES - SHARED)),") || {
+    ask /members/digest >&2
+    exit 1
+}
 printf '%d writes in two halves, %d keys in both: all nodes were equal %d ms after they met again\n' \
     "$acknowledged" "$SHARED" "$took"

@@ -17,6 +17,12 @@ pub trait Network: Send + Sync + 'static {
     /// found again.
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Stream>>>;
 
+    /// Connects and hangs up. Only the kernel of the other machine has to answer, and not the node.
+    fn probe(&self, address: &str) -> BoxFuture<'static, io::Result<()>> {
+        let connecting = self.connect(address);
+        Box::pin(async { connecting.await.map(drop) })
+    }
+
     /// Listens on `host:port`; port 0 lets the system choose.
     fn listen(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Listener>>>;
 

@@ -69,7 +69,7 @@ pub struct Context {
     pub store_life: AtomicU64,
     /// What this node has heard from leaders, and has applied of it.
     pub freshness: Freshness,
-    /// Members whose processes have ended.
+    /// Members that are gone.
     pub departures: Arc<Departures>,
     pub reach: Reach,
     /// When this node was last elected, in milliseconds after `started`.
@@ -181,6 +181,7 @@ impl Context {
         let of_its_term = committed.filter(|id| *id.leader_id >= vote.leader_id.term);
         let applied = *self.applied.borrow();
         self.freshness.hear(of_its_term.map(|id| id.index + 1), applied);
+        self.departures.hear(vote.leader_id.voted_for);
     }
 
     /// Time since a leader was heard; for a leader, since a quorum acknowledged it.

@@ -1,10 +1,11 @@
-//! Who leads next: when an operator says so, when a leader closes, when its disk stands still, and when its process ends.
+//! Who leads next: when an operator says so, when a leader closes, when its disk stands still, and when it is gone.
 //!
 //! openraft's leader takes no more writes in its term once it has told another to take over, and nothing undoes that.
 //! So only a node that was heard lately is told; when it does not take over all the same, an election follows, which
 //! anybody may win.
 
 pub mod departures;
+pub mod signs;
 pub mod stall;
 pub mod takeover;
 
@@ -12,11 +13,16 @@ use std::time::Duration;
 
 use openraft::Instant as _;
 use openraft::async_runtime::WatchReceiver;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::context::Context;
+use super::replication::peers::Lane;
 use super::types::{Metrics, Raft, members};
 use crate::actors::messages::{Member, RequestError};
+use crate::types::NodeId;
+
+/// Why [`unless_replaced`] has no answer.
+pub const REPLACED: &str = "the leader was replaced before it answered";
 
 /// Since when this leader has had no answer of a member.
 fn silence(context: &Context, metrics: &Metrics, member: &Member) -> Duration {
@@ -82,5 +88,33 @@ pub async fn step_aside(context: &Context, raft: &Raft, deadline: Instant) {
     match hand_over(context, raft, &best, deadline).await {
         Ok(()) => log::info!("handed leadership over to {}", best.name),
         Err(error) => log::warn!("could not hand leadership over to {}: {error}", best.name),
+    }
+}
+
+/// Waits for a leader's answer, and gives up when another node leads: a silent machine would take all of the request's time.
+///
+/// A request that is not `repeatable` gives up only on a leader that is gone. One that has handed over still tells the outcome.
+pub async fn unless_replaced<T>(
+    context: &Context,
+    raft: &Raft,
+    leader: NodeId,
+    repeatable: bool,
+    answer: impl Future<Output = T>,
+) -> Option<T> {
+    let replaced = async {
+        sleep(context.timing.heartbeat_interval).await;
+        let another_leads = || context.leader(raft).is_some_and(|(id, _)| id != leader);
+        while !(another_leads() && (repeatable || context.departures.is_gone(leader))) {
+            sleep(context.timing.retry_pause()).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        answer = answer => Some(answer),
+        () = replaced => {
+            // TCP would go on sending the request, ever more slowly, and hold up later ones.
+            context.peers.close(leader, Lane::Forward);
+            None
+        }
     }
 }

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use super::batching::propose::Running;
 use super::context::Context;
+use super::leadership::{REPLACED, unless_replaced};
 use super::replication::peers::{Lane, PeerError};
 use super::rpc::{Request, Response};
 use super::types::PeerNode;
@@ -103,7 +104,9 @@ async fn attempt(context: &Context, raft: &Running, write: &Write, deadline: Ins
             leader_http: node.http_addr,
         }),
         // In a box, so that a leader's writes do not carry its room.
-        Some((leader, node)) => Box::pin(pass_on(context, leader, &node, write, deadline)).await,
+        Some((leader, node)) => {
+            Box::pin(pass_on(context, raft, leader, &node, write, deadline)).await
+        }
     }
 }
 
@@ -161,6 +164,7 @@ fn decided_here(context: &Context, operation: &Operation) -> Operation {
 
 async fn pass_on(
     context: &Context,
+    raft: &Running,
     leader: NodeId,
     node: &PeerNode,
     write: &Write,
@@ -177,7 +181,11 @@ async fn pass_on(
     let send_within = Some(context.timing.heartbeat_interval);
     let asking =
         context.peers.ask_soon(leader, node, Lane::Forward, &request, send_within, timeout);
-    match asking.await {
+    let repeatable = write.request_id.is_some();
+    let Some(answer) = unless_replaced(context, raft, leader, repeatable, asking).await else {
+        return Attempt::Unknown { reason: REPLACED.into() };
+    };
+    match answer {
         Ok(Response::Written(outcome)) => Attempt::Done(outcome),
         Ok(_) => Attempt::Unknown { reason: PeerError::Mismatch.to_string() },
         Err(PeerError::Failed(RequestError::OutcomeUnknown { reason })) => {

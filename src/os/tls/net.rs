@@ -84,6 +84,10 @@ impl Network for TlsNetwork {
         })
     }
 
+    fn probe(&self, address: &str) -> BoxFuture<'static, io::Result<()>> {
+        net::TcpNetwork.probe(address)
+    }
+
     fn listen(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Listener>>> {
         let address = address.to_owned();
         let (tls, acceptor, is_mixed) = (self.tls.clone(), self.acceptor.clone(), self.is_mixed);

@@ -1,4 +1,4 @@
-//! A leader whose process has ended is replaced at once, and one that lives is not.
+//! A leader that is gone is replaced at once, and one that lives is not.
 
 use std::time::Duration;
 
@@ -74,6 +74,55 @@ fn a_leader_that_one_follower_takes_for_dead_goes_on() {
             world.network.heal();
             clients::put(&world, "n1", "k", b"again", None).await.expect("a write");
             sleep(Duration::from_secs(1)).await;
+            let status = clients::status(&world, "n1").await.expect("a status");
+            assert_eq!(status.term, term, "seed {seed}");
+        });
+    }
+}
+
+/// Cuts the leader off while `n2` has a connection to it, and puts through `n2`.
+async fn put_into_silence(world: &World, id: Option<RequestId>) -> Result<(), RequestError> {
+    clients::put(world, "n2", "k", b"connects", None).await.expect("a write");
+    cut_off(world, "n1", &NAMES);
+    let asked = Instant::now();
+    let written = clients::put(world, "n2", "k", b"later", id).await;
+    let (took, ms) = (asked.elapsed(), Duration::from_millis);
+    assert!((ms(280)..ms(480)).contains(&took), "{took:?}: {written:?}");
+    written.map(drop)
+}
+
+#[test]
+fn a_write_to_a_silent_leader_goes_to_the_next_after_the_shortest_election_timeout() {
+    for seed in 0..10 {
+        World::run(seed, |world| async move {
+            start(&world, (seed % 2 == 0).then_some(Duration::from_millis(50))).await;
+            let id = RequestId { client: "c".into(), sequence: 1 };
+            assert_eq!(put_into_silence(&world, Some(id)).await, Ok(()), "seed {seed}");
+        });
+    }
+}
+
+#[test]
+fn one_that_cannot_be_repeated_learns_as_soon_that_its_outcome_is_unknown() {
+    World::run(1, |world| async move {
+        start(&world, None).await;
+        let written = put_into_silence(&world, None).await;
+        assert!(matches!(written, Err(RequestError::OutcomeUnknown { .. })), "{written:?}");
+    });
+}
+
+#[test]
+fn a_leader_that_is_silent_for_one_follower_at_a_time_goes_on() {
+    for seed in 0..5 {
+        World::run(seed, |world| async move {
+            start(&world, None).await;
+            let term = clients::status(&world, "n1").await.expect("a status").term;
+            for follower in ["n3", "n2"] {
+                cut_off(&world, "n1", &["n1", follower]);
+                sleep(Duration::from_millis(600)).await;
+                world.network.heal();
+                sleep(Duration::from_secs(1)).await;
+            }
             let status = clients::status(&world, "n1").await.expect("a status");
             assert_eq!(status.term, term, "seed {seed}");
         });

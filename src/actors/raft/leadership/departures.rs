@@ -1,7 +1,6 @@
-//! Which members' processes have ended, as far as this node can tell.
+//! Which members are connected, and which leader is gone, as far as this node can tell.
 //!
-//! The kernel ends all connections of a process that ends, and refuses new ones to its port. So when the last connection of a
-//! member is gone, the node looks at its port ([`super::takeover`]). A member that connects again was not gone.
+//! [`super::signs`] finds that a leader is gone. It no longer is when it connects again, or speaks over a connection that it has.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -10,6 +9,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use super::signs::Sign;
 use crate::actors::peer::handshake::PeerInfo;
 use crate::actors::raft::types::Vote;
 use crate::types::NodeId;
@@ -20,7 +20,7 @@ struct Known {
     connected: BTreeMap<NodeId, (usize, String)>,
     /// Members whose last connection ended, until somebody looks at them.
     parted: BTreeMap<NodeId, String>,
-    /// The leader whose process has ended.
+    /// The leader whose process has ended, or whose machine is silent.
     gone: Option<NodeId>,
     /// In place of which leader this node stands for election, and in which term.
     stands: Option<(u64, NodeId)>,
@@ -87,13 +87,22 @@ impl Departures {
         parted
     }
 
-    /// The process of this leader has ended.
-    pub fn note_gone(&self, leader: NodeId) {
+    /// A leader is gone by this sign. One that is connected has not ended.
+    pub fn note_gone(&self, leader: NodeId, sign: Sign) {
         self.known.send_modify(|known| {
-            if !known.connected.contains_key(&leader) {
+            if sign == Sign::Silent || !known.connected.contains_key(&leader) {
                 known.gone = Some(leader);
             }
         });
+    }
+
+    /// A leader speaks. Without a connection these are its last words, which were still on their way.
+    pub fn hear(&self, leader: NodeId) {
+        if self.is_gone(leader) {
+            self.known.send_modify(|known| {
+                known.gone.take_if(|gone| known.connected.contains_key(gone));
+            });
+        }
     }
 
     pub fn is_gone(&self, leader: NodeId) -> bool {
@@ -165,12 +174,28 @@ mod tests {
         assert_eq!(departures.next().await, BTreeMap::from([(1, "host1:1".into())]));
         assert!(timeout(limit, departures.next()).await.is_err(), "that was told");
 
-        departures.note_gone(1);
+        departures.note_gone(1, Sign::Ended);
         assert!(departures.is_gone(1) && departures.wait_until_gone(1, limit).await);
         departures.meet(&info(1));
         assert!(!departures.is_gone(1) && !departures.wait_until_gone(1, limit).await);
-        departures.note_gone(1);
+        departures.note_gone(1, Sign::Ended);
         assert!(!departures.is_gone(1), "it is connected");
+    }
+
+    #[test]
+    fn a_silent_leader_is_back_when_it_speaks_and_one_that_has_ended_is_not() {
+        let departures = Departures::default();
+        departures.meet(&info(1));
+        departures.note_gone(1, Sign::Silent);
+        departures.hear(2);
+        assert!(departures.is_gone(1));
+        departures.hear(1);
+        assert!(!departures.is_gone(1));
+
+        departures.part(1);
+        departures.note_gone(1, Sign::Ended);
+        departures.hear(1);
+        assert!(departures.is_gone(1));
     }
 
     #[test]

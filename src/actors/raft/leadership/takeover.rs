@@ -1,7 +1,7 @@
-//! A leader whose process has ended is replaced at once, and not when a silence has lasted long enough.
+//! A leader that is gone ([`super::signs`]) is replaced at once, without the usual election's wait.
 //!
 //! ```text
-//! 1. its connections end, and its port refuses new ones        each survivor sees that for itself
+//! 1. its process has ended, or its machine is silent           each survivor sees that for itself
 //! 2. "is it gone for you, too, and where does your log end?"   to all other voters
 //! 3. a majority of the voters says so: who has the longest log stands for election, of several the one with the lowest id
 //! 4. a voter votes, if the leader is gone for it, too
@@ -11,11 +11,10 @@
 //! beside quiet is reads by the leader's lease. So who stands and who votes waits until no such lease can hold, unless the
 //! leader has said that it reads by none; and from then on until the vote is decided it does not listen to that leader.
 //!
-//! A machine that falls silent refuses nothing: it is replaced by the usual election. So is a leader behind a proxy that
-//! accepts connections whatever is behind it, and one that was started again before anybody looked.
+//! The usual election replaces a leader whose port accepts connections: one that hangs, one behind a proxy, and one that was started
+//! again before anybody looked.
 
 use std::cmp::Reverse;
-use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,24 +24,19 @@ use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::departures::Ignoring;
+use super::signs::{self, Followed};
 use crate::actors::messages::RequestError;
 use crate::actors::raft::batching::propose::Running;
 use crate::actors::raft::context::Context;
 use crate::actors::raft::replication::peers::Lane;
 use crate::actors::raft::rpc::{Request, Response};
-use crate::actors::raft::types::{Metrics, StoredMembership, TypeConfig, Vote};
+use crate::actors::raft::types::{Metrics, TypeConfig, Vote};
 use crate::actors::raft::watch::is_running;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::types::{Level, LogId, NodeId};
 
 /// The level from which on members understand these questions.
 const LEVEL: Level = 7;
-
-/// The pauses between looks at a port: a dying process closes its sockets one by one.
-const LOOKS_MS: [u64; 8] = [0, 1, 1, 2, 4, 8, 16, 32];
-
-/// How long a look may take. A machine that is there refuses at once.
-const LOOK_LIMIT: Duration = Duration::from_millis(100);
 
 /// How long somebody who is asked, or who votes, waits until it sees the same.
 const PATIENCE: Duration = Duration::from_millis(50);
@@ -55,35 +49,43 @@ const ROUNDS: usize = 8;
 const GREET_EVERY: Duration = Duration::from_secs(30);
 const GREET_FIRST: Duration = Duration::from_millis(500);
 
-/// Looks after leaders that end, until this Raft does.
+/// Replaces leaders that are gone, until this Raft ends.
 pub async fn follow(context: Arc<Context>, raft: Arc<Running>) {
-    let mut greet_after = GREET_FIRST;
-    loop {
-        let parted = timeout(greet_after, context.departures.next()).await;
-        if !is_running(&context, &raft) {
-            return;
-        }
-        let metrics = raft.metrics().borrow_watched().clone();
-        let Ok(parted) = parted else {
-            greet(context.clone(), metrics).await;
-            greet_after = (2 * greet_after).min(GREET_EVERY);
-            continue;
-        };
-        let leader = metrics.current_leader.filter(|leader| *leader != metrics.id);
-        let leader = leader.and_then(|leader| parted.get_key_value(&leader));
-        if let Some((leader, address)) = leader
-            && context.level() >= LEVEL
-            && is_voter(&metrics.membership_config, metrics.id)
-            && refuses(&context, address).await
-        {
-            context.departures.note_gone(*leader);
-            replace(&context, &raft, *leader, &metrics).await;
+    if context.is_eventual() {
+        return;
+    }
+    tokio::select! {
+        biased;
+        () = keep_greeting(&context, &raft) => {}
+        () = keep_replacing(&context, &raft) => {}
+    }
+}
+
+async fn keep_replacing(context: &Context, raft: &Arc<Running>) {
+    while let Some((Followed { leader, then }, sign)) = signs::next(context, raft).await {
+        if context.level() >= LEVEL {
+            log::info!("{} {sign}", name(&then, leader));
+            context.departures.note_gone(leader, sign);
+            replace(context, raft, leader, &then).await;
         }
     }
 }
 
-fn is_voter(membership: &StoredMembership, node_id: NodeId) -> bool {
-    membership.get_joint_config().iter().any(|voters| voters.contains(&node_id))
+async fn keep_greeting(context: &Arc<Context>, raft: &Arc<Running>) {
+    let mut pause = GREET_FIRST;
+    loop {
+        sleep(pause).await;
+        if !is_running(context, raft) {
+            return;
+        }
+        let metrics = raft.metrics().borrow_watched().clone();
+        greet(context.clone(), metrics).await;
+        pause = (2 * pause).min(GREET_EVERY);
+    }
+}
+
+fn name(metrics: &Metrics, leader: NodeId) -> &str {
+    metrics.membership_config.get_node(&leader).map_or("the leader", |node| &node.name)
 }
 
 /// Asks each voter whether it answers reads by its lease when it leads, and so is connected with it. To be done as soon as
@@ -105,27 +107,8 @@ pub async fn greet(context: Arc<Context>, metrics: Metrics) {
     }
 }
 
-/// Whether nobody listens at an address of a machine that answers.
-async fn refuses(context: &Context, address: &str) -> bool {
-    for pause_ms in LOOKS_MS {
-        sleep(Duration::from_millis(pause_ms)).await;
-        let connecting = context.peers.dialer().network.connect(address);
-        match timeout(LOOK_LIMIT, connecting).await {
-            Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => return true,
-            // It may be about to close.
-            Ok(Ok(_)) => {}
-            Ok(Err(error)) if error.kind() == ErrorKind::ConnectionReset => {}
-            Ok(Err(_)) | Err(_) => return false,
-        }
-    }
-    false
-}
-
 /// Sees to it that somebody leads in place of a leader that is gone.
 async fn replace(context: &Context, raft: &Running, leader: NodeId, then: &Metrics) {
-    let membership = &then.membership_config;
-    let name = membership.get_node(&leader).map_or("the leader", |node| &node.name);
-    log::info!("{name} has ended: its connections are gone, and its port takes no new ones");
     let mut changes = raft.metrics();
     for _ in 0..ROUNDS {
         let successor = successor(context, leader, then).await;
@@ -140,7 +123,7 @@ async fn replace(context: &Context, raft: &Running, leader: NodeId, then: &Metri
                 Some(ignoring) => _ignoring = Some(ignoring),
                 None => return,
             }
-            log::info!("this node stands for election in the place of {name}");
+            log::info!("this node stands for election in the place of {}", name(then, leader));
             context.departures.stand(then.vote.leader_id.term + 1, leader);
             let request = TransferLeaderRequest::new(then.vote, then.id, None);
             if !matches!(raft.handle_transfer_leader(request).await, Ok(Ok(()))) {

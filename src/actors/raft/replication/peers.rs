@@ -77,10 +77,14 @@ impl Peers {
         Peers { dialer, links: Arc::default(), addresses: Arc::default() }
     }
 
+    /// Where a member is now.
+    pub fn address(&self, node_id: NodeId, node: &PeerNode) -> String {
+        self.addresses().of(node_id).unwrap_or(&node.raft_addr).to_owned()
+    }
+
     /// The link to a member. A changed address makes a new link.
     pub fn link(&self, node_id: NodeId, node: &PeerNode, lane: Lane) -> Link {
-        let known = self.addresses().of(node_id).map(str::to_owned);
-        let address = known.unwrap_or_else(|| node.raft_addr.clone());
+        let address = self.address(node_id, node);
         let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
         match links.get(&(node_id, lane)) {
             Some(link) if link.address() == address => link.clone(),
@@ -101,10 +105,14 @@ impl Peers {
 
     /// Has the next heartbeat ask a member anew which version it speaks.
     pub fn ask_version_again(&self, node_id: NodeId) {
-        let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(link) = links.remove(&(node_id, Lane::Heartbeat)) {
+        if let Some(link) = self.close(node_id, Lane::Heartbeat) {
             self.dialer.versions.forget(link.address());
         }
+    }
+
+    /// Has the next request make a new link. The old one ends with its last request.
+    pub fn close(&self, node_id: NodeId, lane: Lane) -> Option<Link> {
+        self.links.lock().unwrap_or_else(PoisonError::into_inner).remove(&(node_id, lane))
     }
 
     /// Takes note of where the members are now, and forgets the links to nodes that are none.
