@@ -55,7 +55,9 @@ async fn wait<T: Send + 'static, H: Send + 'static>(
 ) -> Result<(T, H), RequestError> {
     let answer = Box::pin(tokio::time::timeout(timeout + GRACE, answer));
     let mut question = guard((answer, held), |(answer, held)| {
-        tokio::spawn(async move {
+        // A worker that ends drops its handlers outside of its runtime.
+        let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
+        runtime.spawn(async move {
             let _ = answer.await;
             drop(held);
         });
@@ -196,5 +198,26 @@ where
         Ok(Ok(answer)) => Ok(answer),
         Ok(Err(_)) => Err(lost_read("the node is closing".to_owned())),
         Err(_) => Err(lost_read("the node gave no answer".to_owned())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+    use std::sync::Arc;
+
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn a_question_that_outlives_its_runtime_gives_back_what_it_holds() {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
+        let (runtime, held) = (runtime.expect("a runtime"), Arc::new(()));
+        let mut question = Box::pin(wait::<(), _>(pending(), GRACE, held.clone(), lost_read));
+        runtime.block_on(async { assert!(question.as_mut().now_or_never().is_none()) });
+        assert_eq!(Arc::strong_count(&held), 2);
+        drop(question);
+        assert_eq!(Arc::strong_count(&held), 1);
     }
 }
