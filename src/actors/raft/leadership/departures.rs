@@ -1,6 +1,6 @@
 //! Which members are connected, and which leader is gone, as far as this node can tell.
 //!
-//! [`super::signs`] finds that a leader is gone. It no longer is when it connects again, or speaks over a connection that it has.
+//! [`super::signs`] finds that a leader is gone. It is back when it connects again, or speaks over a connection that it has.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
