@@ -16,13 +16,10 @@ use openraft::async_runtime::WatchReceiver;
 use tokio::time::{Instant, sleep};
 
 use super::context::Context;
-use super::replication::peers::Lane;
+use super::replication::peers::{Lane, PeerError};
 use super::types::{Metrics, Raft, members};
 use crate::actors::messages::{Member, RequestError};
 use crate::types::NodeId;
-
-/// Why [`unless_replaced`] has no answer.
-pub const REPLACED: &str = "the leader was replaced before it answered";
 
 /// Since when this leader has had no answer of a member.
 fn silence(context: &Context, metrics: &Metrics, member: &Member) -> Duration {
@@ -99,8 +96,8 @@ pub async fn unless_replaced<T>(
     raft: &Raft,
     leader: NodeId,
     repeatable: bool,
-    answer: impl Future<Output = T>,
-) -> Option<T> {
+    answer: impl Future<Output = Result<T, PeerError>>,
+) -> Result<T, PeerError> {
     let replaced = async {
         sleep(context.timing.heartbeat_interval).await;
         let another_leads = || context.leader(raft).is_some_and(|(id, _)| id != leader);
@@ -110,11 +107,11 @@ pub async fn unless_replaced<T>(
     };
     tokio::select! {
         biased;
-        answer = answer => Some(answer),
+        answer = answer => answer,
         () = replaced => {
             // TCP would go on sending the request, ever more slowly, and hold up later ones.
             context.peers.close(leader, Lane::Forward);
-            None
+            Err(PeerError::Replaced)
         }
     }
 }

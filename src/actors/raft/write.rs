@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::batching::propose::Running;
 use super::context::Context;
-use super::leadership::{REPLACED, unless_replaced};
+use super::leadership::unless_replaced;
 use super::replication::peers::{Lane, PeerError};
 use super::rpc::{Request, Response};
 use super::types::PeerNode;
@@ -182,10 +182,7 @@ async fn pass_on(
     let asking =
         context.peers.ask_soon(leader, node, Lane::Forward, &request, send_within, timeout);
     let repeatable = write.request_id.is_some();
-    let Some(answer) = unless_replaced(context, raft, leader, repeatable, asking).await else {
-        return Attempt::Unknown { reason: REPLACED.into() };
-    };
-    match answer {
+    match unless_replaced(context, raft, leader, repeatable, asking).await {
         Ok(Response::Written(outcome)) => Attempt::Done(outcome),
         Ok(_) => Attempt::Unknown { reason: PeerError::Mismatch.to_string() },
         Err(PeerError::Failed(RequestError::OutcomeUnknown { reason })) => {

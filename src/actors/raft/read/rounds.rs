@@ -19,7 +19,7 @@ use super::quorum::Quorum;
 use crate::actors::messages::RequestError;
 use crate::actors::raft::batching::propose::Running;
 use crate::actors::raft::context::Context;
-use crate::actors::raft::leadership::{REPLACED, unless_replaced};
+use crate::actors::raft::leadership::unless_replaced;
 use crate::actors::raft::replication::peers::{Lane, PeerError};
 use crate::actors::raft::rpc::{Request, Response};
 use crate::planted_bugs::{PlantedBug, planted};
@@ -113,8 +113,7 @@ async fn ask(context: &Context, quorum: &mut Quorum) -> Round {
         Some((leader, node)) => {
             let request = Request::ReadIndex { timeout_ms: limit.as_millis() as u64 };
             let asking = context.peers.ask(leader, &node, Lane::Forward, &request, limit);
-            let answer = unless_replaced(context, &raft, leader, true, asking).await;
-            match answer.ok_or_else(|| no_leader(REPLACED))? {
+            match unless_replaced(context, &raft, leader, true, asking).await {
                 Ok(Response::ReadIndex { index }) => Ok(index),
                 Ok(_) => Err(no_leader(&PeerError::Mismatch.to_string())),
                 Err(error) => {

@@ -204,7 +204,7 @@ impl PeerClient {
             }
             // The peer is there but cannot serve (it starts, or is being reset).
             PeerError::Failed(error) => RPCError::Unreachable(Unreachable::new(&error)),
-            error @ (PeerError::Codec(_) | PeerError::Mismatch) => {
+            error @ (PeerError::Codec(_) | PeerError::Mismatch | PeerError::Replaced) => {
                 RPCError::Unreachable(Unreachable::new(&error))
             }
         }

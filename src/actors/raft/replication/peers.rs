@@ -63,6 +63,8 @@ pub enum PeerError {
     Failed(RequestError),
     #[error("the answer does not belong to the question")]
     Mismatch,
+    #[error("the leader was replaced before it answered")]
+    Replaced,
 }
 
 impl PeerError {

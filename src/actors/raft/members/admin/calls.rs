@@ -9,7 +9,7 @@ use crate::actors::messages::{Join, Member, RequestError};
 use crate::actors::peer::dial::DialError;
 use crate::actors::peer::handshake::{HandshakeError, PeerInfo, Purpose, Reject};
 use crate::actors::peer::link::Link;
-use crate::actors::raft::leadership::{REPLACED, unless_replaced};
+use crate::actors::raft::leadership::unless_replaced;
 use crate::actors::raft::replication::peers::{Lane, PeerError, ask};
 use crate::actors::raft::rpc::{MemberStanding, Request, Response};
 use crate::types::{ClusterId, NodeId};
@@ -115,8 +115,7 @@ impl Admin {
             return Err(RequestError::NoLeader { reason });
         };
         let asking = self.context.peers.ask(leader, &node, Lane::Forward, &request, timeout);
-        let answer = unless_replaced(&self.context, &raft, leader, false, asking).await;
-        match answer.ok_or_else(|| RequestError::OutcomeUnknown { reason: REPLACED.into() })? {
+        match unless_replaced(&self.context, &raft, leader, false, asking).await {
             Ok(Response::Done) => Ok(()),
             Ok(_) => Err(RequestError::OutcomeUnknown { reason: PeerError::Mismatch.to_string() }),
             Err(PeerError::Failed(error)) => Err(error),
