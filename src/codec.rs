@@ -5,7 +5,10 @@
 //! so that another encoding can take its place (docs/DESIGN.md, "bincode 2"). On-disk layouts of the
 //! B-tree and the headers of log records are laid out by hand and do not come through here.
 
+use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
+
+use crate::types::shared;
 
 /// Most bytes one value may take, encoded or decoded: the largest value a node may be configured
 /// to accept (64 MiB), its key, and room for the envelope. It bounds frames to peers and entries of the log.
@@ -103,6 +106,11 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     }
 }
 
+/// The same for a value that is dropped soon: its keys and values are slices of `bytes`, and keep all of them in memory.
+pub fn decode_shared<T: DeserializeOwned>(bytes: &Bytes) -> Result<T, CodecError> {
+    shared::within(bytes, decode)
+}
+
 /// The value that `bytes` begin with, and how many of them it takes.
 fn decode_first<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), CodecError> {
     let len_bytes = bytes.len();
@@ -117,7 +125,6 @@ fn decode_first<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), CodecEr
 mod tests {
     use super::*;
     use crate::types::{Command, Condition, Key, Lifetime, Operation, RequestId};
-    use bytes::Bytes;
     use proptest::prelude::*;
 
     fn command(value: Vec<u8>) -> Command {
@@ -138,6 +145,22 @@ mod tests {
         let command = command(vec![0, 255, 7]);
         assert_eq!(decode::<Command>(&encode(&command).unwrap()).unwrap(), command);
         assert_eq!(checksum(&command).unwrap(), crc32fast::hash(&encode(&command).unwrap()));
+    }
+
+    #[test]
+    fn keys_and_values_are_slices_of_the_input_only_where_that_is_asked_for() {
+        let sent = command(vec![0, 255, 7]);
+        let bytes = Bytes::from(encode(&sent).unwrap());
+        let slices = |decoded: Result<Command, CodecError>| {
+            let decoded = decoded.unwrap();
+            assert_eq!(decoded, sent);
+            let Operation::Put { key, value, .. } = decoded.operation else { unreachable!() };
+            [key.into_bytes(), value].map(|part| bytes.as_ptr_range().contains(&part.as_ptr()))
+        };
+        assert_eq!(slices(decode_shared(&bytes)), [true, true]);
+        assert_eq!(slices(decode(&bytes)), [false, false]);
+        assert_eq!(slices(shared::within(&"other".into(), |_| decode(&bytes))), [false, false]);
+        assert!(bytes.is_unique());
     }
 
     #[test]
@@ -175,8 +198,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn garbage_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..256)) {
-            let _ = decode::<Command>(&bytes);
+        fn garbage_never_panics_and_means_the_same_when_it_is_shared(bytes in proptest::collection::vec(any::<u8>(), 0..256)) {
+            let bytes = Bytes::from(bytes);
+            prop_assert_eq!(decode::<Command>(&bytes).ok(), decode_shared(&bytes).ok());
         }
     }
 }

@@ -164,6 +164,7 @@ pub const EXPIRE_BATCH_KEYS: usize = 256;
 pub enum Operation {
     Put {
         key: Key,
+        #[serde(deserialize_with = "shared::deserialize")]
         value: Bytes,
         condition: Condition,
         lifetime: Lifetime,

@@ -11,7 +11,7 @@ use super::members::Members;
 use super::settled::{Settled, Standing};
 use super::stamp::{Dot, Moment, Origin, Stamp};
 use super::vector::Vector;
-use crate::types::{Key, Revision};
+use crate::types::{Key, Revision, shared};
 
 /// Most versions that one step may write anew: a stamp has 12 bits for which of its revision's it is.
 pub const MAX_ANEW: usize = 4_096;
@@ -28,7 +28,7 @@ pub struct Carried {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Content {
-    Value(Bytes),
+    Value(#[serde(deserialize_with = "shared::deserialize")] Bytes),
     /// There is a value, and whoever asked said that it has it.
     Left,
     /// Its time was up where it comes from, and the value is gone there.

@@ -3,6 +3,7 @@
 mod key;
 mod lease;
 mod record;
+pub mod shared;
 mod txn;
 
 pub use key::*;

@@ -91,7 +91,7 @@ impl LogStore {
 
     fn read(&self, start: u64, end: u64, max_bytes: u64) -> io::Result<Vec<Entry>> {
         let entries = self.log.read(start..end, max_bytes).map_err(other)?;
-        entries.iter().map(|entry| codec::decode(&entry.payload).map_err(other)).collect()
+        entries.iter().map(|entry| codec::decode_shared(&entry.payload).map_err(other)).collect()
     }
 
     /// The half-open index range of `range`, cut to what the log holds.

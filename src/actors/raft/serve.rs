@@ -56,7 +56,7 @@ impl PeerService {
             move |info: PeerInfo, purpose: Purpose, payload: Bytes| -> BoxFuture<'static, Bytes> {
                 let service = service.clone();
                 Box::pin(async move {
-                    let response = match codec::decode::<Request>(&payload) {
+                    let response = match codec::decode_shared::<Request>(&payload) {
                         Ok(request) => service.answer(&info, purpose, request).await,
                         Err(error) => {
                             log::warn!("peer {}: a request cannot be read: {error}", info.name);

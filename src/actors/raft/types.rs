@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::actors::messages::Member;
 use crate::codec::{self, CodecError};
-use crate::types::{Command, LogId, NodeId, Outcome};
+use crate::types::{Command, LogId, NodeId, Outcome, shared};
 
 /// What the replicated membership says of a node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,7 +24,7 @@ pub struct PeerNode {
 /// The commands of an entry, one behind the other, encoded once, where they are proposed: the log, the peers and the
 /// state machine get these bytes. openraft never looks inside; whoever applies them opens them.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EncodedBatch(Bytes);
+pub struct EncodedBatch(#[serde(deserialize_with = "shared::deserialize")] Bytes);
 
 impl EncodedBatch {
     /// Takes commands that [`codec::encode_behind`] put one behind the other.
@@ -33,7 +33,7 @@ impl EncodedBatch {
     }
 
     pub fn open(&self) -> Result<Vec<Command>, CodecError> {
-        codec::decode_all(&self.0)
+        shared::within(&self.0, codec::decode_all)
     }
 
     pub fn len_bytes(&self) -> usize {

@@ -126,7 +126,7 @@ pub fn seal<T: Serialize>(secret: &Secret, message: &T) -> Result<Bytes, WireErr
     Ok(bytes.into())
 }
 
-pub fn open<T: DeserializeOwned>(secret: &Secret, bytes: &[u8]) -> Result<T, WireError> {
+pub fn open<T: DeserializeOwned>(secret: &Secret, bytes: &Bytes) -> Result<T, WireError> {
     let len =
         bytes.len().checked_sub(PROOF_BYTES).filter(|len| *len > 0).ok_or(WireError::Short)?;
     let (said, proof) = bytes.split_at(len);
@@ -137,7 +137,7 @@ pub fn open<T: DeserializeOwned>(secret: &Secret, bytes: &[u8]) -> Result<T, Wir
     if !keys.any(|key| prove(key, said).verify_slice(proof).is_ok()) {
         return Err(WireError::Proof);
     }
-    Ok(codec::decode(&said[1..])?)
+    Ok(codec::decode_shared(&bytes.slice(1..len))?)
 }
 
 #[cfg(test)]
@@ -152,9 +152,9 @@ mod tests {
         assert!(matches!(open::<Told>(&none, &sealed), Err(WireError::Proof)));
         let mut newer = sealed.to_vec();
         newer[0] += 1;
-        assert!(matches!(open::<Told>(&ours, &newer), Err(WireError::Version(2))));
+        assert!(matches!(open::<Told>(&ours, &newer.into()), Err(WireError::Version(2))));
         for len in 0..sealed.len() {
-            assert!(open::<Told>(&ours, &sealed[..len]).is_err());
+            assert!(open::<Told>(&ours, &sealed.slice(..len)).is_err());
         }
     }
 }

@@ -3,15 +3,17 @@
 use std::fmt;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, de};
+
+use super::shared;
 
 /// Longest key, in bytes. A key of this length still leaves room for three separators in a branch
 /// node of the B-tree, and an HTTP request line can carry it percent-encoded (12 KiB).
 pub const MAX_KEY_BYTES: usize = 4_096;
 
 /// A key that was checked: 1 to [`MAX_KEY_BYTES`] bytes of any value.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(try_from = "Bytes", into = "Bytes")]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
+#[serde(transparent)]
 pub struct Key(Bytes);
 
 /// Why bytes are not a key.
@@ -40,6 +42,12 @@ impl Key {
 
     pub fn into_bytes(self) -> Bytes {
         self.0
+    }
+}
+
+impl<'de> Deserialize<'de> for Key {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Key, D::Error> {
+        Key::new(shared::deserialize(deserializer)?).map_err(de::Error::custom)
     }
 }
 

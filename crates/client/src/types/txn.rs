@@ -5,21 +5,20 @@
 //! another operation of its branch. So a revision does one thing to a key, which is what the change index,
 //! watches and the history of a key tell. Deletes may overlap: the second finds nothing.
 
-use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
-use super::{Key, KeyRange, Lifetime, Record, Revision};
+use super::{Key, KeyRange, Lifetime, Record, Revision, shared};
 
 /// Most records that one range of a transaction reads.
 pub const MAX_TXN_RANGE_ITEMS: usize = 1_000;
 
-/// A checked transaction.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "Parts", into = "Parts")]
-pub struct Txn(Parts);
+/// A checked transaction. Clones share it.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "Parts")]
+pub struct Txn(Arc<Parts>);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Parts {
@@ -46,7 +45,7 @@ impl Txn {
     ) -> Result<Txn, TxnError> {
         check_branch("success", &success)?;
         check_branch("failure", &failure)?;
-        Ok(Txn(Parts { compare, success, failure }))
+        Ok(Txn(Arc::new(Parts { compare, success, failure })))
     }
 
     pub fn compare(&self) -> &[Compare] {
@@ -86,32 +85,32 @@ impl TryFrom<Parts> for Txn {
     }
 }
 
-impl From<Txn> for Parts {
-    fn from(txn: Txn) -> Parts {
-        txn.0
+impl Serialize for Txn {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        Parts::serialize(&self.0, serializer)
     }
 }
 
 fn check_branch(branch: &'static str, operations: &[TxnOp]) -> Result<(), TxnError> {
-    let mut puts: BTreeMap<&[u8], usize> = BTreeMap::new();
-    let twice = |at, put_at, key: &Key| {
-        let (at, put_at) = if at > put_at { (at, put_at) } else { (put_at, at) };
-        TxnError::WrittenTwice { branch, at, put_at, key: key.clone() }
+    let twice = |at: usize, &(key, put_at): &(&Key, usize)| {
+        let (at, put_at) = (at.max(put_at), at.min(put_at));
+        Err(TxnError::WrittenTwice { branch, at, put_at, key: key.clone() })
     };
-    for (at, operation) in operations.iter().enumerate() {
-        if let TxnOp::Put { key, .. } = operation
-            && let Some(put_at) = puts.insert(key.as_bytes(), at)
-        {
-            return Err(twice(at, put_at, key));
-        }
+    let mut puts = Vec::with_capacity(operations.len());
+    puts.extend(operations.iter().enumerate().filter_map(|(at, operation)| match operation {
+        TxnOp::Put { key, .. } => Some((key, at)),
+        _ => None,
+    }));
+    puts.sort_unstable();
+    let repeated = puts.windows(2).filter(|pair| pair[0].0 == pair[1].0);
+    if let Some([first, (_, at)]) = repeated.min_by_key(|pair| pair[1].1) {
+        return twice(*at, first);
     }
     for (at, operation) in operations.iter().enumerate() {
         let TxnOp::Delete { range } = operation else { continue };
-        let first =
-            puts.range::<[u8], _>((Bound::Included(&range.start[..]), Bound::Unbounded)).next();
-        if let Some((key, &put_at)) = first.filter(|(key, _)| range.contains(key)) {
-            let key = Key::new(Bytes::copy_from_slice(key)).expect("a put has a key");
-            return Err(twice(at, put_at, &key));
+        let first = puts.get(puts.partition_point(|(key, _)| key.as_bytes() < &range.start[..]));
+        if let Some(put) = first.filter(|(key, _)| range.contains(key.as_bytes())) {
+            return twice(at, put);
         }
     }
     Ok(())
@@ -200,6 +199,7 @@ impl Compare {
 pub enum TxnOp {
     Put {
         key: Key,
+        #[serde(deserialize_with = "shared::deserialize")]
         value: Bytes,
         lifetime: Lifetime,
     },
@@ -248,6 +248,7 @@ mod tests {
         assert!(new(vec![delete("a"), delete("a"), put("b")]).is_ok());
         for (operations, at, put_at) in [
             (vec![put("b"), put("a"), put("a")], 2, 1),
+            (vec![put("a"), put("b"), put("b"), put("a")], 2, 1),
             (vec![put("ab"), delete("a")], 1, 0),
             (vec![delete("a"), put("ab")], 1, 0),
             (vec![put("0"), put("ab"), delete("z"), delete("")], 3, 0),
