@@ -5,14 +5,13 @@
 //! [`crate::types::Txn`]; here is its JSON.
 
 mod answer;
+mod fields;
 
 use actix_web::HttpRequest;
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use serde::de::DeserializeOwned;
-use serde_json::{Map, Value};
+use serde_json_borrow::Value;
 
+use self::fields::{Fields, KEY, VALUE};
 use super::body::{Cap, RequestBody};
 use super::contract::parameters;
 use super::error::{Answer, Code, Problem};
@@ -23,8 +22,8 @@ use super::{State, headers};
 use crate::api::txn::TxnDone;
 use crate::text;
 use crate::types::{
-    Compare, Key, KeyError, KeyRange, MAX_KEY_BYTES, MAX_TXN_RANGE_ITEMS, Operand, Operation,
-    Outcome, Relation, Txn, TxnOp,
+    Compare, Key, KeyError, KeyRange, MAX_TXN_RANGE_ITEMS, Operand, Operation, Outcome, Relation,
+    Txn, TxnOp,
 };
 
 /// Records that a range reads when it does not say.
@@ -60,8 +59,10 @@ pub async fn post(request: &HttpRequest, body: &mut RequestBody, state: &State) 
 }
 
 fn parse(bytes: &[u8], max_ops: usize, cap: Cap) -> Result<Txn, Problem> {
-    let hint = || format!("the body is JSON such as {EXAMPLE}");
-    let lists = lists(bytes).map_err(|problem| problem.hint(&hint()))?;
+    let hinted = |problem: Problem| problem.hint(&format!("the body is JSON such as {EXAMPLE}"));
+    let body = serde_json::from_slice(text::without_mark(bytes));
+    let body = body.map_err(|error| hinted(bad(error.to_string())))?;
+    let lists = lists(&body).map_err(hinted)?;
     for (list, items) in LISTS.iter().zip(&lists) {
         if items.len() > max_ops {
             let detail = format!(
@@ -79,12 +80,11 @@ fn parse(bytes: &[u8], max_ops: usize, cap: Cap) -> Result<Txn, Problem> {
     Txn::new(compare, success, failure).map_err(|error| bad(error.to_string()))
 }
 
-fn lists(body: &[u8]) -> Result<[Vec<Fields>; 3], Problem> {
-    let object = serde_json::from_slice(text::without_mark(body));
-    let mut body = Fields::of(object.map_err(|error| bad(error.to_string()))?);
+fn lists<'a>(body: &'a Value<'a>) -> Result<[Vec<Fields<'a>>; 3], Problem> {
+    let mut body = Fields::of(body)?;
     let mut lists = [const { Vec::new() }; 3];
     for (name, list) in LISTS.into_iter().zip(&mut lists) {
-        *list = each(name, body.list(name)?, Fields::of_value)?;
+        *list = each(name, body.list(name)?, Fields::of)?;
     }
     body.end()?;
     Ok(lists)
@@ -97,93 +97,16 @@ fn bad(detail: String) -> Problem {
 /// Reads the items of a list; an error begins with the item's place.
 fn each<A, B>(
     list: &str,
-    items: Vec<A>,
+    items: impl IntoIterator<Item = A>,
     read: impl Fn(A) -> Result<B, Problem>,
 ) -> Result<Vec<B>, Problem> {
     let one = |(at, item)| read(item).map_err(|problem| problem.at(&format!("{list}[{at}]")));
     items.into_iter().enumerate().map(one).collect()
 }
 
-/// The names of a field of bytes: as text, and in base64.
-type Spellings = [&'static str; 2];
-
-const KEY: Spellings = ["key", "key_base64"];
-const VALUE: Spellings = ["value", "value_base64"];
-
-/// Names that an object of the body may have.
-const MOST_FIELDS: usize = 9;
-
-/// An object of the body, whose fields are taken by their names. An error names the field.
-struct Fields {
-    object: Map<String, Value>,
-    /// Those that it may have.
-    names: Vec<&'static str>,
-}
-
-impl Fields {
-    fn of(object: Map<String, Value>) -> Fields {
-        Fields { object, names: Vec::with_capacity(MOST_FIELDS) }
-    }
-
-    /// serde is asked for its words on what is no object: of one that is, it would build a copy.
-    fn of_value(value: Value) -> Result<Fields, Problem> {
-        Ok(Fields::of(match value {
-            Value::Object(object) => object,
-            other => serde_json::from_value(other).map_err(|error| bad(error.to_string()))?,
-        }))
-    }
-
-    /// Takes a list, likewise without a copy.
-    fn list(&mut self, name: &'static str) -> Result<Vec<Value>, Problem> {
-        let items = self.object.get_mut(name).and_then(Value::as_array_mut).map(std::mem::take);
-        self.take(name).map(|none| items.unwrap_or(none))
-    }
-
-    fn take<T: DeserializeOwned + Default>(&mut self, name: &'static str) -> Result<T, Problem> {
-        self.names.push(name);
-        let value = self.object.remove(name).map(serde_json::from_value).transpose();
-        value.map(Option::unwrap_or_default).map_err(|error| bad(error.to_string()).at(name))
-    }
-
-    /// Bytes, as text or in base64.
-    fn bytes(&mut self, [name, in_base64]: Spellings) -> Result<Option<Bytes>, Problem> {
-        match (self.take::<Option<String>>(name)?, self.take::<Option<String>>(in_base64)?) {
-            (Some(_), Some(_)) => Err(bad(format!("{name} and {in_base64} exclude each other"))),
-            (Some(text), None) => Ok(Some(text.into())),
-            (None, Some(base64)) => match STANDARD.decode(base64) {
-                Ok(bytes) => Ok(Some(bytes.into())),
-                Err(error) => Err(bad(error.to_string()).at(in_base64)),
-            },
-            (None, None) => Ok(None),
-        }
-    }
-
-    /// What names a range: each bound is one byte longer than a key at most.
-    fn bounds(&mut self) -> Result<[Option<Bytes>; 3], Problem> {
-        let mut bound = |names: Spellings| match self.bytes(names)? {
-            Some(bound) if bound.len() > MAX_KEY_BYTES + 1 => {
-                Err(Problem::from(KeyError::TooLong { len_bytes: bound.len() }).at(names[0]))
-            }
-            bound => Ok(bound),
-        };
-        Ok([
-            bound(["prefix", "prefix_base64"])?,
-            bound(["start", "start_base64"])?,
-            bound(["end", "end_base64"])?,
-        ])
-    }
-
-    /// Refuses what was not taken.
-    fn end(self) -> Result<(), Problem> {
-        let Some(name) = self.object.keys().next() else { return Ok(()) };
-        let names = self.names.join("`, `");
-        Err(bad(format!("unknown field `{name}`, expected one of `{names}`")))
-    }
-}
-
-fn comparison(mut fields: Fields) -> Result<Compare, Problem> {
+fn comparison(mut fields: Fields<'_>) -> Result<Compare, Problem> {
     let key = fields.bytes(KEY)?;
-    let is: Option<String> = fields.take("is")?;
+    let is = fields.text("is")?;
     let operands = [
         fields.bytes(VALUE)?.map(Operand::Value),
         fields.take::<Option<_>>("version")?.map(Operand::Version),
@@ -192,7 +115,7 @@ fn comparison(mut fields: Fields) -> Result<Compare, Problem> {
         fields.take::<Option<_>>("exists")?.map(Operand::Exists),
     ];
     fields.end()?;
-    let is = match is.as_deref() {
+    let is = match is {
         None => Relation::Equal,
         Some(name) => {
             let known = Relation::NAMES.iter().find(|(known, _)| *known == name);
@@ -211,26 +134,25 @@ fn comparison(mut fields: Fields) -> Result<Compare, Problem> {
     Ok(Compare { key: key_of(key)?, is, to })
 }
 
-fn operation(mut fields: Fields, cap: Cap) -> Result<TxnOp, Problem> {
-    let op = match fields.object.remove("op") {
-        Some(Value::String(op)) => op,
+fn operation(mut fields: Fields<'_>, cap: Cap) -> Result<TxnOp, Problem> {
+    let op = match fields.get("op") {
+        Some(Value::Str(op)) => &**op,
         Some(_) => return Err(bad("takes put, get, range or delete".to_owned()).at("op")),
         None => return Err(bad("missing field `op`".to_owned())),
     };
-    match &*op {
+    match op {
         "put" => {
             let (key, value) = (fields.bytes(KEY)?, fields.bytes(VALUE)?);
-            let ttl: Option<String> = fields.take("ttl")?;
-            let lease: Option<String> = fields.take("lease")?;
+            let (ttl, lease) = (fields.text("ttl")?, fields.text("lease")?);
             fields.end()?;
             let value = value.ok_or_else(|| bad("a put needs value or value_base64".to_owned()))?;
             if value.len() > cap.bytes {
                 return Err(cap.exceeded());
             }
-            let ttl = ttl.map(|ttl| text::duration(&ttl)).transpose();
+            let ttl = ttl.map(text::duration).transpose();
             let ttl =
                 ttl.map_err(|why| bad(format!("takes a duration, such as 30s: {why}")).at("ttl"))?;
-            let lifetime = target::lifetime(ttl, lease.as_deref())?;
+            let lifetime = target::lifetime(ttl, lease)?;
             Ok(TxnOp::Put { key: key_of(key)?, value, lifetime })
         }
         "get" => {

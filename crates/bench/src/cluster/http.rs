@@ -6,9 +6,9 @@
 use std::io;
 
 use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use bytes::{Buf, Bytes, BytesMut};
 use conuredb::actors::peer::net::Stream;
+use conuredb::api::item::BASE64;
 use conuredb::os::tls::Socket;
 use serde::Deserialize;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -45,7 +45,7 @@ impl Item {
     fn pair(self) -> Result<Pair, String> {
         let value = match (self.value, self.value_base64) {
             (Some(text), None) => text.into_bytes(),
-            (None, Some(base64)) => STANDARD.decode(base64).map_err(|error| error.to_string())?,
+            (None, Some(base64)) => BASE64.decode(base64).map_err(|error| error.to_string())?,
             _ => return Err(format!("{} has not one value", self.key)),
         };
         Ok((self.key.into(), value.into()))
@@ -98,7 +98,7 @@ impl HttpClient {
             body.extend_from_slice(br#"{"op":"put","key":""#);
             body.extend_from_slice(key);
             body.extend_from_slice(br#"","value_base64":""#);
-            body.extend_from_slice(STANDARD.encode(value).as_bytes());
+            body.extend_from_slice(BASE64.encode(value).as_bytes());
             body.extend_from_slice(br#""}"#);
         }
         body.extend_from_slice(b"]}");

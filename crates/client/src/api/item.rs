@@ -2,13 +2,22 @@
 //! field says which: `key` or `key_base64`, `value` or `value_base64`.
 
 use std::borrow::Cow;
+use std::sync::LazyLock;
 
 use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use base64::engine::{self, general_purpose};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, Serializer};
 
 use crate::types::{BadLeaseId, LeaseId, Record, Revision};
+
+/// Standard base64 with padding, by vector instructions where the processor has them.
+#[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
+pub static BASE64: LazyLock<engine::Simd> =
+    LazyLock::new(|| engine::Simd::standard(general_purpose::PAD));
+/// Standard base64 with padding.
+#[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
+pub static BASE64: LazyLock<engine::GeneralPurpose> = LazyLock::new(|| general_purpose::STANDARD);
 
 /// Whatever is told of a key: an item, a version of it, an event, what was there before, a prefix that keys share. Each has
 /// its part of these fields. Values are borrowed: none is copied to be written.
@@ -83,7 +92,7 @@ impl<'a> Entry<'a> {
 pub fn spelt(bytes: &[u8]) -> (Option<Cow<'_, str>>, Option<String>) {
     match std::str::from_utf8(bytes) {
         Ok(text) => (Some(Cow::Borrowed(text)), None),
-        Err(_) => (None, Some(STANDARD.encode(bytes))),
+        Err(_) => (None, Some(BASE64.encode(bytes))),
     }
 }
 
@@ -94,7 +103,7 @@ pub fn write_bytes(to: &mut Vec<u8>, name: &str, bytes: &[u8]) {
     to.extend_from_slice(name.as_bytes());
     let Ok(text) = std::str::from_utf8(bytes) else {
         to.extend_from_slice(b"_base64\":\"");
-        to.extend_from_slice(STANDARD.encode(bytes).as_bytes());
+        to.extend_from_slice(BASE64.encode(bytes).as_bytes());
         return to.push(b'"');
     };
     to.extend_from_slice(b"\":");
@@ -116,7 +125,7 @@ fn bytes_of(
 ) -> Result<Option<Bytes>, base64::DecodeError> {
     match (text, base64) {
         (Some(text), _) => Ok(Some(Bytes::from(text.into_owned()))),
-        (None, Some(base64)) => STANDARD.decode(base64).map(|bytes| Some(Bytes::from(bytes))),
+        (None, Some(base64)) => BASE64.decode(base64).map(|bytes| Some(Bytes::from(bytes))),
         (None, None) => Ok(None),
     }
 }
