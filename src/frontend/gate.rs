@@ -10,22 +10,20 @@
 
 mod attempts;
 mod credentials;
+mod known;
+mod may;
 pub mod passwords;
 mod signed;
 pub mod tokens;
 mod view;
 
-use std::sync::Arc;
-
 use super::refusal::Refusal;
 use super::{Frontend, trace};
 use crate::actors::messages::{ReadView, RequestError};
-use crate::types::{
-    ANONYMOUS, Access, AccessChange, Caller, Condition, Judged, KeyRange, NestedTxn, Operation,
-    RequestId, Rights, TxnOp, TxnPart,
-};
+use crate::types::{Access, Caller, Judged, KeyRange, Operation, RequestId, TxnPart};
 
 pub use self::credentials::Credentials;
+pub use self::may::May;
 pub use self::signed::{ClientCertificate, MayStill, Signed, backup_revocation, revocation};
 
 /// What one has to have for a request.
@@ -69,7 +67,11 @@ impl Who {
 
 /// Whether everybody may do everything: no user guards the store, and this node has no admin token.
 pub fn is_open(state: &Frontend) -> bool {
-    state.options.admin_token.is_none() && state.security.access.borrow().is_open()
+    is_open_by(&state.security.access.borrow(), state)
+}
+
+fn is_open_by(access: &Access, state: &Frontend) -> bool {
+    state.options.admin_token.is_none() && access.is_open()
 }
 
 /// Finds out who asks, and refuses those who may not ask for this.
@@ -81,175 +83,10 @@ pub async fn enter<'a>(
     if needs == Needs::Nothing || is_open(state) {
         return Ok(());
     }
-    let signed = Arc::new(Box::pin(credentials::who(shown(), state)).await?);
-    trace::note_caller(signed.clone());
-    let may = May { access: state.security.access(), signed };
-    let (is_allowed, right) = match needs {
-        Needs::Nothing | Needs::Login | Needs::Keys => (true, ""),
-        Needs::Monitor => {
-            (may.has(|rights| rights.may_monitor()) || may.signed.who == Who::Node, "monitor")
-        }
-        Needs::Operate => {
-            (may.has(|rights| rights.may_operate()) || may.signed.who == Who::Node, "operate")
-        }
-        Needs::Backup => (may.has(|rights| rights.may_back_up()), "backup"),
-        Needs::Admin => (may.has(|rights| rights.is_admin), "admin"),
-    };
-    match is_allowed {
-        true => Ok(()),
-        false => {
-            let who = may.signed.who.name();
-            let detail = format!("{who} has no role that allows this: it needs {right}");
-            Err(RequestError::Forbidden { detail }.into())
-        }
-    }
-}
-
-/// What the caller of the present request may do, by the rules of now.
-#[derive(Clone)]
-pub struct May {
-    access: Arc<Access>,
-    signed: Arc<Signed>,
-}
-
-impl May {
-    /// `None` where everybody may do everything.
-    pub fn of(state: &Frontend) -> Option<May> {
-        let may = || May { access: state.security.access(), signed: trace::caller() };
-        (!is_open(state)).then(may)
-    }
-
-    fn has(&self, right: impl Fn(&Rights<'_>) -> bool) -> bool {
-        match &self.signed.who {
-            Who::Anyone | Who::Node => false,
-            Who::Operator => true,
-            Who::User(name) => self.access.rights_of(name).is_some_and(|rights| right(&rights)),
-        }
-    }
-
-    /// Refuses what is not allowed; `what` goes on after "may not".
-    fn allow(&self, is_allowed: bool, what: impl FnOnce() -> String) -> Result<(), RequestError> {
-        let forbidden = || RequestError::Forbidden {
-            detail: format!("{} may not {}", self.signed.who.name(), what()),
-        };
-        is_allowed.then_some(()).ok_or_else(forbidden)
-    }
-
-    pub fn read(&self, range: &KeyRange) -> Result<(), RequestError> {
-        let may = self.has(|rights| rights.may_read(range));
-        self.allow(may, || format!("read {}", keys_of(range)))
-    }
-
-    fn write(&self, range: &KeyRange) -> Result<(), RequestError> {
-        let may = self.has(|rights| rights.may_write(range));
-        self.allow(may, || format!("write {}", keys_of(range)))
-    }
-
-    /// Judges an operation with all its parts, each as if it came alone. Without `_`: a new one is judged, or does not compile.
-    fn check(&self, operation: &Operation) -> Result<(), RequestError> {
-        match operation {
-            Operation::Put { key, condition, .. } | Operation::Delete { key, condition } => {
-                let range = KeyRange::only(key);
-                // Whether a condition holds tells of what is there.
-                match condition {
-                    Condition::None => {}
-                    Condition::Absent | Condition::Present | Condition::ModRevision(_) => {
-                        self.read(&range)?;
-                    }
-                }
-                self.write(&range)
-            }
-            Operation::DeleteRange { range } => self.write(range),
-            Operation::Txn(txn) => {
-                for compare in txn.compare() {
-                    self.read(&KeyRange::only(&compare.key))?;
-                }
-                txn.operations().try_for_each(|operation| match operation {
-                    TxnOp::Put { key, .. } => self.write(&KeyRange::only(key)),
-                    TxnOp::Get { key } => self.read(&KeyRange::only(key)),
-                    TxnOp::Range { range, .. } => self.read(range),
-                    TxnOp::Delete { range } => self.write(range),
-                })
-            }
-            // It is of use for writes alone, and there is room for so many.
-            Operation::LeaseGrant { .. } | Operation::LeaseGrantAs { .. } => {
-                let may = self.has(|rights| rights.may_write_any());
-                self.allow(may, || "write any key that a lease could hold".to_owned())
-            }
-            // Whose a lease is, the state machine knows.
-            Operation::LeaseKeepAlive { .. } | Operation::LeaseRevoke { .. } => Ok(()),
-            Operation::Access(change) => self.check_change(change),
-            Operation::Nested(part) => self.check_part(part),
-            Operation::Compact { .. } => {
-                let may = self.has(|rights| rights.may_operate());
-                self.allow(may, || "give up the past".to_owned())
-            }
-            Operation::SetAlarm { .. } => {
-                let may = self.has(|rights| rights.may_operate());
-                self.allow(may, || "set alarms or clear them".to_owned())
-            }
-            Operation::Expire
-            | Operation::Retain(_)
-            | Operation::Raise { .. }
-            | Operation::ClockAhead { .. }
-            | Operation::Replica(_)
-            | Operation::Judged(_)
-            | Operation::EtcdUrl { .. } => {
-                Err(RequestError::Refused { detail: "no client may ask for this".to_owned() })
-            }
-        }
-    }
-
-    fn check_part(&self, part: &TxnPart) -> Result<(), RequestError> {
-        match part {
-            TxnPart::Put { key, value, lifetime, with_previous } => {
-                let range = KeyRange::only(key);
-                // What it leaves as it is has to be there, which the answer tells.
-                if *with_previous || value.is_none() || lifetime.is_none() {
-                    self.read(&range)?;
-                }
-                self.write(&range)
-            }
-            TxnPart::Delete { range, with_previous } => {
-                if *with_previous {
-                    self.read(range)?;
-                }
-                self.write(range)
-            }
-            TxnPart::Read { range, .. } => self.read(range),
-            TxnPart::Txn(NestedTxn { compare, success, failure }) => {
-                compare.iter().try_for_each(|compare| self.read(&compare.range))?;
-                success.iter().chain(failure).try_for_each(|part| self.check_part(part))
-            }
-        }
-    }
-
-    /// One's own password and tokens are one's own business; nobody is `anonymous` alone.
-    fn check_change(&self, change: &AccessChange) -> Result<(), RequestError> {
-        let is_own = match (change, &self.signed.who) {
-            (_, Who::User(own)) if own == ANONYMOUS => false,
-            (AccessChange::AddToken { user, .. }, Who::User(own)) => user == own,
-            (AccessChange::RemoveToken { hash }, Who::User(own)) => {
-                self.access.tokens.get(hash).is_some_and(|token| token.user == *own)
-            }
-            (AccessChange::SetUser { name, roles: None, password: Some(_) }, Who::User(own)) => {
-                name == own
-            }
-            _ => false,
-        };
-        let may = is_own || self.has(|rights| rights.is_admin);
-        self.allow(may, || "change users and roles".to_owned())
-    }
-}
-
-/// A range as a refusal names it.
-fn keys_of(range: &KeyRange) -> String {
-    let start = range.start.escape_ascii();
-    match range.end.as_deref() {
-        Some([key @ .., 0]) if *key == *range.start => format!("\"{start}\""),
-        Some(end) => format!("all keys from \"{start}\" to \"{}\"", end.escape_ascii()),
-        None => format!("all keys from \"{start}\" on"),
-    }
+    let may = credentials::who(shown(), state).await?;
+    let allowed = may.ask_for(needs);
+    trace::note_caller(may);
+    Ok(allowed?)
 }
 
 /// A write that may be sent to the node.
@@ -270,11 +107,9 @@ pub fn judged(
         return Ok(Allowed { operation, request_id, epoch: state.security.access.borrow().epoch });
     };
     may.check(&operation)?;
-    let epoch = may.access.epoch;
-    let caller = Caller {
-        user: may.signed.who.name().to_owned(),
-        is_admin: may.has(|rights| rights.is_admin),
-    };
+    let epoch = may.access().epoch;
+    let caller =
+        Caller { user: may.signed().who.name().to_owned(), is_admin: may.rights().is_admin };
     // What came of a write may hold what it read. So it is remembered for this user alone; no client's name has a blank.
     let request_id =
         request_id.map(|id| RequestId { client: format!("{} {}", caller.user, id.client), ..id });
@@ -302,7 +137,7 @@ pub fn check_part(state: &Frontend, part: &TxnPart) -> Result<(), RequestError> 
 /// Refuses those who are no admin.
 pub fn check_admin(state: &Frontend) -> Result<(), RequestError> {
     May::of(state).map_or(Ok(()), |may| {
-        may.allow(may.has(|rights| rights.is_admin), || "see other users and roles".to_owned())
+        may.allow(may.rights().is_admin, || "see other users and roles".to_owned())
     })
 }
 

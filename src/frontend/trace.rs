@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::gate::Signed;
+use super::gate::{May, Signed};
 
 /// Longest id that is taken from a request, in bytes.
 const MAX_ID_BYTES: usize = 128;
@@ -49,7 +49,7 @@ pub struct Current {
     pub id: Arc<str>,
     body: Account,
     node: Account,
-    caller: Mutex<Arc<Signed>>,
+    caller: Mutex<Option<May>>,
 }
 
 /// Time that a request has spent on something, in nanoseconds.
@@ -90,10 +90,10 @@ impl Current {
 
     /// Who asks, as far as that was found out.
     pub fn caller(&self) -> Arc<Signed> {
-        self.noted_caller().clone()
+        self.noted_caller().as_ref().map(|may| may.signed().clone()).unwrap_or_default()
     }
 
-    fn noted_caller(&self) -> MutexGuard<'_, Arc<Signed>> {
+    fn noted_caller(&self) -> MutexGuard<'_, Option<May>> {
         self.caller.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -120,8 +120,13 @@ pub fn id() -> Option<Arc<str>> {
 }
 
 /// Notes who asks.
-pub fn note_caller(signed: Arc<Signed>) {
-    let _ = CURRENT.try_with(|current| *current.noted_caller() = signed);
+pub fn note_caller(may: May) {
+    let _ = CURRENT.try_with(|current| *current.noted_caller() = Some(may));
+}
+
+/// What the caller might do when the request entered.
+pub fn may() -> Option<May> {
+    CURRENT.try_with(|current| current.noted_caller().clone()).ok().flatten()
 }
 
 /// Who asks, as far as that was found out.

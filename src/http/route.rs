@@ -105,9 +105,10 @@ async fn check_host(request: &HttpRequest, state: &State) -> Result<(), Problem>
 }
 
 fn credentials_of(request: &HttpRequest) -> Credentials<'_> {
+    let authorization = request.headers().get(header::AUTHORIZATION).map(HeaderValue::as_bytes);
     Credentials {
-        authorization: request.headers().get(header::AUTHORIZATION).map(HeaderValue::as_bytes),
-        certificate: certificate_of(request),
+        authorization,
+        certificate: authorization.is_none().then(|| certificate_of(request)).flatten(),
         from: request.peer_addr().map(|from| from.ip()),
     }
 }

@@ -71,6 +71,12 @@ pub struct Token {
     pub number: u64,
 }
 
+impl Token {
+    pub fn counts_at(&self, now_ms: u64) -> bool {
+        self.expires_at_ms == 0 || now_ms < self.expires_at_ms
+    }
+}
+
 /// See the module.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Access {
@@ -198,8 +204,7 @@ impl Access {
     /// Who shows this token, at this time.
     pub fn user_of(&self, hash: &TokenHash, now_ms: u64) -> Option<&str> {
         let token = self.tokens.get(hash)?;
-        let is_valid = token.expires_at_ms == 0 || now_ms < token.expires_at_ms;
-        is_valid.then_some(token.user.as_str())
+        token.counts_at(now_ms).then_some(token.user.as_str())
     }
 
     /// Makes a change, or says why not; then all is as before.

@@ -11,9 +11,9 @@ use base64::engine::general_purpose::STANDARD;
 
 use super::super::refusal::Refusal;
 use super::super::{Frontend, node};
-use super::Who;
 use super::passwords::names_of;
 use super::signed::{ClientCertificate, Shown, Signed};
+use super::{May, Who, known};
 use crate::proof;
 use crate::types::{ANONYMOUS, hash_of};
 
@@ -31,9 +31,10 @@ fn unknown(why: &str) -> Refusal {
 }
 
 /// Who asks; a refusal where one has to sign in and has not.
-pub async fn who(shown: Credentials<'_>, state: &Frontend) -> Result<Signed, Refusal> {
+pub async fn who(shown: Credentials<'_>, state: &Frontend) -> Result<May, Refusal> {
+    let may = |signed| may_of(signed, state);
     let Some(given) = shown.authorization else {
-        return without_credentials(shown.certificate, state);
+        return without_credentials(shown.certificate, state).map(may);
     };
     let given = std::str::from_utf8(given).ok().filter(|text| text.is_ascii());
     let given = given.ok_or_else(|| unknown("the header Authorization is no text"))?;
@@ -42,12 +43,13 @@ pub async fn who(shown: Credentials<'_>, state: &Frontend) -> Result<Signed, Ref
     if scheme.eq_ignore_ascii_case("bearer") {
         by_token(rest, state).await
     } else if scheme.eq_ignore_ascii_case("basic") {
-        by_password(rest, shown.from, state).await
+        // In a box, so that other requests do not carry its room.
+        Box::pin(by_password(rest, shown.from, state)).await.map(may)
     } else if scheme == proof::SCHEME {
         let now_ms = state.security.wall.unix_ms();
         match state.options.node_secrets.iter().any(|secret| proof::is_proven(secret, rest, now_ms))
         {
-            true => Ok(Who::Node.into()),
+            true => Ok(may(Who::Node.into())),
             false => Err(unknown(
                 "the node does not prove the cluster secret: set the same cluster_secret on all nodes, and look at \
                  their clocks",
@@ -56,6 +58,10 @@ pub async fn who(shown: Credentials<'_>, state: &Frontend) -> Result<Signed, Ref
     } else {
         Err(unknown("Authorization takes Bearer and a token, or Basic, a name and a password"))
     }
+}
+
+fn may_of(signed: Signed, state: &Frontend) -> May {
+    May::new(state.security.access(), Arc::new(signed))
 }
 
 fn without_credentials(
@@ -84,22 +90,21 @@ fn without_credentials(
     }
 }
 
-async fn by_token(token: &str, state: &Frontend) -> Result<Signed, Refusal> {
+async fn by_token(token: &str, state: &Frontend) -> Result<May, Refusal> {
     let hash = hash_of(token);
     if state.options.admin_token == Some(hash) {
-        return Ok(Who::Operator.into());
+        return Ok(may_of(Who::Operator.into(), state));
     }
     let known = || {
         let now_ms = (state.security.log_ms)();
-        state.security.access().user_of(&hash, now_ms).map(str::to_owned)
+        known::holder(&state.security.access.borrow(), &hash, now_ms)
     };
-    let signed = |user| Signed { who: Who::User(user), by: Shown::Token(hash) };
-    if let Some(user) = known() {
-        return Ok(signed(user));
+    if let Some(may) = known() {
+        return Ok(may);
     }
     // It may have been made a moment ago at another node.
-    node::catch_up(state).await?;
-    known().map(signed).ok_or_else(|| {
+    Box::pin(node::catch_up(state)).await?;
+    known().ok_or_else(|| {
         unknown("this token is not known, or no more: sign in again, by `conuresh login`")
     })
 }

@@ -120,9 +120,8 @@ impl MayStill {
 
     /// Refuses a copy of the whole store that may not be taken, or not any more.
     pub fn back_up(&self) -> Result<(), RequestError> {
-        let may_back_up = |may: May| {
-            may.allow(may.has(|rights| rights.may_back_up()), || "take backups".to_owned())
-        };
+        let may_back_up =
+            |may: May| may.allow(may.rights().may_back_up(), || "take backups".to_owned());
         self.now()?.map_or(Ok(()), may_back_up)
     }
 
@@ -136,7 +135,7 @@ impl MayStill {
             let detail = format!("what {} signed in by counts no more", self.signed.who.name());
             return Err(RequestError::Forbidden { detail });
         }
-        Ok(Some(May { access, signed: self.signed.clone() }))
+        Ok(Some(May::new(access, self.signed.clone())))
     }
 
     /// Resolves when what it says may have changed.

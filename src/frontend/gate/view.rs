@@ -19,10 +19,6 @@ impl Guarded {
     pub fn of(view: Arc<dyn View>, may: May) -> Arc<dyn View> {
         Arc::new(Guarded { view, may })
     }
-
-    fn check(&self, key: &Key) -> Result<(), RequestError> {
-        self.may.read(&KeyRange::only(key))
-    }
 }
 
 impl View for Guarded {
@@ -31,12 +27,12 @@ impl View for Guarded {
     }
 
     fn get(&self, key: &Key) -> Result<Option<Record>, RequestError> {
-        self.check(key)?;
+        self.may.read_key(key)?;
         self.view.get(key)
     }
 
     fn stamp(&self, key: &Key) -> Result<Option<Stamp>, RequestError> {
-        self.check(key)?;
+        self.may.read_key(key)?;
         self.view.stamp(key)
     }
 
@@ -60,7 +56,7 @@ impl View for Guarded {
     }
 
     fn history(&self, key: &Key) -> Result<Box<dyn History>, RequestError> {
-        self.check(key)?;
+        self.may.read_key(key)?;
         self.view.history(key)
     }
 
@@ -76,7 +72,7 @@ impl View for Guarded {
     fn lease_keys(&self, id: LeaseId, after: Option<&Key>) -> LeaseKeys {
         let may = self.may.clone();
         let is_shown = move |key: &Result<Key, RequestError>| {
-            key.as_ref().map_or(true, |key| may.read(&KeyRange::only(key)).is_ok())
+            key.as_ref().map_or(true, |key| may.read_key(key).is_ok())
         };
         Box::new(self.view.lease_keys(id, after).filter(is_shown))
     }

@@ -49,7 +49,7 @@ impl Batch<'_> {
 
     /// Notes whose a new lease is.
     pub(super) fn own(&mut self, id: LeaseId) -> Result<(), StorageError> {
-        if let Some(caller) = &self.caller {
+        if let Some(caller) = self.caller {
             self.txn.put(SYSTEM, &owner_key(id), caller.user.as_bytes())?;
         }
         Ok(())
@@ -65,7 +65,7 @@ impl Batch<'_> {
 
     /// Why the caller may not use a lease: it is somebody else's.
     pub(super) fn refuses_lease(&self, id: LeaseId) -> Result<Option<Outcome>, StorageError> {
-        let Some(caller) = self.caller.as_ref().filter(|caller| !caller.is_admin) else {
+        let Some(caller) = self.caller.filter(|caller| !caller.is_admin) else {
             return Ok(None);
         };
         let owner = self.txn.get(SYSTEM, &owner_key(id))?;

@@ -47,7 +47,7 @@ pub(super) struct Batch<'a> {
     pub(super) is_replica_changed: bool,
     pub(super) access: Arc<Access>,
     /// Whose command is being applied, if somebody has signed in for it.
-    pub(super) caller: Option<Caller>,
+    pub(super) caller: Option<&'a Caller>,
     pub(super) etcd: Arc<EtcdState>,
 }
 
@@ -64,7 +64,7 @@ pub(super) struct Progress {
     pub(super) made: Kept,
 }
 
-impl Batch<'_> {
+impl<'a> Batch<'a> {
     /// Has the processor fetch what the first of these entries will need.
     pub(super) fn prefetch(&self, entries: &[Entry]) -> Result<(), StorageError> {
         self.prefetch_keys(entries.iter().filter_map(|entry| match &entry.payload {
@@ -86,7 +86,7 @@ impl Batch<'_> {
         self.txn.prefetch(KV, &first[..count])
     }
 
-    pub(super) fn apply_entry(&mut self, entry: &Entry) -> Result<Outcome, StorageError> {
+    pub(super) fn apply_entry(&mut self, entry: &'a Entry) -> Result<Outcome, StorageError> {
         let command = match &entry.payload {
             Payload::Blank => return Ok(Outcome::None),
             Payload::Membership { entry: membership, members } => {
@@ -110,7 +110,7 @@ impl Batch<'_> {
             {
                 return Ok(Outcome::Outdated);
             }
-            Operation::Judged(judged) => (&judged.operation, Some(judged.caller.clone())),
+            Operation::Judged(judged) => (&judged.operation, Some(&judged.caller)),
             // Of whoever asked before one had to sign in.
             operation if !self.access.is_open() && operation.is_of_clients() => {
                 return Ok(Outcome::Outdated);

@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::super::KeyRange;
+use super::super::{Key, KeyRange};
 use crate::api::access::Role;
 
 /// A right of a role to keys that no prefix names, as clients of etcd give it.
@@ -25,6 +25,10 @@ pub struct Rights<'a> {
 }
 
 impl Rights<'_> {
+    pub fn of_admin() -> Self {
+        Rights { is_admin: true, ..Rights::default() }
+    }
+
     pub fn may_monitor(&self) -> bool {
         self.is_admin || self.roles.iter().any(|role| role.monitor)
     }
@@ -40,6 +44,23 @@ impl Rights<'_> {
     /// Whether all keys of a range may be read. A part of them is not enough, and is not what was asked for.
     pub fn may_read(&self, range: &KeyRange) -> bool {
         self.may(range, |role| &role.read, |right| right.read)
+    }
+
+    pub fn may_read_key(&self, key: &Key) -> bool {
+        self.has_prefix_of(key, |role| &role.read) || self.may_read(&KeyRange::only(key))
+    }
+
+    pub fn may_write_key(&self, key: &Key) -> bool {
+        self.has_prefix_of(key, |role| &role.write) || self.may_write(&KeyRange::only(key))
+    }
+
+    /// The usual reason for a right to a key, found without making a range of it.
+    fn has_prefix_of(&self, key: &Key, prefixes: fn(&Role) -> &Vec<String>) -> bool {
+        let mut prefixes = self.roles.iter().flat_map(|role| prefixes(role));
+        // The address of an empty text is of no page, and `memcmp` takes as long for that as all of the judgement.
+        let fits =
+            |prefix: &String| prefix.is_empty() || key.as_bytes().starts_with(prefix.as_bytes());
+        self.is_admin || prefixes.any(fits)
     }
 
     /// Whether there is a key that may be written.

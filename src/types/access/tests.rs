@@ -185,6 +185,16 @@ fn bytes() -> impl Strategy<Value = Vec<u8>> {
 }
 
 proptest! {
+    #[test]
+    fn a_key_is_judged_as_the_range_of_it_alone(read in "[ab]{0,2}", write in "[ab]{0,2}", start in "[ab]{1,2}", key in "[ab]{1,3}") {
+        let role = role(&[&read], &[&write]);
+        let right = RangeRight { range: KeyRange { start: start.into(), end: None }, read: true, write: false };
+        let rights = Rights { roles: vec![&role], ranges: vec![&right], is_admin: false };
+        let key = crate::types::Key::new(key).expect("a key");
+        prop_assert_eq!(rights.may_read_key(&key), rights.may_read(&KeyRange::only(&key)));
+        prop_assert_eq!(rights.may_write_key(&key), rights.may_write(&KeyRange::only(&key)));
+    }
+
     /// Against all keys of up to four bytes of the same alphabet and its neighbours.
     #[test]
     fn a_range_may_be_read_if_all_its_keys_may(prefixes in proptest::collection::vec(bytes(), 0..3), start in bytes(), end in proptest::option::of(bytes())) {

@@ -21,8 +21,14 @@ static TRUSTED: OnceLock<TlsConnector> = OnceLock::new();
 /// Names under which the nodes are asked.
 pub const HOST: &str = "localhost";
 
-/// Who asks the nodes that have users.
-const USER: &str = r#"{"set_user":{"name":"bench","roles":["admin"],"password":"correct horse"}}"#;
+/// The first user, who makes the other.
+const ADMIN: &str = r#"{"set_user":{"name":"bench","roles":["admin"],"password":"correct horse"}}"#;
+
+/// The clients are an application, which writes its own keys alone. Its scans have no end.
+const APPLICATION: [&str; 2] = [
+    r#"{"set_role":{"name":"app","read":[""],"write":["bench-"]}}"#,
+    r#"{"set_user":{"name":"app","roles":["app"]}}"#,
+];
 
 /// `bench:correct horse`
 const PASSWORD: &str = "Basic YmVuY2g6Y29ycmVjdCBob3JzZQ==";
@@ -73,9 +79,12 @@ pub async fn sign_in(nodes: Nodes) -> Result<Nodes, ClusterError> {
         source,
     };
     let mut client = HttpClient::connect(&nodes.addresses[0]).await.map_err(refused)?;
-    client.send("POST", "/access", USER.as_bytes()).await.map_err(refused)?;
+    client.send("POST", "/access", ADMIN.as_bytes()).await.map_err(refused)?;
     client.authorization = PASSWORD.to_owned();
-    let said = client.send("POST", "/login", br#"{"ttl":"0s"}"#).await.map_err(refused)?;
+    for change in APPLICATION {
+        client.send("POST", "/access", change.as_bytes()).await.map_err(refused)?;
+    }
+    let said = client.send("POST", "/login", br#"{"user":"app"}"#).await.map_err(refused)?;
     let said: serde_json::Value = serde_json::from_slice(&said).unwrap_or_default();
     let token = said["token"].as_str().unwrap_or_default();
     let addresses = nodes.addresses.iter().map(|address| format!("{token}@{address}")).collect();
