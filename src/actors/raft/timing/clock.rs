@@ -11,8 +11,9 @@
 //! lower bound, and wall clocks say what it is. By how much it is ahead of them stands in the state, and may be less than nothing: they
 //! were set since the log began.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use arc_swap::ArcSwap;
 use tokio::time::Instant;
 
 use crate::env::Clock;
@@ -22,10 +23,12 @@ pub struct LogClock {
     wall: Arc<dyn Clock>,
     /// Whether the log has no clock but that on the wall.
     is_wall: bool,
-    reckoning: Mutex<Reckoning>,
+    /// Every request reads it, on any thread, and takes no lock for that.
+    reckoning: ArcSwap<Reckoning>,
 }
 
 /// What the clock of the log showed at a moment.
+#[derive(Clone, Copy)]
 struct Reckoning {
     ms: u64,
     at: Instant,
@@ -59,7 +62,7 @@ impl LogClock {
     /// That of a node which writes apart from others `is_wall`: what it says of a version's time is compared with their
     /// clocks, so it shows what the wall clock does, set back or not.
     pub fn new(wall: Arc<dyn Clock>, is_wall: bool) -> LogClock {
-        LogClock { wall, is_wall, reckoning: Mutex::new(Reckoning::begin()) }
+        LogClock { wall, is_wall, reckoning: ArcSwap::from_pointee(Reckoning::begin()) }
     }
 
     /// Whether it shows what the wall clock does, and nobody has to be asked.
@@ -70,9 +73,10 @@ impl LogClock {
     /// Takes note of the clock of the applied state, which this one is never behind, and of by how much it is ahead of
     /// the wall clocks.
     pub fn apply(&self, applied_ms: u64, ahead_ms: i64) {
-        let mut reckoning = self.reckoning();
-        reckoning.advance(applied_ms);
-        reckoning.ahead_ms = ahead_ms;
+        self.change(|reckoning| {
+            reckoning.advance(applied_ms);
+            reckoning.ahead_ms = ahead_ms;
+        });
     }
 
     /// What it shows now, as far as this node can tell.
@@ -80,7 +84,7 @@ impl LogClock {
         if self.is_wall {
             return self.wall.unix_ms();
         }
-        let reckoning = self.reckoning();
+        let reckoning = self.reckoning.load();
         match reckoning.is_whole {
             true => reckoning.now_ms(),
             false => reckoning
@@ -94,39 +98,45 @@ impl LogClock {
         if self.is_wall {
             return Some(self.wall.unix_ms());
         }
-        let reckoning = self.reckoning();
+        let reckoning = self.reckoning.load();
         reckoning.is_whole.then(|| reckoning.now_ms())
     }
 
     /// Follows another node's, whose answer showed `ms`.
     pub fn follow(&self, ms: u64) {
-        let mut reckoning = self.reckoning();
-        reckoning.set(ms);
-        reckoning.is_whole = true;
+        self.change(|reckoning| {
+            reckoning.set(ms);
+            reckoning.is_whole = true;
+        });
     }
 
     /// Begins where no node knows better: with what wall clocks show, if that is ahead of the log.
     pub fn begin(&self, wall_ms: u64) {
-        let mut reckoning = self.reckoning();
-        if !reckoning.is_whole {
-            let ms = wall_ms.saturating_add_signed(reckoning.ahead_ms);
-            reckoning.advance(ms);
-            reckoning.is_whole = true;
-        }
+        self.change(|reckoning| {
+            if !reckoning.is_whole {
+                let ms = wall_ms.saturating_add_signed(reckoning.ahead_ms);
+                reckoning.advance(ms);
+                reckoning.is_whole = true;
+            }
+        });
     }
 
     /// By how much it is ahead of the wall clocks, as the state has it.
     pub fn ahead_ms(&self) -> i64 {
-        self.reckoning().ahead_ms
+        self.reckoning.load().ahead_ms
     }
 
     /// Forgets what it knows: this node begins a new life.
     pub fn forget(&self) {
-        *self.reckoning() = Reckoning::begin();
+        self.reckoning.store(Arc::new(Reckoning::begin()));
     }
 
-    fn reckoning(&self) -> MutexGuard<'_, Reckoning> {
-        self.reckoning.lock().unwrap_or_else(PoisonError::into_inner)
+    fn change(&self, change: impl Fn(&mut Reckoning)) {
+        self.reckoning.rcu(|before| {
+            let mut reckoning = **before;
+            change(&mut reckoning);
+            reckoning
+        });
     }
 }
 
