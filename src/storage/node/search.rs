@@ -68,9 +68,11 @@ impl Node<'_> {
     fn compare(&self, slot: usize, rest: &[u8], head: u32) -> Ordering {
         let slot = decode_slot(&self.slots()[slot]);
         slot.head.cmp(&head).then_with(|| {
-            let tail = rest.get(HEAD_BYTES..).unwrap_or_default();
-            // Equal heads and tails: only zeros that fill a short head can differ.
-            self.tail(&slot).cmp(tail).then(slot.rest_len.cmp(&rest.len()))
+            // Under equal heads a key without a tail is the beginning of the other one, so the cell need not be read.
+            match slot.rest_len.min(rest.len()) <= HEAD_BYTES {
+                true => slot.rest_len.cmp(&rest.len()),
+                false => self.tail(&slot).cmp(&rest[HEAD_BYTES..]),
+            }
         })
     }
 }

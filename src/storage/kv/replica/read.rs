@@ -209,30 +209,38 @@ impl KvSnapshot {
         after: Revision,
         most_bytes: usize,
     ) -> Result<(Vec<Carried>, Revision), StorageError> {
-        let (mut keys, mut bytes) = (std::collections::BTreeSet::new(), 0);
+        let (mut keys, mut bytes) = (foldhash::HashSet::default(), 0);
         let (mut records, mut through) = (Vec::new(), after);
         let start = Bound::Included(Bytes::copy_from_slice(&own_key(after + 1, 0)));
         let end = Bound::Excluded(Bytes::from_static(&[END]));
-        for entry in self.snapshot.range(REPLICA, Bounds { start, end }) {
-            let (place, key) = entry?;
-            let revision = place.get(1..9).and_then(|bytes| bytes.try_into().ok());
-            let revision = revision.ok_or(bad(BadBytes("an own write has a bad place")))?;
+        // Says whether there was room for it.
+        let mut add = |entry: EntryRef<'_>| -> Result<bool, StorageError> {
+            let revision = entry.key.get(1..9).and_then(|bytes| bytes.try_into().ok());
+            let revision = revision.ok_or_else(|| bad(BadBytes("an own write has a bad place")))?;
             let revision = Revision::from_be_bytes(revision);
             // Whole revisions only.
             if bytes > most_bytes && revision > through {
-                return Ok((records, through));
+                return Ok(false);
             }
             through = revision;
-            let key = key_of(&key)?;
-            if !keys.insert(key.clone()) {
-                continue;
-            }
-            if let Some(carried) = self.carried(replica, key)? {
+            let key = key_of(&entry.value()?.into_bytes())?;
+            if keys.insert(key.clone())
+                && let Some(carried) = self.carried(replica, key)?
+            {
                 bytes += carried.payload_bytes();
                 records.push(carried);
             }
+            Ok(true)
+        };
+        let mut listed = self.snapshot.range(REPLICA, Bounds { start, end });
+        let stopped = listed.visit(|entry| match add(entry) {
+            Ok(true) => ControlFlow::Continue(()),
+            stopped => ControlFlow::Break(stopped),
+        })?;
+        if stopped.transpose()?.is_none() {
+            through = through.max(replica.standing.vector.of(replica.origin));
         }
-        Ok((records, replica.standing.vector.of(replica.origin).max(through)))
+        Ok((records, through))
     }
 
     /// The versions behind `after` that `covered` does not cover, in the order of their keys.
