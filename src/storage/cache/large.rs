@@ -6,6 +6,7 @@
 //! hand last passed another round.
 
 use std::collections::{BTreeMap, HashMap};
+use std::ptr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard};
 
@@ -35,6 +36,8 @@ pub struct LargePages {
 
 struct Cached {
     page: Arc<Page>,
+    /// Where its bytes lie, so that they are fetched beside the page's count of references, and not after it.
+    address: usize,
     /// Read since the clock's hand last passed.
     referenced: AtomicBool,
     /// Where a clean page is in the ring.
@@ -74,8 +77,8 @@ impl LargePages {
         let cached = shard.get(&number)?;
         cached.referenced.store(true, Ordering::Relaxed);
         // The processor's own prefetching stops at the end of each page of memory.
-        for part in cached.page.bytes().chunks(PAGE_BYTES).take(PREFETCH_PAGES) {
-            prefetch(part.as_ptr(), PREFETCH_BYTES);
+        for part in 0..PREFETCH_PAGES {
+            prefetch(ptr::without_provenance(cached.address + part * PAGE_BYTES), PREFETCH_BYTES);
         }
         Some(Arc::clone(&cached.page))
     }
@@ -113,7 +116,8 @@ impl LargePages {
     }
 
     fn insert(&self, clock: &mut Clock, number: u64, page: Arc<Page>) {
-        let cached = Cached { page, referenced: AtomicBool::new(false), turn: None };
+        let address = page.bytes().as_ptr().addr();
+        let cached = Cached { page, address, referenced: AtomicBool::new(false), turn: None };
         if let Some(mut former) = self.change(number).insert(number, cached) {
             clock.leave(&mut former);
         }
