@@ -171,10 +171,9 @@ impl PeerServer {
             Err(error) => {
                 let level = match error {
                     HandshakeError::Astray { .. } => last_refusal.level(error.to_string()),
-                    // A caller that looks for somebody else here, or does not trust this node, tries again and again.
-                    HandshakeError::Frame(FrameError::Closed) => {
-                        last_refusal.level(error.to_string())
-                    }
+                    // It has said nothing: a probe of the port, by a follower or by whoever watches the node.
+                    HandshakeError::Frame(FrameError::Closed) => log::Level::Debug,
+                    // A caller that does not trust this node's certificate tries again and again.
                     HandshakeError::Frame(FrameError::Io(ref gone))
                         if gone.kind() == io::ErrorKind::UnexpectedEof =>
                     {
