@@ -33,6 +33,7 @@ count() {
     local op
     for op in put get; do
         cluster --op "$op" --vs tls
+        cluster --op "$op" --vs users
         cluster --op "$op" --via grpc --clients 128
         cluster --op "$op" --via grpc --spread all
     done
@@ -44,6 +45,7 @@ count() {
     cluster --op txn --clients 16
     bench kubernetes --objects 5000 --seconds 2
     bench beside --keys 50000 --watchers 100 --seconds 1
+    bench bulk --keys 200000
     bench storage --keys 50000
     bench storage --keys 2000 --value-bytes 16384 --read-whole --works get_1t,scan100_1t,load_random
 }

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use crate::beside::args::BesideArgs;
+use crate::bulk::BulkArgs;
 use crate::cluster::args::ClusterArgs;
 use crate::engines::Kind;
 use crate::kubernetes::args::KubernetesArgs;
@@ -31,6 +32,8 @@ pub enum Command {
     Kubernetes(KubernetesArgs),
     /// How soon nodes that take writes alone agree, and what that costs
     Kvs(KvsArgs),
+    /// How long conuresh takes to import, export and back up all keys
+    Bulk(BulkArgs),
     /// Loads an engine, says so, and waits to be killed: a part of `storage`
     #[command(hide = true)]
     Fill(FillArgs),

@@ -6,13 +6,14 @@
 //! figure means. In the order to read:
 //!
 //! ```text
-//! cli       the command line                  data      keys and values, from a seed
-//! engines   what is measured, behind traits   storage   the works, and the rounds they run in
-//! cluster   whole clusters under clients          beside     what else they do meanwhile
-//! kubernetes  what API servers ask of a store         kvs        nodes that take writes alone
-//! results   figures, medians and ratios       table     for people      json   for programs
-//! stats     median, percentile                files     directory sizes and bytes written
-//! memory    of a process                      error     what ends a run
+//! cli         the command line                  data      keys and values, from a seed
+//! engines     what is measured, behind traits   storage   the works, and the rounds they run in
+//! cluster     whole clusters under clients      beside    what else they do meanwhile
+//! kubernetes  what API servers ask of a store   kvs       nodes that take writes alone
+//! bulk        import, export and backup         results   figures, medians and ratios
+//! table       for people                        json      for programs
+//! stats       median, percentile                files     directory sizes and bytes written
+//! memory      of a process                      error     what ends a run
 //! ```
 //!
 //! Exit status: 0 when all works were done, 1 when an engine or a cluster failed or gave a
@@ -20,6 +21,7 @@
 #![allow(clippy::disallowed_methods)] // a binary is the outermost layer
 
 mod beside;
+mod bulk;
 mod cli;
 mod cluster;
 mod data;
@@ -54,6 +56,7 @@ fn main() -> ExitCode {
         Command::Beside(args) => beside::run(&args).map_err(BenchError::Cluster),
         Command::Kubernetes(args) => kubernetes::run(&args).map_err(BenchError::Cluster),
         Command::Kvs(args) => kvs::run(&args).map_err(BenchError::Cluster),
+        Command::Bulk(args) => bulk::run(&args).map_err(BenchError::Cluster),
         Command::Fill(args) => storage::reopen::fill_until_killed(&args),
         Command::TimedOpen(args) => storage::reopen::print_open_ms(&args),
         Command::Peak(args) => storage::peak::print_peak(&args),

@@ -222,6 +222,19 @@ fn objects_are_updated_watched_and_listed_as_kubernetes_does() {
 }
 
 #[test]
+fn all_keys_are_imported_exported_and_backed_up() {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_conure-bench"));
+    let output = command.args(["bulk", "--keys=1000", "--rounds=2", "--json"]).output();
+    let output = output.expect("the program was built");
+    assert!(output.status.success(), "{}", text(&output.stderr));
+    let last = text(&output.stdout).lines().last().expect("a last line");
+    let report: Value = serde_json::from_str(last).expect("an object");
+    for field in ["import_s", "export_s", "backup_s"] {
+        assert!(report[field].as_f64().is_some_and(|value| value > 0.0), "{field}: {report}");
+    }
+}
+
+#[test]
 fn what_cannot_be_measured_is_refused_with_the_reason() {
     let dir = tempfile::tempdir().unwrap();
     // Held by nobody who listens.

@@ -15,6 +15,11 @@ use conuredb::client::{Client, ClientOptions, Credentials, Tls};
 use conuredb::os::pages::{Completions, Man};
 use conuredb::shell::{self, Output, Shell, Vocabulary, exit::Failure, tokens};
 use conuredb::text;
+use mimalloc::MiMalloc;
+
+/// An import or an export allocates several times for each key.
+#[global_allocator]
+static ALLOCATOR: MiMalloc = MiMalloc;
 
 /// How long to look for a server where none listens: enough for a node that is being restarted, and
 /// not too long for a person who forgot to start one.
