@@ -23,8 +23,9 @@ use crate::metrics::Metrics;
 use crate::storage::disk::Disk;
 use crate::storage::log::{Log, LogError, LogOptions, LogWriter};
 
-/// Quiet time after a flush before it is marked as durable, and the next segment is prepared ahead of need.
-const MAINTAIN_AFTER: Duration = Duration::from_millis(20);
+/// Quiet time after a flush before it is marked as durable, and the next segment is prepared ahead of need. It is well above
+/// the 20 ms between two batches of a replica, or a third of them would cost a second fsync.
+const MAINTAIN_AFTER: Duration = Duration::from_millis(50);
 
 /// Time for others between two pieces of that.
 const MAINTAIN_AGAIN_AFTER: Duration = Duration::from_millis(2);
