@@ -15,6 +15,7 @@ mod retention;
 mod txn;
 
 use std::fmt;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -201,7 +202,7 @@ pub enum Operation {
         ms: i64,
     },
     /// A node of an eventually consistent store, which has a log of its own, takes a step with others. The node's own.
-    Replica(Box<Step>),
+    Replica(Arc<Step>),
     /// Changes who may do what.
     Access(Box<AccessChange>),
     /// An operation of somebody who has signed in.

@@ -251,7 +251,7 @@ impl Core {
 
     /// Has the node's log take a step.
     async fn step(&self, step: Step) -> Result<Stepped, String> {
-        let operation = Operation::Replica(Box::new(step));
+        let operation = Operation::Replica(Arc::new(step));
         let write =
             Write { operation, request_id: None, timeout: STEP_LIMIT, forward: false, trace: None };
         match self.around.write.send(write).await {

@@ -99,6 +99,20 @@ async fn a_node_takes_writes_alone_and_all_agree_when_it_is_back() {
 }
 
 #[tokio::test]
+async fn data_travel_both_ways_while_the_secret_is_being_replaced() {
+    let secret = |text: &str| ("CONURE_CLUSTER_SECRET", text.to_owned());
+    let former = ("CONURE_FORMER_CLUSTER_SECRET", "the old one".to_owned());
+    let mut nodes = Nodes::new(2);
+    (1..=2).for_each(|id| nodes.configure(id, id - 1, ""));
+    nodes.start_with(1, &[secret("the new one"), former]);
+    nodes.start_with(2, &[secret("the old one")]);
+    for (from, to) in [(1, 2), (2, 1)] {
+        nodes.put(from, "k", &json!(from)).await;
+        nodes.wait_for(to, "/kv/k", |value| *value == from).await;
+    }
+}
+
+#[tokio::test]
 async fn two_stores_that_ran_apart_merge_and_tell_of_the_conflict() {
     let mut nodes = Nodes::new(2);
     (1..=2).for_each(|id| nodes.configure(id, 0, ""));

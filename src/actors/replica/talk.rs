@@ -99,7 +99,7 @@ impl Core {
         manner: Manner,
     ) -> Result<Bytes, String> {
         let question = Question { head: self.head(replica, to.name.as_deref(), manner), ask };
-        wire::seal(&self.options.secret, &question).map_err(|error| error.to_string())
+        wire::seal(self.options.secret.present(), &question).map_err(|error| error.to_string())
     }
 
     pub async fn ask_sealed(
@@ -114,7 +114,7 @@ impl Core {
             wire::open::<Answer>(&self.options.secret, &bytes).map_err(|error| error.to_string())
         });
         let answer = match answer {
-            Ok(answer) => answer,
+            Ok((answer, _)) => answer,
             Err(reason) => {
                 if let Some(name) = &to.name
                     && let Some(peer) = self.peers.borrow_mut().get_mut(name)
@@ -179,9 +179,8 @@ impl Core {
         from: Option<IpAddr>,
     ) -> Result<Bytes, RequestError> {
         let refused = |detail: String| RequestError::Refused { detail };
-        let question: Question = wire::open(&self.options.secret, question)
+        let (Question { head, ask }, proven) = wire::open(&self.options.secret, question)
             .map_err(|error| refused(error.to_string()))?;
-        let Question { head, ask } = question;
         let is_member = self.hear(&head, from).await.map_err(not_ready)?;
         let (_, replica) = self.state().map_err(not_ready)?;
         if replica.is_apart {
@@ -190,7 +189,7 @@ impl Core {
         let (name, told) = (head.from.clone(), self.tell(head, ask, is_member));
         let (replica, told) = told.await.map_err(|detail| RequestError::Storage { detail })?;
         let answer = Answer { head: self.head(&replica, Some(&name), Manner::default()), told };
-        wire::seal(&self.options.secret, &answer).map_err(|error| refused(error.to_string()))
+        wire::seal(proven, &answer).map_err(|error| refused(error.to_string()))
     }
 
     /// What is answered, and what the node knew then.

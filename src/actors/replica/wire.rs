@@ -1,18 +1,19 @@
 //! What nodes of an eventually consistent store say to each other.
 //!
 //! ```text
-//! version u8 · the question or the answer, as `codec` encodes it · HMAC-SHA-256 over all before it
+//! version u8 · the question or the answer, as `codec` encodes it · keyed BLAKE3 of all before it
 //! ```
 //!
-//! The key is the cluster secret; where there is none it is empty, so that "no secret" matches only "no secret". It keeps
-//! strangers out of a network that is trusted not to change what travels, as between the nodes of a Raft cluster.
+//! The key derives from the cluster secret; where there is none that is empty, so that "no secret" matches only "no secret". It
+//! keeps strangers out of a network that is trusted not to change what travels, as between the nodes of a Raft cluster.
+//!
+//! An answer proves the secret that its question proved. So a node that has the former secret alone still gives and gets data
+//! while the secret is being replaced.
 //!
 //! Each question and each answer says how things stand where it comes from, from the same state as its data.
 
 use bytes::Bytes;
-use hmac::{Hmac, KeyInit, Mac};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use sha2::Sha256;
 
 use crate::actors::peer::handshake::Secret;
 use crate::codec::{self, CodecError};
@@ -22,9 +23,10 @@ use crate::storage::kv::replica::Sum;
 use crate::types::{Key, NEWEST_LEVEL, Revision};
 
 /// Raised when a message changes.
-const VERSION: u8 = 1;
+const VERSION: u8 = 2;
 
-const PROOF_BYTES: usize = 32;
+/// Keeps the key apart from all else that the cluster secret is used for.
+const KEY_CONTEXT: &str = "ConureDB replica message 2";
 
 /// Who speaks, and how things stand there.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -111,33 +113,32 @@ pub enum WireError {
     Codec(#[from] CodecError),
 }
 
-fn prove(key: &[u8], bytes: &[u8]) -> Hmac<Sha256> {
-    let mac = <Hmac<Sha256> as KeyInit>::new_from_slice(key);
-    let mut mac = mac.expect("HMAC takes keys of any length");
-    mac.update(bytes);
-    mac
+/// Sums are compared in constant time.
+fn prove(secret: &[u8], bytes: &[u8]) -> blake3::Hash {
+    blake3::keyed_hash(&blake3::derive_key(KEY_CONTEXT, secret), bytes)
 }
 
-pub fn seal<T: Serialize>(secret: &Secret, message: &T) -> Result<Bytes, WireError> {
+pub fn seal<T: Serialize>(secret: &[u8], message: &T) -> Result<Bytes, WireError> {
     let mut bytes = vec![VERSION];
     codec::encode_behind(message, &mut bytes)?;
-    let proof = prove(secret.present(), &bytes).finalize().into_bytes();
-    bytes.extend_from_slice(&proof);
+    let proof = prove(secret, &bytes);
+    bytes.extend_from_slice(proof.as_bytes());
     Ok(bytes.into())
 }
 
-pub fn open<T: DeserializeOwned>(secret: &Secret, bytes: &Bytes) -> Result<T, WireError> {
-    let len =
-        bytes.len().checked_sub(PROOF_BYTES).filter(|len| *len > 0).ok_or(WireError::Short)?;
-    let (said, proof) = bytes.split_at(len);
-    if said[0] != VERSION {
-        return Err(WireError::Version(said[0]));
+/// A message, and which of the secrets it proves.
+pub fn open<'s, T: DeserializeOwned>(
+    secret: &'s Secret,
+    bytes: &Bytes,
+) -> Result<(T, &'s [u8]), WireError> {
+    let (said, proof) = bytes.split_last_chunk::<{ blake3::OUT_LEN }>().ok_or(WireError::Short)?;
+    let (&version, message) = said.split_first().ok_or(WireError::Short)?;
+    if version != VERSION {
+        return Err(WireError::Version(version));
     }
-    let mut keys = secret.keys(NEWEST_LEVEL);
-    if !keys.any(|key| prove(key, said).verify_slice(proof).is_ok()) {
-        return Err(WireError::Proof);
-    }
-    Ok(codec::decode_shared(&bytes.slice(1..len))?)
+    let proven = secret.keys(NEWEST_LEVEL).find(|secret| prove(secret, said) == *proof);
+    let proven = proven.ok_or(WireError::Proof)?;
+    Ok((codec::decode_shared(&bytes.slice_ref(message))?, proven))
 }
 
 #[cfg(test)]
@@ -147,14 +148,17 @@ mod tests {
     #[test]
     fn who_has_another_secret_or_speaks_another_version_is_refused_by_name() {
         let (ours, none) = (Secret::new("ours"), Secret::default());
-        let sealed = seal(&ours, &Told::Standing).expect("a short message");
-        assert_eq!(open::<Told>(&ours, &sealed).ok(), Some(Told::Standing));
+        let sealed = seal(ours.present(), &Told::Standing).expect("a short message");
+        assert_eq!(open::<Told>(&ours, &sealed).ok(), Some((Told::Standing, &b"ours"[..])));
         assert!(matches!(open::<Told>(&none, &sealed), Err(WireError::Proof)));
         let mut newer = sealed.to_vec();
         newer[0] += 1;
-        assert!(matches!(open::<Told>(&ours, &newer.into()), Err(WireError::Version(2))));
-        for len in 0..sealed.len() {
-            assert!(open::<Told>(&ours, &sealed.slice(..len)).is_err());
+        assert!(matches!(open::<Told>(&ours, &newer.into()), Err(WireError::Version(3))));
+        for at in 0..sealed.len() {
+            assert!(open::<Told>(&ours, &sealed.slice(..at)).is_err(), "cut at {at}");
+            let mut changed = sealed.to_vec();
+            changed[at] ^= 1;
+            assert!(open::<Told>(&ours, &changed.into()).is_err(), "changed at {at}");
         }
     }
 }

@@ -89,7 +89,7 @@ impl Store {
     }
 
     pub fn do_step(&mut self, step: Step) -> Result<(), String> {
-        match self.apply(0, Operation::Replica(Box::new(step))) {
+        match self.apply(0, Operation::Replica(step.into())) {
             Outcome::Stepped(_) => Ok(()),
             outcome => Err(format!("a step came to {outcome:?}")),
         }

@@ -85,8 +85,11 @@ impl Version<'_> {
 }
 
 fn key_of(bytes: &[u8]) -> Result<Key, StorageError> {
-    let key = Key::new(Bytes::copy_from_slice(bytes));
-    key.map_err(|_| bad(BadBytes("a stamp is of a key of a bad length")))
+    checked_key(Bytes::copy_from_slice(bytes))
+}
+
+fn checked_key(bytes: Bytes) -> Result<Key, StorageError> {
+    Key::new(bytes).map_err(|_| bad(BadBytes("a stamp is of a key of a bad length")))
 }
 
 fn add(sum: &mut Sha256, key: &[u8], Stamp { time, name, .. }: &Stamp) {
@@ -223,7 +226,7 @@ impl KvSnapshot {
                 return Ok(false);
             }
             through = revision;
-            let key = key_of(&entry.value()?.into_bytes())?;
+            let key = checked_key(entry.value()?.into_bytes())?;
             if keys.insert(key.clone())
                 && let Some(carried) = self.carried(replica, key)?
             {

@@ -13,7 +13,7 @@ fn origin(number: u64) -> Origin {
 }
 
 fn step(driver: &mut Driver, step: Step) -> Stepped {
-    match driver.apply(Operation::Replica(Box::new(step))) {
+    match driver.apply(Operation::Replica(step.into())) {
         Outcome::Stepped(stepped) => stepped,
         outcome => panic!("a step came to {outcome:?}"),
     }
