@@ -10,6 +10,9 @@
 //! arrived, so that slow senders cannot use them up. The byte budget covers a body from its first byte:
 //! of a request until the node has answered, of a reply until it was handed to the socket. Bodies
 //! below [`FREE_BYTES`] are not counted; permits and connections bound those.
+//!
+//! What the members of an eventually consistent store say to each other has a budget of its own, so that neither they nor clients
+//! starve the others.
 
 use std::sync::Arc;
 
@@ -18,6 +21,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::options::Options;
 use super::refusal::Refusal;
+use crate::codec::MAX_ENCODED_BYTES;
 use crate::metrics::Metrics;
 
 /// Bodies up to this size pass uncounted, which spares most requests a shared counter.
@@ -33,6 +37,9 @@ const MAX_INFLIGHT_ADMIN: usize = 16;
 /// Backups under way at the same time. Each keeps an old state of the store, and reads all of it from the disk.
 const MAX_BACKUPS: usize = 2;
 
+/// Bytes of members' questions: two of the longest, or 33 whole batches.
+const MAX_MEMBER_BYTES: usize = 2 * MAX_ENCODED_BYTES;
+
 /// A place among the requests of one kind; dropping it gives the place back.
 pub type Permit = OwnedSemaphorePermit;
 
@@ -44,6 +51,7 @@ pub struct Admission {
     watchers: Arc<Semaphore>,
     backups: Arc<Semaphore>,
     bytes: Arc<Semaphore>,
+    member_bytes: Arc<Semaphore>,
     metrics: Arc<Metrics>,
 }
 
@@ -58,6 +66,7 @@ impl Admission {
             watchers: permits(options.limits.max_watchers),
             backups: permits(MAX_BACKUPS),
             bytes: permits(options.max_body_bytes_in_flight as usize),
+            member_bytes: permits(MAX_MEMBER_BYTES),
             metrics,
         }
     }
@@ -123,6 +132,11 @@ impl Admission {
     /// An empty share of the byte budget, which grows with a body.
     pub fn hold(&self) -> Hold {
         Hold { permit: None, budget: self.bytes.clone(), metrics: self.metrics.clone() }
+    }
+
+    /// The same of the members' budget.
+    pub fn member_hold(&self) -> Hold {
+        Hold { permit: None, budget: self.member_bytes.clone(), metrics: self.metrics.clone() }
     }
 }
 
@@ -207,5 +221,15 @@ mod tests {
         assert!(second.grow(3 * STEP_BYTES).is_ok());
         drop(second);
         assert_eq!(metrics.http_body_bytes.get(), 0);
+    }
+
+    #[test]
+    fn members_and_clients_take_no_bytes_from_each_other() {
+        let options = Options { max_body_bytes_in_flight: STEP_BYTES as u32, ..Default::default() };
+        let admission = Admission::new(&options, Arc::new(Metrics::new("test")));
+        let (mut member, mut client) = (admission.member_hold(), admission.hold());
+        assert!(member.try_grow(MAX_MEMBER_BYTES) && client.try_grow(STEP_BYTES));
+        assert!(!admission.member_hold().try_grow(STEP_BYTES));
+        assert!(!admission.hold().try_grow(STEP_BYTES));
     }
 }

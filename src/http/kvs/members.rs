@@ -168,7 +168,7 @@ async fn exchange(
             "there are users here, and nodes prove nothing: set the same cluster_secret_file on all nodes",
         ));
     }
-    let mut hold = state.admission.hold();
+    let mut hold = state.admission.member_hold();
     let limit = state.options.timeouts.request;
     let question = body.read(Cap::fixed(MAX_ENCODED_BYTES), limit, &mut hold).await?;
     let from = request.peer_addr().map(|address| address.ip());
