@@ -125,6 +125,13 @@ metrics! {
     replica_returns: counter("replica_returns", "Times that this node had missed deletions and compared everything"),
     replica_differences: counter("replica_differences", "Ranges that differed where they must not"),
     replica_sent_bytes: counter("replica_sent_bytes", "Bytes of questions to other members"),
+    replica_received_bytes: counter("replica_received_bytes", "Bytes of the answers to these questions"),
+    replica_tombstones: gauge("replica_tombstones", "Deletions and ended keys that are not forgotten yet"),
+    replica_origins: gauge("replica_origins", "Lives of nodes whose writes this node has"),
+    replica_clock_offset_ms: balance(
+        "replica_clock_offset_ms",
+        "Milliseconds by which this node's clock is ahead of the members' median"
+    ),
     peer_connections: gauge("peer_connections", "Connections held to peers"),
     snapshot_send: histogram("snapshot_send_duration", "Sending a snapshot to a peer, until it is installed there"),
     snapshot_send_failures: counter(

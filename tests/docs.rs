@@ -89,6 +89,7 @@ fn registered_metrics() -> BTreeSet<String> {
     metrics.observe_request("kv", "GET", 200, Duration::ZERO);
     metrics.peers.observe_round_trip("node2", Duration::ZERO);
     metrics.peers.set_lag("node2", 0);
+    metrics.peers.set_replica_lag("node2", Duration::ZERO);
     let text = metrics.encode().expect("a string takes every write");
     let facts = |kind: &str| -> BTreeMap<String, String> {
         let lines = text.lines().filter_map(|line| line.strip_prefix(kind));

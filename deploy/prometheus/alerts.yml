@@ -20,7 +20,8 @@ groups:
           description: "No majority is reachable, or elections fail. Writes and linearizable reads are answered with 503; /readyz says why."
 
       - alert: ConureSeveralLeaders
-        expr: sum by (job) (conuredb_raft_is_leader) > 1
+        # Each node of an eventually consistent store leads its own log.
+        expr: sum by (job) (conuredb_raft_is_leader unless conuredb_replica_members > 0) > 1
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -164,6 +165,37 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot use the certificates in its tls_dir"
           description: "It goes on with those from before. Its log names the file and the cause."
+
+      - alert: ConureReplicaLags
+        expr: conuredb_replica_lag_seconds > 60
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.peer }} lacks what {{ $labels.instance }} has had for {{ $value | humanizeDuration }}"
+          description: "It is down, cut off or too slow, and its clients read old values. If it is gone for good: POST /members/leave."
+
+      - alert: ConureReplicasDiffer
+        expr: increase(conuredb_replica_differences_total[1h]) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} and another member had other data where they must not"
+          description: "A damaged disk or a defect. Both have the greater versions now; the log names the member. Run conure-db check on both."
+
+      - alert: ConureTombstonesGrow
+        expr: delta(conuredb_replica_tombstones[1h]) > 0 and resets(conuredb_replica_tombstones[1h]) == 0
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} forgets no deletions"
+          description: "They wait until every member has them. conuredb_replica_lag_seconds names the member that does not."
+
+      - alert: ConureClockOff
+        expr: abs(conuredb_replica_clock_offset_ms) > 500
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The clock of {{ $labels.instance }} is {{ $value }} ms from the members' median"
+          description: "The later clock wins conflicts. Synchronize the clocks of all nodes."
 
       - alert: ConureFilesRunOut
         expr: process_open_fds{job="conuredb"} / process_max_fds{job="conuredb"} > 0.8

@@ -10,12 +10,14 @@
 //! walk            what no stream brings, and the way back after deletions were missed
 //! settle          which deletions may be forgotten     prove    whether two nodes have the same
 //! sync            what a new node gets before it takes writes
+//! observe         what operators are told of lags and clocks
 //! ```
 //!
 //! All of it runs on one thread, and each part is a loop that sleeps until there is something to do.
 
 pub mod courier;
 mod greet;
+mod observe;
 mod peers;
 mod prove;
 mod settle;

@@ -14,6 +14,11 @@ use crate::types::Revision;
 pub struct Vector(BTreeMap<Origin, Revision>);
 
 impl Vector {
+    /// Of how many origins it has something.
+    pub fn origins(&self) -> usize {
+        self.0.len()
+    }
+
     /// Up to which revision of `origin`.
     pub fn of(&self, origin: Origin) -> Revision {
         self.0.get(&origin).copied().unwrap_or_default()

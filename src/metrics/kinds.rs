@@ -10,7 +10,7 @@ use prometheus_client::registry::{Registry, Unit};
 /// A value that is set: a size, an index, a number of things there are now.
 pub type Gauge = gauge::Gauge<u64, AtomicU64>;
 
-/// What is taken and given back by several threads, in any order.
+/// What may be below zero: a difference, or what is taken and given back by several threads, in any order.
 pub type Balance = gauge::Gauge;
 
 /// A number of things that happened since the process started.
@@ -60,6 +60,9 @@ macro_rules! type_of {
     (gauge_bytes) => {
         $crate::metrics::kinds::Gauge
     };
+    (balance) => {
+        $crate::metrics::kinds::Balance
+    };
     (balance_bytes) => {
         $crate::metrics::kinds::Balance
     };
@@ -86,6 +89,12 @@ pub fn gauge_bytes(registry: &mut Registry, name: &str, help: &str) -> Gauge {
     let gauge = Gauge::default();
     registry.register_with_unit(name, help, Unit::Bytes, gauge.clone());
     gauge
+}
+
+pub fn balance(registry: &mut Registry, name: &str, help: &str) -> Balance {
+    let balance = Balance::default();
+    registry.register(name, help, balance.clone());
+    balance
 }
 
 /// The name gets `_bytes` behind it.

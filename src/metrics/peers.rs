@@ -25,6 +25,7 @@ const LANES: [&str; 4] = ["heartbeat", "raft", "forward", "snapshot"];
 pub struct Peers {
     round_trip: Family<PeerLabels, Histogram, fn() -> Histogram>,
     lag: Family<PeerLabels, Gauge>,
+    replica_lag: Family<PeerLabels, Gauge>,
     failures: Family<LaneLabels, Counter>,
 }
 
@@ -33,6 +34,7 @@ impl Peers {
         let peers = Peers {
             round_trip: Family::new_with_constructor(buckets),
             lag: Family::default(),
+            replica_lag: Family::default(),
             failures: Family::default(),
         };
         add.register_with_unit(
@@ -43,6 +45,8 @@ impl Peers {
         );
         let about = "Entries that a peer lacks, on the leader, by peer";
         add.register("peer_lag_entries", about, peers.lag.clone());
+        let about = "Age of the oldest change that a member lacks, by peer";
+        add.register_with_unit("replica_lag", about, Unit::Seconds, peers.replica_lag.clone());
         let about = "Requests to peers that got no answer, by what the connection is for (lane)";
         add.register("peer_request_failures", about, peers.failures.clone());
         for lane in LANES {
@@ -63,6 +67,15 @@ impl Peers {
     /// This node does not lead: it does not know how far the others are.
     pub fn forget_lag(&self) {
         self.lag.clear();
+    }
+
+    pub fn set_replica_lag(&self, peer: &str, lag: Duration) {
+        self.replica_lag.get_or_create(&PeerLabels { peer: peer.to_owned() }).set(lag.as_secs());
+    }
+
+    /// The members of an eventually consistent store are others now.
+    pub fn forget_replica_lag(&self) {
+        self.replica_lag.clear();
     }
 
     /// Counts a request without an answer. `lane` is a name fixed in the program.

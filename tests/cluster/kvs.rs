@@ -1,6 +1,7 @@
 //! The commands of KVS, as its users type them.
 
 mod nodes;
+mod observed;
 
 use std::fs::{self, File};
 use std::path::Path;

@@ -97,7 +97,7 @@ fn complaints(name: &str, expression: &str, samples: &Samples) -> Vec<String> {
 
 #[tokio::test]
 async fn alerts_and_dashboard_ask_for_what_the_nodes_give() {
-    let cluster = Cluster::start(3, &[]).await;
+    let cluster = Cluster::start(3, &["--eventual"]).await;
     for node in &cluster.nodes {
         node.put("/kv/k", "v").await.is_ok();
         assert_eq!(node.get("/kv/k").await.status, 200);
@@ -106,17 +106,20 @@ async fn alerts_and_dashboard_ask_for_what_the_nodes_give() {
     let mut expressions = alerts();
     expressions.extend(panels());
     assert!(expressions.len() > 60, "only {} expressions were found", expressions.len());
-    // What a leader knows of its peers is there in a moment.
+    // What a node knows of its peers is there in a moment.
     let wrong = until("all metrics", async || {
         let mut samples = Samples::new();
         for node in &cluster.nodes {
-            add_samples(&node.get("/metrics").await.text(), &mut samples);
+            for page in ["/metrics", "/eventual/metrics"] {
+                add_samples(&node.get(page).await.text(), &mut samples);
+            }
         }
         let wrong: Vec<String> = expressions
             .iter()
             .flat_map(|(name, expression)| complaints(name, expression, &samples))
             .collect();
-        let awaits_peers = wrong.iter().any(|complaint| complaint.contains("conuredb_peer_"));
+        let is_of_peers = |it: &String| it.contains("conuredb_peer_") || it.contains("_lag_");
+        let awaits_peers = wrong.iter().any(is_of_peers);
         (!awaits_peers).then_some(wrong)
     })
     .await;

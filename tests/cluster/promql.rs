@@ -20,10 +20,10 @@ pub struct Selector {
 const AGGREGATIONS: [&str; 4] = ["avg", "max", "min", "sum"];
 
 /// Functions of a range of samples.
-const OF_RANGES: [&str; 3] = ["increase", "predict_linear", "rate"];
+const OF_RANGES: [&str; 5] = ["delta", "increase", "predict_linear", "rate", "resets"];
 
 /// Functions of values.
-const OF_VALUES: [&str; 2] = ["histogram_quantile", "time"];
+const OF_VALUES: [&str; 3] = ["abs", "histogram_quantile", "time"];
 
 const OPERATORS: [&str; 13] =
     ["==", "!=", ">=", "<=", ">", "<", "+", "-", "*", "/", "and", "or", "unless"];

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
+use super::observe::Observer;
 use super::peers::Peer;
 use super::talk::{Addressee, Manner};
 use super::wire::{Ask, Head};
@@ -57,6 +58,10 @@ impl Core {
         members.write_in(&self.options.name, &address, self.joined_ms.get())
     }
 
+    pub fn other_names<'a>(&'a self, replica: &'a Replica) -> impl Iterator<Item = &'a String> {
+        replica.members.present().map(|(name, _)| name).filter(|name| **name != self.options.name)
+    }
+
     /// The other members, by name and address.
     pub fn others(&self, replica: &Replica) -> Vec<Addressee> {
         let others = replica.members.present().filter(|(name, _)| **name != self.options.name);
@@ -71,12 +76,13 @@ impl Core {
         let mut greeted: BTreeMap<String, Instant> = BTreeMap::new();
         let mut lists_at = Instant::now() + self.draw(self.options.list_pause);
         let (mut next, mut stirred) = (Instant::now(), self.stirred.subscribe());
+        let mut observer = Observer::default();
         loop {
             self.next_tick(next, &mut stirred).await;
             next = Instant::now();
-            let Ok((_, replica)) = self.state() else { continue };
+            let Ok((state, replica)) = self.state() else { continue };
+            self.observe(&mut observer, &state, &replica);
             let others = self.others(&replica);
-            self.around.metrics.replica_members.set(others.len() as u64 + 1);
             let now = Instant::now();
             greeted.retain(|name, _| replica.members.has(name));
             // Who has asked something has said how things stand there, and was told how they stand here.

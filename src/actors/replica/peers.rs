@@ -24,6 +24,13 @@ pub struct Peer {
     pub stream_at: Instant,
 }
 
+impl Peer {
+    /// By how much its clock is ahead of this node's, less the time that its last message took.
+    pub fn clock_ahead_ms(&self) -> i64 {
+        self.clock_ms.wrapping_sub(self.heard_ms).cast_signed()
+    }
+}
+
 /// By name.
 #[derive(Debug, Default)]
 pub struct Peers(BTreeMap<String, Peer>);

@@ -13,6 +13,7 @@ use super::Core;
 use super::talk::{Addressee, LIMIT, Manner};
 use super::wire::Ask;
 use crate::eventual::Origin;
+use crate::storage::kv::replica::Replica;
 use crate::types::Revision;
 
 /// Between two batches to a member, so that one has the writes of many clients.
@@ -72,10 +73,9 @@ impl Core {
             return next;
         }
         let through = replica.standing.vector.of(replica.origin);
-        let mut most_behind = 0;
+        self.around.metrics.replica_unsent_changes.set(self.unsent(&replica));
         for (name, peer) in self.peers.borrow_mut().iter_mut() {
             let after = peer.standing.vector.of(replica.origin);
-            most_behind = most_behind.max(through.saturating_sub(after));
             let is_ready = peer.answers && !peer.is_returning && !peer.is_streaming;
             if !is_ready || !replica.lists_from(after) {
                 continue;
@@ -93,8 +93,18 @@ impl Core {
             let to = Addressee { name: Some(name.clone()), address: entry.address.clone() };
             actix::spawn(self.clone().send_batch(to, after));
         }
-        self.around.metrics.replica_unsent_changes.set(most_behind);
         next
+    }
+
+    /// Revisions of this life that the member which is furthest behind has not confirmed. One that was not heard has none.
+    fn unsent(&self, replica: &Replica) -> Revision {
+        let peers = self.peers.borrow();
+        let through = replica.standing.vector.of(replica.origin);
+        let lacks = |name: &String| {
+            let confirmed = peers.get(name).map(|peer| peer.standing.vector.of(replica.origin));
+            through.saturating_sub(confirmed.unwrap_or_default().max(replica.began))
+        };
+        self.other_names(replica).map(lacks).max().unwrap_or_default()
     }
 
     async fn send_batch(self: Rc<Self>, to: Addressee, after: Revision) {

@@ -111,6 +111,7 @@ impl Core {
         self.around.metrics.replica_sent_bytes.inc_by(sealed.len() as u64);
         let asked = timeout(limit, self.around.courier.ask(&to.address, sealed)).await;
         let answer = asked.unwrap_or_else(|_| Err("no answer in time".into())).and_then(|bytes| {
+            self.around.metrics.replica_received_bytes.inc_by(bytes.len() as u64);
             wire::open::<Answer>(&self.options.secret, &bytes).map_err(|error| error.to_string())
         });
         let answer = match answer {

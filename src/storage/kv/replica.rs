@@ -105,6 +105,11 @@ impl KvSnapshot {
         stored(&self.snapshot)
     }
 
+    /// How many versions are held without a record: those that were deleted or have ended, and are not cleared away yet.
+    pub fn stamps_alone(&self) -> u64 {
+        self.snapshot.len(STAMPS)
+    }
+
     /// The lives of this node of an eventually consistent store.
     pub fn lives(&self) -> Result<Option<Lives>, StorageError> {
         self.snapshot.get(SYSTEM, LIVES)?.map(|bytes| decode_lives(&bytes)).transpose()
