@@ -5,25 +5,24 @@
 //! | quiet | a write at the first of three nodes; then each other is asked for that version |
 //! | spread | so many writes a second at random nodes; then a random other one is asked |
 //! | idle | nobody asks anything |
-//! | differences | a node is away while ten keys change, and comes back |
-//! | join | a node without data is started beside those that have all keys |
+//! | join, differences, put back | see `late` |
 //! | stopped, deleted | see `away` |
 
 mod away;
+mod late;
 
 use std::fmt::Display;
-use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::cluster::args::{RunArgs, System};
-use crate::cluster::conure::{Nodes, page};
+use crate::cluster::conure::Nodes;
 use crate::cluster::error::{ClientError, ClusterError};
 use crate::cluster::http::HttpClient;
-use crate::cluster::kvs::{start, start_node, wait_until_equal};
-use crate::cluster::process::{free_ports, mean_resident_bytes, total_cpu};
+use crate::cluster::kvs::{start, wait_until_equal};
+use crate::cluster::process::{mean_resident_bytes, total_cpu};
 use crate::cluster::{directory, on_one_thread};
 use crate::data::Rng;
 use crate::stats::percentile;
@@ -38,9 +37,6 @@ const SPREAD_PER_S: u32 = 200;
 const SPREAD_SECONDS: u32 = 10;
 
 const IDLE: Duration = Duration::from_secs(10);
-
-/// Keys that change while a node is away.
-const DIFFERENCES: usize = 10;
 
 /// Clients that load keys.
 const LOADERS: usize = 64;
@@ -86,7 +82,7 @@ async fn measure(args: &KvsArgs) -> Result<(), ClusterError> {
         figures.add_times("quiet", &quiet(&few).await.map_err(failed)?);
         load(&few, args.keys).await?;
         wait_until_equal(&few.addresses).await?;
-        join(&few, args.keys, dir.path(), &mut figures).await?;
+        late::measure(&few, args.keys, dir.path(), &mut figures).await?;
         away::stopped(&few, &mut figures).await?;
         away::deleted(&few, dir.path(), &mut figures).await?;
     }
@@ -189,53 +185,5 @@ where
     while let Some(ended) = clients.join_next().await {
         ended.unwrap_or(Ok(())).map_err(failed)?;
     }
-    Ok(())
-}
-
-async fn sent_bytes(addresses: &[String]) -> Result<f64, ClusterError> {
-    let mut sum = 0.0;
-    for address in addresses {
-        let mut client = HttpClient::connect(address).await.map_err(failed)?;
-        let metrics = client.page("/metrics").await.map_err(failed)?;
-        let text = String::from_utf8_lossy(&metrics.body).into_owned();
-        let line =
-            text.lines().find_map(|it| it.strip_prefix("conuredb_replica_sent_bytes_total "));
-        sum += line.and_then(|value| value.trim().parse::<f64>().ok()).unwrap_or_default();
-    }
-    Ok(sum)
-}
-
-/// A new node gets all keys; then it is away while a few change.
-async fn join(
-    nodes: &Nodes,
-    keys: u32,
-    dir: &Path,
-    figures: &mut Figures,
-) -> Result<(), ClusterError> {
-    let port = free_ports(1)?[0];
-    let address = format!("127.0.0.1:{port}");
-    let seeds = &nodes.addresses[..1];
-    let begun = Instant::now();
-    let node = start_node("late", dir, port, seeds)?;
-    while page(&address, "/health").await.map_or(true, |health| health["mode"] != "normal") {
-        sleep(Duration::from_millis(20)).await;
-    }
-    figures.add(&format!("join, {keys} keys"), "s", begun.elapsed().as_secs_f64());
-    let mut all = nodes.addresses.clone();
-    all.push(address.clone());
-    wait_until_equal(&all).await?;
-    drop(node);
-    let mut client = HttpClient::connect(&nodes.addresses[0]).await.map_err(failed)?;
-    for number in 0..DIFFERENCES {
-        put(&mut client, format_args!("load/{number}")).await.map_err(failed)?;
-    }
-    wait_until_equal(&nodes.addresses).await?;
-    let (before, begun) = (sent_bytes(&nodes.addresses).await?, Instant::now());
-    let _node = start_node("late", dir, port, seeds)?;
-    wait_until_equal(&all).await?;
-    let took = begun.elapsed().as_secs_f64();
-    let sent = sent_bytes(&all).await? - before;
-    figures.add(&format!("{DIFFERENCES} differences, until equal"), "s", took);
-    figures.add(&format!("{DIFFERENCES} differences, questions with hellos"), "KiB", sent / 1024.0);
     Ok(())
 }
