@@ -80,10 +80,20 @@ pub async fn enter<'a>(
     needs: Needs,
     state: &Frontend,
 ) -> Result<(), Refusal> {
-    if needs == Needs::Nothing || is_open(state) {
-        return Ok(());
-    }
-    let may = credentials::who(shown(), state).await?;
+    let (shown, known) = {
+        let access = state.security.access.borrow();
+        if needs == Needs::Nothing || is_open_by(&access, state) {
+            return Ok(());
+        }
+        let shown = shown();
+        let known = shown.token().and_then(|token| credentials::holder(token, &access, state));
+        (shown, known)
+    };
+    let may = match known {
+        Some(may) => may,
+        // In a box, so that other requests do not carry its room.
+        None => Box::pin(credentials::who(shown, state)).await?,
+    };
     let allowed = may.ask_for(needs);
     trace::note_caller(may);
     Ok(allowed?)

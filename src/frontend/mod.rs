@@ -31,6 +31,7 @@ use crate::actors::messages::{Gateway, Security};
 use crate::metrics::Metrics;
 use access::SlowLines;
 use admission::Admission;
+pub use gate::May;
 use gate::passwords::Passwords;
 use options::Options;
 use trace::Ids;

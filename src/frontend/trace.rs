@@ -8,7 +8,7 @@
 
 use std::fmt::Write;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -49,7 +49,7 @@ pub struct Current {
     pub id: Arc<str>,
     body: Account,
     node: Account,
-    caller: Mutex<Option<May>>,
+    caller: OnceLock<May>,
 }
 
 /// Time that a request has spent on something, in nanoseconds.
@@ -74,7 +74,7 @@ impl Current {
             id,
             body: Account::default(),
             node: Account::default(),
-            caller: Mutex::default(),
+            caller: OnceLock::new(),
         })
     }
 
@@ -90,11 +90,7 @@ impl Current {
 
     /// Who asks, as far as that was found out.
     pub fn caller(&self) -> Arc<Signed> {
-        self.noted_caller().as_ref().map(|may| may.signed().clone()).unwrap_or_default()
-    }
-
-    fn noted_caller(&self) -> MutexGuard<'_, Option<May>> {
-        self.caller.lock().unwrap_or_else(PoisonError::into_inner)
+        self.caller.get().map(|may| may.signed().clone()).unwrap_or_default()
     }
 
     /// Answers the request as this one.
@@ -119,14 +115,14 @@ pub fn id() -> Option<Arc<str>> {
     CURRENT.try_with(|current| current.id.clone()).ok()
 }
 
-/// Notes who asks.
+/// Notes who asks, which is found out once for a request.
 pub fn note_caller(may: May) {
-    let _ = CURRENT.try_with(|current| *current.noted_caller() = Some(may));
+    let _ = CURRENT.try_with(|current| current.caller.set(may));
 }
 
 /// What the caller might do when the request entered.
 pub fn may() -> Option<May> {
-    CURRENT.try_with(|current| current.noted_caller().clone()).ok().flatten()
+    CURRENT.try_with(|current| current.caller.get().cloned()).ok().flatten()
 }
 
 /// Who asks, as far as that was found out.

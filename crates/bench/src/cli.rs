@@ -10,6 +10,7 @@ use crate::cluster::args::ClusterArgs;
 use crate::engines::Kind;
 use crate::kubernetes::args::KubernetesArgs;
 use crate::kvs::KvsArgs;
+use crate::rights::RightsArgs;
 use crate::storage::works::Work;
 
 /// Measures ConureDB. docs/BENCHMARKS.md tells what each figure means.
@@ -34,6 +35,8 @@ pub enum Command {
     Kvs(KvsArgs),
     /// How long conuresh takes to import, export and back up all keys
     Bulk(BulkArgs),
+    /// How long it takes to judge a request
+    Rights(RightsArgs),
     /// Loads an engine, says so, and waits to be killed: a part of `storage`
     #[command(hide = true)]
     Fill(FillArgs),

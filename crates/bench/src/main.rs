@@ -10,10 +10,11 @@
 //! engines     what is measured, behind traits   storage   the works, and the rounds they run in
 //! cluster     whole clusters under clients      beside    what else they do meanwhile
 //! kubernetes  what API servers ask of a store   kvs       nodes that take writes alone
-//! bulk        import, export and backup         results   figures, medians and ratios
-//! table       for people                        json      for programs
-//! stats       median, percentile                files     directory sizes and bytes written
-//! memory      of a process                      error     what ends a run
+//! bulk        import, export and backup         rights    judging a request
+//! results     figures, medians and ratios       table     for people
+//! json        for programs                      stats     median, percentile
+//! files       directory sizes, bytes written    memory    of a process
+//! error       what ends a run
 //! ```
 //!
 //! Exit status: 0 when all works were done, 1 when an engine or a cluster failed or gave a
@@ -33,6 +34,7 @@ mod kubernetes;
 mod kvs;
 mod memory;
 mod results;
+mod rights;
 mod stats;
 mod storage;
 mod table;
@@ -57,6 +59,10 @@ fn main() -> ExitCode {
         Command::Kubernetes(args) => kubernetes::run(&args).map_err(BenchError::Cluster),
         Command::Kvs(args) => kvs::run(&args).map_err(BenchError::Cluster),
         Command::Bulk(args) => bulk::run(&args).map_err(BenchError::Cluster),
+        Command::Rights(args) => {
+            rights::run(&args);
+            Ok(())
+        }
         Command::Fill(args) => storage::reopen::fill_until_killed(&args),
         Command::TimedOpen(args) => storage::reopen::print_open_ms(&args),
         Command::Peak(args) => storage::peak::print_peak(&args),

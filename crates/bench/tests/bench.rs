@@ -235,6 +235,16 @@ fn all_keys_are_imported_exported_and_backed_up() {
 }
 
 #[test]
+fn each_kind_of_request_is_judged() {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_conure-bench"));
+    let output = command.args(["rights", "--requests=100"]).output();
+    let output = output.expect("the program was built");
+    assert!(output.status.success(), "{}", text(&output.stderr));
+    let rows = text(&output.stdout).lines().filter(|row| row.contains("| us "));
+    assert_eq!(rows.count(), 3, "{}", text(&output.stdout));
+}
+
+#[test]
 fn what_cannot_be_measured_is_refused_with_the_reason() {
     let dir = tempfile::tempdir().unwrap();
     // Held by nobody who listens.

@@ -13,9 +13,9 @@ use super::super::refusal::Refusal;
 use super::super::{Frontend, node};
 use super::passwords::names_of;
 use super::signed::{ClientCertificate, Shown, Signed};
-use super::{May, Who, known};
+use super::{May, Who};
 use crate::proof;
-use crate::types::{ANONYMOUS, hash_of};
+use crate::types::{ANONYMOUS, Access, hash_of};
 
 /// What a request shows.
 #[derive(Default)]
@@ -24,6 +24,13 @@ pub struct Credentials<'a> {
     pub authorization: Option<&'a [u8]>,
     pub certificate: Option<Arc<ClientCertificate>>,
     pub from: Option<IpAddr>,
+}
+
+impl Credentials<'_> {
+    /// The token, where it is spelt as programs do. [`who`] reads all other spellings.
+    pub(super) fn token(&self) -> Option<&[u8]> {
+        self.authorization?.strip_prefix(b"Bearer ")
+    }
 }
 
 fn unknown(why: &str) -> Refusal {
@@ -43,8 +50,7 @@ pub async fn who(shown: Credentials<'_>, state: &Frontend) -> Result<May, Refusa
     if scheme.eq_ignore_ascii_case("bearer") {
         by_token(rest, state).await
     } else if scheme.eq_ignore_ascii_case("basic") {
-        // In a box, so that other requests do not carry its room.
-        Box::pin(by_password(rest, shown.from, state)).await.map(may)
+        by_password(rest, shown.from, state).await.map(may)
     } else if scheme == proof::SCHEME {
         let now_ms = state.security.wall.unix_ms();
         match state.options.node_secrets.iter().any(|secret| proof::is_proven(secret, rest, now_ms))
@@ -90,20 +96,21 @@ fn without_credentials(
     }
 }
 
+/// What the holder of a token may do, if it counts now.
+pub fn holder(token: &[u8], access: &Arc<Access>, state: &Frontend) -> Option<May> {
+    May::of_token(access, token, (state.security.log_ms)())
+}
+
 async fn by_token(token: &str, state: &Frontend) -> Result<May, Refusal> {
-    let hash = hash_of(token);
-    if state.options.admin_token == Some(hash) {
-        return Ok(may_of(Who::Operator.into(), state));
-    }
-    let known = || {
-        let now_ms = (state.security.log_ms)();
-        known::holder(&state.security.access.borrow(), &hash, now_ms)
-    };
+    let known = || holder(token.as_bytes(), &state.security.access.borrow(), state);
     if let Some(may) = known() {
         return Ok(may);
     }
+    if state.options.admin_token == Some(hash_of(token)) {
+        return Ok(may_of(Who::Operator.into(), state));
+    }
     // It may have been made a moment ago at another node.
-    Box::pin(node::catch_up(state)).await?;
+    node::catch_up(state).await?;
     known().ok_or_else(|| {
         unknown("this token is not known, or no more: sign in again, by `conuresh login`")
     })

@@ -90,7 +90,7 @@ impl May {
         self.allow(may, || format!("write {}", keys_of(range)))
     }
 
-    pub(super) fn read_key(&self, key: &Key) -> Result<(), RequestError> {
+    pub fn read_key(&self, key: &Key) -> Result<(), RequestError> {
         let may = self.rights().may_read_key(key);
         self.allow(may, || format!("read \"{key}\""))
     }
@@ -101,7 +101,7 @@ impl May {
     }
 
     /// Judges an operation with all its parts, each as if it came alone. Without `_`: a new one is judged, or does not compile.
-    pub(super) fn check(&self, operation: &Operation) -> Result<(), RequestError> {
+    pub fn check(&self, operation: &Operation) -> Result<(), RequestError> {
         match operation {
             Operation::Put { key, condition, .. } | Operation::Delete { key, condition } => {
                 // Whether a condition holds tells of what is there.

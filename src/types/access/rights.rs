@@ -79,13 +79,10 @@ impl Rights<'_> {
         prefixes: fn(&Role) -> &Vec<String>,
         counts: fn(&RangeRight) -> bool,
     ) -> bool {
-        // Mostly both ends begin with one prefix, and so does all between them. To see that, no range has to be made of each.
-        let has_both_ends = |prefix: &String| {
-            range.start.starts_with(prefix.as_bytes())
-                && range.end.as_ref().is_some_and(|end| end.starts_with(prefix.as_bytes()))
-        };
+        // Mostly one prefix has all of the range. To see that, no range has to be made of each.
+        let has_all = |prefix: &String| lies_below(range, prefix.as_bytes());
         self.is_admin
-            || self.roles.iter().flat_map(|role| prefixes(role)).any(has_both_ends)
+            || self.roles.iter().flat_map(|role| prefixes(role)).any(has_all)
             || covers(|| self.allowed(prefixes, counts), range)
     }
 
@@ -124,4 +121,16 @@ fn covers<I: Iterator<Item = KeyRange>>(ranges: impl Fn() -> I, wanted: &KeyRang
         }
     }
     false
+}
+
+/// Whether both ends of a range begin with a prefix, or the end is the first key behind those that do.
+fn lies_below(range: &KeyRange, prefix: &[u8]) -> bool {
+    let Some((&last, front)) = prefix.split_last() else { return true };
+    let is_within = |end: &[u8]| match end.strip_prefix(front) {
+        Some([byte, rest @ ..]) => {
+            *byte == last || rest.is_empty() && last.checked_add(1) == Some(*byte)
+        }
+        _ => false,
+    };
+    range.start.starts_with(prefix) && range.end.as_deref().is_some_and(is_within)
 }

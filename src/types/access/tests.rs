@@ -184,12 +184,22 @@ fn bytes() -> impl Strategy<Value = Vec<u8>> {
     proptest::collection::vec(prop_oneof![Just(b'a'), Just(b'b'), Just(0x7f)], 0..3)
 }
 
+#[test]
+fn a_prefix_opens_its_whole_range_and_not_one_key_more() {
+    let role = role(&["app/"], &[]);
+    let rights = Rights { roles: vec![&role], ..Rights::default() };
+    let up_to = |end: &'static str| KeyRange { start: "app/".into(), end: Some(end.into()) };
+    assert_eq!(KeyRange::prefix("app/"), up_to("app0"));
+    let ends = ["app/x", "app0", "app0\0", "app1", "apq/"];
+    assert_eq!(ends.map(|end| rights.may_read(&up_to(end))), [true, true, false, false, false]);
+}
+
 proptest! {
     #[test]
     fn a_key_is_judged_as_the_range_of_it_alone(read in "[ab]{0,2}", write in "[ab]{0,2}", start in "[ab]{1,2}", key in "[ab]{1,3}") {
         let role = role(&[&read], &[&write]);
         let right = RangeRight { range: KeyRange { start: start.into(), end: None }, read: true, write: false };
-        let rights = Rights { roles: vec![&role], ranges: vec![&right], is_admin: false };
+        let rights = Rights { roles: vec![&role], ranges: vec![&right], ..Rights::default() };
         let key = crate::types::Key::new(key).expect("a key");
         prop_assert_eq!(rights.may_read_key(&key), rights.may_read(&KeyRange::only(&key)));
         prop_assert_eq!(rights.may_write_key(&key), rights.may_write(&KeyRange::only(&key)));
