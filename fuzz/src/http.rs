@@ -69,7 +69,7 @@ async fn serve(request: Request) {
     node.fill(KEYS, 40);
     if request.fields.iter().any(|(name, _)| name == header::AUTHORIZATION) {
         // Who shows something is asked for it.
-        let user = User { roles: vec![ADMIN.to_owned()], password: None };
+        let user = User { roles: vec![ADMIN.to_owned()], ..User::default() };
         let users = [("ada".to_owned(), user)].into();
         let access = Access { epoch: 1, users, ..Access::default() };
         node.access.send_replace(std::sync::Arc::new(access));

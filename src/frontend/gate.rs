@@ -1,7 +1,7 @@
 //! Who asks, and what they may: decided here and nowhere else.
 //!
 //! 1. [`enter`] comes before every handler. It finds out who asks (`credentials`), and whether they may ask for this at all
-//!    ([`Needs`], which the contract says of each endpoint).
+//!    ([`Needs`], which the contract says of each endpoint), and so often (`rates`).
 //! 2. All that reads or writes keys goes through [`super::node`], which has operations judged by [`judged`], and lends states
 //!    that show nobody what they may not read (`view`). So no handler can forget to ask.
 //!
@@ -13,6 +13,7 @@ mod credentials;
 mod known;
 mod may;
 pub mod passwords;
+pub mod rates;
 mod signed;
 pub mod tokens;
 mod view;
@@ -94,9 +95,26 @@ pub async fn enter<'a>(
         // In a box, so that other requests do not carry its room.
         None => Box::pin(credentials::who(shown, state)).await?,
     };
-    let allowed = may.ask_for(needs);
+    let allowed = match needs {
+        Needs::Keys => check_rate(&may, state),
+        _ => may.ask_for(needs).map_err(Refusal::from),
+    };
     trace::note_caller(may);
-    Ok(allowed?)
+    allowed
+}
+
+/// Refuses a request about keys that is beyond its user's rate. Others do not count, so that the rate can always be changed.
+fn check_rate(may: &May, state: &Frontend) -> Result<(), Refusal> {
+    let user = may.signed().who.name();
+    match may.rights().rate {
+        Some(rate) if !state.rates.admit(user, rate) => {
+            state.metrics.observe_rejected("rate");
+            Err(Refusal::Overloaded(format!(
+                "{user} has a rate of {rate} a second at each node; try again later, or have an admin raise it by `user rate`"
+            )))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// A write that may be sent to the node.

@@ -33,6 +33,7 @@ use access::SlowLines;
 use admission::Admission;
 pub use gate::May;
 use gate::passwords::Passwords;
+use gate::rates::Rates;
 use options::Options;
 use trace::Ids;
 
@@ -46,6 +47,7 @@ pub struct Frontend {
     pub(crate) slow_lines: SlowLines,
     pub(crate) security: Security,
     pub(crate) passwords: Passwords,
+    rates: Arc<Rates>,
     /// Whether this is the store beside the cluster's, whose users count here.
     is_guest: bool,
 }
@@ -55,6 +57,7 @@ impl Frontend {
         let security = gateway.security.clone();
         Frontend {
             passwords: Passwords::new(security.random.next_u128()),
+            rates: Arc::default(),
             security,
             is_guest: false,
             admission: Admission::new(&options, metrics.clone()),
@@ -68,6 +71,7 @@ impl Frontend {
 
     /// The same for a store beside that of `host`, by whose users it is used.
     pub fn guest_of(self, host: &Frontend) -> Frontend {
-        Frontend { security: host.security.clone(), is_guest: true, ..self }
+        let (security, rates) = (host.security.clone(), host.rates.clone());
+        Frontend { security, rates, is_guest: true, ..self }
     }
 }

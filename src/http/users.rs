@@ -2,6 +2,8 @@
 //!
 //! Passwords come in, and go into the log as hashes.
 
+use std::num::NonZeroU32;
+
 use actix_web::HttpRequest;
 use serde::de::DeserializeOwned;
 
@@ -70,6 +72,7 @@ pub fn list(state: &State) -> Reply {
         name: name.clone(),
         roles: user.roles.clone(),
         has_password: user.password.is_some(),
+        rate: user.rate.map(NonZeroU32::get),
     });
     let tokens = access.tokens.iter().map(|(hash, token)| api::Token {
         id: token_id(hash),
@@ -116,6 +119,9 @@ pub async fn change(request: &HttpRequest, body: &mut RequestBody, state: &State
                 None => None,
             };
             AccessChange::SetUser { name, roles, password }
+        }
+        api::Change::SetRate { name, per_second } => {
+            AccessChange::SetRate { name, rate: NonZeroU32::new(per_second) }
         }
         api::Change::RemoveUser { name } => AccessChange::RemoveUser { name },
         api::Change::SetRole { name, role } => {

@@ -10,7 +10,7 @@ use super::exit::Failure;
 use super::files::{FileArg, InFile};
 use super::run::Session;
 use super::{secret, tokens};
-use crate::api::access::{Access as Listed, Change, RangeRight, Role};
+use crate::api::access::{Access as Listed, Change, RangeRight, Role, User};
 use crate::client::Credentials;
 use crate::text;
 use crate::types::{hash_of, token_id};
@@ -55,9 +55,12 @@ impl Session {
             }
             Access::Users => {
                 let users = self.client.access().await?.users;
-                let rows: Vec<Vec<String>> =
-                    users.iter().map(|it| vec![it.name.clone(), it.roles.join(",")]).collect();
-                self.answer(|| table(&["USER", "ROLES"], &rows), || json!(users))
+                let row = |user: &User| {
+                    let rate = user.rate.map(|rate| format!("{rate}/s")).unwrap_or_default();
+                    vec![user.name.clone(), user.roles.join(","), rate]
+                };
+                let rows: Vec<Vec<String>> = users.iter().map(row).collect();
+                self.answer(|| table(&["USER", "ROLES", "RATE"], &rows), || json!(users))
             }
             Access::Roles => {
                 let Listed { roles, ranges, .. } = self.client.access().await?;

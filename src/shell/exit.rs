@@ -114,7 +114,9 @@ fn after_refusal(code: &str) -> Option<&'static str> {
         "unknown_node" => "`members` lists the nodes",
         "node_conflict" => "choose another ID, or `remove` the node that has it",
         "storage_full" => "`delete` keys, or give the disk room; it clears by itself",
-        "overloaded" => "try again in a moment; limits.* of the node say how much it takes at once",
+        "overloaded" => {
+            "try again in a moment; limits.* of the node and `user list` say how much it takes"
+        }
         "value_too_large" => "limits.max_value_bytes of the nodes says how long a value may be",
         "revision_in_future" => "`status` tells the present revision",
         "revision_trimmed" => "ask for a later revision; `status` tells the present one",

@@ -8,6 +8,7 @@
 //!   applied only while that is the present one ([`Judged`]).
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU32;
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -60,6 +61,8 @@ pub struct User {
     pub roles: Vec<String>,
     /// As Argon2 has it, salt and costs included.
     pub password: Option<String>,
+    /// Requests a second at each node, where that has a limit.
+    pub rate: Option<NonZeroU32>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -119,6 +122,10 @@ pub enum AccessChange {
     },
     /// What clients of etcd ask for.
     Account(AccountChange),
+    SetRate {
+        name: String,
+        rate: Option<NonZeroU32>,
+    },
 }
 
 /// Why a change was not made.
@@ -193,12 +200,12 @@ impl Access {
 
     /// What the roles of a user allow together; nothing of one who is none.
     pub fn rights_of(&self, user: &str) -> Option<Rights<'_>> {
-        let names = &self.users.get(user)?.roles;
+        let User { roles: names, rate, .. } = self.users.get(user)?;
         let roles: Vec<&Role> = names.iter().filter_map(|name| self.roles.get(name)).collect();
         let is_admin = names.iter().any(|name| [ADMIN, ROOT].contains(&&**name))
             || roles.iter().any(|role| role.admin);
         let ranges = names.iter().filter_map(|name| self.ranges.get(name)).flatten().collect();
-        Some(Rights { is_admin, roles, ranges })
+        Some(Rights { is_admin, rate: *rate, roles, ranges })
     }
 
     /// Who shows this token, at this time.
@@ -297,6 +304,10 @@ impl Access {
                 self.tokens.remove(hash).ok_or(AccessRefusal::NoToken)?;
             }
             AccessChange::Account(change) => self.change_account(change)?,
+            AccessChange::SetRate { name, rate } => {
+                let user = self.users.get_mut(name);
+                user.ok_or_else(|| AccessRefusal::NoUser(name.clone()))?.rate = *rate;
+            }
         }
         Ok(())
     }

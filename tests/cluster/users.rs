@@ -71,6 +71,9 @@ async fn a_user_may_do_what_the_roles_allow_at_every_node_and_nothing_after() {
     for (line, why) in [
         ("role set app --read app/,", "has a comma too many"),
         ("user roles ada", "name all roles by --role"),
+        ("user rate ada", "name it by --per-second"),
+        ("user rate ada --per-second 5/s", "--per-second"),
+        ("user rate bob --per-second 5", "there is no user bob"),
         ("user roles bob --role admin", "there is no user bob"),
         ("user password bob --password-file ada.txt", "there is no user bob"),
         ("user add ada --password-file ada.txt", "there is a user ada"),
@@ -125,6 +128,25 @@ async fn a_user_may_do_what_the_roles_allow_at_every_node_and_nothing_after() {
     let ended = watching.await.expect("it ends");
     let said = String::from_utf8_lossy(&ended.stdout).into_owned();
     assert!(said.contains("forbidden") || said.contains("unauthorized"), "{said}");
+}
+
+#[tokio::test]
+async fn a_user_with_a_rate_is_slowed_down_until_it_is_taken_away() {
+    let node = Node::start("node1", &[]).await;
+    node.wait_until_ready().await;
+    let ada = Person::new();
+    ada.does(&node, "user add ada --admin").await;
+    ada.does(&node, "user rate ada --per-second 1").await;
+    assert!(ada.does(&node, "user list").await.contains("1/s"));
+    let by = format!("Authorization: Bearer {}", ada.does(&node, "token new ada").await.trim());
+    let get = async || curl(&node, &["-H", &by], "/kv/k").await;
+    until("a refusal", async || (get().await == "429").then_some(())).await;
+    // The shell waits for its turn.
+    ada.does(&node, "put k v").await;
+    ada.does(&node, "user rate ada --per-second 0").await;
+    for _ in 0..5 {
+        assert_eq!(get().await, "200");
+    }
 }
 
 #[tokio::test]

@@ -1,12 +1,16 @@
 //! Who may ask for what: the whole contract, walked with one right after the other.
 
 use std::collections::BTreeMap;
+use std::future::ready;
+use std::num::NonZeroU32;
+use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use conuredb::api::access::Role;
 use conuredb::http::HttpOptions;
 use conuredb::types::{ADMIN, Access, Operation, Token, User, hash_of};
+use futures_util::{StreamExt, stream};
 use serde_json::json;
 use tokio::io::AsyncReadExt;
 
@@ -16,7 +20,7 @@ use crate::wire::{Reply, Server};
 pub fn users(roles: &[(&str, Role)]) -> Arc<Access> {
     let admin = [("ada", ADMIN)].into_iter();
     let all = admin.chain(roles.iter().map(|(name, _)| (*name, *name)));
-    let user = |role: &str| User { roles: vec![role.to_owned()], password: None };
+    let user = |role: &str| User { roles: vec![role.to_owned()], ..User::default() };
     let token = |name: &str| Token { user: name.to_owned(), expires_at_ms: 0, number: 1 };
     Arc::new(Access {
         epoch: 1,
@@ -96,6 +100,47 @@ async fn each_right_opens_its_requests_and_no_others() {
             }
         }
     }
+}
+
+#[actix_web::test]
+async fn no_request_of_the_contract_is_open_but_the_probes_and_the_contract() {
+    let server = guarded(&[]).await;
+    let contract = server.get("/openapi.json").await.json();
+    let (mut open, mut closed) = (Vec::new(), 0);
+    for (path, operations) in contract["paths"].as_object().expect("paths") {
+        let target: String = path.replace(['{', '}'], "");
+        let methods = ["get", "put", "post", "delete"].into_iter();
+        for method in methods.filter(|method| operations.get(method).is_some()) {
+            match server.request(&method.to_uppercase(), &target, &[], None).await.status {
+                401 => closed += 1,
+                _ => open.push(format!("{method} {path}")),
+            }
+        }
+    }
+    open.sort();
+    assert_eq!(open, ["get /livez", "get /openapi.json", "get /readyz"]);
+    assert!(closed > 25, "only {closed} requests were found");
+}
+
+#[actix_web::test]
+async fn a_rate_bounds_requests_about_keys_of_its_user_and_only_an_admin_changes_it() {
+    let server = guarded(&[("app", app()), ("other", app())]).await;
+    server.fake.access.send_modify(|access| {
+        Arc::make_mut(access).users.get_mut("app").expect("a user").rate = Some(NonZeroU32::MIN);
+    });
+    // A machine that stands still for a second lets one more pass.
+    let asked = stream::iter(0..20).then(|_| ask(&server, "app", "GET /kv/app/1", None));
+    let refusals = asked.filter(|reply| ready(reply.status != 200));
+    let refused = pin!(refusals).next().await.expect("one too many");
+    assert_eq!(refused.header("retry-after"), Some("1"));
+    let problem = refused.is_problem(429, "overloaded");
+    assert!(problem["detail"].to_string().contains("app has a rate of 1 a second"), "{problem}");
+    assert!(server.metrics.encode().unwrap().contains("http_rejected_total{limit=\"rate\"} 1"));
+    assert_eq!(ask(&server, "other", "GET /kv/app/1", None).await.status, 200);
+    assert_eq!(ask(&server, "app", "GET /whoami", None).await.status, 200);
+    let lifted = Some(r#"{"set_rate":{"name":"app","per_second":0}}"#);
+    ask(&server, "app", "POST /access", lifted).await.is_problem(403, "forbidden");
+    assert_eq!(ask(&server, "ada", "POST /access", lifted).await.status, 200);
 }
 
 #[actix_web::test]

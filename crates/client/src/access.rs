@@ -80,7 +80,9 @@ impl Client {
     /// Each change has the same effect once and twice, but that what is gone cannot be removed again.
     pub async fn change_access(&self, change: &Change) -> Result<(), ClientError> {
         let retry = match change {
-            Change::SetUser { .. } | Change::SetRole { .. } => Retry::Always,
+            Change::SetUser { .. } | Change::SetRate { .. } | Change::SetRole { .. } => {
+                Retry::Always
+            }
             Change::RemoveUser { .. } | Change::RemoveRole { .. } | Change::RemoveToken { .. } => {
                 Retry::Unapplied
             }

@@ -52,6 +52,11 @@ pub fn user(given: &mut Given) -> Read {
             Access::SetRoles { name, roles: roles.ok_or_else(unsaid)? }
         }
         ("password", Some(name)) => Access::SetPassword { name, password: given.password() },
+        ("rate", Some(name)) => {
+            let unsaid = || given.bad("name it by --per-second; 0 takes the limit away".to_owned());
+            let per_second = given.number("--per-second")?.ok_or_else(unsaid)?;
+            Access::Change(Change::SetRate { name, per_second })
+        }
         ("remove", Some(name)) => Access::Change(Change::RemoveUser { name }),
         ("list", None) => Access::Users,
         _ => return Err(given.unclear()),
@@ -88,7 +93,7 @@ pub fn token(given: &mut Given) -> Read {
 }
 
 /// The first words of these commands.
-const ACTIONS: [&str; 7] = ["add", "roles", "password", "remove", "list", "set", "new"];
+const ACTIONS: [&str; 8] = ["add", "roles", "password", "rate", "remove", "list", "set", "new"];
 
 impl Given {
     /// What is to be done, and to whom.

@@ -36,12 +36,13 @@ pub const WHOAMI: Spec = Spec {
 pub const USER: Spec = Spec {
     name: "user",
     aliases: &[],
-    usage: "user add NAME | user roles NAME | user password NAME | user remove NAME | user list",
+    usage: "user add NAME | user roles NAME | user password NAME | user rate NAME | user remove NAME | user list",
     about: "who may sign in; with the first one everybody has to",
     options: &[
         flag("--admin", "may do everything, and change users (add, roles)"),
         with("--role", "ROLE", "has this role, or several with commas between (add, roles)"),
         with("--password-file", "FILE", "the password is what the file holds (add, password)"),
+        with("--per-second", "N", "may ask each node so often about keys; 0 for no limit (rate)"),
     ],
     arguments: 1..=2,
     examples: &[
@@ -49,6 +50,7 @@ pub const USER: Spec = Spec {
         "user add bob --role app,reports",
         "user roles bob --role app",
         "user password bob",
+        "user rate bob --per-second 500",
         "user remove bob",
         "user list",
     ],

@@ -77,7 +77,7 @@ impl Access {
             }
             AccountChange::AddUser { user, password } => {
                 self.is_disabled |= self.users.is_empty();
-                let added = User { roles: Vec::new(), password: password.clone() };
+                let added = User { password: password.clone(), ..User::default() };
                 self.users.insert(user.clone(), added);
             }
             AccountChange::RemoveUser { user } if is_closed && user == ROOT => {

@@ -3,6 +3,8 @@
 //! Rights to keys add up. A user who may read the keys from `a` to `c` and those from `c` to `e` may read all of them
 //! at once.
 
+use std::num::NonZeroU32;
+
 use serde::{Deserialize, Serialize};
 
 use super::super::{Key, KeyRange};
@@ -20,6 +22,8 @@ pub struct RangeRight {
 #[derive(Clone, Debug, Default)]
 pub struct Rights<'a> {
     pub is_admin: bool,
+    /// Requests a second at each node, where that has a limit.
+    pub rate: Option<NonZeroU32>,
     pub(super) roles: Vec<&'a Role>,
     pub(super) ranges: Vec<&'a RangeRight>,
 }

@@ -28,6 +28,9 @@ pub struct User {
     pub name: String,
     pub roles: Vec<String>,
     pub has_password: bool,
+    /// Requests a second at each node; left out where there is no limit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rate: Option<u32>,
 }
 
 /// A token as it is listed: by a part of its checksum, which nobody can sign in with.
@@ -81,6 +84,8 @@ pub enum Change {
         #[serde(default)]
         password: Option<String>,
     },
+    /// Limits a user's requests about keys at each node; 0 takes the limit away.
+    SetRate { name: String, per_second: u32 },
     /// Removes a user, and the tokens.
     RemoveUser { name: String },
     SetRole {

@@ -12,7 +12,9 @@ pub fn add_to(schemas: &mut Map<String, Value>) {
         }
     };
     add("Role", object(role()));
-    let user = object(fields! { name: text(), roles: list(text()), has_password: flag() });
+    let user = object(
+        fields! { name: text(), roles: list(text()), has_password: flag(), rate?: number() },
+    );
     let token = object(fields! { id: text(), user: text(), expires_at_ms: number() });
     let roles = json!({ "type": "object", "additionalProperties": reference("Role") });
     let range = object(fields! {
@@ -25,6 +27,7 @@ pub fn add_to(schemas: &mut Map<String, Value>) {
     let change = |name, fields| object([(name, object(fields))]);
     let changes = [
         change("set_user", fields! { name: text(), roles?: list(text()), password?: text() }),
+        change("set_rate", fields! { name: text(), per_second: number() }),
         change("remove_user", fields! { name: text() }),
         change("set_role", fields! { name: text() }.into_iter().chain(role()).collect()),
         change("remove_role", fields! { name: text() }),
