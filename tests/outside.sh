@@ -4,7 +4,8 @@
 #
 #   tests/outside.sh          takes the last commit of this checkout, not what is uncommitted
 #
-# Needs the network for crates that this machine has not yet. Everything it makes is gone at the end.
+# Needs the network for crates that this machine has not yet. Everything it makes is gone at the end, but what it compiles
+# where CARGO_TARGET_DIR is set.
 set -euo pipefail
 
 cd "$(dirname "$0")/.."
@@ -16,7 +17,8 @@ readonly CHECKOUT REVISION
 
 # Unoptimised, since it is asked whether it works. One folder for both builds, so that what they share compiles once.
 unset RUSTFLAGS CARGO_ENCODED_RUSTFLAGS CARGO_BUILD_RUSTFLAGS
-export CARGO_TARGET_DIR=$WORK/target CARGO_PROFILE_DEV_DEBUG=0
+CARGO_TARGET_DIR=$(realpath -m "${CARGO_TARGET_DIR:-$WORK}/outside")
+export CARGO_TARGET_DIR CARGO_PROFILE_DEV_DEBUG=0
 cd "$WORK"
 
 cargo install --quiet --locked --debug --root "$WORK/installed" --git "file://$CHECKOUT" --rev "$REVISION" \
@@ -52,7 +54,7 @@ program conuredb conuredb::client
 start_node conure-db
 conuresh --server "$SERVER" put outside works
 for crate in conure-client conuredb; do
-    said=$("$WORK/target/debug/with-$crate" "$SERVER")
+    said=$("$CARGO_TARGET_DIR/debug/with-$crate" "$SERVER")
     printf '%s\n' "$said"
     grep --quiet '^put at revision' <<<"$said"
 done
