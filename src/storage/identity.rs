@@ -83,8 +83,9 @@ pub enum IdentityError {
     )]
     OtherNode { file: String, stored: String, configured: String },
     #[error(
-        "{directory} holds {}: start it with that command, or give this node a data directory of its own",
-        if *.is_eventual { "a KVS node, which `conure-db kvs` runs" } else { "a node of a Raft cluster, which `conure-db` runs" }
+        "{directory} holds {}: change the command, or give this node a data directory of its own",
+        if *.is_eventual { "a KVS node, which `conure-db kvs` runs, not `conure-db`" }
+        else { "a node of a Raft cluster, which `conure-db` runs, not `conure-db kvs`" }
     )]
     OtherKind { directory: String, is_eventual: bool },
     #[error(

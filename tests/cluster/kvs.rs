@@ -1,13 +1,13 @@
 //! The commands of KVS, as its users type them.
 
+mod directories;
 mod nodes;
 mod observed;
 
 use std::fs::{self, File};
-use std::path::Path;
 use std::process::Command;
 
-use conure_harness::{clock, free_port};
+use conure_harness::clock;
 use reqwest::{Method, StatusCode};
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -275,28 +275,6 @@ async fn what_a_node_does_not_take_it_refuses_with_the_reason() {
 }
 
 #[tokio::test]
-async fn a_directory_of_one_kind_is_refused_by_the_other() {
-    let mut nodes = Nodes::new(1);
-    nodes.configure(1, 0, "");
-    nodes.start(1);
-    nodes.put(1, "a", &json!(1)).await;
-    nodes.kill(1);
-    let port = |_| format!("127.0.0.1:{}", free_port().expect("a free port"));
-    let (raft, http) = (port(()), port(()));
-    let mut command = Command::new(env!("CARGO_BIN_EXE_conure-db"));
-    command.env_clear().current_dir(nodes.home.path()).args([
-        "--node-id",
-        "node1",
-        "--data-dir",
-        "data/node1",
-    ]);
-    let ended =
-        command.args(["--raft-addr", &raft, "--http-addr", &http]).output().expect("a process");
-    let told = String::from_utf8_lossy(&ended.stderr).into_owned();
-    assert!(!ended.status.success() && told.contains("which `conure-db kvs` runs"), "{told}");
-}
-
-#[tokio::test]
 async fn a_file_that_is_not_there_is_written_and_a_mistake_in_it_named() {
     let nodes = Nodes::new(1);
     let run = |file: &str| {
@@ -342,36 +320,4 @@ async fn beside_a_cluster_writes_go_on_without_a_leader() {
         assert_eq!(node.get_until(200, "/eventual/kv/a").await.text(), "any bytes");
     }
     assert_eq!(alone.get_until(404, "/kv/a").await.code(), "key_not_found");
-}
-
-#[tokio::test]
-async fn a_directory_that_is_put_back_gets_again_what_the_others_have() {
-    let mut nodes = Nodes::started(2);
-    nodes.put(2, "before", &json!(0)).await;
-    nodes.wait_until_equal(&[1, 2]).await;
-    let (data, copy) = (nodes.home.path().join("data/node2"), nodes.home.path().join("copy"));
-    nodes.kill(2);
-    fs::create_dir(&copy).expect("a directory");
-    copy_files(&data, &copy);
-    nodes.start(2);
-    for number in 0..200 {
-        nodes.put(2, &format!("since/{number}"), &json!(number)).await;
-    }
-    nodes.wait_until_equal(&[1, 2]).await;
-    nodes.kill(2);
-    fs::remove_dir_all(&data).and_then(|()| fs::create_dir(&data)).expect("it is there");
-    copy_files(&copy, &data);
-    nodes.start(2);
-    nodes.put(2, "after", &json!(1)).await;
-    nodes.wait_until_equal(&[1, 2]).await;
-    for number in 0..200 {
-        assert_eq!(nodes.get(2, &format!("/kv/since/{number}")).await, number);
-    }
-}
-
-fn copy_files(from: &Path, to: &Path) {
-    for entry in fs::read_dir(from).expect("a directory") {
-        let entry = entry.expect("a file");
-        fs::copy(entry.path(), to.join(entry.file_name())).expect("room");
-    }
 }

@@ -98,16 +98,17 @@ fn identity(options: &NodeOptions, around: &Environment) -> Result<Identity, Ide
             let file = around.disk.locate(identity::FILE);
             return Err(IdentityError::HalfRestored { file });
         }
+        // Before the name: with the wrong command, that differs too.
+        Some(identity) if identity.is_eventual != options.is_eventual => {
+            let directory = around.disk.locate("");
+            return Err(IdentityError::OtherKind { directory, is_eventual: identity.is_eventual });
+        }
         Some(identity) if identity.name != options.name => {
             return Err(IdentityError::OtherNode {
                 file: around.disk.locate(identity::FILE),
                 stored: identity.name,
                 configured: options.name.clone(),
             });
-        }
-        Some(identity) if identity.is_eventual != options.is_eventual => {
-            let directory = around.disk.locate("");
-            return Err(IdentityError::OtherKind { directory, is_eventual: identity.is_eventual });
         }
         Some(identity) => identity,
         None => Identity {

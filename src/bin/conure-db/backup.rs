@@ -261,15 +261,32 @@ fn restored(args: &RestoreArgs, node: &NewNode, new: &Restored) -> String {
     let (directory, about) = (args.data_dir.display(), &new.about);
     format!(
         "restored  revision {} of cluster {}, taken {}\n          into {directory}, as {} of the new cluster {}\n\
-         {}start it with: conure-db --node-id {} --data-dir {}\n",
+         {}{}\n",
         about.revision,
         about.cluster_id,
         taken_at(about),
         node.name,
         node.cluster_id,
         begins_with(new),
-        node.name,
-        word(&args.data_dir),
+        how_to_start(node, &args.data_dir, new),
+    )
+}
+
+/// How the node in a directory that was just made is started.
+pub fn how_to_start(NewNode { name, .. }: &NewNode, directory: &Path, new: &Restored) -> String {
+    if !new.is_eventual {
+        return format!("start it with: conure-db --node-id {name} --data-dir {}", word(directory));
+    }
+    // A KVS node has its files in `data_dir/node_id`.
+    let directory = std::path::absolute(directory).unwrap_or_else(|_| directory.into());
+    let data_dir = directory.parent().unwrap_or(&directory);
+    let expected = data_dir.join(name);
+    let first = match directory == expected {
+        true => String::new(),
+        false => format!("rename it to {}, and ", word(&expected)),
+    };
+    format!(
+        "{first}start it with `conure-db kvs FILE`, where FILE has node_id: {name:?} and data_dir: {data_dir:?}"
     )
 }
 

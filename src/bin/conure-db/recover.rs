@@ -11,7 +11,7 @@ use conuredb::storage::backup::restore::{NewNode, Restored, restore};
 use conuredb::storage::disk::{Disk, FileDisk, OverlayDisk, open_node_read_only};
 use conuredb::storage::store::StoreOptions;
 
-use crate::backup::{begins_with, new_node, word};
+use crate::backup::{begins_with, how_to_start, new_node};
 use crate::offline::{Failure, Verdict, count, data_dir, or, say};
 
 /// Make a new cluster of one node from a survivor, when the quorum of the old one is lost for good
@@ -89,15 +89,18 @@ fn describe(survivor: &Survivor) -> String {
 
 fn recovered(args: &Args, node: &NewNode, new: &Restored) -> String {
     let directory = args.into.display();
+    let others = match new.is_eventual {
+        true => "",
+        false => {
+            "          let others join with empty directories: --seeds http://this-node:8081\n"
+        }
+    };
     format!(
-        "recovered revision {} into {directory}, as {} of the new cluster {}\n{}          start it with: conure-db \
-         --node-id {} --data-dir {}\n          let others join with empty directories: \
-         --seeds http://this-node:8081\n",
+        "recovered revision {} into {directory}, as {} of the new cluster {}\n{}          {}\n{others}",
         new.about.revision,
         node.name,
         node.cluster_id,
         begins_with(new),
-        node.name,
-        word(&args.into),
+        how_to_start(node, &args.into, new),
     )
 }

@@ -53,6 +53,8 @@ pub struct Restored {
     pub about: About,
     /// The revision that the new store begins with. None before it is read any more.
     pub revision: Revision,
+    /// Whether the backup is of a KVS node, which the directory then is too.
+    pub is_eventual: bool,
 }
 
 /// Why a backup was not restored.
@@ -84,8 +86,10 @@ pub fn restore(
 ) -> Result<Restored, RestoreError> {
     claim(disk)?;
     let mut reader = BackupReader::open(backup).map_err(RestoreError::Backup)?;
-    let revision = settle(disk, node, || build(disk, options, node, &mut reader))?;
-    Ok(Restored { about: *reader.about(), revision })
+    settle(disk, node, || {
+        let (revision, is_eventual) = build(disk, options, node, &mut reader)?;
+        Ok((Restored { about: *reader.about(), revision, is_eventual }, is_eventual))
+    })
 }
 
 /// Makes a directory that was claimed one of this node. `build` makes its store, and says whether that is eventually consistent.

@@ -108,7 +108,7 @@ fn a_restored_state_is_what_was_backed_up_in_a_log_of_its_own() {
     assert_eq!(contents.records(), entries(&source).len() as u64 + 2);
 
     let disk = MemDisk::new();
-    let Restored { about, revision } = restore_on(&disk, &backup).expect("an empty disk");
+    let Restored { about, revision, .. } = restore_on(&disk, &backup).expect("an empty disk");
     assert_eq!(about, contents.about);
     let disk = disk.crash(PowerCut::KeepNone);
     let state = open(&disk).reader().snapshot();
