@@ -71,6 +71,9 @@ async fn a_user_may_do_what_the_roles_allow_at_every_node_and_nothing_after() {
     for (line, why) in [
         ("role set app --read app/,", "has a comma too many"),
         ("user roles ada", "name all roles by --role"),
+        ("user add eve --per-second 5", "add does not take --per-second"),
+        ("user password ada --role app", "password does not take --role"),
+        ("role remove app --write app/", "remove does not take --write"),
         ("user rate ada", "name it by --per-second"),
         ("user rate ada --per-second 5/s", "--per-second"),
         ("user rate bob --per-second 5", "there is no user bob"),

@@ -92,16 +92,29 @@ pub fn token(given: &mut Given) -> Read {
     Ok(Command::Access(access))
 }
 
-/// The first words of these commands.
-const ACTIONS: [&str; 8] = ["add", "roles", "password", "rate", "remove", "list", "set", "new"];
+/// The first words of these commands, and the options that each takes.
+const ACTIONS: [(&str, &[&str]); 8] = [
+    ("add", &["--admin", "--role", "--password-file"]),
+    ("roles", &["--admin", "--role"]),
+    ("password", &["--password-file"]),
+    ("rate", &["--per-second"]),
+    ("set", &["--read", "--write", "--monitor", "--operate", "--backup", "--admin"]),
+    ("new", &["--ttl"]),
+    ("remove", &[]),
+    ("list", &[]),
+];
 
 impl Given {
-    /// What is to be done, and to whom.
+    /// What is to be done, and to whom. An option of another action is refused: it would look as if a right had been changed.
     fn action(&mut self) -> Result<(&'static str, Option<String>), UsageError> {
         let subject = if self.arguments.len() == 2 { Some(self.text()?) } else { None };
-        let action = self.text()?;
-        let known = ACTIONS.into_iter().find(|known| *known == action);
-        known.map(|known| (known, subject)).ok_or_else(|| self.unclear())
+        let given = self.text()?;
+        let known = ACTIONS.into_iter().find(|(action, _)| *action == given);
+        let (action, takes) = known.ok_or_else(|| self.unclear())?;
+        match self.options.iter().find(|(option, _)| !takes.contains(option)) {
+            Some((option, _)) => Err(self.bad(format!("{action} does not take {option}"))),
+            None => Ok((action, subject)),
+        }
     }
 
     fn unclear(&self) -> UsageError {
