@@ -19,7 +19,7 @@ use super::operator::Operator;
 use super::report::{Findings, SeedReport};
 use super::restores;
 use super::timeline::Timeline;
-use super::timeline_recorder::TimelineRecorder;
+use super::timeline_recorder::{LEAST_KEPT_BYTES, TimelineRecorder};
 use super::watchers::Watchers;
 use super::workload::{LONGEST_TTL, Load, Workload};
 use super::world::{Listener, World};
@@ -148,7 +148,7 @@ fn draw_retention(random: &dyn Random, forgets: bool) -> Retention {
         false => Retention::default(),
         true => Retention {
             changes: 250 + random.below(500),
-            bytes: (300 << 10) + random.below(1 << 20),
+            bytes: LEAST_KEPT_BYTES + random.below(1 << 20),
             age_ms: None,
         },
     }
@@ -288,6 +288,9 @@ async fn verify(
             }
             let name = &hashes[0].0;
             timeline_recorder.look(operator);
+            if timeline_recorder.has_gap() {
+                return None;
+            }
             match Timeline::read(&world.state(name)?, &timeline_recorder.deeds()) {
                 Ok(timeline) => return Some(timeline),
                 Err(error) if error.is_about_storage() => {

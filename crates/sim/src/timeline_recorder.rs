@@ -4,6 +4,9 @@
 //! state has anything else there ([`Timeline::read`](super::timeline::Timeline::read) holds it against what is
 //! left at the end). A recorder that comes too late is a fault of the simulation, and is told as a finding: nodes have to
 //! keep more than what happens between two looks.
+//!
+//! The exception is a leader whose disk is nearly full. It keeps so little that one revision can exceed it, such as the end of a
+//! lease with long values. Nobody can read that revision, so such a run has no timeline.
 
 use std::cell::{Cell, Ref, RefCell};
 use std::collections::BTreeMap;
@@ -12,12 +15,17 @@ use super::operator::Operator;
 use super::timeline::{Deed, deeds_from};
 use conuredb::types::Revision;
 
+/// No node is set to keep less of the past.
+pub const LEAST_KEPT_BYTES: u64 = 300 << 10;
+
 /// See the module.
 #[derive(Default)]
 pub struct TimelineRecorder {
     deeds: RefCell<Vec<Deed>>,
     /// All up to here is written down.
     through: Cell<Revision>,
+    /// Whether a leader without room gave up changes before they were written down.
+    has_gap: Cell<bool>,
     /// When this revision was the newest, in simulated time.
     seen_ms: RefCell<BTreeMap<Revision, u64>>,
 }
@@ -41,10 +49,20 @@ impl TimelineRecorder {
             Err(error) if error.is_about_storage() => {}
             Err(error) => {
                 let what = format!("the history behind {}: {error}", self.through.get());
-                operator.findings.violation(world, what);
+                match state.retention() {
+                    Ok(kept) if kept.bytes < LEAST_KEPT_BYTES => {
+                        world.note(format_args!("{what}: a leader without room keeps {kept:?}"));
+                        self.has_gap.set(true);
+                    }
+                    _ => operator.findings.violation(world, what),
+                }
                 self.through.set(state.revision());
             }
         }
+    }
+
+    pub fn has_gap(&self) -> bool {
+        self.has_gap.get()
     }
 
     /// When a revision was seen first: a look later than it was made, at the most.
