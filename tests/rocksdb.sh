@@ -3,6 +3,7 @@
 # up and recovered, started by the commands of metaStore among others.
 #
 #   tests/rocksdb.sh          with Debian's library, which it installs when it runs as root and there is none
+#   tests/rocksdb.sh --lints  the lints alone
 #
 # ROCKSDB_LIB_DIR and ROCKSDB_INCLUDE_DIR name another one.
 set -euo pipefail
@@ -23,5 +24,8 @@ if [[ -z ${ROCKSDB_LIB_DIR:-} ]]; then
 fi
 
 cargo clippy --locked --features rocksdb --all-targets -- -D warnings
+if [[ ${1:-} == --lints ]]; then
+    exit
+fi
 cargo test --locked --features rocksdb --lib -- storage::kv storage::backup storage::rocks
 cargo test --locked --features rocksdb --test cluster -- metastore:: backup:: recover:: kill_of_all_nodes
