@@ -15,6 +15,7 @@ use super::{Core, IDLE_TICK, PAUSE, not_ready};
 use crate::actors::messages::RequestError;
 use crate::actors::messages::replica::ReplicaMember;
 use crate::eventual::Members;
+use crate::eventual::members::Entry;
 use crate::eventual::step::Step;
 use crate::storage::kv::replica::Replica;
 
@@ -58,18 +59,24 @@ impl Core {
         members.write_in(&self.options.name, &address, self.joined_ms.get())
     }
 
+    fn other_members<'a>(
+        &'a self,
+        replica: &'a Replica,
+    ) -> impl Iterator<Item = (&'a String, &'a Entry)> {
+        replica.members.present().filter(|(name, _)| **name != self.options.name)
+    }
+
     pub fn other_names<'a>(&'a self, replica: &'a Replica) -> impl Iterator<Item = &'a String> {
-        replica.members.present().map(|(name, _)| name).filter(|name| **name != self.options.name)
+        self.other_members(replica).map(|(name, _)| name)
     }
 
     /// The other members, by name and address.
     pub fn others(&self, replica: &Replica) -> Vec<Addressee> {
-        let others = replica.members.present().filter(|(name, _)| **name != self.options.name);
-        let to = |(name, entry): (&String, &crate::eventual::members::Entry)| Addressee {
+        let to = |(name, entry): (&String, &Entry)| Addressee {
             name: Some(name.clone()),
             address: entry.address.clone(),
         };
-        others.map(to).collect()
+        self.other_members(replica).map(to).collect()
     }
 
     pub async fn greet(self: Rc<Self>) {

@@ -96,7 +96,7 @@ impl Core {
         next
     }
 
-    /// Revisions of this life that the member which is furthest behind has not confirmed. One that was not heard has none.
+    /// Revisions of this life that the member which is furthest behind has not confirmed. One that was not heard lacks all.
     fn unsent(&self, replica: &Replica) -> Revision {
         let peers = self.peers.borrow();
         let through = replica.standing.vector.of(replica.origin);
