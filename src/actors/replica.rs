@@ -11,6 +11,7 @@
 //! settle          which deletions may be forgotten     prove    whether two nodes have the same
 //! sync            what a new node gets before it takes writes
 //! observe         what operators are told of lags and clocks
+//! serve           what the front end asks
 //! ```
 //!
 //! All of it runs on one thread, and each part is a loop that sleeps until there is something to do.
@@ -20,6 +21,7 @@ mod greet;
 mod observe;
 mod peers;
 mod prove;
+mod serve;
 mod settle;
 mod stream;
 mod sync;
@@ -33,26 +35,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
-use bytes::Bytes;
 use tokio::sync::{Notify, watch};
-use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use self::courier::Courier;
 use self::peers::Peers;
 use super::look_after;
-use super::messages::inside::Close;
-use super::messages::replica::{
-    AddReplica, AwaitVersion, DataDigest, Exchange, GetDigest, GetLives, GetReplicas, Leave, Mode,
-};
+use super::messages::replica::Mode;
 use super::messages::{RequestError, Service, Write};
 use super::peer::handshake::Secret;
 use crate::env::{Clock, Random};
 use crate::eventual::step::{Carried, Conflict, Knowledge, Step, Stepped};
-use crate::eventual::{Lives, Origin, Standing};
+use crate::eventual::{Origin, Standing};
 use crate::metrics::Metrics;
 use crate::planted_bugs::{PlantedBug, planted};
-use crate::storage::kv::replica::{Digest, Replica};
+use crate::storage::kv::replica::Replica;
 use crate::storage::kv::{KvReader, KvSnapshot};
 use crate::types::{LogId, Operation, Outcome};
 
@@ -305,140 +302,8 @@ impl Core {
         let more = most.saturating_sub(least).as_millis() as u64;
         least + Duration::from_millis(self.around.random.below(more + 1))
     }
-
-    async fn wait_for(&self, wanted: AwaitVersion) -> Result<(), RequestError> {
-        let deadline = Instant::now() + wanted.timeout;
-        let mut applied = self.around.applied.clone();
-        loop {
-            applied.borrow_and_update();
-            let (state, replica) = self.state().map_err(unreadable)?;
-            let held = state.held(&replica, &wanted.key).map_err(unreadable)?;
-            let is_it = held.is_some_and(|held| held.stamp.name == wanted.version);
-            if is_it || replica.standing.vector.covers(wanted.version) {
-                return Ok(());
-            }
-            let waited = timeout_at(deadline, applied.changed()).await;
-            if !matches!(waited, Ok(Ok(()))) {
-                let waiting_for = format!("version {} of this key to arrive", wanted.version);
-                return Err(RequestError::TimedOut { waiting_for });
-            }
-        }
-    }
-
-    async fn lives(&self) -> Result<Lives, RequestError> {
-        let begun = self.has_begun.subscribe().wait_for(|has_begun| *has_begun).await.is_ok();
-        let lives = self.around.reader.snapshot().lives().map_err(unreadable)?;
-        lives.filter(|_| begun).ok_or_else(|| not_ready("this node has not begun yet".into()))
-    }
-
-    async fn digest(&self) -> Result<DataDigest, RequestError> {
-        let (state, replica) = self.state().map_err(unreadable)?;
-        let (state, now_ms) = (state.in_passing(), self.now_ms());
-        let (mut digest, mut after) = (Digest::default(), None);
-        loop {
-            after = state
-                .digest(&replica, now_ms, &after, LOOKED_AT_ONCE, &mut digest)
-                .map_err(unreadable)?;
-            if after.is_none() {
-                break;
-            }
-            yield_now().await;
-        }
-        Ok(DataDigest {
-            keys: digest.keys,
-            digest: format!("{:032x}", digest.finish()),
-            vector: replica.standing.vector.to_string(),
-        })
-    }
-}
-
-fn unreadable(error: impl std::fmt::Display) -> RequestError {
-    RequestError::Storage { detail: error.to_string() }
 }
 
 fn not_ready(reason: String) -> RequestError {
     RequestError::NotReady { reason }
-}
-
-impl Handler<Exchange> for ReplicaActor {
-    type Result = ResponseFuture<Result<Bytes, RequestError>>;
-
-    fn handle(
-        &mut self,
-        Exchange { question, from }: Exchange,
-        _: &mut Self::Context,
-    ) -> Self::Result {
-        let core = self.core.clone();
-        Box::pin(async move { core.answer(&question, from).await })
-    }
-}
-
-impl Handler<GetReplicas> for ReplicaActor {
-    type Result = MessageResult<GetReplicas>;
-
-    fn handle(&mut self, _: GetReplicas, _: &mut Self::Context) -> Self::Result {
-        MessageResult(self.core.listed())
-    }
-}
-
-impl Handler<AddReplica> for ReplicaActor {
-    type Result = ResponseFuture<Result<(), RequestError>>;
-
-    fn handle(
-        &mut self,
-        AddReplica { address }: AddReplica,
-        _: &mut Self::Context,
-    ) -> Self::Result {
-        let core = self.core.clone();
-        Box::pin(async move { core.add(&address).await })
-    }
-}
-
-impl Handler<Leave> for ReplicaActor {
-    type Result = ResponseFuture<Result<(), RequestError>>;
-
-    fn handle(&mut self, Leave { name }: Leave, _: &mut Self::Context) -> Self::Result {
-        let core = self.core.clone();
-        Box::pin(async move {
-            match name {
-                Some(name) if name != core.options.name => core.send_away(&name).await,
-                _ => core.leave().await,
-            }
-        })
-    }
-}
-
-impl Handler<GetDigest> for ReplicaActor {
-    type Result = ResponseFuture<Result<DataDigest, RequestError>>;
-
-    fn handle(&mut self, _: GetDigest, _: &mut Self::Context) -> Self::Result {
-        let core = self.core.clone();
-        Box::pin(async move { core.digest().await })
-    }
-}
-
-impl Handler<AwaitVersion> for ReplicaActor {
-    type Result = ResponseFuture<Result<(), RequestError>>;
-
-    fn handle(&mut self, wanted: AwaitVersion, _: &mut Self::Context) -> Self::Result {
-        let core = self.core.clone();
-        Box::pin(async move { core.wait_for(wanted).await })
-    }
-}
-
-impl Handler<GetLives> for ReplicaActor {
-    type Result = ResponseFuture<Result<Lives, RequestError>>;
-
-    fn handle(&mut self, _: GetLives, _: &mut Self::Context) -> Self::Result {
-        let core = self.core.clone();
-        Box::pin(async move { core.lives().await })
-    }
-}
-
-impl Handler<Close> for ReplicaActor {
-    type Result = ();
-
-    fn handle(&mut self, _: Close, ctx: &mut Self::Context) {
-        ctx.stop();
-    }
 }

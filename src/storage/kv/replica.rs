@@ -8,6 +8,7 @@
 //! replica      what the node knows                    held     the stamps of versions
 //! write        writes of clients, and those anew      merge    versions that arrive
 //! compare      a node that returns, key by key        read     what a node looks up to talk to others
+//! sums         whether two nodes have the same
 //! ```
 //!
 //! A version that is forgotten ([`crate::eventual::Settled`]) counts as nothing from then on. What is left of it goes a
@@ -17,6 +18,7 @@ mod compare;
 mod held;
 mod merge;
 mod read;
+mod sums;
 mod write;
 
 use bytes::Bytes;
@@ -25,7 +27,8 @@ use serde::{Deserialize, Serialize};
 pub use self::held::Held;
 #[cfg(test)]
 pub(super) use self::held::{decode_held, encode_held};
-pub use self::read::{Digest, Found, Limits, Sum};
+pub use self::read::{Found, Limits};
+pub use self::sums::{Digest, Sum};
 use super::batch::Batch;
 use super::layout::BadBytes;
 use super::view::KvSnapshot;
