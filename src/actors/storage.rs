@@ -122,6 +122,8 @@ pub struct StorageActor {
     checkpointed: Instant,
     /// The newest transaction when it was last looked for gains.
     looked_at: TxnId,
+    /// Whether a load has filled the cache, and no checkpoint was taken for its end.
+    has_burst: bool,
     /// The file's length when the compaction under way began.
     compacting: Option<u64>,
     /// Whether its next step has a time.
@@ -156,6 +158,7 @@ impl StorageActor {
             retrying: false,
             checkpointed: Instant::now(),
             looked_at: 0,
+            has_burst: false,
             compacting: None,
             step_due: false,
             closing: false,

@@ -31,24 +31,28 @@
 //! The pool takes frames up to its size, then evicts clean ones, a little ahead of need. Dirty and private pages may
 //! exceed it, as a commit must not fail for want of memory: a commit is told how much is dirty, and its caller begins a
 //! checkpoint in time. With three quarters of it dirty the pool stays within a tenth of its size. Large pages share the
-//! same limit.
+//! same limit. Memory that nobody reads goes back to the system ([`cold`]).
 
 mod array;
+mod cold;
 mod frames;
 mod large;
+mod pool;
 #[cfg(test)]
 mod tests;
 mod writer;
 
 use std::ops::{Deref, DerefMut};
-use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 pub use crossbeam_epoch::{Guard, pin};
 
 use self::array::Array;
-use self::frames::{FrameId, Frames};
+pub use self::cold::KEPT_CACHE_BYTES;
+use self::frames::FrameId;
 use self::large::LargePages;
+use self::pool::{Memory, Pool};
 pub use self::writer::CacheWriter;
 use crate::storage::page::{PAGE_BYTES, Page, PageRef};
 
@@ -106,28 +110,6 @@ pub struct Cache {
     pool_bytes: usize,
 }
 
-/// The frames and which of them are unused; kept by the epochs' garbage beyond the cache's own life.
-struct Memory {
-    frames: Frames,
-    pool: Mutex<Pool>,
-}
-
-#[derive(Default)]
-struct Pool {
-    /// Frames that are in no use.
-    free: Vec<FrameId>,
-    /// Frames that come back when the readers of this moment are gone.
-    returning: usize,
-    /// Frames below this number exist.
-    made: u32,
-    /// Where eviction goes on.
-    hand: u32,
-    /// The last round found too little: so many frames are taken before the next one begins.
-    rest: usize,
-    /// The system has made memory for frames below this number, or is about to.
-    prepared: u32,
-}
-
 /// What a round of the hand came to.
 struct Evicted {
     frames: Vec<FrameId>,
@@ -167,9 +149,8 @@ impl Drop for FreeFrame<'_> {
 impl Cache {
     /// An empty cache of about `pool_bytes`, and its writer's side.
     pub fn new(pool_bytes: usize) -> (Arc<Cache>, CacheWriter) {
-        let memory = Memory { frames: Frames::new(), pool: Mutex::default() };
         let cache = Arc::new(Cache {
-            memory: Arc::new(memory),
+            memory: Arc::new(Memory::new()),
             table: Array::new(),
             large: LargePages::default(),
             pool_bytes,
@@ -275,7 +256,8 @@ impl Cache {
         let capacity = self.capacity();
         let mut pool = self.memory.pool();
         let from = pool.made.max(pool.prepared);
-        let to = (pool.made as usize + frames).min(capacity).min(ID_MASK as usize) as u32;
+        // Blocks that were given back are used again before the pool grows.
+        let to = (pool.len() + frames).min(capacity).min(ID_MASK as usize) as u32;
         pool.prepared = to.max(from);
         drop(pool); // which nobody should wait for
         self.memory.frames.populate(from..to);
@@ -283,7 +265,7 @@ impl Cache {
 
     /// Bytes that pages take, and the pool's unused frames.
     pub fn used_bytes(&self) -> usize {
-        self.memory.pool().made as usize * PAGE_BYTES + self.large.clean_bytes()
+        self.memory.pool().len() * PAGE_BYTES + self.large.clean_bytes()
     }
 
     /// Frames that there is memory for, or is about to be, which were in no use yet.
@@ -309,7 +291,7 @@ impl Cache {
 
     /// Large pages may take what frames have not, and an eighth of the pool in any case.
     fn large_limit(&self) -> usize {
-        let frames_bytes = self.memory.pool().made as usize * PAGE_BYTES;
+        let frames_bytes = self.memory.pool().len() * PAGE_BYTES;
         self.pool_bytes.saturating_sub(frames_bytes).max(self.pool_bytes / 8)
     }
 
@@ -320,20 +302,10 @@ impl Cache {
         let mut pool = self.memory.pool();
         // Ahead of need, since evicted frames come back late; those on their way count, or more would be driven
         // out than is needed.
-        if pool.free.len() + pool.returning < count + reserved
-            && pool.made as usize + count > capacity
-        {
+        if pool.free.len() + pool.returning < count + reserved && pool.len() + count > capacity {
             self.make_room(&mut pool, count, capacity, guard);
         }
-        for _ in 0..count {
-            out.push(pool.free.pop().unwrap_or_else(|| {
-                let id = pool.made;
-                assert!(id < ID_MASK, "2^29 frames are 2 TiB of memory");
-                self.memory.frames.reserve(id);
-                pool.made += 1;
-                id
-            }));
-        }
+        out.extend((0..count).map(|_| pool.take(&self.memory.frames)));
         let is_short = pool.returning > 0 && pool.free.len() < reserved;
         drop(pool); // which frames that come back need
         if is_short {
@@ -344,7 +316,7 @@ impl Cache {
     /// Sends frames of a full pool on their way back, unless the round before found too little a moment ago.
     fn make_room(&self, pool: &mut Pool, count: usize, capacity: usize, guard: &Guard) {
         if pool.rest == 0 {
-            let is_over = pool.made as usize > capacity + capacity / OVER_PART;
+            let is_over = pool.len() > capacity + capacity / OVER_PART;
             let least = if is_over { OVER_LOOKS } else { 0 };
             let looks = (LOOKS * (count + EVICTION)).max(least);
             let Evicted { frames, is_barren } = self.evict(pool, count + EVICTION, looks);
@@ -378,12 +350,7 @@ impl Cache {
             };
             passed = 0;
             pool.hand = (id + 1) % pool.made;
-            // The frame may have another page by now, or none: the entry decides.
-            let Some(slot) = self.table.get(number as usize) else { continue };
-            let entry = slot.load(Ordering::Relaxed);
-            if entry & ID_MASK != id + 1 || entry & (PRIVATE | DIRTY) != 0 {
-                continue;
-            }
+            let Some((slot, entry)) = self.clean_entry(id, number) else { continue };
             let now = if entry & REFERENCED != 0 { entry & !REFERENCED } else { 0 };
             let swapped = slot.compare_exchange(entry, now, Ordering::AcqRel, Ordering::Relaxed);
             if swapped.is_ok() && now == 0 {
@@ -393,25 +360,12 @@ impl Cache {
         }
         Evicted { frames: evicted, is_barren: passed >= pool.made }
     }
-}
 
-impl Memory {
-    /// Gives frames back to the pool when no reader can be at them any more.
-    fn release_later(self: &Arc<Memory>, pool: &mut Pool, frames: Vec<FrameId>, guard: &Guard) {
-        if frames.is_empty() {
-            return;
-        }
-        pool.returning += frames.len();
-        let memory = Arc::clone(self);
-        guard.defer(move || {
-            let mut pool = memory.pool();
-            pool.returning -= frames.len();
-            pool.free.extend(frames);
-        });
-    }
-
-    fn pool(&self) -> MutexGuard<'_, Pool> {
-        // Nothing panics under the lock half way through a change.
-        self.pool.lock().unwrap_or_else(PoisonError::into_inner)
+    /// The entry of a clean page that a frame was last used for, and where it stands. The frame may have another page by now, or
+    /// none: the entry decides.
+    fn clean_entry(&self, id: FrameId, number: u64) -> Option<(&AtomicU32, u32)> {
+        let slot = self.table.get(number as usize)?;
+        let entry = slot.load(Ordering::Relaxed);
+        (entry & ID_MASK == id + 1 && entry & (PRIVATE | DIRTY) == 0).then_some((slot, entry))
     }
 }

@@ -242,6 +242,11 @@ impl Kv {
         self.store.dirty_bytes()
     }
 
+    /// Takes a step in giving memory back to the system whose pages nobody reads.
+    pub fn give_back_cold(&mut self) {
+        self.store.give_back_cold();
+    }
+
     /// Sizes, for metrics.
     pub fn stats(&self) -> StoreStats {
         self.store.stats()

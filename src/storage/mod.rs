@@ -70,6 +70,7 @@ pub mod txn;
 pub mod versions;
 mod walk;
 
+pub use cache::KEPT_CACHE_BYTES;
 pub use node::MAX_TREE_KEY_BYTES;
 pub use page::TxnId;
 pub use pager::StoredValue;

@@ -174,6 +174,11 @@ impl Store {
         self.dirty.bytes() + self.in_flight.as_ref().map_or(0, |flight| flight.bytes)
     }
 
+    /// Takes a step in giving memory back to the system whose pages nobody reads.
+    pub fn give_back_cold(&mut self) {
+        self.draft.cache.give_back_cold();
+    }
+
     /// The newest committed root, unpinned: the writer alone supersedes it.
     pub(super) fn root(&self) -> Root {
         **self.committed.load()

@@ -167,6 +167,7 @@ pub const UNSAFE: &[(&str, &str)] = &[
         "src/storage/cache/array.rs",
         "a page table of zeros that the system makes when they are touched",
     ),
+    ("src/storage/cache/cold.rs", "only it knows that a block's memory is in no use"),
     ("src/storage/cache/frames.rs", "huge pages, which no safe interface gives"),
     ("src/storage/cache/writer.rs", "the writer's own frames, in the same memory"),
 ];

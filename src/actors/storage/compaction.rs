@@ -1,5 +1,5 @@
-//! Driving a compaction: steps between the batches, and the checkpoints that they wait for. Also what gives the disk room
-//! back when nobody writes.
+//! Driving a compaction: steps between the batches, and the checkpoints that they wait for. Also what gives room
+//! on the disk and memory back when nobody writes.
 
 use std::time::Duration;
 
@@ -8,6 +8,7 @@ use actix::prelude::*;
 use super::StorageActor;
 use crate::actors::messages::{Compact, Compacting, RequestError, name_of};
 use crate::actors::space::Room;
+use crate::storage::KEPT_CACHE_BYTES;
 use crate::storage::compact::CompactProgress;
 use crate::storage::engine::IS_ROCKSDB;
 use crate::storage::error::StorageError;
@@ -81,12 +82,17 @@ impl StorageActor {
         ctx.run_interval(LOOK_FOR_GAINS_EVERY, StorageActor::look_for_gains);
     }
 
-    /// Takes a checkpoint that frees much, or spares the next start much of the log; or begins the compaction that a former
-    /// process did not get to.
+    /// Gives cold memory back. Takes a checkpoint that frees much, or spares the next start much of the log; or begins the
+    /// compaction that a former process did not get to.
     fn look_for_gains(&mut self, ctx: &mut Context<Self>) {
         let stats = self.kv.stats();
         let commits = stats.txn.saturating_sub(std::mem::replace(&mut self.looked_at, stats.txn));
         let is_loaded = commits > FEW_COMMITS;
+        self.has_burst |= is_loaded && stats.cached_bytes > KEPT_CACHE_BYTES as u64;
+        if !is_loaded {
+            self.kv.give_back_cold();
+            self.publish_sizes();
+        }
         let after = if is_loaded { GAIN_AFTER_UNDER_LOAD } else { GAIN_AFTER };
         let is_busy = self.retrying || self.closing || self.kv.checkpoint_in_flight();
         let is_early = self.space.room() == Room::Enough && self.checkpointed.elapsed() < after;
@@ -95,9 +101,11 @@ impl StorageActor {
         }
         let frees_much = stats.held_bytes >= (stats.file_bytes / GAIN_PART).max(LEAST_GAIN_BYTES);
         let spares_much = !is_loaded && stats.dirty_bytes >= LEAST_GAIN_BYTES;
+        // The few pages that a burst leaves dirty lie all over the pool, and each holds its block.
+        let ends_burst = !is_loaded && std::mem::take(&mut self.has_burst);
         let is_behind = stats.txn != stats.durable_txn;
         let wants_compaction = self.kv.wants_compaction() || self.needs_compaction();
-        if frees_much || spares_much || wants_compaction && is_behind {
+        if frees_much || spares_much || ends_burst || wants_compaction && is_behind {
             self.checkpoint(ctx); // a compaction follows if it is worth it
         } else if wants_compaction {
             self.compact(ctx);

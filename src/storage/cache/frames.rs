@@ -3,8 +3,9 @@
 //! Frames come from mappings of the size of huge pages and more, for a search in a tree that is
 //! larger than the processor's caches waits as long for the translation of an address as for the
 //! bytes behind it (measured on 1,000,000 keys: a fifth more lookups a second than with pages of
-//! 4 KiB). The mappings double in size and are never moved or given back while the pool lives, so a frame is
-//! found by its number without a lock. The system makes a page of them when it is first touched.
+//! 4 KiB). The mappings double in size and are never moved or unmapped while the pool lives, so a frame is
+//! found by its number without a lock. The system makes a page of them when it is first touched, or touched again after it was
+//! given back. The frames of one huge page are a *block*.
 //!
 //! This file knows where frames are, not who may touch them: that is [`super`]'s business.
 
@@ -24,6 +25,13 @@ pub type FrameId = u32;
 /// Frames in the first mapping: one huge page of 2 MiB.
 const FIRST: usize = 512;
 const HUGE_PAGE_BYTES: usize = FIRST * PAGE_BYTES;
+
+/// Frames of a block.
+pub const BLOCK_FRAMES: u32 = FIRST as u32;
+
+pub fn frames_of(block: u32) -> Range<FrameId> {
+    block * BLOCK_FRAMES..(block + 1) * BLOCK_FRAMES
+}
 
 /// Together 2^29 frames, the most that an entry of the page table can number.
 const MAPPINGS: usize = 20;
@@ -128,6 +136,16 @@ impl Frames {
                 mapping.populate(at / FIRST * HUGE_PAGE_BYTES);
             }
         }
+    }
+
+    /// Gives the memory of a block back to the system. Its frames are zeros then.
+    ///
+    /// # Safety
+    /// They are reserved, and nobody reads them or writes to them meanwhile.
+    pub unsafe fn give_back(&self, block: u32) {
+        let start = self.pointer(frames_of(block).start).as_ptr().cast();
+        // SAFETY: mappings consist of whole blocks; the caller sees to the rest. Where the advice is refused, the memory stays.
+        let _ = unsafe { madvise(start, HUGE_PAGE_BYTES, Advice::LinuxDontNeed) };
     }
 
     /// Makes sure that the frame exists.

@@ -110,6 +110,18 @@ impl LargePages {
         }
     }
 
+    /// Has the hand pass a part of the clean pages, at most so many, and drops those that were not read, down to `kept_bytes`.
+    pub fn drop_cold(&self, part: usize, most: usize, kept_bytes: usize) {
+        let pages = self.clock().ring.len().div_ceil(part).min(most);
+        for _ in 0..pages {
+            let mut clock = self.clock();
+            if clock.bytes <= kept_bytes {
+                return;
+            }
+            self.pass_one(&mut clock, u64::MAX);
+        }
+    }
+
     /// Bytes of the clean pages kept.
     pub fn clean_bytes(&self) -> usize {
         self.clock().bytes
@@ -141,17 +153,21 @@ impl LargePages {
     /// Drops pages until the limit is kept. Each gets at most one more round, so that readers cannot keep the hand going.
     fn evict(&self, clock: &mut Clock, limit_bytes: usize) {
         let second_round = clock.next_turn;
-        while clock.bytes > limit_bytes
-            && let Some((&turn, &number)) = clock.ring.first_key_value()
-        {
-            let mut shard = self.change(number);
-            let cached = shard.get_mut(&number).expect("pages leave the ring with their shard");
-            if std::mem::take(cached.referenced.get_mut()) && turn < second_round {
-                clock.enter(number, cached);
-            } else {
-                clock.leave(cached);
-                shard.remove(&number);
-            }
+        while clock.bytes > limit_bytes {
+            self.pass_one(clock, second_round);
+        }
+    }
+
+    /// Drops the page at the hand, unless it was read and has a turn before `second_round`. There is one, as the clock has bytes.
+    fn pass_one(&self, clock: &mut Clock, second_round: u64) {
+        let (&turn, &number) = clock.ring.first_key_value().expect("bytes are of pages");
+        let mut shard = self.change(number);
+        let cached = shard.get_mut(&number).expect("pages leave the ring with their shard");
+        if std::mem::take(cached.referenced.get_mut()) && turn < second_round {
+            clock.enter(number, cached);
+        } else {
+            clock.leave(cached);
+            shard.remove(&number);
         }
     }
 
@@ -205,6 +221,17 @@ mod tests {
         pages.install(0, page(0), LIMIT);
         assert_eq!(pages.clean_bytes(), 14 * PAGE_BYTES);
         assert!((0..7).all(|number| pages.get(number).is_some()));
+    }
+
+    #[test]
+    fn cold_pages_go_down_to_what_is_kept_and_those_read_stay() {
+        let pages = LargePages::default();
+        (0..100).for_each(|number| pages.install(number, page(number), usize::MAX));
+        for _ in 0..100 {
+            assert!(pages.get(7).is_some());
+            pages.drop_cold(6, 10, LIMIT);
+        }
+        assert_eq!(pages.clean_bytes(), LIMIT);
     }
 
     #[test]

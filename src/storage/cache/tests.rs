@@ -259,3 +259,38 @@ fn readers_never_see_a_page_change() {
         done.store(true, Ordering::Relaxed);
     });
 }
+
+#[test]
+fn memory_that_nobody_reads_goes_back_and_is_used_again() {
+    let kept = (KEPT_CACHE_BYTES / PAGE_BYTES) as u64;
+    let (cache, mut writer) = Cache::new(4 * KEPT_CACHE_BYTES);
+    let (all, dirty, warm) = (0..3 * kept, 2 * kept + 1, kept..kept + 100);
+    all.clone().for_each(|number| publish(&mut writer, number));
+    all.clone().filter(|it| *it != dirty).for_each(|number| cache.mark_clean(at(number, 1)));
+    let block_bytes = frames::BLOCK_FRAMES as usize * PAGE_BYTES;
+    for _ in 0..20 {
+        assert!(warm.clone().all(|number| has(&cache, number)));
+        writer.give_back_cold();
+        cache.settle();
+    }
+    assert_eq!(
+        cache.used_bytes(),
+        KEPT_CACHE_BYTES + 2 * block_bytes,
+        "the warm and the dirty block"
+    );
+    assert!(has(&cache, dirty) && has(&cache, 0) && !has(&cache, dirty + 1));
+
+    let more = 3 * kept..5 * kept - 1_000;
+    more.clone().for_each(|number| publish(&mut writer, number));
+    assert_eq!(u64::from(cache.memory.pool().made), 3 * kept, "no frame was made for them");
+    assert!(more.chain(warm).all(|number| has(&cache, number)));
+}
+
+#[test]
+fn a_small_pool_keeps_all() {
+    let (cache, mut writer) = Cache::new(KEPT_CACHE_BYTES);
+    (2..2_000).for_each(|number| install(&cache, number));
+    let used = cache.used_bytes();
+    (0..20).for_each(|_| writer.give_back_cold());
+    assert!(cache.used_bytes() == used && (2..2_000).all(|number| has(&cache, number)));
+}

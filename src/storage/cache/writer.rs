@@ -4,7 +4,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::{Cache, DIRTY, FrameId, Guard, ID_MASK, PRIVATE, PageView};
+use super::cold::Sweep;
+use super::{Cache, DIRTY, FrameId, Guard, ID_MASK, PRIVATE, PageView, pin};
 use crate::storage::page::{self, PAGE_BYTES, Page, PageRef};
 
 /// Frames fetched from the pool at once, and kept at most when they come back unpublished.
@@ -19,11 +20,13 @@ pub struct CacheWriter {
     doomed: Vec<FrameId>,
     /// Pages of more than one page's length, by number.
     large: HashMap<u64, Page>,
+    sweep: Sweep,
 }
 
 impl CacheWriter {
     pub(super) fn new(cache: Arc<Cache>) -> CacheWriter {
-        CacheWriter { cache, spare: Vec::new(), doomed: Vec::new(), large: HashMap::new() }
+        let (spare, doomed) = (Vec::new(), Vec::new());
+        CacheWriter { cache, spare, doomed, large: HashMap::new(), sweep: Sweep::default() }
     }
 
     /// Makes a private page from zeros under a header, and lets `fill` write the rest.
@@ -159,6 +162,13 @@ impl CacheWriter {
             memory.release_later(&mut memory.pool(), doomed, guard);
             guard.flush();
         }
+    }
+
+    /// Takes a step in giving back what nobody reads ([`super::cold`]). Each frame that the writer kept would hold its block.
+    pub fn give_back_cold(&mut self) {
+        self.collect(&pin());
+        self.cache.memory.pool().free.append(&mut self.spare);
+        self.sweep.step(&self.cache);
     }
 
     /// The frame of a page that is in memory as `at`, private or public: a number for the writer's

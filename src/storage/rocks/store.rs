@@ -244,6 +244,9 @@ impl Store {
 
     pub fn confine_compaction(&mut self, _: bool) {}
 
+    /// RocksDB keeps what its cache has.
+    pub fn give_back_cold(&mut self) {}
+
     pub fn compact_step(&mut self, _: u32) -> Result<CompactProgress, StorageError> {
         Ok(CompactProgress::Done)
     }

@@ -75,6 +75,7 @@ impl BesideArgs {
             run: self.run.clone(),
             warmup: 1,
             ops: None,
+            rest: None,
             dist: Dist::Uniform,
             spread: None,
             via: Via::Http,

@@ -38,6 +38,9 @@ pub struct ClusterArgs {
     /// Seconds at the beginning of a round that do not count
     #[arg(long, value_name = "S", default_value_t = 1, value_parser = clap::value_parser!(u32).range(0..=600))]
     pub warmup: u32,
+    /// Reads the memory of nodes so many seconds after a round, and not at its end
+    #[arg(long, value_name = "S", value_parser = clap::value_parser!(u64).range(1..=3_600))]
+    pub rest: Option<u64>,
     /// Number of keys; each is written by one client only, so there have to be as many
     #[arg(long, default_value_t = 100_000,
           value_parser = clap::value_parser!(u32).range(1..=100_000_000))]

@@ -7,12 +7,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::args::{ClusterArgs, Op, Spread, System};
 use super::client::{Client, Running};
 use super::error::{ClientError, ClusterError};
 use super::keys::{Draw, Keys};
+use super::process::mean_resident_bytes;
 use super::window::{Figures, LAST_ANSWERS, Window, pin_until};
 use crate::data::Rng;
 
@@ -66,7 +67,14 @@ pub async fn run(
         Op::Get | Op::GetStale | Op::Mixed | Op::Scan => 0,
     };
     let pair_bytes = Keys::name(0).len() as u64 + u64::from(args.value_bytes);
-    shared.window.measure(tasks, running.system, running.processes(), puts * pair_bytes).await
+    let processes = running.processes();
+    let mut figures =
+        shared.window.measure(tasks, running.system, processes, puts * pair_bytes).await?;
+    if let (Some(rest), Some(rss_bytes)) = (args.rest, &mut figures.rss_bytes) {
+        sleep(Duration::from_secs(rest)).await;
+        *rss_bytes = mean_resident_bytes(processes)? as f64;
+    }
+    Ok(figures)
 }
 
 async fn work(shared: Rc<Shared>, mut client: Client, mut draw: Draw) -> Result<(), ClusterError> {
