@@ -24,6 +24,8 @@ pub struct Cli {
 pub enum Command {
     /// Measures how long writes wait when the leader is killed, stopped, or handed over
     Failover(FailoverArgs),
+    /// Counts elections while nothing fails, on a machine that is kept busy
+    Calm(CalmArgs),
 }
 
 #[derive(Args)]
@@ -87,6 +89,22 @@ pub struct FailoverArgs {
     /// How often the leader goes, in each of the three ways
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub kills: u32,
+    /// Values that the leader has in memory when it is killed: its kernel frees them before it tells the others
+    #[arg(long, value_name = "MIB", default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=4_096))]
+    pub resident_mib: u32,
+    /// Lets the nodes read by the leader's lease, which the others have to wait out
+    #[arg(long)]
+    pub lease: bool,
+}
+
+#[derive(Args)]
+pub struct CalmArgs {
+    /// For how long
+    #[arg(long, value_name = "S", default_value_t = 3_600)]
+    pub seconds: u64,
+    /// Threads that compute all the time
+    #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u16).range(0..=1_024))]
+    pub busy: u16,
 }
 
 #[cfg(test)]

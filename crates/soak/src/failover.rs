@@ -29,6 +29,9 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(20);
 /// Writes of each client before and after the leader goes.
 const STEADY_WRITES: usize = 20;
 
+/// The setting that lets nodes read by the leader's lease.
+const LEASE: &str = "--set=raft.lease_clock_drift=50ms";
+
 /// What was measured of one way to go.
 #[derive(Serialize)]
 struct Figures {
@@ -56,13 +59,18 @@ impl Way {
 /// Whether every client had its answers, where the leader was not killed.
 pub async fn run(common: &CommonArgs, args: &FailoverArgs) -> Result<bool, Failure> {
     let count = usize::from(common.nodes);
-    let mut fleet = Fleet::found(&common.program()?, count, &[], Around::default(), None).await?;
+    let flags: &[&str] = if args.lease { &[LEASE] } else { &[] };
+    let mut fleet = Fleet::found(&common.program()?, count, flags, Around::default(), None).await?;
+    ask_for_values(&fleet, args.resident_mib, Method::PUT).await?;
     let mut all = serde_json::Map::new();
     let mut errors = 0;
     for (way, name, goal_ms) in Way::ALL {
         let mut times = Vec::new();
         let mut failed = 0;
         for _ in 0..args.kills {
+            if matches!(way, Way::Kill) {
+                ask_for_values(&fleet, args.resident_mib, Method::GET).await?;
+            }
             let (time, errors) = once(&mut fleet, way).await?;
             times.push(time);
             failed += errors;
@@ -81,6 +89,19 @@ pub async fn run(common: &CommonArgs, args: &FailoverArgs) -> Result<bool, Failu
         println!("{}", json!({ "nodes": count, "failover": all }));
     }
     Ok(errors == 0)
+}
+
+/// Has the leader put so many values of a mebibyte, or get them into its memory.
+async fn ask_for_values(fleet: &Fleet, count: u32, method: Method) -> Result<(), Failure> {
+    let (leader, value) = (fleet.leader().await?, Bytes::from(vec![7; 1 << 20]));
+    for number in 0..count {
+        let url = format!("{}/kv/resident/{number}", fleet.nodes[leader].url());
+        let reply = fleet.http.send(method.clone(), url, &[], value.clone()).await;
+        if !reply.is_ok_and(|reply| reply.status == 200) {
+            return Err(format!("the leader has refused a {method} of value {number}").into());
+        }
+    }
+    Ok(())
 }
 
 fn sum_up(mut times: Vec<Duration>, errors: u64) -> Figures {

@@ -13,12 +13,14 @@
 //! workload  the clients, and what they remember  judge     what it has to look like in the end
 //! watchers  clients that are told of all of it   soak      rounds of all that
 //! failover  how long writes wait when the leader goes
+//! calm      whether a busy machine alone makes it go
 //! ```
 //!
 //! Exit status: 0 when nothing was found, 1 when a promise was broken or the cluster did not run, 2 when
 //! wrongly used.
 #![allow(clippy::disallowed_methods)] // a binary is the outermost layer
 
+mod calm;
 mod cli;
 mod disks;
 mod failover;
@@ -58,6 +60,7 @@ fn main() -> ExitCode {
         let work = async {
             match &cli.command {
                 Some(Command::Failover(args)) => failover::run(&cli.common, args).await,
+                Some(Command::Calm(args)) => calm::run(&cli.common, args).await,
                 None => soak::run(&cli.common, &cli.soak).await,
             }
         };

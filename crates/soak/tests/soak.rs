@@ -41,13 +41,22 @@ fn a_cluster_of_real_processes_keeps_its_promises_through_faults() {
 
 #[test]
 fn failover_is_measured_in_all_three_ways() {
-    let output = soak(&["failover", "--kills=1", "--json"]);
+    let output = soak(&["failover", "--kills=1", "--resident-mib=2", "--lease", "--json"]);
     let figures = last_line(&output);
     for way in ["kills", "terminations", "transfers"] {
         let it = &figures["failover"][way];
         assert_eq!(it["count"], 1, "{figures}");
         assert!(it["median_ms"].as_f64().is_some_and(|ms| ms > 0.0), "{figures}");
     }
+}
+
+#[test]
+fn elections_are_counted_while_nothing_fails() {
+    let output = soak(&["calm", "--seconds=1", "--busy=1", "--json"]);
+    let calm = &last_line(&output)["calm"];
+    assert!(calm["writes"].as_u64().is_some_and(|writes| writes > 0), "{calm}");
+    // Other tests share the machine, so there may be one.
+    assert_eq!(output.status.success(), calm["elections"] == 0 && calm["errors"] == 0, "{calm}");
 }
 
 #[test]
