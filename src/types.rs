@@ -205,8 +205,8 @@ pub enum Operation {
     Replica(Arc<Step>),
     /// Changes who may do what.
     Access(Box<AccessChange>),
-    /// An operation of somebody who has signed in.
-    Judged(Box<Judged>),
+    /// An operation of somebody who has signed in. Shared, since the front end keeps it to judge it anew.
+    Judged(Arc<Judged>),
     /// A transaction that may hold others, or a single part of one.
     Nested(Box<TxnPart>),
     /// Gives up the past before a revision, which can then be read as the oldest.
@@ -253,6 +253,14 @@ impl Operation {
             | Operation::ClockAhead { .. }
             | Operation::Replica(_)
             | Operation::EtcdUrl { .. } => false,
+        }
+    }
+
+    /// The operation as its client asked for it.
+    pub fn unjudged(self) -> Operation {
+        match self {
+            Operation::Judged(judged) => Arc::unwrap_or_clone(judged).operation,
+            operation => operation,
         }
     }
 

@@ -18,6 +18,8 @@ mod signed;
 pub mod tokens;
 mod view;
 
+use std::sync::Arc;
+
 use super::refusal::Refusal;
 use super::{Frontend, trace};
 use crate::actors::messages::{ReadView, RequestError};
@@ -144,7 +146,7 @@ pub fn judged(
     let operation = match state.is_guest {
         // The store beside the cluster's has no users of its own.
         true => operation,
-        false => Operation::Judged(Box::new(Judged { epoch, caller, operation })),
+        false => Operation::Judged(Arc::new(Judged { epoch, caller, operation })),
     };
     Ok(Allowed { operation, request_id, epoch })
 }

@@ -94,9 +94,10 @@ pub async fn write(
     let mut held = (permit, hold);
     loop {
         // Kept for another turn only where somebody has to sign in.
-        let again = (!gate::is_open(state)).then(|| (operation.clone(), request_id.clone()));
+        let kept_id = (!gate::is_open(state)).then(|| request_id.clone());
         let Allowed { operation: allowed, request_id: own, epoch } =
             gate::judged(state, operation, request_id)?;
+        let again = kept_id.map(|id| (allowed.clone(), id));
         let message =
             Write { operation: allowed, request_id: own, timeout, forward, trace: trace::id() };
         let (outcome, back) =
@@ -107,10 +108,10 @@ pub async fn write(
         }
         // The rules have changed, and this node hears of it now or soon.
         let mut access = state.security.access.clone();
-        let changed = access.wait_for(|access| access.epoch != epoch);
-        let is_known = tokio::time::timeout(timeout, changed).await.is_ok_and(|it| it.is_ok());
+        let changed = tokio::time::timeout(timeout, access.wait_for(|now| now.epoch != epoch));
+        let is_known = Box::pin(changed).await.is_ok_and(|it| it.is_ok());
         match again {
-            Some(again) if is_known => (operation, request_id) = again,
+            Some((again, id)) if is_known => (operation, request_id) = (again.unjudged(), id),
             _ => {
                 let reason = "who may do what has just changed; ask again".to_owned();
                 return Err(RequestError::NotReady { reason });

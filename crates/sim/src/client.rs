@@ -1,5 +1,6 @@
 //! Requests to nodes that may die before they answer, and waiting for what a cluster has to come to.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -89,7 +90,7 @@ pub async fn write(
         let caller = Caller { user: ADMIN_USER.into(), is_admin: true };
         let operation = operation.clone();
         let judged = match has_users {
-            true => Operation::Judged(Box::new(Judged { epoch, caller, operation })),
+            true => Operation::Judged(Arc::new(Judged { epoch, caller, operation })),
             false => operation,
         };
         let outcome = send(world, node, judged, request_id.clone()).await?;

@@ -50,7 +50,7 @@ impl Store {
         let current = |map: &Map, key: &Key| map.get(key.as_bytes()).map(|r| r.mod_revision);
         let outcome = match operation {
             // Judged before; what was judged is carried out.
-            Operation::Judged(judged) => return self.carry_out(judged.operation),
+            judged @ Operation::Judged(_) => return self.carry_out(judged.unjudged()),
             Operation::Access(_) => return Outcome::None,
             Operation::Expire
             | Operation::Retain(_)

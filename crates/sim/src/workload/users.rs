@@ -4,6 +4,7 @@
 //! judged by the rules that a node has at that moment, and wait before they are sent. The client that changed the rules
 //! then asks for a revision: no write behind it may have been judged by the rules of before.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -86,7 +87,7 @@ impl Workload {
         let caller = Caller { user: USER.to_owned(), is_admin: false };
         let judged = Judged { epoch: access.epoch, caller, operation };
         sleep(Duration::from_millis(self.world.random.below(WAITS_MS))).await;
-        let sent = client::send(&self.world, node, Operation::Judged(Box::new(judged)), None).await;
+        let sent = client::send(&self.world, node, Operation::Judged(Arc::new(judged)), None).await;
         self.world.note(format_args!("{USER} puts {value} at {node}: {sent:?}"));
     }
 

@@ -18,7 +18,7 @@ fn user(name: &str, role: &str) -> AccessChange {
 
 fn by(user: &str, epoch: u64, operation: Operation) -> Operation {
     let caller = Caller { user: user.to_owned(), is_admin: user == "ada" };
-    Operation::Judged(Box::new(Judged { epoch, caller, operation }))
+    Operation::Judged(Arc::new(Judged { epoch, caller, operation }))
 }
 
 #[test]
