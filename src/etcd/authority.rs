@@ -21,6 +21,9 @@ const FRAME_HEADER_BYTES: usize = 9;
 
 const HEADERS: u8 = 1;
 
+/// `:authority` as a new entry of the table of headers.
+const NEW_AUTHORITY: u8 = 0x41;
+
 /// A byte that is looked for, and the bits that it gets.
 struct Step {
     mask: u8,
@@ -32,10 +35,10 @@ const fn step(mask: u8, is: u8, set: u8) -> Step {
     Step { mask, is, set }
 }
 
-/// `:authority` as a new entry of the table, a length in Huffman code, and `http://` or `https://`.
+/// A new authority, its length in Huffman code, and `http://` or `https://`.
 const URLS: [[Step; 8]; 2] = [
     [
-        step(0xff, 0x41, 0),
+        step(0xff, NEW_AUTHORITY, 0),
         step(0x80, 0x80, 0),
         step(0xff, 0x9d, 0),
         step(0xff, 0x29, 0),
@@ -45,7 +48,7 @@ const URLS: [[Step; 8]; 2] = [
         step(0x80, 0x00, 0x80),
     ],
     [
-        step(0xff, 0x41, 0),
+        step(0xff, NEW_AUTHORITY, 0),
         step(0x80, 0x80, 0),
         step(0xff, 0x9d, 0),
         step(0xff, 0x29, 0),
@@ -103,12 +106,21 @@ impl At {
                 }
                 At::Headers(left, found) => {
                     let taken = bytes.len().min(*left);
-                    bytes[..taken].iter_mut().for_each(|byte| *byte |= look(*byte, found));
+                    mend(&mut bytes[..taken], found);
                     (At::Headers(*left - taken, *found), taken)
                 }
             };
             *self = next;
             bytes = &mut bytes[taken..];
+        }
+    }
+}
+
+/// Mends the next bytes of headers.
+fn mend(bytes: &mut [u8], found: &mut [usize; URLS.len()]) {
+    for byte in bytes {
+        if *byte == NEW_AUTHORITY || *found != [0; URLS.len()] {
+            *byte |= look(*byte, found);
         }
     }
 }
@@ -123,7 +135,7 @@ fn look(byte: u8, found: &mut [usize; URLS.len()]) -> u8 {
                 set |= bits;
                 (*found + 1) % url.len()
             }
-            false => usize::from(byte == url[0].is),
+            false => usize::from(byte == NEW_AUTHORITY),
         };
     }
     set

@@ -55,7 +55,7 @@ pub async fn serve(
     let endpoint = Endpoint::of(request.version(), request.uri().path());
     let is_grpc = is_grpc(&request, endpoint);
     let given = request.headers().get(&REQUEST_ID).and_then(|id| id.to_str().ok());
-    let current = Current::new(given, &frontend.ids);
+    let (current, is_named) = (Current::new(given, &frontend.ids), given.is_some());
     let longest = endpoint.longest(&frontend.options);
     let call = Call::new(etcd, client.address.ip(), request.headers(), started, longest);
     let method = if *request.method() == Method::GET { "GET" } else { "POST" };
@@ -69,7 +69,9 @@ pub async fn serve(
     if !is_grpc && let Some(status) = response.extensions().get::<Status>().cloned() {
         response = gateway::refuse(status);
     }
-    if let Ok(mut id) = HeaderValue::from_str(&current.id) {
+    // Clients of gRPC show an id that they did not bring with errors alone, and both ends pay for each header.
+    let tells_id = is_named || !is_grpc || response.extensions().get::<Status>().is_some();
+    if tells_id && let Ok(mut id) = HeaderValue::from_str(&current.id) {
         // No other reply has it, so HTTP/2 is not to put it into the table of what comes again.
         id.set_sensitive(true);
         response.headers_mut().insert(REQUEST_ID, id);

@@ -5,12 +5,14 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use futures_util::TryFutureExt;
 use futures_util::future::BoxFuture;
 use http::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use http::{Request, Response};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, Incoming};
 use prost::Message;
+use tokio::sync::SemaphorePermit;
 use tonic::Status;
 
 use super::body::Counted;
@@ -25,7 +27,10 @@ const MESSAGE_ROOM_BYTES: usize = 512 * 1024;
 /// Before each message: whether it is compressed, and its length.
 const PREFIX_BYTES: usize = 5;
 
-const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
+const GRPC: (HeaderName, HeaderValue) =
+    (CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+const OK: (HeaderName, HeaderValue) =
+    (HeaderName::from_static("grpc-status"), HeaderValue::from_static("0"));
 
 /// Reads a message, and answers with what `answer` makes of it.
 pub fn unary<Q, A, F>(
@@ -38,38 +43,43 @@ where
     A: Message + Json + 'static,
     F: Future<Output = Result<A, Status>> + Send + 'static,
 {
-    Box::pin(async move {
-        let Ok(_place) = call.etcd.places.try_acquire() else {
-            return Status::from(EtcdError::TooManyRequests).into_http();
-        };
-        let limit = call.frontend().options.limits.max_value_bytes + MESSAGE_ROOM_BYTES;
-        let response = match gateway::is_asked(&request) {
-            true => Box::pin(by_json(request, limit, &call, answer)).await,
-            false => by_grpc(request, limit, &call, answer).await,
-        };
-        response.unwrap_or_else(Status::into_http)
-    })
+    // A future keeps room for its arguments to its end. So that of gRPC gets the body alone, and none of the room of JSON.
+    match gateway::is_asked(&request) {
+        true => respond(by_json(request, call, answer)),
+        false => respond(by_grpc(request.into_body(), call, answer)),
+    }
+}
+
+fn respond(
+    answering: impl Future<Output = Result<Response<tonic::body::Body>, Status>> + Send + 'static,
+) -> BoxFuture<'static, Response<tonic::body::Body>> {
+    Box::pin(answering.unwrap_or_else(Status::into_http))
+}
+
+/// A place among the calls under way, and the longest message that is read.
+fn admit(call: &Call) -> Result<(SemaphorePermit<'_>, usize), Status> {
+    let place = call.etcd.places.try_acquire().map_err(|_| EtcdError::TooManyRequests)?;
+    Ok((place, call.frontend().options.limits.max_value_bytes + MESSAGE_ROOM_BYTES))
 }
 
 async fn by_grpc<Q: Message + Default, A: Message, F: Future<Output = Result<A, Status>>>(
-    request: Request<Incoming>,
-    limit: usize,
-    call: &Arc<Call>,
+    body: Incoming,
+    call: Arc<Call>,
     answer: fn(Q, Arc<Call>) -> F,
 ) -> Result<Response<tonic::body::Body>, Status> {
-    let body = Counted::new(request.into_body(), call.frontend().admission.hold());
-    let message = read(body, limit).await?;
+    let (_place, limit) = admit(&call)?;
+    let message = read(Counted::new(body, call.frontend().admission.hold()), limit).await?;
     Ok(whole(&answer(message, call.clone()).await?))
 }
 
 async fn by_json<Q: Json + Default, A: Message + Json, F: Future<Output = Result<A, Status>>>(
     request: Request<Incoming>,
-    limit: usize,
-    call: &Arc<Call>,
+    call: Arc<Call>,
     answer: fn(Q, Arc<Call>) -> F,
 ) -> Result<Response<tonic::body::Body>, Status> {
-    let message = gateway::read(request, limit, call).await?;
-    gateway::whole(answer(message, call.clone()).await?, call)
+    let (_place, limit) = admit(&call)?;
+    let message = gateway::read(request, limit, &call).await?;
+    gateway::whole(answer(message, call.clone()).await?, &call)
 }
 
 async fn read<Q: Message + Default>(mut body: Counted, limit: usize) -> Result<Q, Status> {
@@ -114,7 +124,7 @@ fn whole(message: &impl Message) -> Response<tonic::body::Body> {
     message.encode_raw(&mut bytes);
     let reply = Reply { message: Some(bytes.freeze()), is_over: false };
     let mut response = Response::new(tonic::body::Body::new(reply));
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    *response.headers_mut() = HeaderMap::from_iter([GRPC]);
     response
 }
 
@@ -137,8 +147,7 @@ impl Body for Reply {
             None if self.is_over => return Poll::Ready(None),
             None => {
                 self.is_over = true;
-                let ok = (GRPC_STATUS, HeaderValue::from_static("0"));
-                Frame::trailers(HeaderMap::from_iter([ok]))
+                Frame::trailers(HeaderMap::from_iter([OK]))
             }
         };
         Poll::Ready(Some(Ok(frame)))

@@ -82,11 +82,23 @@ impl Client {
         Q: Message + Default + 'static,
         A: Message + Default + 'static,
     {
+        self.call(path, message).await.map(tonic::Response::into_inner)
+    }
+
+    /// The same, with the metadata of the answer.
+    pub async fn call<Q, A>(
+        &mut self,
+        path: &'static str,
+        message: Q,
+    ) -> Result<tonic::Response<A>, Status>
+    where
+        Q: Message + Default + 'static,
+        A: Message + Default + 'static,
+    {
         self.grpc.ready().await.expect("an open connection");
         let codec = ProstCodec::<Q, A>::default();
         let request = self.request(message);
-        let answer = self.grpc.unary(request, PathAndQuery::from_static(path), codec).await;
-        answer.map(tonic::Response::into_inner)
+        self.grpc.unary(request, PathAndQuery::from_static(path), codec).await
     }
 
     fn request<T>(&self, message: T) -> tonic::Request<T> {

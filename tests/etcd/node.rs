@@ -258,3 +258,18 @@ async fn nodes_that_were_told_no_port_do_not_need_it() {
         node.kill().and_then(|()| node.wait()).expect("an end");
     }
 }
+
+#[tokio::test]
+async fn a_call_is_told_its_id_with_an_error_and_when_it_brought_one() {
+    let node = started("node1", &[]).await;
+    let mut client = Client::connect(&node.etcd_addr().expect("it serves etcd's API")).await;
+    let id_told = async |client: &mut Client, key| {
+        let answer = client.call::<_, PutResponse>("/etcdserverpb.KV/Put", put(key, "v")).await;
+        let metadata = answer.as_ref().map_or_else(|error| error.metadata(), |it| it.metadata());
+        metadata.get("x-request-id").map(|id| id.to_str().expect("visible ASCII").to_owned())
+    };
+    assert_eq!(id_told(&mut client, "a").await, None);
+    assert!(id_told(&mut client, "").await.is_some());
+    client.metadata.push(("x-request-id", "order-7".to_owned()));
+    assert_eq!(id_told(&mut client, "a").await.as_deref(), Some("order-7"));
+}
