@@ -94,7 +94,8 @@ impl RequestBody {
 
     /// Reads what is left of a small body, so that a refusal does not cost the client its connection.
     pub async fn discard(&mut self) {
-        if self.len_bytes.is_some_and(|announced| announced > DISCARD_BYTES as u64) {
+        let is_long = self.len_bytes.is_some_and(|announced| announced > DISCARD_BYTES as u64);
+        if self.is_over || !self.is_announced || is_long {
             return;
         }
         let rest = async {

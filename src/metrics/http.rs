@@ -1,5 +1,6 @@
 //! Requests of clients, by route, method and status.
 
+use std::hash::{Hash, Hasher};
 use std::time::Duration;
 
 use prometheus_client::encoding::EncodeLabelSet;
@@ -10,17 +11,30 @@ use prometheus_client::registry::{Registry, Unit};
 use super::kinds::{Counter, buckets};
 
 /// Names a finished request. All three come from fixed sets: no client chooses them.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+#[derive(Clone, Debug, PartialEq, Eq, EncodeLabelSet)]
 struct RequestLabels {
     route: &'static str,
     method: &'static str,
     status: u16,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+#[derive(Clone, Debug, PartialEq, Eq, EncodeLabelSet)]
 struct RouteLabels {
     route: &'static str,
     method: &'static str,
+}
+
+// Every request looks both up. Routes are few, so lengths tell them apart well enough, for a third of what the texts cost.
+impl Hash for RequestLabels {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        state.write_usize(self.route.len() << 24 | self.method.len() << 16 | self.status as usize);
+    }
+}
+
+impl Hash for RouteLabels {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        state.write_usize(self.route.len() << 8 | self.method.len());
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
