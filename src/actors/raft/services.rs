@@ -17,7 +17,7 @@ use crate::metrics::InFlight;
 
 pub fn writes(context: &Arc<Context>, actor: &Addr<RaftActor>) -> Service<Write> {
     service(context, actor, async |context, message| {
-        let outcome = write::write(&context, message).await?;
+        let outcome = write::write(&context, &message).await?;
         Ok(Ahead(context.log_clock.ahead_ms()).outcome(outcome))
     })
 }

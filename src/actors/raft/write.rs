@@ -35,7 +35,7 @@ pub enum Attempt {
 }
 
 /// Carries out a write from outside within its time.
-pub async fn write(context: &Context, write: Write) -> Result<Outcome, RequestError> {
+pub async fn write(context: &Context, write: &Write) -> Result<Outcome, RequestError> {
     let begun = Instant::now();
     let deadline = begun + write.timeout;
     // While nobody took it, its caller is better served by a certain "not applied" than by all of the wait.
@@ -53,7 +53,7 @@ pub async fn write(context: &Context, write: Write) -> Result<Outcome, RequestEr
     let mut unknown: Option<String> = None;
     loop {
         let attempted = match context.raft() {
-            Ok(raft) => attempt(context, &raft, &write, deadline).await,
+            Ok(raft) => attempt(context, &raft, write, deadline).await,
             Err(RequestError::NoLeader { reason }) => Attempt::NotTaken { reason },
             Err(error) => Attempt::Refused(error),
         };

@@ -99,6 +99,13 @@ impl Batch {
         ))
     }
 
+    /// Takes all commands out. The next entry is much like this one, so it begins with as much room.
+    pub fn take(&mut self) -> Batch {
+        let sealed = Vec::with_capacity(ENTRY_BYTES.min(self.sealed.len() + ENVELOPE_BYTES));
+        let waiting = Vec::with_capacity(self.len());
+        std::mem::replace(self, Batch { sealed, waiting, record_bytes: self.record_bytes })
+    }
+
     /// What the entry holds, and who waits for it.
     pub fn into_parts(self) -> (Vec<u8>, Vec<oneshot::Sender<Attempt>>) {
         (self.sealed, self.waiting)

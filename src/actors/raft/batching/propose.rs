@@ -47,12 +47,6 @@ const QUEUE_COMMANDS: usize = 8 * 1024;
 /// How often a proposer that waits for a disk that lags looks whether it leads still.
 const CATCH_UP: Duration = Duration::from_secs(1);
 
-/// How long an entry waits at most to become larger: so long, and for each client that is expected back what a slow machine takes
-/// to answer it and read its next request, up to a bound.
-const HOLD: Duration = Duration::from_millis(2);
-const HOLD_PER_CLIENT: Duration = Duration::from_micros(50);
-const LONGEST_HOLD: Duration = Duration::from_millis(8);
-
 /// For so long after a read peers hear at once what is committed: the read's own node may be one of them, and more reads may
 /// follow.
 const HURRY: Duration = Duration::from_millis(10);
@@ -102,21 +96,34 @@ impl Running {
     }
 
     /// Proposes a command on this node, which leads or believes so, and waits for its outcome.
-    pub async fn propose(&self, command: Command, deadline: Instant) -> Attempt {
+    pub fn propose(&self, command: Command, deadline: Instant) -> impl Future<Output = Attempt> {
         let (reply, answer) = oneshot::channel();
-        let queued = self.proposals.send(Proposal { command, reply });
-        match timeout_at(deadline, queued).await {
-            Ok(Ok(())) => {}
-            Ok(Err(_)) => return Attempt::NotTaken { reason: "this node is closing".into() },
-            Err(_) => {
-                let waiting_for = "a place among the writes that wait for the log".into();
-                return Attempt::Refused(RequestError::TimedOut { waiting_for });
+        // In a box, so that writes which find room carry neither their command nor a second timer.
+        let queueing = self.proposals.try_send(Proposal { command, reply }).err();
+        let queueing = queueing.map(|unsent| Box::pin(self.queue(unsent.into_inner(), deadline)));
+        async move {
+            if let Some(queueing) = queueing
+                && let Err(attempt) = queueing.await
+            {
+                return attempt;
+            }
+            match timeout_at(deadline, answer).await {
+                Ok(Ok(attempt)) => attempt,
+                Ok(Err(_)) => Attempt::Unknown { reason: "consensus stopped".into() },
+                Err(_) => Attempt::Unknown { reason: "no quorum acknowledged it in time".into() },
             }
         }
-        match timeout_at(deadline, answer).await {
-            Ok(Ok(attempt)) => attempt,
-            Ok(Err(_)) => Attempt::Unknown { reason: "consensus stopped".into() },
-            Err(_) => Attempt::Unknown { reason: "no quorum acknowledged it in time".into() },
+    }
+
+    /// Waits for a place in the queue.
+    async fn queue(&self, proposal: Proposal, deadline: Instant) -> Result<(), Attempt> {
+        match timeout_at(deadline, self.proposals.send(proposal)).await {
+            Ok(Ok(())) => Ok(()),
+            Ok(Err(_)) => Err(Attempt::NotTaken { reason: "this node is closing".into() }),
+            Err(_) => {
+                let waiting_for = "a place among the writes that wait for the log".into();
+                Err(Attempt::Refused(RequestError::TimedOut { waiting_for }))
+            }
         }
     }
 }
@@ -187,6 +194,8 @@ impl Turns {
 struct Committed {
     taken: Result<(), Fatal<TypeConfig>>,
     is_committed: bool,
+    /// The time since it was proposed.
+    flight: Duration,
     completed: OneshotReceiverOf<TypeConfig, ClientWriteResult<TypeConfig>>,
     waiting: Vec<oneshot::Sender<Attempt>>,
 }
@@ -213,15 +222,14 @@ impl Proposer {
     /// Runs until nobody can propose any more.
     async fn run(mut self) {
         let (mut committing, mut answering) = (FuturesUnordered::new(), FuturesUnordered::new());
-        let record_bytes = self.log.max_payload_bytes();
         let mut turns = self.turns.watch();
         let mut turn = None;
-        let mut gathered = Batch::new(record_bytes);
+        let mut gathered = Batch::new(self.log.max_payload_bytes());
         // Commands of the entries that are committing.
         let mut uncommitted = 0;
         let mut pace = BatchWindow::default();
-        // Until when what is gathered waits to become more.
-        let mut held_until = None;
+        // Since when what is gathered waits to become more.
+        let mut held_since = None;
         loop {
             let lacking = gathered.lacks_beside(uncommitted.max(pace.company()));
             tokio::select! {
@@ -232,12 +240,13 @@ impl Proposer {
                     uncommitted -= entry.waiting.len();
                     if entry.is_committed {
                         let waiting = gathered.len() + self.queue.waiting();
+                        pace.note_flight(entry.flight);
                         pace.committed(entry.waiting.len(), uncommitted, waiting);
                     }
                     answering.push(entry.answer());
                 }
                 () = turns.pass(turn, &self.log, &self.raft), if turn.is_some() => turn = None,
-                () = passing_of(held_until) => {}
+                () = passing_of(held_since.map(|since| since + pace.hold())) => {}
                 is_open = self.queue.wait_for(lacking), if turn.is_none() => if !is_open { break },
             }
             if turn.is_some() {
@@ -248,12 +257,12 @@ impl Proposer {
                 continue;
             }
             let now = Instant::now();
-            let has_waited = now >= *held_until.get_or_insert_with(|| now + hold(pace.company()));
+            let has_waited = now >= *held_since.get_or_insert(now) + pace.hold();
             let company = uncommitted.max(pace.company());
             if is_full || gathered.is_large_beside(company) || has_waited {
-                held_until = None;
+                held_since = None;
                 pace.proposed(gathered.len(), has_waited);
-                let batch = std::mem::replace(&mut gathered, Batch::new(record_bytes));
+                let batch = gathered.take();
                 uncommitted += batch.len();
                 let (begun, committed) = self.propose(batch).await;
                 if is_full {
@@ -290,12 +299,13 @@ impl Proposer {
         let (sealed, waiting) = batch.into_parts();
         let (responder, committed, completed) = ProgressResponder::new();
         let (turns, turn) = (self.turns.clone(), self.turns.begin(waiting.len()));
+        let proposed = Instant::now();
         let taken = self.raft.client_write_ff(EncodedBatch::new(sealed), Some(responder)).await;
         let committed = async move {
             // It fails when the entry is refused.
             let is_committed = taken.is_ok() && committed.await.is_ok();
             turns.end(turn);
-            Committed { taken, is_committed, completed, waiting }
+            Committed { taken, is_committed, flight: proposed.elapsed(), completed, waiting }
         };
         (turn, committed)
     }
@@ -322,12 +332,6 @@ impl Watched {
             }
         }
     }
-}
-
-/// How long an entry waits for so many clients, in the whole milliseconds that timers count.
-fn hold(company: usize) -> Duration {
-    let hold = LONGEST_HOLD.min(HOLD + HOLD_PER_CLIENT * company as u32);
-    Duration::from_millis(hold.as_millis() as u64)
 }
 
 /// Waits until a time, if there is one.

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use tokio::sync::mpsc::error::SendError;
+use tokio::sync::mpsc::error::{SendError, TrySendError};
 use tokio::sync::{Notify, mpsc};
 
 /// A queue for at most so many items.
@@ -29,12 +29,19 @@ pub struct Sender<T> {
 
 impl<T> Sender<T> {
     pub async fn send(&self, item: T) -> Result<(), SendError<T>> {
-        self.items.send(item).await?;
+        self.items.send(item).await.inspect(|()| self.wake())
+    }
+
+    /// The same, unless it would have to wait for room.
+    pub fn try_send(&self, item: T) -> Result<(), TrySendError<T>> {
+        self.items.try_send(item).inspect(|()| self.wake())
+    }
+
+    fn wake(&self) {
         let waiting = self.items.max_capacity() - self.items.capacity();
         if waiting >= self.wanted.items.load(Ordering::SeqCst) {
             self.wanted.came.notify_one();
         }
-        Ok(())
     }
 }
 
@@ -102,7 +109,7 @@ mod tests {
             let mut waiting = pin!(receiver.wait_for(4));
             assert_eq!(waiting.as_mut().poll(&mut Context::from_waker(&waker)), Poll::Pending);
             for (item, woken) in [(2, 0), (3, 0), (4, 1)] {
-                sender.send(item).await.unwrap();
+                sender.try_send(item).unwrap();
                 assert_eq!(wakes.0.load(Ordering::Relaxed), woken, "after item {item}");
             }
             assert!(waiting.await);

@@ -34,7 +34,7 @@ impl Admin {
         let operation = Operation::EtcdUrl { node_id, url: url.cloned() };
         let telling =
             Write { operation, request_id: None, timeout: PATIENCE, forward: true, trace: None };
-        if let Err(error) = write(context, telling).await {
+        if let Err(error) = write(context, &telling).await {
             log::debug!("the cluster was not told yet where this node serves etcd's API: {error}");
         }
     }
