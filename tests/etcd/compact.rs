@@ -45,7 +45,7 @@ async fn the_past_begins_where_it_was_compacted_to_as_etcd() {
     assert_eq!(told(compact(&mut client, last + 1).await), to_come);
     let compacted = compact(&mut client, second).await.expect("a compaction");
     assert_eq!(revision(&compacted.header), last, "the store's");
-    for again in [second, first, -1] {
+    for again in [second, first, 0, -1] {
         assert_eq!(told(compact(&mut client, again).await), gone);
     }
     let at = |revision| RangeRequest { revision, ..get("c/a") };

@@ -259,10 +259,23 @@ async fn nodes_that_were_told_no_port_do_not_need_it() {
     }
 }
 
+/// etcd answers so once. An etcd that other tests share has compacted already.
+#[tokio::test]
+async fn a_store_that_has_all_its_past_may_be_compacted_to_revision_0() {
+    let node = started("node1", &[]).await;
+    let mut client = client_of(&node).await;
+    let first = revision(&client.put(put("a", "1")).await.header);
+    client.put(put("a", "2")).await;
+    let request = CompactionRequest { revision: 0, physical: true };
+    let compacted = client.ask::<_, CompactionResponse>("/etcdserverpb.KV/Compact", request).await;
+    assert_eq!(revision(&compacted.expect("a compaction").header), first + 1);
+    assert_eq!(client.range(RangeRequest { revision: first, ..get("a") }).await.kvs[0].value, "1");
+}
+
 #[tokio::test]
 async fn a_call_is_told_its_id_with_an_error_and_when_it_brought_one() {
     let node = started("node1", &[]).await;
-    let mut client = Client::connect(&node.etcd_addr().expect("it serves etcd's API")).await;
+    let mut client = client_of(&node).await;
     let id_told = async |client: &mut Client, key| {
         let answer = client.call::<_, PutResponse>("/etcdserverpb.KV/Put", put(key, "v")).await;
         let metadata = answer.as_ref().map_or_else(|error| error.metadata(), |it| it.metadata());

@@ -106,6 +106,10 @@ impl Batch<'_> {
     /// Has the past begin with this revision.
     pub(super) fn compact(&mut self, revision: Revision) -> Outcome {
         let metadata = &mut self.metadata;
+        // A whole past begins with revision 0, and there is nothing to give up.
+        if (revision, metadata.oldest()) == (0, 0) {
+            return Outcome::Compacted { revision: metadata.revision };
+        }
         if revision <= metadata.oldest() {
             return Outcome::AlreadyCompacted;
         }

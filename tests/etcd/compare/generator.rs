@@ -40,11 +40,19 @@ pub struct Generator {
     pub now: i64,
     /// The last revision that the past was compacted to.
     floor: i64,
+    /// Whether a compaction to revision 0 was asked for: etcd alone refuses the second.
+    has_compacted_to_0: bool,
 }
 
 impl Generator {
     pub fn new(seed: u64, calls: &[Call]) -> Generator {
-        Generator { random: StdRng::seed_from_u64(seed), calls: calls.to_vec(), now: 1, floor: 0 }
+        Generator {
+            random: StdRng::seed_from_u64(seed),
+            calls: calls.to_vec(),
+            now: 1,
+            floor: 0,
+            has_compacted_to_0: false,
+        }
     }
 
     pub fn request(&mut self) -> Request {
@@ -215,7 +223,10 @@ impl Generator {
     }
 
     fn compact(&mut self) -> Request {
-        let revision = self.revision();
+        let revision = match self.revision() {
+            0 if self.floor == 0 && std::mem::replace(&mut self.has_compacted_to_0, true) => -1,
+            revision => revision,
+        };
         if (self.floor..=self.now).contains(&revision) {
             self.floor = revision;
         }

@@ -25,6 +25,8 @@ fn retain(driver: &mut Driver) {
 fn the_past_begins_with_the_revision_it_is_compacted_to() {
     let mut driver = written();
     assert_eq!(compact(&mut driver, 6), Outcome::RevisionToCome);
+    assert_eq!(compact(&mut driver, 0), Outcome::Compacted { revision: 5 });
+    assert_eq!((driver.snapshot().oldest_revision(), driver.snapshot().has_leftover()), (0, false));
     assert_eq!(compact(&mut driver, 4), Outcome::Compacted { revision: 5 });
     for revision in [0, 3, 4] {
         assert_eq!(compact(&mut driver, revision), Outcome::AlreadyCompacted);

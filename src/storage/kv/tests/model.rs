@@ -177,6 +177,9 @@ impl Model {
 
     /// The past begins with `revision`.
     fn compact(&mut self, revision: Revision) -> Outcome {
+        if revision == 0 && self.oldest == 0 {
+            return Outcome::Compacted { revision: self.revision() };
+        }
         if revision <= self.oldest {
             return Outcome::AlreadyCompacted;
         }
