@@ -14,6 +14,7 @@ mod known;
 mod may;
 pub mod passwords;
 pub mod rates;
+mod remembered;
 mod signed;
 pub mod tokens;
 mod view;

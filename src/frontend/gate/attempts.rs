@@ -12,6 +12,9 @@ const AT_ONCE: f64 = 5.0;
 /// Names and addresses that are remembered. One is forgotten when all of its attempts have been.
 const MAX_REMEMBERED: usize = 16_384;
 
+/// So much of a name counts: more than a user's has.
+const NAME_CHARS: usize = 65;
+
 /// Wrong attempts that still count, and since when.
 #[derive(Clone, Copy)]
 struct Count {
@@ -36,7 +39,7 @@ pub fn names_of(user: &str, from: Option<IpAddr>) -> Vec<String> {
         IpAddr::V4(ip) => format!("from {ip}"),
         IpAddr::V6(ip) => format!("from {:x}", ip.to_bits() >> 64),
     });
-    [Some(format!("user {user}")), from].into_iter().flatten().collect()
+    [Some(format!("user {user:.NAME_CHARS$}")), from].into_iter().flatten().collect()
 }
 
 impl Attempts {
@@ -87,6 +90,11 @@ mod tests {
         assert!(attempts.may_try(&ada));
         attempts.failed(&ada);
         assert!(!attempts.may_try(&ada));
+    }
+
+    #[test]
+    fn of_a_long_name_little_is_kept() {
+        assert!(names_of(&"n".repeat(1 << 20), None)[0].len() < 100);
     }
 
     #[test]
