@@ -24,7 +24,7 @@ struct RouteLabels {
     method: &'static str,
 }
 
-// Every request looks both up. Routes are few, so lengths tell them apart well enough, for a third of what the texts cost.
+// Every request looks both up. Routes are few, so lengths tell them apart well enough, and cost less than the texts.
 impl Hash for RequestLabels {
     fn hash<H: Hasher>(&self, state: &mut H) {
         state.write_usize(self.route.len() << 24 | self.method.len() << 16 | self.status as usize);

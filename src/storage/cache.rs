@@ -351,10 +351,9 @@ impl Cache {
             passed = 0;
             pool.hand = (id + 1) % pool.made;
             let Some((slot, entry)) = self.clean_entry(id, number) else { continue };
-            let now = if entry & REFERENCED != 0 { entry & !REFERENCED } else { 0 };
-            let swapped = slot.compare_exchange(entry, now, Ordering::AcqRel, Ordering::Relaxed);
-            if swapped.is_ok() && now == 0 {
-                frames.keep(id);
+            if entry & REFERENCED != 0 {
+                unmark(slot, entry);
+            } else if self.take_out(id, slot, entry) {
                 evicted.push(id);
             }
         }
@@ -368,4 +367,18 @@ impl Cache {
         let entry = slot.load(Ordering::Relaxed);
         (entry & ID_MASK == id + 1 && entry & (PRIVATE | DIRTY) == 0).then_some((slot, entry))
     }
+
+    /// Takes a clean page out of the table, unless its entry has changed. Readers may still be at its frame.
+    fn take_out(&self, id: FrameId, slot: &AtomicU32, entry: u32) -> bool {
+        let is_out = slot.compare_exchange(entry, 0, Ordering::AcqRel, Ordering::Relaxed).is_ok();
+        if is_out {
+            self.memory.frames.keep(id);
+        }
+        is_out
+    }
+}
+
+/// Takes the mark away that a page was read, unless its entry has changed.
+fn unmark(slot: &AtomicU32, entry: u32) -> bool {
+    slot.compare_exchange(entry, entry & !REFERENCED, Ordering::AcqRel, Ordering::Relaxed).is_ok()
 }

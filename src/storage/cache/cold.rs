@@ -9,17 +9,15 @@
 //!
 //! Memory goes in whole blocks, since a part of one would break its huge page up.
 
-use std::sync::atomic::{AtomicU32, Ordering};
-
 use super::frames::{BLOCK_FRAMES, FrameId, frames_of};
-use super::{Cache, REFERENCED, pin};
+use super::{Cache, REFERENCED, pin, unmark};
 use crate::storage::page::PAGE_BYTES;
 
 /// What is never given back, of frames and of large pages each: little beside a node's own memory, and the branches of any store.
 pub const KEPT_CACHE_BYTES: usize = 32 << 20;
 const KEPT_BLOCKS: u32 = (KEPT_CACHE_BYTES / PAGE_BYTES) as u32 / BLOCK_FRAMES;
 
-/// Steps of a pass, unless the pool is so large that each would take longer than the bounds below allow: some 30 ms.
+/// Steps of a pass, unless the pool is so large that each would go beyond the bounds below: commits wait for a step.
 const STEPS: u32 = 6;
 const MOST_BLOCKS: u32 = 256;
 const MOST_LARGE_PAGES: usize = 32_768;
@@ -39,7 +37,7 @@ pub struct Sweep {
 impl Sweep {
     pub fn step(&mut self, cache: &Cache) {
         cache.large.drop_cold(STEPS as usize, MOST_LARGE_PAGES, KEPT_CACHE_BYTES);
-        let blocks = cache.whole_blocks().saturating_sub(KEPT_BLOCKS);
+        let blocks = cache.complete_blocks().saturating_sub(KEPT_BLOCKS);
         if blocks == 0 {
             return;
         }
@@ -58,8 +56,8 @@ impl Sweep {
 }
 
 impl Cache {
-    /// How many blocks there are. Frames that have memory and were in no use yet become free ones, unless the pool is small.
-    fn whole_blocks(&self) -> u32 {
+    /// Makes free frames of the memory that was in no use yet, unless the pool is small. Says how many blocks there are.
+    fn complete_blocks(&self) -> u32 {
         let mut pool = self.memory.pool();
         let blocks = pool.made.max(pool.prepared).div_ceil(BLOCK_FRAMES);
         while blocks > KEPT_BLOCKS && pool.made < blocks * BLOCK_FRAMES {
@@ -76,19 +74,15 @@ impl Cache {
             let pages = frames_of(block).filter_map(|id| frames.evictable(id..id + 1));
             pages.filter_map(|(id, number)| Some((id, self.clean_entry(id, number)?)))
         };
-        let replace = |slot: &AtomicU32, entry, now| {
-            slot.compare_exchange(entry, now, Ordering::AcqRel, Ordering::Relaxed).is_ok()
-        };
         let mut read = 0;
         for (_, (slot, entry)) in clean().filter(|(_, (_, entry))| entry & REFERENCED != 0) {
-            read += u32::from(replace(slot, entry, entry & !REFERENCED));
+            read += u32::from(unmark(slot, entry));
         }
         if read >= BLOCK_FRAMES / WARM_PART {
             return;
         }
         for (id, (slot, entry)) in clean() {
-            if replace(slot, entry, 0) {
-                frames.keep(id);
+            if self.take_out(id, slot, entry) {
                 evicted.push(id);
             }
         }

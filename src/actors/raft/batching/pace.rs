@@ -100,11 +100,6 @@ impl BatchWindow {
         Duration::from_millis((HOLD + HOLD_PER_CLIENT * clients).min(longest).as_millis() as u64)
     }
 
-    /// An entry took so long to be committed.
-    pub fn note_flight(&mut self, flight: Duration) {
-        self.flight = flight;
-    }
-
     /// An entry of so many commands goes, perhaps because it has waited for long enough.
     pub fn proposed(&mut self, commands: usize, has_waited: bool) {
         self.wait = match self.company {
@@ -116,9 +111,16 @@ impl BatchWindow {
         self.last_company = std::mem::take(&mut self.company);
     }
 
-    /// An entry of so many commands is committed. Of those that came since it was proposed, so many are in entries under way, and
-    /// so many wait.
-    pub fn committed(&mut self, commands: usize, under_way: usize, waiting: usize) {
+    /// An entry of so many commands is committed, so long after it was proposed. Of those that came since, so many are in entries
+    /// under way, and so many wait.
+    pub fn committed(
+        &mut self,
+        commands: usize,
+        flight: Duration,
+        under_way: usize,
+        waiting: usize,
+    ) {
+        self.flight = flight;
         let strays = under_way + waiting;
         let everybody = commands + strays;
         if everybody == 1 && self.wait == Wait::None {

@@ -240,8 +240,7 @@ impl Proposer {
                     uncommitted -= entry.waiting.len();
                     if entry.is_committed {
                         let waiting = gathered.len() + self.queue.waiting();
-                        pace.note_flight(entry.flight);
-                        pace.committed(entry.waiting.len(), uncommitted, waiting);
+                        pace.committed(entry.waiting.len(), entry.flight, uncommitted, waiting);
                     }
                     answering.push(entry.answer());
                 }

@@ -100,6 +100,11 @@ mod tests {
 
     #[tokio::test]
     async fn the_last_of_the_items_that_are_waited_for_wakes_and_all_keep_their_order() {
+        the_last_wakes(async |sender, item| sender.send(item).await.unwrap()).await;
+        the_last_wakes(async |sender, item| sender.try_send(item).unwrap()).await;
+    }
+
+    async fn the_last_wakes(send: impl AsyncFn(&Sender<u32>, u32)) {
         let (sender, mut receiver) = bounded(8);
         sender.send(1).await.unwrap();
         assert_eq!(receiver.peek(), Some(&1));
@@ -109,7 +114,7 @@ mod tests {
             let mut waiting = pin!(receiver.wait_for(4));
             assert_eq!(waiting.as_mut().poll(&mut Context::from_waker(&waker)), Poll::Pending);
             for (item, woken) in [(2, 0), (3, 0), (4, 1)] {
-                sender.try_send(item).unwrap();
+                send(&sender, item).await;
                 assert_eq!(wakes.0.load(Ordering::Relaxed), woken, "after item {item}");
             }
             assert!(waiting.await);

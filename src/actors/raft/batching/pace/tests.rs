@@ -2,11 +2,13 @@
 
 use super::*;
 
+const FLIGHT: Duration = Duration::from_millis(1);
+
 impl BatchWindow {
     /// An entry goes and is committed, and so many came meanwhile.
     fn pass(&mut self, commands: usize, has_waited: bool, waiting: usize) {
         self.proposed(commands, has_waited);
-        self.committed(commands, 0, waiting);
+        self.committed(commands, FLIGHT, 0, waiting);
     }
 }
 
@@ -23,7 +25,7 @@ fn closed(mut waiting: usize, mut returning: usize, entries: usize) -> (Vec<usiz
         let taken = std::mem::take(&mut waiting);
         pace.proposed(taken, taken < pace.company());
         waiting = std::mem::take(&mut returning);
-        pace.committed(taken, 0, waiting);
+        pace.committed(taken, FLIGHT, 0, waiting);
         returning = taken;
         sizes.push(taken);
     }
@@ -83,7 +85,7 @@ fn commands_that_come_by_themselves_rarely_wait() {
 fn company_behind(commands: usize, under_way: usize, waiting: usize) -> usize {
     let mut pace = BatchWindow::default();
     pace.proposed(commands, false);
-    pace.committed(commands, under_way, waiting);
+    pace.committed(commands, FLIGHT, under_way, waiting);
     pace.company()
 }
 
@@ -110,8 +112,8 @@ fn a_burst_that_nobody_follows_has_one_wait() {
 fn an_entry_waits_longer_for_many_clients_of_a_slow_machine() {
     let hold_ms = |clients, flight_us| {
         let mut pace = BatchWindow::default();
-        pace.note_flight(Duration::from_micros(flight_us));
-        pace.pass(clients, false, 0);
+        pace.proposed(clients, false);
+        pace.committed(clients, Duration::from_micros(flight_us), 0, 0);
         let behind = pace.hold();
         pace.proposed(clients, false);
         assert_eq!(pace.hold(), behind, "those who missed the entry wait as long");
