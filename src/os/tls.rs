@@ -7,6 +7,7 @@
 //! | `sides` | the two as rustls asks for them, always as of now |
 //! | `net` | the network between nodes, encrypted |
 //! | `socket` | what lies below a connection |
+//! | `user` | the files of a client |
 //!
 //! No session is resumed: a resumed connection is one whose certificate nobody looks at again.
 
@@ -15,12 +16,14 @@ mod net;
 mod sides;
 mod socket;
 mod trust;
+mod user;
 
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use rustls::NamedGroup;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
 use tokio::sync::watch;
@@ -33,6 +36,7 @@ pub use self::sides::no_tls;
 pub use self::socket::Socket;
 pub use self::trust::NODE_URN;
 use self::trust::Use;
+pub use self::user::{read_ca, read_identity};
 use crate::env::Clock;
 use crate::metrics::Metrics;
 use crate::os::OsClock;
@@ -134,7 +138,10 @@ impl Tls {
 
 /// What encrypts and signs.
 fn provider() -> Arc<CryptoProvider> {
-    Arc::new(crate::client::crypto())
+    let mut provider = crate::client::crypto();
+    // rustls takes P-384 whenever a client knows it, though that began with X25519: a round trip more, and slow arithmetic.
+    provider.kx_groups.retain(|group| group.name() != NamedGroup::secp384r1);
+    Arc::new(provider)
 }
 
 #[cfg(test)]

@@ -238,7 +238,11 @@ async fn whoever_cannot_speak_with_a_node_is_told_what_to_set() {
         (&wrong, &[], "is it https://?"),
         (&secure, &["--ca", &ca_key], "ca.key holds no certificate"),
         (&secure, &["--ca", &ca, "--cert", &cert, "--key", &ca], "ca.crt holds no private key"),
-        (&secure, &["--ca", &ca, "--cert", &cert, "--key", &ca_key], "not that of the certificate"),
+        (
+            &secure,
+            &["--ca", &ca, "--cert", &cert, "--key", &ca_key],
+            "ca.key is not the key of a certificate",
+        ),
         (&secure, &["--ca", &ca, "--cert", &cert, "--key", &key], "was revoked"),
     ] {
         // On a busy machine the time may be over before the node has said anything.
@@ -249,4 +253,46 @@ async fn whoever_cannot_speak_with_a_node_is_told_what_to_set() {
         })
         .await;
     }
+}
+
+#[tokio::test]
+async fn with_tls_and_users_a_node_joins_and_a_backup_is_taken_by_files_as_people_have_them() {
+    let certificates = Certificates::of(&["node1", "node2"]).await;
+    certificates.make(&["user", "ada"]).await;
+    let start = async |name: &str, port: u16, how: &str| {
+        let (tls, https) = (certificates.flag(name), format!("--https-addr=localhost:{port}"));
+        Node::start(name, &[CALM, &[&tls, &https, "--cluster-secret=open sesame", how]].concat())
+            .await
+    };
+    let port = free_port();
+    let (url, _first) =
+        (format!("https://localhost:{port}"), start("node1", port, "--bootstrap").await);
+    let (name, roles) = ("ada".to_owned(), Some(vec!["admin".to_owned()]));
+    let first = Change::SetUser { name, roles, password: Some("open sesame".to_owned()) };
+    certificates.client(port).change_access(&first).await.expect("the first user");
+    let _second = start("node2", free_port(), &format!("--seeds={url}")).await;
+
+    // As an editor of Windows saves them, and the CA before the certificate.
+    let saved = |flag: &str, names: &[&str]| {
+        let read = |name: &&str| std::fs::read_to_string(certificates.path(name)).expect("a file");
+        let text: String = names.iter().map(read).collect();
+        let path = certificates.path(flag);
+        std::fs::write(&path, format!("\u{feff}{}", text.replace('\n', "\r\n"))).expect("room");
+        format!("--{flag}={}", path.display())
+    };
+    let (ca, key) = (saved("ca", &["ca.crt"]), saved("key", &["ada/tls.key"]));
+    let cert = saved("cert", &["ca.crt", "ada/tls.crt"]);
+    let says = async |words: &[&str]| {
+        let done = run(conuresh_at(&url, &[&[&*ca, &cert, &key], words].concat())).await;
+        assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
+        String::from_utf8_lossy(&done.stdout).into_owned()
+    };
+    assert_eq!(says(&["whoami"]).await, "ada: admin\n");
+    until("two voters", async || {
+        (says(&["members"]).await.matches(" voter").count() == 2).then_some(())
+    })
+    .await;
+    let backup = certificates.path("backup");
+    says(&["backup", &backup.display().to_string()]).await;
+    assert!(backup.metadata().is_ok_and(|file| file.len() > 0));
 }

@@ -170,6 +170,19 @@ fn a_node_that_is_cut_off_serves_no_old_value_and_comes_back() {
 }
 
 #[test]
+fn it_works_with_tls_and_users() {
+    let place = Place::empty();
+    let commands = "user add ada --admin\nput a 1\nkill 1\nput a 2\nstart 1\npartition 2\nput a 3\n\
+                    heal\nget a\nwhoami\nnodes\n";
+    let output = place.feed(&["--tls"], commands);
+    assert!(output.status.success(), "{output:?}");
+    let (_, nodes) =
+        text(&output.stdout).split_once("\n3\nada: admin\n").expect("what ada has put");
+    assert!(nodes.contains("leader") && nodes.matches("https://").count() == 3, "{nodes}");
+    place.assert_empty();
+}
+
+#[test]
 fn without_a_shell_it_serves_until_ctrl_c_and_leaves_nothing() {
     let place = Place::empty();
     let mut demo = Running(place.demo(&["--no-shell"]).spawn().expect("the binary runs"));

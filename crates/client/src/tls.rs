@@ -51,6 +51,8 @@ pub fn crypto() -> rustls::crypto::CryptoProvider {
     // First, as in browsers and Go: the key exchange is no stronger, and it takes ten rounds where AES-256 takes fourteen.
     let first = rustls::CipherSuite::TLS13_AES_128_GCM_SHA256;
     provider.cipher_suites.sort_by_key(|suite| suite.suite() != first);
+    // A handshake begins with the first, and the provider has P-384 there, which nodes do not take.
+    provider.kx_groups.sort_by_key(|group| group.name() != rustls::NamedGroup::X25519);
     provider
 }
 

@@ -130,6 +130,13 @@ pub fn run(args: &Args) -> ExitCode {
     }
 }
 
+/// Makes a CA in a directory, and below it one for each of these nodes of this machine.
+pub fn make_all(dir: &Path, nodes: &[&str]) -> Result<(), CertError> {
+    let target = Target { dir: dir.to_owned(), force: false };
+    make_authority(&target, false)?;
+    nodes.iter().try_for_each(|name| make(&target, name, Whose::Node, &[]).map(drop))
+}
+
 fn make_authority(target: &Target, add: bool) -> Result<String, CertError> {
     let (dir, crt, key) = (&target.dir, target.dir.join("ca.crt"), target.dir.join("ca.key"));
     if key.exists() && !target.force && !add {

@@ -22,7 +22,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use conuredb::client::{Client, ClientOptions};
+use conuredb::client::ClientOptions;
 use conuredb::shell::{self, Shell, Vocabulary};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
@@ -51,6 +51,10 @@ pub struct Args {
     /// Keep the data when the demo ends, and close the nodes in order
     #[arg(long)]
     keep: bool,
+
+    /// Make certificates, and have the nodes speak TLS with clients and with each other
+    #[arg(long)]
+    tls: bool,
 
     /// Open no shell; run until Ctrl-C or SIGTERM
     #[arg(long)]
@@ -81,6 +85,7 @@ fn demo(args: &Args) -> Result<ExitCode, String> {
         journal::open(&path_of_log, &args.log_level).map_err(failed("cannot open the log"))?;
     let cluster =
         Cluster::new(args.nodes.into(), home.path(), log).map_err(failed("no free port"))?;
+    let cluster = if args.tls { cluster.with_tls(&home.path().join("certs"))? } else { cluster };
     let cluster = Arc::new(cluster);
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
@@ -131,7 +136,8 @@ fn tell_of(cluster: &Cluster, log: &str) -> String {
         text.push_str(&format!("{name}  {url}  {}\n", cluster.data_dir(number).display()));
     }
     text.push_str(&format!("log    {log}\n"));
-    text.push_str(&format!("try    curl {}/status", cluster.url(0)));
+    let ca = cluster.ca().map(|ca| format!("--cacert {} ", ca.display())).unwrap_or_default();
+    text.push_str(&format!("try    curl {ca}{}/status", cluster.url(0)));
     text
 }
 
@@ -141,7 +147,7 @@ fn open_shell(runtime: &Runtime, cluster: &Arc<Cluster>) -> Result<ExitCode, Str
         timeout: TIMEOUT,
         ..ClientOptions::new(rand::random())
     };
-    let client = Client::new(cluster.urls(), options).map_err(|error| error.to_string())?;
+    let client = cluster.client(options)?;
     let commands = Commands::new(cluster.clone(), client.clone());
     let vocabulary = Vocabulary { extra: Some(Arc::new(commands)) };
     let shell = Shell { runtime, client, output: None, vocabulary, random: rand::random };

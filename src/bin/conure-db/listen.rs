@@ -22,8 +22,12 @@ pub struct Listeners {
 
 impl Listeners {
     /// One for the whole API.
-    pub fn only(listener: TcpListener) -> Listeners {
-        Listeners { all: vec![Socket { listener, tls: None }], bare_addr: None, etcd: None }
+    pub fn only(listener: TcpListener, tls: Option<&Arc<Tls>>) -> Listeners {
+        Listeners {
+            all: vec![Socket { listener, tls: tls.map(for_clients) }],
+            bare_addr: None,
+            etcd: None,
+        }
     }
 }
 

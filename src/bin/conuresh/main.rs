@@ -13,6 +13,7 @@ use std::time::Duration;
 use clap::{Parser, Subcommand};
 use conuredb::client::{Client, ClientOptions, Credentials, Tls};
 use conuredb::os::pages::{Completions, Man};
+use conuredb::os::tls::{TlsError, read_ca, read_identity};
 use conuredb::shell::{self, Output, Shell, Vocabulary, exit::Failure, tokens};
 use conuredb::text;
 use mimalloc::MiMalloc;
@@ -102,27 +103,11 @@ fn after_help() -> String {
 }
 
 /// The certificates that the flags name. An empty variable is none.
-fn tls(cli: &Cli) -> Result<Tls, Failure> {
-    let read = |path: &Option<PathBuf>, what: &str| {
-        let Some(path) = path.as_ref().filter(|path| !path.as_os_str().is_empty()) else {
-            return Ok(None);
-        };
-        let read = std::fs::read(path);
-        let text =
-            read.map_err(|source| Failure::File { doing: "read", path: path.clone(), source })?;
-        let end = format!("{what}-----");
-        match text.windows(end.len()).any(|window| window == end.as_bytes()) {
-            true => Ok(Some(text)),
-            false => {
-                let what = what.to_lowercase();
-                Err(Failure::Extra(format!("{} holds no {what} in PEM", path.display())))
-            }
-        }
-    };
-    let ca = read(&cli.ca, "CERTIFICATE")?;
-    let (certificate, key) = (read(&cli.cert, "CERTIFICATE")?, read(&cli.key, "PRIVATE KEY")?);
-    let identity = certificate.zip(key).map(|(certificate, key)| [certificate, key].join(&b'\n'));
-    Ok(Tls { ca, identity })
+fn tls(cli: &Cli) -> Result<Tls, TlsError> {
+    let [ca, certificate, key] = [&cli.ca, &cli.cert, &cli.key]
+        .map(|path| path.as_deref().filter(|path| !path.as_os_str().is_empty()));
+    let identity = certificate.zip(key).map(|(certificate, key)| read_identity(certificate, key));
+    Ok(Tls { ca: ca.map(read_ca).transpose()?, identity: identity.transpose()? })
 }
 
 /// By which token to sign in, if by one. Whoever names a certificate is not taken for whoever `login` has kept.
@@ -159,7 +144,7 @@ fn main() -> ExitCode {
     options.patience = PATIENCE;
     options.tls = match tls(&cli) {
         Ok(tls) => tls,
-        Err(failure) => return shell::fail(failure),
+        Err(error) => return shell::fail(Failure::Extra(error.to_string())),
     };
     // An empty CONURE_SERVER, or a comma at the end, is no server.
     let servers: Vec<String> =

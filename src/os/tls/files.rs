@@ -85,20 +85,8 @@ impl Files {
             crls.collect::<Result<Vec<_>, _>>().map_err(|why| bad(REVOKED, damaged(&why)))?;
         let trust = Trust::in_signers(&trusted).map_err(|why| bad(CA, why.to_string()))?;
         let trust = trust.without(&crls).map_err(|why| bad(REVOKED, why.to_string()))?;
-        let key = private_key(key).map_err(|problem| bad(KEY, problem))?;
-        let key = provider().key_provider.load_private_key(key);
-        let key = key.map_err(|why| bad(KEY, format!("holds a key that cannot be used: {why}")))?;
-        let chain = certificates(chain).map_err(|problem| bad(CERTIFICATE, problem))?;
-        let is_its = |certificate: &CertificateDer<'static>| {
-            CertifiedKey::new(vec![certificate.clone()], key.clone()).keys_match().is_ok()
-        };
-        let Some(first) = chain.iter().position(is_its) else {
-            return Err(bad(KEY, format!("is not the key of a certificate in {CERTIFICATE}")));
-        };
-        let chain = ordered(chain, first);
-        let expires_at = parse_x509_certificate(&chain[0])
-            .map_or(0, |(_, it)| it.validity().not_after.timestamp().cast_unsigned());
-        let own = Arc::new(CertifiedKey::new(chain, key));
+        let (_, own) = paired((&dir.join(CERTIFICATE), chain), (&dir.join(KEY), key))?;
+        let (expires_at, own) = (end_of(&own), Arc::new(own));
         Ok(Files { dir: dir.to_owned(), texts, own, trust, expires_at })
     }
 
@@ -125,14 +113,48 @@ impl Files {
     }
 }
 
-/// The text of a file, its lines without what stands around them.
+/// A file and its text.
+type Read<'a> = (&'a Path, &'a str);
+
+/// A key, and the same with its certificates as TLS sends them.
+pub(super) fn paired(
+    (chain_path, chain): Read<'_>,
+    (key_path, key): Read<'_>,
+) -> Result<(PrivateKeyDer<'static>, CertifiedKey), TlsError> {
+    let bad = |path: &Path, problem: String| TlsError::Bad { path: path.to_owned(), problem };
+    let secret = private_key(key).map_err(|problem| bad(key_path, problem))?;
+    let key = provider().key_provider.load_private_key(secret.clone_key());
+    let key =
+        key.map_err(|why| bad(key_path, format!("holds a key that cannot be used: {why}")))?;
+    let chain = certificates(chain).map_err(|problem| bad(chain_path, problem))?;
+    let is_its = |certificate: &CertificateDer<'static>| {
+        CertifiedKey::new(vec![certificate.clone()], key.clone()).keys_match().is_ok()
+    };
+    let Some(first) = chain.iter().position(is_its) else {
+        let name = chain_path.file_name().unwrap_or_default().display();
+        return Err(bad(key_path, format!("is not the key of a certificate in {name}")));
+    };
+    Ok((secret, CertifiedKey::new(ordered(chain, first), key)))
+}
+
+/// When a certificate ends, in seconds since 1970.
+pub(super) fn end_of(own: &CertifiedKey) -> u64 {
+    parse_x509_certificate(&own.cert[0])
+        .map_or(0, |(_, it)| it.validity().not_after.timestamp().cast_unsigned())
+}
+
 fn read(dir: &Path, name: &str) -> Result<String, TlsError> {
     let path = dir.join(name);
-    let bytes = match std::fs::read(&path) {
-        Ok(bytes) => bytes,
-        Err(source) => return Err(TlsError::Unreadable { path, source }),
-    };
-    let text = text::decode_saved(&bytes).map_err(|source| TlsError::NotText { path, source })?;
+    match std::fs::read(&path) {
+        Ok(bytes) => text_of(&bytes, &path),
+        Err(source) => Err(TlsError::Unreadable { path, source }),
+    }
+}
+
+/// The text of a file, its lines without what stands around them.
+pub(super) fn text_of(bytes: &[u8], path: &Path) -> Result<String, TlsError> {
+    let text = text::decode_saved(bytes);
+    let text = text.map_err(|source| TlsError::NotText { path: path.to_owned(), source })?;
     Ok(text.lines().map(text::trimmed).collect::<Vec<_>>().join("\n"))
 }
 
@@ -155,7 +177,7 @@ fn damaged(why: &impl std::fmt::Display) -> String {
     format!("is damaged: {why}")
 }
 
-fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, String> {
+pub(super) fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, String> {
     let read = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>();
     match read.map_err(|why| damaged(&why))? {
         none if none.is_empty() => {

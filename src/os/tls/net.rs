@@ -45,6 +45,18 @@ impl TlsNetwork {
             is_mixed,
         }
     }
+
+    /// Listens on a socket that is bound already. To be called within a runtime.
+    pub fn listen_on(&self, socket: std::net::TcpListener) -> io::Result<Box<dyn Listener>> {
+        socket.set_nonblocking(true)?;
+        let (tls, acceptor, is_mixed) = (self.tls.clone(), self.acceptor.clone(), self.is_mixed);
+        Ok(Box::new(TlsListener {
+            socket: TcpListener::from_std(socket)?,
+            tls,
+            acceptor,
+            is_mixed,
+        }))
+    }
 }
 
 /// The host of `host:port`, as certificates name it.
@@ -74,7 +86,7 @@ impl Network for TlsNetwork {
         Box::pin(async move {
             let host = ServerName::try_from(host_of(&address)?).map_err(io::Error::other)?;
             let stream = net::connect(&address).await?;
-            match connector.connect(host, Socket(stream)).await {
+            match connector.connect(host, Socket::new(stream)).await {
                 Ok(stream) => Ok(Box::new(stream) as Box<dyn Stream>),
                 Err(_) if is_mixed => {
                     Ok(Box::new(net::connect(&address).await?) as Box<dyn Stream>)
@@ -141,7 +153,7 @@ async fn open(
         }
         (false, _) => {}
     }
-    let stream = acceptor.accept(Socket(stream)).await.map_err(plainly)?;
+    let stream = acceptor.accept(Socket::new(stream)).await.map_err(plainly)?;
     let shown = stream.get_ref().1.peer_certificates().unwrap_or_default();
     let chain = shown.iter().map(|it| it.clone().into_owned()).collect();
     let certificate = Box::new(Shown { chain, tls });

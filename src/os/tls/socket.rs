@@ -4,11 +4,30 @@ use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
 
-/// Writes a record by `send`. rustls hands over a list of records, which takes `writev`, and that costs the kernel 0.35 us
-/// more. In most lists there is one.
-pub struct Socket<S>(pub S);
+/// What is read at a time: an entry of the log takes one call of the system or a few.
+const READ_BYTES: usize = 64 << 10;
+
+/// Spares calls of the system that rustls would make.
+///
+/// * It reads 4 KiB at a time, so this reads ahead.
+/// * It hands over a list of records, which takes `writev`, and that costs the kernel 0.35 us more than `send`. In most lists
+///   there is one.
+pub struct Socket<S>(BufReader<S>);
+
+impl<S: AsyncRead> Socket<S> {
+    /// One for long messages.
+    pub fn new(stream: S) -> Socket<S> {
+        Socket(BufReader::with_capacity(READ_BYTES, stream))
+    }
+
+    /// One for short messages, which reads nothing ahead.
+    pub fn unbuffered(stream: S) -> Socket<S> {
+        // A read that is longer than the buffer goes past it.
+        Socket(BufReader::with_capacity(1, stream))
+    }
+}
 
 impl<S: AsyncRead + Unpin> AsyncRead for Socket<S> {
     fn poll_read(
@@ -20,7 +39,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Socket<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Socket<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Socket<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -10,9 +10,11 @@ use rcgen::{
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, RevokedCertParams, SanType,
     SerialNumber,
 };
+use rustls::CipherSuite;
 use rustls::pki_types::pem::PemObject;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio_rustls::{TlsAcceptor, TlsConnector};
 use x509_parser::parse_x509_certificate;
 
 use super::*;
@@ -278,4 +280,29 @@ async fn a_caller_without_tls_is_told_from_one_and_taken_only_while_a_cluster_ch
             }
         }
     }
+}
+
+#[tokio::test]
+async fn nodes_agree_on_the_fast_algorithms_and_a_long_message_arrives_whole() {
+    let root = ca("root", None);
+    let (certificate, key) = root.sign(&NODE);
+    let home = directory(&root.pem, &certificate, &key);
+    let tls = open(home.path()).expect("a node");
+    let (here, there) = tokio::io::duplex(1 << 20);
+    let host = "127.0.0.1".try_into().expect("an address");
+    let call = TlsConnector::from(Arc::new(tls.caller())).connect(host, Socket::unbuffered(here));
+    let answer = TlsAcceptor::from(Arc::new(tls.answerer())).accept(Socket::new(there));
+    let (mut caller, mut answerer) = tokio::try_join!(call, answer).expect("a handshake");
+    let agreed = caller.get_ref().1;
+    let group = agreed.negotiated_key_exchange_group().map(|group| group.name());
+    assert_eq!(group, Some(NamedGroup::X25519));
+    let suite = agreed.negotiated_cipher_suite().map(|suite| suite.suite());
+    assert_eq!(suite, Some(CipherSuite::TLS13_AES_128_GCM_SHA256));
+
+    let said: Vec<u8> = (0..300_000_u32).map(|number| (number % 251) as u8).collect();
+    caller.write_all(&said).await.expect("room");
+    caller.shutdown().await.expect("an end");
+    let mut heard = Vec::new();
+    answerer.read_to_end(&mut heard).await.expect("all of it");
+    assert!(heard == said);
 }

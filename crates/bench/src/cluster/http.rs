@@ -72,7 +72,7 @@ impl HttpClient {
         stream.set_nodelay(true).map_err(failed)?;
         let stream: Box<dyn Stream> = match guarded::connector() {
             Some((connector, host)) if address.starts_with("https://") => {
-                Box::new(connector.connect(host, Socket(stream)).await.map_err(failed)?)
+                Box::new(connector.connect(host, Socket::unbuffered(stream)).await.map_err(failed)?)
             }
             _ => Box::new(stream),
         };

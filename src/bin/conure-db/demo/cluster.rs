@@ -9,16 +9,21 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use actix::System;
-use conuredb::client::{Client, ClientOptions};
+use conuredb::client::{Client, ClientOptions, Credentials};
 use conuredb::config::{Config, HostPort, Secret};
+use conuredb::env::Clock;
 use conuredb::logs::LogSwitch;
+use conuredb::os::OsClock;
+use conuredb::os::tls::read_ca;
+use conuredb::proof;
 use conuredb::storage::disk::FileDisk;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 
 use super::journal;
 use super::links::Links;
-use crate::listen::Listeners;
+use crate::cert;
+use crate::listen::{Listeners, open_tls};
 use crate::serve::{NodeSetup, Serving};
 
 /// How long the cluster may take to form, and a dead node to let go of its directory.
@@ -50,6 +55,9 @@ pub struct Cluster {
     nodes: Vec<Member>,
     pub links: Links,
     log: LogSwitch,
+    secret: String,
+    /// The file of the CA, if the nodes have certificates.
+    ca: Option<PathBuf>,
 }
 
 /// What outlives a node: its settings, which have its ports and its directory.
@@ -103,7 +111,34 @@ impl Cluster {
         }
         let addresses = nodes.iter().map(|node| node.config.raft_addr.to_string());
         let links = Links::new(addresses.collect::<Vec<_>>().into_iter());
-        Ok(Cluster { nodes, links, log })
+        Ok(Cluster { nodes, links, log, secret, ca: None })
+    }
+
+    /// The same with certificates that are made in `dir`: the nodes speak TLS alone.
+    pub fn with_tls(mut self, dir: &Path) -> Result<Cluster, String> {
+        let names: Vec<&str> = (0..self.count()).map(|number| self.name(number)).collect();
+        cert::make_all(dir, &names).map_err(|error| error.to_string())?;
+        for Member { config, .. } in &mut self.nodes {
+            config.tls_dir = Some(dir.join(&config.node_id));
+            config.https_addr = Some(config.http_addr.clone());
+            config.seeds.iter_mut().for_each(|seed| seed.is_https = true);
+        }
+        Ok(Cluster { ca: Some(dir.join("ca.crt")), ..self })
+    }
+
+    pub fn ca(&self) -> Option<&Path> {
+        self.ca.as_deref()
+    }
+
+    /// A client of all nodes.
+    pub fn client(&self, mut options: ClientOptions) -> Result<Client, String> {
+        options.tls.ca = self.ca().map(read_ca).transpose().map_err(|error| error.to_string())?;
+        Client::new(self.urls(), options).map_err(|error| error.to_string())
+    }
+
+    /// What opens the status of a node for some minutes, whichever users there are.
+    pub fn credentials(&self) -> Credentials {
+        Credentials::Header(proof::header(self.secret.as_bytes(), OsClock.unix_ms()))
     }
 
     pub fn count(&self) -> usize {
@@ -152,12 +187,13 @@ impl Cluster {
         };
         let (ends, orders) = mpsc::unbounded_channel();
         let (name, fatal) = (node.config.node_id.clone(), ends.clone());
+        let tls = open_tls(&node.config, false)?;
         let place = NodeSetup {
             disk: Arc::new(disk),
-            http: Listeners::only(http),
+            http: Listeners::only(http, tls.as_ref()),
             log: self.log.clone(),
-            network: self.links.of(number, raft),
-            tls: None,
+            network: self.links.of(number, raft, tls.as_ref()),
+            tls,
             eventual: None,
             beside: None,
             on_fatal: Arc::new(move |reason| {
@@ -212,8 +248,7 @@ impl Cluster {
     /// Waits until every node knows that all vote, and who leads. From then on any majority can go on: a node that
     /// has not heard of the last change of voters yet could need one that is killed next.
     pub async fn formed(&self) -> Result<(), String> {
-        let client = Client::new(self.urls(), ClientOptions::new(rand::random()));
-        let client = client.map_err(|error| error.to_string())?;
+        let client = self.client(ClientOptions::new(rand::random()))?;
         let deadline = Instant::now() + PATIENCE;
         for number in 0..self.count() {
             while !self.knows_all(&client, number).await {

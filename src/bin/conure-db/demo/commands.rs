@@ -72,12 +72,13 @@ impl Commands {
     }
 
     async fn nodes(&self) -> Done {
+        let client = self.client.clone().signed_in(&self.cluster.credentials());
         let (mut rows, mut nodes) = (Vec::new(), Vec::new());
         for number in 0..self.cluster.count() {
             let (name, url) = (self.cluster.name(number), self.cluster.url(number));
             let runs = self.cluster.runs(number).await;
             let status = match runs {
-                true => self.client.status_of(&url, LOOK_LIMIT).await.ok(),
+                true => client.status_of(&url, LOOK_LIMIT).await.ok(),
                 false => None,
             };
             let role = status.map_or_else(|| "-".to_owned(), |status| status.role);

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use conuredb::actors::peer::net::{Listener, Network, Stream};
 use conuredb::os::net::{TcpNetwork, listen_on};
+use conuredb::os::tls::{Tls, TlsNetwork};
 use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
@@ -55,8 +56,14 @@ impl Links {
     }
 
     /// The network as node `number` sees it, with the socket that is bound for it already, if there is one.
-    pub fn of(&self, number: usize, socket: Option<TcpListener>) -> Arc<dyn Network> {
-        Arc::new(LinksOf { links: self.clone(), number, socket: Mutex::new(socket) })
+    pub fn of(
+        &self,
+        number: usize,
+        socket: Option<TcpListener>,
+        tls: Option<&Arc<Tls>>,
+    ) -> Arc<dyn Network> {
+        let tls = tls.map(|tls| Arc::new(TlsNetwork::new(tls, false)));
+        Arc::new(LinksOf { links: self.clone(), number, socket: Mutex::new(socket), tls })
     }
 }
 
@@ -64,26 +71,32 @@ struct LinksOf {
     links: Links,
     number: usize,
     socket: Mutex<Option<TcpListener>>,
+    tls: Option<Arc<TlsNetwork>>,
+}
+
+impl LinksOf {
+    fn below(&self) -> &dyn Network {
+        self.tls.as_deref().map_or(&TcpNetwork, |tls| tls)
+    }
 }
 
 impl Network for LinksOf {
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
-        let Some(&other) = self.links.nodes.get(address) else {
-            return TcpNetwork.connect(address);
-        };
+        let connecting = self.below().connect(address);
+        let Some(&other) = self.links.nodes.get(address) else { return connecting };
         let gate = Gate { pair: pair(self.number, other), cuts: self.links.cuts.subscribe() };
-        let address = address.to_owned();
         Box::pin(async move {
             gate.clone().passed().await;
-            Ok(gated(TcpNetwork.connect(&address).await?, gate))
+            Ok(gated(connecting.await?, gate))
         })
     }
 
     fn listen(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Listener>>> {
         let socket = self.socket.lock().unwrap_or_else(PoisonError::into_inner).take();
-        match socket {
-            Some(socket) => Box::pin(async move { listen_on(socket) }),
-            None => TcpNetwork.listen(address),
+        match (socket, self.tls.clone()) {
+            (Some(socket), Some(tls)) => Box::pin(async move { tls.listen_on(socket) }),
+            (Some(socket), None) => Box::pin(async move { listen_on(socket) }),
+            (None, _) => self.below().listen(address),
         }
     }
 }
@@ -120,7 +133,7 @@ async fn carry(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin
     let mut held = vec![0; HELD_BYTES];
     while let Ok(len_bytes @ 1..) = from.read(&mut held).await {
         gate.passed().await;
-        if to.write_all(&held[..len_bytes]).await.is_err() {
+        if to.write_all(&held[..len_bytes]).await.is_err() || to.flush().await.is_err() {
             return;
         }
     }
