@@ -21,6 +21,10 @@
 //! wrong byte, 2 when wrongly used or when something is not installed or not built in.
 #![allow(clippy::disallowed_methods)] // a binary is the outermost layer
 
+// A closed pipe must not end this program before it has stopped its nodes.
+#[macro_use(eprintln, println)]
+extern crate anstream;
+
 mod beside;
 mod bulk;
 mod cli;

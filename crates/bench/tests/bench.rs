@@ -142,6 +142,32 @@ fn a_cluster_is_started_measured_verified_and_removed() {
 }
 
 #[test]
+fn guarded_clusters_take_turns_with_a_plain_one() {
+    for peer in ["tls", "users", "guessed"] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut command = Command::new(env!("CARGO_BIN_EXE_conure-bench"));
+        command.args([
+            "cluster",
+            "--nodes=1",
+            "--rounds=3",
+            "--ops=200",
+            "--keys=100",
+            "--clients=4",
+        ]);
+        let output = command.args(["--vs", peer, "--json", "--dir"]).arg(dir.path()).output();
+        let output = output.expect("the program was built");
+        assert!(output.status.success(), "{peer}: {}", text(&output.stderr));
+        let rounds = text(&output.stderr).lines().filter_map(|line| line.strip_prefix("round "));
+        let order: Vec<&str> = rounds.filter_map(|line| line.split_whitespace().nth(1)).collect();
+        assert_eq!(order, ["conure", peer, peer, "conure", "conure", peer]);
+        let last = text(&output.stdout).lines().last().expect("a last line");
+        let report: Value = serde_json::from_str(last).expect("an object");
+        assert!(report["ratios"]["throughput"].as_f64().is_some_and(|ratio| ratio > 0.0), "{last}");
+        assert_eq!(processes_in(dir.path()), 0, "{peer}: nodes are left behind");
+    }
+}
+
+#[test]
 fn works_run_beside_the_clients_and_are_checked() {
     let dir = tempfile::tempdir().unwrap();
     let mut command = Command::new(env!("CARGO_BIN_EXE_conure-bench"));

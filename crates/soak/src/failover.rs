@@ -49,11 +49,8 @@ enum Way {
 }
 
 impl Way {
-    const ALL: [(Way, &'static str, u64); 3] = [
-        (Way::Kill, "kills", 1_500),
-        (Way::Terminate, "terminations", 300),
-        (Way::Transfer, "transfers", 300),
-    ];
+    const ALL: [(Way, &'static str); 3] =
+        [(Way::Kill, "kills"), (Way::Terminate, "terminations"), (Way::Transfer, "transfers")];
 }
 
 /// Whether every client had its answers, where the leader was not killed.
@@ -64,7 +61,7 @@ pub async fn run(common: &CommonArgs, args: &FailoverArgs) -> Result<bool, Failu
     ask_for_values(&fleet, args.resident_mib, Method::PUT).await?;
     let mut all = serde_json::Map::new();
     let mut errors = 0;
-    for (way, name, goal_ms) in Way::ALL {
+    for (way, name) in Way::ALL {
         let mut times = Vec::new();
         let mut failed = 0;
         for _ in 0..args.kills {
@@ -77,7 +74,7 @@ pub async fn run(common: &CommonArgs, args: &FailoverArgs) -> Result<bool, Failu
         }
         let figures = sum_up(times, failed);
         println!(
-            "{:>3} {name:<12}  writes waited {:6.0} ms (median), {:6.0} ms (longest); goal {goal_ms} ms; {} client errors",
+            "{:>3} {name:<12}  writes waited {:6.0} ms (median), {:6.0} ms (longest); {} client errors",
             figures.count, figures.median_ms, figures.max_ms, figures.errors
         );
         if !matches!(way, Way::Kill) {

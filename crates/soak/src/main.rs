@@ -20,6 +20,10 @@
 //! wrongly used.
 #![allow(clippy::disallowed_methods)] // a binary is the outermost layer
 
+// A closed pipe must not end this program before it has stopped its nodes.
+#[macro_use(eprintln, println)]
+extern crate anstream;
+
 mod calm;
 mod cli;
 mod disks;

@@ -41,13 +41,23 @@ fn a_cluster_of_real_processes_keeps_its_promises_through_faults() {
 
 #[test]
 fn failover_is_measured_in_all_three_ways() {
-    let output = soak(&["failover", "--kills=1", "--resident-mib=2", "--lease", "--json"]);
-    let figures = last_line(&output);
-    for way in ["kills", "terminations", "transfers"] {
-        let it = &figures["failover"][way];
-        assert_eq!(it["count"], 1, "{figures}");
-        assert!(it["median_ms"].as_f64().is_some_and(|ms| ms > 0.0), "{figures}");
+    for flags in [&[][..], &["--resident-mib=2", "--lease"]] {
+        let figures = last_line(&soak(&[&["failover", "--kills=1", "--json"], flags].concat()));
+        for way in ["kills", "terminations", "transfers"] {
+            let it = &figures["failover"][way];
+            assert_eq!(it["count"], 1, "{figures}");
+            assert!(it["median_ms"].as_f64().is_some_and(|ms| ms > 0.0), "{figures}");
+        }
     }
+}
+
+#[test]
+fn a_run_that_nobody_reads_ends_in_order() {
+    let (_, closed) = std::io::pipe().expect("a pipe");
+    let mut command = Command::new(env!("CARGO_BIN_EXE_conure-soak"));
+    let output = command.args(["calm", "--seconds=1", "--busy=1"]).stdout(closed).output();
+    let output = output.expect("the program was built");
+    assert!(matches!(output.status.code(), Some(0 | 1)), "{}", text(&output.stderr));
 }
 
 #[test]

@@ -93,6 +93,7 @@ impl ClusterArgs {
             Peer::Kvs => System::Kvs,
             Peer::Tls => System::Tls,
             Peer::Users => System::Users,
+            Peer::Guessed => System::Guessed,
         });
         std::iter::once(System::Conure).chain(peer).collect()
     }
@@ -176,6 +177,8 @@ pub enum Peer {
     Tls,
     /// ConureDB with users, who sign in by tokens
     Users,
+    /// The same, while 100 other clients guess passwords
+    Guessed,
 }
 
 /// What is measured.
@@ -186,6 +189,7 @@ pub enum System {
     Kvs,
     Tls,
     Users,
+    Guessed,
 }
 
 impl System {
@@ -196,6 +200,7 @@ impl System {
             System::Kvs => "kvs",
             System::Tls => "tls",
             System::Users => "users",
+            System::Guessed => "guessed",
         }
     }
 }

@@ -33,7 +33,7 @@ impl Running {
             }
             System::Conure => conure::start(count, dir, args.via, &[]).await?,
             System::Tls => conure::start(count, dir, Via::Https, &[]).await?,
-            System::Users => {
+            System::Users | System::Guessed => {
                 guarded::sign_in(conure::start(count, dir, Via::Http, &[]).await?).await?
             }
             System::Kvs => kvs::start(count, dir).await?,
@@ -46,7 +46,7 @@ impl Running {
     pub async fn settle(&self) -> Result<(), ClusterError> {
         match self.system {
             System::Kvs => kvs::wait_until_equal(&self.nodes.addresses).await,
-            System::Conure | System::Etcd | System::Tls | System::Users => Ok(()),
+            System::Conure | System::Etcd | System::Tls | System::Users | System::Guessed => Ok(()),
         }
     }
 

@@ -78,8 +78,13 @@ impl HttpClient {
         };
         let authorization =
             if token.is_empty() { String::new() } else { format!("Bearer {token}") };
+        Ok(HttpClient::over(stream, address, authorization))
+    }
+
+    /// One on a connection that there is.
+    pub fn over(stream: Box<dyn Stream>, address: &str, authorization: String) -> HttpClient {
         let (out, buffer) = (Vec::with_capacity(1024), BytesMut::with_capacity(8 * 1024));
-        Ok(HttpClient { address: address.to_owned(), stream, authorization, out, buffer })
+        HttpClient { address: address.to_owned(), stream, authorization, out, buffer }
     }
 
     pub async fn put(&mut self, key: &str, value: &[u8]) -> Result<(), ClientError> {
@@ -146,7 +151,7 @@ impl HttpClient {
         }
     }
 
-    fn refused(&self, answer: Answer) -> ClientError {
+    pub fn refused(&self, answer: Answer) -> ClientError {
         ClientError::Refused {
             address: self.address.clone(),
             status: answer.status,

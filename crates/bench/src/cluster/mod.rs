@@ -1,17 +1,18 @@
 //! Whole clusters under closed-loop clients: real processes with their files on a real disk.
 //!
 //! The nodes of each system run on this machine throughout; the rounds alternate between the systems, and
-//! which one is first moves on. All keys are known by their last value, so every read is compared with it, and after each
-//! round a sample is read at every node: one wrong byte ends the run.
+//! which one is first moves on. All keys are known by their last value, so every read is compared with it, and between
+//! rounds a sample is read at every node: one wrong byte ends the run.
 //!
 //! ```text
 //! args      the flags                      client   a system that runs, and its clients
 //! process   nodes as processes, /proc      conure · http   our nodes and a lean client for them
 //! keys      which keys, what is in them    guarded         with TLS, with users
+//!                                          guessers        clients with wrong passwords
 //!                                          etcd · grpc     etcd's, and a lean client for both systems
 //!                                          kvs             nodes of an eventually consistent store
 //! round     the closed loops               window          what of a round is measured
-//!                                          report          medians, ratios, table, JSON
+//! rival     a system from round to round   report          medians, ratios, table, JSON
 //! ```
 //!
 //! The clients share one thread of this process; their processor time is among the figures. What is left out: clients
@@ -24,26 +25,24 @@ pub mod error;
 pub mod etcd;
 pub mod grpc;
 pub mod guarded;
+mod guessers;
 pub mod http;
 pub mod keys;
 pub mod kvs;
 pub mod process;
 pub mod report;
+mod rival;
 pub mod round;
 pub mod window;
-
-use std::rc::Rc;
 
 use tempfile::TempDir;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::LocalSet;
 
-use self::args::{ClusterArgs, Op, Peer, RunArgs, System, Via};
-use self::client::Running;
+use self::args::{ClusterArgs, Peer, RunArgs, Via};
 use self::error::ClusterError;
-use self::keys::Keys;
 use self::report::Report;
-use crate::data::Rng;
+use self::rival::Rival;
 
 /// Runs the rounds and prints what they showed.
 pub fn run(args: &ClusterArgs) -> Result<(), ClusterError> {
@@ -92,32 +91,17 @@ async fn measure(args: &ClusterArgs) -> Result<(), ClusterError> {
     let systems = args.systems();
     // Declared before the nodes, so that it is removed after they are killed.
     let dir = directory(&args.run)?;
-    let mut all: Vec<(Running, Rc<Keys>)> = Vec::new();
+    let mut rivals = Vec::new();
     for &system in &systems {
-        eprintln!("starting {system}");
-        let running = Running::start(system, args, dir.path()).await?;
-        let is_new = args.target.is_empty() || system != System::Conure;
-        let keys = Rc::new(Keys::new(args.keys, args.value_bytes, args.run.seed, is_new));
-        if args.op.reads() {
-            eprintln!("{system}: loading {} keys", args.keys);
-            round::load(&running, &keys).await?;
-        }
-        all.push((running, keys));
+        rivals.push(Rival::start(system, args, dir.path()).await?);
     }
     let mut report = Report::default();
-    let mut rng = Rng::new(args.run.seed, 0);
     for number in 0..args.rounds {
-        let first = number as usize % all.len();
-        let (later, earlier) = all.split_at(first);
-        for (running, keys) in earlier.iter().chain(later) {
-            if args.op == Op::GetStale {
-                // A linearizable read at every node: nothing is behind what was loaded any more.
-                round::verify(running, keys, &mut rng).await?;
-            }
-            let figures = round::run(running, keys, args, number).await?;
-            report.record(number, args.rounds, running.system, figures);
-            round::verify(running, keys, &mut rng).await?;
+        for rival in &mut rivals {
+            let figures = rival.round(args, number).await?;
+            report.record(number, args.rounds, rival.running.system, figures);
         }
+        rivals.rotate_left(1);
     }
     println!("{}", report.table(&systems));
     if args.run.json {

@@ -95,7 +95,7 @@ impl Report {
                 Some(format!("{} {value} {}", metric.name, metric.unit))
             })
             .collect();
-        eprintln!("round {}/{rounds}: {system:<6} {}", round + 1, cells.join(", "));
+        eprintln!("round {}/{rounds}: {system:<7} {}", round + 1, cells.join(", "));
         self.rounds.push((system, figures));
     }
 

@@ -33,9 +33,11 @@ struct Shared {
     op: Op,
     batch: u16,
     window: Window,
+    /// The clients that have ended.
+    done: RefCell<Vec<Client>>,
 }
 
-/// Runs a round.
+/// Runs a round, with new connections.
 pub async fn run(
     running: &Running,
     keys: &Rc<Keys>,
@@ -43,6 +45,17 @@ pub async fn run(
     number: u32,
 ) -> Result<Figures, ClusterError> {
     let clients = running.clients(args.clients as usize, args.spread()).await?;
+    Ok(run_with(clients, running, keys, args, number).await?.0)
+}
+
+/// Runs a round with these clients, and gives them back.
+pub async fn run_with(
+    clients: Vec<Client>,
+    running: &Running,
+    keys: &Rc<Keys>,
+    args: &ClusterArgs,
+    number: u32,
+) -> Result<(Figures, Vec<Client>), ClusterError> {
     let window = match args.ops {
         Some(ops) => Window::of_operations(ops),
         None => Window::of_time(args.warmup, args.seconds),
@@ -53,6 +66,7 @@ pub async fn run(
         op: args.op,
         batch: args.batch,
         window: window?,
+        done: RefCell::default(),
     });
     let mut tasks = JoinSet::new();
     let count = clients.len();
@@ -74,12 +88,11 @@ pub async fn run(
         sleep(Duration::from_secs(rest)).await;
         *rss_bytes = mean_resident_bytes(processes)? as f64;
     }
-    Ok(figures)
+    Ok((figures, shared.done.take()))
 }
 
 async fn work(shared: Rc<Shared>, mut client: Client, mut draw: Draw) -> Result<(), ClusterError> {
-    loop {
-        let Some(begun) = shared.window.begin() else { return Ok(()) };
+    while let Some(begun) = shared.window.begin() {
         let number = draw.next();
         let writes = shared.op == Op::Put || shared.op == Op::Mixed && draw.coin();
         let (keys, system) = (&shared.keys, shared.system);
@@ -98,6 +111,8 @@ async fn work(shared: Rc<Shared>, mut client: Client, mut draw: Draw) -> Result<
         }
         shared.window.end(begun);
     }
+    shared.done.borrow_mut().push(client);
+    Ok(())
 }
 
 fn request_error(
