@@ -18,7 +18,7 @@ use super::body::Held;
 use super::call::Call;
 use super::endpoint::Endpoint;
 use super::error::{self, EtcdError, http_status};
-use super::stream::{conversation, wants_leader};
+use super::stream::{conversation, finds_leader, wants_leader};
 use super::unary::unary;
 use super::{
     Etcd, accounts, auth, changes, compact, defragment, gateway, hash, kv, lease, members, plain,
@@ -230,7 +230,8 @@ async fn enter(
     };
     let entered = gate::enter(credentials, endpoint.needs(), call.frontend()).await;
     entered.map_err(|refusal| error::of_gate(refusal, shown.as_deref()))?;
-    match wants_leader(headers) && !call.state().has_leader {
+    let misses_leader = wants_leader(headers) && !call.state().has_leader;
+    match misses_leader && !Box::pin(finds_leader(call)).await {
         true => Err(EtcdError::NoLeader.into()),
         false => Ok(()),
     }

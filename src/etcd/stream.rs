@@ -7,6 +7,7 @@ use std::marker::PhantomData;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::{Stream, StreamExt, stream};
@@ -14,6 +15,7 @@ use http::{HeaderMap, Request, Response};
 use hyper::body::Incoming;
 use prost::Message;
 use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codec::{BufferSettings, Codec};
@@ -43,6 +45,9 @@ const YIELD_BYTES: usize = 32 * 1024;
 
 /// Election timeouts without a leader after which streams end that want one.
 const MISSED_ELECTIONS: u32 = 3;
+
+/// How often a call that waits for a leader looks for one.
+const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 /// What the client says. When it ends, the client may still listen.
 pub type Said<Q> = Pin<Box<dyn Stream<Item = Result<Q, Status>> + Send>>;
@@ -117,11 +122,27 @@ pub fn wants_leader(headers: &HeaderMap) -> bool {
     headers.get("hasleader").is_some_and(|it| it == "true")
 }
 
+/// Waits until there is a leader, unless there has been none for long; says whether there is one.
+///
+/// Followers know at once that their leader is gone, while those of etcd believe in it until the election. A client that comes from
+/// the former leader would be refused in that moment, and `etcdctl watch` gives up then.
+pub async fn finds_leader(call: &Call) -> bool {
+    // The refusal has to come before the call's time is up.
+    let until = Instant::now() + call.left() / 2;
+    while !call.state().has_leader {
+        if *call.etcd.is_leaderless.borrow() || Instant::now() >= until {
+            return false;
+        }
+        sleep(LOOK_EVERY).await;
+    }
+    true
+}
+
 /// Notes when there has been no leader for long. One timer does for all streams.
 pub async fn miss_leader(etcd: &Etcd) {
     let mut missed = 0;
     loop {
-        tokio::time::sleep(etcd.options.election_timeout).await;
+        sleep(etcd.options.election_timeout).await;
         let has_leader = (etcd.frontend.gateway.state)().has_leader;
         missed = if has_leader { 0 } else { MISSED_ELECTIONS.min(missed + 1) };
         let is_leaderless = missed == MISSED_ELECTIONS;

@@ -143,3 +143,13 @@ async fn etcdctl_sees_a_healthy_cluster_as_etcd() {
         assert_eq!(document[field], value, "{path}");
     }
 }
+
+#[tokio::test]
+async fn a_command_runs_under_a_lock_as_etcd() {
+    let server = Server::start().await;
+    let ctl = Etcdctl { endpoint: server.address() };
+    let key = text(&ctl.run("lock l -- printenv ETCD_LOCK_KEY").await.stdout);
+    let lease = key.strip_prefix("l/").map(|lease| i64::from_str_radix(lease.trim(), 16));
+    assert!(matches!(lease, Some(Ok(1..))), "{key}");
+    ctl.says("get --prefix l/", "").await;
+}

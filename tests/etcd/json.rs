@@ -198,3 +198,35 @@ async fn what_is_not_served_says_so_as_json() {
     let got = gateway.http.get(format!("{}/v3/kv/range", gateway.url)).send().await;
     assert_eq!(got.expect("a reply").status(), 501);
 }
+
+#[tokio::test]
+async fn a_watch_comes_as_lines_as_etcd() {
+    let server = Server::start().await;
+    let http = conure_harness::http().build().expect("a client");
+    let watch = http.post(format!("http://{}/v3/watch", server.address()));
+    let watch = watch.body(r#"{"create_request":{"key":"bGluZXM="}}"#).send().await;
+    let mut watch = watch.expect("a watch");
+    let mut next = async || {
+        let mut line = Vec::new();
+        while !line.ends_with(b"\n") {
+            line.extend(watch.chunk().await.expect("more").expect("no end"));
+        }
+        serde_json::from_slice::<Value>(&line).expect("JSON")["result"].take()
+    };
+    assert_eq!(next().await["created"], true);
+    let put = json!({ "key": "bGluZXM=", "value": "dg==" });
+    Gateway::of(&server.address()).ask("/v3/kv/put", put).await;
+    assert_eq!(next().await["events"][0]["kv"]["value"], "dg==");
+}
+
+/// Programs choose by these numbers what they ask for.
+#[tokio::test]
+async fn the_version_is_told_and_the_call_is_in_the_access_log() {
+    let node = crate::node::started("node1", &["--log-level=conuredb::http::access=debug"]).await;
+    let gateway = Gateway::of(&node.etcd_addr().expect("it serves etcd's API"));
+    assert_eq!(gateway.ask("/v3/maintenance/status", json!({})).await["version"], "3.5.33");
+    let line = "route=/etcdserverpb.Maintenance/Status";
+    let logged =
+        conure_harness::until(line, conure_harness::PATIENCE, async || node.log_lines(line).pop());
+    logged.await.unwrap_or_else(|error| panic!("{error}: {}", node.log()));
+}

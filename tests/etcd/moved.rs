@@ -130,8 +130,10 @@ async fn a_database_of_etcd_is_taken_over_unless_an_etcd_runs_on_it() {
     let (status, said) = restore(&home, "etcd").await;
     assert!(status == 2 && said.contains("in use by an etcd"), "{said}");
     drop(database);
+    let (status, said) = run(&home, &["restore", "--data-dir=etcd", "--from-etcd=etcd"]).await;
+    assert!(status == 2 && said.contains("etcd is the data directory of an etcd"), "{said}");
     let (status, said) = restore(&home, "etcd").await;
-    assert!(status == 0 && said.contains("84 keys"), "{said}");
+    assert!(status == 0 && said.contains("84 keys") && said.contains("no checksum"), "{said}");
 }
 
 #[tokio::test]
@@ -142,6 +144,7 @@ async fn what_is_no_whole_snapshot_of_etcd_is_refused_and_leaves_nothing() {
     for (name, bytes, status, says) in [
         ("changed", &changed[..], 1, "the checksum at its end"),
         ("cut", &saved()[..40_000], 1, "it ends at byte 40000"),
+        ("cut in its sum", &changed[..changed.len() - 1], 1, "not whole pages and a checksum"),
         ("text", b"no snapshot", 1, "it is no snapshot of etcd"),
     ] {
         file(&home, name, bytes);
@@ -152,6 +155,8 @@ async fn what_is_no_whole_snapshot_of_etcd_is_refused_and_leaves_nothing() {
     }
     let (status, said) = restore(&home, ".").await;
     assert!(status == 2 && said.contains("a directory without member/snap/db"), "{said}");
+    let (status, said) = restore(&home, "/dev/null").await;
+    assert!(status == 2 && said.contains("save it to a file first"), "{said}");
 }
 
 #[tokio::test]

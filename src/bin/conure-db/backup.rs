@@ -49,7 +49,7 @@ pub struct VerifyArgs {
 /// kept: what comes next has revisions far above all that the old cluster gave out, so that cursors, watches and fencing
 /// tokens of before are refused and never mistaken. For that this machine's clock should be right. The node founds a
 /// cluster with an id of its own, which others join as any cluster (--seeds). Start it with the name given here. The
-/// directory must be empty or missing; after an error, or a crash, it is not one that a node starts on.
+/// directory must be empty or missing; after an error it is empty, and after a crash no node starts on it.
 ///
 /// With --from-etcd it is made of a snapshot of etcd: keys with their revisions, and leases, which begin anew when the node
 /// starts. There revisions go on where etcd was, and what was before counts as compacted. Users, roles and members are not taken over.

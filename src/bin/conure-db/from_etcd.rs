@@ -20,6 +20,11 @@ const DATABASES: [&str; 3] = ["member/snap/db", "snap/db", "db"];
 pub fn run(args: &RestoreArgs, given: &Path, out: &mut dyn Write) -> Result<Verdict, Failure> {
     let path = database(given).map_err(Failure::Unopened)?;
     let file = open(&path).map_err(Failure::Unopened)?;
+    if args.data_dir.join(DATABASES[0]).exists() {
+        let taken = args.data_dir.display();
+        let why = format!("{taken} is the data directory of an etcd: name a new one by --data-dir");
+        return Err(Failure::Unopened(why));
+    }
     let disk: Arc<dyn Disk> = Arc::new(FileDisk::open(&args.data_dir).map_err(Failure::unopened)?);
     let node = new_node(&args.node_id)?;
     match restore_etcd(&disk, StoreOptions::default(), &node, file) {
@@ -56,6 +61,11 @@ fn database(given: &Path) -> Result<PathBuf, String> {
 
 /// Opens the file, and keeps an etcd from writing to it: one that runs has locked its database.
 fn open(path: &Path) -> Result<File, String> {
+    if path == "-" || path.metadata().is_ok_and(|it| !it.is_file()) {
+        return Err(
+            "a snapshot of etcd is not read from a pipe: save it to a file first".to_owned()
+        );
+    }
     let file = File::open(path).map_err(|error| unopened(path, error))?;
     match file.try_lock_shared() {
         Err(TryLockError::WouldBlock) => Err(format!(
@@ -68,19 +78,21 @@ fn open(path: &Path) -> Result<File, String> {
 }
 
 fn restored(args: &RestoreArgs, from: &Path, node: &NewNode, new: &FromEtcd) -> String {
-    let FromEtcd { revision, keys, leases, had_users } = new;
+    let FromEtcd { revision, keys, leases, had_users, has_sum } = new;
+    let unchecked = "          the file has no checksum: that of a stopped etcd has none, a saved snapshot would have one\n";
     let users = "          \
         one had to sign in to that etcd, and its users are not taken over: EVERYBODY may read and write the new store.\n          \
         Make an admin before others can reach it: conuresh user add NAME --admin\n";
     format!(
         "restored  {} and {} of {}\n          into {}, as {} of the new cluster {}\n          its revisions go on behind \
-         {revision}; earlier ones count as compacted\n{}start it with: conure-db --node-id {} --data-dir {}\n",
+         {revision}; earlier ones count as compacted\n{}{}start it with: conure-db --node-id {} --data-dir {}\n",
         count(keys, "key"),
         count(leases, "lease"),
         from.display(),
         args.data_dir.display(),
         node.name,
         node.cluster_id,
+        if *has_sum { "" } else { unchecked },
         if *had_users { users } else { "" },
         node.name,
         word(&args.data_dir),

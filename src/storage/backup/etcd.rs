@@ -37,12 +37,15 @@ use crate::storage::kv::{self, DEADLINES, KV, KvSnapshot, LEASE_KEYS, LEASES, ho
 use crate::storage::store::StoreOptions;
 use crate::types::{
     DEFAULT_MAX_VALUE_BYTES, End, FIRST_LEVEL, Lease, LeaseId, LogId, MAX_KEY_BYTES,
-    MAX_LEASE_KEYS, MAX_LEASES, MAX_TTL_MS, NEWEST_LEVEL, Record, Revision,
+    MAX_LEASE_KEYS, MAX_LEASES, NEWEST_LEVEL, Record, Revision,
 };
 
 /// Bytes of records after which a commit is made, and leases.
 const COMMIT_BYTES: usize = 256 * 1024;
 const COMMIT_LEASES: usize = 4_096;
+
+/// The longest time to live that etcd grants.
+const MAX_TTL_S: i64 = 9_000_000_000;
 
 /// How much more than its value an encoded [`KeyValue`] has: the key, and numbers with their tags.
 const MOST_BESIDE_VALUE: usize = MAX_KEY_BYTES + 64;
@@ -58,6 +61,8 @@ pub struct FromEtcd {
     pub leases: u64,
     /// Whether one had to sign in to that etcd. Nobody has to here.
     pub had_users: bool,
+    /// Whether the file ends with a checksum. Without one a changed value goes unnoticed.
+    pub has_sum: bool,
 }
 
 /// Why a snapshot of etcd cannot be taken over.
@@ -93,7 +98,7 @@ pub fn restore_etcd(
         return Err(EtcdError::OfConure.into());
     }
     let mut file = BoltFile::open(snapshot)?;
-    file.check_sum()?;
+    let has_sum = file.check_sum()?;
     settle(disk, node, || {
         let sorted = sort(disk, &mut file)?;
         let had_users = had_users(&mut file)?;
@@ -111,7 +116,10 @@ pub fn restore_etcd(
         let Taking { making, leases, revision, keys, .. } = taking;
         making.place()?;
         let is_eventual = false;
-        Ok((FromEtcd { revision, keys, leases: leases.len() as u64, had_users }, is_eventual))
+        Ok((
+            FromEtcd { revision, keys, leases: leases.len() as u64, had_users, has_sum },
+            is_eventual,
+        ))
     })
 }
 
@@ -191,7 +199,7 @@ fn leases<F: Read + Seek>(file: &mut BoltFile<F>) -> Result<BTreeMap<LeaseId, Le
         let stored = bolt::Lease::read(entries.file().read(entry.value)?);
         let lease = stored.and_then(|lease| Some((LeaseId::new(lease.id as u64)?, lease.ttl)));
         let (id, ttl_s) = lease.ok_or(damaged(entry.value, "a lease cannot be read"))?;
-        let ttl_ms = (ttl_s.max(1) as u64).saturating_mul(1_000).min(MAX_TTL_MS);
+        let ttl_ms = ttl_s.clamp(1, MAX_TTL_S) as u64 * 1_000;
         leases.insert(id, Lease { id, ttl_ms, expires_at_ms: 0, keys: 0 });
         if leases.len() as u64 > MAX_LEASES {
             let mut misfits = Misfits::default();

@@ -43,6 +43,10 @@ pub enum BoltError {
         "it ends at byte {found}, and has to have {expected}: it broke off when it was saved or copied"
     )]
     Cut { found: u64, expected: u64 },
+    #[error(
+        "its {bytes} bytes are not whole pages and a checksum: it was cut or added to when it was saved or copied"
+    )]
+    Ragged { bytes: u64 },
     #[error("the checksum at its end is not that of its {bytes} bytes: take another copy of it")]
     Sum { bytes: u64 },
     #[error("it is damaged at byte {offset}: {what}; take another copy of it")]
@@ -156,8 +160,10 @@ impl<F: Read + Seek> BoltFile<F> {
 
     /// Compares the checksum that a saved snapshot ends with; says whether there is one. A database of etcd itself has none.
     pub fn check_sum(&mut self) -> Result<bool, BoltError> {
-        if self.bytes % SECTOR_BYTES != SUM_BYTES {
-            return Ok(false);
+        match self.bytes % SECTOR_BYTES {
+            0 => return Ok(false),
+            SUM_BYTES => {}
+            _ => return Err(BoltError::Ragged { bytes: self.bytes }),
         }
         let bytes = self.bytes - SUM_BYTES;
         let failed = |offset| move |source| BoltError::Read { offset, source };

@@ -100,6 +100,24 @@ async fn a_watch_misses_nothing_and_has_nothing_twice_when_the_leader_is_killed(
 }
 
 #[tokio::test]
+async fn a_watch_that_wants_a_leader_may_begin_while_one_replaces_another() {
+    let [mut first, _second, third] = three().await;
+    let addresses = [third.etcd_addr().expect("it serves etcd's API")];
+    let mut client = client_of(&third).await;
+    client.metadata = vec![("hasleader", "true".to_owned())];
+    first.kill().expect("it runs");
+    let watching = async {
+        loop {
+            drop(watch(&mut client, of_key("l")).await);
+        }
+    };
+    tokio::select! {
+        _ = put_anywhere(&addresses, "by the next leader") => {}
+        () = watching => {}
+    }
+}
+
+#[tokio::test]
 async fn a_stream_that_wants_a_leader_ends_without_one() {
     let [mut first, mut second, third] = three().await;
     let mut client = client_of(&third).await;
