@@ -1,7 +1,7 @@
 //! How a node proves over HTTP that it knows the cluster secret: by an HMAC over the time, which it sends along.
 //!
-//! It is good for some minutes, and opens what nodes ask of each other: who belongs to the cluster, and to be let in. Who reads
-//! it on the way could do the same, but is let in by no node without the secret itself.
+//! It is good for some minutes, and opens what nodes ask of each other: what the right `monitor` does, and `/join`. Who reads it on
+//! the way can ask the same. The body is not proven: the leader lets nobody in who does not show the secret itself to it.
 
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;

@@ -190,7 +190,7 @@ async fn access(call: &Call) -> Result<Arc<Access>, Status> {
 
 /// Makes a change. `about` is the user or the role, for the log.
 async fn change(change: AccountChange, about: &str, call: &Call) -> Answer<AuthResponse> {
-    let _ = call.key.set(Bytes::copy_from_slice(about.as_bytes()));
+    trace::note_about(about);
     match call.write(Operation::Access(Box::new(AccessChange::Account(change)))).await? {
         Outcome::None => Ok(AuthResponse { header: call.header_now() }),
         outcome => Err(not_written(outcome)),

@@ -37,6 +37,7 @@ async fn join(
     (timeout, permit): Turn,
     call: &Call,
 ) -> Result<(), RequestError> {
+    trace::note_about(if name.is_empty() { &raft_addr } else { &name });
     let join = Join {
         name,
         raft_addr,
@@ -111,6 +112,7 @@ pub async fn remove(
         return Err(EtcdError::TooFewMembers.into());
     }
     let (timeout, permit) = begin(&call)?;
+    trace::note_about(&removed.name);
     let remove = Remove { name: removed.name, timeout, trace: trace::id() };
     let removing = node::ask(&call.frontend().gateway.remove, remove, timeout, permit, lost_change);
     removing.await.map(drop).map_err(error::of_node)?;
@@ -163,6 +165,7 @@ pub async fn move_leader(
     let is_target = |member: &messages::Member| member.node_id == request.target_id && member.voter;
     let target = members.into_iter().find(is_target).ok_or(EtcdError::BadTransferee)?;
     let (timeout, permit) = begin(&call)?;
+    trace::note_about(&target.name);
     let transfer = Transfer { name: target.name, timeout, trace: trace::id() };
     let to = &call.frontend().gateway.transfer;
     let moving = node::ask(to, transfer, timeout, permit, lost_change);

@@ -9,6 +9,7 @@ use http::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
 use http::uri::Authority;
 use http::{Method, Request, Response};
 use hyper::body::Incoming;
+use scopeguard::{ScopeGuard, guard};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 use tonic::Status;
@@ -24,7 +25,7 @@ use super::{
     Etcd, accounts, auth, changes, compact, defragment, gateway, hash, kv, lease, members, plain,
     range_stream, snapshot, turns, txn, watch,
 };
-use crate::frontend::access::{Finished, Spelt};
+use crate::frontend::access::{CLIENT_LEFT, Finished, Spelt};
 use crate::frontend::gate::{self, ClientCertificate, Credentials};
 use crate::frontend::refusal::Refusal;
 use crate::frontend::trace::Current;
@@ -59,6 +60,23 @@ pub async fn serve(
     let longest = endpoint.longest(&frontend.options);
     let call = Call::new(etcd, client.address.ip(), request.headers(), started, longest);
     let method = if *request.method() == Method::GET { "GET" } else { "POST" };
+    let route = endpoint.label();
+    let tell = |status, elapsed| {
+        let finished = Finished {
+            current: &current,
+            method,
+            route,
+            key: &|| Spelt::of_bytes(call.key.get().map_or(&[], |key| &key[..])),
+            named: "key",
+            client: Some(client.address),
+            needs: endpoint.needs(),
+            is_about_access: endpoint.is_about_access(),
+            status,
+            elapsed,
+        };
+        finished.tell(&frontend);
+    };
+    let unanswered = guard((), |()| tell(CLIENT_LEFT, started.elapsed()));
 
     let answering = current.clone().scope(answer(request, endpoint, &client, call.clone()));
     let mut response = tokio::select! {
@@ -86,21 +104,9 @@ pub async fn serve(
         true => current.node_time(),
         false => started.elapsed(),
     };
-    let route = endpoint.label();
     frontend.metrics.observe_request(route, method, status, elapsed);
-    let finished = Finished {
-        current: &current,
-        method,
-        route,
-        key: &|| Spelt::of_bytes(call.key.get().map_or(&[], |key| &key[..])),
-        named: "key",
-        client: Some(client.address),
-        needs: endpoint.needs(),
-        is_about_access: endpoint.is_about_access(),
-        status,
-        elapsed,
-    };
-    finished.tell(&frontend);
+    ScopeGuard::into_inner(unanswered);
+    tell(status, elapsed);
     match call.take_hold() {
         Some(hold) => {
             let stall = frontend.options.stall_timeout;

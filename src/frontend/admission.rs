@@ -37,6 +37,9 @@ const MAX_INFLIGHT_ADMIN: usize = 16;
 /// Backups under way at the same time. Each keeps an old state of the store, and reads all of it from the disk.
 const MAX_BACKUPS: usize = 2;
 
+/// Reads for those who sign in by what this node does not know yet. A bound of their own keeps strangers from the permits of users.
+const MAX_SIGN_INS: usize = 256;
+
 /// Bytes of members' questions: two of the longest, or 33 whole batches.
 const MAX_MEMBER_BYTES: usize = 2 * MAX_ENCODED_BYTES;
 
@@ -50,6 +53,7 @@ pub struct Admission {
     admin: Arc<Semaphore>,
     watchers: Arc<Semaphore>,
     backups: Arc<Semaphore>,
+    sign_ins: Arc<Semaphore>,
     bytes: Arc<Semaphore>,
     member_bytes: Arc<Semaphore>,
     metrics: Arc<Metrics>,
@@ -65,6 +69,7 @@ impl Admission {
             admin: permits(MAX_INFLIGHT_ADMIN),
             watchers: permits(options.limits.max_watchers),
             backups: permits(MAX_BACKUPS),
+            sign_ins: permits(MAX_SIGN_INS),
             bytes: permits(options.max_body_bytes_in_flight as usize),
             member_bytes: permits(MAX_MEMBER_BYTES),
             metrics,
@@ -87,6 +92,11 @@ impl Admission {
     /// The same for a read.
     pub async fn queue_read(&self, until: Instant) -> Result<Permit, Refusal> {
         self.queue(&self.reads, "reads", until).await
+    }
+
+    /// The same for the read of somebody who signs in.
+    pub async fn queue_sign_in(&self, until: Instant) -> Result<Permit, Refusal> {
+        self.queue(&self.sign_ins, "sign_ins", until).await
     }
 
     pub fn admin(&self) -> Result<Permit, Refusal> {

@@ -24,7 +24,7 @@ use std::sync::Arc;
 use super::refusal::Refusal;
 use super::{Frontend, trace};
 use crate::actors::messages::{ReadView, RequestError};
-use crate::types::{Access, Caller, Judged, KeyRange, Operation, RequestId, TxnPart};
+use crate::types::{Access, AccessChange, Caller, Judged, KeyRange, Operation, RequestId, TxnPart};
 
 pub use self::credentials::Credentials;
 pub use self::may::May;
@@ -39,6 +39,8 @@ pub enum Needs {
     /// Rights to the keys that it is about, which are judged where they are known.
     Keys,
     Monitor,
+    /// The right `operate`, or to be a node.
+    Join,
     Operate,
     Backup,
     Admin,
@@ -106,7 +108,15 @@ pub async fn enter<'a>(
     allowed
 }
 
-/// Refuses a request about keys that is beyond its user's rate. Others do not count, so that the rate can always be changed.
+/// Refuses a change of users or tokens before work is spent on it. It counts in the caller's rate, unless that is an admin, who
+/// has to be able to change rates.
+pub fn check_change(state: &Frontend, change: &AccessChange) -> Result<(), Refusal> {
+    let Some(may) = May::of(state) else { return Ok(()) };
+    may.check_change(change)?;
+    if may.rights().is_admin { Ok(()) } else { check_rate(&may, state) }
+}
+
+/// Refuses a request that is beyond its user's rate.
 fn check_rate(may: &May, state: &Frontend) -> Result<(), Refusal> {
     let user = may.signed().who.name();
     match may.rights().rate {

@@ -29,7 +29,7 @@ use std::sync::Arc;
 
 use crate::actors::messages::{Gateway, Security};
 use crate::metrics::Metrics;
-use access::SlowLines;
+use access::Lines;
 use admission::Admission;
 pub use gate::May;
 use gate::passwords::Passwords;
@@ -44,7 +44,8 @@ pub struct Frontend {
     pub(crate) options: Options,
     pub(crate) admission: Admission,
     pub(crate) ids: Ids,
-    pub(crate) slow_lines: SlowLines,
+    pub(crate) slow_lines: Lines,
+    pub(crate) stranger_lines: Lines,
     pub(crate) security: Security,
     pub(crate) passwords: Passwords,
     rates: Arc<Rates>,
@@ -62,7 +63,8 @@ impl Frontend {
             is_guest: false,
             admission: Admission::new(&options, metrics.clone()),
             ids: Ids::new(options.request_id_base),
-            slow_lines: SlowLines::default(),
+            slow_lines: Lines::default(),
+            stranger_lines: Lines::default(),
             gateway,
             metrics,
             options,

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use scopeguard::{ScopeGuard, guard};
+use tokio::time::Instant;
 
 use super::admission::{Hold, Permit};
 use super::gate::{self, Allowed};
@@ -140,11 +141,11 @@ pub async fn read_all(
     wait(state.gateway.read.send(question), question.timeout, permit, lost_read).await
 }
 
-/// Waits until this node has applied what was acknowledged before.
+/// Waits until this node has applied what was acknowledged before, for somebody who has not signed in yet.
 pub async fn catch_up(state: &Frontend) -> Result<(), Refusal> {
     let timeout = state.options.barrier_timeout;
     let question = Read { consistency: Consistency::Linearizable, timeout, forward: true };
-    let permit = state.admission.read()?;
+    let permit = state.admission.queue_sign_in(Instant::now() + timeout).await?;
     let view = read_all(question, permit, state).await;
     Ok(view.map(drop)?)
 }

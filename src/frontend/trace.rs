@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::access::Spelt;
 use super::gate::{May, Signed};
 
 /// Longest id that is taken from a request, in bytes.
@@ -50,6 +51,9 @@ pub struct Current {
     body: Account,
     node: Account,
     caller: OnceLock<May>,
+    /// For the log: what it changes, where that is no key, and the name that came with a password.
+    pub about: OnceLock<Box<str>>,
+    pub tried: OnceLock<Box<str>>,
 }
 
 /// Time that a request has spent on something, in nanoseconds.
@@ -75,6 +79,8 @@ impl Current {
             body: Account::default(),
             node: Account::default(),
             caller: OnceLock::new(),
+            about: OnceLock::new(),
+            tried: OnceLock::new(),
         })
     }
 
@@ -118,6 +124,16 @@ pub fn id() -> Option<Arc<str>> {
 /// Notes who asks, which is found out once for a request.
 pub fn note_caller(may: May) {
     let _ = CURRENT.try_with(|current| current.caller.set(may));
+}
+
+/// Notes which member, user or role the request changes.
+pub fn note_about(what: &str) {
+    let _ = CURRENT.try_with(|current| current.about.set(Spelt::word(what)));
+}
+
+/// Notes as whom somebody signs in by a password, which may be wrong.
+pub fn note_tried(name: &str) {
+    let _ = CURRENT.try_with(|current| current.tried.set(Spelt::word(name)));
 }
 
 /// What the caller might do when the request entered.

@@ -44,9 +44,10 @@ const PAUSE: Duration = Duration::from_secs(1);
 const MAX_AWAITED: usize = 64;
 
 /// What one has to have for a request: what is no key is a node.
-pub fn needs(method: &Method) -> Needs {
-    match *method {
+pub fn needs(request: &HttpRequest) -> Needs {
+    match *request.method() {
         Method::GET | Method::HEAD | Method::PUT => Needs::Keys,
+        Method::POST if rest_of(request) == "join" => Needs::Join,
         _ => Needs::Operate,
     }
 }

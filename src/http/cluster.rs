@@ -105,6 +105,7 @@ pub async fn stats(request: &HttpRequest, state: &State) -> Answer {
 pub async fn join(request: &HttpRequest, body: &mut RequestBody, state: &State) -> Answer {
     let body: api::Join = parse(body, state, r#"{"ID":"node2","RaftAddr":"host:7001"}"#).await?;
     check_name("ID", &body.id)?;
+    trace::note_about(&body.id);
     check_address("RaftAddr", &body.raft_addr)?;
     let http_addr = body.http_addr.unwrap_or_default();
     if !http_addr.is_empty() {
@@ -158,6 +159,7 @@ where
 async fn member_name(body: &mut RequestBody, state: &State) -> Result<String, Problem> {
     let body: api::MemberName = parse(body, state, r#"{"ID":"node2"}"#).await?;
     check_name("ID", &body.id)?;
+    trace::note_about(&body.id);
     Ok(body.id)
 }
 

@@ -74,9 +74,8 @@ impl Endpoint {
             | Endpoint::Revoke
             | Endpoint::KeepAlive
             | Endpoint::Watch => Needs::Keys,
-            Endpoint::Join | Endpoint::Remove | Endpoint::Transfer | Endpoint::SetLogLevel => {
-                Needs::Operate
-            }
+            Endpoint::Join => Needs::Join,
+            Endpoint::Remove | Endpoint::Transfer | Endpoint::SetLogLevel => Needs::Operate,
         }
     }
 }
@@ -185,9 +184,12 @@ impl Operation {
         let by_caller: &[Code] = match self.endpoint.needs() {
             Needs::Nothing => &[],
             Needs::Login => &[Code::Unauthorized],
-            Needs::Keys | Needs::Monitor | Needs::Operate | Needs::Backup | Needs::Admin => {
-                &[Code::Unauthorized, Code::Forbidden]
-            }
+            Needs::Keys
+            | Needs::Monitor
+            | Needs::Join
+            | Needs::Operate
+            | Needs::Backup
+            | Needs::Admin => &[Code::Unauthorized, Code::Forbidden],
         };
         [by_caller, &self.problems.concat()].concat()
     }

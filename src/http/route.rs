@@ -10,9 +10,10 @@
 use actix_web::http::Method;
 use actix_web::http::header::{self, HeaderValue};
 use actix_web::{HttpRequest, HttpResponse, web};
+use scopeguard::{ScopeGuard, guard};
 use tokio::time::Instant;
 
-use super::access::{Finished, Spelt};
+use super::access::{CLIENT_LEFT, Finished, Spelt};
 use super::body::RequestBody;
 use super::contract::{self, Endpoint, Resource};
 use super::error::{Answer, Code, Problem};
@@ -42,6 +43,29 @@ pub async fn serve(
     let mut body = RequestBody::new(&request, payload);
     let page = origin::allowed(&request, &state.options.origins);
     let needs = needs_of(&request, path, found, is_bare, state);
+    let (route, named, rest) = match found {
+        Some((resource, rest)) => (resource.label, resource.path.names(), rest),
+        None if is_bare => ("bare", "key", Some(bare::rest_of(&request))),
+        None if state.gateway.replica.is_some() => (kvs::label(path), "key", None),
+        None => ("none", "key", None),
+    };
+    let method = method_label(request.method());
+    let tell = |status, elapsed| {
+        let finished = Finished {
+            current: &current,
+            method,
+            route,
+            key: &|| Spelt::of(rest, request.uri().query()),
+            named,
+            client: request.peer_addr(),
+            needs,
+            is_about_access: ["login", "access"].contains(&route),
+            status,
+            elapsed,
+        };
+        finished.tell(state);
+    };
+    let unanswered = guard((), |()| tell(CLIENT_LEFT, started.elapsed()));
     let answering = async {
         check_head(&request, state.options.limits.max_header_bytes)?;
         check_host(&request, state).await?;
@@ -73,27 +97,9 @@ pub async fn serve(
         origin::open_to(page, &mut response);
     }
     let (status, elapsed) = (response.status().as_u16(), started.elapsed());
-    let (route, named, rest) = match found {
-        Some((resource, rest)) => (resource.label, resource.path.names(), rest),
-        None if is_bare => ("bare", "key", Some(bare::rest_of(&request))),
-        None if state.gateway.replica.is_some() => (kvs::label(path), "key", None),
-        None => ("none", "key", None),
-    };
-    let method = method_label(request.method());
     state.metrics.observe_request(route, method, status, elapsed);
-    let finished = Finished {
-        current: &current,
-        method,
-        route,
-        key: &|| Spelt::of(rest, request.uri().query()),
-        named,
-        client: request.peer_addr(),
-        needs,
-        is_about_access: ["login", "access"].contains(&route),
-        status,
-        elapsed,
-    };
-    finished.tell(state);
+    ScopeGuard::into_inner(unanswered);
+    tell(status, elapsed);
     response
 }
 
@@ -122,7 +128,7 @@ fn needs_of(
     state: &State,
 ) -> Needs {
     if is_bare {
-        return bare::needs(request.method());
+        return bare::needs(request);
     }
     if state.gateway.replica.is_some()
         && let Some(needs) = kvs::needs(path, request.method())

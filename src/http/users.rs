@@ -46,6 +46,8 @@ pub async fn login(request: &HttpRequest, body: &mut RequestBody, state: &State)
     let token = tokens::draw(state);
     let hash = hash_of(&token);
     let change = AccessChange::AddToken { hash, user: user.clone(), ttl_ms };
+    trace::note_about(&user);
+    gate::check_change(state, &change)?;
     carry_out(change, request, state).await?;
     let made = state.security.access().tokens.get(&hash).map(|token| token.expires_at_ms);
     let log_ms = (state.security.log_ms)();
@@ -104,7 +106,40 @@ pub fn list(state: &State) -> Reply {
 
 /// `POST /access`: one change.
 pub async fn change(request: &HttpRequest, body: &mut RequestBody, state: &State) -> Answer {
-    let change = match parse(&read(body, state).await?)? {
+    let wanted = parse(&read(body, state).await?)?;
+    trace::note_about(&about(&wanted));
+    let mut change = change_of(wanted, request, state)?;
+    gate::check_change(state, &change)?;
+    if let AccessChange::SetUser { password: Some(password), .. } = &mut change {
+        *password = hashed(std::mem::take(password), state).await?;
+    }
+    carry_out(change, request, state).await?;
+    Ok(Reply::ok())
+}
+
+/// What the log says of a change.
+fn about(change: &api::Change) -> String {
+    match change {
+        api::Change::SetUser { name, roles: None, .. } => format!("set_password:{name}"),
+        api::Change::SetUser { name, roles: Some(roles), .. } => {
+            format!("set_user:{name}:{}", roles.join(","))
+        }
+        api::Change::SetRate { name, per_second } => format!("set_rate:{name}:{per_second}"),
+        api::Change::RemoveUser { name } => format!("remove_user:{name}"),
+        api::Change::SetRole { name, .. } => format!("set_role:{name}"),
+        api::Change::RemoveRole { name } => format!("remove_role:{name}"),
+        // Whoever mistakes a token for its id would find it in the log.
+        api::Change::RemoveToken { .. } => "remove_token".to_owned(),
+    }
+}
+
+/// The change that is wanted. A password in it is not hashed yet.
+fn change_of(
+    wanted: api::Change,
+    request: &HttpRequest,
+    state: &State,
+) -> Result<AccessChange, Problem> {
+    Ok(match wanted {
         api::Change::SetUser { name, roles, password } => {
             check_name(&name)?;
             let by_certificate = certificate_of(request).is_some_and(|it| it.name == name);
@@ -114,10 +149,6 @@ pub async fn change(request: &HttpRequest, body: &mut RequestBody, state: &State
                 let why = "the first user needs a password, or nobody could sign in";
                 return Err(Problem::new(Code::BadBody, why).at("password"));
             }
-            let password = match password {
-                Some(password) => Some(hashed(password, state).await?),
-                None => None,
-            };
             AccessChange::SetUser { name, roles, password }
         }
         api::Change::SetRate { name, per_second } => {
@@ -134,12 +165,10 @@ pub async fn change(request: &HttpRequest, body: &mut RequestBody, state: &State
         api::Change::RemoveToken { id } => {
             let access = state.security.access();
             let hash = access.tokens.keys().find(|hash| token_id(hash) == id);
-            let hash = *hash.ok_or_else(|| refused(&AccessRefusal::NoToken))?;
-            AccessChange::RemoveToken { hash }
+            // No token has this hash. So one that there is not is refused like somebody else's, and to admins as unknown.
+            AccessChange::RemoveToken { hash: hash.copied().unwrap_or_default() }
         }
-    };
-    carry_out(change, request, state).await?;
-    Ok(Reply::ok())
+    })
 }
 
 async fn hashed(password: String, state: &State) -> Result<String, Problem> {

@@ -43,7 +43,8 @@ struct LimitLabels {
 }
 
 /// The limits whose refusals are counted; there from the start, so that a rate of them is 0 and not unknown.
-const LIMITS: [&str; 7] = ["writes", "reads", "admin", "watchers", "backups", "body_bytes", "rate"];
+const LIMITS: [&str; 8] =
+    ["writes", "reads", "admin", "watchers", "backups", "sign_ins", "body_bytes", "rate"];
 
 pub struct Http {
     requests: Family<RequestLabels, Counter>,

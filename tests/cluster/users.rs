@@ -6,7 +6,7 @@ use conuredb::client::{Client, ClientOptions, Credentials};
 use conuredb::types::Condition;
 
 use crate::cluster::{CALM, Cluster};
-use crate::harness::{Node, conuresh, run, until};
+use crate::harness::{Node, conure_db, conuresh, run, until};
 
 const SECRET: &str = "--cluster-secret=open sesame";
 
@@ -199,4 +199,46 @@ async fn a_cluster_with_users_lets_nodes_in_and_comes_back_after_a_restart() {
     let (code, said) = ada.says(&first, "whoami").await;
     assert!(code == Some(1) && said.contains("sign in first"), "{said}");
     assert_eq!(curl(&first, &by, "/whoami").await, "401", "the token has ended");
+}
+
+#[tokio::test]
+async fn the_audit_says_what_was_changed_and_who_tried_also_when_the_client_has_left() {
+    let node = Node::start("node1", &[]).await;
+    node.wait_until_ready().await;
+    let ada = Person::new();
+    ada.does(&node, "user add ada --admin").await;
+    ada.does(&node, "role set app --read app/").await;
+    ada.does(&node, "user add bob --role app").await;
+    ada.does(&node, "token new bob").await;
+    ada.does(&node, "user remove bob").await;
+    ada.says(&node, "remove node9").await;
+    for about in ["set_role:app", "set_user:bob:app", "bob", "remove_user:bob", "node9"] {
+        let line = format!("user=ada about={about}");
+        until(&line, async || node.log_lines(&line).into_iter().next()).await;
+    }
+    // After some guesses the answer takes a second.
+    until("a line about a client that has left", async || {
+        curl(&node, &["--max-time", "0.3", "-u", "eve:a guess"], "/kv/k").await;
+        node.log_lines("user=- tried=eve").into_iter().find(|line| line.contains("status=499"))
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_node_that_is_open_to_others_says_so() {
+    let home = tempfile::tempdir().expect("a directory");
+    let log = std::fs::File::create(home.path().join("log")).expect("a file");
+    let [http, raft] = [(); 2].map(|()| conure_harness::free_port().expect("a free port"));
+    let mut command = tokio::process::Command::from(conure_db());
+    command.args([format!("--http-addr=:{http}"), format!("--raft-addr=127.0.0.1:{raft}")]);
+    command.arg("--etcd-addr=none").current_dir(home.path()).stderr(log).kill_on_drop(true);
+    let _node = command.spawn().expect("the program was built");
+    until("the warning", async || {
+        let log = std::fs::read_to_string(home.path().join("log")).ok()?;
+        log.contains("can read and change everything, since nobody has to sign in").then_some(())
+    })
+    .await;
+    let client = Client::new(vec![format!("127.0.0.1:{http}")], ClientOptions::new(rand::random()));
+    let client = client.expect("a good address");
+    assert!(until("a status", async || client.status().await.ok()).await.open);
 }

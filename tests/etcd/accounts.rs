@@ -195,9 +195,9 @@ async fn one_set_of_users_guards_both_apis() {
     let is_audited = || {
         let lines = node.log_lines("conuredb::audit");
         assert!(!lines.iter().any(|line| line.contains("rootpw") || line.contains("horse")));
-        lines
-            .iter()
-            .any(|line| line.contains("Auth/UserRevokeRole key=bob") && line.contains("user=root"))
+        lines.iter().any(|line| {
+            line.contains("Auth/UserRevokeRole") && line.ends_with("user=root about=bob")
+        })
     };
     let audited = until("the change to be audited", PATIENCE, async || is_audited().then_some(()));
     audited.await.unwrap_or_else(|error| panic!("{error}: {}", node.log()));

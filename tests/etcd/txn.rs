@@ -27,11 +27,11 @@ pub fn write(request: PutRequest) -> RequestOp {
     RequestOp { request_put: Some(request), ..RequestOp::default() }
 }
 
-fn remove(request: DeleteRangeRequest) -> RequestOp {
+pub fn remove(request: DeleteRangeRequest) -> RequestOp {
     RequestOp { request_delete_range: Some(request), ..RequestOp::default() }
 }
 
-fn inner(request: TxnRequest) -> RequestOp {
+pub fn inner(request: TxnRequest) -> RequestOp {
     RequestOp { request_txn: Some(request), ..RequestOp::default() }
 }
 
@@ -39,7 +39,7 @@ pub fn when(compare: Vec<Compare>, success: Vec<RequestOp>, failure: Vec<Request
     TxnRequest { compare, success, failure }
 }
 
-fn all(success: Vec<RequestOp>) -> TxnRequest {
+pub fn all(success: Vec<RequestOp>) -> TxnRequest {
     when(Vec::new(), success, Vec::new())
 }
 

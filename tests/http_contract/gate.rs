@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use conuredb::api::access::Role;
 use conuredb::http::HttpOptions;
+use conuredb::proof;
 use conuredb::types::{ADMIN, Access, Operation, Token, User, hash_of};
 use futures_util::{StreamExt, stream};
 use serde_json::json;
@@ -85,6 +86,11 @@ async fn each_right_opens_its_requests_and_no_others() {
         ("POST /txn", Some(r#"{"compare":[{"key":"b","version":1}]}"#), &[]),
         ("GET /watch?key=b", None, &[]),
         ("POST /leases?ttl=30s", None, &[]),
+        ("POST /leases/0000000000000001/keepalive", None, &[]),
+        ("DELETE /leases/0000000000000001", None, &[]),
+        ("POST /access", Some(r#"{"remove_token":{"id":"of nobody"}}"#), &[]),
+        // Refused before its password is looked at.
+        ("POST /access", Some(r#"{"set_user":{"name":"ada","password":"short"}}"#), &[]),
     ];
     for (request, body, allowed) in cases {
         let status = server.request("GET", "/livez", &[], None).await.status;
@@ -141,6 +147,55 @@ async fn a_rate_bounds_requests_about_keys_of_its_user_and_only_an_admin_changes
     let lifted = Some(r#"{"set_rate":{"name":"app","per_second":0}}"#);
     ask(&server, "app", "POST /access", lifted).await.is_problem(403, "forbidden");
     assert_eq!(ask(&server, "ada", "POST /access", lifted).await.status, 200);
+    let asked = stream::iter(0..20).then(|_| ask(&server, "app", "POST /login", None));
+    assert!(asked.any(|reply| ready(reply.status == 429)).await, "tokens count, too");
+}
+
+#[actix_web::test]
+async fn the_proof_of_a_node_opens_what_nodes_ask_and_no_more() {
+    let node_secrets = vec![Bytes::from_static(b"open sesame")];
+    let server = Server::with(HttpOptions { node_secrets, ..HttpOptions::default() });
+    server.fake.access.send_replace(users(&[]));
+    let now_ms = server.fake.gateway().security.wall.unix_ms();
+    let by = format!("Authorization: {}", proof::header(b"open sesame", now_ms));
+    let member = Some(&br#"{"ID":"node2","RaftAddr":"h:1"}"#[..]);
+    for (method, target, body, status) in [
+        ("GET", "/status", None, 200),
+        ("POST", "/join", member, 200),
+        ("POST", "/remove", member, 403),
+        ("POST", "/transfer", member, 403),
+        ("POST", "/compact", None, 403),
+        ("PUT", "/log-level", Some(b"trace"), 403),
+        ("GET", "/kv/k", None, 403),
+    ] {
+        assert_eq!(server.request(method, target, &[&by], body).await.status, status, "{target}");
+    }
+}
+
+#[actix_web::test]
+async fn strangers_take_no_place_among_the_reads() {
+    let mut options = HttpOptions::default();
+    options.limits.max_inflight_reads = 0;
+    let server = Server::with(options);
+    server.fake.access.send_replace(users(&[]));
+    ask(&server, "ada", "GET /kv/k", None).await.is_problem(429, "overloaded");
+    ask(&server, "nobody", "GET /kv/k", None).await.is_problem(401, "unauthorized");
+}
+
+#[actix_web::test]
+async fn no_reply_is_a_page_or_a_script_to_a_browser() {
+    let server = guarded(&[]).await;
+    for (who, request) in [("ada", "GET /kv/b"), ("nobody", "GET /kv/b"), ("ada", "GET /livez")] {
+        let reply = ask(&server, who, request, None).await;
+        for (name, value) in [
+            ("x-content-type-options", "nosniff"),
+            ("cross-origin-resource-policy", "same-origin"),
+            ("content-security-policy", "sandbox; default-src 'none'"),
+            ("cache-control", "private, no-cache"),
+        ] {
+            assert_eq!(reply.header(name), Some(value), "{who} {request}");
+        }
+    }
 }
 
 #[actix_web::test]

@@ -106,6 +106,25 @@ async fn a_cluster_that_nobody_wrote_to_comes_to_revision_1_when_its_last_node_i
     assert_eq!(first.header("x-conure-revision"), "2");
 }
 
+/// A node of the release before would serve everybody.
+#[tokio::test]
+async fn there_are_no_users_until_the_last_node_is_new() {
+    const ADA: &str = r#"{"set_user":{"name":"ada","roles":["admin"],"password":"open sesame"}}"#;
+    let Some(before) = before() else { return };
+    let now = Path::new(env!("CARGO_BIN_EXE_conure-db"));
+    let mut cluster = found(&before).await;
+    for number in [0, 1] {
+        replace(&mut cluster.nodes[number], now).await;
+    }
+    let refused = cluster.nodes[0].post("/access", ADA).await;
+    assert_ne!(refused.status, 200);
+    cluster.nodes[2].get_until(404, "/kv/k").await;
+    replace(&mut cluster.nodes[2], now).await;
+    wait_until_all_speak_the_newest(&cluster).await;
+    cluster.nodes[0].post("/access", ADA).await.is_ok();
+    cluster.nodes[2].get_until(401, "/kv/k").await;
+}
+
 #[tokio::test]
 async fn a_cluster_is_upgraded_node_by_node_and_back_while_one_is_old_without_a_stop() {
     let Some(before) = before() else { return };

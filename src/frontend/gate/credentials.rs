@@ -10,7 +10,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 use super::super::refusal::Refusal;
-use super::super::{Frontend, node};
+use super::super::{Frontend, node, trace};
 use super::passwords::names_of;
 use super::signed::{ClientCertificate, Shown, Signed};
 use super::{May, Who};
@@ -125,6 +125,7 @@ async fn by_password(
     let Some((name, password)) = decoded.as_deref().and_then(|text| text.split_once(':')) else {
         return Err(unknown("Basic takes a name, a colon and a password, in base64"));
     };
+    trace::note_tried(name);
     let access = state.security.access();
     let user = access.users.get(name);
     let hash = user.and_then(|user| user.password.as_deref());

@@ -71,7 +71,8 @@ impl May {
         let (is_allowed, right) = match needs {
             Needs::Nothing | Needs::Login | Needs::Keys => return Ok(()),
             Needs::Monitor => (rights.may_monitor() || *who == Who::Node, "monitor"),
-            Needs::Operate => (rights.may_operate() || *who == Who::Node, "operate"),
+            Needs::Join => (rights.may_operate() || *who == Who::Node, "operate"),
+            Needs::Operate => (rights.may_operate(), "operate"),
             Needs::Backup => (rights.may_back_up(), "backup"),
             Needs::Admin => (rights.is_admin, "admin"),
         };
@@ -125,13 +126,14 @@ impl May {
                     TxnOp::Delete { range } => self.write(range),
                 })
             }
-            // It is of use for writes alone, and there is room for so many.
-            Operation::LeaseGrant { .. } | Operation::LeaseGrantAs { .. } => {
+            // A lease is of use for writes alone, and there is room for so many. Whose it is, the state machine knows.
+            Operation::LeaseGrant { .. }
+            | Operation::LeaseGrantAs { .. }
+            | Operation::LeaseKeepAlive { .. }
+            | Operation::LeaseRevoke { .. } => {
                 let may = self.rights().may_write_any();
                 self.allow(may, || "write any key that a lease could hold".to_owned())
             }
-            // Whose a lease is, the state machine knows.
-            Operation::LeaseKeepAlive { .. } | Operation::LeaseRevoke { .. } => Ok(()),
             Operation::Access(change) => self.check_change(change),
             Operation::Nested(part) => self.check_part(part),
             Operation::Compact { .. } => {
@@ -178,7 +180,7 @@ impl May {
     }
 
     /// One's own password and tokens are one's own business; nobody is `anonymous` alone.
-    fn check_change(&self, change: &AccessChange) -> Result<(), RequestError> {
+    pub(super) fn check_change(&self, change: &AccessChange) -> Result<(), RequestError> {
         let is_own = match (change, &self.signed().who) {
             (_, Who::User(own)) if own == ANONYMOUS => false,
             (AccessChange::AddToken { user, .. }, Who::User(own)) => user == own,

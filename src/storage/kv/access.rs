@@ -11,7 +11,7 @@ use super::{Kv, SYSTEM, bad};
 use crate::codec;
 use crate::storage::engine::Snapshot;
 use crate::storage::error::StorageError;
-use crate::types::{Access, AccessChange, LeaseId, NotOwner, Outcome};
+use crate::types::{Access, AccessChange, KeyRange, LeaseId, NotOwner, Outcome};
 
 const ACCESS: &[u8] = b"access";
 
@@ -38,13 +38,29 @@ impl Kv {
 impl Batch<'_> {
     pub(super) fn change_access(&mut self, change: &AccessChange) -> Result<Outcome, StorageError> {
         let now_ms = self.metadata.clock_ms;
+        let before = self.access.clone();
         if let Err(refusal) = Arc::make_mut(&mut self.access).change(change, now_ms) {
             return Ok(Outcome::AccessRefused(refusal));
         }
         let encoded = codec::encode(&*self.access);
         let encoded = encoded.map_err(|_| bad(BadBytes("the users cannot be encoded")))?;
         self.txn.put(SYSTEM, ACCESS, &encoded)?;
+        if let Some(removed) = before.users.keys().find(|it| !self.access.users.contains_key(*it)) {
+            self.disown_all_of(removed)?;
+        }
         Ok(Outcome::None)
+    }
+
+    /// The leases of a user who was removed are nobody's: a later user of that name is somebody else.
+    fn disown_all_of(&mut self, user: &str) -> Result<(), StorageError> {
+        let mut keys = Vec::new();
+        for entry in self.txn.range(SYSTEM, KeyRange::prefix(OWNER))? {
+            let (key, owner) = entry?;
+            if owner == user.as_bytes() {
+                keys.push(key);
+            }
+        }
+        keys.iter().try_for_each(|key| self.txn.delete(SYSTEM, key).map(drop))
     }
 
     /// Notes whose a new lease is.

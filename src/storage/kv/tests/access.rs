@@ -73,6 +73,29 @@ fn a_lease_is_its_owners() {
 }
 
 #[test]
+fn a_later_user_of_the_same_name_gets_no_lease_of_the_former() {
+    let mut driver = Driver::new();
+    driver.apply(access(user("ada", ADMIN)));
+    let mut as_of_now = |who: &str, operation| {
+        let epoch = driver.kv.access().epoch;
+        driver.apply(by(who, epoch, operation))
+    };
+    let leases = [("bob", 1), ("eve", 2)].map(|(name, number)| {
+        as_of_now("ada", access(user(name, ADMIN)));
+        let id = LeaseId::new(number).expect("not 0");
+        as_of_now(name, Operation::LeaseGrantAs { id, ttl_ms: 60_000 });
+        id
+    });
+    as_of_now("ada", access(AccessChange::RemoveUser { name: "bob".to_owned() }));
+    as_of_now("ada", access(user("bob", ADMIN)));
+    let [of_bob, of_eve] = leases;
+    let refused = as_of_now("bob", Operation::LeaseRevoke { id: of_bob });
+    assert_eq!(refused, Outcome::NotOwner(NotOwner(of_bob)));
+    let revoked = as_of_now("eve", Operation::LeaseRevoke { id: of_eve });
+    assert!(matches!(revoked, Outcome::Deleted { .. }), "{revoked:?}");
+}
+
+#[test]
 fn users_outlast_a_restart_and_a_refused_change_leaves_them() {
     let disk = MemDisk::new();
     let mut kv = open(&disk);
