@@ -22,8 +22,10 @@ use super::remembered::Remembered;
 /// How late a refusal comes that costs nothing.
 const REFUSED_AFTER: Duration = Duration::from_secs(1);
 
-/// After a wrong password nothing is computed for so long: guessers at many addresses get a small part of one processor.
+/// After a wrong password nothing is computed for so long, and at least so many times as long as it took. So guessers at many
+/// addresses get a small part of one processor, however slow that is.
 const PAUSE: Duration = Duration::from_millis(150);
+const PAUSE_FACTOR: u32 = 7;
 
 /// Those that may wait for their turn.
 const MAX_WAITING: usize = 16;
@@ -84,12 +86,13 @@ impl Passwords {
         let (known, shown) = (hash.map(str::to_owned), password.to_owned());
         let (wrong, names) = (self.wrong.clone(), names.to_vec());
         let verify = move || {
+            let begun = Instant::now();
             let against = known.as_deref().unwrap_or(NOBODY);
             let fits = Argon2::default().verify_password(shown.as_bytes(), against).is_ok();
             let is_right = fits && known.is_some();
             if !is_right {
                 wrong.failed(&names);
-                *turn = Some(Instant::now() + PAUSE);
+                *turn = Some(Instant::now() + PAUSE.max(PAUSE_FACTOR * begun.elapsed()));
             }
             (is_right, turn)
         };
