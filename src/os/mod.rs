@@ -1,4 +1,4 @@
-//! The outermost layer: this machine's clock, randomness and network, for a real node; and the pages that
+//! The outermost layer: this machine's clock, randomness, memory and network, for a real node; and the pages that
 //! its programs print about themselves.
 //!
 //! The rest of the program reaches them through traits; only here, in `storage::disk`'s real disk and in the
@@ -7,6 +7,7 @@
 
 pub mod courier;
 pub mod files;
+pub mod heap;
 pub mod net;
 pub mod pages;
 pub mod process;

@@ -16,6 +16,25 @@ fn said(output: &Output) -> (Option<i32>, String) {
 }
 
 #[tokio::test]
+async fn the_heap_of_an_idle_node_lies_in_small_pages_and_grows_into_huge_ones() {
+    if !fs::exists("/sys/kernel/mm/transparent_hugepage").expect("a look at /sys") {
+        return eprintln!("this kernel has no huge pages");
+    }
+    let node = Node::start("node1", &[]).await;
+    node.wait_until_ready().await;
+    let pid = node.pid().expect("it runs").as_raw_nonzero();
+    let maps = fs::read_to_string(format!("/proc/{pid}/smaps")).expect("its mappings");
+    let field = |name| maps.lines().filter_map(move |line| line.strip_prefix(name).map(str::trim));
+    let maps: Vec<_> = field("Size:").zip(field("Rss:")).zip(field("VmFlags:")).collect();
+    let small = maps.iter().position(|((size, _), _)| *size == "524288 kB").expect("the heap");
+    let [((_, used), flags), ((_, used_behind), flags_behind)] = maps[small..][..2] else {
+        panic!("two mappings")
+    };
+    assert!(flags.contains("nh") && used != "0 kB", "{flags}, {used}");
+    assert!(flags_behind.contains("hg") && used_behind == "0 kB", "{flags_behind}, {used_behind}");
+}
+
+#[tokio::test]
 async fn sigterm_lets_a_request_under_way_finish_and_exits_with_0() {
     let mut node = Node::start("node1", &[]).await;
     node.wait_until_ready().await;

@@ -46,16 +46,17 @@ mod table;
 use std::process::ExitCode;
 
 use clap::Parser;
-use mimalloc::MiMalloc;
+use conuredb::os::heap::{self, Allocator};
 
 use cli::{Cli, Command};
 use error::BenchError;
 
 /// That of `conure-db`: engines are measured with what a node has, and clients take less of the nodes' processors.
 #[global_allocator]
-static ALLOCATOR: MiMalloc = MiMalloc;
+static ALLOCATOR: Allocator = Allocator;
 
 fn main() -> ExitCode {
+    heap::begin_with_small_pages(1);
     let done = match Cli::parse().command {
         Command::Storage(args) => storage::run(&args),
         Command::Cluster(args) => cluster::run(&args).map_err(BenchError::Cluster),

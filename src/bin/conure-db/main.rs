@@ -36,14 +36,15 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use conuredb::config::Cli;
+use conuredb::os::heap::{self, Allocator};
 use conuredb::os::pages::{Completions, Man};
 use conuredb::storage::engine;
-use mimalloc::MiMalloc;
 
-/// One thread allocates for a request and another one frees, which costs the C library's allocator a seventh of a node's
-/// processor time.
 #[global_allocator]
-static ALLOCATOR: MiMalloc = MiMalloc;
+static ALLOCATOR: Allocator = Allocator;
+
+/// Those of a node (docs/ARCHITECTURE.md), and a few that come and go.
+const THREADS: usize = 16;
 
 /// A node of ConureDB, a distributed key-value store.
 ///
@@ -74,6 +75,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
+    heap::begin_with_small_pages(THREADS);
     // The demo's prompt runs programs under locks.
     if let Some(code) = conuredb::shell::guard() {
         return code;

@@ -12,15 +12,18 @@ use std::time::Duration;
 
 use clap::{Parser, Subcommand};
 use conuredb::client::{Client, ClientOptions, Credentials, Tls};
+use conuredb::os::heap::{self, Allocator};
 use conuredb::os::pages::{Completions, Man};
 use conuredb::os::tls::{TlsError, read_ca, read_identity};
 use conuredb::shell::{self, Output, Shell, Vocabulary, exit::Failure, tokens};
 use conuredb::text;
-use mimalloc::MiMalloc;
 
 /// An import or an export allocates several times for each key.
 #[global_allocator]
-static ALLOCATOR: MiMalloc = MiMalloc;
+static ALLOCATOR: Allocator = Allocator;
+
+/// The shell's own, and those that read and write files for it.
+const THREADS: usize = 4;
 
 /// How long to look for a server where none listens: enough for a node that is being restarted, and
 /// not too long for a person who forgot to start one.
@@ -130,6 +133,7 @@ fn token(
 }
 
 fn main() -> ExitCode {
+    heap::begin_with_small_pages(THREADS);
     if let Some(code) = shell::guard() {
         return code;
     }
