@@ -15,11 +15,10 @@ use super::proto::{
 };
 use super::stream::{Answers, Said};
 use crate::frontend::gate::MayStill;
-use crate::types::{Lease, LeaseId, Operation, Outcome};
+use crate::types::{ETCD_MAX_TTL_S, Lease, LeaseId, Operation, Outcome};
 
-/// What a grant takes for less, and what it refuses to exceed, in seconds: as etcd.
+/// What a grant takes for less, in seconds: as etcd.
 const MIN_TTL_S: i64 = 2;
-const MAX_TTL_S: i64 = 9_000_000_000;
 
 /// Leases that are listed before others have their turn.
 const TURN_LEASES: usize = 1_024;
@@ -31,7 +30,7 @@ pub async fn grant(
     request: LeaseGrantRequest,
     call: Arc<Call>,
 ) -> Result<LeaseGrantResponse, Status> {
-    if request.ttl > MAX_TTL_S {
+    if request.ttl > ETCD_MAX_TTL_S {
         return Err(EtcdError::LeaseTooLong.into());
     }
     let ttl = request.ttl.max(MIN_TTL_S);

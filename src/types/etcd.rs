@@ -9,6 +9,9 @@ use super::{Level, NodeId};
 /// From this level on it is kept.
 pub const ETCD_LEVEL: Level = 7;
 
+/// The longest time to live that etcd grants to a lease, in seconds.
+pub const ETCD_MAX_TTL_S: i64 = 9_000_000_000;
+
 /// Most alarms at a time. Clients may set one for any number, be it that of a member or not.
 pub const MAX_ALARMS: usize = 256;
 

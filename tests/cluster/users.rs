@@ -4,6 +4,7 @@ use std::process::Command;
 
 use conuredb::client::{Client, ClientOptions, Credentials};
 use conuredb::types::Condition;
+use futures_util::future::join_all;
 
 use crate::cluster::{CALM, Cluster};
 use crate::harness::{Node, conure_db, conuresh, run, until};
@@ -222,6 +223,21 @@ async fn the_audit_says_what_was_changed_and_who_tried_also_when_the_client_has_
         node.log_lines("user=- tried=eve").into_iter().find(|line| line.contains("status=499"))
     })
     .await;
+}
+
+#[tokio::test]
+async fn a_flood_of_strangers_gets_few_audit_lines_and_a_count_of_the_rest() {
+    let node = Node::start("node1", &[]).await;
+    node.wait_until_ready().await;
+    Person::new().does(&node, "user add ada --admin").await;
+    let mut refused = 0;
+    until("a line about those that were left out", async || {
+        let replies = join_all((0..50).map(|_| node.get("/kv/stranger"))).await;
+        refused += replies.iter().filter(|reply| reply.status == 401).count();
+        node.log_lines("more strangers were refused").into_iter().next()
+    })
+    .await;
+    assert!(node.log_lines("key=stranger").len() < refused);
 }
 
 #[tokio::test]

@@ -6,14 +6,16 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tokio::time::Instant;
 
+use crate::types::MAX_NODE_NAME_BYTES;
+
 /// Wrong ones that may come at once.
 const AT_ONCE: f64 = 5.0;
 
 /// Names and addresses that are remembered. One is forgotten when all of its attempts have been.
 const MAX_REMEMBERED: usize = 16_384;
 
-/// So much of a name counts: more than a user's has.
-const NAME_CHARS: usize = 65;
+/// So much of a name counts: more than a user's has, which is spelt as that of a node.
+const NAME_CHARS: usize = MAX_NODE_NAME_BYTES + 1;
 
 /// Wrong attempts that still count, and since when.
 #[derive(Clone, Copy)]

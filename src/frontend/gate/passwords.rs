@@ -27,6 +27,9 @@ const REFUSED_AFTER: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(150);
 const PAUSE_FACTOR: u32 = 7;
 
+/// Right passwords wait for the pause too, and a machine that stood still for a while has not computed for that long.
+const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+
 /// Those that may wait for their turn.
 const MAX_WAITING: usize = 16;
 
@@ -92,7 +95,7 @@ impl Passwords {
             let is_right = fits && known.is_some();
             if !is_right {
                 wrong.failed(&names);
-                *turn = Some(Instant::now() + PAUSE.max(PAUSE_FACTOR * begun.elapsed()));
+                *turn = Some(Instant::now() + pause_after(begun.elapsed()));
             }
             (is_right, turn)
         };
@@ -128,6 +131,10 @@ impl Passwords {
     }
 }
 
+fn pause_after(computed: Duration) -> Duration {
+    (PAUSE_FACTOR * computed).clamp(PAUSE, LONGEST_PAUSE)
+}
+
 async fn compute<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Refusal> {
@@ -145,6 +152,12 @@ mod tests {
     use futures_util::future::join_all;
 
     use super::*;
+
+    #[test]
+    fn the_pause_follows_a_slow_machine_but_not_one_that_stood_still() {
+        let pauses = [5, 100, 60_000].map(|ms| pause_after(Duration::from_millis(ms)).as_millis());
+        assert_eq!(pauses, [150, 700, 1_000]);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_guess_keeps_the_turn_and_counts_though_its_client_has_left() {

@@ -28,6 +28,7 @@ const TELLING_BYTES: usize = 3;
 const PAUSE: Duration = Duration::from_millis(1);
 
 /// See the module.
+#[derive(Clone)]
 pub struct TlsNetwork {
     tls: Arc<Tls>,
     connector: TlsConnector,
@@ -49,13 +50,12 @@ impl TlsNetwork {
     /// Listens on a socket that is bound already. To be called within a runtime.
     pub fn listen_on(&self, socket: std::net::TcpListener) -> io::Result<Box<dyn Listener>> {
         socket.set_nonblocking(true)?;
+        Ok(self.listener(TcpListener::from_std(socket)?))
+    }
+
+    fn listener(&self, socket: TcpListener) -> Box<dyn Listener> {
         let (tls, acceptor, is_mixed) = (self.tls.clone(), self.acceptor.clone(), self.is_mixed);
-        Ok(Box::new(TlsListener {
-            socket: TcpListener::from_std(socket)?,
-            tls,
-            acceptor,
-            is_mixed,
-        }))
+        Box::new(TlsListener { socket, tls, acceptor, is_mixed })
     }
 }
 
@@ -101,12 +101,8 @@ impl Network for TlsNetwork {
     }
 
     fn listen(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Listener>>> {
-        let address = address.to_owned();
-        let (tls, acceptor, is_mixed) = (self.tls.clone(), self.acceptor.clone(), self.is_mixed);
-        Box::pin(async move {
-            let socket = net::listen_at(&address).await?;
-            Ok(Box::new(TlsListener { socket, tls, acceptor, is_mixed }) as Box<dyn Listener>)
-        })
+        let (network, address) = (self.clone(), address.to_owned());
+        Box::pin(async move { Ok(network.listener(net::listen_at(&address).await?)) })
     }
 
     fn renewals(&self) -> watch::Receiver<u64> {

@@ -36,16 +36,13 @@ use crate::storage::kv::layout::{self, Due, KvMetadata, StoredRecord};
 use crate::storage::kv::{self, DEADLINES, KV, KvSnapshot, LEASE_KEYS, LEASES, hold_clock};
 use crate::storage::store::StoreOptions;
 use crate::types::{
-    DEFAULT_MAX_VALUE_BYTES, End, FIRST_LEVEL, Lease, LeaseId, LogId, MAX_KEY_BYTES,
-    MAX_LEASE_KEYS, MAX_LEASES, NEWEST_LEVEL, Record, Revision,
+    DEFAULT_MAX_VALUE_BYTES, ETCD_MAX_TTL_S, End, FIRST_LEVEL, Lease, LeaseId, LogId,
+    MAX_KEY_BYTES, MAX_LEASE_KEYS, MAX_LEASES, NEWEST_LEVEL, Record, Revision,
 };
 
 /// Bytes of records after which a commit is made, and leases.
 const COMMIT_BYTES: usize = 256 * 1024;
 const COMMIT_LEASES: usize = 4_096;
-
-/// The longest time to live that etcd grants.
-const MAX_TTL_S: i64 = 9_000_000_000;
 
 /// How much more than its value an encoded [`KeyValue`] has: the key, and numbers with their tags.
 const MOST_BESIDE_VALUE: usize = MAX_KEY_BYTES + 64;
@@ -199,7 +196,7 @@ fn leases<F: Read + Seek>(file: &mut BoltFile<F>) -> Result<BTreeMap<LeaseId, Le
         let stored = bolt::Lease::read(entries.file().read(entry.value)?);
         let lease = stored.and_then(|lease| Some((LeaseId::new(lease.id as u64)?, lease.ttl)));
         let (id, ttl_s) = lease.ok_or(damaged(entry.value, "a lease cannot be read"))?;
-        let ttl_ms = ttl_s.clamp(1, MAX_TTL_S) as u64 * 1_000;
+        let ttl_ms = ttl_s.clamp(1, ETCD_MAX_TTL_S) as u64 * 1_000;
         leases.insert(id, Lease { id, ttl_ms, expires_at_ms: 0, keys: 0 });
         if leases.len() as u64 > MAX_LEASES {
             let mut misfits = Misfits::default();

@@ -80,7 +80,7 @@ pub async fn sign_in(nodes: Nodes) -> Result<Nodes, ClusterError> {
     };
     let mut client = HttpClient::connect(&nodes.addresses[0]).await.map_err(refused)?;
     client.send("POST", "/access", ADMIN.as_bytes()).await.map_err(refused)?;
-    client.authorization = PASSWORD.to_owned();
+    client.authorize(PASSWORD);
     for change in APPLICATION {
         client.send("POST", "/access", change.as_bytes()).await.map_err(refused)?;
     }

@@ -27,10 +27,7 @@ impl Guessers {
         for number in 1..=GUESSERS {
             let stream = connect(Ipv4Addr::new(127, 0, 1, number), address).await;
             let stream = stream.map_err(ClusterError::io("connect a client that guesses"))?;
-            tasks.spawn_local(guess(
-                HttpClient::over(Box::new(stream), address, String::new()),
-                number,
-            ));
+            tasks.spawn_local(guess(HttpClient::over(Box::new(stream), address), number));
         }
         Ok(Guessers(tasks))
     }
@@ -60,8 +57,7 @@ async fn guess(mut client: HttpClient, number: u8) -> ClientError {
     let mut guesses = 0_u64;
     loop {
         guesses += 1;
-        client.authorization =
-            format!("Basic {}", BASE64.encode(format!("user{number}:{guesses}")));
+        client.authorize(&format!("Basic {}", BASE64.encode(format!("user{number}:{guesses}"))));
         match client.page("/whoami").await {
             Ok(answer) if matches!(answer.status, 401 | 429) => {}
             Ok(answer) => return client.refused(answer),

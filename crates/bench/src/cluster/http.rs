@@ -21,6 +21,8 @@ use super::guarded;
 /// Header fields of an answer: a few more than a node sends.
 const MOST_FIELDS: usize = 32;
 
+const HEAD: &str = " HTTP/1.1\r\nHost: bench\r\n";
+
 /// An answer.
 pub struct Answer {
     pub status: u16,
@@ -56,8 +58,8 @@ impl Item {
 pub struct HttpClient {
     address: String,
     stream: Box<dyn Stream>,
-    /// The header of that name; none where it is empty.
-    pub authorization: String,
+    /// What follows the target of each request, up to the length of its body.
+    head: String,
     out: Vec<u8>,
     buffer: BytesMut,
 }
@@ -76,15 +78,22 @@ impl HttpClient {
             }
             _ => Box::new(stream),
         };
-        let authorization =
-            if token.is_empty() { String::new() } else { format!("Bearer {token}") };
-        Ok(HttpClient::over(stream, address, authorization))
+        let mut client = HttpClient::over(stream, address);
+        if !token.is_empty() {
+            client.authorize(&format!("Bearer {token}"));
+        }
+        Ok(client)
     }
 
     /// One on a connection that there is.
-    pub fn over(stream: Box<dyn Stream>, address: &str, authorization: String) -> HttpClient {
+    pub fn over(stream: Box<dyn Stream>, address: &str) -> HttpClient {
         let (out, buffer) = (Vec::with_capacity(1024), BytesMut::with_capacity(8 * 1024));
-        HttpClient { address: address.to_owned(), stream, authorization, out, buffer }
+        HttpClient { address: address.to_owned(), stream, head: HEAD.to_owned(), out, buffer }
+    }
+
+    /// Has all further requests show this.
+    pub fn authorize(&mut self, by: &str) {
+        self.head = format!("{HEAD}Authorization: {by}\r\n");
     }
 
     pub async fn put(&mut self, key: &str, value: &[u8]) -> Result<(), ClientError> {
@@ -172,11 +181,7 @@ impl HttpClient {
         use std::io::Write;
 
         self.out.clear();
-        let written = write!(self.out, "{method} {target} HTTP/1.1\r\nHost: bench\r\n");
-        let written = written.and_then(|()| match &*self.authorization {
-            "" => Ok(()),
-            by => write!(self.out, "Authorization: {by}\r\n"),
-        });
+        let written = write!(self.out, "{method} {target}{}", self.head);
         let written = written.and_then(|()| match body {
             Some(body) => write!(self.out, "Content-Length: {}\r\n\r\n", body.len()),
             None => write!(self.out, "\r\n"),
