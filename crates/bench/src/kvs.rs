@@ -4,6 +4,7 @@
 //! |---|---|
 //! | quiet | a write at the first of three nodes; then each other is asked for that version |
 //! | spread | so many writes a second at random nodes; then a random other one is asked |
+//! | digest | one node walks over all its keys |
 //! | idle | nobody asks anything |
 //! | join, differences, put back | see `late` |
 //! | stopped, deleted | see `away` |
@@ -18,7 +19,7 @@ use clap::Args;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::cluster::args::{RunArgs, System};
-use crate::cluster::conure::Nodes;
+use crate::cluster::conure::{Nodes, page};
 use crate::cluster::error::{ClientError, ClusterError};
 use crate::cluster::http::HttpClient;
 use crate::cluster::kvs::{start, wait_until_equal};
@@ -29,7 +30,7 @@ use crate::stats::percentile;
 use crate::table::{draw, figure};
 
 /// Writes of the quiet figure, and the pause between two.
-const QUIET_WRITES: usize = 500;
+const QUIET_WRITES: usize = 1_000;
 const QUIET_PAUSE: Duration = Duration::from_millis(30);
 
 /// Writes a second at random nodes, and for how long.
@@ -82,6 +83,9 @@ async fn measure(args: &KvsArgs) -> Result<(), ClusterError> {
         figures.add_times("quiet", &quiet(&few).await.map_err(failed)?);
         load(&few, args.keys).await?;
         wait_until_equal(&few.addresses).await?;
+        let begun = Instant::now();
+        page(&few.addresses[0], "/members/digest").await.map_err(failed)?;
+        figures.add(&format!("digest, {} keys", args.keys), "s", begun.elapsed().as_secs_f64());
         late::measure(&few, args.keys, dir.path(), &mut figures).await?;
         away::stopped(&few, &mut figures).await?;
         away::deleted(&few, dir.path(), &mut figures).await?;
@@ -158,10 +162,10 @@ async fn spread(nodes: &Nodes, seed: u64) -> Result<Vec<f64>, ClientError> {
     Ok(times)
 }
 
+/// In the order of the keys, so that a checkpoint writes only what is new: ten million take an hour otherwise.
 async fn load(nodes: &Nodes, keys: u32) -> Result<(), ClusterError> {
     at_once(nodes, keys as usize, async |client, number| {
-        let spread = number as u64 * 0x9e37_79b9_7f4a % (1 << 60);
-        put(client, format_args!("load/{spread:019}")).await.map(drop)
+        put(client, format_args!("load/{number:019}")).await.map(drop)
     })
     .await
 }

@@ -15,6 +15,9 @@ use crate::types::Key;
 /// Keys whose versions are summed up together.
 const SUM_KEYS: usize = 4_096;
 
+/// BLAKE3 takes so much at once ten times as fast as a version at a time: it works on sixteen kibibytes side by side.
+const GATHERED_BYTES: usize = 16 * 1024;
+
 /// A range's last key, and a sum over its versions.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Sum {
@@ -27,12 +30,22 @@ pub struct Sum {
 #[derive(Debug, Clone, Default)]
 pub struct Digest {
     pub keys: u64,
-    sum: Sha256,
+    sum: blake3::Hasher,
+    gathered: Vec<u8>,
 }
 
 impl Digest {
-    pub fn finish(self) -> u128 {
-        finish(self.sum)
+    pub fn finish(mut self) -> u128 {
+        first_of(self.sum.update(&self.gathered).finalize().as_bytes())
+    }
+
+    fn add(&mut self, key: &[u8], stamp: &Stamp) {
+        self.keys += 1;
+        spell(key, stamp, |bytes| self.gathered.extend_from_slice(bytes));
+        if self.gathered.len() >= GATHERED_BYTES {
+            self.sum.update(&self.gathered[..GATHERED_BYTES]);
+            self.gathered.drain(..GATHERED_BYTES);
+        }
     }
 }
 
@@ -95,8 +108,7 @@ impl KvSnapshot {
         let mut looked_at = 0;
         self.visit_held(replica, between(after, &None), |Version { key, held, .. }| {
             if !held.is_deleted && held.end_ms.is_none_or(|end_ms| end_ms > now_ms) {
-                add(&mut digest.sum, key, &held.stamp);
-                digest.keys += 1;
+                digest.add(key, &held.stamp);
             }
             looked_at += 1;
             Ok(match looked_at >= most {
@@ -107,16 +119,46 @@ impl KvSnapshot {
     }
 }
 
-fn add(sum: &mut Sha256, key: &[u8], Stamp { time, name, .. }: &Stamp) {
+fn add(sum: &mut Sha256, key: &[u8], stamp: &Stamp) {
+    spell(key, stamp, |bytes| sum.update(bytes));
+}
+
+/// Gives the bytes that stand for a version in a sum.
+fn spell(key: &[u8], Stamp { time, name, .. }: &Stamp, mut take: impl FnMut(&[u8])) {
     let Dot { origin, revision, ordinal } = name;
-    sum.update((key.len() as u64).to_le_bytes());
-    sum.update(key);
+    take(&(key.len() as u64).to_le_bytes());
+    take(key);
     for number in [time.number(), origin.number(), *revision, u64::from(*ordinal)] {
-        sum.update(number.to_le_bytes());
+        take(&number.to_le_bytes());
     }
 }
 
 fn finish(sum: Sha256) -> u128 {
-    let sum = sum.finalize();
-    u128::from_be_bytes(*sum.first_chunk().expect("a SHA-256 has 32 bytes"))
+    first_of(&sum.finalize().into())
+}
+
+fn first_of(hash: &[u8; 32]) -> u128 {
+    u128::from_be_bytes(*hash.first_chunk().expect("sixteen of 32 bytes"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::eventual::{Moment, Origin};
+
+    #[test]
+    fn a_digest_has_every_byte_once_however_it_was_gathered() {
+        let (mut digest, mut all) = (Digest::default(), Vec::new());
+        for revision in 0..1_000 {
+            let dot = Dot { origin: Origin::from_number(7), revision, ordinal: 0 };
+            let stamp = Stamp::over(None, Moment::at_ms(revision), dot);
+            let key = vec![b'k'; 1 + 4 * revision as usize];
+            digest.add(&key, &stamp);
+            spell(&key, &stamp, |bytes| all.extend_from_slice(bytes));
+        }
+        assert_eq!(
+            (digest.keys, digest.finish()),
+            (1_000, first_of(blake3::hash(&all).as_bytes()))
+        );
+    }
 }
