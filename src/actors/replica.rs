@@ -6,7 +6,8 @@
 //! ```text
 //! wire, courier   what nodes say to each other, and how it gets there
 //! peers           what was heard of each member        talk     a question asked, or answered
-//! greet           hellos, seeds, the list of members   stream   own writes, as they are made
+//! greet           hellos and seeds                     roll     who is a member, joins and leaves
+//! stream          own writes, as they are made
 //! walk            what no stream brings, and the way back after deletions were missed
 //! settle          which deletions may be forgotten     prove    whether two nodes have the same
 //! sync            what a new node gets before it takes writes
@@ -21,6 +22,7 @@ mod greet;
 mod observe;
 mod peers;
 mod prove;
+mod roll;
 mod serve;
 mod settle;
 mod stream;
@@ -46,7 +48,7 @@ use super::messages::{RequestError, Service, Write};
 use super::peer::handshake::Secret;
 use crate::env::{Clock, Random};
 use crate::eventual::step::{Carried, Conflict, Knowledge, Step, Stepped};
-use crate::eventual::{Origin, Standing};
+use crate::eventual::{Members, Origin, Standing};
 use crate::metrics::Metrics;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::kv::replica::Replica;
@@ -125,6 +127,8 @@ struct Core {
     has_begun: watch::Sender<bool>,
     /// When this node's directory was made.
     joined_ms: Cell<u64>,
+    /// How often others had another node under this one's name.
+    displaced: Cell<u64>,
     started: Instant,
     started_ms: u64,
 }
@@ -135,6 +139,7 @@ impl ReplicaActor {
         let core = Core {
             started_ms,
             joined_ms: Cell::new(started_ms),
+            displaced: Cell::new(0),
             started: Instant::now(),
             options,
             around,
@@ -176,6 +181,8 @@ impl Core {
     /// Begins a life of the node, before which it takes no writes: an older copy of its directory would otherwise give
     /// names again that others know.
     async fn begin(&self) {
+        // After a crash the state is that of the last checkpoint. A step that changes nothing is answered when the log is applied.
+        self.insist_on(|| Step::Members(Members::default())).await;
         let known = loop {
             match self.around.reader.snapshot().replica() {
                 Ok(known) => break known,
@@ -191,7 +198,7 @@ impl Core {
         let is_kept = known.is_some() && planted(PlantedBug::OriginKept);
         let is_new = known.as_ref().is_none_or(|known| known.standing == Default::default());
         if !is_kept {
-            self.begin_life().await;
+            self.insist_on(|| Step::Begin { origin: self.new_origin() }).await;
         }
         self.has_begun.send_replace(true);
         let mut members = known.map(|known| known.members).unwrap_or_default();
@@ -205,12 +212,10 @@ impl Core {
         }
     }
 
-    /// Has the log take a new life, however long that needs.
-    async fn begin_life(&self) {
+    /// Has the log take a step, however long that needs.
+    async fn insist_on(&self, step: impl Fn() -> Step) {
         let mut told = None;
-        loop {
-            let begun = self.step(Step::Begin { origin: self.new_origin() }).await;
-            let Err(reason) = begun else { break };
+        while let Err(reason) = self.step(step()).await {
             if told.as_ref() != Some(&reason) {
                 log::info!("this node does not take writes yet: {reason}");
                 told = Some(reason);

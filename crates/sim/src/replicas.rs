@@ -1,7 +1,7 @@
 //! Real nodes of an eventually consistent store under faults, from a seed to the verdict.
 //!
-//! Three to five nodes take writes while links are cut, also one way, nodes crash, stand still and have wrong clocks. In some
-//! runs directories are lost or put back in an older copy. Then all faults end: soon every node has the same, and no deletion is
+//! Three to ten nodes take writes while links are cut, also one way, nodes crash and have wrong clocks. In some runs directories
+//! are lost or put back in an older copy, and silent members are forgotten. Then all faults end: soon every node has the same, and no deletion is
 //! left. The rules themselves run by the million over maps (`rules`); here it is the actors, the log and the disk that are tried.
 //!
 //! ```text
@@ -30,11 +30,18 @@ use crate::world::{Listener, World};
 /// How long things go wrong.
 const TROUBLE: Duration = Duration::from_secs(15);
 
-/// After the last fault all have the same within this time: two proofs, after which orphans are told anew, and a walk.
-const EQUAL_WITHIN: Duration = Duration::from_secs(30);
+/// After the last fault all have the same within this time.
+const EQUAL_WITHIN: Duration = Duration::from_secs(5);
+
+/// The same where directories were lost: two proofs, after which orphans are told anew, and a walk.
+const MENDED_WITHIN: Duration = Duration::from_secs(30);
 
 /// And no deletion is left within this one more.
 const SETTLED_WITHIN: Duration = Duration::from_secs(60);
+
+/// Silence after which members are forgotten: within a run, or not.
+const IMPATIENT: Duration = Duration::from_secs(5);
+const PATIENT: Duration = Duration::from_secs(3_600);
 
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
@@ -56,9 +63,11 @@ struct Scenario<'a> {
     names: Vec<String>,
     /// Whether directories are lost and put back.
     loses: bool,
+    /// For how long members may be silent.
+    patience: Duration,
 }
 
-fn options(name: &str, names: &[String]) -> ReplicaOptions {
+fn options(name: &str, names: &[String], patience: Duration) -> ReplicaOptions {
     let address = |name: &String| format!("{name}:8080");
     ReplicaOptions {
         name: name.into(),
@@ -68,7 +77,7 @@ fn options(name: &str, names: &[String]) -> ReplicaOptions {
         list_pause: (Duration::from_secs(5), Duration::from_secs(9)),
         proof_pause: Duration::from_secs(7),
         walk_pause: Duration::from_secs(2),
-        patience: Duration::from_secs(3_600),
+        patience,
         piece_bytes: 300,
         piece_pause: (Duration::ZERO, Duration::ZERO),
     }
@@ -76,14 +85,27 @@ fn options(name: &str, names: &[String]) -> ReplicaOptions {
 
 impl<'a> Scenario<'a> {
     fn draw(world: &'a World, findings: &'a Findings) -> Scenario<'a> {
-        let count = 3 + world.random.below(3);
+        // Each node speaks with each other, so the time of a run grows with the square of their number.
+        let most = if world.random.below(16) == 0 { 10 } else { 5 };
+        let count = 3 + world.random.below(most - 2);
         let names = (1..=count).map(|number| format!("n{number}")).collect();
-        Scenario { world, findings, names, loses: world.random.below(3) == 0 }
+        let loses = world.random.below(3) == 0;
+        let forgets = loses && world.random.below(2) == 0;
+        Scenario {
+            world,
+            findings,
+            names,
+            loses,
+            patience: if forgets { IMPATIENT } else { PATIENT },
+        }
     }
 
     async fn run(self) {
-        let Scenario { world, findings, names, loses } = &self;
-        world.note(format_args!("{} nodes, directories are lost: {loses}", names.len()));
+        let Scenario { world, findings, names, loses, patience } = &self;
+        world.note(format_args!(
+            "{} nodes, directories are lost: {loses}, patience: {patience:?}",
+            names.len()
+        ));
         join_all(names.iter().map(|name| self.start(name))).await;
         let load = Load::new(world, findings, names.clone(), *loses);
         let trouble = async {
@@ -98,7 +120,7 @@ impl<'a> Scenario<'a> {
     }
 
     async fn start(&self, name: &str) {
-        self.world.start_replica(name, options(name, &self.names)).await;
+        self.world.start_replica(name, options(name, &self.names, self.patience)).await;
     }
 
     async fn trouble(&self, load: &Load<'_>) {
@@ -125,11 +147,12 @@ impl<'a> Scenario<'a> {
                 }
                 5 => {
                     self.findings.fault("partition");
-                    let side = world.random.below(1 << self.names.len());
-                    let is_in = |at: usize| side >> at & 1 == 1;
+                    let parts = 2 + world.random.below(2);
+                    let part: Vec<u64> =
+                        self.names.iter().map(|_| world.random.below(parts)).collect();
                     for (from, a) in self.names.iter().enumerate() {
                         for (to, b) in self.names.iter().enumerate() {
-                            if is_in(from) != is_in(to) {
+                            if part[from] != part[to] {
                                 world.network.cut(a, b);
                             }
                         }
@@ -139,7 +162,8 @@ impl<'a> Scenario<'a> {
                 8 => {
                     self.findings.fault("clock");
                     if let Some(clock) = world.clock(&one) {
-                        clock.jump(world.random.below(4_000) as i64 - 2_000);
+                        let most_ms = if world.random.below(4) == 0 { 3_600_000 } else { 2_000 };
+                        clock.jump(world.random.below(2 * most_ms) as i64 - most_ms as i64);
                     }
                 }
                 9 => copies.extend(world.disk(&one).map(|disk| (one, disk.fork()))),
@@ -174,11 +198,11 @@ impl<'a> Scenario<'a> {
         world.network.heal();
         self.restart_all().await;
         world.note("rest");
+        let limit = if self.loses { MENDED_WITHIN } else { EQUAL_WITHIN };
         if let Err(differ) =
-            self.wait(EQUAL_WITHIN, |all| all.windows(2).all(|two| two[0] == two[1])).await
+            self.wait(limit, |all| all.windows(2).all(|two| two[0] == two[1])).await
         {
-            self.findings
-                .violation(world, format_args!("not equal within {EQUAL_WITHIN:?}: {differ:?}"));
+            self.findings.violation(world, format_args!("not equal within {limit:?}: {differ:?}"));
             return false;
         }
         let begun = Instant::now();
@@ -245,3 +269,6 @@ impl<'a> Scenario<'a> {
         all.is_ok_and(|found| found.records.iter().any(|carried| carried.is_deleted()))
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -63,6 +63,8 @@ pub struct ReplicaMember {
     /// Milliseconds since the Unix epoch.
     pub last_seen_ms: u64,
     pub joined_ms: u64,
+    /// It has been silent for so long that lists leave it out. Deletions still wait for it.
+    pub is_missing: bool,
 }
 
 /// Makes the node at an address a member, with all who are with it.

@@ -1,6 +1,6 @@
-//! Who the others are: hellos, the nodes that are asked first, and the list of members.
+//! Who the others are: hellos, the nodes that are asked first, and what each says of the members.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::Duration;
@@ -11,9 +11,7 @@ use super::observe::Observer;
 use super::peers::Peer;
 use super::talk::{Addressee, Manner};
 use super::wire::{Ask, Head};
-use super::{Core, IDLE_TICK, PAUSE, not_ready};
-use crate::actors::messages::RequestError;
-use crate::actors::messages::replica::ReplicaMember;
+use super::{Core, IDLE_TICK, PAUSE};
 use crate::eventual::Members;
 use crate::eventual::members::Entry;
 use crate::eventual::step::Step;
@@ -33,12 +31,8 @@ const MOST_LISTS: u64 = 3;
 const SEEDS_LIMIT: Duration = Duration::from_secs(30);
 const SEEDS_PAUSE: Duration = Duration::from_secs(2);
 
-/// Silence after which a member is called failed, and after which it is not listed any more.
-const FAILED_AFTER: Duration = Duration::from_secs(5 * 60);
-const LISTED_FOR: Duration = Duration::from_secs(10 * 60);
-
-/// How long a node that leaves waits until another one has all that it has.
-const FAREWELL: Duration = Duration::from_secs(30);
+/// Others know a node that has lost its directory as it was, and are corrected once. So many corrections show two nodes of one name.
+const NAMESAKE_AFTER: u64 = 4;
 
 /// Whether an address stands for every interface of its machine. The port follows it.
 fn is_everywhere(address: &str) -> bool {
@@ -126,24 +120,33 @@ impl Core {
         }
     }
 
-    /// Asks the seeds who the others are, until each of them was met.
+    /// Asks the seeds who the others are, until each of them is a member. One that was forgotten is asked again: it may have
+    /// forgotten this node, too.
     pub async fn seek(self: Rc<Self>) {
-        let (mut met, mut told) = (BTreeSet::new(), BTreeMap::new());
+        let (mut met, mut told) = (BTreeMap::<String, String>::new(), BTreeMap::new());
         let mut pause = PAUSE;
         loop {
             let Ok((_, replica)) = self.state() else { return };
-            let is_known = |seed: &String| {
+            let member_at = |seed: &String| {
                 let mut present = replica.members.present();
-                met.contains(seed) || present.any(|(_, entry)| entry.address == *seed)
+                present.find(|(name, it)| it.address == *seed || met.get(seed) == Some(*name))
             };
+            let is_own = |seed| member_at(seed).is_some_and(|(name, _)| *name == self.options.name);
+            if self.options.seeds.iter().all(is_own) && self.other_names(&replica).next().is_none()
+            {
+                self.around.mode.set_normal();
+            }
+            let is_known = |seed: &String| member_at(seed).is_some();
             let unknown = self.options.seeds.iter().filter(|seed| !is_known(seed));
             let unknown: Vec<String> = unknown.filter(|_| !replica.is_apart).cloned().collect();
             for seed in unknown {
                 let to = Addressee { name: None, address: seed.clone() };
                 match self.ask(&to, Ask::Hello).await {
                     Ok(answer) => {
-                        log::info!("{} answered at {seed}", answer.head.from);
-                        met.insert(seed);
+                        let name = answer.head.from;
+                        if met.insert(seed.clone(), name.clone()).is_none() {
+                            log::info!("{name} answered at {seed}");
+                        }
                     }
                     Err(reason) => {
                         if told.insert(seed.clone(), reason.clone()).as_ref() != Some(&reason) {
@@ -180,7 +183,12 @@ impl Core {
             }
             is_changed = members.merge(&list);
         }
-        is_changed |= self.write_in(&mut members);
+        let listed = members.get(&self.options.name).filter(|entry| entry.is_present);
+        let listed_at = listed.map(|entry| entry.address.clone());
+        if self.write_in(&mut members) {
+            is_changed = true;
+            listed_at.inspect(|address| self.note_displaced(address));
+        }
         if is_changed || replica.is_apart {
             let step = match replica.is_apart {
                 true => Step::SetApart { is_apart: false, members: members.clone() },
@@ -191,133 +199,23 @@ impl Core {
         members
     }
 
+    /// Notes that others have this node's name for the one at this address.
+    fn note_displaced(&self, address: &str) {
+        let times = self.displaced.replace(self.displaced.get() + 1) + 1;
+        if times >= NAMESAKE_AFTER && times.is_power_of_two() {
+            log::warn!(
+                "another node is called {} as well, at {address}: give each a node_id of its own",
+                self.options.name
+            );
+        }
+    }
+
     pub fn tell_of_namesake(&self, from: Option<IpAddr>) {
         if let Some(from) = from {
             log::warn!(
                 "another node is called {} as well, and calls from {from}: give each a node_id of its own",
                 self.options.name
             );
-        }
-    }
-
-    /// The members that were heard lately, this node among them.
-    pub fn listed(&self) -> Vec<ReplicaMember> {
-        let Ok((_, replica)) = self.state() else { return Vec::new() };
-        let (now_ms, peers) = (self.now_ms(), self.peers.borrow());
-        let listed = replica.members.present().filter_map(|(name, entry)| {
-            let (silence, last_seen_ms) = match peers.get(name) {
-                _ if *name == self.options.name => (Duration::ZERO, now_ms),
-                Some(peer) => (peer.heard_at.elapsed(), peer.heard_ms),
-                None => (self.started.elapsed(), self.started_ms),
-            };
-            (silence < LISTED_FOR).then(|| ReplicaMember {
-                name: name.clone(),
-                address: entry.address.clone(),
-                last_seen_ms,
-                joined_ms: entry.joined_ms,
-            })
-        });
-        listed.collect()
-    }
-
-    /// Forgets members that were silent for too long, and names those that have failed.
-    pub async fn look_after(&self, failed: &mut BTreeSet<String>) {
-        let Ok((_, replica)) = self.state() else { return };
-        let mut members = replica.members.clone();
-        for Addressee { name, .. } in self.others(&replica) {
-            let name = name.unwrap_or_default();
-            let silence = self.peers.borrow().get(&name).map(|peer| peer.heard_at.elapsed());
-            let silence = silence.unwrap_or_else(|| self.started.elapsed());
-            if silence < FAILED_AFTER {
-                failed.remove(&name);
-            } else if failed.insert(name.clone()) {
-                log::warn!("{name} has been silent for {} minutes", silence.as_secs() / 60);
-            }
-            if silence >= self.options.patience && members.strike_off(&name) {
-                log::warn!(
-                    "{name} is forgotten after {} hours: deletions do not wait for it any more. When it comes back, it \
-                     compares all that it has",
-                    silence.as_secs() / 3_600
-                );
-            }
-        }
-        if members != replica.members {
-            self.try_step(Step::Members(members.clone())).await;
-        }
-        self.peers.borrow_mut().retain(|name| members.has(name));
-    }
-
-    /// Makes the node at an address a member, and whoever is with it.
-    pub async fn add(&self, address: &str) -> Result<(), RequestError> {
-        let (_, replica) = self.state().map_err(not_ready)?;
-        if replica.is_apart {
-            let step = Step::SetApart { is_apart: false, members: replica.members.clone() };
-            self.step(step).await.map_err(not_ready)?;
-        }
-        let (_, replica) = self.state().map_err(not_ready)?;
-        let manner = Manner { list: Some(replica.members.clone()), invites: true };
-        let to = Addressee { name: None, address: address.into() };
-        let answer = self.ask_as(&replica, &to, Ask::Hello, manner).await;
-        let answer =
-            answer.map_err(|reason| not_ready(format!("{address} does not answer: {reason}")))?;
-        match answer.head.from == self.options.name && answer.head.origin != replica.origin {
-            false => Ok(()),
-            true => Err(RequestError::NodeConflict {
-                detail: format!(
-                    "the node at {address} is called {} as well: give each a node_id of its own",
-                    self.options.name
-                ),
-            }),
-        }
-    }
-
-    /// Has another node leave. One that does not answer is struck off at once.
-    pub async fn send_away(&self, name: &str) -> Result<(), RequestError> {
-        let (_, replica) = self.state().map_err(not_ready)?;
-        let Some(entry) = replica.members.get(name).filter(|entry| entry.is_present) else {
-            let names: Vec<&str> = replica.members.present().map(|(name, _)| &**name).collect();
-            return Err(RequestError::UnknownNode { name: name.into(), members: names.join(", ") });
-        };
-        let to = Addressee { name: Some(name.into()), address: entry.address.clone() };
-        if let Err(reason) = self.ask_as(&replica, &to, Ask::Leave, Manner::default()).await {
-            log::info!("{name} is struck off without being asked: {reason}");
-        }
-        let (_, replica) = self.state().map_err(not_ready)?;
-        let mut members = replica.members.clone();
-        members.strike_off(name);
-        self.step(Step::Members(members)).await.map_err(not_ready)?;
-        self.peers.borrow_mut().retain(|peer| peer != name);
-        Ok(())
-    }
-
-    /// Leaves the others when one of them has all that this node has, and goes on alone.
-    pub async fn leave(&self) -> Result<(), RequestError> {
-        let deadline = Instant::now() + FAREWELL;
-        // What is written from now on is of a node that is alone.
-        let vector = self.state().map_err(not_ready)?.1.standing.vector.clone();
-        loop {
-            let (_, replica) = self.state().map_err(not_ready)?;
-            let others = self.others(&replica);
-            let has_all =
-                self.peers.borrow().ready().any(|(_, it)| it.standing.vector.covers_all(&vector));
-            if !has_all && !others.is_empty() && Instant::now() < deadline {
-                sleep(PAUSE).await;
-                continue;
-            }
-            self.is_leaving.set(true);
-            let mut without = replica.members.clone();
-            without.strike_off(&self.options.name);
-            let manner = Manner { list: Some(without), invites: false };
-            let goodbyes =
-                others.iter().map(|to| self.ask_as(&replica, to, Ask::Hello, manner.clone()));
-            futures_util::future::join_all(goodbyes).await;
-            let members = replica.members.alone(&self.options.name);
-            let left = self.step(Step::SetApart { is_apart: true, members }).await;
-            self.peers.borrow_mut().retain(|_| false);
-            self.is_leaving.set(false);
-            left.map_err(not_ready)?;
-            log::info!("this node has left the others, and goes on alone");
-            return Ok(());
         }
     }
 }

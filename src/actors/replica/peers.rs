@@ -1,6 +1,7 @@
 //! What was heard of each member since this node started.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use tokio::time::Instant;
 
@@ -22,12 +23,36 @@ pub struct Peer {
     /// A batch is under way to it, and until when the next one waits.
     pub is_streaming: bool,
     pub stream_at: Instant,
+    lead: Lead,
 }
 
 impl Peer {
-    /// By how much its clock is ahead of this node's, less the time that its last message took.
+    /// By how much its clock is ahead of this node's, less the time that its fastest message of late took.
     pub fn clock_ahead_ms(&self) -> i64 {
-        self.clock_ms.wrapping_sub(self.heard_ms).cast_signed()
+        self.lead.ms.max(self.lead.before_ms)
+    }
+}
+
+/// Clocks are compared by the messages of this time, and of as long before it.
+const LEAD_PERIOD: Duration = Duration::from_secs(5);
+
+/// By how much a member's clock was ahead at most, since a moment and in the period before. A message that waits, as on a busy
+/// node, makes it seem behind.
+#[derive(Debug, Clone, Copy)]
+struct Lead {
+    since: Instant,
+    ms: i64,
+    before_ms: i64,
+}
+
+impl Lead {
+    fn after(known: Option<Lead>, ms: i64, now: Instant) -> Lead {
+        match known {
+            Some(known) if now < known.since + LEAD_PERIOD => {
+                Lead { ms: ms.max(known.ms), ..known }
+            }
+            known => Lead { since: now, ms, before_ms: known.map_or(ms, |known| known.ms) },
+        }
     }
 }
 
@@ -52,6 +77,8 @@ impl Peers {
     pub fn note(&mut self, head: &Head, now_ms: u64) {
         let now = Instant::now();
         let known = self.0.remove(&head.from);
+        let ahead_ms = head.clock_ms.wrapping_sub(now_ms).cast_signed();
+        let lead = Lead::after(known.as_ref().map(|known| known.lead), ahead_ms, now);
         let (is_streaming, stream_at) =
             known.map_or((false, now), |known| (known.is_streaming, known.stream_at));
         let peer = Peer {
@@ -64,6 +91,7 @@ impl Peers {
             answers: true,
             is_streaming,
             stream_at,
+            lead,
         };
         self.0.insert(head.from.clone(), peer);
     }
@@ -84,5 +112,22 @@ impl Peers {
         vector: &'a Vector,
     ) -> impl Iterator<Item = (&'a String, &'a Peer)> {
         self.ready().filter(|(_, peer)| !vector.covers_all(&peer.standing.vector))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_late_message_says_nothing_of_a_clock_and_one_that_was_set_shows_soon() {
+        let (begun, mut lead) = (Instant::now(), None);
+        let messages =
+            [(0, -1), (3, -1_800), (6, -900), (9, -2), (12, -700), (15, -700), (18, -700)];
+        let shown = messages.map(|(seconds, ms)| {
+            let lead = lead.insert(Lead::after(lead, ms, begun + Duration::from_secs(seconds)));
+            lead.ms.max(lead.before_ms)
+        });
+        assert_eq!(shown, [-1, -1, -1, -1, -2, -2, -700]);
     }
 }

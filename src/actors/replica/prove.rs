@@ -108,7 +108,7 @@ impl Core {
         }
     }
 
-    /// Two nodes with equal vectors have the same. If they do not, each takes the greater version of the other's.
+    /// Two nodes with equal vectors, and nothing beyond them, have the same. If they do not, each takes the greater version of the other's.
     async fn look_again(
         &self,
         to: &Addressee,
@@ -122,19 +122,26 @@ impl Core {
         if answer.head.standing != replica.standing || answer.told == Told::Differ(Vec::new()) {
             return Ok(());
         }
+        let records = self.between(&state, &replica, after, end)?;
+        // A walk brings versions before it moves the vector, so one that is under way, or was cut short, leaves nodes unequal.
+        let vector = &replica.standing.vector;
+        let are_covered = |all: &[Carried]| all.iter().all(|it| vector.covers(it.stamp.dot()));
+        if !are_covered(&records) || self.peers.borrow().ahead_of(vector).next().is_some() {
+            return Ok(());
+        }
+        let ask = Ask::Mend { after: after.clone(), to: end.clone(), records };
+        let answer = self.ask(to, ask).await?;
+        let Told::Piece { records, .. } = answer.told else { return Ok(()) };
+        if !are_covered(&records) {
+            return Ok(());
+        }
         self.around.metrics.replica_differences.inc();
         log::error!(
             "this node and {} differ in keys where they must not: a defect, or a damaged disk; the greater versions are taken \
              on both",
             to.address
         );
-        let records = self.between(&state, &replica, after, end)?;
-        let ask = Ask::Mend { after: after.clone(), to: end.clone(), records };
-        let answer = self.ask(to, ask).await?;
-        if let Told::Piece { records, .. } = answer.told {
-            self.step(self.taking(answer.head.standing, records, Knowledge::Same)).await?;
-        }
-        Ok(())
+        self.step(self.taking(answer.head.standing, records, Knowledge::Same)).await.map(drop)
     }
 
     /// All versions behind a key, up to another.

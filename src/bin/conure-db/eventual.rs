@@ -157,7 +157,7 @@ async fn follow(cluster: Gateway, replicas: Replicas, own: String) {
             continue;
         }
         for member in members.iter().filter(|it| it.name != own) {
-            if !known.iter().any(|replica| replica.name == member.name)
+            if !known.iter().any(|replica| replica.name == member.name && !replica.is_missing)
                 && let Ok(address) = member.http_addr.parse()
             {
                 // One that does not answer is asked again.

@@ -93,7 +93,8 @@ fn closing() -> Problem {
 }
 
 async fn members(replicas: &Replicas) -> Result<Vec<ReplicaMember>, Problem> {
-    replicas.members.send(GetReplicas).await.map_err(|_| closing())
+    let all = replicas.members.send(GetReplicas).await.map_err(|_| closing())?;
+    Ok(all.into_iter().filter(|member| !member.is_missing).collect())
 }
 
 async fn listed(replicas: &Replicas) -> Answer {

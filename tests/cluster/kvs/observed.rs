@@ -66,3 +66,27 @@ async fn the_node_whose_clock_is_off_says_so_and_the_others_do_not() {
     until("the warning", async || nodes.log(3).contains(WARNING).then_some(())).await;
     assert!(!nodes.log(1).contains(WARNING) && !nodes.log(2).contains(WARNING));
 }
+
+#[tokio::test]
+async fn two_nodes_of_one_name_are_told_of_each_other() {
+    let mut nodes = Nodes::new(3);
+    (1..=3).for_each(|id| nodes.configure(id, 1, "data_dir: own\n"));
+    let file = nodes.home.path().join("node3.yaml");
+    let text = fs::read_to_string(&file).expect("a file");
+    let namesake = text.replace("\"node3\"", "node2").replace("own", "other");
+    fs::write(file, namesake).expect("a file");
+    (1..=3).for_each(|id| nodes.start(id));
+    until("a warning", async || {
+        (2..=3).find(|id| nodes.log(*id).contains("another node is called node2 as well"))
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_node_whose_only_seed_is_itself_waits_for_nobody() {
+    let mut nodes = Nodes::new(1);
+    nodes.configure(1, 1, "");
+    nodes.start(1);
+    nodes.wait_for(1, "/health", |health| health["mode"] == "normal").await;
+    assert!(!nodes.log(1).contains("none of the seeds has answered"));
+}

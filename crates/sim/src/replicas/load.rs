@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 
+use conuredb::actors::messages::replica::AwaitVersion;
 use conuredb::actors::messages::{Consistency, Read, Write};
 use conuredb::eventual::{Moment, Stamp};
 use conuredb::types::{Condition, Key, Lifetime, Operation, Outcome};
@@ -128,18 +129,35 @@ impl<'a> Load<'a> {
         let value = (!is_deleted).then_some(value);
         let written = Written { node: node.clone(), stamp, value, is_unsure: false };
         self.written.borrow_mut().entry(key.clone()).or_default().push(written);
-        self.check_own(&node, &key, &stamp).await;
+        self.check_shown(&node, &key, &stamp);
+        if self.world.random.below(4) == 0 {
+            self.check_after(key, &stamp).await;
+        }
     }
 
-    /// A node shows what it acknowledged, or what is greater.
-    async fn check_own(&self, node: &str, key: &Key, written: &Stamp) {
+    /// Any node that was asked to wait for a version shows it, or what is greater.
+    async fn check_after(&self, key: Key, written: &Stamp) {
+        let node = &self.names[self.world.random.below(self.names.len() as u64) as usize];
+        let Some(replicas) = self.world.gateway(node).and_then(|it| it.replica) else { return };
+        let (start, limit) = (self.world.starts(node), Duration::from_millis(100));
+        let wanted = AwaitVersion { key: key.clone(), version: written.name, timeout: limit };
+        let has_arrived =
+            matches!(timeout(2 * limit, replicas.wait.send(wanted)).await, Ok(Ok(Ok(()))));
+        if has_arrived && self.world.starts(node) == start {
+            self.findings.checked(1);
+            self.check_shown(node, &key, written);
+        }
+    }
+
+    /// A node shows a version that it said it has, or what is greater.
+    fn check_shown(&self, node: &str, key: &Key, written: &Stamp) {
         let Some(state) = self.world.state(node) else { return };
         if self.loses {
             return;
         }
         let shown = state.stamp(key).expect("memory does not fail");
         if shown.is_some_and(|shown| written.beats(&shown)) {
-            let what = format!("{node} shows {shown:?} of {key} after it acknowledged {written:?}");
+            let what = format!("{node} shows {shown:?} of {key} after it had {written:?}");
             self.findings.violation(self.world, what);
         }
     }
