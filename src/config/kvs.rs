@@ -5,6 +5,7 @@ use std::time::Duration;
 use config::{Map, Value, ValueKind};
 
 use super::error::{ConfigError, ConfigErrors};
+use super::settings::{self, Setting};
 use super::{HostPort, value, yaml};
 
 /// The file that is read, or written, where none is named.
@@ -82,15 +83,12 @@ impl KvsConfig {
         entries.into_iter().for_each(|(key, value)| reader.add(&key, value.kind));
         let mut read = KvsConfig::of(hostname);
         let (mut least, mut most) = read.gossip_interval;
+        let has_least = reader.values.contains_key("gossip_interval_min");
         let ms = |raw: &ValueKind| value::size(raw, 0..=60_000).map(Duration::from_millis);
         let hours = |raw: &ValueKind| {
             value::size(raw, 1..=876_000).map(|it: u64| Duration::from_secs(it * 3_600))
         };
-        reader.read("node_id", &mut read.node_id, |raw| match raw {
-            // YAML reads a number where a name was meant.
-            ValueKind::I64(number) => value::node_name(&ValueKind::String(number.to_string())),
-            raw => value::node_name(raw),
-        });
+        reader.read("node_id", &mut read.node_id, |raw| node_id(raw, text));
         reader.read("bind_address", &mut read.bind_address, bind_address);
         reader.read("port", &mut read.port, |raw| value::size(raw, 1..=u64::from(u16::MAX)));
         reader.read("data_dir", &mut read.data_dir, value::text);
@@ -98,7 +96,10 @@ impl KvsConfig {
         reader.read("read_only", &mut read.read_only, value::boolean);
         reader.read("log_level", &mut read.log_level, log_level);
         reader.read("gossip_interval_min", &mut least, seconds);
-        reader.read("gossip_interval_max", &mut most, seconds);
+        reader.read("gossip_interval_max", &mut most, |raw| match seconds(raw)? {
+            most if most < least && has_least => Err(format!("is {most:?}")),
+            most => Ok(most),
+        });
         reader.read("sync_interval", &mut read.sync_interval, seconds);
         reader.read("catchup_interval", &mut read.catchup_interval, seconds);
         reader.read("bootstrap_max_age_hours", &mut read.bootstrap_max_age, hours);
@@ -195,10 +196,7 @@ impl Reader {
         let (plain, origin) =
             (key.trim().to_ascii_lowercase().replace('-', "_"), self.origin.clone());
         let Some((key, _)) = KEYS.iter().find(|(known, _)| *known == plain) else {
-            let near = |known: &&(&'static str, &str)| strsim::jaro_winkler(known.0, &plain);
-            let nearest =
-                KEYS.iter().max_by(|a, b| near(a).total_cmp(&near(b))).map(|(key, _)| *key);
-            self.errors.push(ConfigError::UnknownKey { key: key.to_owned(), origin, nearest });
+            self.errors.push(unknown(key, &plain, origin));
             return;
         };
         if self.values.insert((*key).to_owned(), kind).is_some() {
@@ -227,6 +225,35 @@ impl Reader {
                 });
             }
         }
+    }
+}
+
+/// Why the file cannot have a key, which is `plain` in lower case.
+fn unknown(key: &str, plain: &str, origin: String) -> ConfigError {
+    if let Some(Setting { key, good, .. }) = settings::find(plain) {
+        let variable = key.to_ascii_uppercase().replace('.', "__");
+        let problem = format!("is no key of this file, but the variable CONURE_{variable}");
+        return ConfigError::BadValue { key, origin, problem, good };
+    }
+    let near = |known: &str| strsim::jaro_winkler(known, plain);
+    let nearest = KEYS.iter().map(|(key, _)| *key).max_by(|a, b| near(a).total_cmp(&near(b)));
+    ConfigError::UnknownKey { key: key.to_owned(), origin, nearest }
+}
+
+/// The name of a node, and of its directory. `file` is the text that it stands in.
+fn node_id(raw: &ValueKind, file: &str) -> Result<String, String> {
+    // YAML reads a number where a name was meant, and 007 as 7.
+    let is_spelt = |number: &str| {
+        let mut lines = file.lines().filter(|line| line.to_ascii_lowercase().contains("node"));
+        lines.any(|line| line.split(|c: char| !c.is_alphanumeric()).any(|word| word == number))
+    };
+    let name = match raw {
+        ValueKind::I64(number) if is_spelt(&number.to_string()) => number.to_string(),
+        raw => value::node_name(raw)?,
+    };
+    match [".", ".."].contains(&&*name) {
+        true => Err(format!("is {name:?}, which no directory of its own can be called")),
+        false => Ok(name),
     }
 }
 
@@ -274,56 +301,4 @@ fn log_level(raw: &ValueKind) -> Result<String, String> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn read(text: &str) -> Result<KvsConfig, String> {
-        KvsConfig::parse("node1.yaml", text, "host.lan").map_err(|errors| errors.to_string())
-    }
-
-    /// As the original's documents have them.
-    const NODE3: &str = "# node3.yaml\nnode_id: \"node3\" \nport: 8083\nseed_nodes: [\"127.0.0.1:8081\", \
-                         \"127.0.0.1:8082\"]  # Multiple seeds for reliability\n";
-
-    #[test]
-    fn what_is_written_is_read_as_the_defaults() {
-        let first = KvsConfig::of("my host\n");
-        assert_eq!(first.node_id, "my-host");
-        assert_eq!(read(&first.to_yaml()), Ok(first.clone()));
-        assert_eq!(first.to_yaml().lines().filter(|line| !line.starts_with('#')).count(), 14);
-        assert_eq!(read(""), Ok(KvsConfig::of("host.lan")));
-    }
-
-    #[test]
-    fn a_file_is_read_however_people_save_it() {
-        let plain = read(NODE3).expect("a good file");
-        assert_eq!((&*plain.node_id, plain.port, plain.seed_nodes.len()), ("node3", 8083, 2));
-        for saved in [
-            format!("\u{feff}{NODE3}"),
-            NODE3.replace('\n', "\r\n"),
-            NODE3.replace(": ", ":\t"),
-            NODE3.replace("node_id", "NODE_ID").replace("port", "Port"),
-            NODE3.replace("\"node3\"", "'node3'").replace("8083", "\"8083\""),
-            NODE3.replace("\"127.0.0.1:8081\"", "http://127.0.0.1:8081/"),
-            format!("---\n{NODE3}\nlog_level: INFO\nread_only: False\n"),
-        ] {
-            assert_eq!(read(&saved), Ok(plain.clone()), "{saved}");
-        }
-    }
-
-    #[test]
-    fn a_mistake_is_named_with_its_remedy() {
-        for (text, told) in [
-            ("node_name: a", "did you mean \"node_id\"?"),
-            ("port: 80800", "out of 1 to 65535; give it a number from 1 to 65535"),
-            ("node_id: a b", "1 to 64 of A-Z a-z 0-9 . _ -"),
-            ("seed_nodes: [\"node1\"]", "has \"node1\""),
-            ("log_level: loud", "debug, info, warn or error"),
-            ("port: 1\nPORT: 2", "given twice"),
-            ("My first node\nport: 1", "is not YAML of `key: value` lines"),
-        ] {
-            let errors = read(text).expect_err(text);
-            assert!(errors.contains(told) && errors.contains("node1.yaml"), "{text}: {errors}");
-        }
-    }
-}
+mod tests;

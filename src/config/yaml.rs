@@ -17,9 +17,18 @@ pub fn parse(text: &str) -> Result<Map<String, Value>, Box<dyn Error + Send + Sy
     let parse = |text: &str| FileFormat::Yaml.parse(None, text);
     // The parser refuses tabs between a key and its value, which YAML allows. Lines copied from a web page have blanks there that
     // do not break.
-    parse(&text).or_else(|error| match text.contains(['\t', NO_BREAK]) {
-        true => parse(&with_blanks_after_keys(&text)).map_err(|_| error),
+    let parsed = parse(&text).or_else(|error| match text.contains(['\t', NO_BREAK]) {
+        true => parse(&with_blanks_after_keys(&text)),
         false => Err(error),
+    });
+    // The parser takes a title for the beginning of a key, and blames the line behind it.
+    let first = (1..).zip(text.lines()).find(|(_, line)| !is_blank(line));
+    let title = first.filter(|(_, line)| !line.contains([':', '{']));
+    parsed.map_err(|error| match title {
+        Some((number, _)) => {
+            format!("{error}; line {number} has no key: remove it, or put # before it").into()
+        }
+        None => error,
     })
 }
 
@@ -27,7 +36,7 @@ const NO_BREAK: char = '\u{a0}';
 
 fn with_blanks_after_keys(text: &str) -> String {
     let is_key =
-        |name: &str| name.bytes().all(|byte| byte.is_ascii_lowercase() || b" ._".contains(&byte));
+        |name: &str| name.bytes().all(|byte| byte.is_ascii_alphabetic() || b" ._-".contains(&byte));
     let line = |line: &str| match line.split_once(':') {
         Some((name, value)) if value.starts_with(['\t', NO_BREAK, ' ']) => {
             let name = name.replace(NO_BREAK, " ");

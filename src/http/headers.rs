@@ -112,12 +112,20 @@ pub fn write_condition(headers: &HeaderMap) -> Result<Condition, Problem> {
 ///
 /// Compared weakly (RFC 9110, 13.1.2): `W/"7"` names revision 7 too. Tags of others never match.
 pub fn is_known_to_client(headers: &HeaderMap, mod_revision: Revision, form: Form) -> bool {
-    headers.get_all(header::IF_NONE_MATCH).filter_map(|value| value.to_str().ok()).any(|list| {
-        list.split(',').map(str::trim).any(|tag| {
-            tag == "*"
-                || read_etag(tag.strip_prefix("W/").unwrap_or(tag)) == Some((mod_revision, form))
-        })
-    })
+    lists(headers, |tag| read_etag(tag) == Some((mod_revision, form)))
+}
+
+/// Whether `If-None-Match` has `*`, or a tag that is the one, weak or not.
+pub fn lists(headers: &HeaderMap, is_it: impl Fn(&str) -> bool) -> bool {
+    let lists = headers.get_all(header::IF_NONE_MATCH).filter_map(|value| value.to_str().ok());
+    let mut tags = lists.flat_map(|list| list.split(',')).map(str::trim);
+    tags.any(|tag| tag == "*" || is_it(tag.strip_prefix("W/").unwrap_or(tag)))
+}
+
+/// What `If-Match` says, where it is a write's only condition.
+pub fn sole_if_match(headers: &HeaderMap) -> Result<Option<&str>, Problem> {
+    let is_sole = !headers.contains_key(header::IF_NONE_MATCH);
+    Ok(single(headers, &header::IF_MATCH)?.filter(|_| is_sole))
 }
 
 /// `Idempotency-Key: <client>:<sequence>`. The client may hold colons; the last one separates.

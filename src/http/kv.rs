@@ -19,7 +19,7 @@ use super::reply::Reply;
 use super::target::{self, Params};
 use super::{State, node, past};
 use crate::api::write::{DeletedRange, Written};
-use crate::types::{Condition, End, Key, Lifetime, NotOwner, Operation, Outcome, RequestId};
+use crate::types::{End, Key, Lifetime, NotOwner, Operation, Outcome, RequestId, Revision};
 
 /// `GET`: the value, or its record as JSON.
 pub async fn get(request: &HttpRequest, in_path: Option<&str>, state: &State) -> Answer {
@@ -35,11 +35,7 @@ pub async fn get(request: &HttpRequest, in_path: Option<&str>, state: &State) ->
     let revision = view.view.revision();
     let record = view.view.get(&key).map_err(|error| Problem::from_node(error, request))?;
     // First: a condition counts only where the answer would be another without it (RFC 9110, 13.2.1).
-    let Some(record) = record else {
-        return Err(Problem::new(Code::KeyNotFound, "no value is stored under this key")
-            .header(headers::REVISION, revision.into())
-            .with("revision", revision));
-    };
+    let record = record.ok_or_else(|| not_found(revision, state))?;
     let (mod_revision, end) = (record.mod_revision, record.end);
     if !condition.holds(Some(mod_revision)) {
         return Err(Problem::condition_failed(Some(mod_revision), revision));
@@ -72,6 +68,16 @@ pub async fn get(request: &HttpRequest, in_path: Option<&str>, state: &State) ->
         .revision(revision))
 }
 
+/// The answer for a key that has no value at this revision.
+pub fn not_found(revision: Revision, state: &State) -> Problem {
+    if state.gateway.replica.as_ref().is_some_and(|replicas| replicas.mode.is_syncing()) {
+        return Problem::new(Code::NotReady, "this node is syncing, and may not have this key yet");
+    }
+    Problem::new(Code::KeyNotFound, "no value is stored under this key")
+        .header(headers::REVISION, revision.into())
+        .with("revision", revision)
+}
+
 /// `PUT`: stores the body, or the `value` of the query when there is no body.
 pub async fn put(
     request: &HttpRequest,
@@ -81,7 +87,8 @@ pub async fn put(
 ) -> Answer {
     let (key, params) = parse(request, in_path, PUT_KEY)?;
     let forward = state.forwards(params.flag("redirect")?);
-    let Received { lifetime, condition, request_id, sent, hold } =
+    let condition = headers::write_condition(request.headers())?;
+    let Received { lifetime, request_id, sent, hold } =
         receive(&params, request, body, state).await?;
     let value = value_of(body, sent, params.bytes("value"), Cap::of_values(&state.options))?;
     let operation = Operation::Put { key, value, condition, lifetime };
@@ -129,10 +136,9 @@ pub async fn delete_by(
     }
 }
 
-/// A PUT as it came, but for its key.
+/// A PUT as it came, but for its key and its condition.
 pub struct Received {
     pub lifetime: Lifetime,
-    pub condition: Condition,
     pub request_id: Option<RequestId>,
     pub sent: Bytes,
     pub hold: Hold,
@@ -145,12 +151,11 @@ pub async fn receive(
     state: &State,
 ) -> Result<Received, Problem> {
     let lifetime = params.lifetime()?;
-    let condition = headers::write_condition(request.headers())?;
     let request_id = headers::request_id(request.headers())?;
     let mut hold = state.admission.hold();
     let cap = Cap::of_values(&state.options);
     let sent = body.read(cap, state.options.timeouts.request, &mut hold).await?;
-    Ok(Received { lifetime, condition, request_id, sent, hold })
+    Ok(Received { lifetime, request_id, sent, hold })
 }
 
 /// Has the node carry out a write, or says why that was not done. `hold` covers the bytes of its values.

@@ -16,6 +16,7 @@ use super::line::Line;
 use super::print;
 use super::progress::Progress;
 use super::run::{Mode, Session};
+use crate::client::ClientError;
 use crate::text::{self, NotText};
 use crate::types::{Condition, Key, Lifetime, Txn, TxnOp};
 
@@ -26,8 +27,10 @@ const BATCH_PUTS: usize = 128;
 /// 4 MiB unless it is set otherwise.
 const BATCH_BYTES: usize = 512 * 1024;
 
-/// What a server refuses of a transaction because it is too much at once.
-const TOO_MUCH: [&str; 2] = ["too_many_ops", "value_too_large"];
+/// What a server refuses of a transaction because it is too much at once: too many puts, or too many bytes. A KVS node has no
+/// transactions, so two puts are too many.
+const TOO_MANY: [&str; 2] = ["too_many_ops", "not_found"];
+const TOO_LARGE: &str = "value_too_large";
 
 impl Session {
     pub(super) async fn import(&self, place: &FileArg, from_line: u64) -> Result<(), Failure> {
@@ -174,13 +177,19 @@ impl<'s> Import<'s> {
             if part.is_empty() {
                 continue;
             }
+            if part.len() > self.most_puts {
+                let rest = part.split_off(self.most_puts);
+                parts.extend([rest, part]);
+                continue;
+            }
+            let is_too_many = |error: &ClientError| TOO_MANY.iter().any(|code| error.is_code(code));
             match self.store(&part).await {
                 Ok(()) => {}
                 Err(Failure::Client(error))
-                    if part.len() > 1 && TOO_MUCH.iter().any(|code| error.is_code(code)) =>
+                    if part.len() > 1 && (is_too_many(&error) || error.is_code(TOO_LARGE)) =>
                 {
                     let rest = part.split_off(part.len() / 2);
-                    if error.is_code(TOO_MUCH[0]) {
+                    if is_too_many(&error) {
                         self.most_puts = part.len();
                     }
                     parts.extend([rest, part]);

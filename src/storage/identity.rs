@@ -113,6 +113,11 @@ impl Identity {
         decode(&bytes, &file).map(Some)
     }
 
+    /// The identity that these bytes of a file are, if they are one.
+    pub fn of_bytes(bytes: &[u8]) -> Option<Identity> {
+        decode(bytes, FILE).ok()
+    }
+
     /// Replaces the identity, durably.
     pub fn store(&self, disk: &Arc<dyn Disk>) -> Result<(), IdentityError> {
         let write = || -> io::Result<()> {

@@ -3,6 +3,7 @@
 mod directories;
 mod nodes;
 mod observed;
+mod requests;
 
 use std::fs::{self, File};
 use std::process::Command;
@@ -239,38 +240,6 @@ async fn a_watch_goes_on_at_its_node_and_at_no_other() {
             (&refused["status"], &refused["code"]),
             (&json!(410), &json!("revision_trimmed"))
         );
-    }
-}
-
-#[tokio::test]
-async fn what_a_node_does_not_take_it_refuses_with_the_reason() {
-    let mut nodes = Nodes::new(2);
-    nodes.configure(1, 0, "");
-    nodes.configure(2, 1, "read_only: true\n");
-    nodes.start(2);
-    // Its seed does not run: it has nothing to show yet.
-    nodes.wait_for(2, "/health", |health| health["mode"] == "syncing").await;
-    assert_eq!(nodes.get(2, "/kv/a").await["code"], "not_ready");
-    nodes.start(1);
-    nodes.put(1, "a", &json!([1, 2])).await;
-    nodes.wait_for(2, "/kv/a", |value| *value == json!([1, 2])).await;
-    nodes.wait_for(2, "/health", |health| health["mode"] == "read-only").await;
-    for (id, method, path, body, code) in [
-        (2, Method::PUT, "/kv/a", "1", "read_only"),
-        (2, Method::DELETE, "/kv?key=a", "", "read_only"),
-        (1, Method::PUT, "/kv/a", "no JSON", "bad_body"),
-        (1, Method::GET, "/kv/a?after=1", "", "bad_parameter"),
-        (1, Method::GET, "/kv/a?after=00000000-0001-8000-8000-000000000000", "", "too_stale"),
-        (1, Method::POST, "/txn", "{}", "not_found"),
-        (1, Method::DELETE, "/kv?prefix=a", "", "not_found"),
-        (1, Method::GET, "/raft/config", "", "not_found"),
-        (1, Method::POST, "/members/leave", r#"{"id":"node9"}"#, "unknown_node"),
-        (1, Method::POST, "/members/join", r#"{"id":"x","address":"nowhere"}"#, "bad_body"),
-        (1, Method::POST, "/members/sync", "hello", "refused"),
-    ] {
-        let (_, told) = nodes.ask(id, method.clone(), path, body).await;
-        let problem: Value = serde_json::from_str(&told).unwrap_or_default();
-        assert_eq!(problem["code"], code, "{method} {path}: {told}");
     }
 }
 

@@ -281,6 +281,12 @@ pub fn how_to_start(NewNode { name, .. }: &NewNode, directory: &Path, new: &Rest
     let directory = std::path::absolute(directory).unwrap_or_else(|_| directory.into());
     let data_dir = directory.parent().unwrap_or(&directory);
     let expected = data_dir.join(name);
+    if directory != expected && directory.ends_with(crate::serve::BESIDE) {
+        return format!(
+            "start it with: conure-db --node-id {name} --data-dir {} --eventual",
+            word(data_dir)
+        );
+    }
     let first = match directory == expected {
         true => String::new(),
         false => format!("rename it to {}, and ", word(&expected)),

@@ -36,9 +36,13 @@ pub struct Args {
 pub fn arguments(given: Vec<OsString>) -> Vec<OsString> {
     let is_kvs =
         given.first().and_then(|it| Path::new(it).file_name()).is_some_and(|it| it == NAME);
-    let mut words = given.into_iter();
-    let program = words.next();
-    program.into_iter().chain(is_kvs.then(|| NAME.into())).chain(words).collect()
+    if !is_kvs {
+        return given;
+    }
+    let is_version = given.get(1).is_some_and(|it| it == "--version" || it == "-V");
+    // The usage begins with the first word.
+    let command = ["conure-db"].into_iter().chain((!is_version).then_some(NAME));
+    command.map(OsString::from).chain(given.into_iter().skip(1)).collect()
 }
 
 pub fn run(args: &Args) -> ExitCode {
@@ -103,8 +107,9 @@ mod tests {
         let words = |line: &str| {
             arguments(line.split(' ').map(OsString::from).collect()).join(" ".as_ref())
         };
-        assert_eq!(words("./kvs node1.yaml"), "./kvs kvs node1.yaml");
-        assert_eq!(words("./kvs"), "./kvs kvs");
+        assert_eq!(words("./kvs node1.yaml"), "conure-db kvs node1.yaml");
+        assert_eq!(words("./kvs"), "conure-db kvs");
+        assert_eq!(words("./kvs --version"), "conure-db --version");
         assert_eq!(words("/bin/conure-db kvs a"), "/bin/conure-db kvs a");
     }
 }

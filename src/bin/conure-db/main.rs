@@ -25,6 +25,7 @@ mod demo;
 mod eventual;
 mod from_etcd;
 mod inspect;
+mod kinds;
 mod kvs;
 mod listen;
 mod metastore;

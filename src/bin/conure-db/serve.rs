@@ -44,7 +44,7 @@ use crate::eventual::{Beside, EventualPart, alone, speak};
 use crate::listen::{Listeners, etcd_connections, listen, open_tls, serve_etcd, tell_openness};
 
 /// Where a data directory has the eventually consistent store.
-const BESIDE: &str = "eventual";
+pub const BESIDE: &str = "eventual";
 
 /// Threads that parse requests and build replies, for HTTP and for etcd's API each.
 const HTTP_WORKERS: usize = 2;
@@ -128,6 +128,7 @@ async fn serve(
     let log_dir = config.storage.log_dir.as_deref();
     let log_dir = log_dir.map(std::path::absolute).transpose().map_err(|error| say(&error))?;
     let is_eventual = eventual.is_some();
+    crate::kinds::check(&directory, is_eventual).map_err(|error| say(&error))?;
     let tls = open_tls(&config, is_eventual)?;
     let place = NodeSetup {
         disk: disk::open_node(&directory, log_dir.as_deref()).map_err(|error| say(&error))?,

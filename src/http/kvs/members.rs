@@ -1,7 +1,10 @@
 //! Who belongs to an eventually consistent store: `/members…` and `/health`.
 
+use std::collections::BTreeMap;
+
 use actix_web::HttpRequest;
 use actix_web::http::{Method, StatusCode};
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
 use crate::actors::messages::RequestError;
@@ -32,7 +35,26 @@ struct Member {
 #[derive(Deserialize)]
 struct Left {
     id: Option<String>,
+    #[serde(flatten)]
+    others: BTreeMap<String, IgnoredAny>,
 }
+
+impl Left {
+    /// Who is to leave. Without a name it is this node, which a misspelt field must not send away.
+    fn name(self) -> Result<Option<String>, Problem> {
+        match (self.id, self.others.into_keys().next()) {
+            (None, Some(field)) => Err(Problem::new(
+                Code::BadBody,
+                format!(
+                    r#"the body has {field:?} and no "id"; name the node as in {LEFT}, or send no body to have this one leave"#
+                ),
+            )),
+            (id, _) => Ok(id),
+        }
+    }
+}
+
+const LEFT: &str = r#"{"id":"node2"}"#;
 
 #[derive(Serialize)]
 struct Health<'a> {
@@ -140,7 +162,7 @@ async fn leave(
     let sent = receive(body, state).await?;
     let name = match text::without_mark(&sent) {
         [] => None,
-        sent => decode::<Option<Left>>(sent, r#"{"id":"node2"}"#)?.and_then(|left| left.id),
+        sent => decode::<Option<Left>>(sent, LEFT)?.map_or(Ok(None), Left::name)?,
     };
     // It waits for half a minute until another node has everything.
     let (limit, permit) = (2 * state.options.join_timeout, state.admission.admin()?);

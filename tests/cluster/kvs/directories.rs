@@ -8,7 +8,7 @@ use conure_harness::free_port;
 use serde_json::json;
 
 use super::nodes::Nodes;
-use crate::harness::{conuresh_at, run};
+use crate::harness::{Node, conuresh_at, run};
 
 /// What `conure-db` says, in the nodes' directory, and whether it succeeds.
 async fn conure_db(nodes: &Nodes, arguments: &str) -> (bool, String) {
@@ -24,13 +24,24 @@ async fn a_directory_of_one_kind_is_refused_by_the_other_whatever_the_node_is_ca
     let mut nodes = Nodes::started(1);
     nodes.put(1, "a", &json!(1)).await;
     nodes.kill(1);
-    for name in ["node1", "other"] {
+    for (name, directory) in [("node1", "data/node1"), ("other", "data/node1"), ("node1", "data")] {
         let [raft, http] = [(); 2].map(|()| free_port().expect("a free port"));
         let addresses = format!("--raft-addr 127.0.0.1:{raft} --http-addr 127.0.0.1:{http}");
-        let arguments = format!("--node-id {name} --data-dir data/node1 {addresses}");
+        let arguments = format!("--node-id {name} --data-dir {directory} {addresses}");
         let (has_run, told) = conure_db(&nodes, &arguments).await;
         assert!(!has_run && told.contains("which `conure-db kvs` runs, not `conure-db`"), "{told}");
     }
+}
+
+#[tokio::test]
+async fn no_node_is_made_inside_the_directory_of_a_raft_node() {
+    let raft = Node::start("node1", &[]).await;
+    raft.wait_until_ready().await;
+    let nodes = Nodes::new(1);
+    nodes.configure(1, 0, &format!("data_dir: {:?}", raft.data_dir()));
+    let (has_run, told) = conure_db(&nodes, "kvs node1.yaml").await;
+    assert!(!has_run && told.contains("which `conure-db` runs, not `conure-db kvs`"), "{told}");
+    assert!(!raft.data_dir().join("node1").exists());
 }
 
 #[tokio::test]
@@ -44,6 +55,8 @@ async fn a_backup_is_restored_and_started_as_the_program_says() {
     let restore = "restore --from backup --node-id node1 --data-dir";
     let (_, told) = conure_db(&nodes, &format!("{restore} new/elsewhere")).await;
     assert!(told.contains(&format!("rename it to {}/new/node1,", home.display())), "{told}");
+    let (_, told) = conure_db(&nodes, &format!("{restore} raft/eventual")).await;
+    assert!(told.contains(&format!("--data-dir {}/raft --eventual", home.display())), "{told}");
     let (_, told) = conure_db(&nodes, &format!("{restore} new/node1")).await;
     let setting = format!("data_dir: {:?}", home.join("new"));
     assert!(
