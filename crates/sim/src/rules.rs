@@ -9,6 +9,7 @@
 //! steps     random steps, and the rest after them  faults    what goes wrong
 //! check     what must hold after each step, and which version of a key may win
 //! walk      how it gets what no stream brings       store    the real state machine, which takes the same steps
+//! story     what random steps come to too seldom
 //! ```
 //!
 //! A node has few keys and a short index of changes, so that walks, conflicts and settled deletions are frequent.
@@ -19,6 +20,7 @@ mod faults;
 mod protocol;
 mod steps;
 mod store;
+mod story;
 mod walk;
 
 use std::collections::BTreeMap;
@@ -38,6 +40,9 @@ const FEW: usize = 5;
 
 /// Steps of a run before it comes to rest.
 const STEPS: usize = 400;
+
+/// One of so many seeds is that of the story.
+const STORY_EVERY: u64 = 50;
 
 /// Messages under way while steps go on.
 const MOST_MESSAGES: usize = 14;
@@ -91,7 +96,10 @@ pub type Counts = BTreeMap<&'static str, u64>;
 /// Runs a seed; an error says what does not hold.
 pub fn run(seed: u64, rules: Rules) -> Result<Counts, String> {
     let mut world = World::new(seed, rules);
-    world.run(STEPS)?;
+    match rules.faults == Faults::Kept && seed % STORY_EVERY == 1 && world.has_story() {
+        true => world.outrun_a_write()?,
+        false => world.run(STEPS)?,
+    }
     Ok(world.counts)
 }
 
@@ -343,5 +351,13 @@ mod tests {
     fn a_broken_rule_is_found() {
         let rules = Rules { broken: Some(BrokenRule::ArrivingWins), ..Rules::default() };
         assert!((0..200).any(|seed| run(seed, rules).is_err()));
+    }
+
+    #[test]
+    fn the_story_shows_why_a_cut_is_waited_for() {
+        let rules =
+            Rules { faults: Faults::Kept, broken: Some(BrokenRule::NoCut), ..Rules::default() };
+        let mut failures = (0..10).filter_map(|story| run(story * STORY_EVERY + 1, rules).err());
+        assert!(failures.any(|why| why.contains("which is there again")));
     }
 }

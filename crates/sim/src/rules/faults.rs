@@ -11,11 +11,7 @@ impl World {
         let (is_up, is_out) = (self.nodes[n].is_up, self.nodes[n].is_out);
         let has_member = n != m && self.nodes[m].is_up && !self.nodes[m].is_out;
         match self.below(20) {
-            0..4 if !is_out => {
-                let node = &mut self.nodes[n];
-                node.copy = Some(node.disk.clone());
-                node.copy_of_store = node.store.as_mut().map(Store::copy);
-            }
+            0..4 if !is_out => self.copy(n),
             4..7 if !is_out => self.put_back(step, n),
             7..13 if is_up && !is_out && n != m && !is_kept => self.forget(step, n, m),
             13 | 14 if is_up && n != m && self.nodes[m].is_out && !self.nodes[m].is_up => {
@@ -36,7 +32,13 @@ impl World {
         }
     }
 
-    fn put_back(&mut self, step: usize, n: usize) {
+    pub(super) fn copy(&mut self, n: usize) {
+        let node = &mut self.nodes[n];
+        node.copy = Some(node.disk.clone());
+        node.copy_of_store = node.store.as_mut().map(Store::copy);
+    }
+
+    pub(super) fn put_back(&mut self, step: usize, n: usize) {
         let Some(copy) = self.nodes[n].copy.clone() else { return };
         self.tell(|| format!("{step}: node {n} starts from an older copy"));
         let node = &mut self.nodes[n];

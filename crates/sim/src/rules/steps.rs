@@ -129,7 +129,7 @@ impl World {
     }
 
     /// All links are well, all nodes up, and the members the same everywhere: soon all have the same.
-    fn rest(&mut self) -> Result<(), String> {
+    pub(super) fn rest(&mut self) -> Result<(), String> {
         self.tell(|| "rest".into());
         self.is_resting = true;
         self.is_cut = Default::default();
@@ -194,7 +194,7 @@ impl World {
         Ok(())
     }
 
-    fn drain(&mut self) -> Result<(), String> {
+    pub(super) fn drain(&mut self) -> Result<(), String> {
         while !self.network.is_empty() {
             let message = self.network.remove(0);
             self.deliver(message);

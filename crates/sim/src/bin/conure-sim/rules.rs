@@ -1,6 +1,7 @@
 //! `conure-sim rules`: the rules of the eventually consistent store, over nodes that are maps.
 
 use std::io;
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
@@ -11,6 +12,9 @@ use crate::cli::Jobs;
 
 /// Failures after which a run ends.
 const MOST_FAILURES: u64 = 5;
+
+/// Seeds of one kind of faults in a row, while a broken rule is looked for.
+const TURN_SEEDS: u64 = 200;
 
 #[derive(Args)]
 pub struct RulesArgs {
@@ -43,11 +47,17 @@ pub struct RulesArgs {
 pub fn run(args: &RulesArgs) -> io::Result<bool> {
     let kinds =
         || Faults::value_variants().iter().filter(|kind| args.faults.is_none_or(|it| it == **kind));
+    let seeds = args.from..args.from + args.seeds;
     if args.prove {
         let found = BrokenRule::value_variants().iter().filter(|broken| {
-            let seen = kinds().find_map(|faults| {
-                let rules = Rules { faults: *faults, broken: Some(**broken), ..Rules::default() };
-                fail(rules, args, 1).into_iter().next()
+            // The kinds take turns, since some rules show under one of them alone.
+            let turns = seeds.clone().step_by(TURN_SEEDS as usize);
+            let mut turns = turns.flat_map(|from| kinds().map(move |faults| (from, *faults)));
+            let seen = turns.find_map(|(from, faults)| {
+                let rules = Rules { faults, broken: Some(**broken), ..Rules::default() };
+                fail(rules, from..seeds.end.min(from + TURN_SEEDS), &args.jobs, 1)
+                    .into_iter()
+                    .next()
             });
             match &seen {
                 Some((seed, why)) => println!("found  {broken:?} by seed {seed}: {}", cut(why)),
@@ -67,7 +77,7 @@ pub fn run(args: &RulesArgs) -> io::Result<bool> {
             Some(seed) => {
                 rules::run(seed, rules).err().map(|why| (seed, why)).into_iter().collect()
             }
-            None => fail(rules, args, MOST_FAILURES),
+            None => fail(rules, seeds.clone(), &args.jobs, MOST_FAILURES),
         };
         for (seed, why) in &failures {
             println!("{faults:?}, seed {seed}: {}", cut(why));
@@ -80,13 +90,13 @@ pub fn run(args: &RulesArgs) -> io::Result<bool> {
 }
 
 /// The seeds that fail, and why, up to `most` of them.
-fn fail(rules: Rules, args: &RulesArgs, most: u64) -> Vec<(u64, String)> {
-    let (next, failed) = (AtomicU64::new(args.from), AtomicU64::new(0));
+fn fail(rules: Rules, seeds: Range<u64>, jobs: &Jobs, most: u64) -> Vec<(u64, String)> {
+    let (next, failed) = (AtomicU64::new(seeds.start), AtomicU64::new(0));
     let work = || {
         let mut failures = Vec::new();
         while failed.load(Ordering::Relaxed) < most {
             let seed = next.fetch_add(1, Ordering::Relaxed);
-            if seed >= args.from + args.seeds {
+            if seed >= seeds.end {
                 break;
             }
             if let Err(why) = rules::run(seed, rules) {
@@ -97,7 +107,7 @@ fn fail(rules: Rules, args: &RulesArgs, most: u64) -> Vec<(u64, String)> {
         failures
     };
     thread::scope(|scope| {
-        let workers: Vec<_> = (0..args.jobs.count()).map(|_| scope.spawn(work)).collect();
+        let workers: Vec<_> = (0..jobs.count()).map(|_| scope.spawn(work)).collect();
         workers
             .into_iter()
             .flat_map(|worker| worker.join().expect("a run does not panic"))
