@@ -162,7 +162,7 @@ async fn spread(nodes: &Nodes, seed: u64) -> Result<Vec<f64>, ClientError> {
     Ok(times)
 }
 
-/// In the order of the keys, so that a checkpoint writes only what is new: ten million take an hour otherwise.
+/// In the order of the keys, so that a checkpoint writes only what is new.
 async fn load(nodes: &Nodes, keys: u32) -> Result<(), ClusterError> {
     at_once(nodes, keys as usize, async |client, number| {
         put(client, format_args!("load/{number:019}")).await.map(drop)

@@ -30,8 +30,7 @@ use crate::world::{Listener, World};
 /// How long things go wrong.
 const TROUBLE: Duration = Duration::from_secs(15);
 
-/// After the last fault all have the same within this time. One run in a hundred needs more than half of it: up to 3 s pass
-/// until a hello shows what a node lacks, and 2 s more until it begins a walk.
+/// After the last fault all have the same within this time. One run in a hundred needs more than half of it.
 const EQUAL_WITHIN: Duration = Duration::from_secs(10);
 
 /// The same where directories were lost: two proofs, after which orphans are told anew, and a walk.

@@ -15,7 +15,7 @@ use crate::types::Key;
 /// Keys whose versions are summed up together.
 const SUM_KEYS: usize = 4_096;
 
-/// BLAKE3 takes so much at once ten times as fast as a version at a time: it works on sixteen kibibytes side by side.
+/// BLAKE3 works on sixteen kibibytes side by side, if it gets them at once.
 const GATHERED_BYTES: usize = 16 * 1024;
 
 /// A range's last key, and a sum over its versions.
