@@ -1,4 +1,4 @@
-//! Median and percentile.
+//! Median, how sure it is, and percentile.
 
 /// The middle of the values; of an even number of them the mean of the two in the middle.
 pub fn median(values: &[f64]) -> Option<f64> {
@@ -12,6 +12,18 @@ pub fn median(values: &[f64]) -> Option<f64> {
     }
 }
 
+/// Between which of the values the true median lies, 95 times in 100. Fewer than eight values do not tell.
+///
+/// Each value is below it as often as a coin shows heads, so their number deviates from the half by `√n / 2`.
+pub fn median_interval(values: &[f64]) -> Option<(f64, f64)> {
+    let mut sorted = values.to_vec();
+    sorted.sort_unstable_by(f64::total_cmp);
+    let count = sorted.len() as f64;
+    let rank = ((count - 1.96 * count.sqrt()) / 2.0) as usize;
+    let low = *sorted.get(rank.checked_sub(1)?)?;
+    Some((low, sorted[sorted.len() - rank]))
+}
+
 /// The smallest value that at least `percent` of them do not exceed (nearest rank).
 pub fn percentile(values: &[f64], percent: f64) -> Option<f64> {
     let mut sorted = values.to_vec();
@@ -23,6 +35,14 @@ pub fn percentile(values: &[f64], percent: f64) -> Option<f64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_median_of_100_lies_between_the_40th_and_the_61st() {
+        let values: Vec<f64> = (1..=100).rev().map(f64::from).collect();
+        assert_eq!(median_interval(&values), Some((40.0, 61.0)));
+        assert_eq!(median_interval(&values[..8]), Some((93.0, 100.0)));
+        assert_eq!((median_interval(&values[..7]), median_interval(&[])), (None, None));
+    }
 
     #[test]
     fn the_middle_and_the_99th_of_100() {

@@ -143,7 +143,7 @@ fn a_cluster_is_started_measured_verified_and_removed() {
 
 #[test]
 fn guarded_clusters_take_turns_with_a_plain_one() {
-    for peer in ["tls", "users", "guessed"] {
+    for peer in ["tls", "users", "guessed", "twin"] {
         let dir = tempfile::tempdir().unwrap();
         let mut command = Command::new(env!("CARGO_BIN_EXE_conure-bench"));
         command.args([
@@ -280,6 +280,7 @@ fn what_cannot_be_measured_is_refused_with_the_reason() {
         (&["--vs=etcd"][..], 2, "install it"),
         (&["--target=etcd"], 2, "install it"),
         (&["--via=grpc", "--vs=tls"], 2, "--via grpc goes with --vs etcd"),
+        (&["--vs=tls", "--twin=conure-db"], 2, "--twin goes with --vs twin"),
         (&["--via=grpc", &nobody], 1, "refused"),
     ] {
         let mut command = cluster(dir.path(), arguments);

@@ -80,6 +80,7 @@ impl BesideArgs {
             spread: None,
             via: Via::Http,
             vs: None,
+            twin: None,
             target: Vec::new(),
         }
     }

@@ -57,6 +57,9 @@ pub struct ClusterArgs {
     /// Another system to measure in turns
     #[arg(long, value_enum)]
     pub vs: Option<Peer>,
+    /// The conure-db that --vs twin runs [default: the same as that of the first cluster]
+    #[arg(long, value_name = "FILE", requires = "vs")]
+    pub twin: Option<PathBuf>,
     /// Running nodes to measure, as URLs, instead of starting some; repeatable. Or etcd, to start and measure that alone
     #[arg(long, value_name = "URL", num_args = 1.., conflicts_with = "nodes")]
     pub target: Vec<String>,
@@ -90,6 +93,7 @@ impl ClusterArgs {
         }
         let peer = self.vs.map(|peer| match peer {
             Peer::Etcd => System::Etcd,
+            Peer::Twin => System::Twin,
             Peer::Kvs => System::Kvs,
             Peer::Tls => System::Tls,
             Peer::Users => System::Users,
@@ -171,6 +175,8 @@ pub enum Via {
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Peer {
     Etcd,
+    /// ConureDB once more, which shows the noise; or the build that --twin names
+    Twin,
     /// Nodes of ConureDB that take writes alone
     Kvs,
     /// ConureDB with TLS, between nodes too
@@ -186,6 +192,7 @@ pub enum Peer {
 pub enum System {
     Conure,
     Etcd,
+    Twin,
     Kvs,
     Tls,
     Users,
@@ -197,6 +204,7 @@ impl System {
         match self {
             System::Conure => "conure",
             System::Etcd => "etcd",
+            System::Twin => "twin",
             System::Kvs => "kvs",
             System::Tls => "tls",
             System::Users => "users",

@@ -32,6 +32,14 @@ impl Running {
                 conure::attach(&args.target, args.via).await?
             }
             System::Conure => conure::start(count, dir, args.via, &[]).await?,
+            System::Twin => {
+                let program = match &args.twin {
+                    // Nodes start in a directory of their own.
+                    Some(file) => file.canonicalize().map_err(ClusterError::io("find --twin"))?,
+                    None => conure::program()?,
+                };
+                conure::start_program(&program, count, dir, args.via, &[]).await?
+            }
             System::Tls => conure::start(count, dir, Via::Https, &[]).await?,
             System::Users | System::Guessed => {
                 guarded::sign_in(conure::start(count, dir, Via::Http, &[]).await?).await?
@@ -46,7 +54,8 @@ impl Running {
     pub async fn settle(&self) -> Result<(), ClusterError> {
         match self.system {
             System::Kvs => kvs::wait_until_equal(&self.nodes.addresses).await,
-            System::Conure | System::Etcd | System::Tls | System::Users | System::Guessed => Ok(()),
+            // Their reads are linearizable.
+            _ => Ok(()),
         }
     }
 

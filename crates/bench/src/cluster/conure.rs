@@ -23,7 +23,17 @@ pub async fn start(
     via: Via,
     settings: &[&str],
 ) -> Result<Nodes, ClusterError> {
-    let program = program()?;
+    start_program(&program()?, count, dir, via, settings).await
+}
+
+/// The same with this build of `conure-db`.
+pub async fn start_program(
+    program: &Path,
+    count: usize,
+    dir: &Path,
+    via: Via,
+    settings: &[&str],
+) -> Result<Nodes, ClusterError> {
     let ports = free_ports(4 * count)?;
     let [raft_ports, http_ports, https_ports, etcd_ports] =
         std::array::from_fn(|kind| &ports[kind * count..][..count]);
@@ -42,7 +52,7 @@ pub async fn start(
             more.push(format!("--tls-dir={}", made.join(&name).display()));
             more.push(format!("--https-addr={host}:{port}"));
         }
-        processes.push(start_node(&program, name, dir, (*raft, *http), seed, more)?);
+        processes.push(start_node(program, name, dir, (*raft, *http), seed, more)?);
     }
     let addresses: Vec<String> =
         http_ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();

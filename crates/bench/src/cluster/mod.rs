@@ -50,9 +50,14 @@ pub fn run(args: &ClusterArgs) -> Result<(), ClusterError> {
         let what = "--keys is below --clients: each key belongs to one client";
         return Err(ClusterError::Misuse { what });
     }
-    if args.via == Via::Grpc && args.vs.is_some_and(|peer| peer != Peer::Etcd) {
-        let what = "--via grpc goes with --vs etcd alone: the other systems are asked by HTTP";
+    if args.via == Via::Grpc
+        && args.vs.is_some_and(|peer| ![Peer::Etcd, Peer::Twin].contains(&peer))
+    {
+        let what = "--via grpc goes with --vs etcd or twin: the other systems are asked by HTTP";
         return Err(ClusterError::Misuse { what });
+    }
+    if args.twin.is_some() && args.vs != Some(Peer::Twin) {
+        return Err(ClusterError::Misuse { what: "--twin goes with --vs twin" });
     }
     on_one_thread(measure(args))
 }

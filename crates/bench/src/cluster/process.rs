@@ -1,8 +1,11 @@
 //! The processes of a cluster: started with their files in one directory, measured through `/proc`, and killed
 //! when they are dropped, whatever the reason.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs::{self, File};
+use std::io;
 use std::net::TcpListener;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -32,14 +35,12 @@ const LOG_TAIL_LINES: usize = 15;
 /// What the statistics of block devices count in, whatever the device's own sectors are.
 const SECTOR_BYTES: u64 = 512;
 
-/// What `/proc/<pid>/stat` counts processor time in: the same on every architecture that Linux has now.
-const TICKS_PER_SECOND: f64 = 100.0;
-
 /// A running node.
 pub struct Process {
     name: String,
     child: Child,
     log: PathBuf,
+    cpu: ThreadTimes,
 }
 
 impl Process {
@@ -62,7 +63,7 @@ impl Process {
             .stderr(other)
             .spawn()
             .map_err(ClusterError::io("start a node"))?;
-        Ok(Process { name, child, log })
+        Ok(Process { name, child, log, cpu: ThreadTimes::default() })
     }
 
     /// An error when the process runs no more.
@@ -98,7 +99,7 @@ impl Process {
 
     /// Processor time that all its threads have used.
     pub fn cpu(&self) -> Result<Duration, ClusterError> {
-        Ok(cpu_of_stat(&self.proc("stat")?))
+        self.cpu.total(self.child.id()).map_err(ClusterError::io("read what /proc says of a node"))
     }
 
     /// Its memory that is in RAM.
@@ -133,19 +134,31 @@ impl Drop for Process {
     }
 }
 
-/// Processor time of this process, the load generator's, in nanoseconds: what a short round uses of it is less than a
-/// tick of `/proc`.
+/// Processor time of this process, the load generator's.
 pub fn own_cpu() -> Duration {
     // Time that a process has used is never negative.
     clock_gettime(ClockId::ProcessCPUTime).try_into().unwrap_or_default()
 }
 
-/// `utime` and `stime`, the 14th and 15th field; the second is a name in parentheses that may hold anything.
-fn cpu_of_stat(stat: &str) -> Duration {
-    let after_name = stat.rsplit(") ").next().unwrap_or_default();
-    let times = after_name.split(' ').skip(11).take(2);
-    let ticks: u64 = times.filter_map(|field| field.parse::<u64>().ok()).sum();
-    Duration::from_secs_f64(ticks as f64 / TICKS_PER_SECOND)
+/// The processor time of each thread that a process was seen with, those that have ended too.
+///
+/// `/proc/<pid>/stat` has the sum, but in ticks of 10 ms: a short round has a handful of them.
+#[derive(Default)]
+struct ThreadTimes(RefCell<BTreeMap<PathBuf, Duration>>);
+
+impl ThreadTimes {
+    fn total(&self, pid: u32) -> io::Result<Duration> {
+        let mut times = self.0.borrow_mut();
+        for thread in fs::read_dir(format!("/proc/{pid}/task"))? {
+            let path = thread?.path().join("schedstat");
+            // A thread may end after it was listed.
+            let told = fs::read_to_string(&path).unwrap_or_default();
+            if let Some(Ok(ns)) = told.split(' ').next().map(str::parse) {
+                times.insert(path, Duration::from_nanos(ns));
+            }
+        }
+        Ok(times.values().sum())
+    }
 }
 
 /// Memory in RAM of the average node.
@@ -205,9 +218,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn processor_time_is_found_behind_any_name() {
-        let stat = "7 (a) b) S 1 7 7 0 -1 4194560 1 2 3 4 150 25 0 0 20 0 3 0 9 1 2";
-        assert_eq!(cpu_of_stat(stat), Duration::from_millis(1_750));
+    fn a_thread_counts_after_its_end() {
+        let (times, pid) = (ThreadTimes::default(), std::process::id());
+        let work = Duration::from_millis(50);
+        let seen = std::thread::spawn(move || {
+            let used = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime));
+            while used().expect("it is not negative") < work {}
+            (times.total(pid).expect("/proc is there"), times)
+        });
+        let (during, times) = seen.join().expect("no panic");
+        assert!(during >= work, "{during:?}");
+        assert!(times.total(pid).expect("/proc is there") >= during);
     }
 
     #[test]

@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use super::args::System;
 use super::window::Figures;
-use crate::stats::median;
+use crate::stats::{median, median_interval};
 use crate::table;
 
 /// A column of figures.
@@ -108,15 +108,29 @@ impl Report {
         median(&self.values(system, metric))
     }
 
-    fn ratio(&self, peer: System, metric: &Metric) -> Option<f64> {
-        let (_, more_is_better) = metric.ratio?;
+    /// Those of the rounds.
+    fn ratios(&self, peer: System, metric: &Metric) -> Vec<f64> {
+        let Some((_, more_is_better)) = metric.ratio else { return Vec::new() };
         let own = self.values(System::Conure, metric);
         let pairs = own.into_iter().zip(self.values(peer, metric));
         let ratios = pairs.map(|(own, other)| match more_is_better {
             true => own / other,
             false => other / own,
         });
-        median(&ratios.filter(|ratio| ratio.is_finite()).collect::<Vec<_>>())
+        ratios.filter(|ratio| ratio.is_finite()).collect()
+    }
+
+    fn ratio(&self, peer: System, metric: &Metric) -> Option<f64> {
+        median(&self.ratios(peer, metric))
+    }
+
+    /// A ratio, and how sure it is where there are enough rounds.
+    fn ratio_cell(&self, peer: System, metric: &Metric) -> String {
+        let ratios = self.ratios(peer, metric);
+        match (median(&ratios), median_interval(&ratios)) {
+            (Some(ratio), Some((low, high))) => format!("{ratio:.3} ({low:.3} to {high:.3})"),
+            (ratio, _) => ratio.map_or(String::new(), table::figure),
+        }
     }
 
     /// For people.
@@ -131,7 +145,7 @@ impl Report {
             let mut row = vec![metric.name.to_owned(), metric.unit.to_owned()];
             let scaled = |system| self.median(system, metric).map(|value| value * metric.scale);
             row.extend(systems.iter().map(|system| cell(scaled(*system))));
-            row.extend(systems[1..].iter().map(|peer| cell(self.ratio(*peer, metric))));
+            row.extend(systems[1..].iter().map(|peer| self.ratio_cell(*peer, metric)));
             rows.push(row);
         }
         table::draw(&rows)

@@ -98,13 +98,13 @@ impl Window {
         bytes_per_op: u64,
     ) -> Result<Figures, ClusterError> {
         let mut ended = pin_until(&mut tasks, self.counts_from).await?;
-        let (begun, cpu, own) = (Instant::now(), total_cpu(processes)?, own_cpu());
-        let written = disk_written_bytes(processes);
+        let (cpu, written) = (total_cpu(processes)?, disk_written_bytes(processes));
+        let (begun, own) = (Instant::now(), own_cpu());
         if !ended {
             let ends = self.ends.unwrap_or(begun + Duration::from_secs(86_400));
             ended = pin_until(&mut tasks, ends).await?;
         }
-        let (took, cpu, own) = (begun.elapsed(), total_cpu(processes)? - cpu, own_cpu() - own);
+        let (took, own, cpu) = (begun.elapsed(), own_cpu() - own, total_cpu(processes)? - cpu);
         let ops = self.latencies.borrow().len();
         let rss = mean_resident_bytes(processes)?;
         let written = disk_written_bytes(processes).zip(written).map(|(now, then)| now - then);
