@@ -90,11 +90,16 @@ pub fn checksum<T: Serialize>(value: &T) -> Result<u32, CodecError> {
 pub fn decode_all<T: DeserializeOwned>(mut bytes: &[u8]) -> Result<Vec<T>, CodecError> {
     let mut values = Vec::new();
     while !bytes.is_empty() {
-        let (value, used) = decode_first(bytes)?;
-        values.push(value);
-        bytes = &bytes[used..];
+        values.push(decode_next(&mut bytes)?);
     }
     Ok(values)
+}
+
+/// Decodes the value that `bytes` begin with, and moves them behind it.
+pub fn decode_next<T: DeserializeOwned>(bytes: &mut &[u8]) -> Result<T, CodecError> {
+    let (value, used) = decode_first(bytes)?;
+    *bytes = &bytes[used..];
+    Ok(value)
 }
 
 /// Decodes a value that takes all of `bytes`.

@@ -25,7 +25,7 @@ pub fn decode(input: &[u8]) {
     let mut kv = Kv::open(Arc::new(MemDisk::new()), options).expect("an empty disk");
     for index in 1..=2 {
         let id = LogId { term: 1, index };
-        let steps = commands.iter().cloned().map(Payload::Command);
+        let steps = commands.iter().cloned().map(Payload::from);
         let entries = steps.map(|payload| Entry { id, payload });
         kv.apply(entries.collect()).expect("valid commands are applied");
     }

@@ -6,6 +6,7 @@
 //! whether the write was surely not applied ([`RequestError::applied`]).
 
 mod backup;
+pub mod entry;
 pub mod inside;
 pub mod replica;
 mod security;

@@ -22,6 +22,7 @@
 //!
 //! Reads never come here: [`crate::storage::kv::KvReader`] hands out states from any thread.
 
+mod apply;
 mod compaction;
 mod hiding;
 mod keys;
@@ -47,15 +48,15 @@ use self::receive::Receiving;
 pub use self::view::PinnedView;
 pub use self::wall::Ahead;
 use super::OnFatal;
-use super::messages::inside::{Apply, Close, GetReader, LastSnapshot, TakeSnapshot, WipeStore};
+use super::messages::inside::{Close, GetReader, LastSnapshot, TakeSnapshot, WipeStore};
 use super::space::Space;
-use crate::metrics::{Metrics, SLOW_APPLY_MS};
+use crate::metrics::Metrics;
 use crate::storage::TxnId;
 use crate::storage::backup::Import;
 use crate::storage::engine::{Checkpoint, CheckpointDone};
 use crate::storage::error::StorageError;
 use crate::storage::kv::{Kv, KvSnapshot};
-use crate::types::{FIRST_LEVEL, Outcome};
+use crate::types::FIRST_LEVEL;
 
 /// How long after a checkpoint that found the disk full the next one is tried.
 const RETRY_CHECKPOINT_AFTER: Duration = Duration::from_secs(1);
@@ -85,16 +86,6 @@ impl Handler<Close> for CheckpointActor {
     fn handle(&mut self, _: Close, ctx: &mut Self::Context) {
         ctx.stop();
     }
-}
-
-/// A checkpoint begins when dirty pages take this part of the pool, whether Raft asks for one or not.
-const CHECKPOINT_PART: u64 = 2;
-
-/// While dirty pages take more than three quarters of the pool and a checkpoint is being written, a batch
-/// is answered only when that is done: whoever writes faster than the disk waits for it, and memory stays
-/// bounded.
-fn is_crowded(dirty_bytes: u64, pool_bytes: u64) -> bool {
-    dirty_bytes > pool_bytes / 4 * 3
 }
 
 /// Who waits for a checkpoint.
@@ -207,15 +198,6 @@ impl StorageActor {
         self.space.note_growth(stats.growth_bytes);
     }
 
-    fn count_applied(&self, entries: u64, elapsed: Duration) {
-        self.metrics.apply.observe(elapsed);
-        self.metrics.applied_entries.inc_by(entries);
-        if elapsed >= Duration::from_millis(SLOW_APPLY_MS) {
-            self.metrics.slow_applies.inc();
-            log::debug!("{entries} entries took {elapsed:?} to apply");
-        }
-    }
-
     /// Begins a checkpoint unless one is in flight. With nothing new to write, the answer is the
     /// durable state, or the present one when nothing was ever written.
     fn checkpoint(&mut self, ctx: &mut Context<Self>) {
@@ -288,21 +270,6 @@ impl StorageActor {
         }
     }
 
-    /// Begins a checkpoint in time, and returns what the batch just applied has to wait for.
-    fn bound_dirty_pages(&mut self, ctx: &mut Context<Self>) -> Option<oneshot::Receiver<()>> {
-        let (dirty_bytes, pool_bytes) = (self.kv.dirty_bytes(), self.kv.pool_bytes());
-        let most_bytes = pool_bytes.min(self.space.most_dirty_bytes());
-        if dirty_bytes >= most_bytes / CHECKPOINT_PART && !self.retrying {
-            self.checkpoint(ctx);
-        }
-        let waits = is_crowded(dirty_bytes, pool_bytes) && self.kv.checkpoint_in_flight();
-        waits.then(|| {
-            let (held, release) = oneshot::channel();
-            self.held.push(held);
-            release
-        })
-    }
-
     fn answer_snapshots(&mut self) {
         let state = self.kv.durable().unwrap_or_else(|| self.kv.reader().snapshot());
         self.waiting.drain(..).for_each(|reply| drop(reply.send(Ok(state.clone()))));
@@ -328,29 +295,6 @@ impl Actor for StorageActor {
         self.count_keys(ctx);
         self.metrics.cache_limit_bytes.set(self.kv.pool_bytes());
         self.publish();
-    }
-}
-
-impl Handler<Apply> for StorageActor {
-    type Result = ResponseFuture<Result<Vec<Outcome>, io::Error>>;
-
-    fn handle(&mut self, message: Apply, ctx: &mut Self::Context) -> Self::Result {
-        let applied = self.check_life(message.life).and_then(|()| {
-            let (begun, entries) = (Instant::now(), message.entries.len() as u64);
-            let applied = self.kv.apply(message.entries).inspect(|_| {
-                self.count_applied(entries, begun.elapsed());
-                self.publish();
-            });
-            applied.map_err(|error| self.fatal(error))
-        });
-        let crowded = applied.is_ok().then(|| self.bound_dirty_pages(ctx)).flatten();
-        self.save_level(ctx);
-        Box::pin(async move {
-            if let Some(release) = crowded {
-                let _ = release.await; // an error, too: the sender is dropped
-            }
-            applied
-        })
     }
 }
 

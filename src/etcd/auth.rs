@@ -27,8 +27,12 @@ pub async fn authenticate(
     let AuthenticateRequest { name: user, password } = request;
     let shown = format!("Basic {}", STANDARD.encode(format!("{user}:{password}")));
     let shown = Some(shown.as_bytes());
-    let credentials =
-        || Credentials { authorization: shown, certificate: None, from: Some(call.from) };
+    let credentials = || Credentials {
+        authorization: shown,
+        certificate: None,
+        from: Some(call.from),
+        arrived: call.arrived,
+    };
     let entered = gate::enter(credentials, Needs::Login, frontend).await;
     entered.map_err(|refusal| error::of_gate(refusal, shown))?;
     trace::note_about(&user);

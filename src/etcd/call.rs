@@ -23,7 +23,7 @@ pub struct Call {
     pub etcd: Arc<Etcd>,
     /// Where its client is.
     pub from: IpAddr,
-    arrived: Instant,
+    pub arrived: Instant,
     /// When the client has left, or the node gives up.
     pub deadline: Instant,
     longest: Duration,

@@ -233,6 +233,7 @@ async fn enter(
         authorization: shown.as_deref(),
         certificate: client.certificate.clone(),
         from: Some(client.address.ip()),
+        arrived: call.arrived,
     };
     let entered = gate::enter(credentials, endpoint.needs(), call.frontend()).await;
     entered.map_err(|refusal| error::of_gate(refusal, shown.as_deref()))?;

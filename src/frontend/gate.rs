@@ -92,7 +92,8 @@ pub async fn enter<'a>(
             return Ok(());
         }
         let shown = shown();
-        let known = shown.token().and_then(|token| credentials::holder(token, &access, state));
+        let holder = |token| May::of_token(&access, token, shown.arrived, &*state.security.log_ms);
+        let known = shown.token().and_then(holder);
         (shown, known)
     };
     let may = match known {
@@ -118,16 +119,15 @@ pub fn check_change(state: &Frontend, change: &AccessChange) -> Result<(), Refus
 
 /// Refuses a request that is beyond its user's rate.
 fn check_rate(may: &May, state: &Frontend) -> Result<(), Refusal> {
+    let Some(rate) = may.rights().rate else { return Ok(()) };
     let user = may.signed().who.name();
-    match may.rights().rate {
-        Some(rate) if !state.rates.admit(user, rate) => {
-            state.metrics.observe_rejected("rate");
-            Err(Refusal::Overloaded(format!(
-                "{user} has a rate of {rate} a second at each node; try again later, or have an admin raise it by `user rate`"
-            )))
-        }
-        _ => Ok(()),
+    if state.rates.admit(user, rate) {
+        return Ok(());
     }
+    state.metrics.observe_rejected("rate");
+    Err(Refusal::Overloaded(format!(
+        "{user} has a rate of {rate} a second at each node; try again later, or have an admin raise it by `user rate`"
+    )))
 }
 
 /// A write that may be sent to the node.
@@ -149,8 +149,7 @@ pub fn judged(
     };
     may.check(&operation)?;
     let epoch = may.access().epoch;
-    let caller =
-        Caller { user: may.signed().who.name().to_owned(), is_admin: may.rights().is_admin };
+    let caller = Caller { user: may.signed().who.name().into(), is_admin: may.rights().is_admin };
     // What came of a write may hold what it read. So it is remembered for this user alone; no client's name has a blank.
     let request_id =
         request_id.map(|id| RequestId { client: format!("{} {}", caller.user, id.client), ..id });

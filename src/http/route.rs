@@ -74,7 +74,7 @@ pub async fn serve(
         } else if let Some(reply) = origin::preflight(&request) {
             return Ok(reply);
         }
-        gate::enter(|| credentials_of(&request), needs, state).await?;
+        gate::enter(|| credentials_of(&request, started), needs, state).await?;
         match is_bare {
             // Boxed, so that other requests do not carry its room.
             true => Box::pin(bare::answer(&request, &mut body, state)).await,
@@ -110,12 +110,13 @@ async fn check_host(request: &HttpRequest, state: &State) -> Result<(), Problem>
     Ok(host::check(from, named, state).await?)
 }
 
-fn credentials_of(request: &HttpRequest) -> Credentials<'_> {
+fn credentials_of(request: &HttpRequest, arrived: Instant) -> Credentials<'_> {
     let authorization = request.headers().get(header::AUTHORIZATION).map(HeaderValue::as_bytes);
     Credentials {
         authorization,
         certificate: authorization.is_none().then(|| certificate_of(request)).flatten(),
         from: request.peer_addr().map(|from| from.ip()),
+        arrived,
     }
 }
 

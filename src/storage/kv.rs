@@ -85,7 +85,9 @@ use super::engine::{Checkpoint, CheckpointDone, Store};
 use super::error::StorageError;
 use super::store::{StoreOptions, StoreStats};
 use super::txn::PREFETCH_KEYS;
-use crate::types::{Access, Command, EtcdState, LogId, NodeId, Outcome, Retention};
+use crate::types::{
+    Access, Caller, Command, EtcdState, Judged, LogId, NodeId, Operation, Outcome, Retention,
+};
 
 /// The file of the store.
 pub const FILE: &str = "conure.db";
@@ -146,6 +148,21 @@ pub enum Payload {
         members: Vec<NodeId>,
     },
     Command(Command),
+    /// A command of somebody who has signed in, and the epoch of the rules that it was judged by.
+    Judged {
+        epoch: u64,
+        caller: Caller,
+        command: Command,
+    },
+}
+
+impl From<Command> for Payload {
+    /// Takes an operation that was judged out of its wrapping.
+    fn from(command: Command) -> Payload {
+        let Operation::Judged(judged) = command.operation else { return Payload::Command(command) };
+        let Judged { epoch, caller, operation } = Arc::unwrap_or_clone(judged);
+        Payload::Judged { epoch, caller, command: Command { operation, ..command } }
+    }
 }
 
 /// What the state machine holds of the Raft log.

@@ -12,6 +12,7 @@ use std::num::NonZeroU32;
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
+use smol_str::SmolStr;
 
 use super::{LeaseId, Operation};
 use crate::api::access::Role;
@@ -184,7 +185,7 @@ pub struct Judged {
 /// Whose operation it is, for what only the owner of a lease may do.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Caller {
-    pub user: String,
+    pub user: SmolStr,
     pub is_admin: bool,
 }
 

@@ -67,7 +67,8 @@ pub fn run(args: &RightsArgs) {
         let round = |_| {
             let begun = Instant::now();
             for caller in callers.iter().cycle().take(args.requests as usize) {
-                let may = May::of_token(&access, black_box(caller.token.as_bytes()), 0);
+                let token = black_box(caller.token.as_bytes());
+                let may = May::of_token(&access, token, begun.into(), || 0);
                 assert!(may.is_some_and(|may| judge(&may, caller)), "a {name} was refused");
             }
             begun.elapsed().as_secs_f64() * 1e6 / f64::from(args.requests)

@@ -8,6 +8,7 @@ use std::io;
 use actix::prelude::*;
 use bytes::Bytes;
 
+use super::entry::Committed;
 use crate::storage::kv::{AppliedState, Entry, KvReader, KvSnapshot};
 use crate::storage::log::Log;
 use crate::types::Outcome;
@@ -35,6 +36,14 @@ pub struct WipeLog;
 pub struct Apply {
     pub life: u64,
     pub entries: Vec<Entry>,
+}
+
+/// The same for entries as the log has them. The answer has the outcomes of each.
+#[derive(Message)]
+#[rtype(result = "Result<Vec<Vec<Outcome>>, io::Error>")]
+pub struct ApplyCommitted {
+    pub life: u64,
+    pub entries: Vec<Committed>,
 }
 
 /// To the storage actor: make the present state durable (a checkpoint) and return it, pinned.

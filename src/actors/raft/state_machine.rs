@@ -18,7 +18,10 @@ use super::types::{
     members, raft_log_id,
 };
 use crate::actors::messages::Member;
-use crate::actors::messages::inside::{Apply, GetReader, Install, LastSnapshot, TakeSnapshot};
+use crate::actors::messages::entry::Committed;
+use crate::actors::messages::inside::{
+    ApplyCommitted, GetReader, Install, LastSnapshot, TakeSnapshot,
+};
 use crate::actors::storage::StorageActor;
 use crate::codec;
 use crate::storage::kv::{self, KvSnapshot, Payload};
@@ -57,45 +60,35 @@ impl StateMachine {
 
     /// Applies one batch and answers who waits for it.
     async fn apply_batch(&self, batch: Vec<EntryResponder<TypeConfig>>) -> Result<(), io::Error> {
-        let mut entries = Vec::with_capacity(batch.len());
-        let mut responders = Vec::with_capacity(batch.len());
-        for (entry, responder) in batch {
-            let before = entries.len();
-            applicable(entry, &mut entries)?;
-            responders.push((responder, entries.len() - before));
-        }
-        let outcomes =
-            self.storage.send(Apply { life: self.life, entries }).await.map_err(closed)??;
-        let mut outcomes = outcomes.into_iter();
-        for (responder, count) in responders {
-            let outcomes = outcomes.by_ref().take(count);
-            match responder {
-                Some(responder) => responder.send(Outcomes(outcomes.collect())),
-                None => outcomes.for_each(drop),
+        let (entries, responders): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
+        let entries = entries.into_iter().map(committed).collect::<Result<_, _>>()?;
+        let outcomes = self
+            .storage
+            .send(ApplyCommitted { life: self.life, entries })
+            .await
+            .map_err(closed)??;
+        for (responder, outcomes) in responders.into_iter().zip(outcomes) {
+            if let Some(responder) = responder {
+                responder.send(Outcomes(outcomes));
             }
         }
         Ok(())
     }
 }
 
-/// Puts an openraft entry behind `entries`, as the state machine of floor 1 takes it: a step for each command.
-pub(super) fn applicable(entry: Entry, entries: &mut Vec<kv::Entry>) -> Result<(), io::Error> {
+/// An openraft entry as the storage actor takes it.
+pub(super) fn committed(entry: Entry) -> Result<Committed, io::Error> {
     let id = log_id(&entry.log_id);
     let payload = match entry.payload {
+        EntryPayload::Normal(batch) => return Ok(Committed::Commands { id, batch }),
         EntryPayload::Blank => Payload::Blank,
-        EntryPayload::Normal(sealed) => {
-            let commands = sealed.open().map_err(other)?.into_iter();
-            entries.extend(commands.map(|it| kv::Entry { id, payload: Payload::Command(it) }));
-            return Ok(());
-        }
         EntryPayload::Membership(membership) => {
             let members = membership.nodes().map(|(id, _)| *id).collect();
             let entry = Bytes::from(codec::encode(&membership).map_err(other)?);
             Payload::Membership { entry, members }
         }
     };
-    entries.push(kv::Entry { id, payload });
-    Ok(())
+    Ok(Committed::Decoded(kv::Entry { id, payload }))
 }
 
 /// A stored membership in openraft's form.

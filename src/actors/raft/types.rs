@@ -1,15 +1,12 @@
 //! How openraft's type parameters are filled, and the way from its types to ours.
 
-use std::fmt;
-
-use bytes::Bytes;
 use openraft::impls::leader_id_std;
 use openraft_rt::deterministic_rng::DeterministicRng;
 use serde::{Deserialize, Serialize};
 
 use crate::actors::messages::Member;
-use crate::codec::{self, CodecError};
-use crate::types::{Command, LogId, NodeId, Outcome, shared};
+pub use crate::actors::messages::entry::EncodedBatch;
+use crate::types::{LogId, NodeId, Outcome};
 
 /// What the replicated membership says of a node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,38 +16,6 @@ pub struct PeerNode {
     pub http_addr: String,
     /// A learner that shall be made a voter when it has caught up.
     pub wants_vote: bool,
-}
-
-/// The commands of an entry, one behind the other, encoded once, where they are proposed: the log, the peers and the
-/// state machine get these bytes. openraft never looks inside; whoever applies them opens them.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EncodedBatch(#[serde(deserialize_with = "shared::deserialize")] Bytes);
-
-impl EncodedBatch {
-    /// Takes commands that [`codec::encode_behind`] put one behind the other.
-    pub fn new(commands: Vec<u8>) -> EncodedBatch {
-        EncodedBatch(commands.into())
-    }
-
-    pub fn open(&self) -> Result<Vec<Command>, CodecError> {
-        shared::within(&self.0, codec::decode_all)
-    }
-
-    pub fn len_bytes(&self) -> usize {
-        self.0.len()
-    }
-}
-
-impl fmt::Debug for EncodedBatch {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
-
-impl fmt::Display for EncodedBatch {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "commands of {} bytes", self.0.len())
-    }
 }
 
 /// What a command takes about the client's bytes, when it is encoded: ids, times, lengths, a condition.

@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::*;
 use crate::actors::in_paused_time;
+use crate::actors::messages::inside::Apply;
 use crate::storage::disk::{Disk, MemDisk};
 use crate::storage::kv::{Entry, Payload};
 use crate::storage::store::StoreOptions;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use tokio::time::Instant;
 
 use super::super::refusal::Refusal;
 use super::super::{Frontend, node, trace};
@@ -15,15 +16,15 @@ use super::passwords::names_of;
 use super::signed::{ClientCertificate, Shown, Signed};
 use super::{May, Who};
 use crate::proof;
-use crate::types::{ANONYMOUS, Access, hash_of};
+use crate::types::{ANONYMOUS, hash_of};
 
 /// What a request shows.
-#[derive(Default)]
 pub struct Credentials<'a> {
     /// A scheme and what it takes, as the header `Authorization` has them.
     pub authorization: Option<&'a [u8]>,
     pub certificate: Option<Arc<ClientCertificate>>,
     pub from: Option<IpAddr>,
+    pub arrived: Instant,
 }
 
 impl Credentials<'_> {
@@ -96,13 +97,11 @@ fn without_credentials(
     }
 }
 
-/// What the holder of a token may do, if it counts now.
-pub fn holder(token: &[u8], access: &Arc<Access>, state: &Frontend) -> Option<May> {
-    May::of_token(access, token, (state.security.log_ms)())
-}
-
 async fn by_token(token: &str, state: &Frontend) -> Result<May, Refusal> {
-    let known = || holder(token.as_bytes(), &state.security.access.borrow(), state);
+    let known = || {
+        let access = state.security.access.borrow();
+        May::of_token(&access, token.as_bytes(), Instant::now(), &*state.security.log_ms)
+    };
     if let Some(may) = known() {
         return Ok(may);
     }

@@ -68,7 +68,9 @@ impl<'a> Batch<'a> {
     /// Has the processor fetch what the first of these entries will need.
     pub(super) fn prefetch(&self, entries: &[Entry]) -> Result<(), StorageError> {
         self.prefetch_keys(entries.iter().filter_map(|entry| match &entry.payload {
-            Payload::Command(command) => only_key(&command.operation),
+            Payload::Command(command) | Payload::Judged { command, .. } => {
+                only_key(&command.operation)
+            }
             Payload::Blank | Payload::Membership { .. } => None,
         }))
     }
@@ -87,7 +89,7 @@ impl<'a> Batch<'a> {
     }
 
     pub(super) fn apply_entry(&mut self, entry: &'a Entry) -> Result<Outcome, StorageError> {
-        let command = match &entry.payload {
+        let (command, judged) = match &entry.payload {
             Payload::Blank => return Ok(Outcome::None),
             Payload::Membership { entry: membership, members } => {
                 let value = [&layout::encode_log_id(entry.id)[..], membership].concat();
@@ -96,28 +98,27 @@ impl<'a> Batch<'a> {
                 self.forget_etcd_urls(members)?;
                 return Ok(Outcome::None);
             }
-            Payload::Command(command) => command,
+            Payload::Command(command) => (command, None),
+            Payload::Judged { epoch, caller, command } => (command, Some((*epoch, caller))),
         };
         // Nodes that write apart have no clock but that on the wall, which may be set back.
         self.metadata.clock_ms = match self.replica {
             Some(_) => command.time_ms,
             None => self.metadata.clock_ms.max(command.time_ms),
         };
-        let (operation, caller) = match &command.operation {
-            // Before a session keeps what came of it: it is judged anew, and sent again under the same name.
-            Operation::Judged(judged)
-                if judged.epoch != self.access.epoch && !planted(PlantedBug::FormerRulesCount) =>
-            {
-                return Ok(Outcome::Outdated);
+        let operation = &command.operation;
+        let is_outdated = match judged {
+            Some((epoch, _)) => {
+                epoch != self.access.epoch && !planted(PlantedBug::FormerRulesCount)
             }
-            Operation::Judged(judged) => (&judged.operation, Some(&judged.caller)),
             // Of whoever asked before one had to sign in.
-            operation if !self.access.is_open() && operation.is_of_clients() => {
-                return Ok(Outcome::Outdated);
-            }
-            operation => (operation, None),
+            None => !self.access.is_open() && operation.is_of_clients(),
         };
-        self.caller = caller;
+        // Before a session keeps what came of it: it is judged anew, and sent again under the same name.
+        if is_outdated {
+            return Ok(Outcome::Outdated);
+        }
+        self.caller = judged.map(|(_, caller)| caller);
         let Some(request_id) = &command.request_id else {
             return self.apply_operation(operation);
         };
@@ -386,7 +387,6 @@ impl<'a> Batch<'a> {
 fn only_key(operation: &Operation) -> Option<&Key> {
     match operation {
         Operation::Put { key, .. } | Operation::Delete { key, .. } => Some(key),
-        Operation::Judged(judged) => only_key(&judged.operation),
         _ => None,
     }
 }

@@ -72,7 +72,7 @@ impl Driver {
     fn entry(&mut self, request_id: Option<RequestId>, operation: Operation) -> Entry {
         let id = LogId { term: 1, index: self.next };
         self.next += 1;
-        Entry { id, payload: Payload::Command(Command { time_ms: 0, request_id, operation }) }
+        Entry { id, payload: Command { time_ms: 0, request_id, operation }.into() }
     }
 
     fn apply_as(&mut self, client: Option<(&str, u64)>, operation: Operation) -> Outcome {

@@ -84,7 +84,7 @@ impl Workload {
             condition: Condition::None,
             lifetime: Lifetime::Unbounded,
         };
-        let caller = Caller { user: USER.to_owned(), is_admin: false };
+        let caller = Caller { user: USER.into(), is_admin: false };
         let judged = Judged { epoch: access.epoch, caller, operation };
         sleep(Duration::from_millis(self.world.random.below(WAITS_MS))).await;
         let sent = client::send(&self.world, node, Operation::Judged(Arc::new(judged)), None).await;

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes};
 
 use crate::actors::messages::Member;
-use crate::actors::raft::state_machine::{applicable, stored_membership};
+use crate::actors::raft::state_machine::{committed, stored_membership};
 use crate::actors::raft::types::{Entry, members};
 use crate::codec;
 use crate::storage::backup::file::Backup;
@@ -126,8 +126,8 @@ fn replay(log: &Log, kv: &mut Kv) -> Result<u64, RecoverError> {
         let mut steps = Vec::with_capacity(entries.len());
         for entry in &entries {
             let entry = codec::decode::<Entry>(&entry.payload).map_err(io::Error::other);
-            let opened = entry.and_then(|entry| applicable(entry, &mut steps));
-            opened.map_err(RecoverError::Entry)?;
+            let entry = entry.and_then(committed).map_err(RecoverError::Entry)?;
+            entry.open_into(&mut steps).map_err(io::Error::other).map_err(RecoverError::Entry)?;
         }
         kv.apply(steps)?;
     }

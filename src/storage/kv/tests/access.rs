@@ -17,7 +17,7 @@ fn user(name: &str, role: &str) -> AccessChange {
 }
 
 fn by(user: &str, epoch: u64, operation: Operation) -> Operation {
-    let caller = Caller { user: user.to_owned(), is_admin: user == "ada" };
+    let caller = Caller { user: user.into(), is_admin: user == "ada" };
     Operation::Judged(Arc::new(Judged { epoch, caller, operation }))
 }
 
@@ -104,7 +104,7 @@ fn users_outlast_a_restart_and_a_refused_change_leaves_them() {
         index += 1;
         let command = Command { time_ms: 1, request_id: None, operation };
         let id = LogId { term: 1, index };
-        kv.apply(vec![Entry { id, payload: Payload::Command(command) }]).expect("no I/O fails")
+        kv.apply(vec![Entry { id, payload: command.into() }]).expect("no I/O fails")
     };
     apply(&mut kv, access(user("ada", ADMIN)));
     let remove = access(AccessChange::RemoveUser { name: "bob".to_owned() });
