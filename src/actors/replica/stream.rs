@@ -19,6 +19,10 @@ use crate::types::Revision;
 /// Between two batches to a member, so that one has the writes of many clients.
 const BATCH_PAUSE: Duration = Duration::from_millis(20);
 
+/// A batch of so many bytes is work for milliseconds, at both ends. The members get it one after the other, spread over the
+/// pause: all at once they would take this node's link, and the processors of a machine that they share, from its clients.
+const LARGE_BYTES: usize = 32 * 1024;
+
 /// After a batch of which nothing was taken: the two have yet to agree on what is forgotten.
 const REFUSED_PAUSE: Duration = Duration::from_millis(200);
 
@@ -41,12 +45,20 @@ pub struct Batch {
     as_for: AsFor,
     made: Instant,
     sealed: Bytes,
+    /// Members that have taken it.
+    taken: u32,
 }
 
 impl Batch {
-    fn sealed_for(&self, as_for: &AsFor) -> Option<Bytes> {
-        let fits = self.as_for == *as_for && self.made.elapsed() < BATCH_PAUSE / 2;
-        fits.then(|| self.sealed.clone())
+    fn fits(&self, as_for: &AsFor) -> bool {
+        self.as_for == *as_for && self.made.elapsed() < BATCH_PAUSE
+    }
+
+    /// Its bytes for one more of so many members, and when they are to go.
+    fn take(&mut self, members: usize) -> (Bytes, Instant) {
+        let turn = if self.sealed.len() >= LARGE_BYTES { self.taken } else { 0 };
+        self.taken += 1;
+        (self.sealed.clone(), self.made + BATCH_PAUSE * turn / (members as u32).max(self.taken))
     }
 }
 
@@ -133,19 +145,22 @@ impl Core {
         }
         let (list, has_other) = self.compare_lists(&replica, to.name.as_deref());
         let as_for = (origin, after, list, has_other);
-        let made = self.batch.borrow().as_ref().and_then(|batch| batch.sealed_for(&as_for));
-        let sealed = match made {
-            Some(sealed) => sealed,
+        let mut batch = match self.batch.take().filter(|batch| batch.fits(&as_for)) {
+            Some(batch) => batch,
             None => {
                 let listed = state.own_writes(&replica, after, self.options.piece_bytes);
                 let (records, through) = listed.map_err(|error| error.to_string())?;
                 let ask = Ask::Stream { origin, after, through, records };
                 let sealed = self.seal(&replica, to, ask, Manner::default())?;
-                let batch = Batch { as_for, made: Instant::now(), sealed: sealed.clone() };
-                *self.batch.borrow_mut() = Some(batch);
-                sealed
+                Batch { as_for, made: Instant::now(), sealed, taken: 0 }
             }
         };
+        let (sealed, at) = batch.take(self.other_names(&replica).count());
+        self.batch.replace(Some(batch));
+        drop(state);
+        if at > Instant::now() {
+            sleep_until(at).await;
+        }
         self.ask_sealed(to, sealed, LIMIT).await?;
         Ok(origin)
     }
