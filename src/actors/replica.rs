@@ -127,8 +127,8 @@ struct Core {
     has_begun: watch::Sender<bool>,
     /// When this node's directory was made.
     joined_ms: Cell<u64>,
-    /// How often others had another node under this one's name.
-    displaced: Cell<u64>,
+    /// How often another node was met under this one's name, or others had one.
+    namesake_signs: Cell<u64>,
     started: Instant,
     started_ms: u64,
 }
@@ -139,7 +139,7 @@ impl ReplicaActor {
         let core = Core {
             started_ms,
             joined_ms: Cell::new(started_ms),
-            displaced: Cell::new(0),
+            namesake_signs: Cell::new(0),
             started: Instant::now(),
             options,
             around,

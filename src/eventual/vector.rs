@@ -33,6 +33,11 @@ impl Vector {
         other.0.iter().all(|(origin, revision)| self.of(*origin) >= *revision)
     }
 
+    /// The origins of which it has more than `other`.
+    pub fn beyond(&self, other: &Vector) -> impl Iterator<Item = Origin> {
+        self.0.keys().copied().filter(|origin| self.of(*origin) > other.of(*origin))
+    }
+
     /// Has everything of `origin` up to `revision`, and what it had before.
     pub fn advance(&mut self, origin: Origin, revision: Revision) {
         if revision > self.of(origin) {

@@ -1,15 +1,17 @@
 //! Real nodes of an eventually consistent store under faults, from a seed to the verdict.
 //!
 //! Three to ten nodes take writes while links are cut, also one way, nodes crash and have wrong clocks. In some runs directories
-//! are lost or put back in an older copy, and silent members are forgotten. Then all faults end: soon every node has the same, and no deletion is
+//! are lost, cloned or put back in an older copy, and silent members are forgotten. Then all faults end: soon every node has the same, and no deletion is
 //! left. The rules themselves run by the million over maps (`rules`); here it is the actors, the log and the disk that are tried.
 //!
 //! ```text
 //! load      clients, and what each key may be at the end     courier   questions over the simulated network
+//! mirror    a watcher, who has to come to what its node has
 //! ```
 
 pub mod courier;
 mod load;
+mod mirror;
 
 use std::time::Duration;
 
@@ -30,8 +32,8 @@ use crate::world::{Listener, World};
 /// How long things go wrong.
 const TROUBLE: Duration = Duration::from_secs(15);
 
-/// After the last fault all have the same within this time. One run in a hundred needs more than half of it.
-const EQUAL_WITHIN: Duration = Duration::from_secs(10);
+/// After the last fault all have the same within this time.
+const EQUAL_WITHIN: Duration = Duration::from_secs(5);
 
 /// The same where directories were lost: two proofs, after which orphans are told anew, and a walk.
 const MENDED_WITHIN: Duration = Duration::from_secs(30);
@@ -61,7 +63,7 @@ struct Scenario<'a> {
     world: &'a World,
     findings: &'a Findings,
     names: Vec<String>,
-    /// Whether directories are lost and put back.
+    /// Whether directories are lost, cloned and put back.
     loses: bool,
     /// For how long members may be silent.
     patience: Duration,
@@ -112,11 +114,17 @@ impl<'a> Scenario<'a> {
             self.trouble(&load).await;
             load.stop();
         };
-        futures_util::future::join(trouble, load.run()).await;
-        if !self.come_to_rest().await {
-            return;
+        let all = async {
+            futures_util::future::join(trouble, load.run()).await;
+            if self.come_to_rest().await {
+                load.judge().await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = all => {}
+            () = mirror::follow(world, findings, names) => {}
         }
-        load.judge().await;
     }
 
     async fn start(&self, name: &str) {
@@ -131,7 +139,7 @@ impl<'a> Scenario<'a> {
             sleep(Duration::from_millis(100 + world.random.below(900))).await;
             let pick = || self.names[world.random.below(self.names.len() as u64) as usize].clone();
             let (one, other) = (pick(), pick());
-            let kinds = if self.loses { 12 } else { 9 };
+            let kinds = if self.loses { 13 } else { 9 };
             match world.random.below(kinds) {
                 0 | 1 => {
                     self.findings.fault("crash");
@@ -181,6 +189,14 @@ impl<'a> Scenario<'a> {
                     load.note_lost(&one);
                     copies.retain(|(name, _)| *name != one);
                     world.lose_disk(&one);
+                }
+                12 if one != other => {
+                    let Some(clone) = world.disk(&other).map(|disk| disk.fork()) else { continue };
+                    self.findings.fault("cloned");
+                    world.crash(&one);
+                    load.note_lost(&one);
+                    world.note(format_args!("the disk of {other} is cloned"));
+                    world.put_back(&one, clone);
                 }
                 _ => {}
             }

@@ -199,9 +199,9 @@ impl World {
         started.unwrap_or_else(|error| panic!("{name} does not start: {error}"));
     }
 
-    /// Starts a node of an eventually consistent store.
+    /// Starts a node of an eventually consistent store. All call their own log the same, so a disk fits any machine.
     pub async fn start_replica(&self, name: &str, replica: ReplicaOptions) {
-        let options = NodeOptions { is_eventual: true, ..options(name, &[]) };
+        let options = NodeOptions { is_eventual: true, ..options("replica", &[]) };
         let started = self.try_start_in_part(name, options, Some(replica)).await;
         started.unwrap_or_else(|error| panic!("{name} does not start: {error}"));
     }

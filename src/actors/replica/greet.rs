@@ -1,6 +1,7 @@
 //! Who the others are: hellos, the nodes that are asked first, and what each says of the members.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::Duration;
@@ -31,7 +32,7 @@ const MOST_LISTS: u64 = 3;
 const SEEDS_LIMIT: Duration = Duration::from_secs(30);
 const SEEDS_PAUSE: Duration = Duration::from_secs(2);
 
-/// Others know a node that has lost its directory as it was, and are corrected once. So many corrections show two nodes of one name.
+/// Others know a node that has lost its directory as it was, and are corrected once. So many signs show two nodes of one name.
 const NAMESAKE_AFTER: u64 = 4;
 
 /// Whether an address stands for every interface of its machine. The port follows it.
@@ -187,7 +188,7 @@ impl Core {
         let listed_at = listed.map(|entry| entry.address.clone());
         if self.write_in(&mut members) {
             is_changed = true;
-            listed_at.inspect(|address| self.note_displaced(address));
+            listed_at.inspect(|address| self.note_namesake(address));
         }
         if is_changed || replica.is_apart {
             let step = match replica.is_apart {
@@ -199,21 +200,12 @@ impl Core {
         members
     }
 
-    /// Notes that others have this node's name for the one at this address.
-    fn note_displaced(&self, address: &str) {
-        let times = self.displaced.replace(self.displaced.get() + 1) + 1;
-        if times >= NAMESAKE_AFTER && times.is_power_of_two() {
+    /// Notes a sign that the node at this address has this one's name.
+    pub fn note_namesake(&self, address: impl Display) {
+        let signs = self.namesake_signs.replace(self.namesake_signs.get() + 1) + 1;
+        if signs >= NAMESAKE_AFTER && signs.is_power_of_two() {
             log::warn!(
                 "another node is called {} as well, at {address}: give each a node_id of its own",
-                self.options.name
-            );
-        }
-    }
-
-    pub fn tell_of_namesake(&self, from: Option<IpAddr>) {
-        if let Some(from) = from {
-            log::warn!(
-                "another node is called {} as well, and calls from {from}: give each a node_id of its own",
                 self.options.name
             );
         }

@@ -6,11 +6,13 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::wire::Head;
-use crate::eventual::{Standing, Vector};
+use crate::eventual::{Origin, Standing, Vector};
 
 /// A member, as far as it was heard.
 #[derive(Debug, Clone)]
 pub struct Peer {
+    /// That of its present life.
+    pub origin: Origin,
     pub standing: Standing,
     pub is_returning: bool,
     pub clock_ms: u64,
@@ -29,7 +31,7 @@ pub struct Peer {
 impl Peer {
     /// By how much its clock is ahead of this node's, less the time that its fastest message of late took.
     pub fn clock_ahead_ms(&self) -> i64 {
-        self.lead.ms.max(self.lead.before_ms)
+        self.lead.most_ms()
     }
 }
 
@@ -46,6 +48,10 @@ struct Lead {
 }
 
 impl Lead {
+    fn most_ms(&self) -> i64 {
+        self.ms.max(self.before_ms)
+    }
+
     fn after(known: Option<Lead>, ms: i64, now: Instant) -> Lead {
         match known {
             Some(known) if now < known.since + LEAD_PERIOD => {
@@ -82,6 +88,7 @@ impl Peers {
         let (is_streaming, stream_at) =
             known.map_or((false, now), |known| (known.is_streaming, known.stream_at));
         let peer = Peer {
+            origin: head.origin,
             standing: head.standing.clone(),
             is_returning: head.is_returning,
             clock_ms: head.clock_ms,
@@ -125,8 +132,7 @@ mod tests {
         let messages =
             [(0, -1), (3, -1_800), (6, -900), (9, -2), (12, -700), (15, -700), (18, -700)];
         let shown = messages.map(|(seconds, ms)| {
-            let lead = lead.insert(Lead::after(lead, ms, begun + Duration::from_secs(seconds)));
-            lead.ms.max(lead.before_ms)
+            lead.insert(Lead::after(lead, ms, begun + Duration::from_secs(seconds))).most_ms()
         });
         assert_eq!(shown, [-1, -1, -1, -1, -2, -2, -700]);
     }

@@ -1,18 +1,18 @@
 //! Looks now and then for what the rules cannot: versions whose writer is gone for good, and data that differ where they must
 //! not, by a defect or a damaged disk.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
 use tokio::task::yield_now;
 use tokio::time::sleep;
 
-use super::talk::Addressee;
-use super::wire::{Ask, Told};
+use super::talk::{Addressee, Manner};
+use super::wire::{Answer, Ask, Told};
 use super::{Core, LOOKED_AT_ONCE};
 use crate::eventual::step::{Carried, Knowledge, MAX_ANEW, Step};
-use crate::eventual::{Dot, Vector};
+use crate::eventual::{Dot, Stamp, Vector};
 use crate::storage::kv::KvSnapshot;
 use crate::storage::kv::replica::{Found, Limits, Replica, Sum};
 use crate::types::Key;
@@ -108,7 +108,7 @@ impl Core {
         }
     }
 
-    /// Two nodes with equal vectors, and nothing beyond them, have the same. If they do not, each takes the greater version of the other's.
+    /// Mends a range that still differs, a piece at a time.
     async fn look_again(
         &self,
         to: &Addressee,
@@ -117,44 +117,83 @@ impl Core {
     ) -> Result<(), String> {
         let (state, replica) = self.state()?;
         let sum = state.sum(&replica, after, end).map_err(|error| error.to_string())?;
-        let ask = Ask::Compare { after: after.clone(), sums: vec![Sum { to: end.clone(), sum }] };
-        let answer = self.ask_as(&replica, to, ask, Default::default()).await?;
-        if answer.head.standing != replica.standing || answer.told == Told::Differ(Vec::new()) {
+        if self.differ(to, after, &[Sum { to: end.clone(), sum }]).await?.is_empty() {
             return Ok(());
         }
-        let records = self.between(&state, &replica, after, end)?;
-        // A walk brings versions before it moves the vector, so one that is under way, or was cut short, leaves nodes unequal.
-        let vector = &replica.standing.vector;
-        let are_covered = |all: &[Carried]| all.iter().all(|it| vector.covers(it.stamp.dot()));
-        if !are_covered(&records) || self.peers.borrow().ahead_of(vector).next().is_some() {
-            return Ok(());
+        let mut after = after.clone();
+        loop {
+            after = self.mend_piece(to, after, end).await?;
+            if after == *end {
+                return Ok(());
+            }
         }
-        let ask = Ask::Mend { after: after.clone(), to: end.clone(), records };
-        let answer = self.ask(to, ask).await?;
-        let Told::Piece { records, .. } = answer.told else { return Ok(()) };
-        if !are_covered(&records) {
-            return Ok(());
-        }
-        self.around.metrics.replica_differences.inc();
-        log::error!(
-            "this node and {} differ in keys where they must not: a defect, or a damaged disk; the greater versions are taken \
-             on both",
-            to.address
-        );
-        self.step(self.taking(answer.head.standing, records, Knowledge::Same)).await.map(drop)
     }
 
-    /// All versions behind a key, up to another.
+    /// Where two nodes of equal standing differ, each takes the greater version of the other's. Returns the piece's last key.
+    async fn mend_piece(
+        &self,
+        to: &Addressee,
+        after: Option<Key>,
+        end: &Option<Key>,
+    ) -> Result<Option<Key>, String> {
+        let (state, replica) = self.state()?;
+        let Found { records: mut ours, to: end } = self.between(&state, &replica, &after, end)?;
+        let mend = |to, records| Ask::Mend { after: after.clone(), to, records };
+        let Answer { head, told } = self.ask(to, mend(end, Vec::new())).await?;
+        let Told::Piece { records: mut theirs, to: end } = told else {
+            return Err("it does not compare now".into());
+        };
+        if head.standing != replica.standing {
+            return Err("the two do not stand alike any more".into());
+        }
+        ours.retain(|carried| is_up_to(&carried.key, &end));
+        let keys = unexplained(&ours, &theirs, &replica.standing.vector);
+        let Some(first) = keys.first() else { return Ok(end) };
+        self.around.metrics.replica_differences.inc();
+        log::error!(
+            "this node and {} differ in {} keys where they must not, \"{first}\" among them: a defect, or a damaged disk; the \
+             greater versions are taken on both",
+            to.address,
+            keys.len()
+        );
+        ours.retain(|carried| keys.contains(&carried.key));
+        theirs.retain(|carried| keys.contains(&carried.key));
+        self.step(self.taking(head.standing, theirs, Knowledge::Same)).await?;
+        self.ask_as(&replica, to, mend(end.clone(), ours), Manner::default()).await?;
+        Ok(end)
+    }
+
+    /// A piece of the versions behind a key, up to another; and up to which key it goes.
     pub fn between(
         &self,
         state: &KvSnapshot,
         replica: &Replica,
         after: &Option<Key>,
         to: &Option<Key>,
-    ) -> Result<Vec<Carried>, String> {
+    ) -> Result<Found, String> {
         let found = state.everything(replica, after, &Vector::default(), self.piece());
-        let mut records = found.map_err(|error| error.to_string())?.records;
-        records.retain(|carried| to.as_ref().is_none_or(|to| carried.key <= *to));
-        Ok(records)
+        let Found { mut records, to: cut } = found.map_err(|error| error.to_string())?;
+        records.retain(|carried| is_up_to(&carried.key, to));
+        Ok(Found { records, to: cut.filter(|cut| is_up_to(cut, to)).or_else(|| to.clone()) })
     }
+}
+
+fn is_up_to(key: &Key, end: &Option<Key>) -> bool {
+    end.as_ref().is_none_or(|end| key <= end)
+}
+
+/// Keys of which two nodes have other versions, though the vector of both covers these. One beyond it is no damage: a walk
+/// brings versions before it moves the vector, and may be cut short.
+fn unexplained(ours: &[Carried], theirs: &[Carried], vector: &Vector) -> BTreeSet<Key> {
+    let mut pairs: BTreeMap<&Key, [Option<&Stamp>; 2]> = BTreeMap::new();
+    for (side, records) in [ours, theirs].into_iter().enumerate() {
+        for Carried { key, stamp, .. } in records {
+            pairs.entry(key).or_default()[side] = Some(stamp);
+        }
+    }
+    pairs.retain(|_, pair| {
+        let [ours, theirs] = pair.map(|stamp| stamp.map(|stamp| (stamp.time, stamp.name)));
+        ours != theirs && pair.iter().flatten().all(|stamp| vector.covers(stamp.dot()))
+    });
+    pairs.into_keys().cloned().collect()
 }

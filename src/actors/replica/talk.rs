@@ -15,7 +15,7 @@ use crate::eventual::step::Knowledge;
 use crate::eventual::{Agreement, Members, Vector, agree};
 use crate::storage::error::StorageError;
 use crate::storage::kv::KvSnapshot;
-use crate::storage::kv::replica::{Limits, Replica};
+use crate::storage::kv::replica::{Found, Limits, Replica};
 use crate::types::Key;
 
 /// Versions that one answer looks at: some 100 ms of reading heads.
@@ -140,8 +140,8 @@ impl Core {
     async fn hear(&self, head: &Head, from: Option<IpAddr>) -> Result<bool, String> {
         let (_, replica) = self.state()?;
         if head.from == self.options.name {
-            if head.origin != replica.origin {
-                self.tell_of_namesake(from);
+            if let Some(from) = from.filter(|_| head.origin != replica.origin) {
+                self.note_namesake(from);
             }
             return Ok(false);
         }
@@ -207,9 +207,11 @@ impl Core {
                     .await;
             }
             Ask::Mend { after, to, records } if is_member => {
-                take(head.standing.clone(), records, Knowledge::Same).await;
+                if !records.is_empty() {
+                    take(head.standing.clone(), records, Knowledge::Same).await;
+                }
                 let (state, replica) = self.state()?;
-                let records = self.between(&state, &replica, &after, &to)?;
+                let Found { records, to } = self.between(&state, &replica, &after, &to)?;
                 return Ok((replica, Told::Piece { records, to }));
             }
             Ask::Leave if is_member => {

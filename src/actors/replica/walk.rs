@@ -10,16 +10,17 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
+use super::peers::Peer;
 use super::talk::Addressee;
 use super::wire::{Ask, Told};
 use super::{Core, IDLE_TICK};
 use crate::eventual::step::{Carried, Knowledge, Step};
-use crate::eventual::{Settled, Standing, Vector};
+use crate::eventual::{Origin, Settled, Standing, Vector};
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::kv::replica::Replica;
 use crate::types::Key;
 
-/// What was not brought by a stream for so long is fetched by a walk.
+/// What a stream may bring, and has not brought for so long, is fetched by a walk.
 const PATIENCE: Duration = Duration::from_secs(2);
 
 /// A node that returns, and finds for so long nobody who does not, goes on with what it has.
@@ -129,7 +130,8 @@ impl Core {
             Some(lacking) => lacking,
             None => lacking.insert((ahead?, Instant::now())),
         };
-        let is_urgent = self.around.mode.is_syncing();
+        let is_urgent = self.around.mode.is_syncing()
+            || wanted.beyond(vector).any(|origin| self.has_ended(replica, origin));
         if since.elapsed() < PATIENCE && !is_urgent {
             return None;
         }
@@ -137,6 +139,13 @@ impl Core {
         let found =
             self.any(replica, |there| there.vector.covers_all(wanted) && there.settled == *settled);
         found.or_else(|| self.any(replica, |there| !vector.covers_all(&there.vector)))
+    }
+
+    /// Whether a life is known to be over, so that no stream will bring its writes: all members answer, and are in other ones.
+    fn has_ended(&self, replica: &Replica, origin: Origin) -> bool {
+        let peers = self.peers.borrow();
+        let is_in_another = |peer: &Peer| peer.answers && peer.origin != origin;
+        self.other_names(replica).all(|name| peers.get(name).is_some_and(is_in_another))
     }
 
     /// Goes on with a walk until its end.

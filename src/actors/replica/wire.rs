@@ -66,7 +66,7 @@ pub enum Ask {
         after: Option<Key>,
         sums: Vec<Sum>,
     },
-    /// All versions between two keys, for those that the asker has.
+    /// A piece of the versions between two keys, after these of the asker are taken.
     Mend {
         after: Option<Key>,
         to: Option<Key>,

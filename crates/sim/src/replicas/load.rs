@@ -45,6 +45,11 @@ pub struct Load<'a> {
     is_over: Cell<bool>,
 }
 
+/// All keys that clients write.
+pub fn keys() -> impl Iterator<Item = Key> {
+    (0..KEYS).map(key)
+}
+
 fn key(number: u64) -> Key {
     Key::new(Bytes::from(format!("key/{number}"))).expect("a short key")
 }

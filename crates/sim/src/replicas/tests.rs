@@ -1,8 +1,11 @@
-//! What nodes of an eventually consistent store do after a crash, and about members that are silent for long.
+//! What nodes of an eventually consistent store do after a crash, about members that are silent for long, and about damage.
+
+use std::sync::Arc;
 
 use bytes::Bytes;
 use conuredb::actors::messages::Write;
 use conuredb::actors::messages::replica::{GetReplicas, ReplicaMember, Replicas};
+use conuredb::eventual::step::{Knowledge, Step};
 use conuredb::types::{Condition, Key, Lifetime, Operation};
 
 use super::*;
@@ -35,9 +38,22 @@ async fn put(world: &World, name: &str, key: &str) {
         condition: Condition::None,
         lifetime: Lifetime::Unbounded,
     };
+    write(world, name, operation).await;
+}
+
+async fn write(world: &World, name: &str, operation: Operation) {
     let write = Write { operation, request_id: None, timeout: MINUTE, forward: false, trace: None };
     let written = world.gateway(name).expect("it runs").write.send(write).await;
     assert!(matches!(written, Ok(Ok(_))));
+}
+
+fn has(world: &World, name: &str, key: &str) -> bool {
+    let (state, key) = (world.state(name).expect("it runs"), Key::new(key.to_owned()));
+    state.get(&key.expect("a short key")).expect("it is read").is_some()
+}
+
+fn known(world: &World, name: &str) -> Replica {
+    world.state(name).and_then(|state| state.replica().ok()?).expect("it has begun")
 }
 
 #[test]
@@ -103,16 +119,56 @@ fn a_walk_that_was_cut_short_is_not_taken_for_damage() {
         world.network.heal();
         cut("n3");
         start(&world, "n1", PATIENT).await;
-        let has = |key: &'static str| {
-            let state = world.state("n2").expect("it runs");
-            state.get(&Key::new(key).expect("a short key")).expect("it is read").is_some()
-        };
-        while !has("k000") {
+        while !has(&world, "n2", "k000") {
             sleep(Duration::from_millis(1)).await;
         }
         world.crash("n1");
         sleep(2 * MINUTE).await;
-        assert!(!has("k499"), "the walk has ended");
+        assert!(!has(&world, "n2", "k499"), "the walk has ended");
         assert_eq!(["n2", "n3"].map(|name| world.differences(name)), [0, 0]);
+    });
+}
+
+#[test]
+fn versions_that_are_missing_under_equal_vectors_are_reported_and_mended_beyond_the_first_piece() {
+    World::run(1, |world| async move {
+        start_both(&world, PATIENT).await;
+        for number in 0..50 {
+            put(&world, "n1", &format!("k{number:02}")).await;
+        }
+        sleep(EQUAL_WITHIN).await;
+        world.network.cut("n1", "n2");
+        world.network.cut("n2", "n1");
+        put(&world, "n1", "k25a").await;
+        put(&world, "n2", "z").await;
+        // Each is told that it has the other's write, and what was on its way is lost with the crash.
+        for (name, other) in [("n1", "n2"), ("n2", "n1")] {
+            let Replica { standing: there, origin: anew, .. } = known(&world, other);
+            let knows = Knowledge::Walk(there.vector.clone());
+            let step = Step::Take { there, records: Vec::new(), knows, anew };
+            write(&world, name, Operation::Replica(Arc::new(step))).await;
+        }
+        ["n1", "n2"].into_iter().for_each(|name| world.crash(name));
+        world.network.heal();
+        start_both(&world, PATIENT).await;
+        let have = || [has(&world, "n2", "k25a"), has(&world, "n1", "z")];
+        assert_eq!(have(), [false, false]);
+
+        sleep(MINUTE).await;
+        assert_eq!(have(), [true, true]);
+        assert!(world.differences("n1") + world.differences("n2") >= 2);
+    });
+}
+
+#[test]
+fn what_a_former_life_wrote_is_fetched_without_waiting_for_a_stream() {
+    World::run(1, |world| async move {
+        start_both(&world, PATIENT).await;
+        world.crash("n2");
+        put(&world, "n1", "k").await;
+        world.crash("n1");
+        join_all(["n1", "n2"].map(|name| start(&world, name, PATIENT))).await;
+        sleep(Duration::from_millis(1_500)).await;
+        assert!(has(&world, "n2", "k"));
     });
 }
