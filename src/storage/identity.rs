@@ -25,6 +25,8 @@ pub(super) const VERSION: u8 = 1;
 pub(super) const EVENTUAL_VERSION: u8 = 2;
 /// Magic, version, standing, name length, cluster id, node id, and the checksum after the name.
 const FIXED_BYTES: usize = 8 + 1 + 1 + 2 + 16 + 8 + 4;
+/// No identity is longer.
+pub const MAX_BYTES: u64 = (FIXED_BYTES + MAX_NODE_NAME_BYTES) as u64;
 
 /// Where the node stands with its cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -105,7 +107,7 @@ impl Identity {
         }
         let handle = disk.open(FILE).map_err(io)?;
         let len = handle.len().map_err(io)?;
-        if len > (FIXED_BYTES + MAX_NODE_NAME_BYTES) as u64 {
+        if len > MAX_BYTES {
             return Err(IdentityError::Damaged { file, what: "too long" });
         }
         let mut bytes = vec![0; len as usize];

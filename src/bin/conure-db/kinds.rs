@@ -22,13 +22,17 @@ pub fn check(directory: &Path, is_eventual: bool) -> Result<(), IdentityError> {
             inside.map(|entry| entry.path()).filter(|path| !path.ends_with(BESIDE)).collect()
         }
     };
-    let is_other = |near: &&PathBuf| {
-        let stored = fs::read(near.join(identity::FILE)).ok();
-        let identity = stored.and_then(|bytes| Identity::of_bytes(&bytes));
-        identity.is_some_and(|identity| identity.is_eventual != is_eventual)
-    };
+    let is_other =
+        |near: &&PathBuf| identity_in(near).is_some_and(|it| it.is_eventual != is_eventual);
     near.iter().find(is_other).map_or(Ok(()), |near| {
         let directory = near.display().to_string();
         Err(IdentityError::OtherKind { directory, is_eventual: !is_eventual })
     })
+}
+
+/// A directory that is not the node's may have anything under that name, and must not be locked or changed.
+fn identity_in(directory: &Path) -> Option<Identity> {
+    let file = directory.join(identity::FILE);
+    fs::metadata(&file).ok().filter(|it| it.is_file() && it.len() <= identity::MAX_BYTES)?;
+    Identity::of_bytes(&fs::read(file).ok()?)
 }

@@ -100,7 +100,12 @@ async fn condition(
         Some((record, Some(stamp))) if stamp.name == wanted => {
             Ok(Condition::ModRevision(record.mod_revision))
         }
-        other => Err(Problem::condition_failed(other.map(|(it, _)| it.mod_revision), revision)),
+        other => {
+            let failed = Problem::condition_failed(other.map(|(it, _)| it.mod_revision), revision);
+            // The log knows a repeated write by its condition, too, and that can no longer be spelt.
+            let may_be_repeated = headers::request_id(request.headers())?.is_some();
+            Err(if may_be_repeated { failed.outcome_unknown() } else { failed })
+        }
     }
 }
 

@@ -1,11 +1,14 @@
-//! Directories of the other kind, restored from a backup, and put back from a copy.
+//! Directories of the other kind, restored from a backup, put back from a copy, and left by a crash.
 
 use std::fs;
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
 use conure_harness::free_port;
+use reqwest::Method;
 use serde_json::json;
+use tokio::time::timeout;
 
 use super::nodes::Nodes;
 use crate::harness::{Node, conuresh_at, run};
@@ -92,6 +95,28 @@ async fn a_directory_that_is_put_back_gets_again_what_the_others_have() {
     for number in 0..200 {
         assert_eq!(nodes.get(2, &format!("/kv/since/{number}")).await, number);
     }
+}
+
+#[tokio::test]
+async fn the_first_read_after_a_crash_shows_all_of_the_log() {
+    let mut nodes = Nodes::started(1);
+    let long = "x".repeat(1 << 20);
+    for number in 0..8 {
+        nodes.put(1, &format!("long/{number}"), &json!(long)).await;
+    }
+    nodes.put(1, "last", &json!(1)).await;
+    nodes.kill(1);
+    nodes.start(1);
+    // Without a pause, to come while the log is applied.
+    let first = async {
+        loop {
+            let (status, told) = nodes.ask(1, Method::GET, "/kv/last", "").await;
+            if !status.is_server_error() {
+                break told;
+            }
+        }
+    };
+    assert_eq!(timeout(Duration::from_secs(60), first).await.expect("it starts"), "1");
 }
 
 fn copy_files(from: &Path, to: &Path) {

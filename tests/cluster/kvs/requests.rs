@@ -131,3 +131,17 @@ async fn the_shell_imports_what_it_has_exported() {
     }
     assert_eq!(nodes.ask(1, Method::GET, "/kv/k299", "").await, (StatusCode::OK, "1".into()));
 }
+
+#[tokio::test]
+async fn a_repeated_write_whose_version_is_gone_is_not_said_to_have_done_nothing() {
+    let nodes = Nodes::started(1);
+    let tag = format!("\"{}\"", nodes.put(1, "k", &json!(1)).await);
+    let send = async || {
+        let request = nodes.http.put(format!("http://{}/kv/k", nodes.address(1))).body("2");
+        let sent = request.header("if-match", &tag).header("idempotency-key", "c:1").send().await;
+        sent.expect("an answer").json::<serde_json::Value>().await.expect("JSON")
+    };
+    assert!(send().await["uuid"].is_string());
+    let again = send().await;
+    assert_eq!([&again["code"], &again["applied"]], ["condition_failed", "unknown"], "{again}");
+}
