@@ -123,7 +123,7 @@ metrics! {
     replica_conflicts: counter("replica_conflicts", "Pairs of versions whose writers had not seen each other's"),
     replica_walks: counter("replica_walks", "Walks through the keys of another member"),
     replica_returns: counter("replica_returns", "Times that this node had missed deletions and compared everything"),
-    replica_differences: counter("replica_differences", "Ranges that differed where they must not"),
+    replica_differences: counter("replica_differences", "Keys that differed where they must not"),
     replica_sent_bytes: counter("replica_sent_bytes", "Bytes of questions to other members"),
     replica_received_bytes: counter("replica_received_bytes", "Bytes of the answers to these questions"),
     replica_tombstones: gauge("replica_tombstones", "Deletions and ended keys that are not forgotten yet"),

@@ -129,7 +129,7 @@ impl Core {
         }
     }
 
-    /// Where two nodes of equal standing differ, each takes the greater version of the other's. Returns the piece's last key.
+    /// Compares stamps with a node of equal standing, and mends the keys that differ. Returns the last key that is done with.
     async fn mend_piece(
         &self,
         to: &Addressee,
@@ -137,44 +137,62 @@ impl Core {
         end: &Option<Key>,
     ) -> Result<Option<Key>, String> {
         let (state, replica) = self.state()?;
-        let Found { records: mut ours, to: end } = self.between(&state, &replica, &after, end)?;
-        let mend = |to, records| Ask::Mend { after: after.clone(), to, records };
-        let Answer { head, told } = self.ask(to, mend(end, Vec::new())).await?;
-        let Told::Piece { records: mut theirs, to: end } = told else {
-            return Err("it does not compare now".into());
+        let vector = &replica.standing.vector;
+        let ask = Ask::Walk { after: after.clone(), before: Some(vector.clone()) };
+        let (mut theirs, end) = match self.ask(to, ask).await? {
+            Answer { head, told: Told::Piece { records, to: cut } }
+                if head.standing == replica.standing =>
+            {
+                (records, cut.filter(|cut| is_up_to(cut, end)).or_else(|| end.clone()))
+            }
+            _ => return Ok(end.clone()),
         };
-        if head.standing != replica.standing {
-            return Err("the two do not stand alike any more".into());
+        let ours = state.everything_between(&replica, (&after, &end), vector, self.piece());
+        let Found { records: ours, to: cut } = ours.map_err(|error| error.to_string())?;
+        let end = cut.or(end);
+        theirs.retain(|carried| is_up_to(&carried.key, &end));
+        let differing = unexplained(after, [&ours, &theirs], vector);
+        if let Some((_, first)) = differing.first() {
+            self.around.metrics.replica_differences.inc_by(differing.len() as u64);
+            log::error!(
+                "this node and {} differ in {} keys where they must not, \"{first}\" among them: a defect, or a damaged disk; the \
+                 greater versions are taken on both",
+                to.address,
+                differing.len()
+            );
         }
-        ours.retain(|carried| is_up_to(&carried.key, &end));
-        let keys = unexplained(&ours, &theirs, &replica.standing.vector);
-        let Some(first) = keys.first() else { return Ok(end) };
-        self.around.metrics.replica_differences.inc();
-        log::error!(
-            "this node and {} differ in {} keys where they must not, \"{first}\" among them: a defect, or a damaged disk; the \
-             greater versions are taken on both",
-            to.address,
-            keys.len()
-        );
-        ours.retain(|carried| keys.contains(&carried.key));
-        theirs.retain(|carried| keys.contains(&carried.key));
-        self.step(self.taking(head.standing, theirs, Knowledge::Same)).await?;
-        self.ask_as(&replica, to, mend(end.clone(), ours), Manner::default()).await?;
+        for (before, key) in differing {
+            self.swap(to, before, Some(key)).await?;
+        }
         Ok(end)
     }
 
-    /// A piece of the versions behind a key, up to another; and up to which key it goes.
+    /// Has each of two nodes take the greater versions of the other's, behind a key and up to another.
+    async fn swap(
+        &self,
+        with: &Addressee,
+        after: Option<Key>,
+        to: Option<Key>,
+    ) -> Result<(), String> {
+        let (state, replica) = self.state()?;
+        let records = self.between(&state, &replica, &after, &to)?;
+        let ask = Ask::Mend { after, to, records };
+        let Answer { head, told } = self.ask_as(&replica, with, ask, Manner::default()).await?;
+        let Told::Piece { records, .. } = told else { return Err("it does not mend now".into()) };
+        self.step(self.taking(head.standing, records, Knowledge::Same)).await.map(drop)
+    }
+
+    /// The versions behind a key and up to another, as many as make a piece.
     pub fn between(
         &self,
         state: &KvSnapshot,
         replica: &Replica,
         after: &Option<Key>,
         to: &Option<Key>,
-    ) -> Result<Found, String> {
-        let found = state.everything(replica, after, &Vector::default(), self.piece());
-        let Found { mut records, to: cut } = found.map_err(|error| error.to_string())?;
-        records.retain(|carried| is_up_to(&carried.key, to));
-        Ok(Found { records, to: cut.filter(|cut| is_up_to(cut, to)).or_else(|| to.clone()) })
+    ) -> Result<Vec<Carried>, String> {
+        let found =
+            state.everything_between(replica, (after, to), &Vector::default(), self.piece());
+        found.map(|found| found.records).map_err(|error| error.to_string())
     }
 }
 
@@ -182,18 +200,25 @@ fn is_up_to(key: &Key, end: &Option<Key>) -> bool {
     end.as_ref().is_none_or(|end| key <= end)
 }
 
-/// Keys of which two nodes have other versions, though the vector of both covers these. One beyond it is no damage: a walk
-/// brings versions before it moves the vector, and may be cut short.
-fn unexplained(ours: &[Carried], theirs: &[Carried], vector: &Vector) -> BTreeSet<Key> {
+/// Keys of which two nodes have other versions, though the vector of both covers these; each with the key before it.
+///
+/// A version beyond the vector is no damage: a walk brings versions before it moves the vector, and may be cut short.
+fn unexplained(
+    mut before: Option<Key>,
+    sides: [&[Carried]; 2],
+    vector: &Vector,
+) -> Vec<(Option<Key>, Key)> {
     let mut pairs: BTreeMap<&Key, [Option<&Stamp>; 2]> = BTreeMap::new();
-    for (side, records) in [ours, theirs].into_iter().enumerate() {
+    for (side, records) in sides.into_iter().enumerate() {
         for Carried { key, stamp, .. } in records {
             pairs.entry(key).or_default()[side] = Some(stamp);
         }
     }
-    pairs.retain(|_, pair| {
+    let differs = |(key, pair): (&Key, [Option<&Stamp>; 2])| {
+        let before = before.replace(key.clone());
         let [ours, theirs] = pair.map(|stamp| stamp.map(|stamp| (stamp.time, stamp.name)));
-        ours != theirs && pair.iter().flatten().all(|stamp| vector.covers(stamp.dot()))
-    });
-    pairs.into_keys().cloned().collect()
+        let are_covered = pair.iter().flatten().all(|stamp| vector.covers(stamp.dot()));
+        (ours != theirs && are_covered).then(|| (before, key.clone()))
+    };
+    pairs.into_iter().filter_map(differs).collect()
 }

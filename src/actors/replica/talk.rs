@@ -15,7 +15,7 @@ use crate::eventual::step::Knowledge;
 use crate::eventual::{Agreement, Members, Vector, agree};
 use crate::storage::error::StorageError;
 use crate::storage::kv::KvSnapshot;
-use crate::storage::kv::replica::{Found, Limits, Replica};
+use crate::storage::kv::replica::{Limits, Replica};
 use crate::types::Key;
 
 /// Versions that one answer looks at: some 100 ms of reading heads.
@@ -211,7 +211,7 @@ impl Core {
                     take(head.standing.clone(), records, Knowledge::Same).await;
                 }
                 let (state, replica) = self.state()?;
-                let Found { records, to } = self.between(&state, &replica, &after, &to)?;
+                let records = self.between(&state, &replica, &after, &to)?;
                 return Ok((replica, Told::Piece { records, to }));
             }
             Ask::Leave if is_member => {

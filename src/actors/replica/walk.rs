@@ -141,7 +141,8 @@ impl Core {
         found.or_else(|| self.any(replica, |there| !vector.covers_all(&there.vector)))
     }
 
-    /// Whether a life is known to be over, so that no stream will bring its writes: all members answer, and are in other ones.
+    /// Whether a life seems over, so that no stream will bring its writes: all members answer, and were last heard in other ones.
+    /// One that has just begun may seem so, which costs a walk.
     fn has_ended(&self, replica: &Replica, origin: Origin) -> bool {
         let peers = self.peers.borrow();
         let is_in_another = |peer: &Peer| peer.answers && peer.origin != origin;

@@ -66,7 +66,7 @@ pub enum Ask {
         after: Option<Key>,
         sums: Vec<Sum>,
     },
-    /// A piece of the versions between two keys, after these of the asker are taken.
+    /// The versions between two keys, after those of the asker are taken.
     Mend {
         after: Option<Key>,
         to: Option<Key>,

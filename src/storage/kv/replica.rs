@@ -8,7 +8,7 @@
 //! replica      what the node knows                    held     the stamps of versions
 //! write        writes of clients, and those anew      merge    versions that arrive
 //! compare      a node that returns, key by key        read     what a node looks up to talk to others
-//! sums         whether two nodes have the same
+//! sums         whether two nodes have the same        own      its own writes, for the members
 //! ```
 //!
 //! A version that is forgotten ([`crate::eventual::Settled`]) counts as nothing from then on. What is left of it goes a
@@ -17,6 +17,7 @@
 mod compare;
 mod held;
 mod merge;
+mod own;
 mod read;
 mod sums;
 mod write;

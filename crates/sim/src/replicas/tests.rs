@@ -156,7 +156,7 @@ fn versions_that_are_missing_under_equal_vectors_are_reported_and_mended_beyond_
 
         sleep(MINUTE).await;
         assert_eq!(have(), [true, true]);
-        assert!(world.differences("n1") + world.differences("n2") >= 2);
+        assert!(world.differences("n1") + world.differences("n2") >= 2, "both keys count");
     });
 }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::compare::between;
 use super::held::decode_held;
-use super::write::{own_key, split_end};
+use super::write::split_end;
 use super::{END, Held, REPLICA, Replica, STAMPS};
 use crate::eventual::step::{Carried, Content};
 use crate::eventual::{Settled, Stamp, Vector};
@@ -17,7 +17,7 @@ use crate::storage::error::StorageError;
 use crate::storage::kv::layout::{self, BadBytes};
 use crate::storage::kv::view::KvSnapshot;
 use crate::storage::kv::{KV, bad};
-use crate::types::{Key, Revision};
+use crate::types::Key;
 
 /// What a piece may have.
 #[derive(Debug, Clone, Copy)]
@@ -63,7 +63,7 @@ pub(super) fn key_of(bytes: &[u8]) -> Result<Key, StorageError> {
     checked_key(Bytes::copy_from_slice(bytes))
 }
 
-fn checked_key(bytes: Bytes) -> Result<Key, StorageError> {
+pub(super) fn checked_key(bytes: Bytes) -> Result<Key, StorageError> {
     Key::new(bytes).map_err(|_| bad(BadBytes("a stamp is of a key of a bad length")))
 }
 
@@ -81,7 +81,7 @@ impl KvSnapshot {
         }
     }
 
-    fn held_in(&self, tree: TreeId, key: &[u8]) -> Result<Option<Held>, StorageError> {
+    pub(super) fn held_in(&self, tree: TreeId, key: &[u8]) -> Result<Option<Held>, StorageError> {
         let read = |head: &[u8]| Held::of_entry(tree, head).map_err(bad);
         Ok(self.snapshot.read_head(tree, key, read)?.transpose()?.flatten())
     }
@@ -148,65 +148,6 @@ impl KvSnapshot {
         })
     }
 
-    /// The version of a key with its value, unless it is forgotten.
-    fn carried(&self, replica: &Replica, key: Key) -> Result<Option<Carried>, StorageError> {
-        let stored = self.snapshot.get_stored(KV, key.as_bytes())?;
-        let stored = stored.map(layout::decode_stamped).transpose().map_err(bad)?;
-        let with_record = stored.and_then(|stored| Some((Held::of_record(&stored)?, stored.0)));
-        let (held, content) = match with_record {
-            Some((held, stored)) => (held, Content::Value(stored.record.value)),
-            None => {
-                let Some(held) = self.held_in(STAMPS, key.as_bytes())? else { return Ok(None) };
-                (held, held.content_alone())
-            }
-        };
-        let Held { stamp, end_ms, .. } = held;
-        let is_there = !held.is_forgotten(&replica.standing.settled);
-        Ok(is_there.then_some(Carried { key, stamp, end_ms, content }))
-    }
-
-    /// What this life of the node wrote behind `after`: of each key the version that it has now, whoever wrote it. An
-    /// older one could bring back what is deleted. Returns up to which revision that is.
-    pub fn own_writes(
-        &self,
-        replica: &Replica,
-        after: Revision,
-        most_bytes: usize,
-    ) -> Result<(Vec<Carried>, Revision), StorageError> {
-        let (mut keys, mut bytes) = (foldhash::HashSet::default(), 0);
-        let (mut records, mut through) = (Vec::new(), after);
-        let start = Bound::Included(Bytes::copy_from_slice(&own_key(after + 1, 0)));
-        let end = Bound::Excluded(Bytes::from_static(&[END]));
-        // Says whether there was room for it.
-        let mut add = |entry: EntryRef<'_>| -> Result<bool, StorageError> {
-            let revision = entry.key.get(1..9).and_then(|bytes| bytes.try_into().ok());
-            let revision = revision.ok_or_else(|| bad(BadBytes("an own write has a bad place")))?;
-            let revision = Revision::from_be_bytes(revision);
-            // Whole revisions only.
-            if bytes > most_bytes && revision > through {
-                return Ok(false);
-            }
-            through = revision;
-            let key = checked_key(entry.value()?.into_bytes())?;
-            if keys.insert(key.clone())
-                && let Some(carried) = self.carried(replica, key)?
-            {
-                bytes += carried.payload_bytes();
-                records.push(carried);
-            }
-            Ok(true)
-        };
-        let mut listed = self.snapshot.range(REPLICA, Bounds { start, end });
-        let stopped = listed.visit(|entry| match add(entry) {
-            Ok(true) => ControlFlow::Continue(()),
-            stopped => ControlFlow::Break(stopped),
-        })?;
-        if stopped.transpose()?.is_none() {
-            through = through.max(replica.standing.vector.of(replica.origin));
-        }
-        Ok((records, through))
-    }
-
     /// The versions behind `after` that `covered` does not cover, in the order of their keys.
     pub fn beyond(
         &self,
@@ -215,7 +156,13 @@ impl KvSnapshot {
         covered: &Vector,
         limits: Limits,
     ) -> Result<Found, StorageError> {
-        self.find(replica, after, limits, |held| !covered.covers(held.stamp.dot()), |_| true)
+        self.find(
+            replica,
+            between(after, &None),
+            limits,
+            |held| !covered.covers(held.stamp.dot()),
+            |_| true,
+        )
     }
 
     /// The same without their values.
@@ -226,7 +173,13 @@ impl KvSnapshot {
         covered: &Vector,
         limits: Limits,
     ) -> Result<Found, StorageError> {
-        self.find(replica, after, limits, |held| !covered.covers(held.stamp.dot()), |_| false)
+        self.find(
+            replica,
+            between(after, &None),
+            limits,
+            |held| !covered.covers(held.stamp.dot()),
+            |_| false,
+        )
     }
 
     /// All versions behind `after`, with the values of those that `has` does not cover.
@@ -237,19 +190,36 @@ impl KvSnapshot {
         has: &Vector,
         limits: Limits,
     ) -> Result<Found, StorageError> {
-        self.find(replica, after, limits, |_| true, |held| !has.covers(held.stamp.dot()))
+        self.everything_between(replica, (after, &None), has, limits)
+    }
+
+    /// The same up to a key.
+    pub fn everything_between(
+        &self,
+        replica: &Replica,
+        (after, to): (&Option<Key>, &Option<Key>),
+        has: &Vector,
+        limits: Limits,
+    ) -> Result<Found, StorageError> {
+        self.find(
+            replica,
+            between(after, to),
+            limits,
+            |_| true,
+            |held| !has.covers(held.stamp.dot()),
+        )
     }
 
     fn find(
         &self,
         replica: &Replica,
-        after: &Option<Key>,
+        bounds: Bounds,
         limits: Limits,
         mut wanted: impl FnMut(&Held) -> bool,
         with_value: impl Fn(&Held) -> bool,
     ) -> Result<Found, StorageError> {
         let (mut records, mut bytes, mut looked_at) = (Vec::new(), 0, 0);
-        let stopped = self.visit_held(replica, between(after, &None), |version| {
+        let stopped = self.visit_held(replica, bounds, |version| {
             looked_at += 1;
             let Version { key, ref held, .. } = version;
             if wanted(held) {
