@@ -1,9 +1,14 @@
 //! Median, how sure it is, and percentile.
 
-/// The middle of the values; of an even number of them the mean of the two in the middle.
-pub fn median(values: &[f64]) -> Option<f64> {
+fn sorted(values: &[f64]) -> Vec<f64> {
     let mut sorted = values.to_vec();
     sorted.sort_unstable_by(f64::total_cmp);
+    sorted
+}
+
+/// The middle of the values; of an even number of them the mean of the two in the middle.
+pub fn median(values: &[f64]) -> Option<f64> {
+    let sorted = sorted(values);
     let middle = sorted.len() / 2;
     match sorted.len() {
         0 => None,
@@ -16,8 +21,7 @@ pub fn median(values: &[f64]) -> Option<f64> {
 ///
 /// Each value is below it as often as a coin shows heads, so their number deviates from the half by `√n / 2`.
 pub fn median_interval(values: &[f64]) -> Option<(f64, f64)> {
-    let mut sorted = values.to_vec();
-    sorted.sort_unstable_by(f64::total_cmp);
+    let sorted = sorted(values);
     let count = sorted.len() as f64;
     let rank = ((count - 1.96 * count.sqrt()) / 2.0) as usize;
     let low = *sorted.get(rank.checked_sub(1)?)?;
@@ -26,8 +30,7 @@ pub fn median_interval(values: &[f64]) -> Option<(f64, f64)> {
 
 /// The smallest value that at least `percent` of them do not exceed (nearest rank).
 pub fn percentile(values: &[f64], percent: f64) -> Option<f64> {
-    let mut sorted = values.to_vec();
-    sorted.sort_unstable_by(f64::total_cmp);
+    let sorted = sorted(values);
     let rank = (percent / 100.0 * sorted.len() as f64).ceil() as usize;
     sorted.get(rank.saturating_sub(1)).copied()
 }

@@ -102,7 +102,7 @@ async fn condition(
         }
         other => {
             let failed = Problem::condition_failed(other.map(|(it, _)| it.mod_revision), revision);
-            // The log knows a repeated write by its condition, too, and that can no longer be spelt.
+            // An earlier attempt may have replaced the version. The log would know it by its revision, which is gone with it.
             let may_be_repeated = headers::request_id(request.headers())?.is_some();
             Err(if may_be_repeated { failed.outcome_unknown() } else { failed })
         }

@@ -55,7 +55,12 @@ impl Running {
         match self.system {
             System::Kvs => kvs::wait_until_equal(&self.nodes.addresses).await,
             // Their reads are linearizable.
-            _ => Ok(()),
+            System::Conure
+            | System::Etcd
+            | System::Twin
+            | System::Tls
+            | System::Users
+            | System::Guessed => Ok(()),
         }
     }
 

@@ -59,6 +59,10 @@ impl Version<'_> {
     }
 }
 
+fn is_beyond(vector: &Vector) -> impl Fn(&Held) -> bool {
+    |held| !vector.covers(held.stamp.dot())
+}
+
 pub(super) fn key_of(bytes: &[u8]) -> Result<Key, StorageError> {
     checked_key(Bytes::copy_from_slice(bytes))
 }
@@ -156,13 +160,7 @@ impl KvSnapshot {
         covered: &Vector,
         limits: Limits,
     ) -> Result<Found, StorageError> {
-        self.find(
-            replica,
-            between(after, &None),
-            limits,
-            |held| !covered.covers(held.stamp.dot()),
-            |_| true,
-        )
+        self.find(replica, between(after, &None), limits, is_beyond(covered), |_| true)
     }
 
     /// The same without their values.
@@ -173,13 +171,7 @@ impl KvSnapshot {
         covered: &Vector,
         limits: Limits,
     ) -> Result<Found, StorageError> {
-        self.find(
-            replica,
-            between(after, &None),
-            limits,
-            |held| !covered.covers(held.stamp.dot()),
-            |_| false,
-        )
+        self.find(replica, between(after, &None), limits, is_beyond(covered), |_| false)
     }
 
     /// All versions behind `after`, with the values of those that `has` does not cover.
@@ -201,13 +193,7 @@ impl KvSnapshot {
         has: &Vector,
         limits: Limits,
     ) -> Result<Found, StorageError> {
-        self.find(
-            replica,
-            between(after, to),
-            limits,
-            |_| true,
-            |held| !has.covers(held.stamp.dot()),
-        )
+        self.find(replica, between(after, to), limits, |_| true, is_beyond(has))
     }
 
     fn find(
