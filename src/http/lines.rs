@@ -138,7 +138,7 @@ impl Lines {
         let Lines { plan: rest, left, hold, state, .. } = self;
         *hold = hold.another();
         let mut piece = Vec::with_capacity(PIECE_BYTES);
-        let mut walk = rest.walk(view, rest.keys_only);
+        let (mut walk, mut last) = (rest.walk(view, rest.keys_only), None);
         for _ in 0..TURN_ENTRIES {
             if piece.len() >= PIECE_BYTES {
                 break;
@@ -165,10 +165,17 @@ impl Lines {
             }
             piece.push(b'\n');
             *left = left.map(|left| left - 1);
-            rest.pass(&key, shared.as_ref());
-            if shared.is_some() {
-                walk = rest.walk(view, rest.keys_only);
-            }
+            last = match shared {
+                Some(shared) => {
+                    rest.pass(&key, Some(&shared));
+                    walk = rest.walk(view, rest.keys_only);
+                    None
+                }
+                None => Some(key),
+            };
+        }
+        if let Some(key) = last {
+            rest.pass(&key, None);
         }
         Ok(piece)
     }

@@ -55,11 +55,12 @@ impl Session {
             lines.clear();
             Ok(())
         };
-        while let Some(item) = items.next().await? {
-            if item.lease.is_some() {
-                continue;
+        while let Some(served) = items.next_line().await? {
+            if !line::copy(&served, &mut lines) {
+                let item = items.item_of_line()?;
+                let Some(item) = item.filter(|item| item.lease.is_none()) else { continue };
+                line::write(&item, &mut lines);
             }
-            line::write(&item, &mut lines);
             keys += 1;
             if lines.len() >= WRITE_BYTES {
                 write(&mut lines)?;

@@ -126,6 +126,22 @@ pub fn write(item: &Item, to: &mut Vec<u8>) {
     to.extend_from_slice(b"}\n");
 }
 
+/// Writes the same from a line of the API that has only revisions behind its value, and says whether it was such a line. The
+/// fields cannot stand within a text, whose quotes are escaped.
+pub fn copy(served: &[u8], to: &mut Vec<u8>) -> bool {
+    const BEHIND: [&[u8]; 3] = [b",\"mod_revision\":", b",\"create_revision\":", b",\"version\":"];
+    let kept = served.strip_suffix(b"}").and_then(|fields| {
+        BEHIND.iter().try_rfold(fields, |fields, name| {
+            let colon = fields.iter().rposition(|byte| !byte.is_ascii_digit())?;
+            fields[..=colon].strip_suffix(*name)
+        })
+    });
+    let Some(kept) = kept else { return false };
+    to.extend_from_slice(kept);
+    to.extend_from_slice(b"}\n");
+    true
+}
+
 /// What a line has stored: key, value, and for how long.
 pub type Put = (Key, Bytes, Option<u64>);
 
@@ -212,6 +228,25 @@ mod tests {
             let (key, value, ttl_ms) = put(std::str::from_utf8(&line).unwrap()).unwrap().unwrap();
             prop_assert_eq!((key.into_bytes(), Some(value)), (item.key, item.value));
             prop_assert_eq!(ttl_ms.map(|ttl_ms| ttl_ms + 1_000), expires_at_ms);
+        }
+
+        #[test]
+        fn a_line_is_copied_as_it_would_be_written_unless_its_record_ends(
+            value in r#"(,"mod_revision":1|,"create_revision":1|,"version":1|["\\}é1])*"#,
+            expires_at_ms in proptest::option::of(any::<u64>()),
+            lease in proptest::option::of(any::<u64>()),
+            [create_revision, mod_revision, version] in any::<[u64; 3]>(),
+        ) {
+            let (key, value) = (Bytes::from_static(b"\xff"), Some(Bytes::from(value)));
+            let lease = lease.and_then(crate::types::LeaseId::new);
+            let item = Item { key, value, create_revision, mod_revision, version, expires_at_ms, lease };
+            let (mut copied, mut written) = (Vec::new(), Vec::new());
+            let stays = expires_at_ms.is_none() && lease.is_none();
+            if stays {
+                write(&item, &mut written);
+            }
+            prop_assert_eq!(copy(&serde_json::to_vec(&item).unwrap(), &mut copied), stays);
+            prop_assert_eq!(copied, written);
         }
     }
 

@@ -38,6 +38,12 @@ async fn a_stream_goes_on_where_it_broke_at_the_revision_that_it_began_with() {
         let next = backwards.next().await.expect("no error").expect("a record");
         assert_eq!(key(next), format!("k/{:05}", KEYS - 1 - n));
     }
+    let mut unparsed = client.stream(Scan { prefix: "k/".into(), ..Scan::default() });
+    let mut line_is = async |n: usize| {
+        let line = unparsed.next_line().await.expect("no error").expect("a line");
+        assert!(line.starts_with(format!(r#"{{"key":"k/{n:05}","#).as_bytes()), "line {n}");
+    };
+    line_is(0).await;
     let revision = forwards.revision().expect("it has begun");
 
     cluster.nodes[0].kill();
@@ -52,6 +58,9 @@ async fn a_stream_goes_on_where_it_broke_at_the_revision_that_it_began_with() {
         assert_eq!(&item.key[..], format!("k/{n:05}").as_bytes());
         assert_eq!(item.value.map(|value| value.len()), Some(VALUE_BYTES));
         assert!(item.mod_revision <= revision);
+    }
+    for n in 1..KEYS {
+        line_is(n).await;
     }
     assert_eq!(forwards.next().await.expect("no error"), None);
     assert_eq!(forwards.next().await.expect("no error"), None, "the end stays the end");

@@ -29,6 +29,8 @@ pub struct Records {
     client: Client,
     /// What is left of it.
     scan: Scan,
+    /// The last line, as long as `scan` still has its key.
+    unpassed: Option<Bytes>,
     connection: Option<Connection>,
     /// Connections in a row that brought nothing, and since when.
     barren: u32,
@@ -44,6 +46,13 @@ struct Connection {
     heard: Instant,
 }
 
+impl Connection {
+    fn bad(&self, what: impl Into<String>) -> ClientError {
+        let (server, what) = (self.server.clone(), what.into());
+        ClientError::BadReply { server, what, applied: Applied::No }
+    }
+}
+
 /// How a line begins that tells of an error, and is no record.
 const ERROR: &[u8] = b"{\"error\"";
 
@@ -56,23 +65,46 @@ impl Client {
     /// Streams the records of a range. `scan.limit` is that of all of them, and there is no cursor.
     pub fn stream(&self, scan: Scan) -> Records {
         let scan = Scan { cursor: None, ..scan };
-        let (client, connection) = (self.clone(), None);
-        Records { client, scan, connection, barren: 0, since: Instant::now(), is_over: false }
+        let (client, connection, since) = (self.clone(), None, Instant::now());
+        Records { client, scan, unpassed: None, connection, barren: 0, since, is_over: false }
     }
 }
 
 impl Records {
     /// The next record; `None` at the end of the range, and after an error.
     pub async fn next(&mut self) -> Result<Option<Item>, ClientError> {
-        if self.is_over || self.scan.limit == Some(0) {
-            return Ok(None);
-        }
-        let found = self.find().await;
-        self.is_over = !matches!(found, Ok(Some(_)));
-        if let Ok(Some(item)) = &found {
-            self.pass(&item.key);
+        self.next_line().await?;
+        self.item_of_line()
+    }
+
+    /// The next record as the server spelt it: JSON without the end of the line. Whoever passes it on need not parse it.
+    pub async fn next_line(&mut self) -> Result<Option<Bytes>, ClientError> {
+        let found = match self.is_over || self.scan.limit == Some(0) {
+            true => Ok(None),
+            false => self.find().await,
+        };
+        self.unpassed = found.as_ref().ok().cloned().flatten();
+        self.is_over = self.unpassed.is_none();
+        if !self.is_over {
+            self.barren = 0;
+            self.scan.limit = self.scan.limit.map(|limit| limit - 1);
         }
         found
+    }
+
+    /// Parses the line that [`Records::next_line`] gave last, once.
+    pub fn item_of_line(&mut self) -> Result<Option<Item>, ClientError> {
+        let (Some(line), Some(connection)) = (self.unpassed.take(), &self.connection) else {
+            return Ok(None);
+        };
+        let item = serde_json::from_slice::<Item>(&line);
+        self.is_over = item.is_err();
+        let item = item.map_err(|why| connection.bad(format!("a line of a range: {why}")))?;
+        match self.scan.reverse {
+            true => self.scan.end = Some(item.key.clone()),
+            false => self.scan.start = Some([&item.key[..], &[0]].concat().into()),
+        }
+        Ok(Some(item))
     }
 
     /// The records as a stream.
@@ -90,47 +122,45 @@ impl Records {
     }
 
     /// May be given up at any point: what was received stays.
-    async fn find(&mut self) -> Result<Option<Item>, ClientError> {
+    async fn find(&mut self) -> Result<Option<Bytes>, ClientError> {
         loop {
             let Some(connection) = &mut self.connection else {
                 self.connection = Some(self.connect().await?);
                 continue;
             };
-            let Connection { server, response, lines, heard } = connection;
-            let bad = |what: String| {
-                let (server, applied) = (server.clone(), Applied::No);
-                ClientError::BadReply { server, what, applied }
-            };
-            match lines.next_line() {
+            match connection.lines.next_line() {
                 Ok(Some(line)) if line.starts_with(ERROR) => match serde_json::from_slice(&line) {
                     Ok(Failed { error }) if error.retryable => self.lose()?,
                     Ok(Failed { error }) => {
-                        let problem = Box::new(Problem { server: server.clone(), ..error });
+                        let server = connection.server.clone();
+                        let problem = Box::new(Problem { server, ..error });
                         return Err(ClientError::Refused { problem, applied: Applied::No });
                     }
-                    Err(why) => return Err(bad(format!("an error in a range: {why}"))),
+                    Err(why) => return Err(connection.bad(format!("an error in a range: {why}"))),
                 },
                 Ok(Some(line)) => {
-                    self.since = *heard;
-                    let item = serde_json::from_slice(&line);
-                    return item.map(Some).map_err(|why| bad(format!("a line of a range: {why}")));
+                    self.since = connection.heard;
+                    return Ok(Some(line));
                 }
-                Ok(None) => match timeout(LONGEST_SILENCE, response.chunk()).await {
+                // The reader takes its memory again when no line is held.
+                Ok(None) if self.unpassed.is_some() => drop(self.item_of_line()?),
+                Ok(None) => match timeout(LONGEST_SILENCE, connection.response.chunk()).await {
                     Ok(Ok(Some(chunk))) => {
-                        *heard = Instant::now();
-                        lines.push(&chunk);
+                        connection.heard = Instant::now();
+                        connection.lines.push(&chunk);
                     }
-                    Ok(Ok(None)) if !lines.is_in_line() => return Ok(None),
-                    Ok(Ok(None)) => return Err(bad("a range that ends within a line".to_owned())),
+                    Ok(Ok(None)) if !connection.lines.is_in_line() => return Ok(None),
+                    Ok(Ok(None)) => return Err(connection.bad("a range that ends within a line")),
                     Ok(Err(_)) | Err(_) => self.lose()?,
                 },
-                Err(LineTooLong) => return Err(bad("a line without an end".to_owned())),
+                Err(LineTooLong) => return Err(connection.bad("a line without an end")),
             }
         }
     }
 
     /// Gives a connection up, and the stream when there has been no other for so long.
     fn lose(&mut self) -> Result<(), ClientError> {
+        self.item_of_line()?;
         let lost = self.connection.take();
         let after = self.since.elapsed();
         match lost {
@@ -138,16 +168,6 @@ impl Records {
                 Err(ClientError::Silent { server, after })
             }
             _ => Ok(()),
-        }
-    }
-
-    /// Leaves a record behind.
-    fn pass(&mut self, key: &Bytes) {
-        self.barren = 0;
-        self.scan.limit = self.scan.limit.map(|limit| limit - 1);
-        match self.scan.reverse {
-            true => self.scan.end = Some(key.clone()),
-            false => self.scan.start = Some([&key[..], &[0]].concat().into()),
         }
     }
 

@@ -15,11 +15,17 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 
+use rustix::fs::{Advice, fadvise};
+
 use super::{BUFFER_BYTES, FileArg};
 use crate::shell::exit::Failure;
 
 /// Links that are followed one after the other, as many as Linux does.
 const MOST_LINKS: usize = 40;
+
+/// After each so many bytes the disk begins to take a file. Else all of it would wait for the sync at its end, in memory that a
+/// node on this machine may need.
+const WRITE_BEHIND_BYTES: usize = 16 << 20;
 
 /// What takes a long output. A regular file has its name when it is whole; until then, and if it is given up, the
 /// name leads to what was there before.
@@ -27,6 +33,8 @@ pub struct OutFile {
     to: Box<dyn Write + Send>,
     /// `None` of standard output.
     file: Option<Written>,
+    /// Written since the disk was last told to begin.
+    behind_bytes: usize,
 }
 
 /// What is being written.
@@ -56,12 +64,12 @@ impl OutFile {
     pub fn create(place: &FileArg) -> Result<OutFile, Failure> {
         let FileArg::File(path) = place else {
             let to = Box::new(BufWriter::with_capacity(BUFFER_BYTES, io::stdout()));
-            return Ok(OutFile { to, file: None });
+            return Ok(OutFile { to, file: None, behind_bytes: 0 });
         };
         let written = Written::open(path)?;
         let to = written.file.try_clone().map_err(|why| written.failed(why))?;
         let to = Box::new(BufWriter::with_capacity(BUFFER_BYTES, to));
-        Ok(OutFile { to, file: Some(written) })
+        Ok(OutFile { to, file: Some(written), behind_bytes: 0 })
     }
 
     /// What an error of a write means.
@@ -84,7 +92,14 @@ impl OutFile {
 
 impl Write for OutFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.to.write(bytes)
+        if let Some(written) = &self.file
+            && self.behind_bytes >= WRITE_BEHIND_BYTES
+        {
+            self.behind_bytes = 0;
+            // A pipe refuses it.
+            let _ = fadvise(&written.file, 0, None, Advice::DontNeed);
+        }
+        self.to.write(bytes).inspect(|len_bytes| self.behind_bytes += len_bytes)
     }
 
     fn flush(&mut self) -> io::Result<()> {

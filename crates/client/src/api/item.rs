@@ -101,21 +101,19 @@ pub fn spelt(bytes: &[u8]) -> (Option<Cow<'_, str>>, Option<String>) {
 pub fn write_bytes(to: &mut Vec<u8>, name: &str, bytes: &[u8]) {
     to.push(b'"');
     to.extend_from_slice(name.as_bytes());
-    let Ok(text) = std::str::from_utf8(bytes) else {
+    // Without a way out of the loop it takes many bytes at a time.
+    let is_plain = |byte: &u8| (b' '..0x80).contains(byte) & (*byte != b'"') & (*byte != b'\\');
+    if bytes.iter().fold(true, |all, byte| all & is_plain(byte)) {
+        to.extend_from_slice(b"\":\"");
+        to.extend_from_slice(bytes);
+        to.push(b'"');
+    } else if let Ok(text) = std::str::from_utf8(bytes) {
+        to.extend_from_slice(b"\":");
+        serde_json::to_writer(to, text).expect("memory takes every write");
+    } else {
         to.extend_from_slice(b"_base64\":\"");
         to.extend_from_slice(BASE64.encode(bytes).as_bytes());
-        return to.push(b'"');
-    };
-    to.extend_from_slice(b"\":");
-    // Without a way out of the loop it takes many bytes at a time.
-    let is_escaped = |byte: &u8| (*byte < b' ') | (*byte == b'"') | (*byte == b'\\');
-    match bytes.iter().fold(false, |found, byte| found | is_escaped(byte)) {
-        true => serde_json::to_writer(to, text).expect("memory takes every write"),
-        false => {
-            to.push(b'"');
-            to.extend_from_slice(bytes);
-            to.push(b'"');
-        }
+        to.push(b'"');
     }
 }
 
