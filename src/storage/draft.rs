@@ -14,7 +14,7 @@ use crate::storage::btree::Step;
 use crate::storage::cache::{CacheWriter, Guard, PageView};
 use crate::storage::error::StorageError;
 use crate::storage::freemap::Freemap;
-use crate::storage::page::{self, MAX_PAGES, MAX_TXN, PageKind, PageRef, TxnId, span_of_payload};
+use crate::storage::page::{MAX_PAGES, MAX_TXN, PageKind, PageRef, TxnId, span_of_payload};
 use crate::storage::pager::{Pager, Pages};
 
 /// The writer's workspace; empty between transactions.
@@ -90,8 +90,10 @@ impl Draft {
 
     /// Makes a page for the part of a value that lies outside of its leaf.
     pub fn create_value(&mut self, body: &[u8], guard: &Guard) -> Result<PageRef, StorageError> {
-        let span = span_of_payload(body.len());
-        self.create(PageKind::Value, span, guard, |bytes| page::set_payload(bytes, body))
+        let at = allocate(&mut self.space, &self.pager, self.txn, span_of_payload(body.len()))?;
+        self.cache.create_value(at, body, guard);
+        self.fresh.push(at);
+        Ok(at)
     }
 
     /// Edits a page, in a copy of its own on the first edit. Returns where it is now.

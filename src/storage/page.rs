@@ -185,9 +185,13 @@ pub fn payload_range(bytes: &[u8]) -> Range<usize> {
 
 /// Writes the payload of a value or map page.
 pub fn set_payload(bytes: &mut [u8], payload: &[u8]) {
-    let len = u32::try_from(payload.len()).expect("callers bound payloads to u32");
-    bytes[PAYLOAD_LEN..PAYLOAD_LEN + 4].copy_from_slice(&len.to_le_bytes());
+    set_payload_len(bytes, payload.len());
     bytes[HEADER_BYTES..][..payload.len()].copy_from_slice(payload);
+}
+
+fn set_payload_len(bytes: &mut [u8], len: usize) {
+    let len = u32::try_from(len).expect("callers bound payloads to u32");
+    bytes[PAYLOAD_LEN..PAYLOAD_LEN + 4].copy_from_slice(&len.to_le_bytes());
 }
 
 /// Checks bytes read from the disk for the page that `at` refers to.
@@ -234,9 +238,15 @@ impl Page {
 
     /// A page that carries `payload` after its header.
     pub fn with_payload(kind: PageKind, at: PageRef, payload: &[u8]) -> Page {
-        let mut page = Page::new(kind, at);
-        set_payload(&mut page.bytes, payload);
-        page
+        // Each byte is written once: zeros first would take half as long again.
+        let mut bytes = Vec::with_capacity(at.len_bytes());
+        bytes.resize(HEADER_BYTES, 0);
+        bytes.extend_from_slice(payload);
+        assert!(bytes.len() <= at.len_bytes(), "the span is that of the payload");
+        bytes.resize(at.len_bytes(), 0);
+        init(&mut bytes, kind, at);
+        set_payload_len(&mut bytes, payload.len());
+        Page { bytes }
     }
 
     /// Takes bytes that [`verify`] accepted.

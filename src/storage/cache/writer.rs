@@ -49,6 +49,15 @@ impl CacheWriter {
         fill(bytes);
     }
 
+    /// Makes a private page that holds a value.
+    pub fn create_value(&mut self, at: PageRef, body: &[u8], guard: &Guard) {
+        let kind = page::PageKind::Value;
+        match at.span {
+            1 => self.create(kind, at, guard, |bytes| page::set_payload(bytes, body)),
+            _ => drop(self.large.insert(at.number, Page::with_payload(kind, at, body))),
+        }
+    }
+
     /// Makes a private page that is a copy of a committed one.
     pub fn create_copy(&mut self, from: &[u8], at: PageRef, guard: &Guard) -> &mut [u8] {
         debug_assert_eq!(from.len(), at.len_bytes());

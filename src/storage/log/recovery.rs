@@ -111,7 +111,7 @@ fn create(spares: &mut Spares, nonce: u64) -> Result<(), LogError> {
         first_lsn: Lsn(1),
         state: Default::default(),
     };
-    let spare = spares.of_length(SEGMENT_HEADER_BYTES as u64)?;
+    let spare = spares.of_length(SEGMENT_HEADER_BYTES as u64, 0)?;
     spares.take(spare, &header)?;
     spares.sync_names()
 }

@@ -2,7 +2,8 @@
 //!
 //! A spare is written with zeros once, so that records overwrite blocks the file already has: the
 //! `fdatasync` of an append then has no file system metadata to write (measured 0.08 ms instead of
-//! 0.16 ms). Purged segments become spares for the same reason.
+//! 0.16 ms). Purged segments become spares for the same reason. Where flushes are large, the zeros would take longer than
+//! all that they save: such a log gets spares that are only allocated.
 //!
 //! To write a segment of zeros in one go would hold up the flush behind it for 10 to 30 ms, so it is done in
 //! pieces. Under constant load, a flush of 20 KB and then a piece, measured on 16 MiB segments, three
@@ -106,21 +107,29 @@ impl Spares {
         }
     }
 
-    /// A spare for a segment of at least this much, made if there is none. Failures are as those of [`Spares::fill`].
-    pub fn of_length(&mut self, least_bytes: u64) -> Result<Spare, LogError> {
+    /// Whether zeros are worth writing for flushes of this size. A piece of them takes about as long as they save a flush.
+    pub fn are_zeros_worth_it(&self, flush_bytes: usize) -> bool {
+        (flush_bytes as u64) < self.piece_bytes()
+    }
+
+    /// A spare for a segment of at least this much, made for flushes of this size if there is none. Failures are as those of
+    /// [`Spares::fill`].
+    pub fn of_length(&mut self, least_bytes: u64, flush_bytes: usize) -> Result<Spare, LogError> {
         if least_bytes > self.segment_bytes {
-            return self.make_long(least_bytes);
+            // With room for a vote and marks beside the record, or it would not fit again after a crash tore it.
+            let beside_bytes = SEGMENT_HEADER_BYTES as u64;
+            return self.allocate(least_bytes.next_multiple_of(beside_bytes) + beside_bytes);
+        }
+        if self.names.is_empty() && !self.are_zeros_worth_it(flush_bytes) {
+            return self.allocate(self.segment_bytes);
         }
         self.fill(u64::MAX)?;
         let name = self.names.pop().expect("it was filled");
         Ok(Spare { name, len_bytes: self.segment_bytes })
     }
 
-    /// A spare without zeros of its own: one record takes nearly all of it, and a part that is there has nothing else. There
-    /// is room beside the record for a vote and marks, or it would not fit again after a crash tore it.
-    fn make_long(&mut self, least_bytes: u64) -> Result<Spare, LogError> {
-        let beside_bytes = SEGMENT_HEADER_BYTES as u64;
-        let len_bytes = least_bytes.next_multiple_of(beside_bytes) + beside_bytes;
+    /// A spare to which no more zeros are written. It reads as zeros, and so does a part that is there.
+    fn allocate(&mut self, len_bytes: u64) -> Result<Spare, LogError> {
         self.part = None;
         let make = || {
             let file = self.disk.open(PART_NAME)?;

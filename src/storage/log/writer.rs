@@ -130,10 +130,11 @@ impl LogWriter {
 
     /// What must be done ahead under load, lest a flush wait for a whole segment of zeros: call it
     /// after a flush, when those who waited for that are answered. It does nothing unless the active
-    /// segment is a quarter full and there is no spare; then it fills a piece of one, large enough that
+    /// segment is a quarter full, flushes are small and there is no spare; then it fills a piece of one, large enough that
     /// the spare is ready when it is needed. Errors are those of [`LogWriter::maintain`].
     pub fn work_ahead(&mut self) -> Result<(), LogError> {
-        if self.position < self.active.len_bytes / 4 {
+        let is_early = self.position < self.active.len_bytes / 4;
+        if is_early || !self.spares.are_zeros_worth_it(self.flushed_bytes) {
             return Ok(());
         }
         // Twice what was flushed is ahead of need even if the second half of the segment were all.
@@ -215,7 +216,8 @@ impl LogWriter {
     fn roll(&mut self) -> Result<(), LogError> {
         let (first, _) = staged_record(self.pending.bytes_mut());
         let least_bytes = (SEGMENT_HEADER_BYTES + first.len_bytes()) as u64;
-        let spare = self.spares.of_length(least_bytes).map_err(|error| self.unless_full(error))?;
+        let spare = self.spares.of_length(least_bytes, self.flushed_bytes);
+        let spare = spare.map_err(|error| self.unless_full(error))?;
         let sequence =
             self.active.sequence.checked_add(1).expect("2^32 segments are more than anyone writes");
         let header = SegmentHeader {
