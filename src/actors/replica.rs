@@ -7,7 +7,7 @@
 //! wire, courier   what nodes say to each other, and how it gets there
 //! peers           what was heard of each member        talk     a question asked, or answered
 //! greet           hellos and seeds                     roll     who is a member, joins and leaves
-//! stream          own writes, as they are made
+//! stream          own writes, as they are made         pace     how large the pieces of a walk are
 //! walk            what no stream brings, and the way back after deletions were missed
 //! settle          which deletions may be forgotten     prove    whether two nodes have the same
 //! sync            what a new node gets before it takes writes
@@ -20,6 +20,7 @@
 pub mod courier;
 mod greet;
 mod observe;
+mod pace;
 mod peers;
 mod prove;
 mod roll;
@@ -87,7 +88,7 @@ pub struct ReplicaOptions {
     pub patience: Duration,
     /// Keys and values of one message; one version may have more.
     pub piece_bytes: usize,
-    /// The pause after each piece that it takes in, while it serves clients and before.
+    /// The pause for each `piece_bytes` that it takes in, while it serves clients and before.
     pub piece_pause: (Duration, Duration),
 }
 

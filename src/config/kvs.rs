@@ -165,7 +165,7 @@ impl KvsConfig {
             (
                 "throttle_delay_ms",
                 self.throttle_delay.as_millis().to_string(),
-                "The pause after each 4 MiB that it takes in while it serves clients",
+                "The pause for each 4 MiB that it takes in while it serves clients",
             ),
             (
                 "fetch_delay_ms",

@@ -217,10 +217,12 @@ impl Core {
             Ask::Leave if is_member => {
                 self.leave().await.map_err(|error| error.to_string())?;
             }
-            Ask::Walk { after, before } if is_member => {
+            Ask::Walk { after, before, most_bytes } if is_member => {
                 let (state, replica) = self.state()?;
-                let told = look(&state, &replica, &head, after, before, self.piece())
-                    .map_err(unreadable)?;
+                let bytes = most_bytes.clamp(1, self.options.piece_bytes);
+                let told =
+                    look(&state, &replica, &head, after, before, Limits { bytes, ..self.piece() })
+                        .map_err(unreadable)?;
                 return Ok((replica, told));
             }
             Ask::Compare { after, sums } if is_member => {

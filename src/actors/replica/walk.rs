@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
+use super::pace::Pieces;
 use super::peers::Peer;
 use super::talk::Addressee;
 use super::wire::{Ask, Told};
@@ -151,6 +152,7 @@ impl Core {
 
     /// Goes on with a walk until its end.
     async fn go(&self, to: &Addressee, walk: &mut Walk, is_returning: bool) -> Result<(), String> {
+        let mut pieces = Pieces::default();
         loop {
             let (_, replica) = self.state()?;
             if replica.before.is_some() != is_returning {
@@ -160,7 +162,8 @@ impl Core {
                 .before
                 .clone()
                 .map(|before| if walk.wants_all { Vector::default() } else { before });
-            let ask = Ask::Walk { after: walk.after.clone(), before };
+            let (asked, most_bytes) = (Instant::now(), pieces.bytes(self.options.piece_bytes));
+            let ask = Ask::Walk { after: walk.after.clone(), before, most_bytes };
             let answer = self.ask(to, ask).await?;
             let Told::Piece { records, to: end } = answer.told else {
                 return Err("it has nothing to give now".into());
@@ -189,9 +192,11 @@ impl Core {
             if walk.after.is_none() {
                 return Ok(());
             }
-            let (serving, syncing) = self.options.piece_pause;
-            if bytes > self.options.piece_bytes / 2 {
-                sleep(if self.around.mode.is_syncing() { syncing } else { serving }).await;
+            pieces.note(asked.elapsed());
+            if bytes > most_bytes / 2 {
+                let (serving, syncing) = self.options.piece_pause;
+                let pause = if self.around.mode.is_syncing() { syncing } else { serving };
+                sleep(pause.mul_f64(most_bytes as f64 / self.options.piece_bytes as f64)).await;
             }
         }
     }

@@ -23,7 +23,7 @@ use crate::storage::kv::replica::Sum;
 use crate::types::{Key, NEWEST_LEVEL, Revision};
 
 /// Raised when a message changes.
-const VERSION: u8 = 2;
+const VERSION: u8 = 3;
 
 /// Keeps the key apart from all else that the cluster secret is used for.
 const KEY_CONTEXT: &str = "ConureDB replica message 2";
@@ -60,6 +60,8 @@ pub enum Ask {
     Walk {
         after: Option<Key>,
         before: Option<Vector>,
+        /// The answer ends with the version that reaches so many bytes.
+        most_bytes: usize,
     },
     /// Which of these ranges, each from the end of the one before on, differ.
     Compare {
