@@ -2,12 +2,14 @@
 //!
 //! Lines go in transactions, each under a name by which a retry is known. A batch is stored whole or not at all, one after
 //! the other; so an import that stops says from which line to go on, and one that is done again from the start stores
-//! the same again. What a server does not take in one transaction goes in halves, at last as single puts.
+//! the same again. What a server does not take in one transaction goes in halves, at last as single puts. A server
+//! that takes no transactions gets the puts of a batch side by side: their keys differ.
 
 use std::collections::HashSet;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use futures_util::{TryStreamExt, stream};
 use serde_json::json;
 
 use super::exit::Failure;
@@ -26,6 +28,9 @@ const BATCH_PUTS: usize = 128;
 /// Bytes of keys and values of one transaction, about: as JSON they take up to six times as many, and a server takes
 /// 4 MiB unless it is set otherwise.
 const BATCH_BYTES: usize = 512 * 1024;
+
+/// Single puts that are under way at a time, each on a connection of its own.
+const PUTS_AT_ONCE: usize = 64;
 
 /// What a server refuses of a transaction because it is too much at once: too many puts, or too many bytes. A KVS node has no
 /// transactions, so two puts are too many.
@@ -153,7 +158,8 @@ impl<'s> Import<'s> {
             return Ok(());
         };
         let len_bytes = key.as_bytes().len() + value.len();
-        let is_full = self.batch.len() >= self.most_puts
+        let most_puts = if self.most_puts == 1 { BATCH_PUTS } else { self.most_puts };
+        let is_full = self.batch.len() >= most_puts
             || self.batch_bytes + len_bytes > BATCH_BYTES
             || self.keys.contains(&key);
         if is_full {
@@ -174,7 +180,10 @@ impl<'s> Import<'s> {
         self.keys.clear();
         self.batch_bytes = 0;
         while let Some(mut part) = parts.pop() {
-            if part.is_empty() {
+            if part.is_empty() || self.most_puts == 1 {
+                let puts = stream::iter(part.chunks(1).map(Ok));
+                let stored = puts.try_for_each_concurrent(PUTS_AT_ONCE, |put| self.store(put));
+                stored.await.map_err(|failure| self.session.stopped_import(failure))?;
                 continue;
             }
             if part.len() > self.most_puts {
