@@ -157,7 +157,12 @@ impl ThreadTimes {
                 times.insert(path, Duration::from_nanos(ns));
             }
         }
-        Ok(times.values().sum())
+        match times.is_empty() {
+            true => {
+                Err(io::Error::other("this kernel has no schedstat: it needs CONFIG_SCHED_INFO"))
+            }
+            false => Ok(times.values().sum()),
+        }
     }
 }
 

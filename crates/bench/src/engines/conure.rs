@@ -37,6 +37,10 @@ const PLAIN_FILE: &str = "plain.db";
 /// The term of all entries: nobody is elected here.
 const TERM: u64 = 1;
 
+/// Entries and bytes of the log after which `conure-db` takes a checkpoint by default.
+const CHECKPOINT_ENTRIES: u64 = 200_000;
+const CHECKPOINT_BYTES: u64 = 64 << 20;
+
 /// How much of the log is applied in one commit when it is replayed.
 const REPLAY_BYTES: u64 = 1 << 20;
 
@@ -199,10 +203,11 @@ pub struct ConureMachine {
 struct Writer {
     kv: Kv,
     log: Option<RaftLog>,
-    /// The last entry applied, and the last when a checkpoint was begun.
+    /// The last entry applied.
     applied: u64,
-    checkpointed: u64,
-    checkpoint_entries: u64,
+    /// That and the bytes appended to the log when a checkpoint was begun.
+    checkpointed: (u64, u64),
+    takes_checkpoints: bool,
 }
 
 impl ConureMachine {
@@ -221,8 +226,8 @@ impl ConureMachine {
             Durability::EachCommit => Some(RaftLog::open(&dir.join("log"))?),
         };
         let reader = kv.reader();
-        let checkpoint_entries = options.checkpoint_entries;
-        let mut writer = Writer { kv, log, applied, checkpointed: applied, checkpoint_entries };
+        let (checkpointed, takes_checkpoints) = ((applied, 0), options.takes_checkpoints);
+        let mut writer = Writer { kv, log, applied, checkpointed, takes_checkpoints };
         writer.replay()?;
         Ok(ConureMachine { writer: Mutex::new(writer), reader })
     }
@@ -250,8 +255,12 @@ impl Writer {
         }
         self.apply(commands)?;
         // Who wants nothing durable says when there is to be a checkpoint.
-        let entries = self.applied - self.checkpointed;
-        Ok(self.log.is_some() && entries >= self.checkpoint_entries)
+        let Some(log) = self.log.as_ref().filter(|_| self.takes_checkpoints) else {
+            return Ok(false);
+        };
+        let (entries, bytes) = self.checkpointed;
+        Ok(self.applied - entries >= CHECKPOINT_ENTRIES
+            || log.appended_bytes() - bytes >= CHECKPOINT_BYTES)
     }
 
     fn apply(&mut self, commands: Vec<Command>) -> Result<(), StorageError> {
@@ -285,7 +294,7 @@ impl Writer {
     fn begin_checkpoint(&mut self) -> Result<Option<(Checkpoint, u64)>, StorageError> {
         let applied = self.applied;
         Ok(self.kv.begin_checkpoint()?.map(|checkpoint| {
-            self.checkpointed = applied;
+            self.checkpointed = (applied, self.log.as_ref().map_or(0, RaftLog::appended_bytes));
             (checkpoint, applied)
         }))
     }
@@ -382,7 +391,7 @@ mod tests {
     #[test]
     fn what_is_written_beside_a_compaction_is_there_after_it() {
         let dir = tempfile::tempdir().expect("a directory");
-        let options = Options { cache_bytes: 1 << 20, checkpoint_entries: 1_000 };
+        let options = Options { cache_bytes: 1 << 20, takes_checkpoints: true };
         let open = || ConureMachine::open(dir.path(), options, Durability::None).expect("it opens");
         let pair = |number: u32| Pair {
             key: Bytes::copy_from_slice(&number.to_be_bytes()),

@@ -103,8 +103,8 @@ pub enum Durability {
 #[derive(Clone, Copy)]
 pub struct Options {
     pub cache_bytes: usize,
-    /// Entries after which the project's state machine takes a checkpoint; peers have none.
-    pub checkpoint_entries: u64,
+    /// Whether the project's state machine takes a checkpoint when a node would; peers have none.
+    pub takes_checkpoints: bool,
 }
 
 /// Takes a value that was found; not called when there is none.

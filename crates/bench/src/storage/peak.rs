@@ -46,7 +46,7 @@ pub fn run(round: &mut Round<'_>) -> Result<(), BenchError> {
 
 /// What the hidden command `peak` does.
 pub fn print_peak(args: &EngineArgs) -> Result<(), BenchError> {
-    let (data, options) = (Data::new(&args.data), options(&args.data, u64::MAX));
+    let (data, options) = (Data::new(&args.data), options(&args.data, false));
     let mut keeper = Keeper::new(&data);
     forget_peak()?;
     let before_bytes = resident_bytes()?;

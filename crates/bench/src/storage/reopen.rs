@@ -77,7 +77,7 @@ fn fill_and_kill(round: &Round<'_>, kind: Kind, dir: &Path) -> Result<(), BenchE
 pub fn fill_until_killed(args: &FillArgs) -> Result<(), BenchError> {
     let EngineArgs { data, engine, dir } = &args.on;
     let fail = failed(*engine, Work::ReopenKill);
-    let (data, options) = (Data::new(data), options(data, u64::MAX));
+    let (data, options) = (Data::new(data), options(data, false));
     let mut tree = engines::open_tree(*engine, dir, options).map_err(&fail)?;
     let numbers = data.sorted();
     let mut pairs = numbers.iter().map(|number| data.pair(*number as usize, 0));
@@ -112,7 +112,7 @@ fn open_ms(round: &Round<'_>, kind: Kind, dir: &Path, replay: bool) -> Result<f6
 pub fn print_open_ms(args: &OpenArgs) -> Result<(), BenchError> {
     let EngineArgs { data, engine, dir } = &args.on;
     let fail = failed(*engine, Work::ReopenKill);
-    let (data, options) = (Data::new(data), options(data, u64::MAX));
+    let (data, options) = (Data::new(data), options(data, false));
     let (key, mut is_found) = (data.key(0), false);
     let mut seen = |_: &[u8]| is_found = true;
     let begun = Instant::now();

@@ -12,9 +12,6 @@ use crate::engines::{self, Durability, Kind, Machine, Options, Tree};
 use crate::error::{BenchError, Failure};
 use crate::results::Results;
 
-/// Entries between two checkpoints of the project's engine: as many as in `conure-db`.
-const CHECKPOINT_ENTRIES: u64 = 200_000;
-
 pub struct Round<'a> {
     pub number: u32,
     pub dir: &'a Path,
@@ -135,12 +132,12 @@ impl Round<'_> {
     }
 
     pub fn options(&self) -> Options {
-        options(self.args, CHECKPOINT_ENTRIES)
+        options(self.args, true)
     }
 }
 
-pub fn options(args: &DataArgs, checkpoint_entries: u64) -> Options {
-    Options { cache_bytes: (args.cache_mib as usize) << 20, checkpoint_entries }
+pub fn options(args: &DataArgs, takes_checkpoints: bool) -> Options {
+    Options { cache_bytes: (args.cache_mib as usize) << 20, takes_checkpoints }
 }
 
 /// Closes the engines; their files stay.
