@@ -45,7 +45,7 @@ impl Running {
                 guarded::sign_in(conure::start(count, dir, Via::Http, &[]).await?).await?
             }
             System::Kvs => kvs::start(count, dir).await?,
-            System::Etcd => etcd::start(count, dir, &[]).await?,
+            System::Etcd => etcd::start(count, dir).await?,
         };
         Ok(Running { system, nodes })
     }

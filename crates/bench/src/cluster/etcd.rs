@@ -1,4 +1,4 @@
-//! An etcd cluster, from the program `etcd` in PATH with its default settings.
+//! An etcd cluster, from the program `etcd` in PATH with its default settings but for the quota.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -14,8 +14,11 @@ use super::process::{Process, free_ports, wait_ready};
 /// How long a node may take to say who leads.
 const ANSWER_LIMIT: Duration = Duration::from_secs(5);
 
-/// Starts a cluster of `count` nodes, with these flags beside the defaults.
-pub async fn start(count: usize, dir: &Path, more: &[&str]) -> Result<Nodes, ClusterError> {
+/// etcd takes no more writes beyond its quota, and by default that is 2 GiB.
+const QUOTA_BYTES: u64 = 64 << 30;
+
+/// Starts a cluster of `count` nodes.
+pub async fn start(count: usize, dir: &Path) -> Result<Nodes, ClusterError> {
     let program = program()?;
     let ports = free_ports(2 * count)?;
     let (peer_ports, client_ports) = ports.split_at(count);
@@ -38,12 +41,11 @@ pub async fn start(count: usize, dir: &Path, more: &[&str]) -> Result<Nodes, Clu
             ("advertise-client-urls", url(*client)),
             ("initial-cluster", members.join(",")),
             ("initial-cluster-state", "new".to_owned()),
+            ("quota-backend-bytes", QUOTA_BYTES.to_string()),
             ("logger", "zap".to_owned()),
             ("log-level", "warn".to_owned()),
         ]
         .map(|(flag, value)| format!("--{flag}={value}"));
-        let arguments: Vec<&str> =
-            arguments.iter().map(|it| &**it).chain(more.iter().copied()).collect();
         processes.push(Process::start(&program, name, dir, &arguments)?);
     }
     let mut addresses: Vec<String> =

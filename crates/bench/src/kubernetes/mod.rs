@@ -38,7 +38,6 @@ use crate::data::Rng;
 /// Room for the past of a run, which neither system keeps by default.
 const CONURE_SETTINGS: [&str; 2] =
     ["storage.history_max_changes=1000000000", "storage.history_max_bytes=1024GiB"];
-const ETCD_FLAGS: [&str; 1] = ["--quota-backend-bytes=68719476736"];
 
 /// Clients that write the objects before the rounds, and what each puts at once.
 const LOADERS: usize = 8;
@@ -93,7 +92,7 @@ impl Store {
         let (count, dir) = (usize::from(args.nodes), &dir.join(system.name()));
         std::fs::create_dir_all(dir).map_err(ClusterError::io("make a directory"))?;
         let nodes = match system {
-            System::Etcd => etcd::start(count, dir, &ETCD_FLAGS).await?,
+            System::Etcd => etcd::start(count, dir).await?,
             _ => conure::start(count, dir, Via::Grpc, &CONURE_SETTINGS).await?,
         };
         let (objects, address) = (Rc::new(Objects::new(args)), &nodes.addresses[0]);
