@@ -165,7 +165,8 @@ raft:
 
   # Log written since the last checkpoint that starts the next one, from 1MiB. More: rarer checkpoints, longer replay.
   # The log on the disk takes up to three times this, and sixteen times while a follower catches up by a snapshot.
-  #checkpoint_log_bytes: 64MiB
+  # 0 stands for 64MiB, and for up to 1GiB while many writes are strewn over a large store.
+  #checkpoint_log_bytes: 0
 
   # Entries kept behind a checkpoint, so that a follower that lags by less needs no snapshot.
   #keep_log_entries: 10000

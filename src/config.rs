@@ -181,7 +181,7 @@ pub struct RaftSettings {
     /// A leader whose machine is silent is replaced after the least; one that hangs after the most and a time between the two.
     pub election_timeout_min: Duration,
     pub election_timeout_max: Duration,
-    /// Log written since the last checkpoint that starts the next one.
+    /// Log written since the last checkpoint that starts the next one; 0 for what the load calls for.
     pub checkpoint_log_bytes: u64,
     /// Entries kept behind a checkpoint, so that a follower that lags by less needs no snapshot.
     pub keep_log_entries: u64,
@@ -297,7 +297,7 @@ impl Default for Config {
                 heartbeat_interval: Duration::from_millis(100),
                 election_timeout_min: Duration::from_millis(300),
                 election_timeout_max: Duration::from_millis(600),
-                checkpoint_log_bytes: 64 * 1024 * 1024,
+                checkpoint_log_bytes: 0,
                 keep_log_entries: 10_000,
                 snapshot_bytes_per_second: 64 * 1024 * 1024,
                 lease_clock_drift: Duration::ZERO,

@@ -337,8 +337,8 @@ pub static SETTINGS: &[Setting] = &[
     setting!(
         "raft.checkpoint_log_bytes",
         raft.checkpoint_log_bytes,
-        |raw| value::size(raw, MIB..=64 * GIB),
-        "a size from 1MiB, such as 64MiB"
+        |raw| value::size_or_zero(raw, MIB..=64 * GIB),
+        "a size from 1MiB, such as 64MiB, or 0 for what the load calls for"
     ),
     setting!(
         "raft.keep_log_entries",

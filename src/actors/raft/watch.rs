@@ -26,6 +26,9 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// Where room is scarce a checkpoint is due after this part of the bytes.
 const SCARCE_PART: u64 = 8;
 
+/// A log that grows by so much between two looks is busy. When it is no more, the checkpoint that was put off comes.
+const BUSY_BYTES: u64 = 256 * 1024;
+
 /// Keeps the metrics up to date until this Raft ends.
 pub async fn follow(context: Arc<Context>, raft: Arc<Running>) {
     let mut changes = raft.metrics();
@@ -162,7 +165,8 @@ pub async fn checkpoints(context: Arc<Context>, raft: Arc<Running>) {
         let (appended, on_disk) = (log.appended_bytes(), log.file_bytes());
         context.metrics.log_bytes.set(on_disk);
         context.metrics.log_staged_bytes.set(log.staged_bytes() as u64);
-        context.metrics.log_appended_bytes.inc_by(appended.saturating_sub(counted));
+        let grown = appended.saturating_sub(counted);
+        context.metrics.log_appended_bytes.inc_by(grown);
         counted = appended;
         {
             // A leader that is cut off hears nothing, and nothing changes: that it leads no more is seen here.
@@ -171,7 +175,7 @@ pub async fn checkpoints(context: Arc<Context>, raft: Arc<Running>) {
             note_leader(&context, &now);
             note_lag(&context, &now);
         }
-        let limit = context.timing.checkpoint_bytes;
+        let limit = context.timing.usual_checkpoint_bytes();
         let (applied, checkpoint) = {
             let now = raft.metrics();
             let now = now.borrow_watched();
@@ -179,6 +183,9 @@ pub async fn checkpoints(context: Arc<Context>, raft: Arc<Running>) {
         };
         let due_after = match context.space.room() {
             Room::Enough if context.space.is_scarce() => limit / SCARCE_PART,
+            Room::Enough if grown >= BUSY_BYTES => {
+                context.timing.busy_checkpoint_bytes(context.metrics.db_dirty_bytes.get())
+            }
             Room::Enough => limit,
             Room::Reserve | Room::Exhausted => 0,
         };
