@@ -155,7 +155,8 @@ mod tests {
         assert!(matches!(open::<Told>(&none, &sealed), Err(WireError::Proof)));
         let mut newer = sealed.to_vec();
         newer[0] += 1;
-        assert!(matches!(open::<Told>(&ours, &newer.into()), Err(WireError::Version(3))));
+        let opened = open::<Told>(&ours, &newer.into());
+        assert!(matches!(opened, Err(WireError::Version(theirs)) if theirs == VERSION + 1));
         for at in 0..sealed.len() {
             assert!(open::<Told>(&ours, &sealed.slice(..at)).is_err(), "cut at {at}");
             let mut changed = sealed.to_vec();
