@@ -100,8 +100,9 @@ class Release:
         return sorted(words[0] for words in lines if "voter" in words)
 
     def await_voters(self, count: int, pod: int = 0) -> None:
+        """Until they vote and are ready: a node that has just started knows the members, and is still missing."""
         names = [f"{NAME}-{number}" for number in range(count)]
-        until(f"cluster of {names}", lambda: self.voters(pod) == names)
+        until(f"cluster of {names}", lambda: self.voters(pod) == names and self.ready() >= count)
 
     def stop_pod(self, pod: int) -> str:
         """Kills its container, which cannot start again until its id is let go. A new pod of the name can."""
@@ -125,7 +126,8 @@ class Release:
         held = set(self.shell(0, f"scan {PREFIX} --keys-only --limit all").split())
         missing = [key for key in writer.acknowledged if key not in held]
         assert not missing, f"{len(missing)} of {len(writer.acknowledged)} acknowledged writes are lost: {missing[:5]}"
-        assert writer.longest_gap_s <= longest_gap_s, f"{writer.longest_gap_s:.1f} s without a write: {writer.failures}"
+        gap_s, end = writer.longest_gap
+        assert gap_s <= longest_gap_s, f"{gap_s:.1f} s without a write, until {end}: {writer.failures}"
 
 
 def _broken(folder: Path, programs: Path) -> Path:

@@ -20,8 +20,8 @@ class Writer(threading.Thread):
     def __init__(self, client: Client, service: str, namespace: str, tls: ssl.SSLContext | None = None) -> None:
         super().__init__(daemon=True)
         self.acknowledged: list[str] = []
-        # The longest time from one acknowledgement to the next.
-        self.longest_gap_s = 0.0
+        # The most seconds from one acknowledgement to the next, and when they ended.
+        self.longest_gap = (0.0, "")
         # When what went wrong, with which pod.
         self.failures: list[str] = []
         self._tls = tls
@@ -46,15 +46,18 @@ class Writer(threading.Thread):
                 connection = None
             else:
                 self.acknowledged.append(key)
-                now = time.monotonic()
-                self.longest_gap_s = max(self.longest_gap_s, now - last)
-                last = now
+                last = self._note_gap(last)
             number += 1
-        self.longest_gap_s = max(self.longest_gap_s, time.monotonic() - last)
+        self._note_gap(last)
 
     def stop(self) -> None:
         self._is_over.set()
         self.join()
+
+    def _note_gap(self, since: float) -> float:
+        now = time.monotonic()
+        self.longest_gap = max(self.longest_gap, (now - since, time.strftime("%H:%M:%S")))
+        return now
 
     def _connect(self, number: int) -> http.client.HTTPConnection:
         ready = list(addresses(self._client, self._service, self._namespace))
