@@ -6,7 +6,7 @@
 //! crash safety:
 //!
 //! 1. `allocate` up to the root's end (or cut the free tail off);
-//! 2. write the pages, neighbours in one call;
+//! 2. write the pages, neighbours in one call; beside steady commits with a `sync_data` after each [`UNSYNCED_BYTES`];
 //! 3. `sync_data`: all that the new root refers to is durable *before* anything refers to it;
 //! 4. write the meta page that is not in force;
 //! 5. `sync_data`: now the new root is the durable one.
@@ -16,8 +16,8 @@
 //! no room for the whole the file is stretched by a hole instead, and what is written alone takes room. A compaction
 //! then closes the hole ([`super::compact`]).
 //!
-//! Up to 2 an error leaves the durable root as it was and may be tried again, with a new checkpoint.
-//! From 3 on it is final, unless the disk has no room for the meta page: a failed fsync may have dropped the very writes
+//! Up to 2 a failed write leaves the durable root as it was and may be tried again, with a new checkpoint.
+//! A failed sync is final, and so is 4 unless the disk has no room for the meta page: a failed fsync may have dropped the very writes
 //! that it reports, and a meta page that failed to be written may yet reach the disk, so either root may be the one that
 //! the next opening finds, and this process must not go on to overwrite the pages of either.
 
@@ -35,10 +35,13 @@ use crate::storage::pager::Pager;
 /// small enough to hold in memory.
 const WRITE_BYTES: usize = 1 << 20;
 
+/// Bytes that may wait for the disk while commits go on. A flush of the log queues behind all that the disk was given.
+const UNSYNCED_BYTES: usize = 1 << 20;
+
 /// From so many commits on since the checkpoint before, more are expected beside the next one. A load has a few long ones.
 const STEADY_COMMITS: u64 = 16;
 
-/// Commits beside a checkpoint copy pages that it has yet to write. It lets go of each when it is written, long before the sync,
+/// Commits beside a checkpoint copy pages that it has yet to write. It lets go of each when it is written, long before its end,
 /// so memory is made ahead for this part of them alone.
 const PREPARED_PART: usize = 8;
 
@@ -101,11 +104,15 @@ impl Checkpoint {
         self.sync("make the meta page durable")?;
         let long = self.pages.iter().filter(|at| at.span > 1);
         long.for_each(|at| self.pager.cache().mark_clean(at));
-        if self.commits >= STEADY_COMMITS {
+        if self.has_commits_beside() {
             self.pager.cache().prepare(self.pages.iter().count() / PREPARED_PART);
         }
         let written_bytes = self.len_bytes() + PAGE_BYTES as u64;
         Ok(CheckpointDone { meta: self.meta, written_bytes, has_hole: hole.is_some() })
+    }
+
+    fn has_commits_beside(&self) -> bool {
+        self.commits >= STEADY_COMMITS
     }
 
     /// Writes the meta page. Where a file system that copies on write has no room even for that, and the page does not show
@@ -152,7 +159,7 @@ impl Checkpoint {
         pages.extend(self.map.iter().map(|page| (page.reference(), Some(page))));
         pages.sort_unstable_by_key(|(at, _)| at.number);
         let mut buffer = Vec::with_capacity(WRITE_BYTES.min(self.len_bytes() as usize));
-        let mut offset = 0;
+        let (mut offset, mut unsynced_bytes) = (0, 0);
         // What is in the buffer of the dirty pages.
         let mut buffered = Vec::new();
         for (at, page) in pages {
@@ -161,6 +168,11 @@ impl Checkpoint {
                 self.write_at(offset, &buffer)?;
                 if lets_go_at_once {
                     self.let_go(buffered.drain(..));
+                }
+                unsynced_bytes += buffer.len();
+                if unsynced_bytes >= UNSYNCED_BYTES && self.has_commits_beside() {
+                    self.sync("make pages durable")?;
+                    unsynced_bytes = 0;
                 }
                 buffer.clear();
                 offset = at.offset();

@@ -9,6 +9,7 @@ mod kept;
 mod model;
 mod scrub;
 mod space;
+mod syncs;
 mod trees;
 mod trim;
 
