@@ -375,6 +375,7 @@ impl LogParts {
             marked,
             pending: Pending::default(),
             flushed_bytes: 0,
+            usual_bytes: 0,
             placed: Vec::new(),
         };
         (Log { shared }, writer)

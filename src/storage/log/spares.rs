@@ -38,6 +38,9 @@ const MAX_SPARES: usize = 16;
 /// See the module.
 const PIECE_BYTES: usize = 256 * 1024;
 
+/// So many zeros take about as long as they save a flush.
+const LARGE_FLUSH_BYTES: u64 = 32 * 1024;
+
 static ZEROS: [u8; PIECE_BYTES] = [0; PIECE_BYTES];
 
 /// Makes segments out of spares and spares out of segments.
@@ -107,9 +110,9 @@ impl Spares {
         }
     }
 
-    /// Whether zeros are worth writing for flushes of this size. A piece of them takes about as long as they save a flush.
+    /// Whether zeros are worth writing for flushes of this size.
     pub fn are_zeros_worth_it(&self, flush_bytes: usize) -> bool {
-        (flush_bytes as u64) < self.piece_bytes()
+        (flush_bytes as u64) < self.piece_bytes().min(LARGE_FLUSH_BYTES)
     }
 
     /// A spare for a segment of at least this much, made for flushes of this size if there is none. Failures are as those of

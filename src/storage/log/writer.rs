@@ -32,6 +32,9 @@ use crate::planted_bugs::{PlantedBug, planted};
 /// A buffer of at most this much is kept between flushes: most groups are far smaller.
 const BUFFER_KEPT_BYTES: usize = 1 << 20;
 
+/// A load of large flushes has small ones in between, which say nothing of it.
+const AVERAGED_FLUSHES: usize = 8;
+
 /// The one end of the log that waits for the disk.
 pub struct LogWriter {
     pub(super) shared: Arc<Shared>,
@@ -52,6 +55,8 @@ pub struct LogWriter {
     pub(super) pending: Pending,
     /// How much waited when the last flush began.
     pub(super) flushed_bytes: usize,
+    /// The same on average, over about the last [`AVERAGED_FLUSHES`].
+    pub(super) usual_bytes: usize,
     /// The entries of the run that is being written.
     pub(super) placed: Vec<Placed>,
 }
@@ -80,6 +85,8 @@ impl LogWriter {
     pub fn flush(&mut self) -> Result<Lsn, LogError> {
         let staged = std::mem::take(&mut self.shared.staging()?.staged);
         self.flushed_bytes = self.pending.take(staged);
+        self.usual_bytes -= self.usual_bytes / AVERAGED_FLUSHES;
+        self.usual_bytes += self.flushed_bytes / AVERAGED_FLUSHES;
         while !self.pending.is_empty() {
             self.write_run()?;
             self.recycle()?;
@@ -134,7 +141,7 @@ impl LogWriter {
     /// the spare is ready when it is needed. Errors are those of [`LogWriter::maintain`].
     pub fn work_ahead(&mut self) -> Result<(), LogError> {
         let is_early = self.position < self.active.len_bytes / 4;
-        if is_early || !self.spares.are_zeros_worth_it(self.flushed_bytes) {
+        if is_early || !self.spares.are_zeros_worth_it(self.usual_bytes) {
             return Ok(());
         }
         // Twice what was flushed is ahead of need even if the second half of the segment were all.
@@ -216,7 +223,7 @@ impl LogWriter {
     fn roll(&mut self) -> Result<(), LogError> {
         let (first, _) = staged_record(self.pending.bytes_mut());
         let least_bytes = (SEGMENT_HEADER_BYTES + first.len_bytes()) as u64;
-        let spare = self.spares.of_length(least_bytes, self.flushed_bytes);
+        let spare = self.spares.of_length(least_bytes, self.usual_bytes);
         let spare = spare.map_err(|error| self.unless_full(error))?;
         let sequence =
             self.active.sequence.checked_add(1).expect("2^32 segments are more than anyone writes");

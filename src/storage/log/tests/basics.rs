@@ -237,8 +237,9 @@ fn large_flushes_go_to_segments_without_zeros_and_outlast_a_crash() {
     let disk = MemDisk::new();
     let options = LogOptions { segment_bytes: 64 << 10, ..options() };
     let (log, mut writer, _) = Log::open(Arc::new(disk.clone()), options.clone()).unwrap();
-    // The first ones are small, and leave a part of a spare.
-    let sized = |index| sized_entry(1, index, if index < 20 { 1_000 } else { 5_000 });
+    // The first ones are small, and leave a part of a spare. A small one now and then changes nothing.
+    let is_small = |index| index < 20 || index % 10 == 9;
+    let sized = |index| sized_entry(1, index, if is_small(index) { 1_000 } else { 12_000 });
     for index in 0..100 {
         let calls = disk.calls();
         log.append(vec![sized(index)]).unwrap();
@@ -246,10 +247,10 @@ fn large_flushes_go_to_segments_without_zeros_and_outlast_a_crash() {
         assert!(disk.calls() - calls <= 10, "a write, a sync, and at most a segment allocated");
         let calls = disk.calls();
         writer.work_ahead().unwrap();
-        assert!(index < 20 || disk.calls() == calls, "zeros after entry {index}");
+        assert!(index < 23 || disk.calls() == calls, "zeros after entry {index}");
     }
     let (log, _, recovery) = Log::open(Arc::new(disk.crash(PowerCut::KeepNone)), options).unwrap();
-    assert_eq!((recovery.segments, recovery.torn), (7, None));
+    assert_eq!((recovery.segments, recovery.torn), (15, None));
     assert_eq!(read_all(&log), (0..100).map(sized).collect::<Vec<_>>());
 }
 
