@@ -26,6 +26,7 @@
 //! | `plain`, `probes` | what is asked by HTTP and is no call; whether a node lives and is ready |
 //! | `error` | what clients compare byte for byte |
 //! | `body`, `requests`, `server` | the bytes of bodies; the requests of a connection; the listener and its connections |
+//! | `workers` | the threads that serve connections |
 //! | `gathered`, `authority` | writes that leave together; what older clients call a server |
 
 mod accounts;
@@ -62,6 +63,7 @@ mod txn;
 mod unary;
 mod walk;
 mod watch;
+mod workers;
 
 use std::sync::Arc;
 use std::time::Duration;

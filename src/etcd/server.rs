@@ -1,6 +1,6 @@
 //! The listener, its connections, and how they end.
 //!
-//! They have a runtime of their own, on which each is a task. The node's actors are asked from any thread.
+//! Each connection is a task on one of the [`Workers`]. The node's actors are asked from any thread.
 
 use std::convert::Infallible;
 use std::io;
@@ -18,7 +18,6 @@ use hyper_util::server::graceful::{GracefulShutdown, Watcher};
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::runtime::Runtime;
 use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -28,9 +27,9 @@ use super::gathered::Gathered;
 use super::requests::Requests;
 use super::route::{self, Client};
 use super::stream::miss_leader;
+use super::workers::{Dispatcher, Workers};
 use crate::frontend::tls::{HANDSHAKE_TIMEOUT, certificate_of};
 use crate::metrics::InFlight;
-use crate::threads;
 
 /// Streams of a connection. A Go client puts all that it asks and watches on one.
 const MAX_STREAMS: u32 = 10_000;
@@ -46,7 +45,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// A running server. Dropped, it ends at once.
 pub struct Server {
-    runtime: Option<Runtime>,
+    _workers: Workers,
     stop: Option<oneshot::Sender<()>>,
     ended: oneshot::Receiver<()>,
 }
@@ -58,22 +57,19 @@ impl Server {
         let stall_timeout = etcd.frontend.options.stall_timeout;
         SockRef::from(&socket).set_tcp_user_timeout(Some(stall_timeout))?;
         socket.set_nonblocking(true)?;
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(threads)
-            .on_thread_start(|| threads::name(c"etcd"))
-            .enable_all()
-            .build()?;
+        let workers = Workers::start(threads)?;
         let listener = {
-            let _inside = runtime.enter();
+            let _inside = workers.first().enter();
             TcpListener::from_std(socket)?
         };
         let (stop, stopped) = oneshot::channel();
         let (end, ended) = oneshot::channel();
-        runtime.spawn(async move {
-            run(Arc::new(etcd), listener, stopped).await;
+        let dispatcher = workers.dispatcher();
+        workers.first().spawn(async move {
+            run(Arc::new(etcd), listener, dispatcher, stopped).await;
             let _ = end.send(());
         });
-        Ok(Server { runtime: Some(runtime), stop: Some(stop), ended })
+        Ok(Server { _workers: workers, stop: Some(stop), ended })
     }
 
     /// Takes no more connections, tells clients to go elsewhere, and answers what was asked within the time for a shutdown.
@@ -83,15 +79,12 @@ impl Server {
     }
 }
 
-impl Drop for Server {
-    fn drop(&mut self) {
-        if let Some(runtime) = self.runtime.take() {
-            runtime.shutdown_background();
-        }
-    }
-}
-
-async fn run(etcd: Arc<Etcd>, listener: TcpListener, mut stopped: oneshot::Receiver<()>) {
+async fn run(
+    etcd: Arc<Etcd>,
+    listener: TcpListener,
+    dispatcher: Dispatcher,
+    mut stopped: oneshot::Receiver<()>,
+) {
     let timeouts = &etcd.frontend.options.timeouts;
     let most = etcd.options.max_connections.clamp(1, Semaphore::MAX_PERMITS);
     let places = Arc::new(Semaphore::new(most));
@@ -109,13 +102,15 @@ async fn run(etcd: Arc<Etcd>, listener: TcpListener, mut stopped: oneshot::Recei
             () = &mut missing_leader => {}
             (accepted, place) = accepted => match accepted {
                 Ok((stream, from)) => silent.push(timeout(timeouts.request, async move {
-                    stream.readable().await.map(|()| (stream, from, place))
+                    stream.readable().await?;
+                    // The worker's own runtime is to poll it.
+                    stream.into_std().map(|stream| (stream, from, place))
                 })),
                 Err(_) => sleep(ACCEPT_PAUSE).await,
             },
             Some(spoken) = silent.next() => if let Ok(Ok((stream, from, place))) = spoken {
                 let serving = serve(etcd.clone(), stream, from, connections.watcher());
-                tokio::spawn(async move {
+                dispatcher.spawn(async move {
                     serving.await;
                     drop(place);
                 });
@@ -127,7 +122,13 @@ async fn run(etcd: Arc<Etcd>, listener: TcpListener, mut stopped: oneshot::Recei
     let _ = timeout(timeouts.shutdown, connections.shutdown()).await;
 }
 
-async fn serve(etcd: Arc<Etcd>, stream: TcpStream, address: SocketAddr, watcher: Watcher) {
+async fn serve(
+    etcd: Arc<Etcd>,
+    stream: std::net::TcpStream,
+    address: SocketAddr,
+    watcher: Watcher,
+) {
+    let Ok(stream) = TcpStream::from_std(stream) else { return };
     let _counted = InFlight::new(&etcd.frontend.metrics.http_connections);
     // Replies are small and waited for. A connection that is gone already ends below.
     let _ = stream.set_nodelay(true);
