@@ -159,7 +159,7 @@ pub const OUTGROWN: &[(&str, &str)] = &[];
 
 /// Files with unsafe code, each with its reason.
 pub const UNSAFE: &[(&str, &str)] = &[
-    ("src/os/heap.rs", "small pages for the beginning of the heap, which no safe interface gives"),
+    ("src/os/heap.rs", "small pages and a delay of the allocator, which no safe interface gives"),
     (
         "src/storage/cache.rs",
         "readers get pages by the epochs' promise instead of a count that all processors share",

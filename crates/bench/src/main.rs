@@ -57,6 +57,7 @@ static ALLOCATOR: Allocator = Allocator;
 
 fn main() -> ExitCode {
     heap::begin_with_small_pages(1);
+    heap::keep_freed_memory();
     let done = match Cli::parse().command {
         Command::Storage(args) => storage::run(&args),
         Command::Cluster(args) => cluster::run(&args).map_err(BenchError::Cluster),

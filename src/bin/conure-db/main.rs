@@ -77,6 +77,7 @@ enum Command {
 
 fn main() -> ExitCode {
     heap::begin_with_small_pages(THREADS);
+    heap::keep_freed_memory();
     // The demo's prompt runs programs under locks.
     if let Some(code) = conuredb::shell::guard() {
         return code;
