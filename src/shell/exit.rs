@@ -215,7 +215,7 @@ impl Failure {
                 "repeat `cas` with that value, or overwrite it with `put`"
             }
             Failure::File { doing: "write", .. } => {
-                "check the path and its permissions; --out takes a file"
+                "name a file in a folder that exists, has room, and may be written"
             }
             Failure::File { .. } => {
                 "check the path and its permissions; `put KEY VALUE` takes no file"
