@@ -9,6 +9,11 @@ const SMALL_PIECE_BYTES: usize = 48 * 1024;
 const SLOW_PIECES: u32 = 8;
 const SLOW: Duration = Duration::from_millis(10);
 
+/// How much to ask for at first, where a message holds `most_bytes`.
+pub fn small_piece_bytes(most_bytes: usize) -> usize {
+    most_bytes.min(SMALL_PIECE_BYTES)
+}
+
 /// The size of the pieces of a walk at one member: small, unless all of the first ones were slow.
 #[derive(Default)]
 pub struct Pieces {
@@ -19,7 +24,7 @@ pub struct Pieces {
 impl Pieces {
     /// How much to ask for, where a message holds `most_bytes`.
     pub fn bytes(&self, most_bytes: usize) -> usize {
-        if self.slow < SLOW_PIECES { most_bytes.min(SMALL_PIECE_BYTES) } else { most_bytes }
+        if self.slow < SLOW_PIECES { small_piece_bytes(most_bytes) } else { most_bytes }
     }
 
     /// Notes how long a piece took, from the question until it was merged.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::task::yield_now;
 use tokio::time::sleep;
 
-use super::pace::Pieces;
+use super::pace::small_piece_bytes;
 use super::talk::{Addressee, Manner};
 use super::wire::{Answer, Ask, Told};
 use super::{Core, LOOKED_AT_ONCE};
@@ -139,7 +139,7 @@ impl Core {
     ) -> Result<Option<Key>, String> {
         let (state, replica) = self.state()?;
         let vector = &replica.standing.vector;
-        let most_bytes = Pieces::default().bytes(self.options.piece_bytes);
+        let most_bytes = small_piece_bytes(self.options.piece_bytes);
         let ask = Ask::Walk { after: after.clone(), before: Some(vector.clone()), most_bytes };
         let (mut theirs, end) = match self.ask(to, ask).await? {
             Answer { head, told: Told::Piece { records, to: cut } }
