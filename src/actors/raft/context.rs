@@ -17,7 +17,7 @@ use openraft::async_runtime::WatchReceiver;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-pub use self::timing::RaftTiming;
+pub use self::timing::{RaftTiming, USUAL_CHECKPOINT_BYTES, USUAL_CHECKPOINT_ENTRIES};
 use super::batching::propose::Running;
 use super::freshness::Freshness;
 use super::leadership::departures::Departures;

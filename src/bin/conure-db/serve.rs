@@ -17,7 +17,7 @@ use conuredb::actors::messages::inside::Close;
 use conuredb::actors::node::{Environment, Node, NodeOptions, Threads};
 use conuredb::actors::peer::handshake::Secret;
 use conuredb::actors::peer::net::{Network, Nowhere};
-use conuredb::actors::raft::context::RaftTiming;
+use conuredb::actors::raft::context::{RaftTiming, USUAL_CHECKPOINT_ENTRIES};
 use conuredb::codec::MAX_ENCODED_BYTES;
 use conuredb::config::{self, Cli, Config};
 use conuredb::env::Random;
@@ -48,11 +48,6 @@ pub const BESIDE: &str = "eventual";
 
 /// Threads that parse requests and build replies, for HTTP and for etcd's API each.
 const HTTP_WORKERS: usize = 2;
-
-/// Applied entries after which a checkpoint is taken, whatever their size: bounds the replay of small
-/// entries after a crash to about a second. A checkpoint of random writes to a million records writes most
-/// leaves however many writes it is for (docs/DESIGN.md, "A Raft snapshot is a checkpoint").
-const CHECKPOINT_ENTRIES: u64 = 200_000;
 
 /// Runs a node with the settings that the flags and what else there is amount to.
 pub fn run(cli: &Cli) -> ExitCode {
@@ -367,7 +362,7 @@ pub fn node_options(config: &Config, consensus: ArbiterHandle) -> NodeOptions {
             heartbeat_interval: config.raft.heartbeat_interval,
             election_timeout_min: config.raft.election_timeout_min,
             election_timeout_max: config.raft.election_timeout_max,
-            checkpoint_entries: CHECKPOINT_ENTRIES,
+            checkpoint_entries: USUAL_CHECKPOINT_ENTRIES,
             checkpoint_bytes: config.raft.checkpoint_log_bytes,
             keep_entries: config.raft.keep_log_entries,
             snapshot_bytes_per_second: config.raft.snapshot_bytes_per_second,

@@ -5,7 +5,7 @@
 //! as such, so that a read is compared with a read, while its batches go through the state machine, with
 //! the revision and the applied index that a node keeps, and are made durable by the Raft log.
 //!
-//! `conure` and `raft_log` are the only files that name the project's storage.
+//! `conure` and `raft_log` are the only modules that name the project's storage.
 
 mod btreemap;
 mod conure;

@@ -2,8 +2,13 @@
 
 use std::time::Duration;
 
+/// Applied entries after which a checkpoint is taken, whatever their size: bounds the replay of small
+/// entries after a crash to about a second. A checkpoint of random writes to a million records writes most
+/// leaves however many writes it is for (docs/DESIGN.md, "A Raft snapshot is a checkpoint").
+pub const USUAL_CHECKPOINT_ENTRIES: u64 = 200_000;
+
 /// Bytes of log between two checkpoints where nobody has said, and the most that a load stretches them to.
-const USUAL_CHECKPOINT_BYTES: u64 = 64 << 20;
+pub const USUAL_CHECKPOINT_BYTES: u64 = 64 << 20;
 const MOST_CHECKPOINT_BYTES: u64 = 1 << 30;
 
 /// A stretched checkpoint writes so many bytes for each byte of the log that it replaces.
