@@ -41,6 +41,7 @@ count() {
     cluster --op put --clients 1
     cluster --op mixed --vs users --spread all
     cluster --op get-stale
+    cluster --op get-stale --via grpc
     cluster --op scan
     cluster --op txn --clients 16
     bench kubernetes --objects 5000 --seconds 2

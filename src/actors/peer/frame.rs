@@ -14,7 +14,7 @@
 
 use std::io;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 /// Bytes before the payload.
@@ -35,8 +35,8 @@ const KEPT_BUFFER_BYTES: usize = 256 * 1024;
 /// Both ends read through a buffer of this size, so that a small frame costs one call of the system, not three.
 pub const READ_BUFFER_BYTES: usize = 32 * 1024;
 
-/// How much of a payload is read at a time.
-const READ_STEP_BYTES: usize = 256 * 1024;
+/// Room that is made for a payload ahead of its bytes. Most entries with what is around them fit, and are not moved.
+const READ_STEP_BYTES: usize = 1024 * 1024;
 
 /// Request numbers wrap at 56 bits: at a million requests a second, after 2,000 years.
 const NUMBER_BITS: u32 = 56;
@@ -81,17 +81,53 @@ fn checksum(meta: &[u8], payload: &[u8]) -> u32 {
 
 /// Puts `frame` behind what is in `buffer`. The caller bounds the payload by [`MAX_PAYLOAD_BYTES`].
 pub fn put(buffer: &mut BytesMut, frame: &Frame) -> io::Result<()> {
+    put_header(buffer, frame)?;
+    buffer.put_slice(&frame.payload);
+    Ok(())
+}
+
+fn put_header(buffer: &mut BytesMut, frame: &Frame) -> io::Result<()> {
     let length = u32::try_from(frame.payload.len())
         .ok()
         .filter(|&length| length as usize <= MAX_PAYLOAD_BYTES)
         .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "frame payload too large"))?;
     let meta = (frame.kind as u64 | (frame.number << 8)).to_le_bytes();
-    buffer.reserve(HEADER_BYTES + frame.payload.len());
     buffer.put_u32_le(length);
     buffer.put_u32_le(checksum(&meta, &frame.payload));
     buffer.put_slice(&meta);
-    buffer.put_slice(&frame.payload);
     Ok(())
+}
+
+/// Frames that leave together. A long payload is the last of them, and is written from where it lies.
+#[derive(Default)]
+pub struct Outgoing {
+    buffer: BytesMut,
+    long: Bytes,
+}
+
+impl Outgoing {
+    pub fn has_room(&self) -> bool {
+        self.buffer.len() + self.long.len() < BATCH_BYTES
+    }
+
+    /// Adds a frame. The caller has seen that there is room.
+    pub fn add(&mut self, frame: Frame) -> io::Result<()> {
+        assert!(self.has_room(), "nothing follows a long payload");
+        if frame.payload.len() < BATCH_BYTES {
+            return put(&mut self.buffer, &frame);
+        }
+        put_header(&mut self.buffer, &frame)?;
+        self.long = frame.payload;
+        Ok(())
+    }
+
+    /// Writes all frames, and begins anew.
+    pub async fn write(&mut self, writer: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
+        let long = std::mem::take(&mut self.long);
+        writer.write_all_buf(&mut Buf::chain(&self.buffer[..], long)).await?;
+        self.buffer.clear();
+        writer.flush().await
+    }
 }
 
 /// Writes all that is in `buffer` and empties it; what it grew to for a large frame is given back.
@@ -159,9 +195,12 @@ pub async fn read_payload(
     let mut payload = BytesMut::new();
     while payload.len() < announced.len_bytes {
         let step = READ_STEP_BYTES.min(announced.len_bytes - payload.len());
-        let start = payload.len();
-        payload.resize(start + step, 0);
-        reader.read_exact(&mut payload[start..]).await?;
+        if payload.len() == payload.capacity() {
+            payload.reserve(step);
+        }
+        if reader.read_buf(&mut (&mut payload).limit(step)).await? == 0 {
+            return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
+        }
     }
     if checksum(&announced.meta, &payload) != announced.crc {
         return Err(FrameError::Checksum);
@@ -206,6 +245,32 @@ mod tests {
         assert_eq!(read(&mut reader, 3).await.unwrap(), frame(b"one"));
         assert_eq!(read(&mut reader, 3).await.unwrap(), frame(b""));
         assert!(matches!(read(&mut reader, 3).await, Err(FrameError::Closed)));
+    }
+
+    #[tokio::test]
+    async fn short_and_long_frames_arrive_whole_through_a_narrow_pipe() {
+        let lengths = [5, BATCH_BYTES, 0, BATCH_BYTES - 1, 7, 2 * READ_STEP_BYTES + 1, 9];
+        let frames = lengths.map(|len| Frame {
+            payload: (0..len).map(|at| (at % 251) as u8).collect(),
+            ..frame(b"")
+        });
+        let (mut near, mut far) = tokio::io::duplex(1_000);
+        let send = async {
+            let mut outgoing = Outgoing::default();
+            for frame in &frames {
+                if !outgoing.has_room() {
+                    outgoing.write(&mut near).await.unwrap();
+                }
+                outgoing.add(frame.clone()).unwrap();
+            }
+            outgoing.write(&mut near).await.unwrap();
+        };
+        let receive = async {
+            for frame in &frames {
+                assert!(read(&mut far, MAX_PAYLOAD_BYTES).await.unwrap() == *frame);
+            }
+        };
+        tokio::join!(send, receive);
     }
 
     #[tokio::test]

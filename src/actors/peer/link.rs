@@ -18,13 +18,13 @@ use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use tokio::io::BufReader;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::dial::Dialer;
-use super::frame::{self, Frame, FrameError, Kind};
+use super::frame::{self, Frame, FrameError, Kind, Outgoing};
 use super::handshake::Purpose;
 use super::net::{Stream, renewed};
 use crate::metrics::{InFlight, Metrics};
@@ -344,7 +344,7 @@ async fn speak(
 ) -> Result<End, FrameError> {
     let mut number = 0;
     let mut next = Some(first);
-    let mut buffer = BytesMut::new();
+    let mut outgoing = Outgoing::default();
     let mut clean_at = CLEAN_FROM;
     loop {
         let call = match next.take() {
@@ -374,12 +374,11 @@ async fn speak(
                     clean_at = CLEAN_FROM.max(2 * pending.len());
                 }
                 pending.insert(number, call.reply);
-                let frame = Frame { kind: Kind::Request, number, payload: call.payload };
-                frame::put(&mut buffer, &frame)?;
+                outgoing.add(Frame { kind: Kind::Request, number, payload: call.payload })?;
             }
-            queued = (buffer.len() < frame::BATCH_BYTES).then(|| queue.try_recv().ok()).flatten();
+            queued = outgoing.has_room().then(|| queue.try_recv().ok()).flatten();
         }
-        frame::write_all(writer, &mut buffer).await?;
+        outgoing.write(writer).await?;
     }
 }
 

@@ -19,14 +19,14 @@ use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::io::BufReader;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Spawner;
-use super::frame::{self, Frame, FrameError, Kind};
+use super::frame::{self, Frame, FrameError, Kind, Outgoing};
 use super::handshake::{
     self, Caller, HANDSHAKE_TIMEOUT, HandshakeError, PeerInfo, Purpose, Secret,
 };
@@ -235,15 +235,14 @@ impl PeerServer {
         let mut reader = BufReader::with_capacity(frame::READ_BUFFER_BYTES, reader);
         let (answers, mut queue) = mpsc::channel::<Frame>(MAX_IN_FLIGHT);
         let write = async {
-            let mut buffer = BytesMut::new();
+            let mut outgoing = Outgoing::default();
             while let Some(first) = queue.recv().await {
                 let mut next = Some(first);
                 while let Some(frame) = next {
-                    frame::put(&mut buffer, &frame)?;
-                    let room = buffer.len() < frame::BATCH_BYTES;
-                    next = room.then(|| queue.try_recv().ok()).flatten();
+                    outgoing.add(frame)?;
+                    next = outgoing.has_room().then(|| queue.try_recv().ok()).flatten();
                 }
-                frame::write_all(&mut writer, &mut buffer).await?;
+                outgoing.write(&mut writer).await?;
             }
             Ok(())
         };
