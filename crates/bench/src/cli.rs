@@ -7,6 +7,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use crate::beside::args::BesideArgs;
 use crate::bulk::BulkArgs;
 use crate::cluster::args::ClusterArgs;
+use crate::cluster::floor::FloorArgs;
 use crate::engines::Kind;
 use crate::kubernetes::args::KubernetesArgs;
 use crate::kvs::KvsArgs;
@@ -46,6 +47,9 @@ pub enum Command {
     /// Uses an engine and prints its peak of memory over its cache: a part of `storage`
     #[command(hide = true)]
     Peak(EngineArgs),
+    /// Runs a node that only passes puts on and flushes them: a part of `cluster`
+    #[command(hide = true)]
+    Floor(FloorArgs),
 }
 
 #[derive(Args)]

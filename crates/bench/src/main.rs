@@ -49,6 +49,7 @@ use clap::Parser;
 use conuredb::os::heap::{self, Allocator};
 
 use cli::{Cli, Command};
+use cluster::error::ClusterError;
 use error::BenchError;
 
 /// That of `conure-db`: engines are measured with what a node has, and clients take less of the nodes' processors.
@@ -72,6 +73,8 @@ fn main() -> ExitCode {
         Command::Fill(args) => storage::reopen::fill_until_killed(&args),
         Command::TimedOpen(args) => storage::reopen::print_open_ms(&args),
         Command::Peak(args) => storage::peak::print_peak(&args),
+        Command::Floor(args) => cluster::floor::serve(&args)
+            .map_err(|error| BenchError::Cluster(ClusterError::io("serve as a floor")(error))),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,

@@ -168,6 +168,20 @@ fn guarded_clusters_take_turns_with_a_plain_one() {
 }
 
 #[test]
+fn a_floor_of_three_nodes_takes_puts_and_gives_their_values_back() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_conure-bench"));
+    command.args(["cluster", "--vs=floor", "--clients=1", "--rounds=2", "--ops=50", "--keys=20"]);
+    let output = command.args(["--json", "--dir"]).arg(dir.path()).output();
+    let output = output.expect("the program was built");
+    assert!(output.status.success(), "{}", text(&output.stderr));
+    let last = text(&output.stdout).lines().last().expect("a last line");
+    let report: Value = serde_json::from_str(last).expect("an object");
+    assert!(report["ratios"]["throughput"].as_f64().is_some_and(|ratio| ratio > 0.0), "{last}");
+    assert_eq!(processes_in(dir.path()), 0, "nodes are left behind");
+}
+
+#[test]
 fn works_run_beside_the_clients_and_are_checked() {
     let dir = tempfile::tempdir().unwrap();
     let mut command = Command::new(env!("CARGO_BIN_EXE_conure-bench"));
@@ -280,6 +294,7 @@ fn what_cannot_be_measured_is_refused_with_the_reason() {
         (&["--vs=etcd"][..], 2, "install it"),
         (&["--target=etcd"], 2, "install it"),
         (&["--via=grpc", "--vs=tls"], 2, "--via grpc goes with --vs etcd"),
+        (&["--vs=floor", "--op=get"], 2, "--vs floor goes with --op put --clients 1"),
         (&["--vs=tls", "--twin=conure-db"], 2, "--twin goes with --vs twin"),
         (&["--via=grpc", &nobody], 1, "refused"),
     ] {

@@ -98,6 +98,7 @@ impl ClusterArgs {
             Peer::Tls => System::Tls,
             Peer::Users => System::Users,
             Peer::Guessed => System::Guessed,
+            Peer::Floor => System::Floor,
         });
         std::iter::once(System::Conure).chain(peer).collect()
     }
@@ -185,6 +186,8 @@ pub enum Peer {
     Users,
     /// The same, while 100 other clients guess passwords
     Guessed,
+    /// Nodes that do nothing but the messages and flushes of one client's puts
+    Floor,
 }
 
 /// What is measured.
@@ -197,6 +200,7 @@ pub enum System {
     Tls,
     Users,
     Guessed,
+    Floor,
 }
 
 impl System {
@@ -209,6 +213,7 @@ impl System {
             System::Tls => "tls",
             System::Users => "users",
             System::Guessed => "guessed",
+            System::Floor => "floor",
         }
     }
 }

@@ -10,7 +10,7 @@ use super::error::{ClientError, ClusterError};
 use super::grpc::{self, Connection};
 use super::http::HttpClient;
 use super::process::Process;
-use super::{etcd, guarded, kvs};
+use super::{etcd, floor, guarded, kvs};
 
 /// A system whose nodes answer.
 pub struct Running {
@@ -46,6 +46,7 @@ impl Running {
             }
             System::Kvs => kvs::start(count, dir).await?,
             System::Etcd => etcd::start(count, dir).await?,
+            System::Floor => floor::start(count, dir).await?,
         };
         Ok(Running { system, nodes })
     }
@@ -60,7 +61,8 @@ impl Running {
             | System::Twin
             | System::Tls
             | System::Users
-            | System::Guessed => Ok(()),
+            | System::Guessed
+            | System::Floor => Ok(()),
         }
     }
 

@@ -11,6 +11,7 @@
 //!                                          guessers        clients with wrong passwords
 //!                                          etcd · grpc     etcd's, and a lean client for both systems
 //!                                          kvs             nodes of an eventually consistent store
+//!                                          floor           nodes that only pass on and flush
 //! round     the closed loops               window          what of a round is measured
 //! rival     a system from round to round   report          medians, ratios, table, JSON
 //! ```
@@ -23,6 +24,7 @@ pub mod client;
 pub mod conure;
 pub mod error;
 pub mod etcd;
+pub mod floor;
 pub mod grpc;
 pub mod guarded;
 mod guessers;
@@ -39,7 +41,7 @@ use tempfile::TempDir;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::LocalSet;
 
-use self::args::{ClusterArgs, Peer, RunArgs, Via};
+use self::args::{ClusterArgs, Op, Peer, RunArgs, Via};
 use self::error::ClusterError;
 use self::report::Report;
 use self::rival::Rival;
@@ -58,6 +60,10 @@ pub fn run(args: &ClusterArgs) -> Result<(), ClusterError> {
     }
     if args.twin.is_some() && args.vs != Some(Peer::Twin) {
         return Err(ClusterError::Misuse { what: "--twin goes with --vs twin" });
+    }
+    if args.vs == Some(Peer::Floor) && (args.op, args.clients) != (Op::Put, 1) {
+        let what = "--vs floor goes with --op put --clients 1: it flushes for each put";
+        return Err(ClusterError::Misuse { what });
     }
     on_one_thread(measure(args))
 }
