@@ -41,8 +41,8 @@ const UNSYNCED_BYTES: usize = 1 << 20;
 /// From so many commits on since the checkpoint before, more are expected beside the next one. A load has a few long ones.
 const STEADY_COMMITS: u64 = 16;
 
-/// Commits beside a checkpoint copy pages that it has yet to write. It lets go of each when it is written, long before its end,
-/// so memory is made ahead for this part of them alone.
+/// Commits beside a checkpoint copy pages that it has yet to write, and would wait for the system to make that memory. So the
+/// checkpoint makes it ahead, for this part of its pages: again before each sync, and at its end for the next one.
 const PREPARED_PART: usize = 8;
 
 /// A root on its way to the disk.
@@ -105,7 +105,7 @@ impl Checkpoint {
         let long = self.pages.iter().filter(|at| at.span > 1);
         long.for_each(|at| self.pager.cache().mark_clean(at));
         if self.has_commits_beside() {
-            self.pager.cache().prepare(self.pages.iter().count() / PREPARED_PART);
+            self.pager.cache().prepare(self.prepared_frames());
         }
         let written_bytes = self.len_bytes() + PAGE_BYTES as u64;
         Ok(CheckpointDone { meta: self.meta, written_bytes, has_hole: hole.is_some() })
@@ -113,6 +113,10 @@ impl Checkpoint {
 
     fn has_commits_beside(&self) -> bool {
         self.commits >= STEADY_COMMITS
+    }
+
+    fn prepared_frames(&self) -> usize {
+        self.pages.iter().count() / PREPARED_PART
     }
 
     /// Writes the meta page. Where a file system that copies on write has no room even for that, and the page does not show
@@ -158,6 +162,7 @@ impl Checkpoint {
             self.pages.iter().map(|at| (at, None)).collect();
         pages.extend(self.map.iter().map(|page| (page.reference(), Some(page))));
         pages.sort_unstable_by_key(|(at, _)| at.number);
+        let prepared_frames = self.prepared_frames();
         let mut buffer = Vec::with_capacity(WRITE_BYTES.min(self.len_bytes() as usize));
         let (mut offset, mut unsynced_bytes) = (0, 0);
         // What is in the buffer of the dirty pages.
@@ -171,6 +176,7 @@ impl Checkpoint {
                 }
                 unsynced_bytes += buffer.len();
                 if unsynced_bytes >= UNSYNCED_BYTES && self.has_commits_beside() {
+                    self.pager.cache().prepare(prepared_frames);
                     self.sync("make pages durable")?;
                     unsynced_bytes = 0;
                 }
