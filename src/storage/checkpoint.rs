@@ -6,7 +6,7 @@
 //! crash safety:
 //!
 //! 1. `allocate` up to the root's end (or cut the free tail off);
-//! 2. write the pages, neighbours in one call; beside steady commits with a `sync_data` after each [`UNSYNCED_BYTES`];
+//! 2. write the pages, neighbours in one call; beside steady commits with a `sync_data` after each mebibyte;
 //! 3. `sync_data`: all that the new root refers to is durable *before* anything refers to it;
 //! 4. write the meta page that is not in force;
 //! 5. `sync_data`: now the new root is the durable one.
