@@ -1,8 +1,10 @@
-//! The least that a durable put of one client takes on this machine: nodes that do nothing but its messages and flushes.
+//! About the least that a durable put of one client takes on this machine: nodes that do nothing but its messages and flushes.
 //!
 //! The leader passes a request on as it came, and each node writes it over zeros and syncs. The answer leaves when the leader and
 //! the first followers, a majority, have done so. One thread does all of it, and blocks. There is no consensus, no checksum and no tree;
 //! values stay in memory, so that the benchmark can check them.
+//!
+//! Left out: the majority is always the same, where Raft takes the fastest one. So this is no strict bound.
 
 use std::collections::HashMap;
 use std::fs::File;
