@@ -1,15 +1,15 @@
-# An image of one node: conure-db, and conuresh to talk to it, on a slim Debian.
+# The image of a ConureDB node: conure-db and its shell conuresh, on Debian slim.
 #
 #   docker build -t conuredb .
 #
-# compiles in a public Rust image. Where no registry of images can be reached, both base images can be any
-# Debian 12 with glibc, and the binaries ones that were compiled before and put into ./dist:
+# compiles in the public Rust image. Without access to an image registry, use any Debian 12 image with glibc for both
+# base images, and put prebuilt binaries into ./dist:
 #
 #   docker build -t conuredb --build-arg PREBUILT=dist \
 #       --build-arg BUILD_IMAGE=my-debian --build-arg RUNTIME_IMAGE=my-debian .
 #
-# The choice is a condition inside one stage, not a choice of stages, because the classic builder runs
-# every stage above the last, needed or not.
+# PREBUILT is tested inside one stage instead of selecting a stage, because the classic builder runs every stage before
+# the last, even unused ones.
 
 ARG BUILD_IMAGE=rust:1.95-slim-bookworm
 ARG RUNTIME_IMAGE=debian:bookworm-slim
@@ -26,18 +26,26 @@ RUN set -eu; \
     fi; \
     install -D -t /out "${from}/conure-db" "${from}/conuresh"
 
-FROM ${RUNTIME_IMAGE}
+FROM ${RUNTIME_IMAGE} AS production
 
-# The number is fixed because files on volumes keep it: an image of next year has to own them still.
+# For `docker exec … curl` and `kubectl exec … curl`. The node does not need it, so a build without network access continues.
+RUN command -v curl \
+    || (apt-get update && apt-get install --yes --no-install-recommends curl && rm -rf /var/lib/apt/lists/*) \
+    || echo "warning: curl could not be installed; the image is built without it" >&2
+
+# The UID is fixed, because files on volumes keep it and future images must still own them.
 RUN groupadd --gid 10001 conure \
     && useradd --uid 10001 --gid conure --home-dir /data --no-create-home --shell /usr/sbin/nologin conure \
     && install -d -o conure -g conure -m 0750 /data
 
 COPY --from=binaries /out/conure-db /out/conuresh /usr/local/bin/
 
-# Peers are in other containers, so loopback, the program's own default for Raft, would reach none of
-# them. What others should call this node (CONURE_RAFT_ADVERTISE_ADDR, CONURE_HTTP_ADVERTISE_ADDR) only the
-# one who runs it knows.
+# Peers are in other containers, so Raft listens on every interface. A single node needs nothing more. A node of a
+# cluster also needs CONURE_RAFT_ADVERTISE_ADDR, the name at which the others reach it.
+#
+# etcd's API is served inside the container only. To publish it:
+#
+#   docker run -p 2379:2379 -e CONURE_ETCD_ADDR=:2379 conuredb
 ENV CONURE_DATA_DIR=/data \
     CONURE_RAFT_ADDR=:7001 \
     CONURE_HTTP_ADDR=:8081
@@ -45,14 +53,14 @@ ENV CONURE_DATA_DIR=/data \
 USER conure
 WORKDIR /data
 VOLUME /data
-EXPOSE 8081 7001
+EXPOSE 8081 7001 2379
 
-# On SIGTERM a node finishes its requests, hands leadership over and takes a checkpoint.
+# On SIGTERM a node drains its requests, transfers leadership and writes a checkpoint.
 STOPSIGNAL SIGTERM
 
-# Asks whether the node answers, not whether the cluster has a quorum: a node without one is no better after
-# a restart. That question is GET /readyz. CONURE_SERVER says where else the shell should look.
+# Checks liveness (GET /livez), which needs no credentials, and not readiness: a restart does not help a node without a
+# quorum. The plain HTTP port stays open when TLS is enabled. If you move it, set CONURE_SERVER.
 HEALTHCHECK --interval=5s --timeout=5s --start-period=30s --retries=3 \
-    CMD ["conuresh", "--timeout", "3s", "status"]
+    CMD ["conuresh", "--timeout", "3s", "health", "--live"]
 
 ENTRYPOINT ["conure-db"]

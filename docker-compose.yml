@@ -3,34 +3,37 @@
 #   docker-compose up --build --detach        (or: docker compose up …)
 #   curl -X PUT 'http://localhost:8081/kv?key=greeting' -d hello
 #   curl 'http://localhost:8083/kv?key=greeting'
+#   etcdctl --endpoints localhost:23791,localhost:23792,localhost:23793 get greeting
 #   docker-compose exec node1 conuresh
 #
-# All nodes have the same CONURE_CLUSTER. The first of it founds the cluster when the others have answered that they belong
-# to none; these join it, so the order of starting is free. A node whose volume was lost joins again, the first
-# one, too. With data on its volume a node is already a member and neither founds nor joins.
+# All nodes have the same CONURE_CLUSTER. The first node in the list bootstraps the cluster once the others have
+# confirmed that they belong to none, and they then join it, so nodes may start in any order. A node that lost its
+# volume rejoins, even the first one. A node with data on its volume is already a member, and neither bootstraps nor
+# joins.
 #
-# Advertised addresses are the services' names, which Docker's DNS gives to containers of this network. A client
-# outside reaches every node by its published port, and any node serves any request; only redirects
-# (?redirect=true) name addresses that it cannot resolve. For those, set CONURE_HTTP_ADVERTISE_ADDR to an
-# address that both sides reach.
+# Nodes advertise their service names, which Docker's DNS resolves only inside this network. A client outside reaches
+# each node at its published port, and any node serves any request. Only redirects (?redirect=true) and etcd's member
+# list contain addresses that such a client cannot resolve. If you need those, set CONURE_HTTP_ADVERTISE_ADDR and
+# CONURE_ETCD_ADVERTISE_URL to addresses that both clients and nodes can reach.
 
 x-node: &node
   image: ${CONURE_IMAGE:-conuredb}
   build: .
-  # A node that stopped because of its disk or an error starts again and recovers from its log.
+  # A node that exits after a disk failure or another error restarts and recovers from its log.
   restart: unless-stopped
-  # From SIGTERM to SIGKILL: requests in flight, the handing over of leadership, a checkpoint.
+  # Time between SIGTERM and SIGKILL, to drain requests, transfer leadership and write a checkpoint.
   stop_grace_period: 30s
-  # It writes to its volume only and needs none of root's rights.
+  # The node writes only to its volume and needs no root privileges.
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
 
 x-environment: &environment
   CONURE_CLUSTER: node1:7001,node2:7001,node3:7001
-  # Nodes of one cluster prove to each other that they know it. Empty: no proof is asked for, which is for
-  # a network where all is trusted.
+  # The shared secret with which nodes authenticate each other. If empty, peers are not authenticated, which is safe
+  # only on a trusted network.
   CONURE_CLUSTER_SECRET: ${CONURE_CLUSTER_SECRET:-}
+  CONURE_ETCD_ADDR: ":2379"
   CONURE_LOG_LEVEL: ${CONURE_LOG_LEVEL:-info}
 
 services:
@@ -41,8 +44,9 @@ services:
       CONURE_NODE_ID: node1
       CONURE_RAFT_ADVERTISE_ADDR: node1:7001
       CONURE_HTTP_ADVERTISE_ADDR: http://node1:8081
-    # On this machine's loopback, as the HTTP interface asks nobody who they are.
-    ports: ["127.0.0.1:8081:8081"]
+      CONURE_ETCD_ADVERTISE_URL: http://node1:2379
+    # On loopback, because there are no users yet. Port 2379 stays free for an etcd on this machine.
+    ports: ["127.0.0.1:8081:8081", "127.0.0.1:23791:2379"]
     volumes: ["node1:/data"]
 
   node2:
@@ -52,7 +56,8 @@ services:
       CONURE_NODE_ID: node2
       CONURE_RAFT_ADVERTISE_ADDR: node2:7001
       CONURE_HTTP_ADVERTISE_ADDR: http://node2:8081
-    ports: ["127.0.0.1:8082:8081"]
+      CONURE_ETCD_ADVERTISE_URL: http://node2:2379
+    ports: ["127.0.0.1:8082:8081", "127.0.0.1:23792:2379"]
     volumes: ["node2:/data"]
 
   node3:
@@ -62,7 +67,8 @@ services:
       CONURE_NODE_ID: node3
       CONURE_RAFT_ADVERTISE_ADDR: node3:7001
       CONURE_HTTP_ADVERTISE_ADDR: http://node3:8081
-    ports: ["127.0.0.1:8083:8081"]
+      CONURE_ETCD_ADVERTISE_URL: http://node3:2379
+    ports: ["127.0.0.1:8083:8081", "127.0.0.1:23793:2379"]
     volumes: ["node3:/data"]
 
 volumes:

@@ -1,29 +1,33 @@
-# Lists what there is.
+# Lists the recipes.
 default:
     @just --list
 
-# The gate, the same as in CI: format, lints, documentation, tests, dependencies, containers.
-check:
-    .ci/run
+# Runs the checks of CI by default, or `quick`, `full` or the named steps. Installs nothing.
+check *steps:
+    .ci/run {{steps}}
 
-# The tests alone: floors, units, contract, crashes, simulation.
+# Installs the programs that the gate needs (`full` for all steps). Needs root for Debian packages.
+setup *mode:
+    .ci/setup {{mode}}
+
+# Runs the tests that need nothing but Rust and a C compiler.
 test:
     cargo test --workspace --locked
 
-# Simulated clusters under faults, from so many seeds.
+# Simulates clusters under faults, once per seed.
 sim seeds="2000":
     cargo run --release --locked -p conure-sim -- --seeds {{seeds}}
 
-# Fuzzes a decoder of fuzz/ (docs/TESTING.md names them), with the nightly toolchain and cargo-fuzz.
+# Fuzzes a target of fuzz/ (listed in docs/TESTING.md). Needs the nightly toolchain and cargo-fuzz.
 fuzz target seconds="60":
     RUSTFLAGS='--cfg tokio_unstable' cargo +nightly fuzz run {{target}} -- -max_total_time={{seconds}}
 
-# The cluster of docker-compose.yml, through kills and restarts.
+# Tests the cluster of docker-compose.yml with kills and restarts.
 compose:
     cargo build --release --locked
     tests/compose.sh
 
-# Builds and tests what keeps its state in RocksDB (docs/METASTORE.md).
+# Builds and tests the RocksDB storage engine (docs/METASTORE.md).
 rocksdb:
     tests/rocksdb.sh
 

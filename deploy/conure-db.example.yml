@@ -1,199 +1,211 @@
-# Settings of a node of ConureDB: every one that there is, with its default.
+# Example configuration of a ConureDB node, with every setting and its default.
 #
-# A line that begins with "#" and no blank is a setting at its default. Take the "#" away to change it. Each can also be
-# given as an environment variable (CONURE_NODE_ID, CONURE_LIMITS__MAX_VALUE_BYTES) or a flag, which overrule this file.
+# A line that starts with "#" without a following space is a setting at its default. Remove the "#" to change it. Each
+# setting can also be given as an environment variable (CONURE_NODE_ID, CONURE_LIMITS__MAX_VALUE_BYTES) or a flag; both
+# override this file.
 #
 #   conure-db --config THIS_FILE --check-config
 #
-# says whether it is right, and prints what is in force. Sizes take KiB, MiB and GiB, durations ms, s, m, h and d.
+# validates the file and prints the effective configuration. Sizes accept KiB, MiB and GiB; durations accept ms, s, m, h
+# and d.
 
 # ── The node and its addresses ──────────────────────────────────────────────────────────────────────────────────────
 
-# The name of the node, unique in its cluster: 1 to 64 of A-Z a-z 0-9 . _ -
+# The name of the node, unique in its cluster: 1 to 64 characters from A-Z a-z 0-9 . _ -
 #node_id: node1
 
-# The directory for all of the node's data. One node uses it at a time.
+# The directory for all of the node's data. Only one node can use it at a time.
 #data_dir: ./data
 
-# Where the node listens for its peers.
+# The address on which the node listens for its peers.
 #raft_addr: 127.0.0.1:7001
 
-# Where peers connect to it. Not set: as raft_addr. It has to be set when that names every interface (":7001").
+# The address that peers connect to. Default: raft_addr. Required if raft_addr is a wildcard address (":7001").
 #raft_advertise_addr: 127.0.0.1:7001
 
-# Where HTTP is served. No host means every interface: everybody who reaches the port can do everything. With tls_dir only
-# this machine reaches it, unless it is set.
+# The HTTP listen address. An empty host means all interfaces: until there are users, any client that reaches the port
+# has full access. With tls_dir, the default is loopback only.
 #http_addr: ":8081"
 
-# The directory of this node's certificates, as `conure-db cert` makes it. Not set: nothing is encrypted.
+# The directory of this node's certificates, as created by `conure-db cert`. Default: none, so nothing is encrypted.
 #tls_dir: /etc/conuredb/tls
 
-# Where HTTPS is served. Not set: on port 8443 of every interface, where there is a tls_dir.
+# The HTTPS listen address. Default: port 8443 on all interfaces, if tls_dir is set.
 #https_addr: ":8443"
 
-# Whether nodes without TLS are spoken with, too, while a cluster changes over.
+# Whether to also communicate with peers that do not use TLS, while a cluster migrates to TLS.
 #tls_mixed: false
 
-# The URL that clients and redirects are told. Not set: made from the others.
+# Whether every client port requires a certificate signed by the CA, loopback included.
+#client_cert_auth: false
+
+# The URL advertised to clients and used in redirects. Default: derived from the other addresses.
 #http_advertise_addr: http://127.0.0.1:8081
 
-# Where the API of metaStore is served, on which every path is a key. Not set: nowhere.
+# The listen address of the metaStore API, in which every path is a key. Default: disabled.
 #bare_http_addr: ":9121"
 
-# Where etcd's API is served; none for nowhere. Only this machine reaches it, unless it is set.
+# The listen address of the etcd API, or none to disable it. Default: loopback only.
 #etcd_addr: 127.0.0.1:2379
 
-# The URL that clients of that API are told. Not set: made from etcd_addr.
+# The URL advertised to etcd clients. Default: derived from etcd_addr.
 #etcd_advertise_url: http://127.0.0.1:2379
 
-# Origins whose web pages may ask this node. Not set: none. Such as
+# Origins whose web pages may send requests to this node (CORS). Default: none. Example:
 # http_origins: [https://panel.example, http://localhost:3000]
 #http_origins: []
 
-# Names by which programs on this machine reach the node, beside localhost, addresses and private domains. Not set: none. Such as
+# Host names that local clients may use for this node, besides localhost, IP addresses and private domains. Default:
+# none. Example:
 # http_hosts: [db.example]
 #http_hosts: []
 
-# The Raft addresses of all nodes that found a cluster together, the same list on each. The first founds it when the others
-# belong to none. Not set: none. Such as
+# The Raft addresses of the initial members, identical on each. The first node bootstraps the cluster once the others
+# confirm that they belong to none. Default: none. Example:
 # cluster: [node1.example:7001, node2.example:7001, node3.example:7001]
 #cluster: []
 
-# Whether a node without data founds a cluster. Not set: it does, unless it has seeds or a list.
+# Whether a node without data bootstraps a new cluster. Default: true, unless seeds or cluster is set.
 #bootstrap: true
 
-# HTTP addresses of nodes to ask for membership, again and again until one lets this node in. Not set: none. Such as
+# HTTP addresses of nodes to send join requests to, retried until one succeeds. Default: none. Example:
 # seeds: [http://node1.example:8081, http://node2.example:8081]
 #seeds: []
 
-# Whether the node joins a cluster and never founds one.
+# Whether the node only joins an existing cluster and never bootstraps one.
 #join: false
 
-# Whether the program ends when its node was removed from the cluster.
+# Whether the process exits when the node is removed from the cluster.
 #exit_when_removed: false
 
-# Whether an eventually consistent store is served beside that of the cluster, below /eventual; the same on all nodes.
+# Whether to also serve an eventually consistent store under /eventual. Must be the same on all nodes.
 #eventual: false
 
-# What peers must prove to know, the same on all nodes. Not set: no proof is asked for. Better in a file of its own.
+# The shared secret that authenticates peers, identical on all nodes. Default: none, so peers are not authenticated.
+# Prefer cluster_secret_file.
 #cluster_secret: "a long random text"
 
-# A file that holds the secret, instead.
+# A file that contains the secret, as an alternative to cluster_secret.
 #cluster_secret_file: /etc/conuredb/secret
 
-# The secret that is being replaced, or the file that holds it, which counts as long as it is set. Not set: there is none.
+# The previous secret during a rotation, or a file that contains it. It is accepted for as long as it is set. Default:
+# none.
 #former_cluster_secret: "another long random text"
 #former_cluster_secret_file: /etc/conuredb/former-secret
 
-# A file with a token whose holder may do everything at this node, also before there are users. Not set: there is none.
+# A file with a token that grants full access to this node, even before any user exists. Default: none.
 #admin_token_file: /etc/conuredb/admin-token
 
-# What a follower does with a request that needs the leader: forward it, or redirect the client (307).
+# How a follower handles a request that needs the leader: forward it, or redirect the client (307).
 #follower_mode: forward
 
-# The longest a linearizable read waits.
+# The maximum time that a linearizable read waits.
 #barrier_timeout: 3s
 
-# off, error, warn, info, debug or trace, also by target: "info,conuredb::http=debug".
-# Changed while a node runs by PUT /log-level.
+# off, error, warn, info, debug or trace, optionally per target: "info,conuredb::http=debug".
+# PUT /log-level changes it at runtime.
 #log_level: info
 
-# text, or json: one object a line.
+# text, or json for one object per line.
 #log_format: text
 
-# Which requests are logged with whoever asked, whatever log_level is: none, changes or all.
+# The requests recorded in the audit log with their caller, regardless of log_level: none, changes or all.
 #audit: changes
 
-# Requests that take longer are logged at warn, up to 1h; 0s: none.
+# Requests slower than this are logged at level warn. At most 1h; 0s disables it.
 #log_slow_request: 1s
 
-# ── What one node takes on at a time ────────────────────────────────────────────────────────────────────────────────
+# ── Limits per node ─────────────────────────────────────────────────────────────────────────────────────────────────
 
 limits:
-  # The longest value, 1KiB to 64MiB. More is answered with 413.
+  # Maximum value size, 1KiB to 64MiB. Larger values get 413.
   #max_value_bytes: 8MiB
 
-  # Writes under way. More are answered with 429.
+  # Maximum number of writes in flight. Further writes get 429.
   #max_inflight_writes: 1024
 
-  # Reads under way. More are answered with 429.
+  # Maximum number of reads in flight. Further reads get 429.
   #max_inflight_reads: 4096
 
-  # Open HTTP connections, if the limit of open files allows so many. Further clients wait.
+  # Maximum number of open HTTP connections, if the open file limit allows it. Further clients wait.
   #max_connections: 10000
 
-  # The longest request line and headers, 16KiB to 128KiB. More is answered with 431.
+  # Maximum size of the request line and headers, 16KiB to 128KiB. Larger requests get 431.
   #max_header_bytes: 32KiB
 
-  # Most items in one page of a scan, whatever its limit says.
+  # Maximum number of items in one page of a scan, regardless of the requested limit.
   #max_scan_results: 10000
 
-  # Most revisions kept for the next pages of scans. The one idle longest makes room.
+  # Maximum number of revisions pinned for paginated scans. At the limit, the one idle longest is evicted.
   #max_pinned_scans: 64
 
-  # Most comparisons of a transaction, and most operations of each of its branches, 1 to 1024. More are answered with 400.
+  # Maximum number of comparisons in a transaction, and of operations in each branch, 1 to 1024. Larger transactions get
+  # 400.
   #max_txn_ops: 128
 
-  # The longest body of a transaction, 1KiB to 64MiB. More is answered with 413.
+  # Maximum body size of a transaction, 1KiB to 64MiB. Larger bodies get 413.
   #max_txn_bytes: 4MiB
 
-  # Watches under way. More are answered with 429.
-  #max_watchers: 4096
+  # Maximum number of open watches. Further watches get 429.
+  #max_watchers: 65536
 
-# ── How long things may take ────────────────────────────────────────────────────────────────────────────────────────
+# ── Timeouts ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 timeouts:
-  # How long a write waits for its outcome before 504.
+  # How long a write waits for its outcome before it fails with 504.
   #write: 5s
 
-  # How long a client may take to send a request's head, again for its body (else 408), and a page of a scan.
+  # How long a client may take to send the request headers, and again to send the body (else 408). Also limits one page
+  # of a scan.
   #request: 30s
 
-  # How long a closing node waits for the requests it has.
+  # How long a node waits for requests in flight when it shuts down.
   #shutdown: 10s
 
 # ── Raft and storage ────────────────────────────────────────────────────────────────────────────────────────────────
 
 raft:
-  # How often a leader says that it is there. At most half of the next.
+  # The interval between the leader's heartbeats. At most half of election_timeout_min.
   #heartbeat_interval: 100ms
 
-  # A leader whose machine is silent is replaced after the least of these two; one that hangs after the most and a time
-  # drawn between the two. On a slow network, raise all three together.
+  # The range of the randomized election timeout. A leader whose machine is unreachable is replaced after the minimum;
+  # one that hangs, after the maximum plus one randomized timeout. On a slow network, raise both, together with
+  # heartbeat_interval.
   #election_timeout_min: 300ms
   #election_timeout_max: 600ms
 
-  # Log written since the last checkpoint that starts the next one, from 1MiB. More: rarer checkpoints, longer replay.
-  # The log on the disk takes up to three times this, and sixteen times while a follower catches up by a snapshot.
-  # 0 stands for 64MiB, and for up to 1GiB while many writes are strewn over a large store.
+  # The amount of log that triggers the next checkpoint, at least 1MiB. Larger values mean fewer checkpoints and a
+  # longer replay. The log on disk grows to three times this size, or sixteen times while a follower catches up from a
+  # snapshot. 0 means 64MiB, rising to 1GiB while many writes are scattered over a large store.
   #checkpoint_log_bytes: 0
 
-  # Entries kept behind a checkpoint, so that a follower that lags by less needs no snapshot.
+  # Log entries retained before a checkpoint, so that a follower that lags by fewer needs no snapshot.
   #keep_log_entries: 10000
 
-  # How fast the leader sends its state to a follower that the log cannot help any more. 0 is as fast as it goes.
+  # The rate limit for sending a snapshot to a follower that cannot catch up from the log. 0 means unlimited.
   #snapshot_bytes_per_second: 64MiB
 
-  # By how much the clocks of two nodes may differ after election_timeout_min, such as 50ms. 0s turns consistency=lease off.
+  # The maximum drift between two nodes' clocks during election_timeout_min, such as 50ms. 0s disables
+  # consistency=lease.
   #lease_clock_drift: 0s
 
 storage:
-  # Memory for pages that were read or written, from 1MiB. 0 stands for a quarter of the machine's, or of the container's
-  # limit.
+  # The size of the page cache, at least 1MiB. 0 means a quarter of the machine's memory or of the container's limit.
   #cache_bytes: 0
 
-  # The length of a preallocated file of the log, to 1GiB; at least 1MiB above limits.max_value_bytes and
-  # limits.max_txn_bytes. Two of them are held in reserve for a full disk.
+  # The size of a preallocated log segment: at most 1GiB, and at least 1MiB more than limits.max_value_bytes and
+  # limits.max_txn_bytes. Two segments are reserved for when the disk is full.
   #log_segment_bytes: 16MiB
 
-  # A directory for the log, such as one on a disk of its own. Not set: the log is in data_dir.
+  # A directory for the Raft log, for example on a dedicated disk. Default: the log is in data_dir.
   #log_dir: /mnt/log/conuredb
 
-  # How fast pages and log records that nobody reads are read again and verified, to 1GiB. 0 turns it off.
+  # The rate at which the background scrub rereads and verifies pages and log records, at most 1GiB. 0 disables it.
   #scrub_bytes_per_second: 4MiB
 
-  # How much of the past is kept, for revision=, history and watches: changes, their bytes, and for how long (0s for any
-  # time). The leader's settings hold for the cluster.
+  # History retention, for revision=, history and watches: number of changes, bytes and age (0s for no age limit). The
+  # last ten minutes, up to 2 GiB, may exceed a size limit that is not set here. The leader's settings apply to the
+  # cluster.
   #history_max_changes: 65536
   #history_max_bytes: 64MiB
   #history_max_age: 0s
@@ -201,16 +213,16 @@ storage:
 # ── Membership ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
 membership:
-  # A member that has been silent for so long is removed, while three voters are left and a quorum of them answers.
-  # From 10s; 0s is never.
+  # Remove a member that has been unreachable for this long, provided that three voters remain and a quorum of them
+  # responds. At least 10s; 0s means never.
   #remove_dead_after: 0s
 
-  # Keep the number of voters odd: learners are promoted in twos, one of four voters becomes a learner.
+  # Keep the number of voters odd: learners are promoted in pairs, and one of four voters is demoted to learner.
   #odd_voters: false
 
-  # A node whose data are damaged asks to be replaced: when a quorum of the others answers, it wipes its disk and gets all
-  # from them.
+  # Whether a node that detects corruption replaces its data: if a quorum of the other nodes responds, it wipes its data
+  # and copies everything from them.
   #replace_damaged: true
 
-  # A node that was removed asks to be let in again when it is started the next time.
+  # Whether a removed node requests to rejoin the next time it starts.
   #rejoin: false

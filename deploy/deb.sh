@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Builds the Debian package: both programs, the unit, the settings, completions and manual pages.
+# Builds the Debian package: both binaries, the systemd unit, the configuration file, completions and man pages.
 #
 #   deploy/deb.sh            into target/debian
-#   deploy/deb.sh --built    of the programs that are in target/dist, as deploy/optimise.sh left them
+#   deploy/deb.sh --built    from the binaries that deploy/optimise.sh built in target/dist
 #
 # Needs cargo-deb: cargo install cargo-deb --locked
 set -euo pipefail
@@ -10,6 +10,6 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 [[ ${1:-} == --built ]] || cargo build --locked --profile dist --bin conure-db --bin conuresh
-# Cargo.toml names these files as parts of the package.
+# Cargo.toml lists these files as assets of the package.
 deploy/pages.sh "${CARGO_TARGET_DIR:-target}/dist" target/package
 cargo deb --locked --profile dist --no-build --strip --output target/debian/

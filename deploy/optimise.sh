@@ -1,35 +1,35 @@
 #!/usr/bin/env bash
-# Builds the programs that a release ships, into target/dist. The compiler is told which code is hot (profile-guided optimisation):
-# a first build counts its branches under the benchmark's loads, and a second one is laid out by the counts.
+# Builds the release binaries into target/dist with profile-guided optimization (PGO): an instrumented build collects a
+# profile under the benchmark workloads, and a second build is optimized with that profile.
 #
 #   deploy/optimise.sh
 #
-# Needs the llvm-profdata of the compiler's LLVM: `rustup component add llvm-tools`, or one on the PATH.
+# Needs an llvm-profdata that matches the compiler's LLVM: `rustup component add llvm-tools`, or one on the PATH.
 set -euo pipefail
 
 cd "$(dirname "$0")/.."
 TARGET=$(realpath -m "${CARGO_TARGET_DIR:-target}")
-readonly TARGET COUNTING=$TARGET/counting
-readonly COUNTS=$COUNTING/counts
+readonly TARGET INSTRUMENTED=$TARGET/counting
+readonly PROFILES=$INSTRUMENTED/counts
 
 PATH=$(rustc --print target-libdir)/../bin:$PATH
 llvm=$(rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')
 if [[ $(llvm-profdata --version 2>&1) != *"version $llvm."* ]]; then
-    printf 'optimise: there is no llvm-profdata of LLVM %s: rustup component add llvm-tools\n' "$llvm" >&2
+    printf 'optimise: llvm-profdata for LLVM %s not found; run: rustup component add llvm-tools\n' "$llvm" >&2
     exit 1
 fi
 
-# build FOLDER FLAG: counts fit the same packages with the same features, and no others.
+# build DIR FLAG: both builds must use the same packages and features, or the profile does not match.
 build() {
     RUSTFLAGS="--cfg tokio_unstable ${RUSTFLAGS:-} $2" cargo build --locked --profile dist --target-dir "$1" \
         -p conuredb -p conure-bench --features conure-bench/bench-peers
 }
 
-bench() { "$COUNTING/dist/conure-bench" "$@" --rounds 1 >/dev/null; }
+bench() { "$INSTRUMENTED/dist/conure-bench" "$@" --rounds 1 >/dev/null; }
 cluster() { bench cluster --keys 20000 --seconds 2 "$@"; }
 
-# Code that no load reaches is compiled for size, so each kind of work is here.
-count() {
+# Code that no workload reaches is optimized for size, so this covers every kind of workload.
+collect_profiles() {
     local op
     for op in put get; do
         cluster --op "$op" --vs tls
@@ -51,11 +51,11 @@ count() {
     bench storage --keys 2000 --value-bytes 16384 --read-whole --works get_1t,scan100_1t,load_random
 }
 
-build "$COUNTING" "-Cprofile-generate=$COUNTS"
-# Build scripts have counted, too.
-rm -rf "$COUNTS" "$COUNTING"/*.profdata
-count
-# Cargo compiles anew when the name changes, and not when the contents do.
-merged=$COUNTING/$EPOCHSECONDS.profdata
-llvm-profdata merge --output "$merged" "$COUNTS"
+build "$INSTRUMENTED" "-Cprofile-generate=$PROFILES"
+# Discard the profiles that build scripts wrote.
+rm -rf "$PROFILES" "$INSTRUMENTED"/*.profdata
+collect_profiles
+# Cargo rebuilds when the profile's file name changes, but not when its contents do.
+merged=$INSTRUMENTED/$EPOCHSECONDS.profdata
+llvm-profdata merge --output "$merged" "$PROFILES"
 build "$TARGET" "-Cprofile-use=$merged"

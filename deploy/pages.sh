@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Writes the manual pages and completions of both programs, as the packages have them.
+# Generates the man pages and shell completions of both binaries, for the release packages.
 #
-#   deploy/pages.sh PROGRAMS DIR       PROGRAMS is the folder of conure-db and conuresh
+#   deploy/pages.sh PROGRAMS DIR       PROGRAMS is the directory that contains conure-db and conuresh
 set -euo pipefail
 
 readonly programs=$1 dir=$2

@@ -1,18 +1,18 @@
 #!/usr/bin/env bash
-# Makes the files of a download page, into target/download:
+# Builds the release artifacts into target/download:
 #
-#   conuredb-VERSION-MACHINE-linux.tar.gz   both programs, stripped, with unit, settings, manual pages and completions
+#   conuredb-VERSION-MACHINE-linux.tar.gz   both binaries, stripped, with the unit, configuration, man pages and completions
 #   conuredb_VERSION_ARCHITECTURE.deb       the Debian package
 #   conuredb-VERSION-MACHINE-image.tar.gz   the image: docker load --input FILE
 #   conuredb-ha-VERSION.tgz, conuredb-single-VERSION.tgz   the charts: helm install mydb FILE
 #   SHA256SUMS                              sha256sum --check SHA256SUMS
 #
-#   deploy/release.sh [archive] [deb] [image] [charts]     those that are named, else all
+#   deploy/release.sh [archive] [deb] [image] [charts]     builds the named artifacts, or all by default
 #
-# deploy/optimise.sh compiles the programs, and says what it needs.
-# The package needs cargo-deb, the image Docker, the charts Helm. Where no registry of images can be reached, CONURE_BASE_IMAGE names
-# a Debian image that is there, with a C library as new as this machine's. CONURE_PROGRAMS names the folder of programs that were
-# compiled before; the package is always compiled.
+# deploy/optimise.sh compiles the binaries; see its header for prerequisites. The package needs cargo-deb, the image
+# Docker, and the charts Helm. Without access to an image registry, set CONURE_BASE_IMAGE to a local Debian image whose
+# C library is at least as new as this machine's. CONURE_PROGRAMS names a directory of prebuilt binaries; the Debian
+# package ignores them and is always compiled.
 set -euo pipefail
 
 cd "$(dirname "$0")/.."
@@ -31,8 +31,8 @@ compile() {
     PROGRAMS=${CARGO_TARGET_DIR:-target}/dist
 }
 
-# stripped DIR: both programs without what only a debugger reads.
-stripped() {
+# copy_stripped DIR: copies both binaries to DIR without debug information or symbols.
+copy_stripped() {
     local program
     mkdir -p "$1"
     for program in conure-db conuresh; do
@@ -44,7 +44,7 @@ archive() {
     local name=conuredb-$VERSION-$MACHINE-linux
     local dir=$WORK/$name
     compile
-    stripped "$dir/bin"
+    copy_stripped "$dir/bin"
     deploy/pages.sh "$PROGRAMS" "$dir/share"
     cp LICENSE README.md CHANGELOG.md deploy/conure-db.example.yml deploy/systemd/conure-db.service "$dir"
     cp -r docs "$dir"
@@ -64,12 +64,12 @@ deb() {
 image() {
     local context=$WORK/image name=conuredb:$VERSION base=()
     compile
-    stripped "$context/dist"
+    copy_stripped "$context/dist"
     cp Dockerfile .dockerignore "$context"
     if [[ ${CONURE_BASE_IMAGE:-} ]]; then
         base=(--network none --build-arg "BUILD_IMAGE=$CONURE_BASE_IMAGE" --build-arg "RUNTIME_IMAGE=$CONURE_BASE_IMAGE")
     fi
-    # The classic builder is there in every Docker.
+    # The classic builder is available in every Docker installation.
     DOCKER_BUILDKIT=0 docker build --build-arg PREBUILT=dist "${base[@]}" --tag "$name" "$context"
     docker save "$name" | gzip >"$OUT/conuredb-$VERSION-$MACHINE-image.tar.gz"
 }
@@ -83,7 +83,7 @@ for part in "$@"; do
     case $part in
     archive | deb | image | charts) "$part" ;;
     *)
-        printf 'release: there is no part %s: archive, deb, image and charts are\n' "$part" >&2
+        printf 'release: unknown artifact %s; expected archive, deb, image or charts\n' "$part" >&2
         exit 2
         ;;
     esac

@@ -1,37 +1,65 @@
-//! The one place that turns values into bytes and back: frames between nodes and log payloads.
+//! Serialization of peer frames and log payloads.
 //!
-//! The encoding is bincode 2 (variable-length integers, little-endian), always decoded with a size
-//! limit and always to the last byte. The rest of the program sees only [`encode`] and [`decode`],
-//! so that another encoding can take its place (docs/DESIGN.md, "bincode 2"). On-disk layouts of the
-//! B-tree and the headers of log records are laid out by hand and do not come through here.
+//! The encoding is bincode 2 (variable-length integers, little-endian). Decoding always has a size limit and must
+//! consume all input. Other modules see only [`encode`] and [`decode`], so that the encoding can be replaced
+//! (docs/design/protocols.md, "bincode encoding"). B-tree pages and log record headers have explicit layouts and do not
+//! use this module.
+//!
+//! bincode's decoding limit does not count encoded bytes: it counts every integer, length and variant tag at its full
+//! in-memory width. Encoding therefore checks this full-width size too, so that every release can decode whatever is
+//! encoded here.
 
+use bincode::config::{Config, standard};
+use bincode::enc::write::SizeWriter;
+use bincode::error::DecodeError;
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::types::shared;
 
-/// Most bytes one value may take, encoded or decoded: the largest value a node may be configured
-/// to accept (64 MiB), its key, and room for the envelope. It bounds frames to peers and entries of the log.
+/// The maximum size of one value, encoded or decoded: the largest configurable user value (64 MiB), plus its key and
+/// envelope. It bounds peer frames and log entries.
 pub const MAX_ENCODED_BYTES: usize = 66 * 1024 * 1024;
 
-/// Why bytes did not become a value, or a value did not become bytes.
+/// An error from encoding or decoding.
 #[derive(Debug, thiserror::Error)]
 pub enum CodecError {
     #[error("cannot encode: {0}")]
     Encode(#[from] bincode::error::EncodeError),
     #[error("cannot decode {len_bytes} bytes: {source}")]
     Decode { len_bytes: usize, source: bincode::error::DecodeError },
-    #[error("{extra_bytes} bytes are left over after the value")]
+    #[error("{extra_bytes} trailing bytes after the value")]
     Trailing { extra_bytes: usize },
-    #[error("{len_bytes} bytes are more than the {MAX_ENCODED_BYTES} a message may have")]
+    #[error("message of {len_bytes} bytes exceeds the limit of {MAX_ENCODED_BYTES}")]
     TooLarge { len_bytes: usize },
 }
 
-fn configuration() -> impl bincode::config::Config {
-    bincode::config::standard().with_limit::<MAX_ENCODED_BYTES>()
+/// The most bytes that one encoded byte can count toward the decoder's limit: a small `u128` is encoded in one byte.
+const MAX_DECODED_BYTES_PER_BYTE: usize = 16;
+
+/// A higher decoding limit, for the oversized transactions that release 0.2 could write to its log but not read back.
+/// They have no integer wider than 8 bytes, so the decoder's count is at most eight times their encoded size.
+const OVERSIZED_LIMIT_BYTES: usize = 8 * MAX_ENCODED_BYTES;
+
+fn configuration() -> impl Config {
+    standard().with_limit::<MAX_ENCODED_BYTES>()
 }
 
-/// Room for what most messages need: an encoder that begins with none grows its buffer at every field.
+/// Checks that `value`, whose encoding has `len_bytes`, is within the decoder's limit.
+fn check_decodable<T: Serialize>(value: &T, len_bytes: usize) -> Result<(), CodecError> {
+    if len_bytes <= MAX_ENCODED_BYTES / MAX_DECODED_BYTES_PER_BYTE {
+        return Ok(());
+    }
+    // The decoder's count is the size of the encoding with fixed-width integers.
+    let mut counted = SizeWriter::default();
+    bincode::serde::encode_into_writer(value, &mut counted, standard().with_fixed_int_encoding())?;
+    match len_bytes.max(counted.bytes_written) {
+        len_bytes if len_bytes > MAX_ENCODED_BYTES => Err(CodecError::TooLarge { len_bytes }),
+        _ => Ok(()),
+    }
+}
+
+/// The initial buffer capacity, enough for most messages. An empty buffer would grow at every field.
 const EXPECTED_BYTES: usize = 512;
 
 /// Encodes `value`.
@@ -39,38 +67,37 @@ pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, CodecError> {
     encode_expecting(value, EXPECTED_BYTES)
 }
 
-/// Encodes `value`, which takes about `expected_bytes`: a good guess spares copies, a bad one costs no more
-/// than room.
+/// Encodes `value` into a buffer with capacity `expected_bytes`. A good estimate avoids copies; one that is too high
+/// only wastes memory.
 pub fn encode_expecting<T: Serialize>(
     value: &T,
     expected_bytes: usize,
 ) -> Result<Vec<u8>, CodecError> {
     let mut bytes = Vec::with_capacity(expected_bytes.min(MAX_ENCODED_BYTES));
     bincode::serde::encode_into_std_write(value, &mut bytes, configuration())?;
-    match bytes.len() {
-        len_bytes if len_bytes > MAX_ENCODED_BYTES => Err(CodecError::TooLarge { len_bytes }),
-        _ => Ok(bytes),
-    }
+    check_decodable(value, bytes.len())?;
+    Ok(bytes)
 }
 
-/// Encodes `value` behind what is in `bytes`, which stays as it was when that fails.
-pub fn encode_behind<T: Serialize>(value: &T, bytes: &mut Vec<u8>) -> Result<(), CodecError> {
+/// Appends the encoding of `value` to `bytes`. On failure, `bytes` is unchanged.
+pub fn encode_append<T: Serialize>(value: &T, bytes: &mut Vec<u8>) -> Result<(), CodecError> {
     let before = bytes.len();
     let encoded = bincode::serde::encode_into_std_write(value, bytes, configuration());
-    let failed = match encoded {
-        Ok(_) if bytes.len() <= MAX_ENCODED_BYTES => return Ok(()),
-        Ok(_) => CodecError::TooLarge { len_bytes: bytes.len() },
-        Err(error) => error.into(),
+    let checked = match encoded {
+        Ok(len_bytes) if bytes.len() <= MAX_ENCODED_BYTES => check_decodable(value, len_bytes),
+        Ok(_) => Err(CodecError::TooLarge { len_bytes: bytes.len() }),
+        Err(error) => Err(error.into()),
     };
-    bytes.truncate(before);
-    Err(failed)
+    checked.inspect_err(|_| bytes.truncate(before))
 }
+#[doc(hidden)]
+pub use self::encode_append as encode_behind;
 
-/// The CRC-32 of the bytes that `value` is encoded as, without making them.
+/// Returns the CRC-32 of the encoding of `value`, without allocating the encoding.
 pub fn checksum<T: Serialize>(value: &T) -> Result<u32, CodecError> {
-    struct Summing(crc32fast::Hasher);
+    struct ChecksumWriter(crc32fast::Hasher);
 
-    impl std::io::Write for Summing {
+    impl std::io::Write for ChecksumWriter {
         fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
             self.0.update(bytes);
             Ok(bytes.len())
@@ -81,12 +108,12 @@ pub fn checksum<T: Serialize>(value: &T) -> Result<u32, CodecError> {
         }
     }
 
-    let mut summing = Summing(crc32fast::Hasher::new());
-    bincode::serde::encode_into_std_write(value, &mut summing, configuration())?;
-    Ok(summing.0.finalize())
+    let mut writer = ChecksumWriter(crc32fast::Hasher::new());
+    bincode::serde::encode_into_std_write(value, &mut writer, configuration())?;
+    Ok(writer.0.finalize())
 }
 
-/// Decodes values that stand one behind the other and take all of `bytes`.
+/// Decodes a sequence of concatenated values that fills `bytes`.
 pub fn decode_all<T: DeserializeOwned>(mut bytes: &[u8]) -> Result<Vec<T>, CodecError> {
     let mut values = Vec::new();
     while !bytes.is_empty() {
@@ -95,14 +122,14 @@ pub fn decode_all<T: DeserializeOwned>(mut bytes: &[u8]) -> Result<Vec<T>, Codec
     Ok(values)
 }
 
-/// Decodes the value that `bytes` begin with, and moves them behind it.
+/// Decodes the first value in `bytes` and advances `bytes` past it.
 pub fn decode_next<T: DeserializeOwned>(bytes: &mut &[u8]) -> Result<T, CodecError> {
     let (value, used) = decode_first(bytes)?;
     *bytes = &bytes[used..];
     Ok(value)
 }
 
-/// Decodes a value that takes all of `bytes`.
+/// Decodes a value that fills `bytes`.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     let (value, used) = decode_first(bytes)?;
     match bytes.len() - used {
@@ -111,19 +138,28 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     }
 }
 
-/// The same for a value that is dropped soon: its keys and values are slices of `bytes`, and keep all of them in memory.
+/// Decodes a short-lived value without copying: its keys and values are slices of `bytes`, and keep the whole buffer
+/// alive.
 pub fn decode_shared<T: DeserializeOwned>(bytes: &Bytes) -> Result<T, CodecError> {
     shared::within(bytes, decode)
 }
 
-/// The value that `bytes` begin with, and how many of them it takes.
+/// Decodes the first value in `bytes`, and returns it with its encoded length.
 fn decode_first<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), CodecError> {
     let len_bytes = bytes.len();
     if len_bytes > MAX_ENCODED_BYTES {
         return Err(CodecError::TooLarge { len_bytes });
     }
-    bincode::serde::decode_from_slice(bytes, configuration())
-        .map_err(|source| CodecError::Decode { len_bytes, source })
+    let mut decoded = bincode::serde::decode_from_slice(bytes, configuration());
+    // Retry with the higher limit only if the input is long enough to exceed the normal one legitimately. A shorter
+    // input that exceeds it has a false length prefix, which must not cause a large allocation.
+    if matches!(decoded, Err(DecodeError::LimitExceeded))
+        && len_bytes > MAX_ENCODED_BYTES / MAX_DECODED_BYTES_PER_BYTE
+    {
+        let oversized = standard().with_limit::<OVERSIZED_LIMIT_BYTES>();
+        decoded = bincode::serde::decode_from_slice(bytes, oversized);
+    }
+    decoded.map_err(|source| CodecError::Decode { len_bytes, source })
 }
 
 #[cfg(test)]
@@ -146,14 +182,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_encoded_is_decoded() {
+    fn command_round_trips() {
         let command = command(vec![0, 255, 7]);
         assert_eq!(decode::<Command>(&encode(&command).unwrap()).unwrap(), command);
         assert_eq!(checksum(&command).unwrap(), crc32fast::hash(&encode(&command).unwrap()));
     }
 
     #[test]
-    fn keys_and_values_are_slices_of_the_input_only_where_that_is_asked_for() {
+    fn only_decode_shared_borrows_from_the_input() {
         let sent = command(vec![0, 255, 7]);
         let bytes = Bytes::from(encode(&sent).unwrap());
         let slices = |decoded: Result<Command, CodecError>| {
@@ -169,33 +205,37 @@ mod tests {
     }
 
     #[test]
-    fn values_one_behind_the_other_come_back_and_none_that_is_cut() {
+    fn concatenated_values_round_trip_unless_truncated() {
         let commands = [command(vec![1]), command(Vec::new()), command(vec![2; 300])];
         let mut bytes = Vec::new();
         let mut ends = vec![0];
         for command in &commands {
-            encode_behind(command, &mut bytes).unwrap();
+            encode_append(command, &mut bytes).unwrap();
             ends.push(bytes.len());
         }
-        for cut in 0..=bytes.len() {
-            let whole = ends.iter().position(|end| *end == cut);
-            let decoded = decode_all::<Command>(&bytes[..cut]).ok();
-            assert_eq!(decoded, whole.map(|count| commands[..count].to_vec()), "cut at {cut}");
+        for len in 0..=bytes.len() {
+            let complete_count = ends.iter().position(|end| *end == len);
+            let decoded = decode_all::<Command>(&bytes[..len]).ok();
+            assert_eq!(
+                decoded,
+                complete_count.map(|count| commands[..count].to_vec()),
+                "truncated at {len}"
+            );
         }
     }
 
     #[test]
-    fn every_cut_and_every_extra_byte_is_an_error() {
+    fn truncation_and_trailing_bytes_are_errors() {
         let mut bytes = encode(&command(b"value".to_vec())).unwrap();
         for len in 0..bytes.len() {
-            assert!(decode::<Command>(&bytes[..len]).is_err(), "cut at {len}");
+            assert!(decode::<Command>(&bytes[..len]).is_err(), "truncated at {len}");
         }
         bytes.push(0);
         assert!(matches!(decode::<Command>(&bytes), Err(CodecError::Trailing { extra_bytes: 1 })));
     }
 
     #[test]
-    fn a_length_beyond_the_limit_is_refused_before_it_is_allocated() {
+    fn oversized_length_is_rejected_before_allocation() {
         // A byte string that claims u64::MAX bytes (marker 253, then 8 bytes).
         let claim = [&[253u8][..], &u64::MAX.to_le_bytes()].concat();
         assert!(decode::<Bytes>(&claim).is_err());
@@ -203,7 +243,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn garbage_never_panics_and_means_the_same_when_it_is_shared(bytes in proptest::collection::vec(any::<u8>(), 0..256)) {
+        fn random_input_never_panics_and_decodes_the_same_when_shared(bytes in proptest::collection::vec(any::<u8>(), 0..256)) {
             let bytes = Bytes::from(bytes);
             prop_assert_eq!(decode::<Command>(&bytes).ok(), decode_shared(&bytes).ok());
         }

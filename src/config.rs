@@ -1,28 +1,25 @@
-//! What a person can set on a node, and how the settings come together.
+//! The settings of a node, and how they are loaded.
 //!
-//! A setting has one key, `limits.max_value_bytes` say, and four places to stand in, each overruling
-//! the ones before it:
+//! A setting has one key, such as `limits.max_value_bytes`, and four sources. Each overrides the previous ones:
 //!
 //! ```text
 //! defaults  <  YAML file (--config PATH)  <  environment  <  flags
 //!              limits:                       CONURE_LIMITS__    --set limits.max_value_bytes=1MiB
-//!                max_value_bytes: 1MiB       MAX_VALUE_BYTES    (the keys on top have flags of
-//!                                                               their own: --node-id)
+//!                max_value_bytes: 1MiB       MAX_VALUE_BYTES    (top-level keys have their
+//!                                                               own flags: --node-id)
 //! ```
 //!
-//! A setting that is misspelt or out of range stops the node instead of leaving a default in force that
-//! nobody chose, and the message names the key, the place and the remedy; all mistakes are told at
-//! once. Every value remembers its place ([`Config::origins`]), which is also what
-//! `conure-db --check-config` shows.
+//! A misspelt or out-of-range setting stops the node instead of silently falling back to a default. All errors are
+//! reported together, each with the key, its source and the remedy. The source of every value is recorded in
+//! [`Config::origins`] and shown by `conure-db --check-config`.
 //!
-//! Read in this order: this file (the settings and their defaults), `settings` (the table of keys:
-//! how each is read, bounded and shown), `layers` (the four places, merged by the `config` crate), `yaml` and `variables` (two
-//! of them, as they come in), `places` (paths),
-//! `check` (what must hold between settings), [`cli`] (flags), `print`.
+//! Suggested reading order: this file (settings and defaults), `settings` (how each key is parsed, bounded and
+//! printed), `layers` (merging the sources with the `config` crate), `yaml` and `variables` (two of the sources),
+//! `paths` (paths), `addresses` (advertised addresses), `check` (constraints between settings), [`cli`] (flags),
+//! `print`.
 //!
-//! Everything here is a pure function of its arguments except `files`, which reads the disk and the
-//! environment for the binary, and `places`, which looks whether a directory of an odd name is in use. Left out: reloading at run time; a restart of one node at a time does
-//! it.
+//! Only two modules do I/O: `files` reads the disk and the environment, and `paths` checks whether an oddly named path
+//! is in use. Settings cannot be reloaded at run time; use a rolling restart.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -35,15 +32,18 @@ pub use crate::logs::{Audit, LogFormat};
 use crate::text;
 use crate::types::{DEFAULT_MAX_VALUE_BYTES, Retention};
 
+mod addresses;
 mod check;
+#[doc(hidden)]
 pub mod cli;
 mod error;
 mod files;
 mod host;
+#[doc(hidden)]
 pub mod kvs;
 mod layers;
 mod origin;
-mod places;
+mod paths;
 mod print;
 mod settings;
 mod value;
@@ -59,90 +59,93 @@ pub use files::{data_dir, node_id};
 pub use host::HostName;
 pub use origin::WebOrigin;
 
-/// The settings of one node. [`Config::default`] is what a node without file, environment and flags has.
+/// The settings of one node. [`Config::default`] applies when there is no file, variable or flag.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Config {
     /// The node's name, unique in its cluster: 1 to 64 of `A-Z a-z 0-9 . _ -`.
     pub node_id: String,
     pub data_dir: PathBuf,
-    /// Where peers' connections are accepted.
+    /// The listen address for peer connections.
     pub raft_addr: HostPort,
-    /// Where peers are told to connect to; see [`Config::raft_advertise`].
+    /// The address advertised to peers; see [`Config::raft_advertise`].
     pub raft_advertise_addr: Option<HostPort>,
-    /// Where HTTP is served. With `tls_dir` only this machine reaches it, unless it is set.
+    /// The HTTP listen address. With `tls_dir` it defaults to loopback.
     pub http_addr: HostPort,
-    /// Where HTTPS is served; set whenever `tls_dir` is.
+    /// The HTTPS listen address; always set if `tls_dir` is.
     pub https_addr: Option<HostPort>,
     /// The directory of this node's certificates.
     pub tls_dir: Option<PathBuf>,
-    /// Whether nodes without TLS are spoken with, too.
+    /// Whether plaintext peer connections are allowed in addition to TLS.
     pub tls_mixed: bool,
-    /// Where clients are told to send HTTP requests; see [`Config::http_advertise`].
+    /// Whether every client port requires a certificate signed by the CA.
+    pub client_cert_auth: bool,
+    /// The HTTP address advertised to clients; see [`Config::http_advertise`].
     pub http_advertise_addr: Option<HttpAddr>,
-    /// Where every path is a key; see [`Config::serves_only_bare`].
+    /// The listen address of the bare-key API, where every path is a key; see [`Config::serves_only_bare`].
     pub bare_http_addr: Option<HostPort>,
-    /// Where etcd's API is served, if it is; see [`Config::insists_on_etcd`].
+    /// The listen address of the etcd API, if enabled; see [`Config::requires_etcd`].
     pub etcd_addr: Option<HostPort>,
-    /// Where its clients are told to reach this node; see [`Config::etcd_advertise`].
+    /// The URL advertised to etcd clients; see [`Config::etcd_advertise`].
     pub etcd_advertise_url: Option<HttpAddr>,
-    /// Origins whose web pages may ask this node.
+    /// The origins of web pages that may send requests to this node.
     pub http_origins: Vec<WebOrigin>,
-    /// Names under which clients on this machine reach the node, beside those that cannot be an attacker's.
+    /// Host names that loopback clients may send in the `Host` header. Unlisted names that an attacker could control
+    /// are refused, to prevent DNS rebinding.
     pub http_hosts: Vec<HostName>,
-    /// `None` unless somebody set it; see [`Config::bootstraps`].
+    /// `None` unless set explicitly; see [`Config::bootstraps`].
     pub bootstrap: Option<bool>,
-    /// Nodes of a cluster to ask for membership.
+    /// Existing members to send join requests to.
     pub seeds: Vec<HttpAddr>,
-    /// Where the nodes of a cluster answer peers, the same list on all of them. The first founds it.
+    /// The Raft addresses of all nodes, identical on each. The first node bootstraps the cluster.
     pub cluster: Vec<HostPort>,
-    /// Whether this node joins a cluster and never founds one.
+    /// Whether this node only joins a cluster and never bootstraps one.
     pub join: bool,
-    /// Whether the process ends when its node was removed from the cluster.
+    /// Whether the process exits when its node is removed from the cluster.
     pub exit_when_removed: bool,
-    /// Whether an eventually consistent store is served beside the cluster's, below `/eventual`.
+    /// Whether an eventually consistent store is also served, under `/eventual`.
     pub eventual: bool,
-    /// What peers must prove to know.
+    /// The shared secret that authenticates peers.
     pub cluster_secret: Option<Secret>,
-    /// Where the secret stands; [`Config::load`] reads it into `cluster_secret` and leaves `None`.
+    /// The file with the secret; [`Config::load`] reads it into `cluster_secret` and leaves `None`.
     pub cluster_secret_file: Option<PathBuf>,
-    /// The secret that is being replaced, which counts as long as it is set.
+    /// The previous secret during a rotation. It is accepted for as long as it is set.
     pub former_cluster_secret: Option<Secret>,
-    /// Where that stands; read like `cluster_secret_file`.
+    /// The file with the previous secret; read like `cluster_secret_file`.
     pub former_cluster_secret_file: Option<PathBuf>,
-    /// Where the token stands whose holder may do everything; [`Config::load`] reads it into `admin_token`.
+    /// The file with a token that grants all permissions; [`Config::load`] reads it into `admin_token`.
     pub admin_token_file: Option<PathBuf>,
     pub admin_token: Option<Secret>,
     pub follower_mode: FollowerMode,
-    /// The longest a linearizable read waits.
+    /// The timeout of a linearizable read, which waits for the read index (the "barrier").
     pub barrier_timeout: Duration,
-    /// A filter of `env_logger`.
+    /// The log filter, in `env_logger` syntax.
     pub log_level: String,
     pub log_format: LogFormat,
-    /// Which requests are told with whoever asked, whatever `log_level` is.
+    /// The requests that are logged with their caller, regardless of `log_level`.
     pub audit: Audit,
-    /// Requests that take longer are logged; zero for none.
+    /// The threshold for logging slow requests; zero disables it.
     pub log_slow_request: Duration,
     pub limits: Limits,
     pub timeouts: Timeouts,
     pub raft: RaftSettings,
     pub storage: StorageSettings,
     pub membership: MembershipSettings,
-    /// Where each setting that is no default came from, by key.
+    /// The source of each explicitly set value, by key.
     pub origins: BTreeMap<&'static str, String>,
-    /// What is in force and hardly meant, a sentence each: for the log of the node.
+    /// Warnings to log about settings that are valid but probably unintended, one sentence each.
     pub warnings: Vec<String>,
 }
 
-/// What a follower does with a request that only the leader can answer.
+/// A follower's handling of requests that only the leader can serve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FollowerMode {
-    /// Asks the leader itself and passes the answer on.
+    /// Forwards the request to the leader and relays the response.
     Forward,
-    /// Answers 307 with the leader's address.
+    /// Responds with 307 and the leader's address.
     Redirect,
 }
 
-/// Bounds of what one node takes on at a time.
+/// Limits on request size and concurrency for one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
     pub max_value_bytes: usize,
@@ -151,15 +154,15 @@ pub struct Limits {
     /// Reads beyond this are refused with 429.
     pub max_inflight_reads: usize,
     pub max_connections: usize,
-    /// Bytes of one request's line and headers.
+    /// The maximum size of a request line plus headers.
     pub max_header_bytes: usize,
-    /// Most items in one page of a scan.
+    /// The maximum number of items in one page of a scan.
     pub max_scan_results: usize,
-    /// Most scans whose revision is kept for their next page.
+    /// The maximum number of scans that keep their revision pinned for the next page.
     pub max_pinned_scans: usize,
-    /// Most items of each list of a transaction.
+    /// The maximum number of comparisons in a transaction, and of operations in each of its branches.
     pub max_txn_ops: usize,
-    /// Bytes of a transaction's body.
+    /// The maximum size of a transaction's body.
     pub max_txn_bytes: usize,
     /// Watches beyond this are refused with 429.
     pub max_watchers: usize,
@@ -167,49 +170,54 @@ pub struct Limits {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Timeouts {
-    /// How long a write waits for its outcome before 504.
+    /// The time after which a write that has no outcome yet fails with 504.
     pub write: Duration,
-    /// How long a client may take to send a request before 408.
+    /// The time that a client may take to send a request; after it, the request fails with 408.
     pub request: Duration,
-    /// How long a closing node waits for the requests it has.
+    /// The time that a node waits for in-flight requests at shutdown.
     pub shutdown: Duration,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RaftSettings {
     pub heartbeat_interval: Duration,
-    /// A leader whose machine is silent is replaced after the least; one that hangs after the most and a time between the two.
+    /// The bounds of the election timeout. A leader that cannot be connected to is replaced after the minimum. A leader
+    /// that hangs is replaced after the maximum plus a random timeout.
     pub election_timeout_min: Duration,
     pub election_timeout_max: Duration,
-    /// Log written since the last checkpoint that starts the next one; 0 for what the load calls for.
+    /// The number of bytes appended to the log after which the next checkpoint is taken; 0 adapts it to the load.
     pub checkpoint_log_bytes: u64,
-    /// Entries kept behind a checkpoint, so that a follower that lags by less needs no snapshot.
+    /// The number of checkpointed entries that are kept in the log, so that a follower that lags by fewer needs no
+    /// snapshot.
     pub keep_log_entries: u64,
-    /// How fast a snapshot is sent to a follower; 0 for as fast as it goes.
+    /// The rate limit for sending a snapshot to a follower; 0 for unlimited.
     pub snapshot_bytes_per_second: u64,
-    /// By how much the clocks of two nodes may differ after `election_timeout_min`, for reads by the leader's lease; 0
-    /// where they are off.
+    /// The clock drift between two nodes that lease reads tolerate within one `election_timeout_min`; 0 disables lease
+    /// reads.
     pub lease_clock_drift: Duration,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StorageSettings {
-    /// Memory for pages that were read or written; 0 for a quarter of what the program may have.
+    /// The size of the page cache; 0 for a quarter of the memory available to the process.
     pub cache_bytes: usize,
-    /// Length of a preallocated file of the log.
+    /// The size of a preallocated log segment.
     pub log_segment_bytes: u64,
-    /// A directory for the log, where it is not to be in `data_dir`.
+    /// The directory of the log, if it is outside `data_dir`.
     pub log_dir: Option<PathBuf>,
-    /// How fast pages and records that nobody reads are verified; 0 turns it off.
+    /// The rate at which the scrub verifies pages and records in the background; 0 disables it.
     pub scrub_bytes_per_second: u64,
-    /// How much of the past is kept: changes, their bytes, and for how long; 0 for any time.
+    /// The maximum number of changes in the history. The default is a soft limit, which recent changes may exceed; a
+    /// value that is set explicitly is a hard limit.
     pub history_max_changes: u64,
+    /// The maximum size of the history. Like `history_max_changes`, it is a hard limit only if it is set explicitly.
     pub history_max_bytes: u64,
+    /// The maximum age of the history; zero for unlimited.
     pub history_max_age: Duration,
 }
 
 impl StorageSettings {
-    /// `history_max_age` in milliseconds, unless it is without end.
+    /// Returns `history_max_age` in milliseconds, or `None` if it is unlimited.
     pub fn history_age_ms(&self) -> Option<u64> {
         let age_ms = u64::try_from(self.history_max_age.as_millis()).unwrap_or(u64::MAX);
         (age_ms > 0).then_some(age_ms)
@@ -218,13 +226,13 @@ impl StorageSettings {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MembershipSettings {
-    /// Silence after which the leader removes a member, if enough voters are left that answer; zero for never.
+    /// The time after which the leader removes an unreachable member, if enough live voters remain; zero for never.
     pub remove_dead_after: Duration,
     /// Whether the leader keeps the number of voters odd.
     pub odd_voters: bool,
-    /// Whether a node whose data are damaged asks its peers to replace it.
+    /// Whether a node with corrupt data requests that its peers replace it.
     pub replace_damaged: bool,
-    /// Whether this node asks to be let in again when it is started after it was removed.
+    /// Whether a removed node requests to rejoin when it is restarted.
     pub rejoin: bool,
 }
 
@@ -240,7 +248,7 @@ impl Default for Limits {
             max_pinned_scans: 64,
             max_txn_ops: 128,
             max_txn_bytes: 4 << 20,
-            max_watchers: 4_096,
+            max_watchers: 65_536,
         }
     }
 }
@@ -267,6 +275,7 @@ impl Default for Config {
             https_addr: None,
             tls_dir: None,
             tls_mixed: false,
+            client_cert_auth: false,
             http_advertise_addr: None,
             bare_http_addr: None,
             etcd_addr: Some(local("127.0.0.1", 2379)),
@@ -324,89 +333,23 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Whether a node without data founds a cluster of its own. Unless it was set, a node that was given
-    /// seeds does not: it joins theirs. With `cluster`, the place in the list decides.
+    /// Returns whether a node without data bootstraps a new cluster. By default, a node with seeds joins their cluster
+    /// instead. With `cluster`, the node's position in the list decides.
     pub fn bootstraps(&self) -> bool {
         self.bootstrap.unwrap_or(!self.join && self.seeds.is_empty() && self.cluster.is_empty())
     }
 
-    /// Whether the one address of HTTP is that of the bare API, so that nothing else is served.
+    /// Returns whether `http_addr` equals `bare_http_addr`, in which case it serves only the bare-key API.
     pub fn serves_only_bare(&self) -> bool {
         self.bare_http_addr.as_ref() == Some(&self.http_addr)
     }
 
-    /// The keys of all settings, in the order in which they are shown.
+    /// Returns the keys of all settings, in display order.
     pub fn keys() -> impl Iterator<Item = &'static str> {
         settings::SETTINGS.iter().map(|setting| setting.key)
     }
 
-    /// The address peers are told.
-    pub fn raft_advertise(&self) -> HostPort {
-        self.raft_advertise_addr.clone().unwrap_or_else(|| self.raft_addr.clone())
-    }
-
-    /// The address clients are told: when nobody set one and HTTP listens on every interface, the
-    /// host that peers are told, since that one is reachable from elsewhere.
-    pub fn http_advertise(&self) -> HttpAddr {
-        self.http_advertise_addr.clone().unwrap_or_else(|| {
-            let on = self.https_addr.as_ref().unwrap_or(&self.http_addr);
-            HttpAddr { is_https: self.https_addr.is_some(), at: self.reached_at(on) }
-        })
-    }
-
-    /// Where others reach a listener.
-    fn reached_at(&self, on: &HostPort) -> HostPort {
-        let host = if on.is_wildcard() { self.raft_advertise().host } else { on.host.clone() };
-        HostPort { host, port: on.port }
-    }
-
-    /// What this node listens on in any case, by the settings' names.
-    fn listeners(&self) -> impl Iterator<Item = (&'static str, &HostPort)> {
-        let all = [
-            ("raft_addr", Some(&self.raft_addr)),
-            ("http_addr", Some(&self.http_addr)),
-            ("https_addr", self.https_addr.as_ref()),
-            ("bare_http_addr", self.bare_http_addr.as_ref()),
-        ];
-        all.into_iter().filter_map(|(key, on)| Some((key, on?)))
-    }
-
-    /// Whether somebody has said where etcd's API is served. Nobody has to know that a node can do so: otherwise it goes on
-    /// without it where the port is taken, by an etcd or by another node.
-    pub fn insists_on_etcd(&self) -> bool {
-        self.origins.contains_key("etcd_addr")
-    }
-
-    /// Whether another listener of this node is set to the port of etcd's API.
-    pub fn is_taken_from_etcd(&self) -> bool {
-        let is_taken = |on| self.listeners().any(|(_, other)| check::overlap(on, other));
-        self.etcd_addr.as_ref().is_some_and(is_taken)
-    }
-
-    /// The URL that clients of etcd's API are told, if it is served.
-    pub fn etcd_advertise(&self) -> Option<HttpAddr> {
-        let on = self.etcd_addr.as_ref()?;
-        Some(self.etcd_advertise_url.clone().unwrap_or_else(|| {
-            // What other machines ask is encrypted where it can be.
-            let is_https = self.tls_dir.is_some() && !on.is_loopback();
-            HttpAddr { is_https, at: self.reached_at(on) }
-        }))
-    }
-
-    /// Where other machines reach HTTP in whatever form, if they do.
-    pub fn reachable_http(&self) -> Option<&HostPort> {
-        [Some(&self.http_addr), self.https_addr.as_ref(), self.bare_http_addr.as_ref()]
-            .into_iter()
-            .flatten()
-            .find(|on| !on.is_loopback())
-    }
-
-    /// Where other machines reach etcd's API, if they do.
-    pub fn reachable_etcd(&self) -> Option<&HostPort> {
-        self.etcd_addr.as_ref().filter(|on| !on.is_loopback())
-    }
-
-    /// Where `key` got its value, for messages.
+    /// Returns the source of `key`'s value, for messages.
     fn origin(&self, key: &str) -> String {
         self.origins.get(key).cloned().unwrap_or_else(|| "default".to_owned())
     }
@@ -417,21 +360,21 @@ impl Config {
 pub struct Secret(String);
 
 impl Secret {
-    /// Of a text as it was given.
+    /// Wraps the text unchanged.
     pub fn new(text: impl Into<String>) -> Secret {
         Secret(text.into())
     }
 
-    /// The secret, without what a file, a variable or a YAML block has around it: the same from each of them.
+    /// Returns the secret without surrounding whitespace or quotes, so that it is the same from every source.
     pub fn expose(&self) -> &[u8] {
         match text::unquoted(&self.0) {
-            // Of nothing but blanks or quotes.
+            // The text has only whitespace or quotes.
             "" => self.expose_literal(),
             secret => secret.as_bytes(),
         }
     }
 
-    /// The text as it was given, which counts in version 6 of the protocol between nodes.
+    /// Returns the untrimmed text, which version 6 of the peer protocol uses.
     pub fn expose_literal(&self) -> &[u8] {
         self.0.as_bytes()
     }

@@ -1,12 +1,12 @@
-//! Wall clock and randomness, as traits.
+//! Traits for the wall clock and randomness.
 //!
-//! A node takes both from here, so that a simulated node replays from a seed. Monotonic time is
-//! tokio's clock (`tokio::time::Instant`), which a simulation pauses and steps; only the outermost layer
-//! implements these traits over the operating system.
+//! A node gets both through these traits, so that a simulated node can be replayed from a seed. Monotonic time comes
+//! from tokio's clock (`tokio::time::Instant`), which a simulation pauses and advances. The implementations that use
+//! the operating system are in the `os` module.
 
-/// The wall clock of a node. It may jump, and be wrong; time that must be right is counted by the monotonic clock.
+/// The wall clock of a node. It may jump or be wrong, so intervals that must be accurate use the monotonic clock.
 pub trait Clock: Send + Sync + 'static {
-    /// Milliseconds since the Unix epoch.
+    /// Returns the milliseconds since the Unix epoch.
     fn unix_ms(&self) -> u64;
 }
 
@@ -18,8 +18,12 @@ pub trait Random: Send + Sync + 'static {
         (u128::from(self.next_u64()) << 64) | u128::from(self.next_u64())
     }
 
-    /// A number in `0..bound`; 0 when `bound` is 0. The bias is below `bound / 2^64`.
+    /// Returns a number in `0..bound`, or 0 if `bound` is 0. The bias is below `bound / 2^64`.
     fn below(&self, bound: u64) -> u64 {
         ((u128::from(self.next_u64()) * u128::from(bound)) >> 64) as u64
     }
 }
+
+// The name in release 0.1.
+#[doc(hidden)]
+pub use Random as Chance;

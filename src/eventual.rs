@@ -1,30 +1,58 @@
-//! The rules of an eventually consistent store: pure functions, which each node computes alone.
+//! The replication rules of the eventually consistent store (KVS), as pure functions that each node evaluates locally.
+//!
+//! Every node accepts writes. Conflicts are resolved per key by last-writer-wins on hybrid timestamps. A version vector
+//! summarizes the writes that a node has received, and anti-entropy fetches the missing ones. A delete leaves a
+//! tombstone, which is garbage-collected once every member has it.
 //!
 //! ```text
-//! stamp      who wrote what, and which of two versions of a key wins
-//! lives      which revisions of a node are of one past
-//! vector     up to where a node has everything
-//! settled    which deletions every member has, and between whom data may travel
-//! returning  how a node comes back that has missed some of them
-//! members    who belongs to the store
-//! step       what a node's log carries of all this
+//! stamp      version metadata: origins, dots, hybrid timestamps, last-writer-wins
+//! origins    the origins that a data directory has run under
+//! vector     version vectors
+//! gc         tombstone garbage collection and the GC horizon
+//! resync     full resync of a node that has missed purged tombstones
+//! members    the gossiped member list
+//! identity   store IDs, which keep unrelated stores apart
+//! step       the replication commands in a node's log
 //! ```
 //!
-//! Everything rests on one invariant: if a node's vector covers a version, then the node has that version or a greater one of
-//! its key, or had one that was a deletion and is settled.
+//! A version vector *covers* a version if its entry for the version's origin is at least the version's revision. A
+//! version is *within the GC horizon* if the horizon allows it to be purged.
+//!
+//! The central invariant: if a node's version vector covers a version, the node holds that version or a greater one of
+//! the same key, or it held such a version as a tombstone that is now within its GC horizon.
 
-pub mod lives;
+pub mod gc;
+pub mod identity;
 pub mod members;
-pub mod returning;
-pub mod settled;
+pub mod origins;
+pub mod resync;
 pub mod stamp;
 pub mod step;
 pub mod vector;
 
-pub use self::lives::Lives;
+// Module names of release 0.2.
+#[doc(hidden)]
+pub use self::{gc as settled, origins as lives, resync as returning};
+
+#[doc(hidden)]
+pub use self::GcHorizon as Settled;
+#[doc(hidden)]
+pub use self::HybridTimestamp as Moment;
+#[doc(hidden)]
+pub use self::OriginHistory as Lives;
+#[doc(hidden)]
+pub use self::Reissue as Told;
+#[doc(hidden)]
+pub use self::ResyncAction as Back;
+#[doc(hidden)]
+pub use self::SyncState as Standing;
+pub use self::gc::{Agreement, GcHorizon, SyncState, agree, cut};
+pub use self::identity::{StoreId, StoreIds};
 pub use self::members::Members;
-pub use self::returning::{Back, take_back};
-pub use self::settled::{Agreement, Settled, Standing, agree, cut};
-pub use self::stamp::{Dot, Moment, Origin, Stamp, Told};
+pub use self::origins::OriginHistory;
+pub use self::resync::{ResyncAction, resync_action};
+#[doc(hidden)]
+pub use self::resync_action as take_back;
+pub use self::stamp::{Dot, HybridTimestamp, Origin, Reissue, Stamp};
 pub use self::step::Step;
 pub use self::vector::Vector;

@@ -1,11 +1,14 @@
-//! The log: what is told, in which form, and both changeable while a node runs.
+//! Logging: the output formats, and a filter that can be changed while a node runs.
 //!
-//! [`env_logger`] filters and spells; it cannot be told another filter once it is set up. So a [`LogSwitch`] stands
-//! in front: it passes each record to the logger of now, and a new filter makes a new one. Passing on costs a load
-//! of a pointer, and only for records that the greatest level of all filters lets through.
+//! [`env_logger`] filters and formats records, but its filter is fixed once it is built. A [`LogSwitch`] therefore
+//! forwards each record to the current logger, and builds a new logger for a new filter. Forwarding costs one pointer
+//! load, and only for records within the filter's maximum level.
 //!
-//! What is told of a request carries its id (see `frontend::trace`) and other facts behind the words, as `name=value`
-//! without blanks. In JSON these are members of their own, so that a program need not take the line apart.
+//! A line about a request carries the request's id (see `frontend::trace`) and other fields after the message, each as
+//! `name=value` without spaces. In the JSON format these fields become members of the object, so that consumers need
+//! not parse the message.
+
+mod rejections;
 
 use std::fmt;
 use std::io::{self, Write};
@@ -16,86 +19,95 @@ use arc_swap::ArcSwap;
 use log::{LevelFilter, Log, Metadata, Record};
 use serde_json::{Map, Value};
 
-/// Longest filter, in bytes, and the most directives in it: it is gone through for every record.
+pub(crate) use self::rejections::RejectionLog;
+
+/// The limits on a filter's length and number of directives. The filter is evaluated for every record.
 pub const MAX_FILTER_BYTES: usize = 4 * 1024;
 pub const MAX_DIRECTIVES: usize = 64;
 
-/// What is told where a filter says nothing else. A filter that only names targets leaves warnings on. Of others less is
-/// told: openraft tells every step at info and every race it handles at warn, actix every worker.
-const UNLESS_NAMED: &str = "warn,openraft=error,tracing=warn,actix_server=warn";
+/// The default directives, which a filter can override. The leading `warn` keeps warnings on if the filter names only
+/// specific targets.
+///
+/// Dependencies get stricter levels, because they are verbose: openraft logs every step at info and every race that it
+/// handles at warn, and actix logs every worker. openraft's `raft_inner` logs an error for each call that a shutdown
+/// interrupts; its callers receive that error and report it if it matters.
+const DEFAULT_DIRECTIVES: &str =
+    "warn,openraft=error,openraft::raft::raft_inner=off,tracing=warn,actix_server=warn";
 
-/// Says where lines go and how they are spelt.
+/// A function that configures the log's destination and format.
 type Setup = Box<dyn Fn(&mut env_logger::Builder) + Send + Sync>;
 
-/// How a line is spelt.
+/// The format of a log line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogFormat {
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
-/// Which requests are told to whoever has to account for them, whatever the filter says.
+/// The requests that are written to the audit log, regardless of the general log level.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Audit {
     None,
-    /// What changes the cluster or who may do what, takes all data along, or was refused to whoever asked.
+    /// Changes of the cluster, users or roles; backups; and requests that were denied.
     #[default]
     Changes,
     All,
 }
 
-/// The target of these lines.
+/// The log target of audit lines.
 pub const AUDIT: &str = "conuredb::audit";
 
-/// Why a text is no filter.
+/// The reason why a filter is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FilterError {
-    #[error("it is empty")]
+    #[error("the filter is empty")]
     Empty,
-    #[error("it has {len_bytes} bytes, at most {MAX_FILTER_BYTES} are taken")]
+    #[error("the filter has {len_bytes} bytes, which exceeds the limit of {MAX_FILTER_BYTES}")]
     TooLong { len_bytes: usize },
-    #[error("it has {count} directives, at most {MAX_DIRECTIVES} are taken")]
+    #[error("the filter has {count} directives, which exceeds the limit of {MAX_DIRECTIVES}")]
     TooMany { count: usize },
-    /// `env_logger` itself takes a misspelt level for a target and then logs nothing; here a bare word has to be
-    /// a level.
-    #[error("{word:?} is no level (at byte {at})")]
+    /// A word that should be a level is not one. `env_logger` would treat a misspelled level as a target and then log
+    /// nothing, so here a bare word must be a level.
+    #[error("unknown log level {word:?} at byte {at}")]
     NoLevel { word: String, at: usize },
-    /// Nothing of the program is called so, and the directive would have no effect.
+    /// The word cannot be a log target, so the directive would have no effect.
     #[error(
-        "{word:?} is no target (at byte {at}): commas stand between the parts, and the general level stands alone, as in \
-         info,conuredb::http=debug"
+        "invalid log target {word:?} at byte {at}: separate directives with commas, and give the default \
+         level without a target, as in info,conuredb::http=debug"
     )]
     NoTarget { word: String, at: usize },
     #[error(
-        "it has a second / at byte {at}; one may stand before the text that messages must hold"
+        "unexpected second / at byte {at}; only one is allowed, before the text that messages must contain"
     )]
     SecondSlash { at: usize },
 }
 
-/// Checks a filter: a level, or `target=level`, with commas between; `/text` behind all for a part of the message.
+/// Validates a filter: comma-separated directives of the form `level` or `target=level`, optionally followed by `/text`
+/// that messages must contain.
 pub fn check_filter(filter: &str) -> Result<(), FilterError> {
-    spelt_out(filter).map(drop)
+    normalize_filter(filter).map(drop)
 }
 
-/// A filter without the blanks around its words, which `env_logger` would take for a part of a target's name.
-fn spelt_out(filter: &str) -> Result<String, FilterError> {
+/// Validates a filter and removes the whitespace around its words, which `env_logger` would treat as part of a target's
+/// name.
+fn normalize_filter(filter: &str) -> Result<String, FilterError> {
     if filter.trim().is_empty() {
         return Err(FilterError::Empty);
     }
     if filter.len() > MAX_FILTER_BYTES {
         return Err(FilterError::TooLong { len_bytes: filter.len() });
     }
-    let (directives, part) = filter.split_once('/').unwrap_or((filter, ""));
-    if let Some(at) = part.find('/') {
+    let (directives, pattern) = filter.split_once('/').unwrap_or((filter, ""));
+    if let Some(at) = pattern.find('/') {
         return Err(FilterError::SecondSlash { at: directives.len() + 1 + at });
     }
     let count = directives.split(',').count();
     if count > MAX_DIRECTIVES {
         return Err(FilterError::TooMany { count });
     }
-    let (mut at, mut no_target) = (0, None);
-    let mut words = String::with_capacity(filter.len());
+    let (mut at, mut target_error) = (0, None);
+    let mut normalized = String::with_capacity(filter.len());
     for directive in directives.split(',') {
         let (target, level) = match directive.split_once('=') {
             Some((target, level)) => (Some(target.trim()), level),
@@ -109,55 +121,60 @@ fn spelt_out(filter: &str) -> Result<String, FilterError> {
         if let Some(target) = target.filter(|target| !is_target(target)) {
             let before = directive.len() - directive.trim_start().len();
             let word = target.to_owned();
-            no_target.get_or_insert(FilterError::NoTarget { word, at: at + before });
+            target_error.get_or_insert(FilterError::NoTarget { word, at: at + before });
         }
-        words += if at > 0 { "," } else { "" };
-        words += &target.map(|target| format!("{target}=")).unwrap_or_default();
-        words += word;
+        normalized += if at > 0 { "," } else { "" };
+        normalized += &target.map(|target| format!("{target}=")).unwrap_or_default();
+        normalized += word;
         at += directive.len() + 1;
     }
-    match no_target {
+    match target_error {
         Some(error) => Err(error),
-        None => Ok(words + &filter[directives.len()..]),
+        None => Ok(normalized + &filter[directives.len()..]),
     }
 }
 
-/// Whether a part of the program may be called so: by the path of a module, and not by a word for the general level.
+/// Returns whether `name` can be a target. It must look like a module path, and not like a mistaken attempt to set the
+/// default level, as in `level=info`.
 fn is_target(name: &str) -> bool {
-    let is_of_path = |byte: u8| byte.is_ascii_alphanumeric() || b"_:-.".contains(&byte);
+    let is_path_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"_:-.".contains(&byte);
     let is_general = ["level", "log_level"].contains(&name) || name.parse::<LevelFilter>().is_ok();
-    !name.is_empty() && name.bytes().all(is_of_path) && !is_general
+    !name.is_empty() && name.bytes().all(is_path_byte) && !is_general
 }
 
-/// See the module. Cheap to clone.
+/// A logger whose filter can be replaced at run time. Cheap to clone.
 #[derive(Clone)]
 pub struct LogSwitch(Arc<Shared>);
 
 struct Shared {
     setup: Setup,
-    now: ArcSwap<Chosen>,
-    /// Held while a filter is changed: the greatest level of all goes with it.
+    current: ArcSwap<ActiveFilter>,
+    /// Held while the filter is changed, so that the global maximum level stays consistent with it.
     changing: Mutex<()>,
     is_installed: AtomicBool,
 }
 
-struct Chosen {
+struct ActiveFilter {
     filter: String,
     logger: env_logger::Logger,
 }
 
-impl Chosen {
-    fn new(filter: &str, setup: &Setup) -> Result<Chosen, FilterError> {
+impl ActiveFilter {
+    fn new(filter: &str, setup: &Setup) -> Result<ActiveFilter, FilterError> {
         let mut builder = env_logger::Builder::new();
-        // What names the target, `conuredb::audit=off` say, still wins.
-        builder.parse_filters(&format!("{UNLESS_NAMED},{AUDIT}=info,{}", spelt_out(filter)?));
+        // Audit lines are enabled at any default level. A directive of the filter that names their target, such as
+        // `conuredb::audit=off`, still takes precedence.
+        builder.parse_filters(&format!(
+            "{DEFAULT_DIRECTIVES},{AUDIT}=info,{}",
+            normalize_filter(filter)?
+        ));
         setup(&mut builder);
-        Ok(Chosen { filter: filter.to_owned(), logger: builder.build() })
+        Ok(ActiveFilter { filter: filter.to_owned(), logger: builder.build() })
     }
 }
 
 impl LogSwitch {
-    /// A log on standard error that is not the process's yet.
+    /// Creates a logger that writes to standard error. It is not yet installed as the global logger.
     pub fn new(filter: &str, format: LogFormat) -> Result<LogSwitch, FilterError> {
         LogSwitch::to(filter, move |builder| {
             match format {
@@ -167,41 +184,41 @@ impl LogSwitch {
         })
     }
 
-    /// A log elsewhere or in another form, as `setup` says each time when there is another filter.
+    /// Creates a logger with a custom destination or format. `setup` runs again for every new filter.
     pub fn to(
         filter: &str,
         setup: impl Fn(&mut env_logger::Builder) + Send + Sync + 'static,
     ) -> Result<LogSwitch, FilterError> {
         let setup: Setup = Box::new(setup);
         Ok(LogSwitch(Arc::new(Shared {
-            now: ArcSwap::from_pointee(Chosen::new(filter, &setup)?),
+            current: ArcSwap::from_pointee(ActiveFilter::new(filter, &setup)?),
             setup,
             changing: Mutex::default(),
             is_installed: AtomicBool::new(false),
         })))
     }
 
-    /// Makes it the log of this process; once.
+    /// Installs this as the global logger, which can be done only once per process.
     pub fn install(&self) -> Result<(), log::SetLoggerError> {
         log::set_boxed_logger(Box::new(self.clone()))?;
         self.0.is_installed.store(true, Ordering::Release);
-        log::set_max_level(self.0.now.load().logger.filter());
+        log::set_max_level(self.0.current.load().logger.filter());
         Ok(())
     }
 
-    /// What is told now.
+    /// Returns the current filter.
     pub fn filter(&self) -> String {
-        self.0.now.load().filter.clone()
+        self.0.current.load().filter.clone()
     }
 
-    /// Has something else told from now on, until the process ends.
+    /// Replaces the filter. The change lasts until the process exits.
     pub fn set_filter(&self, filter: &str) -> Result<(), FilterError> {
-        let chosen = Chosen::new(filter, &self.0.setup)?;
-        let greatest = chosen.logger.filter();
+        let active = ActiveFilter::new(filter, &self.0.setup)?;
+        let max_level = active.logger.filter();
         let _changing = self.0.changing.lock().unwrap_or_else(PoisonError::into_inner);
-        self.0.now.store(Arc::new(chosen));
+        self.0.current.store(Arc::new(active));
         if self.0.is_installed.load(Ordering::Acquire) {
-            log::set_max_level(greatest);
+            log::set_max_level(max_level);
         }
         Ok(())
     }
@@ -215,45 +232,45 @@ impl fmt::Debug for LogSwitch {
 
 impl Log for LogSwitch {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        self.0.now.load().logger.enabled(metadata)
+        self.0.current.load().logger.enabled(metadata)
     }
 
     fn log(&self, record: &Record<'_>) {
-        self.0.now.load().logger.log(record);
+        self.0.current.load().logger.log(record);
     }
 
     fn flush(&self) {}
 }
 
-/// A record as one JSON object.
+/// Formats a record as one JSON object.
 fn json(out: &mut env_logger::fmt::Formatter, record: &Record<'_>) -> io::Result<()> {
     let mut line = Map::new();
     let message = record.args().to_string();
-    let (words, facts) = facts_behind(&message);
-    for (name, value) in facts {
+    let (text, fields) = split_fields(&message);
+    for (name, value) in fields {
         let number = value.parse::<u64>().map(Value::from);
         line.insert(name.to_owned(), number.unwrap_or_else(|_| value.into()));
     }
     line.insert("time".to_owned(), out.timestamp_millis().to_string().into());
     line.insert("level".to_owned(), record.level().as_str().into());
     line.insert("target".to_owned(), record.target().into());
-    line.insert("message".to_owned(), words.into());
+    line.insert("message".to_owned(), text.into());
     writeln!(out, "{}", Value::Object(line))
 }
 
-/// The words of a message, and what stands behind them as `name=value`.
-fn facts_behind(message: &str) -> (&str, Vec<(&str, &str)>) {
-    let (mut words, mut facts) = (message, Vec::new());
-    while let Some((before, last)) = words.rsplit_once(' ') {
+/// Splits a message into its text and its trailing `name=value` fields.
+fn split_fields(message: &str) -> (&str, Vec<(&str, &str)>) {
+    let (mut text, mut fields) = (message, Vec::new());
+    while let Some((before, last)) = text.rsplit_once(' ') {
         let Some((name, value)) = last.split_once('=') else { break };
         let is_name = !name.is_empty() && name.bytes().all(|b| b.is_ascii_lowercase() || b == b'_');
         if !is_name {
             break;
         }
-        facts.push((name, value));
-        words = before;
+        fields.push((name, value));
+        text = before;
     }
-    (words, facts)
+    (text, fields)
 }
 
 #[cfg(test)]
@@ -262,12 +279,19 @@ mod tests {
 
     use super::*;
 
-    fn tells(switch: &LogSwitch, target: &str, level: Level) -> bool {
+    fn is_enabled(switch: &LogSwitch, target: &str, level: Level) -> bool {
         switch.enabled(&Metadata::builder().target(target).level(level).build())
     }
 
     #[test]
-    fn a_filter_is_checked_and_the_place_of_a_mistake_named() {
+    fn calls_interrupted_by_a_raft_shutdown_are_not_logged_as_errors() {
+        let switch = LogSwitch::new("info", LogFormat::Text).unwrap();
+        assert!(!is_enabled(&switch, "openraft::raft::raft_inner", Level::Error));
+        assert!(is_enabled(&switch, "openraft::core::raft_core", Level::Error));
+    }
+
+    #[test]
+    fn invalid_filter_reports_error_offset() {
         for good in
             ["info", "off", "warn,conuredb::http=debug", " info , a = trace ", "info/needle"]
         {
@@ -297,37 +321,40 @@ mod tests {
     }
 
     #[test]
-    fn facts_stand_behind_the_words() {
+    fn trailing_fields_are_split_from_message() {
         assert_eq!(
-            facts_behind("slow ms=12 key=a=b"),
+            split_fields("slow ms=12 key=a=b"),
             ("slow", vec![("key", "a=b"), ("ms", "12")])
         );
-        assert_eq!(facts_behind("x = 1, y=2"), ("x = 1,", vec![("y", "2")]));
+        assert_eq!(split_fields("x = 1, y=2"), ("x = 1,", vec![("y", "2")]));
         for plain in ["no facts", "a =1", "ends with A=1", "key=only", ""] {
-            assert_eq!(facts_behind(plain), (plain, vec![]), "{plain}");
+            assert_eq!(split_fields(plain), (plain, vec![]), "{plain}");
         }
     }
 
     #[test]
     fn a_filter_that_names_only_targets_leaves_warnings_on() {
-        let switch = LogSwitch::new("conuredb::http = debug", LogFormat::Text).expect("a filter");
-        assert!(tells(&switch, "conuredb::http::kv", Level::Debug), "blanks are no part of it");
-        assert!(tells(&switch, "conuredb::storage", Level::Warn));
-        assert!(!tells(&switch, "conuredb::storage", Level::Info));
-        switch.set_filter("conuredb::http=debug,off").expect("a filter");
-        assert!(!tells(&switch, "conuredb::storage", Level::Error));
+        let switch = LogSwitch::new("conuredb::http = debug", LogFormat::Text).unwrap();
+        assert!(is_enabled(&switch, "conuredb::http::kv", Level::Debug), "spaces are ignored");
+        assert!(is_enabled(&switch, "conuredb::storage", Level::Warn));
+        assert!(!is_enabled(&switch, "conuredb::storage", Level::Info));
+        switch.set_filter("conuredb::http=debug,off").unwrap();
+        assert!(!is_enabled(&switch, "conuredb::storage", Level::Error));
     }
 
     #[test]
     fn a_new_filter_takes_effect_at_once_and_a_bad_one_changes_nothing() {
-        let switch = LogSwitch::new("info", LogFormat::Text).expect("a filter");
-        assert!(tells(&switch, "conuredb::storage", Level::Info));
-        assert!(!tells(&switch, "conuredb::storage", Level::Debug));
-        assert!(!tells(&switch, "openraft::core", Level::Warn));
-        switch.set_filter("warn,conuredb::storage=debug,openraft=info").expect("a filter");
-        assert!(tells(&switch, "conuredb::storage::kv", Level::Debug));
-        assert!(!tells(&switch, "conuredb::http", Level::Info));
-        assert!(tells(&switch, "openraft::core", Level::Info), "a filter overrules what is quiet");
+        let switch = LogSwitch::new("info", LogFormat::Text).unwrap();
+        assert!(is_enabled(&switch, "conuredb::storage", Level::Info));
+        assert!(!is_enabled(&switch, "conuredb::storage", Level::Debug));
+        assert!(!is_enabled(&switch, "openraft::core", Level::Warn));
+        switch.set_filter("warn,conuredb::storage=debug,openraft=info").unwrap();
+        assert!(is_enabled(&switch, "conuredb::storage::kv", Level::Debug));
+        assert!(!is_enabled(&switch, "conuredb::http", Level::Info));
+        assert!(
+            is_enabled(&switch, "openraft::core", Level::Info),
+            "a filter overrides the defaults"
+        );
         assert!(switch.set_filter("loud").is_err());
         assert_eq!(switch.filter(), "warn,conuredb::storage=debug,openraft=info");
     }

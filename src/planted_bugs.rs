@@ -1,81 +1,99 @@
-//! Bugs that can be planted, to prove that the simulator finds them.
+//! Planted bugs, which prove that the simulator detects real ones.
 //!
-//! Each has one hook, at the line that it breaks: `planted(PlantedBug::…)`. Without the cargo feature
-//! `planted-bugs` that is a constant `false` and the program has none of them. With it, a thread plants at most
-//! one at a time, which is what `conure-sim planted` does; a node of a build that has the feature still
-//! has no bug, since nothing else plants any.
+//! Each bug has one hook, `planted(PlantedBug::…)`, at the line that it breaks. Without the cargo feature
+//! `planted-bugs` the hook is a constant `false`, and the binary contains none of the bugs. With the feature, a thread
+//! enables at most one bug at a time. Only `conure-sim` does so; a node built with the feature still behaves correctly.
 
-/// A bug.
+/// A deliberate bug that the simulator must detect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PlantedBug {
-    /// A vote is given and forgotten by a restart.
+    /// A vote is granted but not persisted, so a restart forgets it.
     VoteNotPersisted,
     /// The log is written and not synced.
     FsyncSkipped,
     /// An append is acknowledged before it is flushed.
     AckBeforeFlush,
-    /// A checkpoint has the applied index of the one before.
+    /// A checkpoint records the applied index of the previous checkpoint.
     AppliedIndexNotAtomic,
-    /// A read that comes while a round is under way takes its index.
+    /// A read that arrives during a read-index round uses that round's index.
     ReadRoundReused,
-    /// A leader answers reads without asking anybody.
+    /// A leader serves reads without confirming its leadership with a quorum.
     ReadWithoutQuorum,
-    /// A read does not wait until this node has applied its index.
+    /// A read does not wait until this node has applied the read index.
     AppliedNotAwaited,
-    /// A leader reads by its lease for as long as it takes itself for one.
+    /// A leader serves lease reads for as long as it considers itself the leader.
     LeaseTooLong,
-    /// A leader that is gone is replaced while it may still answer reads by its lease.
+    /// An unreachable leader is replaced while it may still serve lease reads.
     LeaseNotAwaited,
-    /// A page is served whatever its checksum says.
+    /// A page is served even if its checksum is wrong.
     ChecksumIgnored,
-    /// A record of the log is taken whatever its payload's checksum says.
+    /// A log record is accepted even if its payload checksum is wrong.
     TornTailAccepted,
     /// A snapshot is installed without the membership.
     SnapshotWithoutMembership,
     /// A snapshot is installed without the sessions.
     SessionsNotInSnapshot,
-    /// A learner is made a voter whatever it lacks.
+    /// A learner is promoted to voter however far it lags.
     LearnerStageSkipped,
-    /// A condition is checked where the write is proposed, not where it is applied.
+    /// A condition is checked when the write is proposed, not when it is applied.
     ConditionCheckedAtPropose,
     /// A retried request is applied again.
     RetryAppliedAgain,
-    /// Of a transaction only the first operation and the reads are carried out, and all is acknowledged.
+    /// A transaction executes only its first operation and its reads, but is acknowledged in full.
     TxnAppliesHalf,
-    /// A watcher misses the first revision of what is applied together.
+    /// A watcher misses the first revision of an applied batch.
     WatchMissesBatchBoundary,
     /// A node hides records whose deadline has passed by its own clock.
     ExpiryByLocalClock,
-    /// A lease that is kept alive is told so, and ends when it would have.
+    /// A lease renewal is acknowledged, but does not extend the lease.
     LeaseKeptAliveInVain,
-    /// The keys of a lease whose time is up stay.
+    /// The keys of an expired lease are not deleted.
     LeaseKeysStay,
-    /// A write is applied though the rules that it was judged by have changed.
+    /// A write is applied although the auth epoch has changed since it was authorized.
     FormerRulesCount,
-    /// A restored store goes on with the revisions of its backup.
+    /// A restored store continues from the revision of its backup, and so reuses revisions that the original store
+    /// assigned after the backup.
     RestoreGoesOn,
-    /// A node goes on whose data directory was deleted.
+    /// A node keeps running after its data directory was deleted.
     LostDirectoryUnnoticed,
-    /// A leader takes its wall clock for the time that passed.
+    /// A leader measures elapsed time with its wall clock.
     WallClockBelieved,
-    /// The first node of the list founds a cluster without asking the others.
+    /// The first node of the member list bootstraps a cluster without querying the other nodes.
     FounderAsksNobody,
-    /// A founder takes a node that is silent for one that belongs to no cluster.
+    /// A bootstrap node assumes that an unreachable node belongs to no cluster.
     SilentTakenForNew,
-    /// Each node of the list founds a cluster, not only the first.
+    /// Every node of the member list bootstraps a cluster, not only the first.
     EachNodeFounds,
-    /// A node that starts again goes on under its old origin.
+    /// A restarted node reuses its previous origin.
     OriginKept,
-    /// Each piece of a walk is taken for the last.
+    /// Every chunk of an anti-entropy scan is treated as the last.
     WalkEndsEarly,
-    /// Deletions are forgotten that members have not heard of which are silent.
+    /// Tombstones are purged although unreachable members have not received them.
     SettledWithoutAll,
-    /// A delete of what a node does not have leaves nothing.
+    /// A delete of a key that the node does not have leaves no tombstone.
     NothingBuried,
+    /// A node of another store is accepted as a member.
+    StoreIdIgnored,
+    /// A nested transaction always takes the success branch of its inner transactions.
+    InnerCompareIgnored,
+    /// An etcd range at an earlier revision returns the current state.
+    RangeRevisionIgnored,
+    /// A read that must be current as of its arrival accepts a read index obtained before it arrived.
+    ArrivalBackdated,
+    /// A checkpoint that was postponed under load stays postponed when the load stops.
+    StretchNeverEnds,
+    /// A checkpoint that syncs in chunks skips the first page after each sync.
+    ChunkSkipsPage,
+    /// Other responses of an etcd watch stream are sent between the fragments of one response.
+    FragmentsInterleaved,
+    /// An etcd watch stream reports progress without waiting for a watch that lags.
+    ProgressAheadOfEvents,
+    /// A request that is in flight keeps its permissions when its credential is revoked.
+    RevokedCredentialAccepted,
 }
 
 impl PlantedBug {
-    pub const ALL: [PlantedBug; 32] = [
+    pub const ALL: [PlantedBug; 41] = [
         PlantedBug::VoteNotPersisted,
         PlantedBug::FsyncSkipped,
         PlantedBug::AckBeforeFlush,
@@ -108,9 +126,18 @@ impl PlantedBug {
         PlantedBug::WalkEndsEarly,
         PlantedBug::SettledWithoutAll,
         PlantedBug::NothingBuried,
+        PlantedBug::StoreIdIgnored,
+        PlantedBug::InnerCompareIgnored,
+        PlantedBug::RangeRevisionIgnored,
+        PlantedBug::ArrivalBackdated,
+        PlantedBug::StretchNeverEnds,
+        PlantedBug::ChunkSkipsPage,
+        PlantedBug::FragmentsInterleaved,
+        PlantedBug::ProgressAheadOfEvents,
+        PlantedBug::RevokedCredentialAccepted,
     ];
 
-    /// Whether it is one of the nodes of an eventually consistent store.
+    /// Returns whether the bug is in the eventually consistent store.
     pub fn is_of_replicas(self) -> bool {
         matches!(
             self,
@@ -118,10 +145,11 @@ impl PlantedBug {
                 | PlantedBug::WalkEndsEarly
                 | PlantedBug::SettledWithoutAll
                 | PlantedBug::NothingBuried
+                | PlantedBug::StoreIdIgnored
         )
     }
 
-    /// What people call it.
+    /// Returns the name used on the command line and in reports.
     pub fn name(self) -> &'static str {
         match self {
             PlantedBug::VoteNotPersisted => "vote-not-persisted",
@@ -156,6 +184,15 @@ impl PlantedBug {
             PlantedBug::WalkEndsEarly => "walk-ends-early",
             PlantedBug::SettledWithoutAll => "settled-without-all",
             PlantedBug::NothingBuried => "nothing-buried",
+            PlantedBug::StoreIdIgnored => "store-id-ignored",
+            PlantedBug::InnerCompareIgnored => "inner-compare-ignored",
+            PlantedBug::RangeRevisionIgnored => "range-revision-ignored",
+            PlantedBug::ArrivalBackdated => "arrival-backdated",
+            PlantedBug::StretchNeverEnds => "stretch-never-ends",
+            PlantedBug::ChunkSkipsPage => "chunk-skips-page",
+            PlantedBug::FragmentsInterleaved => "fragments-interleaved",
+            PlantedBug::ProgressAheadOfEvents => "progress-ahead-of-events",
+            PlantedBug::RevokedCredentialAccepted => "revoked-credential-accepted",
         }
     }
 }
@@ -165,19 +202,21 @@ thread_local! {
     static PLANTED: std::cell::Cell<Option<PlantedBug>> = const { std::cell::Cell::new(None) };
 }
 
-/// Whether the code that runs on this thread has this bug.
+/// Returns whether this bug is enabled on the current thread.
 #[cfg(feature = "planted-bugs")]
+#[inline]
 pub fn planted(bug: PlantedBug) -> bool {
     PLANTED.get() == Some(bug)
 }
 
-/// Whether the code that runs on this thread has this bug: no.
+/// Returns `false`, because this build has no planted bugs.
 #[cfg(not(feature = "planted-bugs"))]
+#[inline]
 pub const fn planted(_: PlantedBug) -> bool {
     false
 }
 
-/// Plants a bug in all that runs on this thread, instead of another.
+/// Enables a bug on the current thread, replacing any other. `None` disables it.
 #[cfg(feature = "planted-bugs")]
 pub fn plant(bug: Option<PlantedBug>) {
     PLANTED.set(bug);

@@ -1,35 +1,38 @@
-//! `conuresh`: the shell over the client, at a prompt, from a pipe, or for one command.
+//! `conuresh`: a shell on top of the client, which runs interactively, from a pipe, or for a single command.
 //!
 //! ```text
 //!   one-shot  conuresh get k      pipe  conuresh < file      prompt  conuresh
 //!        │                          │                          │ editor.rs (reedline), complete.rs
-//!        └── words as the OS        └─── script.rs, words.rs ──┘
-//!            gave them                             │ bytes
-//!                       extra.rs                   ▼ what is asked, and in which form (output.rs)
-//!                       command.rs (by table.rs)   a Command
-//!                       run.rs                     asks the client, prints (print.rs, json.rs, files.rs)
-//!                       past.rs                    history and diff, which take more than one question
-//!                       bulk.rs, import.rs         backup, export, compact; import: long ones (line.rs, progress.rs)
+//!        └── arguments as the OS    └─── script.rs, lexer.rs ──┘
+//!            passed them                           │ words
+//!                       extra.rs                   ▼ an Invocation: the command and its output format (output.rs)
+//!                       command.rs                 a Command, parsed according to command_table.rs
+//!                       run.rs                     calls the client, prints (print.rs, json.rs, files.rs)
+//!                       reads.rs                   get, ttl, scan, watch
+//!                       history.rs                 history and diff, which need several requests
+//!                       bulk.rs, import.rs         backup, export, compact; import (export_format.rs, progress.rs)
 //!                       txn.rs                     transactions
-//!                       top.rs                     all members, live
-//!                       rollout.rs                 nodes that are removed or restarted one after the other
-//!                       leases.rs, held.rs         leases; locks and elections
-//!                       access.rs                  users, roles, tokens (tokens.rs keeps one, secret.rs asks for passwords)
-//!                       family.rs                  a program under a lock, with all that it starts
-//!                       ahead.rs                   what is typed while a command runs
+//!                       health.rs                  health checks
+//!                       top.rs                     live view of all members
+//!                       rollout.rs                 rolling removals and restarts
+//!                       leases.rs, locks.rs        leases; locks and elections
+//!                       access.rs                  users, roles, tokens (tokens.rs; password.rs reads passwords)
+//!                       process_tree.rs            the process tree of a program that runs under a lock
+//!                       type_ahead.rs              type-ahead while a command runs
 //! ```
 //!
-//! What the three share is all but the reading of words: a command does the same everywhere. They differ
-//! in what suits a person and what suits a program:
+//! The three modes (one-shot, pipe and interactive prompt) share everything except how words are read, so a command
+//! does the same in each. They differ only where a person and a program need different things:
 //!
-//! * a value goes to a terminal as text, with a newline and with what is no text escaped; one-shot, into
-//!   a pipe or file, it goes as the exact bytes; between other commands' output it ends with a newline;
-//! * a failing command ends one-shot mode with its exit code; a pipe goes on and ends with the code of
-//!   the first failure (or stops there, with `--exit-on-error`); the prompt goes on;
-//! * a terminal gets tables, a program lines with tabs, `-o json` gives JSON ([`Output`]);
-//! * a reader of the output that leaves (`conuresh scan | head`) is a normal end.
+//! * A value is written to a terminal as text, with a final newline and with non-text bytes
+//!   escaped. A pipe or file gets the exact bytes in one-shot mode. In the other modes a newline
+//!   is appended, to separate the value from the output of the next command.
+//! * A failing command ends one-shot mode with its exit code. Pipe mode continues and exits with the code of the first
+//!   failure (or stops there, with `--exit-on-error`). The prompt continues.
+//! * A terminal gets tables, a program gets tab-separated lines, and `-o json` selects JSON ([`Output`]).
+//! * A broken pipe on the output (`conuresh scan | head`) is a normal exit.
 //!
-//! The program that opens a shell may add commands of its own ([`Extra`]).
+//! The program that embeds the shell may add its own commands ([`Extra`]).
 
 use std::io::{self, IsTerminal};
 use std::process::ExitCode;
@@ -40,117 +43,120 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::client::Client;
 
 mod access;
-mod ahead;
 mod bulk;
 pub mod columns;
 mod command;
+mod command_table;
 mod complete;
 mod editor;
 pub mod exit;
+mod export_format;
 mod extra;
-mod family;
 mod files;
-mod held;
+mod health;
 mod help;
+mod highlight;
+mod history;
 mod import;
 mod json;
 mod leases;
-mod line;
+mod lexer;
+mod locks;
 mod output;
-mod paint;
-mod past;
+mod password;
 mod print;
+mod process_tree;
 mod progress;
+mod reads;
 mod rollout;
 mod run;
 mod script;
-mod secret;
 mod spec;
-mod table;
 pub mod tokens;
 mod top;
 mod txn;
-mod words;
+mod type_ahead;
 
-use ahead::TypedAhead;
 use command::Command;
 use exit::Failure;
-use extra::{Asked, What};
+use extra::{Action, Invocation};
+use lexer::{SplitError, Word};
 use run::{Mode, Session};
 use script::Script;
-use words::{SplitError, Word};
+use type_ahead::TypeAhead;
 
+pub use command_table::COMMANDS;
 pub use extra::{Done, Extra, Vocabulary};
-pub use family::guard;
-pub use output::Output;
+pub use output::{Output, for_terminal_or_script};
+pub use process_tree::guard;
 pub use spec::{Opt, Spec};
-pub use table::COMMANDS;
 
-/// All commands, for `--help`.
+/// Returns the list of all commands, for `--help`.
 pub fn overview() -> String {
     Vocabulary::default().overview()
 }
 
-/// A shell, before it is told where its commands come from.
+/// A configured shell that can be run in any of the three modes.
 pub struct Shell<'a> {
     pub runtime: &'a Runtime,
     pub client: Client,
-    /// The form of answers; `None` for what suits who reads them.
+    /// The output format. `None` selects it by whether the output is a terminal.
     pub output: Option<Output>,
     pub vocabulary: Vocabulary,
-    /// Draws what nobody may guess.
+    /// The source of unpredictable random numbers, for generated passwords.
     pub random: fn() -> u128,
 }
 
 impl Shell<'_> {
-    /// Does the one command that `arguments` are.
+    /// Runs the single command in `arguments`.
     pub fn one_shot(self, arguments: Vec<Vec<u8>>) -> ExitCode {
         let words = arguments.into_iter().map(|bytes| Word { bytes, bare: true }).collect();
         let mut session = self.session(Mode::OneShot);
-        let mut form = self.output;
-        let done =
-            self.vocabulary.read(words).map_err(Failure::from).and_then(|asked| match asked {
-                Some(asked) => {
-                    form = asked.output.or(form);
-                    self.runtime.block_on(session.answer_to(asked))
+        let mut format = self.output;
+        let result = self.vocabulary.read(words).map_err(Failure::from).and_then(|invocation| {
+            match invocation {
+                Some(invocation) => {
+                    format = invocation.output.or(format);
+                    self.runtime.block_on(session.execute(invocation))
                 }
                 None => Ok(()),
-            });
-        match done {
+            }
+        });
+        match result {
             Ok(()) => ExitCode::SUCCESS,
-            Err(failure) => fail_in(failure, form),
+            Err(failure) => fail_with_format(failure, format),
         }
     }
 
-    /// Does the commands on standard input, each as it would be done at the prompt.
+    /// Runs the commands on standard input, each as it would run at the prompt.
     pub fn lines(self, exit_on_error: bool) -> ExitCode {
-        let mut session = self.session(Mode::Lines);
+        let mut session = self.session(Mode::Pipe);
         let mut script = Script::new(io::stdin().lock());
         let mut first_failure = None;
         loop {
-            let typed = match script.next() {
+            let input = match script.next() {
                 Ok(None) => break,
-                Ok(Some(typed)) => typed,
+                Ok(Some(input)) => input,
                 Err((line, failure)) => {
                     print::failure(&failure, Some(line), self.output);
                     return failure.exit_code();
                 }
             };
-            let mut form = self.output;
-            match self.read(typed.words).and_then(|asked| match asked {
-                Some(Asked { what: What::Own(Command::Exit), .. }) => Ok(true),
-                Some(asked) => {
-                    form = asked.output.or(form);
-                    self.runtime.block_on(session.answer_to(asked)).map(|()| false)
+            let mut format = self.output;
+            match self.parse(input.words).and_then(|invocation| match invocation {
+                Some(Invocation { action: Action::BuiltIn(Command::Exit), .. }) => Ok(true),
+                Some(invocation) => {
+                    format = invocation.output.or(format);
+                    self.runtime.block_on(session.execute(invocation)).map(|()| false)
                 }
                 None => Ok(false),
             }) {
                 Ok(false) => {}
                 Ok(true) => break,
-                // Nobody reads any longer: what follows has no purpose.
+                // Nothing reads the output any more, so the remaining commands are pointless.
                 Err(failure) if failure.is_broken_pipe() => break,
                 Err(failure) => {
-                    print::failure(&failure, Some(typed.line), form);
+                    print::failure(&failure, Some(input.line), format);
                     let code = failure.exit_code();
                     if exit_on_error {
                         return code;
@@ -162,41 +168,45 @@ impl Shell<'_> {
         first_failure.unwrap_or(ExitCode::SUCCESS)
     }
 
-    /// Talks with a person.
+    /// Runs the interactive prompt.
     pub fn prompt(self) -> ExitCode {
-        let keys = complete::FromServer::new(self.client.clone(), self.runtime.handle().clone());
-        let mut editor = match editor::Editor::new(self.vocabulary.clone(), keys) {
+        let completion_source =
+            complete::ServerSource::new(self.client.clone(), self.runtime.handle().clone());
+        let mut editor = match editor::Editor::new(self.vocabulary.clone(), completion_source) {
             Ok(editor) => editor,
             Err(failure) => return fail(failure),
         };
-        let mut session = self.session(Mode::Prompt);
-        // Heard from here on, Ctrl-C ends a command. Before, it would end this program, and leave the terminal as it is.
-        let _heard = {
+        let mut session = self.session(Mode::Interactive);
+        // With this handler installed, Ctrl-C interrupts only the command. Without it, Ctrl-C would kill the process
+        // and leave the terminal modes unrestored.
+        let _interrupt_handler = {
             let _entered = self.runtime.enter();
             signal(SignalKind::interrupt())
         };
-        let usual = std::panic::take_hook();
+        let default_hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
             restore_terminal();
-            usual(panic);
+            default_hook(panic);
         }));
-        let mut ahead = TypedAhead::keep();
+        let mut type_ahead = TypeAhead::enable();
         print::welcome();
         loop {
-            let status = self.runtime.block_on(session.glance());
+            let status = self.runtime.block_on(session.prompt_status());
             let line = match editor.read_line(status) {
                 Ok(Some(line)) => line,
                 Ok(None) => return ExitCode::SUCCESS,
                 Err(failure) => return fail(failure),
             };
-            match self.read(words::split(line.as_bytes())).and_then(|asked| match asked {
-                Some(Asked { what: What::Own(Command::Exit), .. }) => Ok(true),
-                Some(asked) => {
-                    let _lent = asked.runs_a_program().then(|| ahead.lend());
-                    self.runtime.block_on(session.run_until_ctrl_c(asked)).map(|()| false)
-                }
-                None => Ok(false),
-            }) {
+            match self.parse(lexer::split(line.as_bytes())).and_then(
+                |invocation| match invocation {
+                    Some(Invocation { action: Action::BuiltIn(Command::Exit), .. }) => Ok(true),
+                    Some(invocation) => {
+                        let _suspended = invocation.runs_a_program().then(|| type_ahead.suspend());
+                        self.runtime.block_on(session.run_until_ctrl_c(invocation)).map(|()| false)
+                    }
+                    None => Ok(false),
+                },
+            ) {
                 Ok(false) => {}
                 Ok(true) => return ExitCode::SUCCESS,
                 Err(failure) => print::failure(&failure, None, self.output),
@@ -208,31 +218,32 @@ impl Shell<'_> {
         Session::new(self.client.clone(), mode, self.output, self.vocabulary.clone(), self.random)
     }
 
-    fn read(&self, words: Result<Vec<Word>, SplitError>) -> Result<Option<Asked>, Failure> {
+    fn parse(&self, words: Result<Vec<Word>, SplitError>) -> Result<Option<Invocation>, Failure> {
         Ok(self.vocabulary.read(words?)?)
     }
 }
 
-/// Tells of a failure and gives its exit code.
+/// Prints a failure and returns its exit code.
 pub fn fail(failure: Failure) -> ExitCode {
-    fail_in(failure, None)
+    fail_with_format(failure, None)
 }
 
-/// The same in the form of answers. What a program had to say of its own, it has said.
-fn fail_in(failure: Failure, form: Option<Output>) -> ExitCode {
+/// Like `fail`, in the given output format. A program run by `lock` has already printed its own errors.
+fn fail_with_format(failure: Failure, format: Option<Output>) -> ExitCode {
     if !matches!(failure, Failure::Program { .. }) {
-        print::failure(&failure, None, form);
+        print::failure(&failure, None, format);
     }
     failure.exit_code()
 }
 
-/// Whether standard input is a person.
+/// Returns whether standard input is a terminal.
 pub fn is_interactive() -> bool {
     io::stdin().is_terminal()
 }
 
-/// Gives the terminal back as it was before the prompt, for a program that ends in the midst of a line.
+/// Restores the terminal to its state before the first prompt. Call this if the process exits while the prompt or a
+/// command is active.
 pub fn restore_terminal() {
     top::leave_screen();
-    ahead::put_back();
+    type_ahead::restore_modes();
 }

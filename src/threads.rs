@@ -1,9 +1,9 @@
-//! Thread names for `top -H` and `perf`. Actix gives all its threads the same one.
+//! Thread names for `top -H` and `perf`. Actix gives all its threads the same name.
 
 use std::ffi::CStr;
 
-/// Names this thread; the system shows 15 bytes of it.
+/// Names the current thread. The operating system shows the first 15 bytes.
 pub fn name(name: &CStr) {
-    // A thread without a name of its own works as well.
+    // The name is only for diagnostics, so a failure is ignored.
     let _ = rustix::thread::set_name(name);
 }

@@ -1,10 +1,10 @@
-//! The nouns every floor shares: keys, revisions, log ids, commands and their outcomes.
+//! The types that all layers share: keys, revisions, log ids, commands and their outcomes.
 //!
-//! A [`Command`] is what the Raft log carries and what [`crate::storage::kv`] applies. Applying is a
-//! pure function of the log: a command holds everything that could differ between nodes, the
-//! leader's clock included ([`Command::time_ms`]). Nothing here does I/O.
+//! A [`Command`] is the payload of the Raft log, which [`crate::storage::kv`] applies. Applying is a pure function of
+//! the log: a command contains everything that could differ between nodes, including the leader's clock
+//! ([`Command::time_ms`]). Nothing here does I/O.
 //!
-//! What clients know, too, is in their crate: keys, records, conditions, transactions.
+//! The types that clients also use (keys, records, conditions, transactions) are defined in the crate `conure-types`.
 
 mod access;
 mod etcd;
@@ -21,47 +21,50 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::eventual::Stamp;
-use crate::eventual::step::{Step, Stepped};
+use crate::eventual::step::{Step, StepResult};
 
-pub use conure_client::api::cluster::AskedBy;
-pub use conure_client::types::*;
+pub use conure_types::api::cluster::AskedBy;
+pub use conure_types::types::*;
 
 pub use self::access::*;
 pub use self::etcd::*;
 pub use self::lease::*;
 pub use self::level::*;
 pub use self::nested::*;
-pub use self::retention::Retention;
+#[doc(hidden)]
+pub use self::retention::HISTORY_LEVEL;
+pub use self::retention::{HistoryBounds, Retention};
 pub use self::txn::*;
 
-/// Longest name of a node, in bytes: it is repeated in every log line and metric label.
+/// The maximum length of a node name, in bytes. The name is repeated in every log line and metric label.
 pub const MAX_NODE_NAME_BYTES: usize = 64;
 
-/// Whether a node can have this name: 1 to 64 of `A-Z a-z 0-9 . _ -`.
+/// Returns whether `name` is a valid node name: 1 to 64 of `A-Z a-z 0-9 . _ -`.
 pub fn is_node_name(name: &str) -> bool {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-    (1..=MAX_NODE_NAME_BYTES).contains(&name.len()) && name.bytes().all(is_plain)
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+    (1..=MAX_NODE_NAME_BYTES).contains(&name.len()) && name.bytes().all(is_allowed)
 }
 
-/// The file that makes a directory a node's: see [`crate::storage::identity`].
+/// The file that marks a directory as a node's data directory: see [`crate::storage::identity`].
 pub const IDENTITY_FILE: &str = "identity";
 
-/// Default cap of a value, in bytes (8 MiB). `limits.max_value_bytes` lowers it.
+/// The default of `limits.max_value_bytes`, the maximum size of a value (8 MiB).
 pub const DEFAULT_MAX_VALUE_BYTES: usize = 8 * 1024 * 1024;
 
-/// Identifies one incarnation of a node for Raft: drawn at random when a data directory is made,
-/// never reused. A node that lost its disk comes back under its name with another id.
+/// The Raft id of one incarnation of a node. It is chosen at random when a data directory is created, and never reused.
+/// A node that lost its disk rejoins under the same name with a new id.
 pub type NodeId = u64;
 
-/// Names a cluster; drawn at random when the cluster is bootstrapped. Zero means "none yet".
+/// The id of a cluster, chosen at random when the cluster is bootstrapped. Zero means "none yet".
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ClusterId(pub u128);
 
 impl ClusterId {
-    /// The id of a node that belongs to no cluster yet.
+    /// The cluster id of a node that has not joined a cluster yet.
     pub const NONE: ClusterId = ClusterId(0);
 
-    /// Whether a cluster is named at all.
+    /// Returns whether this is the id of a cluster rather than `NONE`.
+    #[inline]
     pub fn is_some(&self) -> bool {
         *self != Self::NONE
     }
@@ -93,23 +96,24 @@ impl fmt::Display for LogId {
     }
 }
 
-/// Longest client name in an `Idempotency-Key`, in bytes.
+/// The maximum length of the client name in an `Idempotency-Key`, in bytes.
 pub const MAX_CLIENT_BYTES: usize = 128;
 
-/// Names a request that may be retried: `Idempotency-Key: <client>:<sequence>`.
+/// The id of a request that may be retried: `Idempotency-Key: <client>:<sequence>`.
 ///
-/// A client numbers its writes upward and has one in flight at a time; the store keeps the
-/// outcome of the last sequence of each client (Raft dissertation, section 6.3).
+/// A client gives its writes increasing sequence numbers and has one in flight at a time. The store keeps the outcome
+/// of each client's latest sequence number (Raft dissertation, section 6.3).
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct RequestId {
     pub client: String,
     pub sequence: u64,
 }
 
-/// A write as the Raft log carries it.
+/// A write in the Raft log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Command {
-    /// The clock of the log as the proposing leader reckons it, about milliseconds since the Unix epoch.
+    /// The time of the command by the log clock: the replicated time that the proposing leader advances. It
+    /// approximates milliseconds since the Unix epoch.
     pub time_ms: u64,
     /// Present when a retry must not apply twice.
     pub request_id: Option<RequestId>,
@@ -123,27 +127,38 @@ impl fmt::Display for Command {
             Operation::Delete { key, .. } => write!(f, "delete {key}"),
             Operation::Expire => write!(f, "expire"),
             Operation::Retain(retention) => write!(f, "retain {retention:?}"),
-            Operation::LeaseGrant { ttl_ms } => write!(f, "grant a lease of {ttl_ms} ms"),
-            Operation::LeaseGrantAs { id, ttl_ms } => {
-                write!(f, "grant lease {id} of {ttl_ms} ms")
+            Operation::BoundHistory(bounds) => write!(f, "set {bounds:?}"),
+            Operation::LeaseGrant { ttl_ms } => {
+                write!(f, "grant a lease with a TTL of {ttl_ms} ms")
             }
-            Operation::LeaseKeepAlive { id } => write!(f, "keep lease {id} alive"),
+            Operation::LeaseGrantAs { id, ttl_ms } => {
+                write!(f, "grant lease {id} with a TTL of {ttl_ms} ms")
+            }
+            Operation::LeaseKeepAlive { id } => write!(f, "renew lease {id}"),
             Operation::LeaseRevoke { id } => write!(f, "revoke lease {id}"),
+            Operation::LeaseKeepAliveBatch { ids } => write!(f, "renew {} leases", ids.len()),
+            Operation::Tick => write!(f, "advance the lease clock"),
             Operation::Raise { level } => write!(f, "raise the protocol level to {level}"),
-            Operation::ClockAhead { ms } => write!(f, "note a clock that is {ms} ms ahead"),
-            Operation::Replica(step) => write!(f, "a step of {} bytes", step.payload_bytes()),
+            Operation::ClockAhead { ms } => write!(f, "record that the log clock is {ms} ms ahead"),
+            Operation::Replica(step) => {
+                write!(f, "replication step ({} bytes)", step.payload_bytes())
+            }
             Operation::Access(_) => write!(f, "change users or roles"),
-            Operation::Judged(judged) => write!(f, "an operation of {}", judged.caller.user),
-            Operation::Nested(part) => write!(f, "a transaction of {} bytes", part.payload_bytes()),
-            Operation::Compact { revision } => write!(f, "give up the past before {revision}"),
+            Operation::Judged(authorized) => {
+                write!(f, "operation by user {}", authorized.caller.user)
+            }
+            Operation::Nested(part) => write!(f, "transaction ({} bytes)", part.payload_bytes()),
+            Operation::Compact { revision } => {
+                write!(f, "compact the history before revision {revision}")
+            }
             Operation::EtcdUrl { node_id, url } => {
-                let url = url.as_deref().unwrap_or("nowhere");
-                write!(f, "note that {node_id:016x} serves etcd's API at {url}")
+                let url = url.as_deref().unwrap_or("none");
+                write!(f, "set the etcd API URL of {node_id:016x} to {url}")
             }
             Operation::SetAlarm { alarm, is_on: true } => write!(f, "set {alarm:?}"),
             Operation::SetAlarm { alarm, is_on: false } => write!(f, "clear {alarm:?}"),
             Operation::Txn(txn) => {
-                write!(f, "a transaction of {} operations", txn.operations().count())
+                write!(f, "transaction ({} operations)", txn.operations().count())
             }
             Operation::DeleteRange { range } => {
                 write!(f, "delete {} ..", range.start.escape_ascii())?;
@@ -153,14 +168,15 @@ impl fmt::Display for Command {
     }
 }
 
-/// Longest time to live: a hundred years.
+/// The maximum TTL: a hundred years.
 pub const MAX_TTL_MS: u64 = 100 * 365 * 24 * 3_600 * 1_000;
 
-/// Records after which one [`Operation::Expire`] removes no more: some milliseconds of work. A lease that is due
-/// ends whole, so that its keys may be more.
+/// The number of records after which one [`Operation::Expire`] stops, which is a few milliseconds of work. A lease
+/// always expires with all its keys, which may exceed this number.
 pub const EXPIRE_BATCH_KEYS: usize = 256;
 
-/// What a [`Command`] does. New variants stand behind the others, and are proposed at the level that brought them.
+/// The action of a [`Command`]. New variants must be appended, and may be proposed only once the cluster has the
+/// protocol level that introduced them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Operation {
     Put {
@@ -178,61 +194,73 @@ pub enum Operation {
         range: KeyRange,
     },
     Txn(Txn),
-    /// Ends records and leases whose time is up. The leader's own; no client asks for it.
+    /// Deletes expired records and leases. Proposed only by the leader, never by a client.
     Expire,
-    /// Sets how much of the past is kept, and trims a part of what is beyond it. The leader's own, too.
+    /// Sets the history retention, and trims a bounded number of the changes that exceed it. Proposed by the leader.
     Retain(Retention),
     LeaseGrant {
         ttl_ms: u64,
     },
-    /// Gives a lease its whole time again.
+    /// Renews a lease to its full TTL.
     LeaseKeepAlive {
         id: LeaseId,
     },
-    /// Ends a lease, and deletes its keys.
+    /// Revokes a lease and deletes its keys.
     LeaseRevoke {
         id: LeaseId,
     },
-    /// Raises the cluster's level, all members of which speak it. The leader's own.
+    /// Raises the cluster's protocol level to one that all members support. Proposed by the leader.
     Raise {
         level: Level,
     },
-    /// Takes note of by how much the clock of the log is ahead of the wall clocks. The leader's own.
+    /// Sets the clock offset: how far the log clock is ahead of the wall clocks. Proposed by the leader.
     ClockAhead {
         ms: i64,
     },
-    /// A node of an eventually consistent store, which has a log of its own, takes a step with others. The node's own.
+    /// A replication step of an eventually consistent store (KVS), such as merging versions from a peer. The node
+    /// proposes it to its own log.
     Replica(Arc<Step>),
-    /// Changes who may do what.
+    /// Changes users, roles or tokens.
     Access(Box<AccessChange>),
-    /// An operation of somebody who has signed in. Shared, since the front end keeps it to judge it anew.
-    Judged(Arc<Judged>),
-    /// A transaction that may hold others, or a single part of one.
+    /// An authorized operation: that of an authenticated user, with the auth epoch under which it was authorized. It is
+    /// in an `Arc` because the API layer keeps it in case it has to be authorized again.
+    Judged(Arc<AuthorizedOperation>),
+    /// A transaction that may contain nested ones, or a single operation of such a transaction.
     Nested(Box<TxnPart>),
-    /// Gives up the past before a revision, which can then be read as the oldest.
+    /// Compacts the history before a revision, which becomes the oldest readable one.
     Compact {
         revision: Revision,
     },
-    /// Grants a lease with an id that the client chose, if no lease has it.
+    /// Grants a lease with a client-chosen id, unless the id is in use.
     LeaseGrantAs {
         id: LeaseId,
         ttl_ms: u64,
     },
-    /// Takes note of where a member serves etcd's API, if it does. The member's own.
+    /// Records the URL at which a member serves the etcd API, if any. Proposed by that member.
     EtcdUrl {
         node_id: NodeId,
         url: Option<String>,
     },
-    /// Sets an alarm of etcd's API, or clears it.
+    /// Sets or clears an alarm of the etcd API.
     SetAlarm {
         alarm: Alarm,
         is_on: bool,
     },
+    /// Advances the lease clock on an idle cluster. Proposed by the leader, from protocol level 8 on.
+    Tick,
+    /// Renews several leases, each independently of the others. From protocol level 8 on.
+    LeaseKeepAliveBatch {
+        ids: Vec<LeaseId>,
+    },
+    /// Sets how far recent history may exceed the soft limits of its retention. Proposed by the leader, from protocol
+    /// level 8 on.
+    BoundHistory(HistoryBounds),
 }
 
 impl Operation {
-    /// Whether a client asks for it. All others are the business of nodes.
-    pub fn is_of_clients(&self) -> bool {
+    /// Returns whether clients may request this operation. All others are internal.
+    #[inline]
+    pub fn is_client_operation(&self) -> bool {
         match self {
             Operation::Put { .. }
             | Operation::Delete { .. }
@@ -241,6 +269,7 @@ impl Operation {
             | Operation::LeaseGrant { .. }
             | Operation::LeaseGrantAs { .. }
             | Operation::LeaseKeepAlive { .. }
+            | Operation::LeaseKeepAliveBatch { .. }
             | Operation::LeaseRevoke { .. }
             | Operation::Access(_)
             | Operation::Judged(_)
@@ -248,7 +277,9 @@ impl Operation {
             | Operation::Compact { .. }
             | Operation::SetAlarm { .. } => true,
             Operation::Expire
+            | Operation::Tick
             | Operation::Retain(_)
+            | Operation::BoundHistory(_)
             | Operation::Raise { .. }
             | Operation::ClockAhead { .. }
             | Operation::Replica(_)
@@ -256,28 +287,41 @@ impl Operation {
         }
     }
 
-    /// The operation as its client asked for it.
-    pub fn unjudged(self) -> Operation {
+    #[doc(hidden)]
+    pub fn is_of_clients(&self) -> bool {
+        self.is_client_operation()
+    }
+
+    /// Returns the client's operation without the authorization wrapper.
+    pub fn without_authorization(self) -> Operation {
         match self {
-            Operation::Judged(judged) => Arc::unwrap_or_clone(judged).operation,
+            Operation::Judged(authorized) => Arc::unwrap_or_clone(authorized).operation,
             operation => operation,
         }
     }
 
-    /// The level that brought it, of what clients ask for by itself: members below do not know it.
+    #[doc(hidden)]
+    pub fn unjudged(self) -> Operation {
+        self.without_authorization()
+    }
+
+    /// Returns the protocol level that a client operation or replication step requires. Members at a lower level cannot
+    /// decode it.
     pub fn level(&self) -> Level {
         match self {
+            Operation::Access(change) => change.level(),
             Operation::Nested(_)
-            | Operation::Access(_)
             | Operation::Compact { .. }
             | Operation::LeaseGrantAs { .. }
             | Operation::SetAlarm { .. } => ETCD_LEVEL,
-            Operation::Judged(judged) => judged.operation.level(),
+            Operation::LeaseKeepAliveBatch { .. } => LEASE_LEVEL,
+            Operation::Judged(authorized) => authorized.operation.level(),
+            Operation::Replica(step) => step.level(),
             _ => FIRST_LEVEL,
         }
     }
 
-    /// Bytes of the client's keys and values in it.
+    /// Returns the total size of the client's keys and values in this operation.
     pub fn payload_bytes(&self) -> usize {
         match self {
             Operation::Put { key, value, .. } => key.as_bytes().len() + value.len(),
@@ -285,7 +329,9 @@ impl Operation {
             Operation::DeleteRange { range } => range.payload_bytes(),
             Operation::Txn(txn) => txn.payload_bytes(),
             Operation::Expire
+            | Operation::Tick
             | Operation::Retain(_)
+            | Operation::BoundHistory(_)
             | Operation::LeaseGrant { .. }
             | Operation::LeaseGrantAs { .. }
             | Operation::LeaseKeepAlive { .. }
@@ -296,65 +342,73 @@ impl Operation {
             | Operation::Compact { .. }
             | Operation::EtcdUrl { .. }
             | Operation::SetAlarm { .. } => 0,
+            // An encoded id takes at most 9 bytes.
+            Operation::LeaseKeepAliveBatch { ids } => 9 * ids.len(),
             Operation::Replica(step) => step.payload_bytes(),
-            Operation::Judged(judged) => judged.operation.payload_bytes(),
+            Operation::Judged(authorized) => authorized.operation.payload_bytes(),
             Operation::Nested(part) => part.payload_bytes(),
         }
     }
 }
 
-/// What a [`Command`] did; the same on every node.
+/// The result of applying a [`Command`], identical on every node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// The value is stored.
+    /// The value was stored.
     Put { revision: Revision, create_revision: Revision, version: u64 },
-    /// So many keys are gone. `revision` is that of the delete, or the store's present one when
-    /// nothing was there to delete (a delete of nothing makes no revision).
+    /// `count` keys were deleted. `revision` is that of the delete, or the store's current revision if no key matched,
+    /// since an empty delete creates no revision.
     Deleted { count: u64, revision: Revision },
     /// Nothing was written: the condition did not hold. `current` is the key's `mod_revision`.
     ConditionFailed { current: Option<Revision>, revision: Revision },
-    /// Nothing was written: the client's `sequence` is below one that was applied already, whose
-    /// outcome is no longer kept.
+    /// Nothing was written: the client's `sequence` is lower than one that was already applied, and its outcome is no
+    /// longer kept.
     Superseded { last_sequence: u64 },
-    /// The transaction was carried out, one branch of it or the other. `revision` is that of its writes, or the
-    /// store's present one when there were none.
+    /// One branch of the transaction was executed. `revision` is that of its writes, or the store's current revision if
+    /// there were none.
     Txn { succeeded: bool, revision: Revision, results: Vec<TxnResult> },
-    /// Entries that carry no command (a new leader's blank entry, a membership change).
+    /// There is no result: the entry has no command (a new leader's blank entry, a membership change), its command
+    /// returns nothing, or it was skipped because it had already been applied.
     None,
-    /// So many records and leases came to their end, and the keys of the leases with them.
+    /// The numbers of keys and leases that expired. The keys of an expired lease are deleted with it.
     Expired { keys: u64, leases: u64, revision: Revision },
-    /// The lease is granted, or has its whole time again.
+    /// The lease was granted or renewed.
     Lease(Lease),
-    /// Nothing was written: there is no such lease, or no more.
+    /// Nothing was written: the lease does not exist, or no longer exists.
     NoLease(LeaseId),
-    /// Nothing was written, since a bound would have been exceeded.
+    /// Nothing was written: a limit on leases would have been exceeded.
     LeaseLimit(LeaseLimit),
-    /// Nothing was written: another write was applied under the client's sequence.
+    /// Nothing was written: the idempotency key was reused. A different write was already applied with this sequence
+    /// number.
     KeyReused,
-    /// What came of a write in an eventually consistent store, and what its version is stamped with.
+    /// The outcome of a write in an eventually consistent store, with its version metadata.
     Stamped { stamp: Stamp, outcome: Box<Outcome> },
-    /// What came of a step with others.
-    Stepped(Stepped),
-    /// Nothing was written: rights have changed since the write was judged.
+    /// The result of a replication step ([`Operation::Replica`]).
+    Stepped(StepResult),
+    /// Nothing was written: the authorization is outdated, because the auth epoch has changed since the write was
+    /// authorized.
     Outdated,
-    /// Nothing was written: the lease is somebody else's.
+    /// Nothing was written: the lease belongs to another user.
     NotOwner(NotOwner),
-    /// Nothing was changed of who may do what.
+    /// The change to users, roles or tokens was refused.
     AccessRefused(AccessRefusal),
-    /// A transaction that may hold others was carried out.
+    /// A nested transaction was executed.
     Nested(TxnPath),
-    /// Nothing was written: a part of such a transaction cannot be done.
+    /// Nothing was written: an operation of a nested transaction cannot be executed.
     PartRefused(PartRefusal),
-    /// The past before a revision is given up; the store is at this one.
+    /// The history was compacted. `revision` is the store's current revision.
     Compacted { revision: Revision },
-    /// Nothing was given up: the past does not reach back before that revision.
+    /// Nothing was compacted: there is no history before the requested revision.
     AlreadyCompacted,
-    /// Nothing was given up: the store has not come to that revision.
+    /// Nothing was compacted: the requested revision is in the future.
     RevisionToCome,
+    /// The result for each lease of a batch of keep-alives, in the order of the request.
+    Renewals(Vec<Renewal>),
 }
 
 impl Outcome {
-    /// What came of a write, as every store tells it.
+    /// Returns the outcome without version metadata, in the form that all stores share.
+    #[inline]
     pub fn unstamped(self) -> Outcome {
         match self {
             Outcome::Stamped { outcome, .. } => *outcome,

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Runs the programs of docs/CLIENTS.md against a node, as they stand on the page, and checks their types and style.
+# Runs the example programs of docs/CLIENTS.md, unmodified, against a node, and type-checks and lints them.
 #
-#   tests/clients.sh [DIR]     DIR holds conure-db, compiled before (default target/release)
+#   tests/clients.sh [DIR]     DIR contains a prebuilt conure-db (default target/release)
 #
-# Needs Python and Node.js, and takes the checkers from PyPI and npm.
+# Needs Python and Node.js, and installs the checkers from PyPI and npm.
 set -euo pipefail
 
 cd "$(dirname "$0")/.."
@@ -13,13 +13,13 @@ readonly BINARIES PAGE=$PWD/docs/CLIENTS.md
 . tests/node.sh
 cd "$WORK"
 
-# program LANGUAGE FILE: the block of that language.
-program() {
+# extract_example LANGUAGE FILE: writes the page's code block in LANGUAGE to FILE.
+extract_example() {
     sed -n "/^\`\`\`$1\$/,/^\`\`\`\$/p" "$PAGE" | sed '1d;$d' >"$2"
     [[ -s $2 ]]
 }
-program python client.py
-program javascript client.mjs
+extract_example python client.py
+extract_example javascript client.mjs
 
 python3 -m venv tools
 tools/bin/pip install --quiet --disable-pip-version-check mypy ruff
@@ -31,16 +31,17 @@ node_modules/.bin/tsc --noEmit --allowJs --checkJs --strict --target es2022 --mo
 
 start_node "$BINARIES/conure-db"
 
-# expect FIRST PROGRAM…: it counts on from the one before, sees the first change, and its token is greater.
+# expect COUNT COMMAND…: runs an example. It must increment the counter to COUNT, see the first watch event, and get a
+# greater fencing token than the previous run.
 token=0
 expect() {
-    local count=$1 said
+    local count=$1 output
     shift
-    said=$("$@" "$SERVER")
-    printf '%s\n' "$said"
-    [[ $said == "visits: $count"$'\n'"watched: put visits"$'\n'"locked: "* ]]
-    ((${said##* } > token))
-    token=${said##* }
+    output=$("$@" "$SERVER")
+    printf '%s\n' "$output"
+    [[ $output == "visits: $count"$'\n'"watched: put visits"$'\n'"locked: "* ]]
+    ((${output##* } > token))
+    token=${output##* }
 }
 expect 1 python3 client.py
 expect 2 node client.mjs

@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# The cluster of docker-compose.yml keeps what it acknowledged: through the kill of its leader, and through
-# `down` and `up`.
+# Checks that the cluster of docker-compose.yml loses no acknowledged write when its leader is killed, or across `down`
+# and `up`.
 #
-#   tests/compose.sh [DIR]     DIR holds conure-db and conuresh, compiled before (default target/release)
+#   tests/compose.sh [DIR]     DIR contains prebuilt conure-db and conuresh (default target/release)
 #
-# Runs as root on a fresh Debian: installs Docker where there is none and starts its daemon where none runs.
-# No registry of images is needed: the base image is made by debootstrap. What it made (containers, volumes,
-# images, its daemon and the daemon's files) is gone at the end, however it ends.
+# Needs root, Docker and debootstrap (.ci/setup full installs them). Starts a Docker daemon if none is running. No image
+# registry is needed, because debootstrap builds the base image. Everything that the script creates (containers,
+# volumes, images, its daemon and the daemon's files) is removed on exit, even after a failure.
 set -euo pipefail
 
 cd "$(dirname "$0")/.."
@@ -14,45 +14,47 @@ readonly BINARIES=${1:-${CARGO_TARGET_DIR:-target}/release}
 readonly NODES=(node1 node2 node3)
 readonly PROJECT=conuredb-test-$$
 readonly BASE_IMAGE=$PROJECT-base
-readonly STAGE_IMAGE=$PROJECT-binaries # has a name only so that it can be removed
+readonly STAGE_IMAGE=$PROJECT-binaries # tagged only so that it can be removed
+readonly SINGLE=$PROJECT-single
 export CONURE_IMAGE=$PROJECT
 
-# Writes through each node in a calm cluster, and writes that have to get through after the leader was killed.
-readonly CALM_WRITES=50
+# The number of writes through each node of a healthy cluster, and of writes that must succeed after the leader is
+# killed.
+readonly WRITES_PER_NODE=50
 readonly WRITES_AFTER_KILL=100
-# The longest any single condition may take. A cluster needs about 3 s for an election, and a container on a
-# busy machine with two cores about 20 s to be healthy; the rest is margin.
+# The timeout of each wait. An election takes about 3 s, and a container on a busy two-core machine needs about 20 s to
+# become healthy; the rest is margin.
 readonly DEADLINE_S=120
 
 WORK=$(mktemp -d "${TMPDIR:-/tmp}/conuredb-compose.XXXXXX")
 readonly WORK
-readonly ACKNOWLEDGED=$WORK/acknowledged # one key a line
+readonly ACKNOWLEDGED=$WORK/acknowledged # one key per line
 : >"$ACKNOWLEDGED"
 
-say() { printf '   %4ds  %s\n' "$SECONDS" "$*"; }
+log() { printf '   %4ds  %s\n' "$SECONDS" "$*"; }
 
 fail() {
     printf 'compose: %s\n' "$*" >&2
     exit 1
 }
 
-# until_true WHAT COMMAND…: tries again every 0.2 s until the command succeeds.
+# until_true DESCRIPTION COMMAND…: retries every 0.2 s until the command succeeds.
 until_true() {
-    local what=$1 give_up=$((SECONDS + DEADLINE_S))
+    local what=$1 deadline=$((SECONDS + DEADLINE_S))
     shift
     until "$@" >"$WORK/last" 2>&1; do
-        if ((SECONDS >= give_up)); then
+        if ((SECONDS >= deadline)); then
             cat "$WORK/last" >&2
-            fail "after ${DEADLINE_S}s still not: $what"
+            fail "timed out after ${DEADLINE_S}s waiting until: $what"
         fi
         sleep 0.2
     done
-    say "$what"
+    log "$what"
 }
 
 # ---- Docker
 
-install_missing() {
+check_programs() {
     local missing=()
     docker info >/dev/null 2>&1 || command -v dockerd >/dev/null || missing+=(docker.io)
     docker compose version >/dev/null 2>&1 || command -v docker-compose >/dev/null ||
@@ -60,18 +62,12 @@ install_missing() {
     command -v debootstrap >/dev/null || missing+=(debootstrap)
     command -v curl >/dev/null || missing+=(curl)
     ((${#missing[@]})) || return 0
-    [[ $(id -u) == 0 ]] || fail "not root and not installed: ${missing[*]}"
-    say "installing ${missing[*]}"
-    export DEBIAN_FRONTEND=noninteractive
-    if ! apt-get update >"$WORK/apt.log" 2>&1 ||
-        ! apt-get install --yes --no-install-recommends "${missing[@]}" >>"$WORK/apt.log" 2>&1; then
-        fail "apt-get could not install ${missing[*]}: $(tail -n 5 "$WORK/apt.log")"
-    fi
+    fail "install the Debian packages ${missing[*]}, or run .ci/setup full"
 }
 
-# A daemon of our own keeps its files under $WORK and leaves the machine's firewall and routing as they are:
-# published ports then go through Docker's proxy, and containers reach each other and nothing else, no DNS
-# server either: the name of a stopped container would take 20 s to be unknown, were it not for the options.
+# Starts a private daemon that keeps its files under $WORK and leaves the host's firewall and routing unchanged.
+# Published ports then go through Docker's proxy, and containers reach only each other, not even a DNS server. Without
+# the DNS options, looking up a stopped container would take 20 s to fail.
 start_dockerd() {
     docker info >/dev/null 2>&1 && return
     export DOCKER_HOST=unix://$WORK/docker.sock
@@ -81,15 +77,15 @@ start_dockerd() {
         --dns 127.0.0.1 --dns-opt timeout:1 --dns-opt attempts:1 \
         >"$WORK/dockerd.log" 2>&1 &
     DOCKERD=$!
-    local give_up=$((SECONDS + 60))
+    local deadline=$((SECONDS + 60))
     until docker info >/dev/null 2>&1; do
-        if ! kill -0 "$DOCKERD" 2>/dev/null || ((SECONDS >= give_up)); then
+        if ! kill -0 "$DOCKERD" 2>/dev/null || ((SECONDS >= deadline)); then
             tail -n 20 "$WORK/dockerd.log" >&2
-            fail "the Docker daemon does not start on this machine; its last words stand above"
+            fail "the Docker daemon failed to start; the end of its log is above"
         fi
         sleep 0.2
     done
-    say "started dockerd, storage driver $(docker info --format '{{.Driver}}')"
+    log "started dockerd, storage driver $(docker info --format '{{.Driver}}')"
 }
 
 compose() {
@@ -100,45 +96,45 @@ compose() {
     fi
 }
 
-# The same release of Debian as this machine, since the binaries need a C library as new as the one they
-# were linked with.
+# Uses this machine's Debian release, because the binaries need a C library at least as new as the one that they were
+# linked with.
 build_image() {
     local release
     release=$(. /etc/os-release && echo "${VERSION_CODENAME:-bookworm}")
-    debootstrap --variant=minbase "$release" "$WORK/root" >"$WORK/debootstrap.log" 2>&1 ||
+    debootstrap --variant=minbase --include=curl "$release" "$WORK/root" >"$WORK/debootstrap.log" 2>&1 ||
         fail "debootstrap: $(tail -n 5 "$WORK/debootstrap.log")"
     tar -C "$WORK/root" -c . | docker import - "$BASE_IMAGE" >/dev/null
     rm -rf "$WORK/root"
-    say "made a base image of Debian $release"
+    log "built a base image of Debian $release"
 
     install -D -t "$WORK/context/dist" "$BINARIES/conure-db" "$BINARIES/conuresh"
     cp Dockerfile .dockerignore "$WORK/context"
     build --target binaries --tag "$STAGE_IMAGE"
     build --tag "$CONURE_IMAGE"
-    say "built the image"
+    log "built the image"
 }
 
-# What a release offers for download: the programs run, and the image comes out of its archive again.
-try_downloads() {
+# Checks the release artifacts: the binaries in the archive run, and the image archive loads and runs.
+check_release_artifacts() {
     local download=target/download image dir
     CONURE_PROGRAMS=$BINARIES CONURE_BASE_IMAGE=$BASE_IMAGE deploy/release.sh archive image \
         >"$WORK/release.log" 2>&1 || fail "deploy/release.sh: $(tail -n 20 "$WORK/release.log")"
-    (cd "$download" && sha256sum --check --quiet SHA256SUMS) || fail "SHA256SUMS names other files"
+    (cd "$download" && sha256sum --check --quiet SHA256SUMS) || fail "SHA256SUMS does not match the artifacts"
     mkdir "$WORK/unpacked"
     tar --extract --gzip --directory "$WORK/unpacked" --file "$download"/conuredb-*-linux.tar.gz
     dir=$(echo "$WORK"/unpacked/*)
-    "$dir/bin/conuresh" --version >/dev/null || fail "conuresh of the archive does not run"
-    env --unset=CONURE_IMAGE "$dir/bin/conure-db" --check-config >/dev/null || fail "conure-db of the archive does not run"
+    "$dir/bin/conuresh" --version >/dev/null || fail "conuresh from the archive does not run"
+    env --unset=CONURE_IMAGE "$dir/bin/conure-db" --check-config >/dev/null || fail "conure-db from the archive does not run"
     image=$(docker load --quiet --input "$(echo "$download"/conuredb-*-image.tar.gz)")
     image=${image#Loaded image: }
     [[ $(docker run --rm --network none "$image" --version) == conure-db* ]] ||
-        fail "the image of the archive does not run"
+        fail "the image from the archive does not run"
     docker image rm "$image" >/dev/null
     rm -rf "$download"
-    say "the archive of the programs and that of the image work"
+    log "the binary archive and the image archive work"
 }
 
-# With the classic builder, as BuildKit is a plugin that Debian's package does not bring along.
+# Uses the classic builder, because BuildKit is a plugin that Debian's package does not include.
 build() {
     DOCKER_BUILDKIT=0 docker build "$@" --network none --build-arg PREBUILT=dist \
         --build-arg BUILD_IMAGE="$BASE_IMAGE" --build-arg RUNTIME_IMAGE="$BASE_IMAGE" \
@@ -155,6 +151,7 @@ clean_up() {
             compose ps >&2
             compose logs --no-color --tail 60 >&2
         fi
+        docker rm --force --volumes "$SINGLE" >/dev/null 2>&1
         compose down --volumes --timeout 5 >/dev/null 2>&1
         docker image rm "$CONURE_IMAGE" "$STAGE_IMAGE" "$BASE_IMAGE" >/dev/null 2>&1
     fi
@@ -166,16 +163,16 @@ clean_up() {
     exit "$status"
 }
 
-# ---- the cluster, as a client outside sees it
+# ---- Client access from outside the containers
 
 port() { echo "808${1#node}"; }
 
 get() { curl --silent --show-error --fail --max-time 5 "http://127.0.0.1:$(port "$1")$2"; }
 
-# Value and key are told apart by looking, and the newline makes many answers in a row lines.
+# The value is visibly different from the key. Its trailing newline puts each of several responses on its own line.
 value_of() { echo "value of $1"; }
 
-# put NODE KEY: succeeds when the write was acknowledged, and then remembers it.
+# put NODE KEY: succeeds if the write was acknowledged, and records the key.
 put() {
     local status
     status=$(value_of "$2" | curl --silent --output /dev/null --write-out '%{http_code}' --max-time 5 \
@@ -196,7 +193,7 @@ has_three_voters() {
         [[ $(grep --only-matching '"suffrage": *"voter"' <<<"$config" | wc -l) == 3 ]]
 }
 
-# The id of a service's container, running or not.
+# Prints the ID of a service's container, running or not.
 container() {
     docker ps --all --quiet --filter "label=com.docker.compose.project=$PROJECT" \
         --filter "label=com.docker.compose.service=$1"
@@ -215,22 +212,22 @@ leader() {
 
 has_leader() { leader; }
 
-# all_there NODE: every acknowledged key has its value, read linearizably through this node.
-all_there() {
+# verify_writes NODE: checks with linearizable reads through NODE that every acknowledged key has its value.
+verify_writes() {
     local base count key
     base="http://127.0.0.1:$(port "$1")/kv?key="
     count=$(wc -l <"$ACKNOWLEDGED")
     while read -r key; do value_of "$key"; done <"$ACKNOWLEDGED" >"$WORK/expected"
     sed "s|.*|url = \"$base&\"|" "$ACKNOWLEDGED" >"$WORK/urls"
     curl --silent --show-error --fail --max-time 60 --config "$WORK/urls" >"$WORK/found" ||
-        fail "$1 does not answer a read of what was acknowledged"
+        fail "$1 failed to read an acknowledged key"
     cmp "$WORK/expected" "$WORK/found" ||
-        fail "$1 has not all of the $count acknowledged writes: $(diff "$WORK/expected" "$WORK/found" | head)"
-    say "$1 has all $count acknowledged writes"
+        fail "$1 is missing some of the $count acknowledged writes: $(diff "$WORK/expected" "$WORK/found" | head)"
+    log "$1 has all $count acknowledged writes"
 }
 
-# Writes new keys through all nodes in turn, until $WORK/stop exists; a node that is down refuses at once.
-write_on() {
+# Writes new keys round-robin through all nodes until $WORK/stop exists. A write to a stopped node fails immediately.
+write_continuously() {
     local i
     for ((i = 0; ; i++)); do
         [[ ! -e $WORK/stop ]] || return 0
@@ -240,16 +237,16 @@ write_on() {
 
 has_acknowledged() { (($(wc -l <"$ACKNOWLEDGED") >= $1)); }
 
-# ---- the story
+# ---- The scenario
 
 write_through_each_node() {
     local node i
     for node in "${NODES[@]}"; do
-        for ((i = 0; i < CALM_WRITES; i++)); do
-            put "$node" "$1-$node-$i" || fail "$node refused a write in a calm cluster"
+        for ((i = 0; i < WRITES_PER_NODE; i++)); do
+            put "$node" "$1-$node-$i" || fail "$node refused a write in a healthy cluster"
         done
     done
-    say "wrote $CALM_WRITES keys through each node"
+    log "wrote $WRITES_PER_NODE keys through each node"
 }
 
 wait_for_cluster() {
@@ -264,73 +261,95 @@ kill_the_leader_under_load() {
     local victim writer before node
     until_true "there is a leader" has_leader
     victim=$(leader)
-    write_on &
+    write_continuously &
     writer=$!
-    until_true "writes flow" has_acknowledged $(($(wc -l <"$ACKNOWLEDGED") + 20))
+    until_true "writes succeed" has_acknowledged $(($(wc -l <"$ACKNOWLEDGED") + 20))
 
     docker kill --signal KILL "$(container "$victim")" >/dev/null
     before=$(wc -l <"$ACKNOWLEDGED")
-    say "killed $victim, the leader, after $before acknowledged writes"
+    log "killed $victim, the leader, after $before acknowledged writes"
     until_true "$WRITES_AFTER_KILL more writes were acknowledged without it" \
         has_acknowledged $((before + WRITES_AFTER_KILL))
     touch "$WORK/stop"
     wait "$writer"
     rm "$WORK/stop"
     for node in "${NODES[@]}"; do
-        [[ $node == "$victim" ]] || all_there "$node"
+        [[ $node == "$victim" ]] || verify_writes "$node"
     done
 
     compose start "$victim" >/dev/null 2>&1
     until_true "$victim is back and ready" is_ready "$victim"
-    all_there "$victim"
+    verify_writes "$victim"
 }
 
-stop_in_order() {
+stop_gracefully() {
     local node code
     compose stop >/dev/null 2>&1
     for node in "${NODES[@]}"; do
         code=$(docker inspect --format '{{.State.ExitCode}}' "$(container "$node")")
         [[ $code == 0 ]] || fail "$node exited with $code after SIGTERM"
     done
-    say "all three closed in order"
+    log "all three nodes shut down cleanly"
 }
 
-shell_inside_answers() {
+check_shell_in_container() {
     local key
     key=$(head -n 1 "$ACKNOWLEDGED")
     [[ $(compose exec -T node2 conuresh get "$key") == "$(value_of "$key")" ]] ||
-        fail "conuresh inside node2 does not get $key"
-    say "conuresh inside a container reads the cluster"
+        fail "conuresh inside node2 cannot read $key"
+    log "conuresh inside a container reads the cluster"
+}
+
+check_etcd_api() {
+    local node
+    for node in "${NODES[@]}"; do
+        curl --silent --show-error --fail --max-time 5 --data '{}' \
+            "http://127.0.0.1:2379${node#node}/v3/cluster/member/list" >"$WORK/members" ||
+            fail "$node does not publish etcd's API"
+        grep --quiet "http://$node:2379" "$WORK/members" || fail "$node does not advertise its etcd URL"
+    done
+    log "each node publishes etcd's API"
+}
+
+# Runs the single-node quick start. The health check command must still work after the first user is added.
+check_single_node() {
+    docker run --detach --name "$SINGLE" --network none "$CONURE_IMAGE" --node-id=node1 --bootstrap >/dev/null
+    until_true "a single node is ready" docker exec "$SINGLE" curl --silent --fail http://localhost:8081/readyz
+    docker exec "$SINGLE" conuresh user add ada --admin >/dev/null
+    until_true "the health check passes with authentication enabled" docker exec "$SINGLE" conuresh health --live
+    docker rm --force --volumes "$SINGLE" >/dev/null
 }
 
 main() {
     local node
     for node in conure-db conuresh; do
-        [[ -x $BINARIES/$node ]] || fail "no $BINARIES/$node: cargo build --release makes it"
+        [[ -x $BINARIES/$node ]] || fail "$BINARIES/$node not found; run cargo build --release"
     done
     trap clean_up EXIT
     trap 'exit 130' INT TERM
-    install_missing
+    check_programs
     start_dockerd
     build_image
-    try_downloads
+    check_release_artifacts
+    check_single_node
 
     compose up --detach --no-build >"$WORK/up.log" 2>&1 || fail "docker-compose up: $(cat "$WORK/up.log")"
     wait_for_cluster
     for node in "${NODES[@]}"; do until_true "$node is healthy" is_healthy "$node"; done
     write_through_each_node first
-    shell_inside_answers
+    check_shell_in_container
+    check_etcd_api
     kill_the_leader_under_load
 
-    stop_in_order
+    stop_gracefully
     compose down >/dev/null 2>&1
     compose up --detach --no-build >"$WORK/up.log" 2>&1 || fail "docker-compose up: $(cat "$WORK/up.log")"
-    say "took everything down but the volumes, and up again"
+    log "recreated the containers with their existing volumes"
     wait_for_cluster
-    for node in "${NODES[@]}"; do all_there "$node"; done
+    for node in "${NODES[@]}"; do verify_writes "$node"; done
     write_through_each_node second
-    for node in "${NODES[@]}"; do all_there "$node"; done
-    say "passed: $(wc -l <"$ACKNOWLEDGED") acknowledged writes, none lost"
+    for node in "${NODES[@]}"; do verify_writes "$node"; done
+    log "passed: $(wc -l <"$ACKNOWLEDGED") acknowledged writes, none lost"
 }
 
 main

@@ -1,5 +1,5 @@
-//! The pages say what the program does, where that can be asked of it: the settings and their defaults, the
-//! metrics, the codes of errors, the versions of files, and where links lead.
+//! Checks the documentation against the code: settings and their defaults, metrics, error codes, file format versions
+//! and link targets.
 
 mod settings;
 
@@ -18,24 +18,24 @@ const API: &str = include_str!("../docs/API.md");
 const FORMAT: &str = include_str!("../docs/FORMAT.md");
 const METRICS: &str = include_str!("../docs/METRICS.md");
 
-/// The cells of every table row that begins with code.
+/// Returns the cells of every table row that begins with inline code.
 fn rows(page: &str) -> Vec<Vec<&str>> {
     let rows = page.lines().filter(|line| line.starts_with("| `"));
     rows.map(|row| row.trim_matches('|').split(" | ").map(str::trim).collect()).collect()
 }
 
-fn code(cell: &str) -> Option<&str> {
+fn inline_code(cell: &str) -> Option<&str> {
     cell.strip_prefix('`')?.strip_suffix('`')
 }
 
-/// The keys that the program prints as YAML, dotted.
+/// Returns the dotted keys of the YAML that the binary prints.
 fn keys_of(yaml: &str) -> BTreeSet<String> {
     let mut section = String::new();
     let mut keys = BTreeSet::new();
     for line in yaml.lines() {
-        let inside = line.starts_with("  ");
+        let is_nested = line.starts_with("  ");
         let (name, rest) = line.trim_start_matches([' ', '#']).split_once(':').expect(line);
-        match (inside, rest.is_empty()) {
+        match (is_nested, rest.is_empty()) {
             (false, true) => section = format!("{name}."),
             (false, false) => keys.extend([name.to_owned()]),
             (true, _) => keys.extend([format!("{section}{name}")]),
@@ -45,25 +45,27 @@ fn keys_of(yaml: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn the_table_of_settings_is_complete_and_its_defaults_are_in_force() {
+fn settings_tables_match_keys_and_defaults() {
     let mut defaults = String::new();
     let mut keys = BTreeSet::new();
     for row in rows(CONFIGURATION) {
         let [key, flag, variable, default, _meaning] = row[..] else { panic!("cells: {row:?}") };
-        let key = code(key).expect("a key is code");
-        assert!(keys.insert(key.to_owned()), "{key} stands twice");
+        let key = inline_code(key).expect("the key is inline code");
+        assert!(keys.insert(key.to_owned()), "{key} is listed twice");
 
-        let flag = code(flag).expect("a flag is code");
-        let own = format!("--{}", key.replace('_', "-"));
-        let expected = if key.contains('.') { "--set" } else { &own };
+        let flag = inline_code(flag).expect("the flag is inline code");
+        let own_flag = format!("--{}", key.replace('_', "-"));
+        let expected = if key.contains('.') { "--set" } else { &own_flag };
         assert_eq!(flag.trim_end_matches("[=BOOL]"), expected);
 
-        let named = format!("CONURE_{}", key.to_ascii_uppercase().replace('.', "__"));
-        assert_eq!(code(variable), Some(&named[..]));
+        let expected_variable = format!("CONURE_{}", key.to_ascii_uppercase().replace('.', "__"));
+        assert_eq!(inline_code(variable), Some(&expected_variable[..]));
 
-        match code(default) {
+        match inline_code(default) {
             Some(value) => defaults.push_str(&format!("{key}: \"{value}\"\n")),
-            None => assert!(WITHOUT_DEFAULT.contains(&key), "{key}: its default is code"),
+            None => {
+                assert!(WITHOUT_DEFAULT.contains(&key), "{key}: the default must be inline code")
+            }
         }
     }
     assert_eq!(keys, keys_of(&Config::default().to_yaml()));
@@ -75,27 +77,27 @@ fn the_table_of_settings_is_complete_and_its_defaults_are_in_force() {
 }
 
 #[test]
-fn the_example_of_a_settings_file_is_valid() {
-    let (_, rest) = CONFIGURATION.split_once("```yaml\n").expect("an example");
-    let (example, _) = rest.split_once("```").expect("its end");
+fn example_configuration_is_valid() {
+    let (_, rest) = CONFIGURATION.split_once("```yaml\n").unwrap();
+    let (example, _) = rest.split_once("```").expect("the end of the example");
     let none = std::iter::empty();
-    Config::from_layers(Some(("docs", example)), none, &Cli::default()).expect("a valid example");
+    Config::from_layers(Some(("docs", example)), none, &Cli::default()).unwrap();
 }
 
-/// The rows of the tables of metrics, as the code registers them.
+/// Returns the rows that the metrics tables must have, derived from the registered metrics.
 fn registered_metrics() -> BTreeSet<String> {
     let metrics = Metrics::new("0");
-    // A family without a member is not told of.
+    // A metric family without samples is not exported.
     metrics.observe_request("kv", "GET", 200, Duration::ZERO);
     metrics.peers.observe_round_trip("node2", Duration::ZERO);
     metrics.peers.set_lag("node2", 0);
     metrics.peers.set_replica_lag("node2", Duration::ZERO);
-    let text = metrics.encode().expect("a string takes every write");
-    let facts = |kind: &str| -> BTreeMap<String, String> {
+    let text = metrics.encode().expect("writing to a string cannot fail");
+    let metadata = |kind: &str| -> BTreeMap<String, String> {
         let lines = text.lines().filter_map(|line| line.strip_prefix(kind));
         lines.filter_map(|line| line.split_once(' ')).map(|(a, b)| (a.into(), b.into())).collect()
     };
-    let (kinds, units, abouts) = (facts("# TYPE "), facts("# UNIT "), facts("# HELP "));
+    let (kinds, units, helps) = (metadata("# TYPE "), metadata("# UNIT "), metadata("# HELP "));
     let row = |(name, kind): (&String, &String)| {
         let suffix = match kind.as_str() {
             "counter" => "_total",
@@ -103,32 +105,35 @@ fn registered_metrics() -> BTreeSet<String> {
             _ => "",
         };
         let unit = units.get(name).map_or("", String::as_str);
-        // The library ends it with a full stop.
-        let about = abouts[name].trim_end_matches('.');
-        format!("| `{name}{suffix}` | {kind} | {unit} | {about} |")
+        // The library appends a full stop to the help text.
+        let help = helps[name].trim_end_matches('.');
+        format!("| `{name}{suffix}` | {kind} | {unit} | {help} |")
     };
     kinds.iter().map(row).collect()
 }
 
 #[test]
-fn the_tables_of_metrics_are_what_the_code_registers() {
+fn metrics_tables_match_registry() {
     let is_metric =
         |line: &&str| line.starts_with("| `conuredb_") || line.starts_with("| `process_");
-    let told: BTreeSet<String> = METRICS.lines().filter(is_metric).map(str::to_owned).collect();
+    let documented: BTreeSet<String> =
+        METRICS.lines().filter(is_metric).map(str::to_owned).collect();
     let registered = registered_metrics();
-    let (missing, extra): (Vec<_>, Vec<_>) =
-        (registered.difference(&told).collect(), told.difference(&registered).collect());
+    let (missing, extra): (Vec<_>, Vec<_>) = (
+        registered.difference(&documented).collect(),
+        documented.difference(&registered).collect(),
+    );
     assert!(
         missing.is_empty() && extra.is_empty(),
-        "docs/METRICS.md lacks {missing:#?} and has {extra:#?}"
+        "docs/METRICS.md is missing {missing:#?} and must not list {extra:#?}"
     );
 }
 
 #[test]
-fn the_table_of_versions_is_what_is_read_and_written() {
-    let [below, newest] = versions::LEVELS;
+fn version_table_matches_formats() {
+    let [previous, newest] = versions::LEVELS;
     let mut table = format!(
-        "| what | read | written at level {below} | at level {newest} |\n|---|---|---|---|\n"
+        "| what | read | written at level {previous} | at level {newest} |\n|---|---|---|---|\n"
     );
     for Versions { what, read, written: [first, last] } in versions::all() {
         let read = match read.start() == read.end() {
@@ -137,11 +142,11 @@ fn the_table_of_versions_is_what_is_read_and_written() {
         };
         table.push_str(&format!("| {what} | {read} | {first} | {last} |\n"));
     }
-    assert!(FORMAT.contains(&table), "docs/FORMAT.md lacks\n{table}");
+    assert!(FORMAT.contains(&table), "docs/FORMAT.md is missing\n{table}");
 }
 
 #[test]
-fn every_code_of_an_error_is_described_with_its_status() {
+fn error_codes_are_documented_with_their_status() {
     let source = include_str!("../src/http/error.rs");
     let codes: Vec<(&str, &str)> = source
         .lines()
@@ -155,11 +160,11 @@ fn every_code_of_an_error_is_described_with_its_status() {
         let row = format!("| {status} | ");
         let described =
             API.lines().any(|line| line.starts_with(&row) && line.contains(&format!("`{code}`")));
-        assert!(described, "docs/API.md does not tell of {status} {code}");
+        assert!(described, "docs/API.md does not describe {status} {code}");
     }
 }
 
-/// The anchors that a page's headings are given where it is shown.
+/// Returns the anchors that a Markdown renderer generates for the headings of `page`.
 fn anchors(page: &str) -> BTreeSet<String> {
     let mut is_code = false;
     let mut anchors = BTreeSet::new();
@@ -174,15 +179,17 @@ fn anchors(page: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn links_between_pages_lead_somewhere() {
+fn links_and_anchors_resolve() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let mut pages = vec![root.join("README.md"), root.join("CHANGELOG.md")];
-    let entries = fs::read_dir(root.join("docs")).expect("the pages");
-    pages.extend(entries.map(|entry| entry.expect("a page").path()));
-    pages.retain(|path| path.extension().is_some_and(|end| end == "md"));
-    let mut nowhere = Vec::new();
+    let mut pages = Vec::new();
+    for folder in [".", ".github", "charts", "crates/bench", "docs", "docs/design"] {
+        let entries = fs::read_dir(root.join(folder)).expect(folder);
+        pages.extend(entries.map(|entry| entry.unwrap().path()));
+    }
+    pages.retain(|path| path.extension().is_some_and(|extension| extension == "md"));
+    let mut broken = Vec::new();
     for page in pages {
-        let text = fs::read_to_string(&page).expect("a page");
+        let text = fs::read_to_string(&page).unwrap();
         for link in
             text.split("](").skip(1).filter_map(|rest| rest.split_once(')')).map(|(link, _)| link)
         {
@@ -192,17 +199,17 @@ fn links_between_pages_lead_somewhere() {
             let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
             let target = match file {
                 "" => page.clone(),
-                file => page.parent().expect("a folder").join(file),
+                file => page.parent().unwrap().join(file),
             };
             let found = fs::read_to_string(&target);
-            let leads = match anchor {
+            let resolves = match anchor {
                 "" => target.exists(),
                 anchor => found.is_ok_and(|found| anchors(&found).contains(anchor)),
             };
-            if !leads {
-                nowhere.push(format!("{}: there is no {link}", page.display()));
+            if !resolves {
+                broken.push(format!("{}: broken link {link}", page.display()));
             }
         }
     }
-    assert!(nowhere.is_empty(), "{nowhere:#?}");
+    assert!(broken.is_empty(), "{broken:#?}");
 }

@@ -1,10 +1,10 @@
-//! Every decoder on the corpora of the fuzz targets, and on what chance makes of them: what `cargo fuzz` found stays
-//! found on any toolchain. The decoders are those of `fuzz/src`, which say what each is given.
+//! Runs every decoder on its fuzz corpus and on random mutations of it, so that the findings of `cargo fuzz` are
+//! regression tests on any toolchain. The decoders, and descriptions of their inputs, are in `fuzz/src`.
 //!
-//! A failure names the decoder and prints the input as it has to stand in a file of the corpus, in hexadecimal
-//! digits (`xxd -r -p`). `CONURE_HOSTILE_SEED` repeats a run, `CONURE_HOSTILE_INPUTS` makes a longer one.
+//! A failure names the decoder and prints the input in hexadecimal; `xxd -r -p` turns that into a corpus file.
+//! `CONURE_HOSTILE_SEED` repeats a run, and `CONURE_HOSTILE_INPUTS` sets the number of mutated inputs per decoder.
 
-#![allow(clippy::disallowed_methods)] // files of corpora, threads and chance are the point
+#![allow(clippy::disallowed_methods)] // this test needs corpus files, threads and randomness
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -18,20 +18,20 @@ mod decoders;
 
 use decoders::{DECODERS, Decoder};
 
-/// Inputs made of each decoder's corpus.
+/// The number of inputs generated from each decoder's corpus.
 const INPUTS: u64 = 400;
 
-/// Longest input that is made.
-const MOST_BYTES: usize = 1 << 14;
+/// The maximum length of a generated input.
+const MAX_INPUT_BYTES: usize = 1 << 14;
 
 #[test]
-fn corpora_of_fuzzing_and_what_chance_makes_of_them_are_refused_or_understood() {
-    let given = |name| std::env::var(name).ok().map(|text| text.parse().expect("a number"));
-    let inputs = given("CONURE_HOSTILE_INPUTS").unwrap_or(INPUTS);
-    let seed: u64 = given("CONURE_HOSTILE_SEED").unwrap_or_else(rand::random);
+fn decoders_survive_fuzz_corpus_and_mutations() {
+    let from_env = |name| std::env::var(name).ok().map(|text| text.parse().unwrap());
+    let inputs = from_env("CONURE_HOSTILE_INPUTS").unwrap_or(INPUTS);
+    let seed: u64 = from_env("CONURE_HOSTILE_SEED").unwrap_or_else(rand::random);
     println!("seed {seed}");
     for (name, decode) in DECODERS {
-        // Recursion has the stack that a thread of the program has.
+        // A spawned thread limits recursion to the stack size of the server's threads.
         let decoder = thread::spawn(move || run((name, decode), inputs, seed));
         decoder.join().unwrap_or_else(|_| panic!("{name} failed, seed {seed}"));
     }
@@ -45,36 +45,37 @@ fn run((name, decode): Decoder, inputs: u64, seed: u64) {
     }
     let mut rng = SmallRng::seed_from_u64(seed);
     for _ in 0..inputs {
-        attempt(name, decode, &vary(&corpus, &mut rng));
+        attempt(name, decode, &mutate(&corpus, &mut rng));
     }
 }
 
-/// Prints the input of a decoder that panics.
+/// Runs a decoder, and prints the input if it panics.
 fn attempt(name: &str, decode: fn(&[u8]), input: &[u8]) {
-    struct Told<'a>(&'a str, &'a [u8]);
-    impl Drop for Told<'_> {
+    struct PrintOnPanic<'a>(&'a str, &'a [u8]);
+    impl Drop for PrintOnPanic<'_> {
         fn drop(&mut self) {
             if thread::panicking() {
                 let digits: String = self.1.iter().map(|byte| format!("{byte:02x}")).collect();
-                println!("{} on these {} bytes: {digits}", self.0, self.1.len());
+                println!("{} panicked on these {} bytes: {digits}", self.0, self.1.len());
             }
         }
     }
-    let _told = Told(name, input);
+    let _guard = PrintOnPanic(name, input);
     decode(input);
 }
 
-/// The files of a corpus, in order of their names.
+/// Returns the contents of a corpus's files, sorted by file name.
 fn corpus(name: &str) -> Vec<Vec<u8>> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus").join(name);
-    let entries = fs::read_dir(&folder).unwrap_or_else(|why| panic!("{}: {why}", folder.display()));
-    let mut paths: Vec<PathBuf> = entries.map(|entry| entry.expect("an entry").path()).collect();
+    let entries =
+        fs::read_dir(&folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
+    let mut paths: Vec<PathBuf> = entries.map(|entry| entry.unwrap().path()).collect();
     paths.sort();
     paths.iter().map(|path| fs::read(path).expect("a file of the corpus")).collect()
 }
 
-/// One or a part of two inputs of a corpus, with some bytes changed, put in, or taken out.
-fn vary(corpus: &[Vec<u8>], rng: &mut SmallRng) -> Vec<u8> {
+/// Returns a corpus input, or a splice of two, with some bytes changed, inserted or removed.
+fn mutate(corpus: &[Vec<u8>], rng: &mut SmallRng) -> Vec<u8> {
     let any = |rng: &mut SmallRng| &corpus[rng.random_range(0..corpus.len())];
     let mut input = any(rng).clone();
     if rng.random_ratio(1, 3) {
@@ -98,11 +99,11 @@ fn vary(corpus: &[Vec<u8>], rng: &mut SmallRng) -> Vec<u8> {
             }
             _ => {
                 let len = rng.random_range(0..=(input.len() - at).min(64));
-                let again = input[at..at + len].to_vec();
-                input.splice(at..at, again);
+                let duplicate = input[at..at + len].to_vec();
+                input.splice(at..at, duplicate);
             }
         }
     }
-    input.truncate(MOST_BYTES);
+    input.truncate(MAX_INPUT_BYTES);
     input
 }

@@ -1,10 +1,7 @@
-//! A body far beyond the cap does not grow the server, nor does a range that is streamed. Alone in its process, since
-//! it measures that, and one test after the other.
+//! Checks that neither a body far above the size limit nor a streamed range grows the server's memory. The tests
+//! measure the whole process, so they have their own binary and run sequentially.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "a test is its own outermost layer: it opens sockets"
-)]
+#![allow(clippy::disallowed_methods, reason = "these tests open real sockets")]
 
 #[path = "http_contract/client.rs"]
 #[allow(dead_code, reason = "this test needs the server, not the client")]
@@ -13,11 +10,11 @@ mod client;
 #[allow(dead_code, reason = "this test needs the server, not the client")]
 mod document;
 #[path = "http_contract/fake/mod.rs"]
-#[allow(dead_code, reason = "this test needs a few of its switches")]
+#[allow(dead_code, reason = "this test uses only a few of its options")]
 mod fake;
-#[path = "http_contract/wire.rs"]
+#[path = "http_contract/server.rs"]
 #[allow(dead_code, reason = "this test needs the server, not the client")]
-mod wire;
+mod server;
 
 use std::convert::Infallible;
 
@@ -25,7 +22,7 @@ use futures_util::stream;
 
 const MIB: usize = 1024 * 1024;
 
-/// The most memory this process ever had in use.
+/// Returns the peak resident memory of this process.
 fn peak_bytes() -> usize {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
@@ -34,14 +31,14 @@ fn peak_bytes() -> usize {
 
 #[actix_web::test]
 async fn memory_stays_flat() {
-    on_a_body_beyond_the_cap().await;
-    on_a_range_that_is_streamed().await;
+    check_oversized_body().await;
+    check_streamed_range().await;
 }
 
-async fn on_a_body_beyond_the_cap() {
-    let server = wire::Server::start();
+async fn check_oversized_body() {
+    let server = server::Server::start();
     let url = format!("http://{}/kv/k", server.address);
-    let client = conure_harness::http().build().expect("an HTTP client");
+    let client = conure_harness::http().build().unwrap();
     let put = |body: reqwest::Body| client.put(&url).body(body).send();
     assert_eq!(put(vec![0; MIB].into()).await.unwrap().status(), 200);
 
@@ -53,21 +50,26 @@ async fn on_a_body_beyond_the_cap() {
         let problem: serde_json::Value = reply.json().await.unwrap();
         assert_eq!(problem["code"], "value_too_large");
     }
-    let grown = peak_bytes() - before;
-    // The cap, twice while the buffer doubles, and what the client has under way.
-    assert!(grown < 28 * MIB, "three bodies of 64 MiB took {} MiB", grown / MIB);
+    let growth = peak_bytes() - before;
+    // The bound allows for twice the body limit, because the body's buffer doubles as it grows, plus the client's data
+    // in flight.
+    assert!(growth < 28 * MIB, "three bodies of 64 MiB used {} MiB", growth / MIB);
 
     let reply = put(vec![0; 64 * MIB].into()).await.unwrap();
-    assert_eq!(reply.status(), 413, "also when the length is announced");
+    assert_eq!(
+        reply.status(),
+        413,
+        "an oversized body with a Content-Length must also be rejected"
+    );
     assert_eq!(put("small".into()).await.unwrap().status(), 200);
 }
 
-/// Some 40 MB of lines, twice at a time.
-async fn on_a_range_that_is_streamed() {
+/// Streams about 40 MB of NDJSON on two connections at once.
+async fn check_streamed_range() {
     const KEYS: usize = 20_000;
-    let server = wire::Server::start();
+    let server = server::Server::start();
     server.fake.fill(KEYS, 1_900);
-    let client = conure_harness::http().build().expect("an HTTP client");
+    let client = conure_harness::http().build().unwrap();
     let url = format!("http://{}/kv?prefix=", server.address);
     let before = peak_bytes();
     let stream = async || {
@@ -82,7 +84,7 @@ async fn on_a_range_that_is_streamed() {
     };
     let (one, other) = futures_util::join!(stream(), stream());
     assert_eq!((one, one.1), (other, KEYS));
-    assert!(one.0 > 35 * MIB, "{} bytes came", one.0);
-    let grown = peak_bytes() - before;
-    assert!(grown < 8 * MIB, "two streams of {} MiB took {} MiB", one.0 / MIB, grown / MIB);
+    assert!(one.0 > 35 * MIB, "received only {} bytes", one.0);
+    let growth = peak_bytes() - before;
+    assert!(growth < 8 * MIB, "two streams of {} MiB used {} MiB", one.0 / MIB, growth / MIB);
 }

@@ -1,9 +1,9 @@
 # shellcheck shell=bash
-# For scripts whose nodes each have a network of their own: machine N is the network namespace $HUB-N, with the address 10.77.0.N. Its
-# cable is portN in the namespace $HUB, which reaches all machines. The first half of them is at one bridge and the second at another,
-# and `cable` connects the two.
+# Sourced by scripts that run each node in its own network namespace. Machine N is the namespace $HUB-N, with the
+# address 10.77.0.N. It is attached through the link portN in the namespace $HUB, which reaches all machines. Each half
+# of the machines is on its own bridge, and the link `cable` connects the two bridges.
 #
-# Set NODES first. Needs root, `ip` and the released conure-db. Namespaces, nodes and $WORK are gone at the end.
+# Set NODES first. Needs root, `ip` and a release build of conure-db. Namespaces, nodes and $WORK are removed on exit.
 
 PROGRAM=$(realpath "${CARGO_TARGET_DIR:-target}/release/conure-db")
 readonly PROGRAM
@@ -26,16 +26,16 @@ clean_up() {
 }
 trap clean_up EXIT
 
-lay_cables() {
+create_network() {
     local node side
     ip netns add "$HUB"
     for side in left right; do
         ip -n "$HUB" link add "$side" type bridge
         ip -n "$HUB" link set "$side" up
     done
-    ip -n "$HUB" link add cable type veth peer name elbac
+    ip -n "$HUB" link add cable type veth peer name cable-peer
     ip -n "$HUB" link set cable master left up
-    ip -n "$HUB" link set elbac master right up
+    ip -n "$HUB" link set cable-peer master right up
     ip -n "$HUB" address add 10.77.0.100/24 dev left
     for ((node = 1; node <= NODES; node++)); do
         side=$( ((node <= NODES / 2)) && echo left || echo right)
@@ -48,20 +48,20 @@ lay_cables() {
     done
 }
 
-# start_at MACHINE ARGUMENT…
+# start_at MACHINE ARGUMENT…: starts conure-db in the machine's namespace.
 start_at() {
     ip netns exec "$HUB-$1" "$PROGRAM" "${@:2}" 2>"$WORK/node$1.log" &
     started+=($!)
 }
 
-# await MILLISECONDS COMMAND…: waits until it succeeds, and says after how many milliseconds.
+# await TIMEOUT_MS COMMAND…: retries until the command succeeds, and prints the elapsed milliseconds.
 await() {
-    local limit=$1 since=${EPOCHREALTIME/./} passed=0
+    local limit=$1 since=${EPOCHREALTIME/./} elapsed=0
     shift
     until "$@"; do
-        passed=$(((${EPOCHREALTIME/./} - since) / 1000))
-        if ((passed > limit)); then
-            printf 'not so within %d ms: %s\n' "$limit" "$*" >&2
+        elapsed=$(((${EPOCHREALTIME/./} - since) / 1000))
+        if ((elapsed > limit)); then
+            printf 'timed out after %d ms waiting for: %s\n' "$limit" "$*" >&2
             return 1
         fi
     done

@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2034
-# Sourced by scripts that try something on a node: a folder WORK that is gone at the end, and a node that ends with it.
+# Sourced by scripts that test against one node. Provides the directory $WORK; on exit, stops the node and removes it.
 WORK=$(mktemp -d "${TMPDIR:-/tmp}/conuredb-try.XXXXXX")
 readonly WORK
 NODE=
@@ -16,11 +16,11 @@ clean_up() {
 }
 trap clean_up EXIT
 
-# start_node PROGRAM: a node of a demo, for which the system chooses the ports. SERVER is its URL.
+# start_node BINARY: starts a demo node on ports that the OS assigns, and sets SERVER to its URL.
 start_node() {
-    "$1" demo --nodes 1 --no-shell >"$WORK/said" 2>"$WORK/log" &
+    "$1" demo --nodes 1 --no-shell >"$WORK/stdout" 2>"$WORK/log" &
     NODE=$!
-    until SERVER=$(grep --max-count 1 --only-matching 'http://[0-9.:]*' "$WORK/said"); do
+    until SERVER=$(grep --max-count 1 --only-matching 'http://[0-9.:]*' "$WORK/stdout"); do
         if ! kill -0 "$NODE" 2>/dev/null; then
             cat "$WORK/log" >&2
             return 1

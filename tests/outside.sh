@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
-# ConureDB from an empty folder elsewhere: `cargo install --git` makes its programs, and programs that depend on the client,
-# alone or as a part of the server's crate, compile and work. There the settings of .cargo/config.toml do not apply, and builds in the checkout cannot tell.
+# Tests ConureDB from outside the checkout: `cargo install --git` builds its binaries, and applications that use the
+# client, directly or through the server's crate, compile and work. .cargo/config.toml does not apply there, so builds
+# inside the checkout cannot detect these failures.
 #
-#   tests/outside.sh          takes the last commit of this checkout, not what is uncommitted
+#   tests/outside.sh          tests the last commit of this checkout, without uncommitted changes
 #
-# Needs the network for crates that this machine has not yet. Everything it makes is gone at the end, but what it compiles
-# where CARGO_TARGET_DIR is set.
+# Needs the network for crates that are not cached. Removes everything that it creates, except build artifacts if
+# CARGO_TARGET_DIR is set.
 set -euo pipefail
 
 cd "$(dirname "$0")/.."
@@ -15,7 +16,8 @@ readonly CHECKOUT REVISION
 # shellcheck source=tests/node.sh
 . tests/node.sh
 
-# Unoptimised, since it is asked whether it works. One folder for both builds, so that what they share compiles once.
+# Unoptimized, because only correctness is tested. The builds share a target directory, so common dependencies compile
+# once.
 unset RUSTFLAGS CARGO_ENCODED_RUSTFLAGS CARGO_BUILD_RUSTFLAGS
 CARGO_TARGET_DIR=$(realpath -m "${CARGO_TARGET_DIR:-$WORK}/outside")
 export CARGO_TARGET_DIR CARGO_PROFILE_DEV_DEBUG=0
@@ -27,11 +29,11 @@ PATH=$WORK/installed/bin:$PATH
 conure-db --version
 conuresh --version
 
-# program CRATE CLIENT: builds an example that depends on the crate, where the client is called so.
-program() {
+# build_example CRATE CLIENT_PATH: builds an example that depends on CRATE and imports the client as CLIENT_PATH.
+build_example() {
     mkdir -p "with-$1/src"
     sed "s/conure_client/$2/g" "$CHECKOUT/crates/client/examples/put_get.rs" >"with-$1/src/main.rs"
-    # The same versions as in the checkout.
+    # Use the same dependency versions as the checkout.
     cp "$CHECKOUT/Cargo.lock" "with-$1/"
     cat >"with-$1/Cargo.toml" <<TOML
 [package]
@@ -44,18 +46,18 @@ $1 = { git = "file://$CHECKOUT", rev = "$REVISION" }
 rand = "0.9"
 tokio = { version = "1", features = ["macros", "rt-multi-thread"] }
 TOML
-    # And the same profile, or little of what was compiled for the programs would serve here.
+    # Use the same profile too, so that the dependencies compiled for the binaries are reused.
     sed -n '/^\[profile\.dev\.package]/,/^$/p' "$CHECKOUT/Cargo.toml" >>"with-$1/Cargo.toml"
     cargo build --quiet --manifest-path "with-$1/Cargo.toml"
 }
-program conure-client conure_client
-program conuredb conuredb::client
+build_example conure-client conure_client
+build_example conuredb conuredb::client
 
 start_node conure-db
 conuresh --server "$SERVER" put outside works
 for crate in conure-client conuredb; do
-    said=$("$CARGO_TARGET_DIR/debug/with-$crate" "$SERVER")
-    printf '%s\n' "$said"
-    grep --quiet '^put at revision' <<<"$said"
+    output=$("$CARGO_TARGET_DIR/debug/with-$crate" "$SERVER")
+    printf '%s\n' "$output"
+    grep --quiet '^put at revision' <<<"$output"
 done
 [[ $(conuresh --server "$SERVER" get outside) == works ]]

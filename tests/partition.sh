@@ -1,15 +1,15 @@
 #!/usr/bin/env bash
-# Ten nodes of an eventually consistent store, each with a network of its own, are cut in two halves. Both take writes, some
-# of them to the same keys. When the halves are joined again, all nodes have to have the same within seconds.
+# Partitions ten nodes of an eventually consistent store, each in its own network namespace, into two halves. Both
+# halves accept writes, some to the same keys. After the partition heals, all nodes must converge within seconds.
 #
-#   tests/partition.sh [SECONDS]      for how long they are apart, 10 by default
+#   tests/partition.sh [SECONDS]      duration of the partition, 10 by default
 #
-# Needs `curl`, and what tests/machines.sh needs.
+# Needs `curl`, and the prerequisites of tests/machines.sh.
 set -euo pipefail
 
 cd "$(dirname "$0")/.."
-readonly APART=${1:-10} NODES=10 WRITES=2000 SHARED=500 PORT=8080
-readonly WITHIN_MS=3000
+readonly PARTITION_S=${1:-10} NODES=10 WRITES=2000 SHARED=500 PORT=8080
+readonly CONVERGENCE_TIMEOUT_MS=3000
 # shellcheck source=tests/machines.sh
 . tests/machines.sh
 
@@ -22,24 +22,25 @@ start() {
     start_at "$1" kvs "$file"
 }
 
-# ask PATH: what each node answers, a line each.
-ask() {
+# get_all PATH: prints each node's response, one per line.
+get_all() {
     local node urls=()
     for ((node = 1; node <= NODES; node++)); do urls+=("http://$(address "$node")$1"); done
     ip netns exec "$HUB" curl --silent --max-time 2 --write-out '\n' "${urls[@]}" || true
 }
 
-# equal PATH PATTERN: whether all nodes answer the same, and it has the pattern.
-equal() {
-    local answers
-    answers=$(ask "$1" | grep . | sort | uniq -c)
-    [[ $answers =~ ^\ *$NODES\  && $answers =~ $2 ]]
+# all_agree PATH PATTERN: succeeds if all nodes return the same response and it matches PATTERN.
+all_agree() {
+    local responses
+    responses=$(get_all "$1" | grep . | sort | uniq -c)
+    [[ $responses =~ ^\ *$NODES\  && $responses =~ $2 ]]
 }
 
-# Whether each node knows of all others.
-all_met() { (($(ask /health | grep -c "\"member_count\":$NODES,") == NODES)); }
+# Succeeds if every node knows all members.
+all_joined() { (($(get_all /health | grep -c "\"member_count\":$NODES,") == NODES)); }
 
-# Writes at a node, the first ones to keys that the other half writes, too; says how many were acknowledged.
+# Writes keys through a node and prints how many were acknowledged. The first node of each half starts with the shared
+# keys.
 write() {
     local node=$1 number key
     for ((number = 0; number < WRITES; number++)); do
@@ -52,9 +53,9 @@ write() {
     ip netns exec "$HUB-$node" curl --silent --config "$WORK/writes$node" | grep -c '^200$'
 }
 
-lay_cables
+create_network
 for ((node = 1; node <= NODES; node++)); do start "$node"; done
-await 30000 all_met >/dev/null
+await 30000 all_joined >/dev/null
 
 ip -n "$HUB" link set cable down
 since=$SECONDS
@@ -62,15 +63,15 @@ for ((node = 1; node <= NODES; node++)); do write "$node" >"$WORK/acknowledged$n
 wait "${writers[@]}"
 acknowledged=$(($(cat "$WORK"/acknowledged* | paste -sd+)))
 if ((acknowledged != NODES * WRITES)); then
-    printf 'of %d writes in two halves %d were acknowledged\n' $((NODES * WRITES)) "$acknowledged" >&2
+    printf '%d writes were sent during the partition, but only %d were acknowledged\n' $((NODES * WRITES)) "$acknowledged" >&2
     exit 1
 fi
-while ((SECONDS - since < APART)); do sleep 0.1; done
+while ((SECONDS - since < PARTITION_S)); do sleep 0.1; done
 
 ip -n "$HUB" link set cable up
-took=$(await "$WITHIN_MS" equal /members/digest "\"keys\":$((NODES * WRITES - SHARED)),") || {
-    ask /members/digest >&2
+took=$(await "$CONVERGENCE_TIMEOUT_MS" all_agree /members/digest "\"keys\":$((NODES * WRITES - SHARED)),") || {
+    get_all /members/digest >&2
     exit 1
 }
-printf '%d writes in two halves, %d keys in both: all nodes were equal %d ms after they met again\n' \
+printf '%d writes during the partition, %d conflicting keys: all nodes converged %d ms after it healed\n' \
     "$acknowledged" "$SHARED" "$took"

@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""Patroni keeps one primary among three PostgreSQL servers by what it stores in ConureDB, whose leader is killed.
+"""Checks that Patroni, backed by ConureDB, keeps one primary of three PostgreSQL servers when leaders are killed.
 
-    tests/patroni.py [DIR]     DIR holds conure-db, compiled before (default target/release)
+    tests/patroni.py [DIR]     DIR contains a prebuilt conure-db (default target/release)
 
 Needs PostgreSQL's programs (Debian: postgresql, without a cluster of its own), and `patroni` on the PATH (PyPI:
-patroni[etcd3] psycopg2-binary). PostgreSQL does not run as root, so root hands Patroni to the user `postgres`.
+patroni[etcd3] psycopg2-binary). PostgreSQL refuses to run as root, so under root Patroni runs as the user `postgres`.
 """
 
 import json
@@ -21,27 +21,27 @@ from urllib.error import URLError
 from urllib.request import urlopen
 
 NODES = range(3)
-PATIENCE_S = 90.0
-# Patroni's own least: so long a primary counts after its last sign.
+TIMEOUT_S = 90.0
+# The TTL of the primary's leader key. This is the minimum that Patroni allows.
 TTL_S = 20
 
 
 PORTS: dict[tuple[str, int], int] = {}
 
 
-def port(of: str, node: int) -> int:
-    """A free one, and always the same."""
-    if (of, node) not in PORTS:
+def port(service: str, node: int) -> int:
+    """Returns a free port, the same on every call with these arguments."""
+    if (service, node) not in PORTS:
         with socket.create_server(("127.0.0.1", 0)) as free:
-            PORTS[of, node] = free.getsockname()[1]
-    return PORTS[of, node]
+            PORTS[service, node] = free.getsockname()[1]
+    return PORTS[service, node]
 
 
-def at(of: str, node: int) -> str:
-    return f"127.0.0.1:{port(of, node)}"
+def address_of(service: str, node: int) -> str:
+    return f"127.0.0.1:{port(service, node)}"
 
 
-class World:
+class Testbed:
     def __init__(self, folder: Path, conure_db: Path) -> None:
         self.folder = folder
         self.conure_db = conure_db
@@ -50,31 +50,31 @@ class World:
 
     def start(self, name: str, command: list[str]) -> subprocess.Popen[bytes]:
         with open(self.folder / f"{name}.log", "ab") as log:
-            # With a group of its own, to be killed as a whole.
+            # In its own process group, so that it can be killed with its children.
             return subprocess.Popen(command, stdout=log, stderr=log, start_new_session=True)
 
     def start_store(self, node: int) -> None:
-        cluster = ",".join(at("raft", other) for other in NODES)
+        cluster = ",".join(address_of("raft", other) for other in NODES)
         flags = [
             f"--cluster={cluster}",
             f"--node-id=node{node}",
             f"--data-dir={self.folder}/store{node}",
-            f"--raft-addr={at('raft', node)}",
-            f"--http-addr={at('http', node)}",
-            f"--etcd-addr={at('etcd', node)}",
+            f"--raft-addr={address_of('raft', node)}",
+            f"--http-addr={address_of('http', node)}",
+            f"--etcd-addr={address_of('etcd', node)}",
         ]
         self.stores[node] = self.start(f"store{node}", [str(self.conure_db), *flags])
 
     def start_patroni(self, node: int) -> None:
         home = self.folder / f"postgres{node}"
         home.mkdir(exist_ok=True)
-        address = at("postgres", node)
+        address = address_of("postgres", node)
         trust = [f"host {what} all 127.0.0.1/32 trust" for what in ("all", "replication")]
         settings = {
             "scope": "demo",
             "name": f"p{node}",
-            "restapi": {"listen": at("patroni", node), "connect_address": at("patroni", node)},
-            "etcd3": {"hosts": [at("etcd", other) for other in NODES]},
+            "restapi": {"listen": address_of("patroni", node), "connect_address": address_of("patroni", node)},
+            "etcd3": {"hosts": [address_of("etcd", other) for other in NODES]},
             "bootstrap": {
                 "dcs": {"ttl": TTL_S, "loop_wait": 4, "retry_timeout": 6},
                 "initdb": [{"encoding": "UTF8"}],
@@ -100,60 +100,60 @@ class World:
         self.patronis[node] = self.start(f"patroni{node}", command)
 
     def leader(self) -> int:
-        """The node that leads ConureDB."""
-        deadline = time.monotonic() + PATIENCE_S
+        """Waits for a ConureDB leader and returns its number."""
+        deadline = time.monotonic() + TIMEOUT_S
         while time.monotonic() < deadline:
             for node in NODES:
                 try:
-                    with urlopen(f"http://{at('http', node)}/status", timeout=5) as answer:
-                        leader = json.load(answer)["leader_id"]
+                    with urlopen(f"http://{address_of('http', node)}/status", timeout=5) as response:
+                        leader = json.load(response)["leader_id"]
                 except (URLError, OSError):
                     continue
                 if leader:
                     return int(leader.removeprefix("node"))
             time.sleep(0.1)
-        raise AssertionError("nobody leads")
+        raise AssertionError("timed out waiting for a ConureDB leader")
 
     def primaries(self) -> list[int]:
-        """Servers that take writes."""
-        question = "SELECT NOT pg_is_in_recovery() AND current_setting('transaction_read_only') = 'off'"
+        """Returns the PostgreSQL servers that accept writes."""
+        query = "SELECT NOT pg_is_in_recovery() AND current_setting('transaction_read_only') = 'off'"
 
-        def takes_writes(node: int) -> bool:
-            url = f"postgresql://postgres@{at('postgres', node)}/?connect_timeout=2"
-            told = subprocess.run([postgres_programs() / "psql", "-AtXc", question, url], capture_output=True)
-            return told.stdout == b"t\n"
+        def accepts_writes(node: int) -> bool:
+            url = f"postgresql://postgres@{address_of('postgres', node)}/?connect_timeout=2"
+            result = subprocess.run([postgres_programs() / "psql", "-AtXc", query, url], capture_output=True)
+            return result.stdout == b"t\n"
 
-        return [node for node in NODES if takes_writes(node)]
+        return [node for node in NODES if accepts_writes(node)]
 
     def await_primary(self, other_than: int | None = None) -> int:
-        deadline = time.monotonic() + PATIENCE_S
+        deadline = time.monotonic() + TIMEOUT_S
         while time.monotonic() < deadline:
             primaries = self.primaries()
             assert len(primaries) <= 1, f"several primaries: {primaries}"
             if primaries and primaries != [other_than]:
                 return primaries[0]
             time.sleep(0.2)
-        raise AssertionError("no primary in time")
+        raise AssertionError("timed out waiting for a primary")
 
     def await_patronis(self) -> None:
-        """Until all servers run, and follow the primary."""
-        deadline = time.monotonic() + PATIENCE_S
+        """Waits until all servers are running and follow the primary."""
+        deadline = time.monotonic() + TIMEOUT_S
         for node in NODES:
             while True:
                 try:
-                    with urlopen(f"http://{at('patroni', node)}/health", timeout=5):
+                    with urlopen(f"http://{address_of('patroni', node)}/health", timeout=5):
                         break
                 except (URLError, OSError) as error:
-                    assert time.monotonic() < deadline, f"p{node} does not run: {error}"
+                    assert time.monotonic() < deadline, f"p{node} is not running: {error}"
                     time.sleep(0.2)
 
     def kill_server(self, node: int) -> None:
-        """As a power cut would. PostgreSQL does not end with Patroni, and would go on as a primary of its own."""
+        """Simulates a power loss. PostgreSQL is killed too, or it would outlive Patroni and remain a primary."""
         kill(self.patronis[node])
         postmaster = self.folder / f"postgres{node}/data/postmaster.pid"
         if postmaster.exists():
             pid = postmaster.read_text().split()[0]
-            # The file may be older than its process.
+            # The PID file may be stale.
             if Path(f"/proc/{pid}/comm").exists() and Path(f"/proc/{pid}/comm").read_text() == "postgres\n":
                 os.kill(int(pid), signal.SIGKILL)
 
@@ -165,7 +165,7 @@ class World:
 
 
 def kill(process: subprocess.Popen[bytes]) -> None:
-    """With what it has started."""
+    """Kills the process and its process group."""
     if process.poll() is None:
         os.killpg(process.pid, signal.SIGKILL)
         process.wait()
@@ -178,41 +178,41 @@ def postgres_programs() -> Path:
     return Path(found).parent
 
 
-def try_all(world: World) -> None:
+def run_scenario(testbed: Testbed) -> None:
     for node in NODES:
-        world.start_store(node)
+        testbed.start_store(node)
     for node in NODES:
-        world.start_patroni(node)
-    primary = world.await_primary()
-    world.await_patronis()
+        testbed.start_patroni(node)
+    primary = testbed.await_primary()
+    testbed.await_patronis()
     print(f"p{primary} is the primary")
 
     for _ in NODES:
-        leader = world.leader()
-        kill(world.stores[leader])
+        leader = testbed.leader()
+        kill(testbed.stores[leader])
         until = time.monotonic() + 1.5 * TTL_S
         while time.monotonic() < until:
-            assert world.primaries() == [primary], "the primary stays, whoever leads ConureDB"
+            assert testbed.primaries() == [primary], "the primary must not change during a ConureDB failover"
             time.sleep(0.2)
-        world.start_store(leader)
-        print(f"node{leader}, ConureDB's leader, was killed: p{primary} is still the one primary")
+        testbed.start_store(leader)
+        print(f"node{leader}, ConureDB's leader, was killed: p{primary} is still the only primary")
 
     killed, since = primary, time.monotonic()
-    world.kill_server(primary)
-    primary = world.await_primary(other_than=killed)
-    print(f"p{killed} was killed: p{primary} took its place after {time.monotonic() - since:.0f} s")
-    world.start_patroni(killed)
-    world.await_patronis()
-    assert world.primaries() == [primary], "who comes back follows"
+    testbed.kill_server(primary)
+    primary = testbed.await_primary(other_than=killed)
+    print(f"p{killed} was killed: p{primary} became the primary after {time.monotonic() - since:.0f} s")
+    testbed.start_patroni(killed)
+    testbed.await_patronis()
+    assert testbed.primaries() == [primary], "the restarted server must become a replica"
 
 
 def main() -> None:
     programs = Path(sys.argv[1] if len(sys.argv) > 1 else "target/release")
     with tempfile.TemporaryDirectory(prefix="conuredb-patroni.") as folder:
         os.chmod(folder, 0o755)
-        world = World(Path(folder), (programs / "conure-db").resolve())
+        testbed = Testbed(Path(folder), (programs / "conure-db").resolve())
         try:
-            try_all(world)
+            run_scenario(testbed)
         except BaseException:
             kept = tempfile.mkdtemp(prefix="conuredb-patroni-logs.")
             for log in Path(folder).glob("*.log"):
@@ -220,7 +220,7 @@ def main() -> None:
             print(f"the logs are in {kept}", file=sys.stderr)
             raise
         finally:
-            world.stop()
+            testbed.stop()
 
 
 if __name__ == "__main__":

@@ -1,23 +1,18 @@
 #!/usr/bin/env bash
-# The build that keeps the state in RocksDB: its lints, the state machine's tests on it, and real nodes that are killed, backed
-# up and recovered, started by the commands of metaStore among others.
+# Tests the build with the RocksDB engine: lints, the state machine's tests, and real nodes that are killed, backed up
+# and recovered, including nodes in metaStore mode.
 #
-#   tests/rocksdb.sh          with Debian's library, which it installs when it runs as root and there is none
-#   tests/rocksdb.sh --lints  the lints alone
+#   tests/rocksdb.sh          with Debian's library
+#   tests/rocksdb.sh --lints  only the lints
 #
-# ROCKSDB_LIB_DIR and ROCKSDB_INCLUDE_DIR name another one.
+# ROCKSDB_LIB_DIR and ROCKSDB_INCLUDE_DIR select another RocksDB installation.
 set -euo pipefail
 
 cd "$(dirname "$0")/.."
 if [[ -z ${ROCKSDB_LIB_DIR:-} ]]; then
-    readonly PACKAGES=(librocksdb-dev libclang-dev)
-    if ! dpkg --status "${PACKAGES[@]}" &>/dev/null; then
-        if [[ $(id -u) != 0 ]]; then
-            printf 'RocksDB is missing: install the Debian packages %s\n' "${PACKAGES[*]}" >&2
-            exit 1
-        fi
-        apt-get update -qq
-        DEBIAN_FRONTEND=noninteractive apt-get install -qq --yes --no-install-recommends "${PACKAGES[@]}" >/dev/null
+    if [[ ! -d /usr/include/rocksdb ]]; then
+        printf 'RocksDB is missing: install the Debian packages librocksdb-dev and libclang-dev, or run .ci/setup full\n' >&2
+        exit 1
     fi
     ROCKSDB_LIB_DIR=/usr/lib/$(uname -m)-linux-gnu
     export ROCKSDB_LIB_DIR ROCKSDB_INCLUDE_DIR=/usr/include

@@ -1,17 +1,17 @@
 #!/usr/bin/env bash
-# Sends a node requests that nobody thought of: Schemathesis reads /openapi.json and makes up requests that fit it
-# and such that do not. No answer may be an error of the server or one that is not documented.
+# Fuzzes the HTTP API: Schemathesis reads /openapi.json and generates valid and invalid requests. No response may be a
+# server error or undocumented.
 #
 #   tests/schemathesis.sh DIR [OPTION…]
 #
-# DIR holds a built conure-db (target/debug, say); options go to `schemathesis run`, such as --seed 7 or
-# --max-examples 200. Needs Python 3.10 or later; Schemathesis is installed in its pinned version, once, into a virtual
-# environment beside the builds. Watches are left out: they last as long as their client.
+# DIR contains a built conure-db (for example target/debug). Options go to `schemathesis run`, such as --seed 7 or
+# --max-examples 200. Needs Python 3.10 or later. A pinned version of Schemathesis is installed once into a virtual
+# environment in DIR. Watches are excluded, because they stay open until the client disconnects.
 set -euo pipefail
 
 readonly SCHEMATHESIS=4.32.5
-# Not: whether a request that fits the document is taken. Parameters exclude each other in ways that OpenAPI
-# has no words for. Nor whether one is refused that does not: any bytes are a key.
+# Two checks are omitted. Requests that match the schema may be rejected, because OpenAPI cannot express which
+# parameters are mutually exclusive. Requests that do not match may be accepted, because any byte string is a valid key.
 readonly CHECKS=not_a_server_error,status_code_conformance,content_type_conformance,response_headers_conformance,response_schema_conformance,unsupported_method,allow_header_conformance
 
 if [[ $# -lt 1 || ! -x $1/conure-db ]]; then
@@ -55,7 +55,7 @@ status=0
 "$venv/bin/schemathesis" run "http://$http/openapi.json" --checks "$CHECKS" --exclude-operation-id watch \
     --request-timeout 60 --suppress-health-check all --warnings off "$@" || status=$?
 if ! kill -0 "$node" 2>/dev/null; then
-    printf 'the node ended:\n' >&2
+    printf 'the node exited:\n' >&2
     cat "$home/log" >&2
     exit 1
 fi

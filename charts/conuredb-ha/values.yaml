@@ -1,37 +1,37 @@
 voters:
-  # 3, 5 or 7. `helm upgrade` adds members, and removes them before their pods go.
+  # 3, 5 or 7. `helm upgrade` adds members, and removes members before their pods are deleted.
   replicas: 3
   pvc:
     size: 10Gi
-    # The cluster's default, if it is empty.
+    # If empty, the cluster's default storage class.
     storageClassName: ""
   resources:
     requests: { cpu: 100m, memory: 256Mi }
 
-# URLs of nodes of a cluster that these join instead of founding one, such as
+# URLs of nodes of an existing cluster to join instead of bootstrapping a new one. Example:
 #   joinExisting: ["http://mydb-conuredb:8081"]
-# It needs the same clusterSecret.
+# Both releases must use the same clusterSecret.
 joinExisting: []
 
-# Refuses an update that would cost the cluster its quorum, and removes members that go.
+# Rejects an update that would lose quorum, and removes members when scaling down.
 update:
   check: true
 
-# Lets a drain take one node at a time.
+# A PodDisruptionBudget that lets a drain evict only one node at a time.
 pdb:
   enabled: true
 
-# Over hosts and zones: soft, hard (a pod waits rather than share a host) or none.
+# How to spread pods over hosts and zones: soft, hard (a pod stays pending rather than share a host) or none.
 spread: soft
 
 image:
   repository: conuredb/conuredb
-  # The chart's appVersion, if it is empty.
+  # If empty, the chart's appVersion.
   tag: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# Settings of the nodes by their keys (docs/CONFIGURATION.md), such as
+# Node settings, by their keys in docs/CONFIGURATION.md. Example:
 #   config:
 #     log_format: json
 #     limits: { max_value_bytes: 1MiB }
@@ -40,26 +40,32 @@ config: {}
 service:
   type: ClusterIP
   httpPort: 8081
-  # With TLS, in place of httpPort.
+  # Replaces httpPort when TLS is enabled.
   httpsPort: 8443
   raftPort: 7001
+  # Used with etcd.enabled.
+  etcdPort: 2379
   annotations: {}
 
-# What nodes prove to each other that they know: a Secret with the key `secret`. Without a name one is made and kept.
-# Where templates cannot ask the cluster, as in Argo CD, give a name.
+# Serves the etcd v3 API on service.etcdPort, with the same users, certificates and NetworkPolicy clients as HTTP.
+etcd:
+  enabled: false
+
+# The shared secret with which nodes authenticate each other: a Secret with the key `secret`. If empty, the chart
+# generates one and keeps it. Set it if templates cannot query the cluster, as in Argo CD.
 clusterSecret:
   existingSecret: ""
 
-# HTTPS for clients and TLS between nodes: a Secret with ca.crt, tls.crt and tls.key, or an issuer of cert-manager, such as
+# HTTPS for clients and TLS between nodes: either a Secret with ca.crt, tls.crt and tls.key, or a cert-manager issuer:
 #   issuerRef: { name: my-ca, kind: ClusterIssuer }
 tls:
   existingSecret: ""
   issuerRef: {}
-  # While a running cluster changes over: nodes speak with and without TLS, and clients reach both ports.
+  # For migrating a running cluster to TLS: nodes accept peers with and without TLS, and clients can use both ports.
   mixed: false
 
-# With it everybody signs in from the first second: a Secret with the key `token`, whose holder may do everything. The charts'
-# own Jobs use it.
+# Requires authentication from the start. Names a Secret with the key `token`, which grants full access. The chart's own
+# Jobs use this token.
 auth:
   adminTokenSecret: ""
 
@@ -73,9 +79,9 @@ nodeSelector: {}
 tolerations: []
 affinity: {}
 
-# Who may ask the nodes: `from` of a NetworkPolicy, such as
+# The clients that may connect to the nodes, as the `from` list of a NetworkPolicy. Example:
 #   clients: [{ podSelector: { matchLabels: { app: shop } } }]
-# Without clients everybody may, and only the nodes' own port is closed to others.
+# If the list is empty, any client may connect, and only the Raft port is restricted to the nodes.
 networkPolicy:
   enabled: false
   clients: []
@@ -84,22 +90,22 @@ networkPolicy:
 serviceMonitor:
   enabled: false
   interval: 15s
-  # A Secret with the key `token`, that of a user with the right `monitor`.
+  # A Secret whose key `token` holds the token of a user with the `monitor` permission.
   tokenSecret: ""
   labels: {}
 prometheusRule:
   enabled: false
   labels: {}
 
-# Backups into a volume of their own, such as `schedule: "0 3 * * *"`; the last `keep` stay.
+# Scheduled backups to a dedicated volume, such as `schedule: "0 3 * * *"`. The latest `keep` backups are retained.
 backup:
   schedule: ""
   keep: 7
-  # The file that a restore takes; the newest, if it is empty.
+  # The backup file to restore. If empty, the latest.
   restore: ""
   pvc:
     size: 10Gi
     storageClassName: ""
 
-# The name of all objects, if it is not to be made from the release's.
+# The base name of all objects. If empty, it is derived from the release name.
 fullnameOverride: ""

@@ -1,8 +1,8 @@
 apiVersion: v2
 name: conuredb-single
-description: One node of ConureDB, for development and small things
+description: A single ConureDB node, for development and small workloads
 type: application
-version: 0.1.0
-appVersion: 0.1.0
+version: 0.3.0
+appVersion: 0.3.0
 kubeVersion: ">=1.27.0-0"
 keywords: [database, key-value, raft]

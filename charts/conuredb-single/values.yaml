@@ -1,18 +1,18 @@
 pvc:
   size: 10Gi
-  # The cluster's default, if it is empty.
+  # If empty, the cluster's default storage class.
   storageClassName: ""
 resources:
   requests: { cpu: 100m, memory: 256Mi }
 
 image:
   repository: conuredb/conuredb
-  # The chart's appVersion, if it is empty.
+  # If empty, the chart's appVersion.
   tag: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# Settings of the nodes by their keys (docs/CONFIGURATION.md), such as
+# Node settings, by their keys in docs/CONFIGURATION.md. Example:
 #   config:
 #     log_format: json
 #     limits: { max_value_bytes: 1MiB }
@@ -21,26 +21,32 @@ config: {}
 service:
   type: ClusterIP
   httpPort: 8081
-  # With TLS, in place of httpPort.
+  # Replaces httpPort when TLS is enabled.
   httpsPort: 8443
   raftPort: 7001
+  # Used with etcd.enabled.
+  etcdPort: 2379
   annotations: {}
 
-# What nodes prove to each other that they know: a Secret with the key `secret`. Without a name one is made and kept.
-# Where templates cannot ask the cluster, as in Argo CD, give a name.
+# Serves the etcd v3 API on service.etcdPort, with the same users, certificates and NetworkPolicy clients as HTTP.
+etcd:
+  enabled: false
+
+# The shared secret with which nodes authenticate each other: a Secret with the key `secret`. If empty, the chart
+# generates one and keeps it. Set it if templates cannot query the cluster, as in Argo CD.
 clusterSecret:
   existingSecret: ""
 
-# HTTPS for clients and TLS between nodes: a Secret with ca.crt, tls.crt and tls.key, or an issuer of cert-manager, such as
+# HTTPS for clients and TLS between nodes: either a Secret with ca.crt, tls.crt and tls.key, or a cert-manager issuer:
 #   issuerRef: { name: my-ca, kind: ClusterIssuer }
 tls:
   existingSecret: ""
   issuerRef: {}
-  # While a running cluster changes over: nodes speak with and without TLS, and clients reach both ports.
+  # For migrating a running cluster to TLS: nodes accept peers with and without TLS, and clients can use both ports.
   mixed: false
 
-# With it everybody signs in from the first second: a Secret with the key `token`, whose holder may do everything. The charts'
-# own Jobs use it.
+# Requires authentication from the start. Names a Secret with the key `token`, which grants full access. The chart's own
+# Jobs use this token.
 auth:
   adminTokenSecret: ""
 
@@ -54,9 +60,9 @@ nodeSelector: {}
 tolerations: []
 affinity: {}
 
-# Who may ask the nodes: `from` of a NetworkPolicy, such as
+# The clients that may connect to the nodes, as the `from` list of a NetworkPolicy. Example:
 #   clients: [{ podSelector: { matchLabels: { app: shop } } }]
-# Without clients everybody may, and only the nodes' own port is closed to others.
+# If the list is empty, any client may connect, and only the Raft port is restricted to the nodes.
 networkPolicy:
   enabled: false
   clients: []
@@ -65,22 +71,22 @@ networkPolicy:
 serviceMonitor:
   enabled: false
   interval: 15s
-  # A Secret with the key `token`, that of a user with the right `monitor`.
+  # A Secret whose key `token` holds the token of a user with the `monitor` permission.
   tokenSecret: ""
   labels: {}
 prometheusRule:
   enabled: false
   labels: {}
 
-# Backups into a volume of their own, such as `schedule: "0 3 * * *"`; the last `keep` stay.
+# Scheduled backups to a dedicated volume, such as `schedule: "0 3 * * *"`. The latest `keep` backups are retained.
 backup:
   schedule: ""
   keep: 7
-  # The file that a restore takes; the newest, if it is empty.
+  # The backup file to restore. If empty, the latest.
   restore: ""
   pvc:
     size: 10Gi
     storageClassName: ""
 
-# The name of all objects, if it is not to be made from the release's.
+# The base name of all objects. If empty, it is derived from the release name.
 fullnameOverride: ""

@@ -1,4 +1,4 @@
-{{/* What NOTES.txt of both charts say. */}}
+{{/* The part of NOTES.txt that both charts share. */}}
 
 {{- define "conuredb.notes" -}}
 {{- $name := include "conuredb.fullname" . }}
@@ -6,26 +6,32 @@
 Inside the cluster, clients use
 
   {{ include "conuredb.url" . }}
+{{- with include "conuredb.etcdPort" . }}
+
+and etcd clients use
+
+  {{ include "conuredb.etcdScheme" $ }}://{{ $name }}.{{ $.Release.Namespace }}.svc:{{ . }}
+{{- end }}
 
 From this machine:
 
   kubectl -n {{ .Release.Namespace }} port-forward svc/{{ $name }} {{ include "conuredb.port" . }}
   curl {{ if eq $scheme "https" }}--cacert ca.crt {{ end }}{{ $scheme }}://localhost:{{ include "conuredb.port" . }}/readyz
 
-A shell:
+To open a shell:
 
   kubectl -n {{ .Release.Namespace }} exec -it {{ $name }}-0 -- conuresh
 
 {{ if .Values.auth.adminTokenSecret -}}
-Everybody signs in. The first user is made with the token of the Secret {{ .Values.auth.adminTokenSecret }}:
+Authentication is required. Create the first user with the token in the Secret {{ .Values.auth.adminTokenSecret }}:
 
   kubectl -n {{ .Release.Namespace }} exec -it {{ $name }}-0 -- conuresh --token-file /etc/conuredb/admin/token user add ada --admin
 {{- else -}}
-Until there are users, whoever reaches that port can do everything: auth.adminTokenSecret closes it{{ if not .Values.networkPolicy.enabled }}, and networkPolicy says who reaches it{{ end }}.
+Until there are users, any client that reaches that port has full access. Set auth.adminTokenSecret to require authentication{{ if not .Values.networkPolicy.enabled }}, and networkPolicy to restrict who can connect{{ end }}.
 {{- end }}
 
-To have larger volumes, upgrade with {{ ternary "pvc.size" "voters.pvc.size" (eq .Chart.Name "conuredb-single") }}: it says what to do first, and changes nothing.
-`helm uninstall` leaves the volumes{{ if .Values.backup.schedule }}, the backups{{ end }} and the cluster's secret, so that the same install finds its data again. To delete them:
+To expand the volumes, upgrade with a larger {{ ternary "pvc.size" "voters.pvc.size" (eq .Chart.Name "conuredb-single") }}. That upgrade changes nothing, but prints the required steps.
+`helm uninstall` keeps the volumes{{ if .Values.backup.schedule }}, the backups{{ end }} and the cluster secret, so that reinstalling recovers the data. To delete them:
 
   kubectl -n {{ .Release.Namespace }} delete pvc,secret -l app.kubernetes.io/instance={{ .Release.Name }}
 {{- end }}

@@ -1,14 +1,14 @@
-{{/* What every pod of the charts has, so that it passes the Pod Security Standard "restricted". */}}
+{{/* Settings shared by all pods, which satisfy the "restricted" Pod Security Standard. */}}
 
 {{- define "conuredb.podSecurity" -}}
 automountServiceAccountToken: false
-# With them each Service of the namespace would be an environment variable.
+# Service links would add environment variables for every Service in the namespace.
 enableServiceLinks: false
 securityContext:
   runAsNonRoot: {{ .Values.security.runAsNonRoot }}
   runAsUser: {{ .Values.security.runAsUser }}
   fsGroup: {{ .Values.security.fsGroup }}
-  # Else each start walks over all files of the volume.
+  # Avoids changing the ownership of every file on the volume at each start.
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: { type: RuntimeDefault }
 {{- with .Values.imagePullSecrets }}
@@ -31,7 +31,7 @@ securityContext:
   capabilities: { drop: [ALL] }
 {{- end }}
 
-{{- /* A container that runs conuresh: where it finds the cluster, and little to live on. */}}
+{{- /* A container that runs conuresh: its connection settings and small resource requests. */}}
 {{- define "conuredb.tool" -}}
 {{ include "conuredb.container" . }}
 env:
@@ -51,7 +51,7 @@ resources:
 {{ include "conuredb.scheme" . }}://{{ include "conuredb.fullname" . }}.{{ .Release.Namespace }}.svc:{{ include "conuredb.port" . }}
 {{- end }}
 
-{{- /* The certificates by which a tool knows the nodes. The Secret may come later than the first check. */}}
+{{- /* The CA certificate with which tools verify nodes. The Secret may not exist yet at the first pre-update check. */}}
 {{- define "conuredb.toolMounts" -}}
 {{- if eq (include "conuredb.scheme" .) "https" -}}
 - { name: tls, mountPath: /etc/conuredb/tls, readOnly: true }

@@ -5,7 +5,7 @@
 {{- $raft := int .Values.service.raftPort -}}
 {{- $plain := int .Values.service.httpPort -}}
 {{- $scheme := include "conuredb.scheme" . -}}
-{{- $own := list
+{{- $env := list
   (dict "name" "CONURE_NODE_ID" "valueFrom" (dict "fieldRef" (dict "fieldPath" "metadata.name")))
   (dict "name" "CONURE_DATA_DIR" "value" "/data/conuredb")
   (dict "name" "CONURE_RAFT_ADDR" "value" (printf ":%d" $raft))
@@ -16,26 +16,35 @@
   (dict "name" "CONURE_MEMBERSHIP__REJOIN" "value" "true")
   (dict "name" "CONURE_SERVER" "value" (printf "http://127.0.0.1:%d" $plain)) -}}
 {{- if include "conuredb.tlsSecret" . }}
-  {{- $own = concat $own (list
+  {{- $env = concat $env (list
     (dict "name" "CONURE_TLS_DIR" "value" "/etc/conuredb/tls")
     (dict "name" "CONURE_TLS_MIXED" "value" (toString .Values.tls.mixed))
     (dict "name" "CONURE_HTTPS_ADDR" "value" (printf ":%d" (int .Values.service.httpsPort)))) }}
 {{- end }}
+{{- with include "conuredb.etcdPort" . }}
+  {{- if not ($.Values.config).etcd_addr }}
+    {{- $env = append $env (dict "name" "CONURE_ETCD_ADDR" "value" (printf ":%s" .)) }}
+  {{- end }}
+  {{- if not ($.Values.config).etcd_advertise_url }}
+    {{- $url := printf "%s://$(CONURE_NODE_ID).%s:%s" (include "conuredb.etcdScheme" $) $domain . }}
+    {{- $env = append $env (dict "name" "CONURE_ETCD_ADVERTISE_URL" "value" $url) }}
+  {{- end }}
+{{- end }}
 {{- if .Values.auth.adminTokenSecret }}
-  {{- $own = append $own (dict "name" "CONURE_ADMIN_TOKEN_FILE" "value" "/etc/conuredb/admin/token") }}
+  {{- $env = append $env (dict "name" "CONURE_ADMIN_TOKEN_FILE" "value" "/etc/conuredb/admin/token") }}
 {{- end }}
 {{- if .Values.joinExisting }}
-  {{- $own = append $own (dict "name" "CONURE_SEEDS" "value" (join "," .Values.joinExisting)) }}
+  {{- $env = append $env (dict "name" "CONURE_SEEDS" "value" (join "," .Values.joinExisting)) }}
 {{- else }}
-  {{- /* The first three found the cluster, however many there are. So growing changes no pod, and restarts none. */}}
-  {{- $founders := list }}
+  {{- /* Only the first three pods are initial members, whatever the replica count, so scaling up changes and restarts no pod. */}}
+  {{- $initialMembers := list }}
   {{- range until (min 3 (include "conuredb.nodes" . | fromYaml).replicas | int) }}
-    {{- $founders = append $founders (printf "%s-%d.%s:%d" (include "conuredb.fullname" $) . $domain $raft) }}
+    {{- $initialMembers = append $initialMembers (printf "%s-%d.%s:%d" (include "conuredb.fullname" $) . $domain $raft) }}
   {{- end }}
-  {{- $own = append $own (dict "name" "CONURE_CLUSTER" "value" (join "," $founders)) }}
+  {{- $env = append $env (dict "name" "CONURE_CLUSTER" "value" (join "," $initialMembers)) }}
 {{- end }}
-{{- $taken := list "CONURE_CLUSTER" "CONURE_SEEDS" }}
-{{- range $own }}{{ $taken = append $taken .name }}{{ end }}
+{{- $reserved := list "CONURE_CLUSTER" "CONURE_SEEDS" }}
+{{- range $env }}{{ $reserved = append $reserved .name }}{{ end }}
 {{- range $key, $value := .Values.config }}
   {{- $settings := dict $key $value }}
   {{- if kindIs "map" $value }}
@@ -44,13 +53,13 @@
   {{- end }}
   {{- range $name, $it := $settings }}
     {{- $variable := printf "CONURE_%s" ($name | replace "." "__" | upper) }}
-    {{- if has $variable $taken }}
-      {{- fail (printf "config.%s: the chart sets it; take it out" $name) }}
+    {{- if has $variable $reserved }}
+      {{- fail (printf "config.%s: the chart sets it; remove it from your values" $name) }}
     {{- end }}
     {{- $text := toJson $it }}
     {{- if kindIs "string" $it }}{{ $text = $it }}{{ else if kindIs "slice" $it }}{{ $text = join "," $it }}{{ end }}
-    {{- $own = append $own (dict "name" $variable "value" $text) }}
+    {{- $env = append $env (dict "name" $variable "value" $text) }}
   {{- end }}
 {{- end }}
-{{- toYaml $own }}
+{{- toYaml $env }}
 {{- end }}

@@ -6,7 +6,7 @@ metadata:
   name: {{ $name }}
   labels: {{ include "conuredb.labels" . | nindent 4 }}
   annotations:
-    # Backups outlive what they are backups of.
+    # Keep the backups when the release is uninstalled.
     helm.sh/resource-policy: keep
 spec:
   accessModes: [ReadWriteOnce]
@@ -38,7 +38,7 @@ spec:
               {{- include "conuredb.tool" . | nindent 14 }}
               command: [sh, -euc]
               args:
-                # Only what was read again to its end gets its name, and only then the oldest one goes.
+                # A backup gets its final name only after full verification, and only then is the oldest deleted.
                 - |
                   rm -f /backups/*.part
                   file=/backups/$(date -u +%Y%m%dT%H%M%SZ).backup

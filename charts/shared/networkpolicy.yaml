@@ -20,7 +20,10 @@ spec:
         {{- if include "conuredb.tlsSecret" . }}
         - port: https
         {{- end }}
-      {{- /* An empty list of origins would mean everybody, with or without this release's own pods. */}}
+        {{- if include "conuredb.etcdPort" . }}
+        - port: etcd
+        {{- end }}
+      {{- /* Without clients, omit `from` to allow all sources. Listing only this release's pods would block all others. */}}
       {{- with .Values.networkPolicy.clients }}
       from:
         - podSelector:

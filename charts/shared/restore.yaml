@@ -4,8 +4,8 @@
 {{- range until (int (include "conuredb.nodes" . | fromYaml).replicas) }}
   {{- $nodes = append $nodes (printf "%s://%s-%d.%s:%s" (include "conuredb.scheme" $) $name . (include "conuredb.domain" $) (include "conuredb.port" $)) }}
 {{- end }}
-# Never runs by itself: `kubectl create job --from=cronjob/{{ $name }}-restore NAME` puts the newest backup in place of the
-# first node's data, when all nodes are stopped.
+# Never runs on a schedule. It replaces the first node's data with the latest backup. Stop all nodes, then run:
+# kubectl create job --from=cronjob/{{ $name }}-restore NAME
 apiVersion: batch/v1
 kind: CronJob
 metadata:
@@ -30,7 +30,7 @@ spec:
               args:
                 - |
                   if conuresh --timeout 3s --server {{ join "," $nodes }} status; then
-                    echo 'A node runs. First: kubectl scale statefulset {{ $name }} --replicas=0' >&2
+                    echo 'A node is still running. Stop all nodes first: kubectl scale statefulset {{ $name }} --replicas=0' >&2
                     exit 1
                   fi
                   file={{ .Values.backup.restore | default "$(ls -r /backups | grep 'backup$' | head -n 1)" }}

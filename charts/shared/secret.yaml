@@ -1,7 +1,7 @@
 {{- if not .Values.clusterSecret.existingSecret }}
 {{- $name := include "conuredb.clusterSecret" . }}
 {{- $kept := (lookup "v1" "Secret" .Release.Namespace $name).data | default dict }}
-# What nodes prove to each other. It is made once, and outlives the release as the volumes do.
+# The shared secret with which nodes authenticate each other. Generated once and, like the volumes, kept on uninstall.
 apiVersion: v1
 kind: Secret
 metadata:

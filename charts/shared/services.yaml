@@ -5,8 +5,11 @@
 {{- if include "conuredb.tlsSecret" . -}}
 - { name: https, port: {{ .Values.service.httpsPort }}, targetPort: https }
 {{ end }}
+{{- with include "conuredb.etcdPort" . -}}
+- { name: etcd, port: {{ . }}, targetPort: etcd }
+{{ end }}
 {{- end -}}
-# For clients: the nodes that are ready.
+# The client Service, which routes to ready nodes.
 apiVersion: v1
 kind: Service
 metadata:
@@ -20,7 +23,7 @@ spec:
   selector: {{ include "conuredb.nodeSelector" . | nindent 4 }}
   ports: {{ include "conuredb.clientPorts" . | trim | nindent 4 }}
 ---
-# For the nodes themselves: a name for each, ready or not, since one that is not ready has to be found.
+# The headless Service gives each node a DNS name, even before it is ready: a node needs its peers to become ready.
 apiVersion: v1
 kind: Service
 metadata:

@@ -11,9 +11,9 @@ metadata:
 spec:
   serviceName: {{ include "conuredb.peers" . }}
   replicas: {{ $nodes.replicas }}
-  # One node alone is never ready, so a stopped cluster starts only if all start together.
+  # A node is not ready without a quorum, so the pods of a stopped cluster must start in parallel.
   podManagementPolicy: Parallel
-  # Scaling to 0 is how people pause, and a member that comes back finds its data.
+  # Keep the volumes: scaling to 0 pauses the cluster, and a returning member reuses its data.
   persistentVolumeClaimRetentionPolicy: { whenDeleted: Retain, whenScaled: Retain }
   selector:
     matchLabels: {{ include "conuredb.nodeSelector" . | nindent 6 }}
@@ -25,7 +25,7 @@ spec:
       {{- end }}
     spec:
       {{- include "conuredb.podSecurity" . | nindent 6 }}
-      # 5 s of preStop, 10 s for requests, handing over the lead, a checkpoint.
+      # Covers preStop (5 s), draining requests (10 s), the leadership transfer and a checkpoint.
       terminationGracePeriodSeconds: 60
       {{- with .Values.affinity }}
       affinity: {{ toYaml . | nindent 8 }}
@@ -51,25 +51,28 @@ spec:
             {{- if $tls }}
             - { name: https, containerPort: {{ .Values.service.httpsPort }} }
             {{- end }}
+            {{- with include "conuredb.etcdPort" . }}
+            - { name: etcd, containerPort: {{ . }} }
+            {{- end }}
             - { name: raft, containerPort: {{ .Values.service.raftPort }} }
           resources: {{ toYaml $nodes.resources | nindent 12 }}
           lifecycle:
             preStop:
-              # Until the Service has forgotten the pod. SIGTERM then hands over the lead.
+              # Wait until the pod is removed from the Service. SIGTERM then transfers leadership.
               exec: { command: [sleep, "5"] }
-          # Ten minutes to replay a log.
+          # Allows ten minutes for log replay.
           startupProbe:
             httpGet: {{ merge (dict "path" "/livez") $probe | toJson }}
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 300
-          # Never /readyz: a node without a quorum is no better after a restart.
+          # Not /readyz: a restart does not help a node without a quorum.
           livenessProbe:
             httpGet: {{ merge (dict "path" "/livez") $probe | toJson }}
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          # Often, since each node of an update waits for the one before; and patient with an election.
+          # Frequent, because a rolling update waits for each pod. The threshold tolerates an election.
           readinessProbe:
             httpGet: {{ merge (dict "path" "/readyz") $probe | toJson }}
             periodSeconds: 2

@@ -1,4 +1,4 @@
-//! What an entry of the log carries.
+//! The commands in a Raft log entry.
 
 use std::sync::Arc;
 
@@ -10,24 +10,27 @@ use conuredb::types::{Command, LogId};
 
 use super::store::read_all;
 
-/// Decodes commands; valid ones are encoded as they were understood, and applied twice over, as one entry each time.
+/// Decodes commands. Valid ones must survive a round trip. They are then applied together as one log entry, and again
+/// as a second one.
 pub fn decode(input: &[u8]) {
     let Ok(commands) = codec::decode_all::<Command>(input) else { return };
     let mut bytes = Vec::new();
     for command in &commands {
-        codec::encode_behind(command, &mut bytes).expect("what was decoded fits");
+        codec::encode_append(command, &mut bytes).expect("a decoded command can be encoded");
         let _ = command.to_string();
     }
-    let again: Vec<Command> = codec::decode_all(&bytes).expect("what was encoded is decoded");
-    assert_eq!(again, commands, "other commands came back");
+    let decoded: Vec<Command> = codec::decode_all(&bytes).expect("encoded commands can be decoded");
+    assert_eq!(decoded, commands, "the round trip changed the commands");
 
     let options = StoreOptions { cache_bytes: 1 << 20 };
-    let mut kv = Kv::open(Arc::new(MemDisk::new()), options).expect("an empty disk");
+    let mut kv = Kv::open(Arc::new(MemDisk::new()), options)
+        .expect("failed to open a store on an empty disk");
     for index in 1..=2 {
         let id = LogId { term: 1, index };
         let steps = commands.iter().cloned().map(Payload::from);
         let entries = steps.map(|payload| Entry { id, payload });
-        kv.apply(entries.collect()).expect("valid commands are applied");
+        kv.apply(entries.collect())
+            .expect("failed to apply commands that were decoded successfully");
     }
     read_all(&kv.reader().snapshot());
 }

@@ -1,8 +1,9 @@
-//! Settings: what a person writes.
+//! Configuration parsing: file, environment variables and flags.
 
 use conuredb::config::{Cli, Config};
 
-/// Takes the bytes before the first NUL for a settings file, those behind it for variables and flags, one a line.
+/// Splits the input at NUL bytes into a configuration file, environment variables and flags, the latter two one per
+/// line.
 pub fn decode(input: &[u8]) {
     let text = String::from_utf8_lossy(input);
     let mut parts = text.splitn(3, '\0');
@@ -18,17 +19,17 @@ pub fn decode(input: &[u8]) {
     let environment = pairs(parts.next());
     let cli = Cli { set: pairs(parts.next()), ..Cli::default() };
     match Config::from_layers(Some(("settings.yml", file)), environment, &cli) {
-        Err(errors) => assert!(!errors.to_string().is_empty(), "an error without a word"),
+        Err(errors) => assert!(!errors.to_string().is_empty(), "the error message is empty"),
         Ok(config) => {
             let printed = config.to_yaml();
-            let again = Config::from_layers(Some(("printed", &printed)), [], &Cli::default());
-            let again = again.unwrap_or_else(|errors| panic!("{errors}, in\n{printed}"));
-            // The secret is not printed, and a place is where it was read.
-            let shown = |config: Config| {
+            let reparsed = Config::from_layers(Some(("printed", &printed)), [], &Cli::default());
+            let reparsed = reparsed.unwrap_or_else(|errors| panic!("{errors}, in\n{printed}"));
+            // Ignore the secret, which is not printed, and the sources of the settings, which differ.
+            let comparable = |config: Config| {
                 let origins = Default::default();
                 Config { cluster_secret: None, origins, ..config }.to_yaml()
             };
-            assert_eq!(shown(again), shown(config), "{printed}");
+            assert_eq!(comparable(reparsed), comparable(config), "{printed}");
         }
     }
 }

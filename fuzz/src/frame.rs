@@ -1,4 +1,4 @@
-//! What comes through a connection between nodes: from a stranger, and from a peer.
+//! The input of a connection between nodes, from a peer or an unauthenticated sender.
 
 use std::time::Duration;
 
@@ -13,10 +13,10 @@ use conuredb::types::{ClusterId, FIRST_LEVEL, NEWEST_LEVEL};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
 
-/// Room of the simulated socket: no answer of a handshake waits for a reader.
+/// The buffer of the simulated socket, large enough that no handshake response blocks.
 const PIPE_BYTES: usize = 64 * 1024;
 
-fn card() -> PeerInfo {
+fn peer_info() -> PeerInfo {
     PeerInfo {
         cluster_id: ClusterId(9),
         node_id: 2,
@@ -32,61 +32,69 @@ pub fn decode(input: &[u8]) {
         .enable_time()
         .start_paused(true)
         .build()
-        .expect("a runtime without I/O");
+        .expect("failed to build the runtime");
     runtime.block_on(async {
         let mut reader = input;
         while let Ok(frame) = frame::read(&mut reader, frame::MAX_PAYLOAD_BYTES).await {
-            messages(&frame.payload);
+            decode_messages(&frame.payload);
         }
-        messages(input);
-        through_a_frame(input).await;
+        decode_messages(input);
+        round_trip_frame(input).await;
         handshakes(input).await;
     });
 }
 
-/// Payloads of peers.
-fn messages(payload: &[u8]) {
+/// Decodes a payload as a peer request and as a peer response.
+fn decode_messages(payload: &[u8]) {
     if let Ok(request) = codec::decode::<Request>(payload) {
-        codec::encode(&request).expect("what was decoded fits");
+        codec::encode(&request).expect("a decoded request can be encoded");
     }
     if let Ok(response) = codec::decode::<Response>(payload) {
-        codec::encode(&response).expect("what was decoded fits");
+        codec::encode(&response).expect("a decoded response can be encoded");
     }
 }
 
-async fn through_a_frame(input: &[u8]) {
+async fn round_trip_frame(input: &[u8]) {
     let kinds = [Kind::Handshake, Kind::Request, Kind::Response];
     let kind = kinds[input.len() % kinds.len()];
     let sent = Frame { kind, number: input.len() as u64, payload: Bytes::copy_from_slice(input) };
     let mut bytes = BytesMut::new();
-    frame::put(&mut bytes, &sent).expect("it is short");
+    frame::put(&mut bytes, &sent).expect("the payload fits in a frame");
     let read = frame::read(&mut &bytes[..], frame::MAX_PAYLOAD_BYTES).await;
-    assert_eq!(read.expect("it was written by this program"), sent);
+    assert_eq!(read.expect("an encoded frame can be decoded"), sent);
 }
 
-/// A stranger that says the input, bare and then as the payload of a handshake's frame; to either side.
+/// Sends the input to both sides of a handshake, raw and as the payload of a handshake frame. Authentication must fail.
 async fn handshakes(input: &[u8]) {
     let mut framed = BytesMut::new();
     let payload = Bytes::copy_from_slice(input);
     let frame = Frame { kind: Kind::Handshake, number: 0, payload };
-    frame::put(&mut framed, &frame).expect("it is short");
-    for said in [input, &framed[..]] {
-        let (ours, mut theirs) = tokio::io::duplex(PIPE_BYTES.max(said.len()));
-        theirs.write_all(said).await.expect("there is room");
-        theirs.shutdown().await.expect("a pipe");
+    frame::put(&mut framed, &frame).expect("the payload fits in a frame");
+    for received in [input, &framed[..]] {
+        let (ours, mut theirs) = tokio::io::duplex(PIPE_BYTES.max(received.len()));
+        theirs.write_all(received).await.expect("the pipe has capacity");
+        theirs.shutdown().await.expect("the pipe is open");
         let secret = Secret::new("a secret that the input does not know");
         let versions = Versions::new(NEWEST_LEVEL, watch::Sender::new(FIRST_LEVEL).subscribe());
-        let answered =
-            handshake::answer(&mut Opened::plain(Box::new(ours)), card(), &secret, &versions, 1)
-                .await;
-        assert!(answered.is_err(), "a stranger was let in");
+        let accepted = handshake::answer(
+            &mut Opened::plain(Box::new(ours)),
+            peer_info(),
+            &secret,
+            &versions,
+            1,
+        )
+        .await;
+        assert!(accepted.is_err(), "an unauthenticated caller was accepted");
 
-        let (mut ours, mut theirs) = tokio::io::duplex(PIPE_BYTES.max(said.len()));
-        theirs.write_all(said).await.expect("there is room");
-        theirs.shutdown().await.expect("a pipe");
+        let (mut ours, mut theirs) = tokio::io::duplex(PIPE_BYTES.max(received.len()));
+        theirs.write_all(received).await.expect("the pipe has capacity");
+        theirs.shutdown().await.expect("the pipe is open");
         let purpose = Purpose::Member { expect: 2 };
-        let called = handshake::call(&mut ours, NEWEST_LEVEL, card(), purpose, &secret, 1);
-        let called = tokio::time::timeout(Duration::from_secs(60), called).await;
-        assert!(called.is_ok_and(|called| called.is_err()), "a stranger passed for a peer");
+        let connected = handshake::call(&mut ours, NEWEST_LEVEL, peer_info(), purpose, &secret, 1);
+        let connected = tokio::time::timeout(Duration::from_secs(60), connected).await;
+        assert!(
+            connected.is_ok_and(|connected| connected.is_err()),
+            "an unauthenticated server was accepted as a peer"
+        );
     }
 }

@@ -1,35 +1,41 @@
-//! What is decoded from outside, each as a function of bytes: `cargo fuzz` calls them, and so does the test
-//! `tests/hostile_input.rs`, with the same corpora, on any toolchain.
+//! Fuzz targets for the decoders of external input, each a function of bytes. They are called by `cargo fuzz` and, with
+//! the same corpora on any toolchain, by `tests/hostile_input.rs`.
 //!
-//! Each takes any bytes and may refuse them in any way but a panic, an endless loop or memory without bound. Where
-//! checksums would refuse nearly everything before it is looked at, the bytes are changes to something real, and
-//! the checksums are made right again: what is tested then is what stands behind them.
+//! A decoder may reject any input, but must not panic, loop indefinitely or allocate without bound. If checksums would
+//! reject nearly every input, the bytes are used as patches to valid data and the checksums are recomputed, so that the
+//! code after the checksum is tested.
 //!
 //! ```text
-//! store      pages and meta pages of the B-tree's file
+//! store      pages and meta pages of the B-tree file
 //! log        segments and records of the Raft log
 //! frame      frames between nodes, handshakes, and the requests in them
-//! command    what the log carries, applied
-//! snapshot   a snapshot's pieces, installed
-//! bolt       the file of etcd, taken over
-//! http       a request: target, header fields, body
-//! config     a settings file, environment and flags
+//! command    the commands of log entries, decoded and applied
+//! snapshot   the chunks of a snapshot, received and installed
+//! bolt       an etcd snapshot file, imported
+//! http       an HTTP request: target, headers, body
+//! config     a configuration file, environment variables and flags
+//! grpc       the body of a gRPC request to the etcd API
+//! gateway    the body of a JSON request to the etcd API
+//! authority  HTTP/2 frames and header blocks, passed through the `:authority` filter
 //! ```
 
+pub mod authority;
 pub mod bolt;
 pub mod command;
 pub mod config;
 pub mod frame;
+pub mod gateway;
+pub mod grpc;
 pub mod http;
 pub mod log;
 pub mod patch;
 pub mod snapshot;
 pub mod store;
 
-/// A decoder by its name, which is that of its corpus, too.
+/// A decoder and its name, which is also the name of its corpus.
 pub type Decoder = (&'static str, fn(&[u8]));
 
-pub const DECODERS: [Decoder; 8] = [
+pub const DECODERS: [Decoder; 11] = [
     ("store", store::decode),
     ("log", log::decode),
     ("frame", frame::decode),
@@ -38,4 +44,7 @@ pub const DECODERS: [Decoder; 8] = [
     ("bolt", bolt::decode),
     ("http", http::decode),
     ("config", config::decode),
+    ("grpc", grpc::decode),
+    ("gateway", gateway::decode),
+    ("authority", authority::decode),
 ];

@@ -1,4 +1,4 @@
-//! The Raft log: real segments, in which headers and records say something else under checksums that are right.
+//! The Raft log: real segments with patched headers and records, and recomputed checksums.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
@@ -14,12 +14,12 @@ use super::patch::patches;
 const SEGMENT_HEADER_BYTES: usize = 4_096;
 const RECORD_HEADER_BYTES: usize = 48;
 
-/// A part of a file that has a checksum: the header of a segment, or a record.
+/// A checksummed part of a file: a segment header or a record.
 struct Part {
     file: String,
     start: usize,
     end: usize,
-    /// Of a record: the checksum of its segment so far.
+    /// For a record, the checksum state seeded with its segment's nonce and sequence number.
     seed: Option<crc32fast::Hasher>,
 }
 
@@ -40,29 +40,33 @@ fn options() -> LogOptions {
 
 static BASE: LazyLock<Base> = LazyLock::new(|| {
     let disk = MemDisk::new();
-    let (log, mut writer, _) = Log::open(Arc::new(disk.clone()), options()).expect("an empty disk");
+    let (log, mut writer, _) = Log::open(Arc::new(disk.clone()), options())
+        .expect("failed to open a log on an empty disk");
     let entry = |term, index: u64| LogEntry {
         id: LogId { term, index },
         payload: Bytes::from(vec![index as u8; 40 * (index % 50) as usize]),
     };
     let append = |term, from: u64, to: u64| {
-        log.append((from..to).map(|index| entry(term, index)).collect()).expect("it continues");
+        log.append((from..to).map(|index| entry(term, index)).collect())
+            .expect("the entries are contiguous");
     };
-    log.save_vote(Bytes::from_static(b"a vote")).expect("a short vote");
+    log.save_vote(Bytes::from_static(b"a vote")).expect("the vote fits");
     append(1, 1, 20);
-    writer.flush().expect("memory does not fail");
-    log.truncate_after(Some(15)).expect("it has them");
+    writer.flush().expect("MemDisk does not fail");
+    log.truncate_after(Some(15)).expect("the log contains index 15");
     append(2, 16, 40);
-    writer.flush().expect("memory does not fail");
-    log.purge(LogId { term: 1, index: 9 }).expect("it has it");
-    log.save_vote(Bytes::from_static(b"another vote")).expect("a short vote");
+    writer.flush().expect("MemDisk does not fail");
+    log.purge(LogId { term: 1, index: 9 }).expect("the log contains index 9");
+    log.save_vote(Bytes::from_static(b"another vote")).expect("the vote fits");
     append(2, 40, 60);
-    writer.flush().expect("memory does not fail");
+    writer.flush().expect("MemDisk does not fail");
     let files = disk.contents();
     let mut parts = Vec::new();
-    for segment in inspect::survey(&disk).expect("a log").segments {
-        let dump = inspect::dump(&disk, segment.sequence).expect("a segment").expect("it is there");
-        let file = dump.file.rsplit(':').next().expect("a name").to_string();
+    for segment in inspect::survey(&disk).expect("the log is valid").segments {
+        let dump = inspect::dump(&disk, segment.sequence)
+            .expect("the segment is valid")
+            .expect("the segment exists");
+        let file = dump.file.rsplit(':').next().expect("the path has a file name").to_string();
         let mut seed = crc32fast::Hasher::new();
         seed.update(&dump.nonce.to_le_bytes());
         seed.update(&u64::from(dump.sequence).to_le_bytes());
@@ -77,16 +81,16 @@ static BASE: LazyLock<Base> = LazyLock::new(|| {
     Base { files, parts }
 });
 
-/// Looks into the log with changed records, opens it and reads all of it.
+/// Inspects the patched log, opens it and reads all entries.
 pub fn decode(input: &[u8]) {
     let Base { files, parts } = &*BASE;
     let mut files = files.clone();
     for patch in patches(input) {
-        let part = &parts[patch.which(parts.len())];
-        let file = files.get_mut(&part.file).expect("it was there");
+        let part = &parts[patch.target_index(parts.len())];
+        let file = files.get_mut(&part.file).expect("the part's file exists");
         let bytes = &mut file[part.start..part.end];
         patch.apply(bytes);
-        seal(bytes, part);
+        update_checksums(bytes, part);
     }
     let disk = MemDisk::from_contents(files);
     if let Ok(survey) = inspect::survey(&disk) {
@@ -104,12 +108,12 @@ pub fn decode(input: &[u8]) {
     }
 }
 
-/// Makes the checksums of a part right.
-fn seal(bytes: &mut [u8], part: &Part) {
+/// Recomputes the checksums of a part.
+fn update_checksums(bytes: &mut [u8], part: &Part) {
     let Some(seed) = &part.seed else {
         bytes[12..16].fill(0);
-        let sum = crc32fast::hash(bytes);
-        return bytes[12..16].copy_from_slice(&sum.to_le_bytes());
+        let checksum = crc32fast::hash(bytes);
+        return bytes[12..16].copy_from_slice(&checksum.to_le_bytes());
     };
     let (header, payload) = bytes.split_at_mut(RECORD_HEADER_BYTES);
     header[4..8].copy_from_slice(&crc32fast::hash(payload).to_le_bytes());

@@ -1,4 +1,4 @@
-//! A snapshot that is received: the pieces of a real one with changes, under a checksum that is right.
+//! Snapshot reception: the chunks of a real snapshot, patched, with a recomputed checksum.
 
 use std::sync::{Arc, LazyLock};
 
@@ -9,32 +9,33 @@ use conuredb::storage::kv::Kv;
 use conuredb::storage::store::StoreOptions;
 
 use super::patch::patches;
-use super::store::{filled, read_all};
+use super::store::{populated_store, read_all};
 
-static PIECES: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| {
-    let mut export = Export::new(filled().0.reader().snapshot());
-    std::iter::from_fn(|| export.next_piece().expect("memory does not fail")).collect()
+static CHUNKS: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| {
+    let mut export = Export::new(populated_store().0.reader().snapshot());
+    std::iter::from_fn(|| export.next_chunk().expect("MemDisk does not fail")).collect()
 });
 
-/// Takes the pieces, puts the state in place, and reads all of it.
+/// Imports the patched chunks, installs the snapshot and reads all of it.
 pub fn decode(input: &[u8]) {
-    let mut pieces = PIECES.clone();
-    let count = pieces.len();
+    let mut chunks = CHUNKS.clone();
+    let count = chunks.len();
     for patch in patches(input) {
-        patch.apply(&mut pieces[patch.which(count)]);
+        patch.apply(&mut chunks[patch.target_index(count)]);
     }
     let mut crc = crc32fast::Hasher::new();
-    let (last, before) = pieces.split_last_mut().expect("a snapshot has pieces");
-    before.iter().for_each(|piece| crc.update(piece));
+    let (last, before) = chunks.split_last_mut().expect("a snapshot has at least one chunk");
+    before.iter().for_each(|chunk| crc.update(chunk));
     let end = last.len() - 4;
     crc.update(&last[..end]);
     last[end..].copy_from_slice(&crc.finalize().to_le_bytes());
 
     let options = StoreOptions { cache_bytes: 1 << 20 };
-    let mut kv = Kv::open(Arc::new(MemDisk::new()), options).expect("an empty disk");
-    let mut import = Import::begin(&kv, 1).expect("memory does not fail");
-    for (sequence, piece) in pieces.into_iter().enumerate() {
-        if import.take_piece(sequence as u64, Bytes::from(piece)).is_err() {
+    let mut kv = Kv::open(Arc::new(MemDisk::new()), options)
+        .expect("failed to open a store on an empty disk");
+    let mut import = Import::begin(&kv, 1).expect("MemDisk does not fail");
+    for (sequence, chunk) in chunks.into_iter().enumerate() {
+        if import.apply_chunk(sequence as u64, Bytes::from(chunk)).is_err() {
             return;
         }
     }

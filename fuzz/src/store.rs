@@ -1,4 +1,4 @@
-//! The B-tree's file: a real one, in which pages say something else under checksums that are right.
+//! The B-tree file: a real file with patched pages and recomputed checksums.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
@@ -18,24 +18,25 @@ const PAGE_BYTES: usize = 4_096;
 /// Bytes of a meta page that its checksum covers.
 const META_BYTES: usize = 512;
 
-/// A file of every kind of page, and where its extents begin and end.
+/// A valid file with every kind of page, and the byte range of each extent (a page or a run of pages with one
+/// checksum).
 struct Base {
     file: Vec<u8>,
     extents: Vec<(usize, usize)>,
 }
 
 static BASE: LazyLock<Base> = LazyLock::new(|| {
-    let disk = filled().1;
-    let file = disk.contents().remove(kv::FILE).expect("a store");
+    let disk = populated_store().1;
+    let file = disk.contents().remove(kv::FILE).expect("the store file exists");
     let mut extents = vec![(0, PAGE_BYTES), (PAGE_BYTES, 2 * PAGE_BYTES)];
-    let mut at = 2 * PAGE_BYTES;
-    while at + PAGE_BYTES <= file.len() {
-        let is_page = file[at + 4..at + 6] == *b"CB";
-        let span = file[at + 24..at + 28].try_into().map(u32::from_le_bytes);
-        let span = if is_page { span.expect("four bytes") as usize } else { 1 };
-        let end = (at + span.max(1) * PAGE_BYTES).min(file.len());
-        extents.push((at, end));
-        at = end;
+    let mut offset = 2 * PAGE_BYTES;
+    while offset + PAGE_BYTES <= file.len() {
+        let is_page = file[offset + 4..offset + 6] == *b"CB";
+        let span = file[offset + 24..offset + 28].try_into().map(u32::from_le_bytes);
+        let span = if is_page { span.expect("the slice has four bytes") as usize } else { 1 };
+        let end = (offset + span.max(1) * PAGE_BYTES).min(file.len());
+        extents.push((offset, end));
+        offset = end;
     }
     Base { file, extents }
 });
@@ -45,7 +46,7 @@ fn options() -> StoreOptions {
 }
 
 fn key(text: String) -> Key {
-    Key::new(text.into_bytes()).expect("a short key")
+    Key::new(text.into_bytes()).expect("the key is valid")
 }
 
 fn entry(index: u64, operation: Operation) -> Entry {
@@ -54,10 +55,11 @@ fn entry(index: u64, operation: Operation) -> Entry {
     Entry { id: LogId { term: 1, index }, payload: Payload::Command(command) }
 }
 
-/// A store with every tree, long keys, long values, tombstones and deadlines, all of it durable.
-pub fn filled() -> (Kv, MemDisk) {
+/// Builds a checkpointed store that uses every tree, with long keys, large values, tombstones and TTLs.
+pub fn populated_store() -> (Kv, MemDisk) {
     let disk = MemDisk::new();
-    let mut kv = Kv::open(Arc::new(disk.clone()), options()).expect("an empty disk");
+    let mut kv = Kv::open(Arc::new(disk.clone()), options())
+        .expect("failed to open a store on an empty disk");
     let put = |number: u64| {
         let long = if number.is_multiple_of(40) { "k".repeat(1_500) } else { String::new() };
         let len = if number.is_multiple_of(30) { 9_000 } else { 30 };
@@ -78,22 +80,22 @@ pub fn filled() -> (Kv, MemDisk) {
     let membership = Payload::Membership { entry: names, members: vec![1, 2, 3] };
     entries.push(Entry { id: LogId { term: 1, index: 162 }, payload: membership });
     for batch in entries.chunks(40) {
-        kv.apply(batch.to_vec()).expect("memory does not fail");
-        let checkpoint = kv.begin_checkpoint().expect("memory does not fail");
-        let checkpoint = checkpoint.expect("something was written");
-        kv.finish_checkpoint(checkpoint.write()).expect("memory does not fail");
+        kv.apply(batch.to_vec()).expect("MemDisk does not fail");
+        let checkpoint = kv.begin_checkpoint().expect("MemDisk does not fail");
+        let checkpoint = checkpoint.expect("there are changes to checkpoint");
+        kv.finish_checkpoint(checkpoint.write()).expect("MemDisk does not fail");
     }
     (kv, disk)
 }
 
-/// Opens the file with changed pages, and reads all of it in every way there is.
+/// Opens the patched file, and reads it through every read path.
 pub fn decode(input: &[u8]) {
     let Base { file, extents } = &*BASE;
     let mut file = file.clone();
     for patch in patches(input) {
-        let (start, end) = extents[patch.which(extents.len())];
+        let (start, end) = extents[patch.target_index(extents.len())];
         patch.apply(&mut file[start..end]);
-        seal(&mut file[start..end], start);
+        update_checksum(&mut file[start..end], start);
     }
     let disk = MemDisk::from_contents(BTreeMap::from([(kv::FILE.to_string(), file)]));
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
@@ -103,23 +105,23 @@ pub fn decode(input: &[u8]) {
     }
 }
 
-/// Makes the checksum of an extent right.
-fn seal(bytes: &mut [u8], start: usize) {
+/// Recomputes the checksum of an extent.
+fn update_checksum(bytes: &mut [u8], start: usize) {
     if start < 2 * PAGE_BYTES {
         let mut hasher = crc32fast::Hasher::new();
         hasher.update(&bytes[..12]);
         hasher.update(&bytes[16..META_BYTES]);
         bytes[12..16].copy_from_slice(&hasher.finalize().to_le_bytes());
     } else {
-        let sum = crc32fast::hash(&bytes[4..]);
-        bytes[..4].copy_from_slice(&sum.to_le_bytes());
+        let checksum = crc32fast::hash(&bytes[4..]);
+        bytes[..4].copy_from_slice(&checksum.to_le_bytes());
     }
 }
 
-/// Reads a state in every way there is.
+/// Reads a state through every read path.
 pub fn read_all(state: &KvSnapshot) {
     let mut export = Export::new(state.clone());
-    while let Ok(Some(_)) = export.next_piece() {}
+    while let Ok(Some(_)) = export.next_chunk() {}
     for reverse in [false, true] {
         let records = state.records(&KeyRange::default(), reverse, reverse);
         let _ = records.take_while(Result::is_ok).count();
@@ -133,7 +135,7 @@ pub fn read_all(state: &KvSnapshot) {
         let key = key(format!("key/{:03}", number * 17));
         let _ = state.get(&key);
         let _ = state.get_at(&key, state.revision() / 2);
-        if let Ok(versions) = state.versions(&key, ChangeId::behind(state.revision())) {
+        if let Ok(versions) = state.versions(&key, ChangeId::after_revision(state.revision())) {
             let _ = versions.take_while(Result::is_ok).count();
         }
     }

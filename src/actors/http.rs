@@ -1,14 +1,14 @@
-//! The HTTP actor: holds the running HTTP server, and drains it when the node closes.
+//! The HTTP actor, which holds the running HTTP server and drains it on shutdown.
 //!
-//! It knows no routes. The server is made by the floor above and handed down by the binary, so that
-//! imports keep pointing down.
+//! It knows no routes. The layer above builds the server and the binary passes it in, so that imports point only
+//! downwards.
 
 use actix::prelude::*;
 use actix_web::dev::ServerHandle;
 
-use super::messages::inside::Close;
+use super::messages::internal::Close;
 
-/// See the module.
+/// The owner of the HTTP server's handle.
 pub struct HttpActor {
     server: ServerHandle,
 }
@@ -26,8 +26,7 @@ impl Actor for HttpActor {
 impl Handler<Close> for HttpActor {
     type Result = ResponseActFuture<Self, ()>;
 
-    /// Accepts no more connections, and answers the requests it has within the server's shutdown
-    /// time.
+    /// Stops accepting connections, and finishes the requests in flight within the server's shutdown timeout.
     fn handle(&mut self, _: Close, _: &mut Self::Context) -> Self::Result {
         let draining = self.server.stop(true).into_actor(self);
         Box::pin(draining.map(|(), _, ctx| ctx.stop()))

@@ -1,12 +1,12 @@
-//! The log actor: makes what is staged in the Raft log durable, many requests to one fsync.
+//! The log actor, which makes staged Raft log writes durable with group commit.
 //!
-//! Staging happens elsewhere, through the shared `Log` handle. A [`Persist`] is noted, and one
-//! flush is scheduled behind whatever else is in the mailbox by then; the flush takes all that is staged and
-//! answers all that waits. In a real node the actor is alone on its thread, which an fsync may block.
+//! Writes are staged elsewhere, through the shared `Log` handle. A [`Persist`] is queued, and one flush is scheduled
+//! after the messages that are already in the mailbox. That flush writes everything staged with one fsync and completes
+//! all waiting requests. In a real node the actor has its own thread, so an fsync may block it.
 //!
-//! A failed write or fsync is final: what is on disk is no longer known, so the node stops. A full disk
-//! is not: what was staged waits, and so do those who asked, until there is room ([`super::space`]).
-//! openraft bears that: an append's callback comes later, as from a slow disk.
+//! A failed write or fsync is fatal, because the state on disk is then unknown. A full disk is not: the staged writes
+//! and their callers wait until there is space ([`super::space`]). openraft tolerates this, because the append's
+//! callback is merely late, as with a slow disk.
 
 use std::io;
 use std::sync::Arc;
@@ -16,43 +16,47 @@ use actix::prelude::*;
 use tokio::time::Instant;
 
 use super::OnFatal;
-use super::messages::inside::{Close, Persist, Persisted, WipeLog};
-use super::place::Place;
-use super::space::{Room, Space};
+use super::identity_store::IdentityStore;
+use super::messages::internal::{Close, Persist, Persisted, WipeLog};
+use super::space::{Space, SpaceState};
 use crate::metrics::Metrics;
 use crate::storage::disk::Disk;
 use crate::storage::log::{Log, LogError, LogOptions, LogWriter};
 
-/// Quiet time after a flush before it is marked as durable, and the next segment is prepared ahead of need. It is well above
-/// the 20 ms between two batches of a replica, or a third of them would cost a second fsync.
-const MAINTAIN_AFTER: Duration = Duration::from_millis(50);
+/// The idle time after a flush before the log's maintenance runs: it writes a durability mark, a record which proves to
+/// crash recovery that the preceding records were fsynced, and preallocates the next segment. The delay is well above
+/// the 20 ms between two replication batches of a KVS node; otherwise a third of those batches would cost a second
+/// fsync.
+const MAINTENANCE_DELAY: Duration = Duration::from_millis(50);
 
-/// Time for others between two pieces of that.
-const MAINTAIN_AGAIN_AFTER: Duration = Duration::from_millis(2);
+/// The delay between two steps of that maintenance, which lets other messages run.
+const MAINTENANCE_STEP_DELAY: Duration = Duration::from_millis(2);
 
-/// How often the data directory is looked for, and the room on its disk; that also after which part of a segment.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
-const LOOK_PART: u64 = 8;
+/// The interval between checks of the data directory and of free space. Free space is also checked whenever
+/// 1/`CHECK_SEGMENT_DIVISOR` of a segment has been written.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const CHECK_SEGMENT_DIVISOR: u64 = 8;
 
-/// A log that has not filled that part between two looks for so long is at rest, and keeps so many spare segments.
-const REST_AFTER: Duration = Duration::from_secs(10);
-const SPARES_AT_REST: usize = 4;
+/// The log counts as idle once its write volume has triggered no check of free space for `IDLE_AFTER`. It then keeps
+/// only `IDLE_SPARE_SEGMENTS` spare segments, which are files that are kept ready for reuse as new segments.
+const IDLE_AFTER: Duration = Duration::from_secs(10);
+const IDLE_SPARE_SEGMENTS: usize = 4;
 
-/// See the module.
+/// The actor that owns the log writer.
 pub struct LogActor {
     writer: LogWriter,
     disk: Arc<dyn Disk>,
     options: LogOptions,
     waiting: Vec<Persisted>,
-    scheduled: bool,
-    maintenance: bool,
-    /// When those were answered last who waited for a flush.
+    is_flush_scheduled: bool,
+    is_maintenance_scheduled: bool,
+    /// The time of the last successful flush.
     flushed_at: Instant,
-    place: Arc<Place>,
-    /// Bytes written since the room was looked at.
-    unseen_bytes: u64,
-    /// When they were so many last that it was looked at early.
-    busy_at: Instant,
+    identity_store: Arc<IdentityStore>,
+    /// Bytes written since the last check of free space.
+    bytes_since_check: u64,
+    /// The last time that the write volume triggered a check of free space.
+    last_busy_at: Instant,
     space: Arc<Space>,
     metrics: Arc<Metrics>,
     on_fatal: OnFatal,
@@ -67,7 +71,7 @@ impl LogActor {
         writer: LogWriter,
         disk: Arc<dyn Disk>,
         options: LogOptions,
-        place: Arc<Place>,
+        identity_store: Arc<IdentityStore>,
         space: Arc<Space>,
         metrics: Arc<Metrics>,
         on_fatal: OnFatal,
@@ -77,12 +81,12 @@ impl LogActor {
             disk,
             options,
             waiting: Vec::new(),
-            scheduled: false,
-            maintenance: false,
+            is_flush_scheduled: false,
+            is_maintenance_scheduled: false,
             flushed_at: Instant::now(),
-            place,
-            unseen_bytes: 0,
-            busy_at: Instant::now(),
+            identity_store,
+            bytes_since_check: 0,
+            last_busy_at: Instant::now(),
             space,
             metrics,
             on_fatal,
@@ -90,10 +94,10 @@ impl LogActor {
     }
 
     fn flush(&mut self) {
-        let begun = Instant::now();
+        let started = Instant::now();
         let mut flushed = self.writer.flush();
         if let Err(error) = &flushed
-            && self.waits_for_room(error)
+            && self.is_retryable_disk_full(error)
             && self.space.note_full(error)
         {
             flushed = self.writer.flush();
@@ -101,41 +105,41 @@ impl LogActor {
         match flushed {
             Ok(_) => {
                 self.flushed_at = Instant::now();
-                self.metrics.log_fsync.observe(self.flushed_at - begun);
+                self.metrics.log_fsync.observe(self.flushed_at - started);
                 self.space.note_written();
                 self.waiting.drain(..).for_each(|done| done(Ok(())));
             }
-            Err(error) if self.waits_for_room(&error) => self.space.note_exhausted(&error),
+            Err(error) if self.is_retryable_disk_full(&error) => self.space.note_exhausted(&error),
             Err(error) => {
-                self.refuse_waiting(&error.to_string());
-                self.stop(&error);
+                self.fail_waiting(&error.to_string());
+                self.stop_node(&error);
             }
         }
     }
 
-    /// Whether nothing was lost by this failure, and all that is staged still waits.
-    fn waits_for_room(&self, error: &LogError) -> bool {
+    /// Returns whether `error` is a full disk that lost nothing, so that the staged writes can be retried.
+    fn is_retryable_disk_full(&self, error: &LogError) -> bool {
         error.is_disk_full() && !self.writer.is_poisoned()
     }
 
-    fn refuse_waiting(&mut self, reason: &str) {
+    fn fail_waiting(&mut self, reason: &str) {
         self.waiting.drain(..).for_each(|done| done(Err(io::Error::other(reason.to_owned()))));
     }
 
-    /// Stops the node. When the data directory is gone, that is the reason, whichever call met it first.
-    fn stop(&self, error: &LogError) {
-        let lost = self.place.look(&self.writer.file_name()).err();
+    /// Stops the node. If the data directory is gone, that is reported as the reason, whichever call failed first.
+    fn stop_node(&self, error: &LogError) {
+        let lost = self.identity_store.check_directory(&self.writer.file_name()).err();
         (self.on_fatal)(lost.unwrap_or_else(|| error.to_string()));
     }
 
-    /// Takes the result of work that is done ahead, and passes it on.
-    fn ahead<T>(&self, result: Result<T, LogError>) -> Option<T> {
+    /// Unwraps the result of background work. Reports a full disk, and stops the node on any other error.
+    fn handle_background_result<T>(&self, result: Result<T, LogError>) -> Option<T> {
         match result {
             Ok(done) => Some(done),
             Err(error) => {
-                match self.waits_for_room(&error) {
+                match self.is_retryable_disk_full(&error) {
                     true => drop(self.space.note_full(&error)),
-                    false => self.stop(&error),
+                    false => self.stop_node(&error),
                 }
                 None
             }
@@ -143,61 +147,63 @@ impl LogActor {
     }
 
     fn schedule_maintenance(&mut self, after: Duration, ctx: &mut Context<Self>) {
-        if std::mem::replace(&mut self.maintenance, true) {
+        if std::mem::replace(&mut self.is_maintenance_scheduled, true) {
             return;
         }
         ctx.run_later(after, |actor, ctx| {
-            actor.maintenance = false;
-            // Under load each flush proves the one before, and a mark would be one more fsync in the clients' way.
-            let left = MAINTAIN_AFTER.saturating_sub(actor.flushed_at.elapsed());
-            if !left.is_zero() {
-                return actor.schedule_maintenance(left, ctx);
+            actor.is_maintenance_scheduled = false;
+            // Under load, each flush proves that the previous one was durable, and a durability mark would delay
+            // clients by another fsync.
+            let remaining = MAINTENANCE_DELAY.saturating_sub(actor.flushed_at.elapsed());
+            if !remaining.is_zero() {
+                return actor.schedule_maintenance(remaining, ctx);
             }
-            let maintained = match (actor.space.room(), actor.space.is_scarce()) {
-                (Room::Enough, false) => actor.writer.maintain(),
-                // What little room there is is not for later: purged segments will do.
-                (Room::Enough, true) => actor.writer.mark().map(|()| true),
-                (Room::Reserve | Room::Exhausted, _) => return,
+            let maintained = match (actor.space.state(), actor.space.is_scarce()) {
+                (SpaceState::Enough, false) => actor.writer.maintain(),
+                // Do not preallocate while space is scarce: purged segments can be reused.
+                (SpaceState::Enough, true) => actor.writer.mark().map(|()| true),
+                (SpaceState::Reserve | SpaceState::Exhausted, _) => return,
             };
-            if actor.ahead(maintained) == Some(false) {
-                actor.schedule_maintenance(MAINTAIN_AGAIN_AFTER, ctx);
+            if actor.handle_background_result(maintained) == Some(false) {
+                actor.schedule_maintenance(MAINTENANCE_STEP_DELAY, ctx);
             }
         });
     }
 
-    /// Looks whether the data directory is there, and how much room there is.
-    fn look(&mut self) {
-        if let Err(lost) = self.place.look(&self.writer.file_name()) {
-            self.refuse_waiting(&lost);
+    /// Checks that the data directory still exists, then checks free space.
+    fn check_disk(&mut self) {
+        if let Err(lost) = self.identity_store.check_directory(&self.writer.file_name()) {
+            self.fail_waiting(&lost);
             return (self.on_fatal)(lost);
         }
-        self.look_for_room();
+        self.check_free_space();
     }
 
-    /// Looks how much room the disk has, and goes on with what waits for it.
-    fn look_for_room(&mut self) {
-        self.unseen_bytes = 0;
-        let shed = match self.space.is_scarce() {
-            true => self.writer.give_back_spares(),
-            false if self.busy_at.elapsed() >= REST_AFTER => {
-                self.writer.keep_spares(SPARES_AT_REST)
+    /// Releases surplus spare segments, retries waiting writes and checks free space.
+    fn check_free_space(&mut self) {
+        self.bytes_since_check = 0;
+        let released = match self.space.is_scarce() {
+            true => self.writer.release_spares(),
+            false if self.last_busy_at.elapsed() >= IDLE_AFTER => {
+                self.writer.keep_spares(IDLE_SPARE_SEGMENTS)
             }
             false => Ok(()),
         };
-        if let Err(error) = shed {
-            self.stop(&error);
+        if let Err(error) = released {
+            self.stop_node(&error);
         }
-        // What waits goes first: an entry that is longer than the reserve would take it again at once.
+        // Retry the waiting writes first, and let `Space::check` reallocate the reserve only if none is left.
+        // Otherwise an entry that is larger than the reserve would release it again at once.
         if !self.waiting.is_empty() {
             self.flush();
         }
         if self.waiting.is_empty() {
-            self.space.look();
+            self.space.check();
         }
     }
 
     fn wipe(&mut self) -> Result<Log, LogError> {
-        self.refuse_waiting("the log was wiped");
+        self.fail_waiting("the log was wiped");
         Log::wipe(&self.disk)?;
         let (log, writer, _) = Log::open(self.disk.clone(), self.options.clone())?;
         self.writer = writer;
@@ -209,9 +215,9 @@ impl Actor for LogActor {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        // Bounded by what openraft has in flight; a full mailbox would only block its senders.
+        // openraft bounds the requests in flight, and a full mailbox would only block its senders.
         ctx.set_mailbox_capacity(1024);
-        ctx.run_interval(LOOK_EVERY, |actor, _| actor.look());
+        ctx.run_interval(CHECK_INTERVAL, |actor, _| actor.check_disk());
     }
 }
 
@@ -221,7 +227,7 @@ impl Handler<Persist> for LogActor {
     fn handle(&mut self, message: Persist, ctx: &mut Self::Context) {
         self.waiting.push(message.done);
         self.metrics.log_waiting.set(self.waiting.len() as u64);
-        if !std::mem::replace(&mut self.scheduled, true) {
+        if !std::mem::replace(&mut self.is_flush_scheduled, true) {
             ctx.notify(Flush);
         }
     }
@@ -231,20 +237,20 @@ impl Handler<Flush> for LogActor {
     type Result = ();
 
     fn handle(&mut self, _: Flush, ctx: &mut Self::Context) {
-        self.scheduled = false;
+        self.is_flush_scheduled = false;
         self.flush();
         self.metrics.log_waiting.set(self.waiting.len() as u64);
-        self.unseen_bytes += self.writer.flushed_bytes();
-        if self.unseen_bytes >= self.options.segment_bytes / LOOK_PART {
-            self.busy_at = Instant::now();
-            self.look_for_room();
+        self.bytes_since_check += self.writer.flushed_bytes();
+        if self.bytes_since_check >= self.options.segment_bytes / CHECK_SEGMENT_DIVISOR {
+            self.last_busy_at = Instant::now();
+            self.check_free_space();
         }
         if !self.space.is_scarce() {
-            let done = self.writer.work_ahead();
-            self.ahead(done);
+            let done = self.writer.prepare_spare();
+            self.handle_background_result(done);
         }
-        if self.space.room() == Room::Enough {
-            self.schedule_maintenance(MAINTAIN_AFTER, ctx);
+        if self.space.state() == SpaceState::Enough {
+            self.schedule_maintenance(MAINTENANCE_DELAY, ctx);
         }
     }
 }
@@ -262,10 +268,10 @@ impl Handler<Close> for LogActor {
 
     fn handle(&mut self, _: Close, ctx: &mut Self::Context) {
         self.flush();
-        self.refuse_waiting("the disk is full, and this node closes");
-        if self.space.room() == Room::Enough {
+        self.fail_waiting("the disk is full and this node is shutting down");
+        if self.space.state() == SpaceState::Enough {
             let maintained = self.writer.maintain();
-            self.ahead(maintained);
+            self.handle_background_result(maintained);
         }
         ctx.stop();
     }
@@ -278,8 +284,8 @@ mod tests {
     use tokio::time::sleep;
 
     use super::super::in_paused_time;
-    use super::super::place::tests::place;
     use super::*;
+    use crate::actors::identity_store::tests::identity_store;
     use crate::storage::disk::MemDisk;
     use crate::storage::log::LogEntry;
     use crate::types::LogId;
@@ -287,64 +293,68 @@ mod tests {
     /// Two segments.
     const RESERVE_BYTES: u64 = 16 << 10;
 
-    fn opened(memory: &MemDisk) -> (Log, LogActor) {
+    fn open_log(memory: &MemDisk) -> (Log, LogActor) {
         let disk: Arc<dyn Disk> = Arc::new(memory.clone());
         let options = LogOptions {
             segment_bytes: RESERVE_BYTES / 2,
             max_payload_bytes: 64 << 10,
             ..LogOptions::default()
         };
-        let (log, writer, _) = Log::open(disk.clone(), options.clone()).expect("a log");
+        let (log, writer, _) = Log::open(disk.clone(), options.clone()).unwrap();
         let metrics = Arc::new(Metrics::new("test"));
-        let space = Space::open(disk.clone(), RESERVE_BYTES, metrics.clone()).expect("room");
+        let space = Space::open(disk.clone(), RESERVE_BYTES, metrics.clone()).unwrap();
         let space = Arc::new(space);
         let on_fatal: OnFatal = Arc::new(|reason| panic!("{reason}"));
-        let place = Arc::new(place(disk.clone()));
-        (log, LogActor::new(writer, disk, options, place, space, metrics, on_fatal))
+        let identity_store = Arc::new(identity_store(disk.clone()));
+        (log, LogActor::new(writer, disk, options, identity_store, space, metrics, on_fatal))
     }
 
     #[test]
-    fn flushes_are_marked_when_they_end_and_not_while_they_go_on() {
+    fn durability_mark_is_written_only_when_idle() {
         in_paused_time(async {
-            let (log, actor) = opened(&MemDisk::new());
+            let (log, actor) = open_log(&MemDisk::new());
             let (before, actor) = (log.durable().0, actor.start());
             for index in 1..=10 {
                 let entry = LogEntry { id: LogId { term: 1, index }, payload: "entry".into() };
                 log.append(vec![entry]).expect("staged");
-                actor.send(Persist { done: Box::new(drop) }).await.expect("it runs");
-                sleep(MAINTAIN_AFTER / 2).await;
+                actor.send(Persist { done: Box::new(drop) }).await.expect("the actor is running");
+                sleep(MAINTENANCE_DELAY / 2).await;
             }
-            assert_eq!(log.durable().0 - before, 10, "records beside the entries");
-            sleep(MAINTAIN_AFTER).await;
-            assert_eq!(log.durable().0 - before, 11, "one mark");
+            assert_eq!(
+                log.durable().0 - before,
+                10,
+                "one record per entry and no durability marks"
+            );
+            sleep(MAINTENANCE_DELAY).await;
+            assert_eq!(log.durable().0 - before, 11, "one durability mark");
         });
     }
 
     #[test]
-    fn purged_segments_stay_as_spares_until_the_log_is_at_rest() {
+    fn purged_segments_stay_as_spares_until_idle() {
         in_paused_time(async {
             let memory = MemDisk::new();
-            let (log, actor) = opened(&memory);
+            let (log, actor) = open_log(&memory);
             let spares =
                 || memory.contents().keys().filter(|name| name.ends_with(".spare")).count();
             let (actor, id) = (actor.start(), |index| LogId { term: 1, index });
-            // Each fills a segment.
+            // Each entry fills a segment.
             let entry = |index| LogEntry { id: id(index), payload: vec![7; 3_000].into() };
             log.append((1..=13).map(entry).collect()).expect("staged");
             log.purge(id(12)).expect("staged");
-            actor.send(Persist { done: Box::new(drop) }).await.expect("it runs");
-            sleep(REST_AFTER / 2).await;
+            actor.send(Persist { done: Box::new(drop) }).await.expect("the actor is running");
+            sleep(IDLE_AFTER / 2).await;
             assert_eq!(spares(), 12);
-            sleep(REST_AFTER).await;
-            assert_eq!(spares(), SPARES_AT_REST);
+            sleep(IDLE_AFTER).await;
+            assert_eq!(spares(), IDLE_SPARE_SEGMENTS);
         });
     }
 
     #[test]
-    fn a_disk_with_room_for_the_reserve_and_not_for_what_waits_stays_full() {
+    fn disk_stays_full_until_waiting_writes_fit() {
         let memory = MemDisk::new();
-        let (log, mut actor) = opened(&memory);
-        let (place, space) = (actor.place.clone(), actor.space.clone());
+        let (log, mut actor) = open_log(&memory);
+        let (identity_store, space) = (actor.identity_store.clone(), actor.space.clone());
         let segment = actor.writer.file_name();
 
         let used_bytes: usize = memory.contents().values().map(Vec::len).sum();
@@ -352,26 +362,33 @@ mod tests {
         let payload = vec![7; 60 << 10].into();
         log.append(vec![LogEntry { id: LogId { term: 1, index: 1 }, payload }]).expect("staged");
         let done = Arc::new(AtomicBool::new(false));
-        let tell = done.clone();
-        actor.waiting.push(Box::new(move |result| tell.store(result.is_ok(), Ordering::Relaxed)));
+        let done_flag = done.clone();
+        actor
+            .waiting
+            .push(Box::new(move |result| done_flag.store(result.is_ok(), Ordering::Relaxed)));
         actor.flush();
-        assert_eq!(space.room(), Room::Exhausted);
+        assert_eq!(space.state(), SpaceState::Exhausted);
 
         let calls = |work: &mut dyn FnMut()| {
             let before = memory.calls();
             work();
             memory.calls() - before
         };
-        let of_a_flush = calls(&mut || actor.flush());
-        let of_the_directory = calls(&mut || place.look(&segment).expect("it is there"));
-        let of_a_look = calls(&mut || actor.look()) - of_the_directory;
-        assert_eq!(of_a_look, of_a_flush, "the reserve is not taken while something waits");
-        assert_eq!(space.room(), Room::Exhausted);
+        let flush_calls = calls(&mut || actor.flush());
+        let directory_calls = calls(&mut || {
+            identity_store.check_directory(&segment).expect("the directory is intact")
+        });
+        let check_calls = calls(&mut || actor.check_disk()) - directory_calls;
+        assert_eq!(
+            check_calls, flush_calls,
+            "the reserve must not be reallocated while writes are waiting"
+        );
+        assert_eq!(space.state(), SpaceState::Exhausted);
         assert!(!done.load(Ordering::Relaxed));
 
         memory.set_capacity(None);
-        actor.look();
+        actor.check_disk();
         assert!(done.load(Ordering::Relaxed));
-        assert_eq!(space.room(), Room::Enough);
+        assert_eq!(space.state(), SpaceState::Enough);
     }
 }

@@ -1,31 +1,37 @@
-//! The membership actor: who belongs to the cluster, and how a node comes in and goes out.
+//! The membership actor: joins, removals, leadership transfers and address changes.
 //!
-//! On the leader it carries out `/join`, `/remove` and `/transfer`, one change at a time, promotes learners
-//! that have caught up, and does what else the [`autopilot`] is told to. On any node it passes these requests on to
-//! the leader. On a node outside it asks the configured seeds to be let in; on a member it announces a changed address, and
-//! when no leader has been heard for a while it asks whether it is still a member. A leader looks for a member that moved
-//! where it was, so that one hears nothing, and asks its seeds and its fellow members to pass the announcement on. When too many have
-//! moved for a leader to be elected, those that are asked remember where the asker is, and call it there.
+//! * The leader executes `/join`, `/remove` and `/transfer`, one membership change at a time. It also runs the
+//!   [`autopilot`], which promotes learners that have caught up. Other nodes forward these requests to the leader.
+//! * A node outside the cluster sends join requests to its configured seeds.
+//! * A member whose address has changed announces the new one. The leader still dials the old address, so the member
+//!   may receive nothing; it then has its seeds and the other members forward the announcement. If too many members
+//!   have moved for a leader to be elected, the recipients remember the new address and dial it directly.
+//! * A member that has had no contact with a leader for a while checks whether it has been removed.
 //!
-//! Joining, seen from the leader:
-//! 1. dial the address and learn who answers: name, incarnation, cluster;
-//! 2. a name that is not the one asked for, or an address that another member has, is a conflict;
-//! 3. a member with this incarnation only has its addresses corrected: the request is idempotent;
-//! 4. an incarnation that was removed comes back only when an operator asks for it, or has set it to (`returning.rs`);
-//! 5. otherwise invite it: it adopts this cluster or refuses because it holds data of another;
-//! 6. a former incarnation of the name is removed, the new one added as a learner;
-//! 7. when its log has caught up it becomes a voter, now or at a later tick.
+//! The leader handles a join as follows:
 //!
-//! What a node knows by contact (who answers, who is silent) only advises; members change through the log.
+//! 1. Dial the address and learn the node's name, incarnation and cluster.
+//! 2. Report a conflict if the name is not the requested one, or if another member has the address.
+//! 3. If this incarnation is already a member, only update its addresses. The request is thus idempotent.
+//! 4. Readmit a removed incarnation only if an operator requested or configured that (`rejoin.rs`).
+//! 5. Invite the node. It adopts this cluster, or refuses because it holds another cluster's data.
+//! 6. Remove any previous incarnation with this name and add the new one as a learner.
+//! 7. Promote it to voter once its log has caught up, either now or at a later tick.
+//!
+//! Failure detection is only advisory: membership changes only through the log.
 
-mod asking;
 pub mod autopilot;
 mod changes;
-mod damage;
-pub mod founding;
-mod returning;
-mod rival;
+pub mod discovery;
+mod duplicate_cluster;
+mod join_requests;
+mod rejoin;
+mod replacement;
 pub mod seeds;
+
+// Module names of release 0.2.
+#[doc(hidden)]
+pub use self::discovery as founding;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,202 +41,209 @@ use actix::prelude::*;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use self::asking::ask_seeds;
 use self::autopilot::Rules;
-use self::founding::Others;
-use self::returning::Returning;
-use self::seeds::Seeds;
-use super::messages::inside::Close;
+use self::discovery::DiscoveryTargets;
+use self::join_requests::contact_seeds;
+use self::rejoin::Rejoin;
+#[doc(hidden)] // Its path in release 0.1.
+pub use self::seeds::Seeds;
+use super::messages::internal::Close;
 use super::messages::{Join, Member, Remove, RequestError, Transfer};
 use super::peer::handshake::PeerInfo;
 use super::raft::members::admin::Admin;
-use super::raft::members::founding::Found;
+use super::raft::members::bootstrap::BootstrapCluster;
 use super::raft::members::removal::NoteRemoval;
 use super::raft::rpc::MemberStanding;
 use crate::env::Random;
 use crate::types::NodeId;
 
-/// How often the actor looks around.
+/// The interval of the actor's periodic checks.
 const TICK: Duration = Duration::from_millis(250);
 
-/// The same on the only member that its cluster will ever have.
-const ALONE_TICK: Duration = Duration::from_secs(5);
+/// The tick interval on an eventually consistent (KVS) node, which is permanently the only member of its Raft cluster.
+const KVS_TICK: Duration = Duration::from_secs(5);
 
-/// Silence of all leaders after which a member asks whether it still is one.
-const DOUBT_AFTER: Duration = Duration::from_secs(3);
+/// The time without leader contact after which a member checks whether it has been removed.
+const REMOVAL_CHECK_AFTER: Duration = Duration::from_secs(3);
 
-/// How long a member that could not announce its new address waits before it tries again.
-const ANNOUNCE_PAUSE: Duration = Duration::from_secs(1);
+/// The delay before a member retries a failed announcement of its new address.
+const ANNOUNCE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Pause between rounds over the seeds: doubled up to the longest, a random part taken off.
-const SEED_PAUSE_MIN: Duration = Duration::from_millis(250);
-const SEED_PAUSE_MAX: Duration = Duration::from_secs(5);
+/// The limits of the exponential backoff, with jitter, between rounds over the seeds.
+const MIN_SEED_BACKOFF: Duration = Duration::from_millis(250);
+const MAX_SEED_BACKOFF: Duration = Duration::from_secs(5);
 
-/// Time for one change of membership that nobody outside asked for.
-const CHANGE_LIMIT: Duration = Duration::from_secs(5);
+/// The timeout of a membership change that the node initiates itself.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What the actor needs to know of its node.
+/// The configuration of the membership actor.
 #[derive(Clone)]
 pub struct MembershipOptions {
-    pub others: Others,
-    /// This node as it presents itself.
+    /// The nodes to query for an existing cluster.
+    pub others: DiscoveryTargets,
+    /// Returns the name, IDs and addresses that this node currently presents to its peers.
     pub info: Arc<dyn Fn() -> PeerInfo + Send + Sync>,
     pub rules: Rules,
-    /// Where this node serves etcd's API, if it does.
+    /// The URL at which this node serves the etcd API, if it does.
     pub etcd_url: Option<String>,
 }
 
-/// See the module.
+/// The actor that decides on membership changes and executes them.
 pub struct MembershipActor {
-    parts: Parts,
+    shared: Shared,
     options: MembershipOptions,
     seeds: Arc<dyn Seeds>,
     random: Arc<dyn Random>,
-    founder: Recipient<Found>,
-    ticking: bool,
-    asking_seeds: bool,
-    /// Whether a call by another cluster is being looked into.
-    facing: bool,
-    seed_pause: Duration,
+    bootstrap: Recipient<BootstrapCluster>,
+    is_ticking: bool,
+    is_contacting_seeds: bool,
+    /// Whether a connection from another cluster is being investigated (`duplicate_cluster.rs`).
+    is_checking_foreign_peer: bool,
+    seed_backoff: Duration,
     next_seed_round: Instant,
 }
 
-/// What the actor's futures share.
+/// The state shared by the actor's futures.
 #[derive(Clone)]
-struct Parts {
+struct Shared {
     admin: Admin,
     removal: Recipient<NoteRemoval>,
-    /// Held while a change is made; the next one waits.
-    change: Arc<Mutex<()>>,
+    /// The lock that serializes membership changes.
+    change_lock: Arc<Mutex<()>>,
     info: Arc<dyn Fn() -> PeerInfo + Send + Sync>,
     rules: Rules,
     etcd_url: Option<String>,
-    /// Since when this node, leading, has looked for an answer of each member.
-    watched: Arc<std::sync::Mutex<BTreeMap<NodeId, Instant>>>,
-    /// When a learner was told last to call this node, which leads, and how often.
-    told_to_call: Arc<std::sync::Mutex<BTreeMap<NodeId, (Instant, u32)>>>,
-    asked: Arc<std::sync::Mutex<damage::Asked>>,
-    returning: Returning,
-    /// Until when this node, which moved and could not announce it, tries no more.
-    announce_at: Arc<std::sync::Mutex<Option<Instant>>>,
-    /// What each seed said last: what it repeats is no news.
-    heard: Arc<std::sync::Mutex<BTreeMap<String, String>>>,
+    /// The time at which this node, as leader, started monitoring each member.
+    monitored_since: Arc<std::sync::Mutex<BTreeMap<NodeId, Instant>>>,
+    /// The time of the last request to each learner to connect back to this leader, and the number of such requests.
+    connect_back_requests: Arc<std::sync::Mutex<BTreeMap<NodeId, (Instant, u32)>>>,
+    replacement: Arc<std::sync::Mutex<replacement::ReplacementRequests>>,
+    rejoin: Rejoin,
+    /// The earliest time at which to retry a failed address announcement.
+    next_announcement_at: Arc<std::sync::Mutex<Option<Instant>>>,
+    /// The last logged result for each seed, used to suppress repeated log lines.
+    last_seed_results: Arc<std::sync::Mutex<BTreeMap<String, String>>>,
 }
 
 impl MembershipActor {
     pub fn new(
         admin: Admin,
         removal: Recipient<NoteRemoval>,
-        founder: Recipient<Found>,
+        bootstrap: Recipient<BootstrapCluster>,
         options: MembershipOptions,
         seeds: Arc<dyn Seeds>,
         random: Arc<dyn Random>,
     ) -> MembershipActor {
         let (info, rules) = (options.info.clone(), options.rules);
-        let returning = match rules.rejoins {
-            true => Returning::of(admin.context().own_id()),
-            false => Returning::default(),
+        let rejoin = match rules.rejoins {
+            true => Rejoin::for_incarnation(admin.own_id()),
+            false => Rejoin::default(),
         };
-        let parts = Parts {
+        let shared = Shared {
             admin,
             removal,
-            change: Arc::default(),
+            change_lock: Arc::default(),
             info,
             rules,
-            watched: Arc::default(),
-            told_to_call: Arc::default(),
-            asked: Arc::default(),
-            returning,
+            monitored_since: Arc::default(),
+            connect_back_requests: Arc::default(),
+            replacement: Arc::default(),
+            rejoin,
             etcd_url: options.etcd_url.clone(),
-            announce_at: Arc::default(),
-            heard: Arc::default(),
+            next_announcement_at: Arc::default(),
+            last_seed_results: Arc::default(),
         };
         MembershipActor {
-            parts,
+            shared,
             options,
             seeds,
             random,
-            founder,
-            ticking: false,
-            asking_seeds: false,
-            facing: false,
-            seed_pause: SEED_PAUSE_MIN,
+            bootstrap,
+            is_ticking: false,
+            is_contacting_seeds: false,
+            is_checking_foreign_peer: false,
+            seed_backoff: MIN_SEED_BACKOFF,
             next_seed_round: Instant::now(),
         }
     }
 
-    fn plan_tick(&self, ctx: &mut Context<Self>) {
-        let stays_alone =
-            self.parts.admin.context().is_eventual() && self.parts.own_member().is_some();
-        let pause = if stays_alone { ALONE_TICK } else { TICK };
-        ctx.run_later(pause, |actor, ctx| {
-            actor.plan_tick(ctx);
+    fn schedule_tick(&self, ctx: &mut Context<Self>) {
+        let is_kvs_member =
+            self.shared.admin.is_eventually_consistent() && self.shared.own_member().is_some();
+        let delay = if is_kvs_member { KVS_TICK } else { TICK };
+        ctx.run_later(delay, |actor, ctx| {
+            actor.schedule_tick(ctx);
             actor.tick(ctx);
         });
     }
 
     fn tick(&mut self, ctx: &mut Context<Self>) {
-        if std::mem::replace(&mut self.ticking, true) {
+        if std::mem::replace(&mut self.is_ticking, true) {
             return;
         }
-        let is_time = Instant::now() >= self.next_seed_round;
-        if is_time && !std::mem::replace(&mut self.asking_seeds, true) {
-            self.plan_seed_round();
-            let (parts, others) = (self.parts.clone(), self.options.others.clone());
-            let asking = ask_seeds(parts, others, self.seeds.clone(), self.founder.clone());
-            ctx.spawn(asking.into_actor(self).map(|goes_on, actor, _| {
-                actor.asking_seeds = false;
-                if !goes_on {
-                    actor.seed_pause = SEED_PAUSE_MIN;
+        let is_seed_round_due = Instant::now() >= self.next_seed_round;
+        if is_seed_round_due && !std::mem::replace(&mut self.is_contacting_seeds, true) {
+            self.schedule_seed_round();
+            let (shared, discovery_targets) = (self.shared.clone(), self.options.others.clone());
+            let seed_round = contact_seeds(
+                shared,
+                discovery_targets,
+                self.seeds.clone(),
+                self.bootstrap.clone(),
+            );
+            ctx.spawn(seed_round.into_actor(self).map(|needs_another_round, actor, _| {
+                actor.is_contacting_seeds = false;
+                if !needs_another_round {
+                    actor.seed_backoff = MIN_SEED_BACKOFF;
                 }
             }));
         }
-        let looking = self.parts.clone().look_around().into_actor(self);
-        ctx.spawn(looking.map(|(), actor, _| actor.ticking = false));
+        let checks = self.shared.clone().run_periodic_checks().into_actor(self);
+        ctx.spawn(checks.map(|(), actor, _| actor.is_ticking = false));
     }
 
-    fn plan_seed_round(&mut self) {
-        let pause = self.seed_pause;
-        let shorter = self.random.below(pause.as_millis() as u64 / 2);
-        self.next_seed_round = Instant::now() + pause - Duration::from_millis(shorter);
-        self.seed_pause = (pause * 2).min(SEED_PAUSE_MAX);
+    fn schedule_seed_round(&mut self) {
+        let delay = self.seed_backoff;
+        let jitter_ms = self.random.below(delay.as_millis() as u64 / 2);
+        self.next_seed_round = Instant::now() + delay - Duration::from_millis(jitter_ms);
+        self.seed_backoff = (delay * 2).min(MAX_SEED_BACKOFF);
     }
 }
 
-impl Parts {
+impl Shared {
     fn members(&self) -> Vec<Member> {
-        self.admin.context().members().members
+        self.admin.members()
     }
 
     fn own_member(&self) -> Option<Member> {
-        let own = self.admin.context().own_id();
+        let own = self.admin.own_id();
         self.members().into_iter().find(|member| member.node_id == own)
     }
 
-    async fn look_around(self) {
-        self.note_arrival();
+    async fn run_periodic_checks(self) {
+        self.disable_rejoin_if_member();
         if self.admin.leads() {
-            self.finish_joint().await;
+            self.finish_joint_consensus().await;
         }
-        self.steer().await;
-        self.announce().await;
-        self.admin.tell_etcd_url(self.etcd_url.as_ref()).await;
-        self.doubt().await;
-        self.admin.call_leader().await;
-        self.ask_to_be_replaced().await;
+        self.run_autopilot().await;
+        self.announce_new_address().await;
+        self.admin.publish_etcd_url(self.etcd_url.as_ref()).await;
+        self.check_if_removed().await;
+        self.admin.check_leader_reachable().await;
+        self.request_replacement().await;
     }
 
-    /// Cut off for long, a member asks whether it was removed meanwhile. So does one whose own log has its removal: a
-    /// leader that finishes the change of another tells nobody.
-    async fn doubt(&self) {
-        let context = self.admin.context();
-        let silence = context.silence().unwrap_or_else(|| context.started.elapsed());
+    /// Checks whether this node has been removed, once it has had no leader contact for `REMOVAL_CHECK_AFTER`. This includes a
+    /// node whose own log contains its removal, because a leader that completes its predecessor's change sends no
+    /// notification.
+    async fn check_if_removed(&self) {
+        let since_contact = self.admin.time_since_leader_contact();
         let may_be_removed = || self.own_member().is_some() || self.admin.was_member();
-        if silence < DOUBT_AFTER || self.admin.leads() || !may_be_removed() {
+        if since_contact < REMOVAL_CHECK_AFTER || self.admin.leads() || !may_be_removed() {
             return;
         }
-        if self.admin.ask_standing().await == MemberStanding::NotMember {
-            let node_id = context.own_id();
+        if self.admin.query_own_membership().await == MemberStanding::NotMember {
+            let node_id = self.admin.own_id();
             let _ = self.removal.send(NoteRemoval { node_id }).await;
         }
     }
@@ -240,7 +253,7 @@ impl Actor for MembershipActor {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        self.plan_tick(ctx);
+        self.schedule_tick(ctx);
     }
 }
 
@@ -248,7 +261,7 @@ impl Handler<Join> for MembershipActor {
     type Result = ResponseFuture<Result<(), RequestError>>;
 
     fn handle(&mut self, message: Join, _: &mut Self::Context) -> Self::Result {
-        Box::pin(self.parts.clone().join(message))
+        Box::pin(self.shared.clone().join(message))
     }
 }
 
@@ -256,7 +269,7 @@ impl Handler<Remove> for MembershipActor {
     type Result = ResponseFuture<Result<(), RequestError>>;
 
     fn handle(&mut self, message: Remove, _: &mut Self::Context) -> Self::Result {
-        Box::pin(self.parts.clone().remove(message))
+        Box::pin(self.shared.clone().remove(message))
     }
 }
 
@@ -264,26 +277,31 @@ impl Handler<Transfer> for MembershipActor {
     type Result = ResponseFuture<Result<(), RequestError>>;
 
     fn handle(&mut self, message: Transfer, _: &mut Self::Context) -> Self::Result {
-        Box::pin(self.parts.clone().transfer(message))
+        Box::pin(self.shared.clone().transfer(message))
     }
 }
 
-/// A member of another cluster called this node for one of its own.
+/// A notification that a member of another cluster dialed this node's address, expecting to find a member of its own
+/// cluster there.
 #[derive(Message)]
 #[rtype(result = "()")]
-pub struct Astray {
+pub struct ForeignPeer {
     pub caller: PeerInfo,
 }
+#[doc(hidden)]
+pub use self::ForeignPeer as Astray;
 
-impl Handler<Astray> for MembershipActor {
+impl Handler<ForeignPeer> for MembershipActor {
     type Result = ();
 
-    fn handle(&mut self, Astray { caller }: Astray, ctx: &mut Self::Context) {
+    fn handle(&mut self, ForeignPeer { caller }: ForeignPeer, ctx: &mut Self::Context) {
         let own = (self.options.info)().cluster_id;
-        let is_other = own.is_some() && caller.cluster_id.is_some() && own != caller.cluster_id;
-        if is_other && !std::mem::replace(&mut self.facing, true) {
-            let facing = self.parts.clone().face(caller, self.seeds.clone()).into_actor(self);
-            ctx.spawn(facing.map(|(), actor, _| actor.facing = false));
+        let is_other_cluster =
+            own.is_some() && caller.cluster_id.is_some() && own != caller.cluster_id;
+        if is_other_cluster && !std::mem::replace(&mut self.is_checking_foreign_peer, true) {
+            let check =
+                self.shared.clone().check_foreign_peer(caller, self.seeds.clone()).into_actor(self);
+            ctx.spawn(check.map(|(), actor, _| actor.is_checking_foreign_peer = false));
         }
     }
 }

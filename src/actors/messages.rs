@@ -1,19 +1,26 @@
-//! All that crosses an actor boundary, and all that the HTTP floor knows of the actors.
+//! The messages between actors, which are also the HTTP layer's only interface to them.
 //!
-//! A message is what is asked, its `#[rtype]` what happened. Requests from outside go through a
-//! [`Gateway`], a bundle of recipients that hides which actor answers. Every request carries its own
-//! `timeout`; the actor answers within it, and the answer of a write that ran out of time says
-//! whether the write was surely not applied ([`RequestError::applied`]).
+//! A message is a request, and its `#[rtype]` is the response. Client requests go through a [`Gateway`], a bundle of
+//! recipients that hides which actor handles them. Every request carries its own `timeout`, and the actor responds
+//! within it. The error of a write that timed out reports whether the write was definitely not applied
+//! ([`RequestError::applied`]).
 
 mod backup;
+#[doc(hidden)]
 pub mod entry;
-pub mod inside;
+#[doc(hidden)]
+pub mod internal;
+#[doc(hidden)]
 pub mod replica;
 mod security;
 mod service;
 mod state;
 mod view;
 mod watch;
+
+// The module's name in release 0.2.
+#[doc(hidden)]
+pub use self::internal as inside;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,6 +31,8 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch::Receiver;
 use tokio::time::Instant;
 
+#[doc(hidden)]
+pub use self::WatchStream as Tell;
 pub use self::backup::{Backup, Chunks, EtcdFile, TakeBackup, TakeEtcdFile};
 pub use self::security::Security;
 pub use self::service::Service;
@@ -31,13 +40,13 @@ pub use self::state::NodeState;
 pub use self::view::{
     ChangeId, ChangeKind, History, KeyValue, LeaseKeys, Leases, NotKept, Scan, Version, View,
 };
-pub use self::watch::{Batch, Event, Feed, Tell, Watch, Watching};
+pub use self::watch::{Batch, Event, Feed, Watch, WatchStream, Watching};
 pub use crate::api::problem::Applied;
 use crate::types::{
     AskedBy, ClusterId, EtcdState, Level, NodeId, Operation, Outcome, RequestId, Revision,
 };
 
-/// Where requests from outside enter the node. Cheap to clone, usable from any thread.
+/// The entry point for client requests. Cheap to clone and usable from any thread.
 #[derive(Clone)]
 pub struct Gateway {
     pub write: Service<Write>,
@@ -51,70 +60,74 @@ pub struct Gateway {
     pub backup: Recipient<TakeBackup>,
     pub etcd_file: Recipient<TakeEtcdFile>,
     pub compact: Recipient<Compact>,
-    /// Of an eventually consistent store.
+    /// Set only in an eventually consistent store.
     pub replica: Option<replica::Replicas>,
-    /// What clients of etcd are told of the cluster.
+    /// Cluster information for clients of etcd's API.
     pub etcd: Receiver<Arc<EtcdState>>,
     pub security: Security,
-    /// What this node is at the moment.
+    /// Returns the node's current state.
     pub state: Arc<dyn Fn() -> NodeState + Send + Sync>,
 }
 
-/// Why a request from outside was not carried out.
+/// The reason why a client request failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum RequestError {
     /// No leader is known, or it cannot be reached; nothing was applied.
     #[error("no leader is known: {reason}")]
     NoLeader { reason: String },
-    /// This node may not serve yet, or no more (starting, removed, closing); nothing was applied.
+    /// This node cannot serve requests (starting, removed or closing); nothing was applied.
     #[error("{reason}")]
     NotReady { reason: String },
-    /// Another node leads, and the request asked not to be forwarded; nothing was applied.
-    #[error("node {leader_name} leads, at {leader_http}")]
+    /// Another node is the leader, and the request disabled forwarding; nothing was applied.
+    #[error("this node is not the leader; the leader is {leader_name} at {leader_http}")]
     NotLeader { leader_name: String, leader_raft: String, leader_http: String },
-    /// The time given ran out before the request had an effect; nothing was applied.
-    #[error("no answer within the time given: {waiting_for}")]
+    /// The timeout elapsed before the request had an effect; nothing was applied.
+    #[error("timed out waiting for {waiting_for}")]
     TimedOut { waiting_for: String },
-    /// The write was proposed and its fate is not known: it may be applied now, later or never.
-    #[error("the write was proposed, and its outcome is not known: {reason}")]
+    /// The write was proposed, and its outcome is unknown: it may be applied now, later or never.
+    #[error("outcome unknown (the request may still take effect): {reason}")]
     OutcomeUnknown { reason: String },
-    /// A stale read asked for a bound on its age that this node cannot keep, or does not know to keep.
-    #[error("what this node has may be {age_ms} ms old, more than the {max_ms} ms allowed")]
+    /// This node cannot guarantee the staleness bound that a stale read requested.
+    #[error(
+        "this node's data may be up to {age_ms} ms old, which exceeds the requested limit of {max_ms} ms"
+    )]
     TooStale { age_ms: u64, max_ms: u64 },
-    /// The disk is full; reads and deletes go on.
+    /// The disk is full; reads and deletes continue.
     #[error("the disk is full: {detail}")]
     StorageFull { detail: String },
-    /// An id or address that another node holds, or a node that holds data of its own.
+    /// The id or address belongs to another node, or the node already has data of its own.
     #[error("{detail}")]
     NodeConflict { detail: String },
     /// The cluster has no member of this name.
-    #[error("no member is named {name}; the members are {members}")]
+    #[error("member {name} not found; the members are {members}")]
     UnknownNode { name: String, members: String },
-    /// The request was understood and cannot be done, whoever asks (a name that is no name, the
-    /// removal of the last voter).
+    /// The request is invalid for any caller, such as a malformed name or the removal of the last voter.
     #[error("{detail}")]
     Refused { detail: String },
-    /// The past is kept from `oldest` on only, in a store that is at `revision`.
-    #[error("changes are kept from revision {oldest} on; the store is at revision {revision}")]
+    /// History is retained only from `oldest` on; the current revision is `revision`.
+    #[error(
+        "the requested revision is no longer in the history: the oldest retained revision is {oldest}, and the \
+        current revision is {revision}"
+    )]
     RevisionTrimmed { oldest: Revision, revision: Revision },
-    /// More waited for a watcher than may.
-    #[error("this watcher takes events more slowly than they come, and too many waited for it")]
+    /// The watcher's queue overflowed.
+    #[error("the watcher is too slow: its event queue overflowed")]
     SlowWatcher,
-    /// A read of the local state failed (a damaged page); says which file and offset.
+    /// A read of the local state failed, as on a corrupt page. `detail` names the file and offset.
     #[error("{detail}")]
     Storage { detail: String },
-    /// Whoever asks may not; nothing was applied.
+    /// The caller lacks a permission; nothing was applied.
     #[error("{detail}")]
     Forbidden { detail: String },
 }
 
 impl RequestError {
-    /// The part of the node that would answer has ended.
+    /// Returns the error for a request whose actor has stopped.
     pub fn closing() -> RequestError {
-        RequestError::NotReady { reason: "this node is closing".into() }
+        RequestError::NotReady { reason: "this node is shutting down".into() }
     }
 
-    /// What is known of the effect of the failed request.
+    /// Returns whether the failed request may have been applied.
     pub fn applied(&self) -> Applied {
         match self {
             RequestError::OutcomeUnknown { .. } => Applied::Unknown,
@@ -123,65 +136,71 @@ impl RequestError {
     }
 }
 
-/// The id of the request from outside that something is done for: for logs, on every node that takes part.
+/// The id of the originating client request, for the logs of every node involved. It is unrelated to `RequestId`, which
+/// deduplicates writes.
 pub type Trace = Option<Arc<str>>;
 
-/// How a request is called in the log.
-pub fn name_of(trace: &Trace) -> &str {
+/// Returns the request id as it appears in log lines: `none` if there is no id.
+pub fn request_id_for_log(trace: &Trace) -> &str {
     trace.as_deref().unwrap_or("none")
 }
+#[doc(hidden)]
+pub use self::request_id_for_log as name_of;
 
-/// A write from outside. The leader stamps it with its clock and proposes it.
+/// A client write. The leader timestamps and proposes it.
 #[derive(Debug, Clone, Message)]
 #[rtype(result = "Result<Outcome, RequestError>")]
 pub struct Write {
     pub operation: Operation,
-    /// Applied once for each (client, sequence); the first outcome is returned again.
+    /// The deduplication id. Each (client, sequence) is applied once, and a retry gets the first outcome.
     pub request_id: Option<RequestId>,
-    /// From here to the answer, forwarding included.
+    /// The time allowed until the response, including forwarding.
     pub timeout: Duration,
-    /// Whether a node that does not lead passes it on; if not, it answers [`RequestError::NotLeader`].
+    /// Whether a non-leader forwards the write. Otherwise it returns [`RequestError::NotLeader`].
     pub forward: bool,
     pub trace: Trace,
 }
 
-/// How fresh a read must be.
+/// The consistency level of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Consistency {
     /// Sees every write acknowledged before the read began (a read index, Raft dissertation 6.4).
     Linearizable,
-    /// The same, of a read that began when its request arrived, a moment ago.
+    /// Linearizable as of `arrived`, the time at which the request reached this node. The read may share any read index
+    /// round that began after that time.
     AsOf { arrived: Instant },
-    /// The same without asking anybody, where this node leads and its lease holds, by its clock (`raft::read`); else as
-    /// [`Consistency::Linearizable`].
+    /// Served without a quorum round if this node is the leader and its lease is valid by its own clock (`raft::read`).
+    /// Otherwise the same as [`Consistency::Linearizable`].
     Lease,
-    /// This node's own state, at most `max_stale` after it last heard from a leader, if given.
+    /// Served from this node's own state. If `max_stale` is set, the last contact with a leader must be at most that
+    /// long ago.
     Stale { max_stale: Option<Duration> },
 }
 
-/// Asks for a state to read from.
+/// Requests a pinned view of the store to read from.
 #[derive(Debug, Clone, Copy, Message)]
 #[rtype(result = "Result<ReadView, RequestError>")]
 pub struct Read {
     pub consistency: Consistency,
     pub timeout: Duration,
-    /// As in [`Write::forward`]: whether a node that does not lead asks the leader for a read index.
+    /// Whether a non-leader requests a read index from the leader; compare [`Write::forward`].
     pub forward: bool,
 }
 
-/// The answer to [`Read`]: a pinned state that stays as it is while it is held.
+/// The response to [`Read`]: a pinned, immutable state.
 #[derive(Clone)]
 pub struct ReadView {
     pub view: Arc<dyn View>,
-    /// How many stores this node has given up before the view's. Revisions of two stores have nothing to do with each other.
+    /// The generation of the store: the number of times that it was wiped since this node started. Revisions of
+    /// different generations are unrelated.
     pub life: u64,
-    /// Only for stale reads: how old the state can be, if that is known.
+    /// For stale reads, an upper bound on the age of the state, if one is known.
     pub stale_for: Option<Duration>,
-    /// What time it is by the clocks that the view's ends are told by, to tell how long a record has still to live.
+    /// The current time on the same clock as the deadlines in `view`, for computing remaining TTLs.
     pub now_ms: u64,
 }
 
-/// What a node does in its cluster.
+/// The Raft role of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
@@ -192,7 +211,7 @@ pub enum Role {
 }
 
 impl Role {
-    /// What clients call it.
+    /// Returns the name that clients see.
     pub fn name(self) -> &'static str {
         match self {
             Role::Leader => "leader",
@@ -203,12 +222,12 @@ impl Role {
     }
 }
 
-/// Asks for what this node knows of itself and its cluster. Answered at once, from memory.
+/// Requests this node's view of itself and its cluster. Served immediately from memory.
 #[derive(Debug, Clone, Copy, Message)]
 #[rtype(result = "Status")]
 pub struct GetStatus;
 
-/// The answer to [`GetStatus`].
+/// The response to [`GetStatus`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Status {
     /// This node's name, as configured.
@@ -225,79 +244,81 @@ pub struct Status {
     pub last_log_term: u64,
     pub snapshot_index: u64,
     pub snapshot_term: u64,
-    /// The first entry that the log still has, or will have; a follower that needs an older one gets a snapshot.
+    /// The index of the first entry in the log, or of the next one if the log is empty. A follower that needs an older
+    /// entry gets a snapshot.
     pub first_log_index: u64,
     pub revision: Revision,
-    /// Since this node last heard from a leader, or was acknowledged by a quorum as leader.
+    /// The time since the last message from a leader or, on the leader, the last acknowledgement by a quorum.
     pub last_contact: Option<Duration>,
-    /// On the leader: replication to each other member, by name.
+    /// On the leader, the replication progress of each other member, by name.
     pub peers: BTreeMap<String, PeerProgress>,
     pub member_count: usize,
-    /// Why `/readyz` would refuse; empty when ready.
+    /// The reasons why `/readyz` would fail; empty when ready.
     pub not_ready: Vec<String>,
     pub db_file_bytes: u64,
     pub db_live_bytes: u64,
     pub log_bytes: u64,
-    /// Whether the file of the store is being compacted, and how often that ended since the node started.
+    /// Whether the store's file is being compacted, and the number of compactions finished since the node started.
     pub compacting: bool,
     pub compactions: u64,
     /// The oldest revision that can be read.
     pub oldest_revision: Revision,
-    /// The cluster's level.
+    /// The cluster's protocol level.
     pub level: Level,
 }
 
-/// How far a member's log is known to match the leader's.
+/// The extent to which a member's log is known to match the leader's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerProgress {
     pub match_index: u64,
-    /// Entries the member lacks.
+    /// The number of entries that the member is missing.
     pub lag: u64,
 }
 
-/// A member of the cluster as the replicated membership holds it.
+/// A cluster member, as recorded in the replicated membership.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
     pub node_id: NodeId,
     pub name: String,
-    /// `host:port` for peers; resolved anew on every connection.
+    /// `host:port` for peers; resolved again for every connection.
     pub raft_addr: String,
     /// `http://host:port` for clients; empty when unknown.
     pub http_addr: String,
     pub voter: bool,
 }
 
-/// Asks for the membership this node holds.
+/// Requests the membership known to this node.
 #[derive(Debug, Clone, Copy, Message)]
 #[rtype(result = "Members")]
 pub struct GetMembers;
 
-/// The answer to [`GetMembers`], sorted by name.
+/// The response to [`GetMembers`], sorted by name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Members {
     pub leader: Option<Member>,
     pub members: Vec<Member>,
 }
 
-/// Adds a node as a learner and, when it has caught up, makes it a voter. Idempotent.
+/// Adds a node as a learner and, once it has caught up, promotes it to voter. Idempotent.
 ///
-/// The answer comes when the node is what was asked for, or when time is up; the promotion of a
-/// node that needs longer goes on by itself.
+/// The response is sent when the node has the requested role or the timeout elapses. A promotion that takes longer
+/// continues in the background.
 #[derive(Debug, Clone, Message, Serialize, Deserialize)]
 #[rtype(result = "Result<(), RequestError>")]
 pub struct Join {
-    /// Empty: the node itself is asked, before the leader is.
+    /// If empty, the name is fetched from the joining node before the request goes to the leader.
     pub name: String,
     pub raft_addr: String,
-    /// Empty: the node itself is asked.
+    /// If empty, the address is fetched from the joining node.
     pub http_addr: String,
     pub voter: bool,
+    /// The initiator of the request.
     pub asked_by: AskedBy,
     pub timeout: Duration,
     pub trace: Trace,
 }
 
-/// Takes a member out of the cluster. The leader may remove itself and hands over first.
+/// Removes a member from the cluster. A leader that removes itself transfers leadership first.
 #[derive(Debug, Clone, Message, Serialize, Deserialize)]
 #[rtype(result = "Result<(), RequestError>")]
 pub struct Remove {
@@ -306,24 +327,25 @@ pub struct Remove {
     pub trace: Trace,
 }
 
-/// Begins to compact the file of this node's store, unless that is under way. The answer does not wait for the end.
+/// Starts compacting the file of this node's store, unless that is in progress. The response does not wait for
+/// completion.
 #[derive(Debug, Clone, Message)]
 #[rtype(result = "Result<Compacting, RequestError>")]
 pub struct Compact {
     pub trace: Trace,
 }
 
-/// The answer to [`Compact`]: the file as it was then.
+/// The response to [`Compact`], with the file's sizes at the time of the request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Compacting {
-    /// Whether it was begun by this; else it was under way.
+    /// Whether this request started the compaction. Otherwise one was already in progress.
     pub begun: bool,
     pub file_bytes: u64,
     pub live_bytes: u64,
     pub free_bytes: u64,
 }
 
-/// Moves leadership to a voter.
+/// Transfers leadership to a voter.
 #[derive(Debug, Clone, Message, Serialize, Deserialize)]
 #[rtype(result = "Result<(), RequestError>")]
 pub struct Transfer {

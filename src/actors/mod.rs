@@ -1,51 +1,67 @@
-//! Floor 2: the actors of a node and the messages between them.
+//! Layer 2: the actors of a node and the messages between them.
 //!
 //! Read in this order:
-//! * [`messages`]: all that crosses an actor boundary; `messages::inside` is for this floor alone;
-//! * [`node`]: how the actors are wired, started and closed;
-//! * [`storage`], [`log`]: the writers of the two files; [`space`]: what they do when the disk is full;
-//! * [`place`]: the identity of this node, and whether its directory is there;
-//! * [`scrub`]: reads again what nobody reads;
+//! * [`messages`]: everything that crosses an actor boundary; `messages::internal` is internal to this layer;
+//! * [`node`]: wiring, startup and shutdown of the actors;
+//! * [`storage`], [`log`]: the writers of the store and the log; [`space`]: their handling of a full disk;
+//! * [`identity_store`]: the node's identity, and detection of a lost data directory;
+//! * [`scrub`]: background verification of data on disk;
 //! * [`peer`]: connections between nodes;
-//! * [`raft`]: consensus, and the life of requests;
-//! * [`membership`]: who belongs to the cluster;
-//! * [`watch`]: tells watchers of applied changes;
-//! * [`replica`]: keeps a node of an eventually consistent store equal to the others;
-//! * [`http`]: holds the running HTTP server.
+//! * [`raft`]: consensus, and the paths of reads and writes;
+//! * [`membership`]: cluster membership;
+//! * [`watch`]: delivery of applied changes to watchers;
+//! * [`replica`]: replication in an eventually consistent store;
+//! * [`http`]: the owner of the running HTTP server.
 //!
-//! The floor above sees [`messages`] and nothing else.
+//! The layer above uses only [`messages`].
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
+#[doc(hidden)]
 pub mod http;
+#[doc(hidden)]
+pub mod identity_store;
+#[doc(hidden)]
 pub mod log;
+#[doc(hidden)]
 pub mod membership;
 pub mod messages;
 pub mod node;
 pub mod peer;
-pub mod place;
+#[doc(hidden)]
 pub mod raft;
+#[doc(hidden)]
 pub mod replica;
+#[doc(hidden)]
 pub mod scrub;
+#[doc(hidden)]
 pub mod space;
+#[doc(hidden)]
 pub mod storage;
+#[doc(hidden)]
 pub mod watch;
 
-/// Called with the reason when the node can no longer keep its promises: a failed write or fsync, damage. A
-/// real process ends itself; it never goes on with half of it.
+// Module names of release 0.2.
+#[doc(hidden)]
+pub use self::identity_store as place;
+
+/// The callback for an error that breaks the node's guarantees: a failed write or fsync, or corruption. A real process
+/// exits rather than continue partially working.
 pub type OnFatal = Arc<dyn Fn(String) + Send + Sync>;
 
-/// The next time after `after` to look at something that is looked at so often since `begun`. Looks that count from the same
-/// time fall together, so that an idle thread wakes no more often than for the most frequent of them.
-fn look_after(after: Instant, begun: Instant, every: Duration) -> Instant {
-    let passed = after.saturating_duration_since(begun).as_micros() / every.as_micros().max(1);
-    begun + every.saturating_mul(u32::try_from(passed + 1).unwrap_or(u32::MAX))
+/// Returns the first tick after `after` of a timer that has fired at intervals of `interval` since `start`.
+///
+/// Timers with the same start coincide, so an idle thread wakes no more often than its most frequent timer requires.
+fn next_tick_after(after: Instant, start: Instant, interval: Duration) -> Instant {
+    let elapsed_ticks =
+        after.saturating_duration_since(start).as_micros() / interval.as_micros().max(1);
+    start + interval.saturating_mul(u32::try_from(elapsed_ticks + 1).unwrap_or(u32::MAX))
 }
 
-/// Runs a test's scenario, which may start actors, in paused time: it goes on when everybody waits.
+/// Runs a test scenario, which may start actors, in paused time: the clock advances when all tasks are waiting.
 #[cfg(test)]
 fn in_paused_time(scenario: impl Future<Output = ()>) {
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -61,12 +77,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn looks_that_are_more_frequent_fall_together_with_the_others() {
-        let (begun, ms) = (Instant::now(), Duration::from_millis);
-        let next =
-            |after_ms, every_ms| look_after(begun + ms(after_ms), begun, ms(every_ms)) - begun;
+    fn timers_with_the_same_start_coincide() {
+        let (start, ms) = (Instant::now(), Duration::from_millis);
+        let next = |after_ms, interval_ms| {
+            next_tick_after(start + ms(after_ms), start, ms(interval_ms)) - start
+        };
         assert_eq!([next(0, 100), next(99, 100), next(100, 100)], [100, 100, 200].map(ms));
         assert_eq!([next(430, 100), next(430, 250), next(430, 500)], [500, 500, 500].map(ms));
-        assert_eq!(look_after(begun, begun + ms(5), ms(100)), begun + ms(105), "it has not begun");
+        assert_eq!(
+            next_tick_after(start, start + ms(5), ms(100)),
+            start + ms(105),
+            "the timer has not started yet"
+        );
     }
 }

@@ -1,38 +1,60 @@
-//! The replica actor: keeps a node of an eventually consistent store equal to the others.
+//! The replica actor, which keeps a node of an eventually consistent store in sync with the other members.
 //!
-//! A node takes writes into its own log, and tells the others of them. What it hears goes into that log, too, as steps of
-//! [`crate::eventual::step`]; this actor decides when to say and ask what, and holds nothing that a crash may not take.
+//! A node commits writes to its own log and streams them to the members. Everything that it receives goes into the same
+//! log, as commands called *replication steps* ([`crate::eventual::step`]). This actor only schedules the exchanges,
+//! and holds no state that must survive a crash.
 //!
-//! ```text
-//! wire, courier   what nodes say to each other, and how it gets there
-//! peers           what was heard of each member        talk     a question asked, or answered
-//! greet           hellos and seeds                     roll     who is a member, joins and leaves
-//! stream          own writes, as they are made         pace     how large the pieces of a walk are
-//! walk            what no stream brings, and the way back after deletions were missed
-//! settle          which deletions may be forgotten     prove    whether two nodes have the same
-//! sync            what a new node gets before it takes writes
-//! observe         what operators are told of lags and clocks
-//! serve           what the front end asks
-//! ```
+//! | Module | Contents |
+//! |---|---|
+//! | `wire` | The messages between nodes |
+//! | `transport` | The trait that delivers those messages |
+//! | `outgoing` | Sending requests to other nodes |
+//! | `incoming` | Handling requests from other nodes |
+//! | `serve` | Handling messages from this node's client APIs |
+//! | `legacy` | Compatibility with nodes of release 0.2 |
+//! | `identity` | Admitting or refusing a node by its store ID |
+//! | `address` | Detecting this node's own address |
+//! | `seeds` | Discovering members through seed nodes |
+//! | `peers` | The last known state of each member |
+//! | `heartbeat` | Heartbeats, and gossip of the member list |
+//! | `membership` | Joining, leaving and eviction |
+//! | `sync` | The initial sync of a new node |
+//! | `stream` | Streaming local writes to the members |
+//! | `anti_entropy` | Anti-entropy scans and full resync |
+//! | `chunk_size` | The adaptive chunk size of those scans |
+//! | `gc` | Tombstone garbage collection |
+//! | `verify` | Comparing range checksums, and reissuing orphaned versions |
+//! | `observe` | Metrics for replication lag and clock skew |
 //!
-//! All of it runs on one thread, and each part is a loop that sleeps until there is something to do.
+//! All parts run on one thread, as loops that sleep until there is work.
 
-pub mod courier;
-mod greet;
+mod address;
+mod anti_entropy;
+mod chunk_size;
+mod gc;
+mod heartbeat;
+mod identity;
+mod incoming;
+mod legacy;
+mod membership;
 mod observe;
-mod pace;
+mod outgoing;
 mod peers;
-mod prove;
-mod roll;
+mod seeds;
 mod serve;
-mod settle;
 mod stream;
 mod sync;
-mod talk;
-mod walk;
+pub mod transport;
+mod verify;
 pub mod wire;
 
+// Module names of release 0.2.
+#[doc(hidden)]
+pub use self::transport as courier;
+
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,116 +63,132 @@ use actix::prelude::*;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-use self::courier::Courier;
 use self::peers::Peers;
-use super::look_after;
+use self::transport::ReplicaTransport;
 use super::messages::replica::Mode;
 use super::messages::{RequestError, Service, Write};
+use super::next_tick_after;
 use super::peer::handshake::Secret;
 use crate::env::{Clock, Random};
-use crate::eventual::step::{Carried, Conflict, Knowledge, Step, Stepped};
-use crate::eventual::{Members, Origin, Standing};
+use crate::eventual::step::{Conflict, Coverage, ReplicatedRecord, Step, StepResult};
+use crate::eventual::{Members, Origin, StoreIds, SyncState};
 use crate::metrics::Metrics;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::kv::replica::Replica;
 use crate::storage::kv::{KvReader, KvSnapshot};
 use crate::types::{LogId, Operation, Outcome};
 
-/// How long a step may take until it is in the log: as long as a full disk may need to be noticed.
-const STEP_LIMIT: Duration = Duration::from_secs(10);
+/// The timeout for committing a step to the log. It allows for the time needed to detect a full disk.
+const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a node waits before it tries again what its own log did not take.
-const PAUSE: Duration = Duration::from_millis(50);
+/// The delay before retrying a step that the local log rejected.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// How often a node looks whom to greet and what it lacks, and how often when it knows of nothing to do.
+/// The interval between checks for due heartbeats and missing data, when busy and when idle.
 const TICK: Duration = Duration::from_millis(250);
 const IDLE_TICK: Duration = Duration::from_secs(1);
 
-/// Versions that are looked at before others get their turn on this thread: some 20 ms.
-const LOOKED_AT_ONCE: usize = 100_000;
+/// The number of versions scanned before yielding to other tasks on this thread: about 20 ms of work.
+const VERSIONS_PER_YIELD: usize = 100_000;
 
-/// What a node is told of its part among the others.
+/// The replication settings of a node.
 #[derive(Debug, Clone)]
 pub struct ReplicaOptions {
     pub name: String,
-    /// `host:port` at which the others reach it. An address that means every interface stands for the one that it calls from.
+    /// The `host:port` at which other nodes reach this one. A wildcard host is replaced by the source address of this
+    /// node's requests.
     pub address: String,
-    /// Addresses of nodes that are asked who the others are.
+    /// The addresses of the seed nodes, through which the other members are discovered.
     pub seeds: Vec<String>,
     pub secret: Secret,
-    /// The longest pause before the list of members goes to others without a reason, drawn between the two.
+    /// The bounds of the random interval at which the member list is gossiped even if it is unchanged.
     pub list_pause: (Duration, Duration),
-    /// How often it proves with another one that both have the same.
+    /// The interval between range checksum comparisons with another member (`verify`).
     pub proof_pause: Duration,
-    /// The longest pause between attempts to get what it lacks.
+    /// The maximum delay between anti-entropy scans while data are missing.
     pub walk_pause: Duration,
-    /// For how long deletions wait for a silent member.
+    /// The eviction timeout: the time for which tombstone garbage collection waits for an unreachable member.
     pub patience: Duration,
-    /// Keys and values of one message; one version may have more.
+    /// The chunk size limit: the maximum bytes of keys and values in one message. The last version may exceed it.
     pub piece_bytes: usize,
-    /// The pause for each `piece_bytes` that it takes in, while it serves clients and before.
+    /// The throttling delays per `piece_bytes` bytes received in an anti-entropy scan. The first applies while this
+    /// node serves clients, and the second during the initial sync.
     pub piece_pause: (Duration, Duration),
 }
 
-/// What the actor stands in.
+/// The dependencies of the replica actor.
 #[derive(Clone)]
 pub struct ReplicaEnvironment {
     pub reader: KvReader,
-    /// Wakes whoever waits for a newer state.
+    /// The applied log index, which wakes tasks that wait for a newer state.
     pub applied: watch::Receiver<u64>,
     pub write: Service<Write>,
-    pub courier: Arc<dyn Courier>,
+    /// The transport to the other members.
+    pub courier: Arc<dyn ReplicaTransport>,
     pub clock: Arc<dyn Clock>,
     pub random: Arc<dyn Random>,
     pub metrics: Arc<Metrics>,
     pub mode: Arc<Mode>,
 }
 
-/// See the module.
+/// The actor that replicates an eventually consistent store between its members.
 pub struct ReplicaActor {
     core: Rc<Core>,
 }
 
-/// What the loops share.
+/// The state shared by the actor's loops.
 struct Core {
     options: ReplicaOptions,
-    around: ReplicaEnvironment,
+    env: ReplicaEnvironment,
     peers: RefCell<Peers>,
-    /// What the node knows, and the last entry of the state that it is of.
-    known: RefCell<Option<(Option<LogId>, Rc<Replica>)>>,
-    batch: RefCell<Option<stream::Batch>>,
-    /// Something was heard, or a batch has arrived.
-    news: Notify,
-    /// A member has something else than this node, or does not answer, or is new.
-    stirred: watch::Sender<()>,
+    /// The cached replication state, with the last applied log ID of the snapshot that it was read from.
+    cached_state: RefCell<Option<(Option<LogId>, Rc<Replica>)>>,
+    cached_batch: RefCell<Option<stream::Batch>>,
+    /// Wakes the streaming loop when a member's message arrives or a batch request finishes.
+    stream_wakeup: Notify,
+    /// Signals that a member is new, has become unreachable, or differs from this node.
+    peers_changed: watch::Sender<()>,
     is_leaving: Cell<bool>,
-    /// Whether the present life is in the log.
-    has_begun: watch::Sender<bool>,
-    /// When this node's directory was made.
+    /// Whether the node has started: its new origin is in the log, and it has either enabled writes or begun the
+    /// initial sync.
+    has_started: watch::Sender<bool>,
+    /// The creation time of this node's data directory.
     joined_ms: Cell<u64>,
-    /// How often another node was met under this one's name, or others had one.
-    namesake_signs: Cell<u64>,
+    /// The number of signs that another node has this node's name, seen directly or in member lists.
+    duplicate_name_signs: Cell<u64>,
+    /// This node's address, with the source IP address that another node last saw on a request from it.
+    observed_address: watch::Sender<Option<SocketAddr>>,
+    /// The addresses of nodes of release 0.2, which need message version 3, each with the origin of the node there.
+    legacy_peers: RefCell<BTreeMap<String, Origin>>,
+    /// The ID of the Raft cluster whose members are added to this store automatically, if any.
+    raft_cluster_id: Cell<Option<u128>>,
+    /// Recent warnings, and when they were logged.
+    warnings: RefCell<BTreeMap<String, Instant>>,
     started: Instant,
     started_ms: u64,
 }
 
 impl ReplicaActor {
-    pub fn new(options: ReplicaOptions, around: ReplicaEnvironment) -> ReplicaActor {
-        let started_ms = around.clock.unix_ms();
+    pub fn new(options: ReplicaOptions, env: ReplicaEnvironment) -> ReplicaActor {
+        let started_ms = env.clock.unix_ms();
         let core = Core {
             started_ms,
             joined_ms: Cell::new(started_ms),
-            namesake_signs: Cell::new(0),
+            duplicate_name_signs: Cell::new(0),
+            observed_address: watch::Sender::new(None),
+            legacy_peers: RefCell::default(),
+            raft_cluster_id: Cell::new(None),
+            warnings: RefCell::default(),
             started: Instant::now(),
             options,
-            around,
+            env,
             peers: RefCell::default(),
-            known: RefCell::default(),
-            batch: RefCell::default(),
-            news: Notify::new(),
-            stirred: watch::Sender::new(()),
+            cached_state: RefCell::default(),
+            cached_batch: RefCell::default(),
+            stream_wakeup: Notify::new(),
+            peers_changed: watch::Sender::new(()),
             is_leaving: Cell::new(false),
-            has_begun: watch::Sender::new(false),
+            has_started: watch::Sender::new(false),
         };
         ReplicaActor { core: Rc::new(core) }
     }
@@ -161,152 +199,181 @@ impl Actor for ReplicaActor {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         let core = self.core.clone();
-        ctx.spawn(core.live().into_actor(self));
+        ctx.spawn(core.run().into_actor(self));
     }
 }
 
 impl Core {
-    async fn live(self: Rc<Self>) {
-        self.begin().await;
+    async fn run(self: Rc<Self>) {
+        self.start_origin().await;
         let core = || self.clone();
         tokio::join!(
-            core().greet(),
-            core().seek(),
+            core().run_heartbeats(),
+            core().run_seed_discovery(),
+            core().run_address_updates(),
             core().stream(),
-            core().catch_up(),
-            core().settle(),
-            core().prove()
+            core().run_anti_entropy(),
+            core().run_gc(),
+            core().run_verification()
         );
     }
 
-    /// Begins a life of the node, before which it takes no writes: an older copy of its directory would otherwise give
-    /// names again that others know.
-    async fn begin(&self) {
-        // After a crash the state is that of the last checkpoint. A step that changes nothing is answered when the log is applied.
-        self.insist_on(|| Step::Members(Members::default())).await;
-        let known = loop {
-            match self.around.reader.snapshot().replica() {
-                Ok(known) => break known,
+    /// Starts a new origin. The node accepts no writes before that: a directory restored from an older copy would
+    /// otherwise reuse dots that other nodes have seen.
+    async fn start_origin(&self) {
+        // After a crash, the state is that of the last checkpoint. This no-op step completes once the log has been
+        // replayed.
+        self.commit_with_retry(|| Step::Members(Members::default())).await;
+        let stored = loop {
+            match self.env.reader.snapshot().replica() {
+                Ok(stored) => break stored,
                 Err(error) => {
-                    log::error!("what this node knows of the others cannot be read: {error}")
+                    log::error!("failed to read the replication state: {error}")
                 }
             }
-            sleep(STEP_LIMIT).await;
+            sleep(STEP_TIMEOUT).await;
         };
-        if let Some(own) = known.as_ref().and_then(|known| known.members.get(&self.options.name)) {
+        if let Some(own) = stored.as_ref().and_then(|stored| stored.members.get(&self.options.name))
+        {
             self.joined_ms.set(own.joined_ms);
         }
-        let is_kept = known.is_some() && planted(PlantedBug::OriginKept);
-        let is_new = known.as_ref().is_none_or(|known| known.standing == Default::default());
-        if !is_kept {
-            self.insist_on(|| Step::Begin { origin: self.new_origin() }).await;
+        let keeps_origin = stored.is_some() && planted(PlantedBug::OriginKept);
+        let is_new = stored.as_ref().is_none_or(|stored| stored.standing == Default::default());
+        if !keeps_origin {
+            self.commit_with_retry(|| Step::Begin { origin: self.new_origin() }).await;
         }
-        self.has_begun.send_replace(true);
-        let mut members = known.map(|known| known.members).unwrap_or_default();
-        if self.write_in(&mut members) {
-            self.try_step(Step::Members(members)).await;
+        let mut members = stored.map(|stored| stored.members).unwrap_or_default();
+        if matches!(self.env.reader.snapshot().store_ids(), Ok(None)) {
+            let step = || Step::MergeStoreIds(StoreIds::from_members(&members));
+            if members == Members::default() {
+                // Store the empty set of IDs, because a directory with no stored set is taken for one of release 0.2.
+                self.commit_with_retry(step).await;
+            } else {
+                self.try_commit_step(step()).await;
+            }
         }
-        if !is_new || self.options.seeds.is_empty() {
-            self.around.mode.set_normal();
+        if self.register_self(&mut members) {
+            self.try_commit_step(Step::Members(members)).await;
+        }
+        if !is_new || self.options.seeds.iter().all(|seed| *seed == self.options.address) {
+            self.serve_standalone().await;
         } else {
-            log::info!("this node is new, and gets the data of the others before it takes writes");
+            log::info!(
+                "starting the initial sync: this node is new, and accepts writes once it has fetched the data of its peers"
+            );
         }
+        self.has_started.send_replace(true);
     }
 
-    /// Has the log take a step, however long that needs.
-    async fn insist_on(&self, step: impl Fn() -> Step) {
-        let mut told = None;
-        while let Err(reason) = self.step(step()).await {
-            if told.as_ref() != Some(&reason) {
-                log::info!("this node does not take writes yet: {reason}");
-                told = Some(reason);
+    /// Commits a step, retrying indefinitely.
+    async fn commit_with_retry(&self, step: impl Fn() -> Step) {
+        let mut last_logged = None;
+        while let Err(reason) = self.commit_step(step()).await {
+            if last_logged.as_ref() != Some(&reason) {
+                log::info!("not accepting writes yet: {reason}");
+                last_logged = Some(reason);
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 
     fn new_origin(&self) -> Origin {
-        Origin::new(self.joined_ms.get(), self.around.random.next_u64())
+        Origin::new(self.joined_ms.get(), self.env.random.next_u64())
     }
 
-    /// The step that takes what a member of this standing sent.
-    fn taking(&self, there: Standing, records: Vec<Carried>, knows: Knowledge) -> Step {
-        Step::Take { there, records, knows, anew: self.new_origin() }
+    /// Builds the step that merges records from a member whose sync state is `peer_state`. `coverage` specifies how far
+    /// the merge may advance this node's version vector.
+    fn merge_step(
+        &self,
+        peer_state: SyncState,
+        records: Vec<ReplicatedRecord>,
+        coverage: Coverage,
+    ) -> Step {
+        Step::Take { there: peer_state, records, knows: coverage, anew: self.new_origin() }
     }
 
-    /// The newest state, and what the node knows then.
+    /// Returns the latest snapshot and its replication state.
     fn state(&self) -> Result<(KvSnapshot, Rc<Replica>), String> {
-        let state = self.around.reader.snapshot();
+        let state = self.env.reader.snapshot();
         let applied = state.applied();
-        if let Some((known_at, replica)) = &*self.known.borrow()
-            && *known_at == applied
+        if let Some((cached_at, replica)) = &*self.cached_state.borrow()
+            && *cached_at == applied
         {
             return Ok((state, replica.clone()));
         }
         match state.replica() {
             Ok(Some(replica)) => {
                 let replica = Rc::new(replica);
-                *self.known.borrow_mut() = Some((applied, replica.clone()));
+                *self.cached_state.borrow_mut() = Some((applied, replica.clone()));
                 Ok((state, replica))
             }
-            Ok(None) => Err("this node has not begun yet".into()),
+            Ok(None) => Err("this node is starting".into()),
             Err(error) => Err(error.to_string()),
         }
     }
 
-    /// Has the node's log take a step.
-    async fn step(&self, step: Step) -> Result<Stepped, String> {
+    /// Commits a step to the local log and returns its result.
+    async fn commit_step(&self, step: Step) -> Result<StepResult, String> {
         let operation = Operation::Replica(Arc::new(step));
-        let write =
-            Write { operation, request_id: None, timeout: STEP_LIMIT, forward: false, trace: None };
-        match self.around.write.send(write).await {
-            Ok(Ok(Outcome::Stepped(stepped))) => {
-                self.note(&stepped);
-                Ok(stepped)
+        let write = Write {
+            operation,
+            request_id: None,
+            timeout: STEP_TIMEOUT,
+            forward: false,
+            trace: None,
+        };
+        match self.env.write.send(write).await {
+            Ok(Ok(Outcome::Stepped(step_result))) => {
+                self.record_step(&step_result);
+                Ok(step_result)
             }
-            Ok(Ok(outcome)) => Err(format!("a step was answered with {outcome:?}")),
+            Ok(Ok(outcome)) => {
+                Err(format!("unexpected outcome of a replication step: {outcome:?}"))
+            }
             Ok(Err(error)) => Err(error.to_string()),
-            Err(_) => Err("this node is closing".into()),
+            Err(_) => Err("this node is shutting down".into()),
         }
     }
 
-    /// The same, where nothing depends on it: it is tried again when there is a reason again.
-    async fn try_step(&self, step: Step) -> bool {
-        match self.step(step).await {
-            Ok(stepped) => stepped.is_done,
+    /// Commits a step on a best-effort basis, and returns whether it took effect. A failed step is proposed again when
+    /// its cause recurs.
+    async fn try_commit_step(&self, step: Step) -> bool {
+        match self.commit_step(step).await {
+            Ok(step_result) => step_result.is_done,
             Err(reason) => {
-                log::debug!("a step was not taken: {reason}");
+                log::debug!("failed to commit a replication step: {reason}");
                 false
             }
         }
     }
 
-    fn note(&self, stepped: &Stepped) {
-        let metrics = &self.around.metrics;
-        metrics.replica_taken.inc_by(stepped.taken.into());
-        metrics.replica_conflicts.inc_by(stepped.conflicts.into());
-        for Conflict { key, won, lost } in &stepped.examples {
+    fn record_step(&self, step_result: &StepResult) {
+        let metrics = &self.env.metrics;
+        metrics.replica_taken.inc_by(step_result.taken.into());
+        metrics.replica_conflicts.inc_by(step_result.conflicts.into());
+        for Conflict { key, won, lost } in &step_result.examples {
             log::info!("conflict key={key} won={won} lost={lost}");
         }
     }
 
     fn now_ms(&self) -> u64 {
-        self.around.clock.unix_ms()
+        self.env.clock.unix_ms()
     }
 
-    /// Waits for the first tick after `at`, which is a longer one at most, or after something has stirred.
-    async fn next_tick(&self, at: Instant, stirred: &mut watch::Receiver<()>) {
-        let tick_after = |time| look_after(time, self.started, TICK);
+    /// Sleeps until the first tick after `at`, but no longer than `IDLE_TICK`. If `peers_changed` fires in the
+    /// meantime, the sleep ends at the next tick instead.
+    async fn next_tick(&self, at: Instant, peers_changed: &mut watch::Receiver<()>) {
+        let tick_after = |time| next_tick_after(time, self.started, TICK);
         let at = at.min(Instant::now() + IDLE_TICK - TICK);
-        if let Ok(Ok(())) = timeout_at(tick_after(at), stirred.changed()).await {
+        if let Ok(Ok(())) = timeout_at(tick_after(at), peers_changed.changed()).await {
             sleep_until(tick_after(Instant::now())).await;
         }
     }
 
-    fn draw(&self, between: (Duration, Duration)) -> Duration {
-        let (least, most) = between;
-        let more = most.saturating_sub(least).as_millis() as u64;
-        least + Duration::from_millis(self.around.random.below(more + 1))
+    fn random_duration(&self, range: (Duration, Duration)) -> Duration {
+        let (min, max) = range;
+        let spread_ms = max.saturating_sub(min).as_millis() as u64;
+        min + Duration::from_millis(self.env.random.below(spread_ms + 1))
     }
 }
 

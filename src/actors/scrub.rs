@@ -1,14 +1,15 @@
-//! The scrub actor: reads again, at a limited rate, what nobody reads.
+//! The scrub actor, which verifies data on disk in the background at a limited rate.
 //!
-//! One step verifies some pages of the store's last checkpoint, or some records of the log; then the actor sleeps for as
-//! long as the rate asks. A pass goes over all of both, and begins once a day at most. In a real node the actor is
-//! alone on its thread, since a step waits for the disk.
+//! Each step verifies some pages of the store's last checkpoint, or some records of the log, and the actor then sleeps
+//! to keep to the rate. A pass covers both completely, and starts at most once a day. In a real node the actor has its
+//! own thread, because a step blocks on the disk.
 //!
-//! Damage that is found does not stop the node. Nothing of a damaged page is ever served, because each load verifies
-//! it; all else is as good as before, and if every node stopped at its first bad sector, one bad batch of disks would
-//! stop a cluster that has every byte. So it is told, in the log and in `conuredb_scrub_damaged`, each time a pass
-//! meets it, until this node's copy is replaced: by its peers, which it asks (`super::membership`), or by the operator.
-//! A read or an apply that needs the page fails or stops the node, as ever.
+//! Corruption found by the scrub does not stop the node. A corrupt page is never served, because every load verifies
+//! it, and all other data is still valid. If every node stopped at its first bad sector, a batch of faulty disks could
+//! stop a cluster that still has an intact copy of every byte. Instead, each pass reports the corruption in a log
+//! message and in `conuredb_scrub_damaged`, until this node's data is replaced by the operator or, if the node requests
+//! it, by its peers (`super::membership`). A read that needs the page still fails, and an apply that needs it still
+//! stops the node.
 
 #[cfg(test)]
 mod tests;
@@ -19,40 +20,40 @@ use std::time::Duration;
 use actix::prelude::*;
 use tokio::time::Instant;
 
-use super::messages::inside::{Close, LastSnapshot};
+use super::messages::internal::{Close, LastSnapshot};
 use super::storage::StorageActor;
 use crate::metrics::Metrics;
 use crate::storage::engine::{IS_ROCKSDB, Scrub};
-use crate::storage::inspect::{Damage, KeySpan};
+use crate::storage::inspect::{Corruption, KeySpan};
 use crate::storage::kv::{KvSnapshot, tree_name};
 use crate::storage::log::Log;
 use crate::storage::log::scrub::LogScrub;
 
-/// About how much a step reads: some milliseconds of a slow disk.
+/// The approximate size of a step: a few milliseconds on a slow disk.
 const STEP_BYTES: u64 = 256 << 10;
 
-/// The least time between two steps, whatever the rate.
-const LEAST_PAUSE: Duration = Duration::from_millis(20);
+/// The minimum delay between two steps, whatever the rate.
+const MIN_STEP_DELAY: Duration = Duration::from_millis(20);
 
-/// The time from the beginning of a pass to that of the next, if it does not take longer.
-const PASS_EVERY: Duration = Duration::from_secs(24 * 3_600);
+/// The interval between the starts of two passes, unless a pass takes longer.
+const PASS_INTERVAL: Duration = Duration::from_secs(24 * 3_600);
 
-/// Bytes of a key that a message shows.
-const SHOWN_KEY_BYTES: usize = 64;
+/// Maximum bytes of a key that are shown in a log message.
+const MAX_LOGGED_KEY_BYTES: usize = 64;
 
-/// The log in use, which a wipe replaces; none before the node has one.
+/// A function that returns the current log, which a wipe replaces, or `None` if the node has none yet.
 pub type CurrentLog = Arc<dyn Fn() -> Option<Arc<Log>> + Send + Sync>;
 
-/// See the module.
+/// The actor that scrubs the store and the log.
 pub struct ScrubActor {
     bytes_per_second: u64,
     storage: Addr<StorageActor>,
     log: CurrentLog,
     metrics: Arc<Metrics>,
     stage: Stage,
-    /// In this pass.
-    damages: u64,
-    begun: Instant,
+    /// The number of corruptions found in this pass.
+    corruptions: u64,
+    pass_started: Instant,
 }
 
 enum Stage {
@@ -61,112 +62,118 @@ enum Stage {
 }
 
 impl ScrubActor {
-    /// `bytes_per_second` is not zero.
+    /// Creates the actor. `bytes_per_second` must not be zero.
     pub fn new(
         bytes_per_second: u64,
         storage: Addr<StorageActor>,
         log: CurrentLog,
         metrics: Arc<Metrics>,
     ) -> ScrubActor {
-        let (stage, begun) = (Stage::Store(Scrub::default()), Instant::now());
-        ScrubActor { bytes_per_second, storage, log, metrics, stage, damages: 0, begun }
+        let (stage, pass_started) = (Stage::Store(Scrub::default()), Instant::now());
+        ScrubActor { bytes_per_second, storage, log, metrics, stage, corruptions: 0, pass_started }
     }
 
     fn step(&mut self, ctx: &mut Context<Self>) {
         match &mut self.stage {
             Stage::Store(_) => {
-                let asked = self.storage.send(LastSnapshot).into_actor(self);
-                ctx.spawn(asked.map(|state, actor, ctx| {
+                let request = self.storage.send(LastSnapshot).into_actor(self);
+                ctx.spawn(request.map(|state, actor, ctx| {
                     if let Ok(state) = state {
                         actor.step_store(state, ctx);
-                    } // else the node closes
+                    } // otherwise the node is closing
                 }));
             }
             Stage::Log(scrub) => {
-                let done = (self.log)().map(|log| scrub.step(&log, STEP_BYTES)).unwrap_or_default();
-                for damage in &done.damages {
-                    log::error!("scrub: {damage}");
+                let progress =
+                    (self.log)().map(|log| scrub.step(&log, STEP_BYTES)).unwrap_or_default();
+                for corruption in &progress.damages {
+                    log::error!("scrub found corruption in the log: {corruption}");
                 }
-                let is_whole = done.read_bytes > 0 && !done.is_pass_done;
-                self.note(done.read_bytes, done.damages.len());
-                match is_whole {
-                    true => self.sleep(self.pause(done.read_bytes), ctx),
+                let has_more = progress.read_bytes > 0 && !progress.is_pass_done;
+                self.record_progress(progress.read_bytes, progress.damages.len());
+                match has_more {
+                    true => self.sleep(self.step_delay(progress.read_bytes), ctx),
                     false => self.end_pass(ctx),
                 }
             }
         }
     }
 
-    /// A step over the last checkpoint, if there was one.
+    /// Scrubs one step of the last checkpoint, or moves on to the log if there is none.
     fn step_store(&mut self, state: Option<KvSnapshot>, ctx: &mut Context<Self>) {
         let Stage::Store(scrub) = &mut self.stage else { return };
         let Some(state) = state else {
             self.stage = Stage::Log(LogScrub::default());
-            return self.sleep(LEAST_PAUSE, ctx);
+            return self.sleep(MIN_STEP_DELAY, ctx);
         };
-        let done = state.scrub(scrub, STEP_BYTES);
-        if done.is_pass_done {
+        let progress = state.scrub(scrub, STEP_BYTES);
+        if progress.is_pass_done {
             self.stage = Stage::Log(LogScrub::default());
         }
-        done.damages.iter().for_each(tell);
-        self.note(done.read_bytes, done.damages.len());
-        self.sleep(self.pause(done.read_bytes), ctx);
+        progress.damages.iter().for_each(log_corruption);
+        self.record_progress(progress.read_bytes, progress.damages.len());
+        self.sleep(self.step_delay(progress.read_bytes), ctx);
     }
 
-    fn note(&mut self, read_bytes: u64, damages: usize) {
-        let known = self.metrics.scrub_damaged.get();
-        if known == 0 {
-            // What this pass found is gone with a former life of the node.
-            self.damages = 0;
+    fn record_progress(&mut self, read_bytes: u64, corruptions: usize) {
+        let reported = self.metrics.scrub_damaged.get();
+        if reported == 0 {
+            // A wipe resets the gauge. Anything that this pass found before then was in data that no longer exists.
+            self.corruptions = 0;
         }
-        self.damages += damages as u64;
+        self.corruptions += corruptions as u64;
         self.metrics.scrub_bytes.inc_by(read_bytes);
-        // Until a pass has ended, what the one before found still stands.
-        self.metrics.scrub_damaged.set(known.max(self.damages));
+        // The previous pass's count remains until this pass finishes.
+        self.metrics.scrub_damaged.set(reported.max(self.corruptions));
     }
 
     fn end_pass(&mut self, ctx: &mut Context<Self>) {
         self.metrics.scrub_passes.inc();
-        self.metrics.scrub_damaged.set(self.damages);
-        let over = if IS_ROCKSDB { "the log" } else { "store and log" };
-        log::info!("scrub: a pass over {over} ends, with {} damages", self.damages);
-        let pause = PASS_EVERY.saturating_sub(self.begun.elapsed()).max(LEAST_PAUSE);
+        self.metrics.scrub_damaged.set(self.corruptions);
+        let scope = if IS_ROCKSDB { "the log" } else { "the store and the log" };
+        match self.corruptions {
+            0 => log::info!("scrub of {scope} finished: no corruption found"),
+            count => log::info!("scrub of {scope} finished: corruption found in {count} place(s)"),
+        }
+        let delay = PASS_INTERVAL.saturating_sub(self.pass_started.elapsed()).max(MIN_STEP_DELAY);
         self.stage = Stage::Store(Scrub::default());
-        self.damages = 0;
-        self.begun = Instant::now() + pause;
-        self.sleep(pause, ctx);
+        self.corruptions = 0;
+        self.pass_started = Instant::now() + delay;
+        self.sleep(delay, ctx);
     }
 
-    /// So long that what was read, and this, are not more than the rate.
-    fn pause(&self, read_bytes: u64) -> Duration {
-        let pause = Duration::from_secs_f64(read_bytes as f64 / self.bytes_per_second as f64);
-        pause.max(LEAST_PAUSE)
+    /// Returns the delay after reading `read_bytes` that keeps the scrub within its rate.
+    fn step_delay(&self, read_bytes: u64) -> Duration {
+        let delay = Duration::from_secs_f64(read_bytes as f64 / self.bytes_per_second as f64);
+        delay.max(MIN_STEP_DELAY)
     }
 
-    fn sleep(&self, pause: Duration, ctx: &mut Context<Self>) {
-        ctx.run_later(pause, ScrubActor::step);
+    fn sleep(&self, delay: Duration, ctx: &mut Context<Self>) {
+        ctx.run_later(delay, ScrubActor::step);
     }
 }
 
-/// Says what is damaged, whom it affects, and what helps.
-fn tell(damage: &Damage) {
-    let Damage { error, page, tree } = damage;
+/// Logs a corrupt page and the keys that it affects.
+fn log_corruption(corruption: &Corruption) {
+    let Corruption { error, page, tree } = corruption;
     let affected = tree.as_ref().map_or(String::new(), |(id, span)| {
         let name = tree_name(*id).unwrap_or("unknown");
-        format!(", which holds {} of the tree {name}", keys(span))
+        format!(", which holds {} in tree {name}", describe_keys(span))
     });
-    log::error!("scrub: {error}; it is page {page}{affected}. The node goes on without it");
+    log::error!(
+        "scrub found corruption in page {page}{affected}: {error}. The node keeps running, but cannot read this page"
+    );
 }
 
-fn keys(span: &KeySpan) -> String {
+fn describe_keys(span: &KeySpan) -> String {
     let show = |key: &[u8]| {
-        let shown = key[..key.len().min(SHOWN_KEY_BYTES)].escape_ascii().to_string();
-        if key.len() > SHOWN_KEY_BYTES { shown + "…" } else { shown }
+        let escaped = key[..key.len().min(MAX_LOGGED_KEY_BYTES)].escape_ascii().to_string();
+        if key.len() > MAX_LOGGED_KEY_BYTES { escaped + "…" } else { escaped }
     };
     match (span.only(), &span.high) {
-        (Some(key), _) => format!("the value of the key {}", show(key)),
+        (Some(key), _) => format!("the value of key {}", show(key)),
         (None, Some(high)) => format!("the keys from {:?} up to {:?}", show(&span.low), show(high)),
-        (None, None) => format!("the keys from {:?} on", show(&span.low)),
+        (None, None) => format!("the keys from {:?} onwards", show(&span.low)),
     }
 }
 
@@ -174,7 +181,7 @@ impl Actor for ScrubActor {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        self.sleep(self.pause(STEP_BYTES), ctx);
+        self.sleep(self.step_delay(STEP_BYTES), ctx);
     }
 }
 

@@ -1,28 +1,36 @@
-//! Whether the disk has room, and what this node does when it has none.
+//! Free space tracking, and the handling of a full disk.
 //!
 //! ```text
-//!            the next checkpoint would not fit,       the log cannot go on
-//!            or a call finds the disk full            even so
+//!            the next checkpoint would not fit,       the log cannot be
+//!            or a call finds the disk full            written even so
 //!   Enough ─────────────────────────────▶ Reserve ◀──────────────────────▶ Exhausted
-//!      ▲       puts are refused              │       deletes are, too            │
-//!      └─────────────────────────────────────┴────────────────────────────────────┘
-//!            there is room for both and for the reserve
+//!      ▲       puts are refused              │       deletes are refused too    │
+//!      └─────────────────────────────────────┴──────────────────────────────────┘
+//!            there is space for the checkpoint, the log and the reserve
 //! ```
 //!
-//! What is deleted gives its room back by a checkpoint, behind which pages of the tree and segments of the log go. A
-//! checkpoint lengthens the tree's file first, by its *growth*. So room for the growth is kept while puts are taken,
-//! beside the reserve. The log actor looks every second, and whenever it has written a part of a segment. Where little
-//! room is left ([`Space::is_scarce`]), checkpoints come early and the log is kept short.
+//! The *reserve* is preallocated disk space that is released when the disk is full, so that deletes still work.
 //!
-//! The log actor or the storage actor that meets a full disk even so reports it here, which gives the reserve back, and
-//! tries again. Reads go on in every state. What is refused is refused by the leader, before it is proposed: a follower
-//! without room does not stop the cluster, it only acknowledges nothing that its log has not taken.
+//! A delete frees space only after a checkpoint, which releases tree pages and log segments. But a checkpoint first
+//! extends the store's file, by an amount called its *growth*. Puts are therefore accepted only while there is space
+//! for the growth in addition to the reserve. The log actor checks the free space every second, and after writing a
+//! fraction of a segment. When space is scarce ([`Space::is_scarce`]), checkpoints are taken early and the log is kept
+//! short.
 //!
-//! A snapshot that a node needs comes out of the reserve, too.
+//! If the log actor or the storage actor finds the disk full anyway, it calls `Space::note_full`, which releases the
+//! reserve, and then retries. Reads continue in every state. Only the leader refuses writes, before proposing them. A
+//! follower with a full disk does not stop the cluster; it just does not acknowledge entries that it could not log.
 //!
-//! Left out: a leader that is full does not look for a follower that is not. A snapshot that takes longer than a look at
-//! the disk may find the reserve taken again, where the old state has much room inside its file; it fails, and comes
-//! again, until there is room for both.
+//! A snapshot that this node receives from the leader may also use the space of the reserve.
+//!
+//! # Limitations
+//!
+//! * A leader with a full disk does not transfer leadership to a follower that has space.
+//! * If the store that a snapshot will replace has much free space inside its file, the reserve may
+//!   be reallocated during a transfer that outlasts the check interval. The transfer then fails and
+//!   is retried until there is space for both the snapshot and the reserve.
+
+mod history;
 
 use std::io;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
@@ -33,62 +41,69 @@ use crate::metrics::Metrics;
 use crate::storage::disk::Disk;
 use crate::storage::error::is_full;
 use crate::storage::reserve::Reserve;
-use crate::types::{Operation, Retention, TxnOp};
+use crate::types::{HistoryBounds, Operation, TxnOp};
 
-/// Where room is scarce, the past may have this part of the reserve: deletes add to it before they free anything.
-const PAST_PART: u64 = 4;
+/// When space is scarce, history is limited to the size of the reserve divided by this, because deletes add to history
+/// before they free anything.
+const HISTORY_RESERVE_DIVISOR: u64 = 4;
 
-/// How much room there is.
+/// The state of the disk's free space.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Room {
+pub enum SpaceState {
     Enough,
-    /// What the reserve had held, for deletes and for what consensus needs.
+    /// Only the reserve's space is left, for deletes and for the writes that consensus needs.
     Reserve,
-    /// Not even that.
+    /// The reserve is used up too.
     Exhausted,
 }
+#[doc(hidden)]
+pub use self::SpaceState as Room;
 
-/// Shared by the actors of a node.
+/// The free space tracker, shared by the actors of a node.
 pub struct Space {
     disk: Arc<dyn Disk>,
-    /// Held while files are made or removed, by actors that wait for the disk anyway.
+    /// Locked while files are created or removed, by actors that block on the disk anyway.
     reserve: Mutex<Reserve>,
     reserve_bytes: u64,
-    /// A [`Room`].
-    room: AtomicU8,
-    /// What the disk had left at the last look, beside the reserve and the growth.
+    /// A [`SpaceState`].
+    state: AtomicU8,
+    /// The free space at the last check, excluding the reserve and the growth.
     free_bytes: AtomicU64,
-    /// By how much the next checkpoint lengthens the tree's file.
+    /// The number of bytes by which the next checkpoint extends the tree's file.
     growth_bytes: AtomicU64,
+    /// The history limits that the operator set explicitly.
+    history_bounds: Mutex<HistoryBounds>,
     metrics: Arc<Metrics>,
 }
 
-/// What is free beside the reserve, be it held or not; less than nothing where it would not fit.
-fn spare(reserve: &Reserve, free_bytes: u64) -> i128 {
+/// Returns the disk space that is free once the reserve is allocated, whether or not it currently is. Negative if the
+/// reserve would not fit.
+fn spare_space(reserve: &Reserve, free_bytes: u64) -> i128 {
     let missing_bytes = if reserve.is_held() { 0 } else { reserve.len_bytes() };
     i128::from(free_bytes) - i128::from(missing_bytes)
 }
 
 impl Space {
-    /// Takes a reserve of so many bytes. A node whose disk is full from the start begins without one.
+    /// Allocates a reserve of `reserve_bytes`. If the disk is already full, the node starts without one.
     pub fn open(
         disk: Arc<dyn Disk>,
         reserve_bytes: u64,
         metrics: Arc<Metrics>,
     ) -> io::Result<Space> {
         let mut reserve = Reserve::new(disk.clone(), reserve_bytes);
-        let taken = reserve.take();
+        let allocated = reserve.take();
         let space = Space {
             disk,
             reserve: Mutex::new(reserve),
             reserve_bytes,
-            room: AtomicU8::new(Room::Enough as u8),
+            state: AtomicU8::new(SpaceState::Enough as u8),
             free_bytes: AtomicU64::new(u64::MAX),
             growth_bytes: AtomicU64::new(0),
+            history_bounds: Mutex::default(),
             metrics,
         };
-        match taken {
+        match allocated {
             Err(error) if is_full(&error) => {
                 space.note_full(&error);
             }
@@ -97,185 +112,204 @@ impl Space {
         Ok(space)
     }
 
-    pub fn room(&self) -> Room {
-        let room = self.room.load(Ordering::Acquire);
-        let rooms = [Room::Enough, Room::Reserve, Room::Exhausted];
-        rooms.into_iter().find(|known| *known as u8 == room).expect("only rooms are stored")
+    pub fn state(&self) -> SpaceState {
+        let state = self.state.load(Ordering::Acquire);
+        let states = [SpaceState::Enough, SpaceState::Reserve, SpaceState::Exhausted];
+        states
+            .into_iter()
+            .find(|candidate| *candidate as u8 == state)
+            .expect("only valid states are stored")
     }
 
-    /// What the disk has left for what only other nodes need: nothing while this one has not enough for itself.
+    #[doc(hidden)]
+    pub fn room(&self) -> SpaceState {
+        self.state()
+    }
+
+    /// Returns the free space beyond the reserve and the next checkpoint's growth, or 0 if the disk is full.
     pub fn free_bytes(&self) -> u64 {
-        match self.room() {
-            Room::Enough => self.free_bytes.load(Ordering::Relaxed),
-            Room::Reserve | Room::Exhausted => 0,
+        match self.state() {
+            SpaceState::Enough => self.free_bytes.load(Ordering::Relaxed),
+            SpaceState::Reserve | SpaceState::Exhausted => 0,
         }
     }
 
-    fn enter(&self, room: Room) {
-        self.room.store(room as u8, Ordering::Release);
-        self.metrics.storage_full.set(u64::from(room != Room::Enough));
+    fn set_state(&self, state: SpaceState) {
+        self.state.store(state as u8, Ordering::Release);
+        self.metrics.storage_full.set(u64::from(state != SpaceState::Enough));
     }
 
-    /// Why this node, as the leader, does not take such a write now. With an alarm of etcd's API that there is no space it
-    /// refuses what it does on a full disk.
+    /// Returns the error with which the leader must refuse `operation` now, if any. etcd's NOSPACE alarm refuses the
+    /// same writes as a full disk.
     pub fn refuses(&self, operation: &Operation, has_alarm: bool) -> Option<RequestError> {
-        let detail = match self.room() {
-            Room::Enough if !has_alarm => return None,
-            Room::Enough | Room::Reserve if !adds(operation) => return None,
-            Room::Enough => {
-                "so says the alarm NOSPACE; reads and deletes go on; `etcdctl alarm disarm` clears it"
+        let detail = match self.state() {
+            SpaceState::Enough if !has_alarm => return None,
+            SpaceState::Enough | SpaceState::Reserve if !grows_state(operation) => return None,
+            SpaceState::Enough => {
+                "the NOSPACE alarm is active; reads and deletes still work; clear it with `etcdctl alarm disarm`"
             }
-            Room::Reserve => {
-                "reads and deletes go on; delete keys, or free space on the leader's disk"
+            SpaceState::Reserve => {
+                "reads and deletes still work; delete keys, or free space on the leader's disk"
             }
-            Room::Exhausted => {
-                "the reserve for deletes is used up, too; reads go on; free space on the leader's disk"
+            SpaceState::Exhausted => {
+                "the space reserved for deletes is also exhausted; reads still work; free space on the leader's disk"
             }
         };
         Some(RequestError::StorageFull { detail: detail.into() })
     }
 
-    /// A call found the disk full. Whether there is room now that was not there, so that it may be tried
-    /// again at once.
+    /// Records that a call found the disk full, and releases the reserve. Returns whether that freed space, so that the
+    /// call can be retried immediately.
     pub fn note_full(&self, error: &dyn std::fmt::Display) -> bool {
         let mut reserve = self.lock();
-        if self.room() == Room::Enough {
+        if self.state() == SpaceState::Enough {
             self.refuse_puts(&reserve, error);
         }
-        reserve.give_back().unwrap_or_else(|error| {
-            log::error!("the reserve cannot be given back: {error}");
+        reserve.release().unwrap_or_else(|error| {
+            log::error!("failed to release the reserved disk space: {error}");
             false
         })
     }
 
-    /// The log has no room, the reserve being given back.
+    /// Records that the log cannot be written even after the reserve was released.
     pub fn note_exhausted(&self, error: &dyn std::fmt::Display) {
-        if self.room() != Room::Exhausted {
-            self.enter(Room::Exhausted);
+        if self.state() != SpaceState::Exhausted {
+            self.set_state(SpaceState::Exhausted);
             log::error!(
-                "the disk is full and the reserve used up: {error}. This node acknowledges no entry until there is \
-                 room; reads go on"
+                "the disk is full and the reserved space is exhausted: {error}. This node cannot acknowledge \
+                 any write, including deletes, until space is freed; reads still work"
             );
         }
     }
 
-    /// The log was written.
+    /// Records a successful log write.
     pub fn note_written(&self) {
-        if self.room() == Room::Exhausted {
-            self.enter(Room::Reserve);
-            log::info!("the log goes on: deletes are taken again");
+        if self.state() == SpaceState::Exhausted {
+            self.set_state(SpaceState::Reserve);
+            log::info!("log writes resumed: deletes are accepted again");
         }
     }
 
-    /// The storage actor tells by how much the next checkpoint will lengthen the tree's file.
+    /// Records by how much the next checkpoint will extend the tree's file. The storage actor calls this.
     pub fn note_growth(&self, growth_bytes: u64) {
         self.growth_bytes.store(growth_bytes, Ordering::Release);
     }
 
-    /// Whether less is left than the reserve has once more: checkpoints should come early, and the log should be short.
+    /// Returns whether the free space beyond the reserve and the growth is less than the size of the reserve.
+    /// Checkpoints should then be taken early and the log kept short.
     pub fn is_scarce(&self) -> bool {
         self.free_bytes() < self.reserve_bytes
     }
 
-    /// How much of the past a leader with these settings keeps now.
-    pub fn retention(&self, own: Retention) -> Retention {
-        match self.is_scarce() {
-            false => own,
-            true => Retention { bytes: own.bytes.min(self.reserve_bytes / PAST_PART), ..own },
+    /// Returns the limit on dirty pages, which applies only while the disk is full.
+    pub fn max_dirty_bytes(&self) -> u64 {
+        match self.state() {
+            SpaceState::Enough => u64::MAX,
+            SpaceState::Reserve | SpaceState::Exhausted => self.reserve_bytes,
         }
     }
 
-    /// How much of the tree may be in memory only, where the disk is full.
+    #[doc(hidden)]
     pub fn most_dirty_bytes(&self) -> u64 {
-        match self.room() {
-            Room::Enough => u64::MAX,
-            Room::Reserve | Room::Exhausted => self.reserve_bytes,
-        }
+        self.max_dirty_bytes()
     }
 
-    /// Whether the disk is full, and would not be if so much of the tree's file were cut off.
-    pub fn would_suffice(&self, cut_bytes: u64) -> bool {
+    /// Returns whether the disk is full and shrinking the tree's file by `reclaimable_bytes` would resolve that.
+    pub fn would_suffice(&self, reclaimable_bytes: u64) -> bool {
         let reserve = self.lock();
-        let spare_bytes = self.disk.free_bytes().map(|free_bytes| spare(&reserve, free_bytes));
-        self.room() != Room::Enough
-            && spare_bytes.is_ok_and(|spare| spare + i128::from(cut_bytes) >= self.needed(&reserve))
+        let spare_bytes =
+            self.disk.free_bytes().map(|free_bytes| spare_space(&reserve, free_bytes));
+        self.state() != SpaceState::Enough
+            && spare_bytes.is_ok_and(|spare| {
+                spare + i128::from(reclaimable_bytes) >= self.bytes_to_resume(&reserve)
+            })
     }
 
-    /// Looks at the disk: whether puts can be taken, and whether room is scarce.
-    pub fn look(&self) {
+    /// Checks the disk's free space, and updates whether puts are accepted and whether space is scarce.
+    pub fn check(&self) {
         let mut reserve = self.lock();
         let free_bytes = match self.disk.free_bytes() {
             Ok(free_bytes) => free_bytes,
-            Err(error) => return log::error!("the room on the disk is unknown: {error}"),
+            Err(error) => return log::error!("failed to determine the free disk space: {error}"),
         };
-        let spare_bytes = spare(&reserve, free_bytes);
+        let spare_bytes = spare_space(&reserve, free_bytes);
         let growth_bytes = i128::from(self.growth_bytes.load(Ordering::Acquire));
-        let left_bytes = u64::try_from(spare_bytes - growth_bytes).unwrap_or(0);
-        self.free_bytes.store(left_bytes, Ordering::Relaxed);
-        if self.room() == Room::Enough {
+        let usable_bytes = u64::try_from(spare_bytes - growth_bytes).unwrap_or(0);
+        self.free_bytes.store(usable_bytes, Ordering::Relaxed);
+        if self.state() == SpaceState::Enough {
             if spare_bytes < growth_bytes {
                 let file = self.disk.locate(crate::storage::kv::FILE);
                 self.refuse_puts(
                     &reserve,
                     &format_args!(
-                        "{free_bytes} bytes are free, and {file} is about to grow by {growth_bytes}"
+                        "{free_bytes} bytes are free, but the next checkpoint must extend {file} by {growth_bytes} bytes"
                     ),
                 );
             }
             return;
         }
-        if spare_bytes < self.needed(&reserve) {
+        if spare_bytes < self.bytes_to_resume(&reserve) {
             return;
         }
         match reserve.take() {
             Ok(()) => {
-                self.enter(Room::Enough);
-                log::info!("the disk has room again: all writes are taken");
+                self.set_state(SpaceState::Enough);
+                log::info!("disk space is available again: accepting all writes");
             }
-            // Somebody was faster.
+            // Another writer used the space first.
             Err(error) if is_full(&error) => {}
-            Err(error) => log::error!("the reserve cannot be taken: {error}"),
+            Err(error) => log::error!("failed to reserve disk space: {error}"),
         }
     }
 
-    /// What has to be free beside the reserve for puts to be taken again: the growth, and half a segment of the log, or the
-    /// disk would be full again at once. The log has its next segment at most times.
-    fn needed(&self, reserve: &Reserve) -> i128 {
+    #[doc(hidden)]
+    pub fn look(&self) {
+        self.check()
+    }
+
+    /// Returns the free space beyond the reserve that is needed to accept puts again: the growth, plus half a log
+    /// segment (a quarter of the reserve) so that the disk is not full again at once. A whole segment is not required,
+    /// because the log has usually preallocated its next one.
+    fn bytes_to_resume(&self, reserve: &Reserve) -> i128 {
         i128::from(self.growth_bytes.load(Ordering::Acquire)) + i128::from(reserve.len_bytes() / 4)
     }
 
     fn refuse_puts(&self, reserve: &Reserve, reason: &dyn std::fmt::Display) {
-        self.enter(Room::Reserve);
+        self.set_state(SpaceState::Reserve);
         log::error!(
-            "the disk is full: {reason}. While this node leads, puts are refused with storage_full; reads and \
-             deletes go on, from a reserve of {} bytes. Delete keys, or free space; it clears by itself",
+            "the disk is full: {reason}. While this node is the leader, puts are refused with storage_full; \
+             reads still work, and deletes use {} bytes of reserved space. Delete keys or free disk space; \
+             puts then resume automatically",
             reserve.len_bytes()
         );
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, Reserve> {
-        self.reserve.lock().expect("no call panics while it holds the reserve")
+        self.reserve.lock().expect("a thread panicked while it held the reserve lock")
     }
 }
 
-/// Whether the state may grow by it for good.
-fn adds(operation: &Operation) -> bool {
+/// Returns whether `operation` can grow the state permanently.
+fn grows_state(operation: &Operation) -> bool {
     match operation {
         Operation::Put { .. }
         | Operation::LeaseGrant { .. }
         | Operation::LeaseGrantAs { .. }
         | Operation::Raise { .. } => true,
-        Operation::Txn(txn) => txn.operations().any(TxnOp::adds),
+        Operation::Txn(txn) => txn.operations().any(TxnOp::needs_space),
         Operation::Nested(part) => part.adds(),
         Operation::Replica(step) => step.adds(),
-        Operation::Judged(judged) => adds(&judged.operation),
+        Operation::Judged(judged) => grows_state(&judged.operation),
         Operation::Delete { .. }
         | Operation::DeleteRange { .. }
         | Operation::Expire
         | Operation::Retain(_)
+        | Operation::BoundHistory(_)
         | Operation::LeaseKeepAlive { .. }
+        | Operation::LeaseKeepAliveBatch { .. }
         | Operation::LeaseRevoke { .. }
         | Operation::ClockAhead { .. }
+        | Operation::Tick
         | Operation::Access(_)
         | Operation::Compact { .. }
         | Operation::EtcdUrl { .. }
@@ -287,80 +321,80 @@ fn adds(operation: &Operation) -> bool {
 mod tests {
     use super::*;
     use crate::storage::disk::MemDisk;
-    use crate::types::{Condition, Key, KeyRange, LeaseId, Lifetime, Txn};
+    use crate::types::{Condition, Key, KeyRange, LeaseId, Lifetime, Retention, Txn};
 
     fn space(disk: &MemDisk) -> Space {
         let metrics = Arc::new(Metrics::new("test"));
-        Space::open(Arc::new(disk.clone()), 100, metrics).expect("a disk that works")
+        Space::open(Arc::new(disk.clone()), 100, metrics).unwrap()
     }
 
     fn refused(space: &Space, has_alarm: bool) -> [bool; 7] {
-        let key = || Key::new("k").expect("a key");
+        let key = || Key::new("k").unwrap();
         let condition = Condition::default;
         let (value, lifetime) = (|| "v".into(), Lifetime::Unbounded);
         let put = Operation::Put { key: key(), value: value(), condition: condition(), lifetime };
         let delete = Operation::Delete { key: key(), condition: condition() };
         let range =
             Operation::DeleteRange { range: KeyRange { start: Default::default(), end: None } };
-        let txn = |op| Operation::Txn(Txn::new(vec![], vec![op], vec![]).expect("one operation"));
+        let txn = |op| Operation::Txn(Txn::new(vec![], vec![op], vec![]).unwrap());
         let puts = txn(TxnOp::Put { key: key(), value: value(), lifetime });
         let deletes = txn(TxnOp::Delete { range: KeyRange::only(&key()) });
         let grant = Operation::LeaseGrant { ttl_ms: 1 };
-        let keep = Operation::LeaseKeepAlive { id: LeaseId::new(1).expect("not 0") };
-        [put, puts, grant, keep, delete, range, deletes]
+        let keep_alive = Operation::LeaseKeepAlive { id: LeaseId::new(1).unwrap() };
+        [put, puts, grant, keep_alive, delete, range, deletes]
             .map(|operation| space.refuses(&operation, has_alarm).is_some())
     }
 
     #[test]
-    fn a_full_disk_refuses_puts_then_all_writes_and_clears_by_itself() {
+    fn full_disk_refuses_puts_then_all_writes_and_recovers() {
         let disk = MemDisk::new();
         disk.set_capacity(Some(300));
         let space = space(&disk);
-        assert_eq!((space.room(), refused(&space, false)), (Room::Enough, [false; 7]));
+        assert_eq!((space.state(), refused(&space, false)), (SpaceState::Enough, [false; 7]));
         let puts = [true, true, true, false, false, false, false];
-        assert_eq!(refused(&space, true), puts, "an alarm does the same");
+        assert_eq!(refused(&space, true), puts, "the alarm refuses the same writes");
         let file = disk.open("other").unwrap();
         file.allocate(200).unwrap();
 
-        assert!(space.note_full(&"no room"), "the reserve is room");
-        assert!(!space.note_full(&"no room"), "but only once");
-        assert_eq!((space.room(), refused(&space, false)), (Room::Reserve, puts));
+        assert!(space.note_full(&"disk full"), "releasing the reserve frees space");
+        assert!(!space.note_full(&"disk full"), "but only once");
+        assert_eq!((space.state(), refused(&space, false)), (SpaceState::Reserve, puts));
         assert_eq!(space.metrics.storage_full.get(), 1);
         file.allocate(300).unwrap();
-        space.note_exhausted(&"no room");
-        assert_eq!((space.room(), refused(&space, false)), (Room::Exhausted, [true; 7]));
-        space.look();
-        assert_eq!(space.room(), Room::Exhausted);
+        space.note_exhausted(&"disk full");
+        assert_eq!((space.state(), refused(&space, false)), (SpaceState::Exhausted, [true; 7]));
+        space.check();
+        assert_eq!(space.state(), SpaceState::Exhausted);
         space.note_written();
-        assert_eq!(space.room(), Room::Reserve);
+        assert_eq!(space.state(), SpaceState::Reserve);
 
         file.set_len(176).unwrap();
-        space.look();
-        assert_eq!(space.room(), Room::Reserve, "the reserve would fit, and nothing else");
+        space.check();
+        assert_eq!(space.state(), SpaceState::Reserve, "only the reserve would fit");
         file.set_len(175).unwrap();
-        space.look();
-        assert_eq!(space.room(), Room::Enough);
+        space.check();
+        assert_eq!(space.state(), SpaceState::Enough);
         assert_eq!((space.metrics.storage_full.get(), refused(&space, false)), (0, [false; 7]));
         assert_eq!(disk.free_bytes().unwrap(), 25, "the reserve is held");
     }
 
     #[test]
-    fn puts_are_refused_before_the_next_checkpoint_has_no_room() {
+    fn puts_are_refused_if_the_next_checkpoint_would_not_fit() {
         let disk = MemDisk::new();
         disk.set_capacity(Some(1_000));
         let space = space(&disk);
-        let own = Retention { changes: 9, bytes: 1_000, age_ms: None };
-        let look = |growth_bytes| {
+        let configured = Retention { changes: 9, bytes: 1_000, age_ms: None };
+        let check = |growth_bytes| {
             space.note_growth(growth_bytes);
-            space.look();
-            (space.room(), space.is_scarce(), space.retention(own).bytes)
+            space.check();
+            (space.state(), space.is_scarce(), space.retention(configured).bytes)
         };
-        assert_eq!(look(800), (Room::Enough, false, 1_000));
-        assert_eq!(look(801), (Room::Enough, true, 25));
-        assert_eq!(look(901), (Room::Reserve, true, 25));
+        assert_eq!(check(800), (SpaceState::Enough, false, 1_000));
+        assert_eq!(check(801), (SpaceState::Enough, true, 25));
+        assert_eq!(check(901), (SpaceState::Reserve, true, 25));
         assert_eq!(disk.free_bytes().unwrap(), 900, "the reserve is held for that checkpoint");
-        assert_eq!(look(876), (Room::Reserve, true, 25));
-        assert_eq!(look(0), (Room::Enough, false, 1_000));
+        assert_eq!(check(876), (SpaceState::Reserve, true, 25));
+        assert_eq!(check(0), (SpaceState::Enough, false, 1_000));
     }
 
     #[test]
@@ -368,9 +402,9 @@ mod tests {
         let disk = MemDisk::new();
         disk.set_capacity(Some(99));
         let space = space(&disk);
-        assert_eq!(space.room(), Room::Reserve);
+        assert_eq!(space.state(), SpaceState::Reserve);
         disk.set_capacity(None);
-        space.look();
-        assert_eq!(space.room(), Room::Enough);
+        space.check();
+        assert_eq!(space.state(), SpaceState::Enough);
     }
 }

@@ -1,26 +1,26 @@
-//! The storage actor: the only writer of the state machine.
+//! The storage actor, the only writer of the state machine.
 //!
-//! It applies committed entries in one copy-on-write commit for each batch, serves pinned states, and takes checkpoints.
-//! A checkpoint is planned here in memory and written by the [`CheckpointActor`], on a thread of its own in a
-//! real node, while applying goes on; nothing here waits for a disk except for a page that is not
-//! cached, and for a snapshot that is being received.
+//! It applies each batch of committed entries in a copy-on-write commit, serves pinned states, and takes checkpoints. A
+//! checkpoint is planned here in memory and written by the [`CheckpointActor`], which has its own thread in a real
+//! node, while applying continues. This actor blocks on the disk only for a page that is not cached, and while
+//! receiving a snapshot.
 //!
-//! A checkpoint that finds the disk full is tried again, at once where the reserve was given back, else every second until
-//! there is room, and the caller waits: openraft ends when a snapshot fails, but bears a slow one, and keeps the log
-//! meanwhile. A snapshot that comes from the leader and finds the disk full is refused, and the reserve is given back:
-//! the leader begins again.
+//! A checkpoint that finds the disk full is retried: immediately if the reserve was released, and otherwise every
+//! second until there is space. The caller waits meanwhile, because openraft shuts down if a snapshot fails, but
+//! tolerates a slow one and keeps the log. A snapshot from the leader that finds the disk full is refused and releases
+//! the reserve, and the leader restarts the transfer.
 //!
-//! Checkpoints begin when Raft wants a snapshot, and before dirty pages fill half of the pool, or of the reserve where the
-//! disk is full: what is deleted then needs room for new pages before it gives any back. When the disk
-//! is slower than the writers, their batches wait for it, so that memory stays bounded.
+//! A checkpoint starts when Raft requests a snapshot, or when dirty pages reach half of the page cache. On a full disk
+//! the limit is half of the reserve, because deletes need space for new pages before they free any. If the disk is
+//! slower than the writers, the responses to their batches wait for the checkpoint (backpressure), which bounds memory.
 //!
-//! What was deleted is held by the last checkpoint until the next one, and without writes none comes. So one is taken when
-//! that frees much, though nobody asks for it.
+//! The last checkpoint pins deleted data until the next one, and an idle store would never take one. A checkpoint is
+//! therefore also taken when it would free much space.
 //!
-//! After a checkpoint that leaves much of the file free, or when somebody asks for it, a compaction runs: a step now
-//! and then between the batches, and the checkpoints that it asks for.
+//! File compaction runs after a checkpoint that leaves much of the file free, or on request. Its steps and the
+//! checkpoints that it needs are interleaved with the batches.
 //!
-//! Reads never come here: [`crate::storage::kv::KvReader`] hands out states from any thread.
+//! Reads bypass this actor: [`crate::storage::kv::KvReader`] pins states from any thread.
 
 mod apply;
 mod compaction;
@@ -31,7 +31,7 @@ mod receive;
 #[cfg(test)]
 mod tests;
 mod view;
-mod wall;
+mod wall_clock;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -42,13 +42,16 @@ use actix::prelude::*;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+#[doc(hidden)]
+pub use self::ClockOffset as Ahead;
+#[doc(hidden)]
 pub use self::hiding::HidingView;
 pub use self::published::Published;
 use self::receive::Receiving;
 pub use self::view::PinnedView;
-pub use self::wall::Ahead;
+pub use self::wall_clock::ClockOffset;
 use super::OnFatal;
-use super::messages::inside::{Close, GetReader, LastSnapshot, TakeSnapshot, WipeStore};
+use super::messages::internal::{Close, GetReader, LastSnapshot, TakeSnapshot, WipeStore};
 use super::space::Space;
 use crate::metrics::Metrics;
 use crate::storage::TxnId;
@@ -58,10 +61,10 @@ use crate::storage::error::StorageError;
 use crate::storage::kv::{Kv, KvSnapshot};
 use crate::types::FIRST_LEVEL;
 
-/// How long after a checkpoint that found the disk full the next one is tried.
-const RETRY_CHECKPOINT_AFTER: Duration = Duration::from_secs(1);
+/// The delay before retrying a checkpoint that found the disk full.
+const CHECKPOINT_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Writes checkpoints, one at a time.
+/// The actor that writes checkpoints, one at a time.
 pub struct CheckpointActor;
 
 #[derive(Message)]
@@ -88,38 +91,40 @@ impl Handler<Close> for CheckpointActor {
     }
 }
 
-/// Who waits for a checkpoint.
+/// The reply channel of a caller that waits for a checkpoint.
 type SnapshotReply = oneshot::Sender<Result<KvSnapshot, io::Error>>;
 
-/// See the module.
+/// The actor that owns the state machine.
 pub struct StorageActor {
     kv: Kv,
     writer: Addr<CheckpointActor>,
     published: Published,
-    waiting: Vec<SnapshotReply>,
+    snapshot_waiters: Vec<SnapshotReply>,
     receiving: Option<Receiving>,
-    /// Received whole, by transfer number.
+    /// Completely received snapshots, by transfer number.
     received: BTreeMap<u64, Import>,
-    transfers: u64,
-    /// Counts wipes.
-    life: u64,
-    /// Counts the files that had the name of the store; a checkpoint of a former one means nothing.
-    file: u64,
-    /// Applied batches whose answers wait for the checkpoint in flight.
-    held: Vec<oneshot::Sender<()>>,
-    /// Whether the last checkpoint failed for want of room and the next is scheduled.
-    retrying: bool,
-    /// When the last checkpoint began.
-    checkpointed: Instant,
-    /// The newest transaction when it was last looked for gains.
-    looked_at: TxnId,
-    /// Whether a load has filled the cache, and no checkpoint was taken for its end.
-    has_burst: bool,
-    /// The file's length when the compaction under way began.
+    last_transfer: u64,
+    /// The store's generation, which counts wipes.
+    generation: u64,
+    /// The number of times that the store's file was replaced. The result of a checkpoint of a previous file is
+    /// ignored.
+    file_generation: u64,
+    /// Applied batches whose responses wait for the checkpoint in progress.
+    held_batches: Vec<oneshot::Sender<()>>,
+    /// Whether the last checkpoint found the disk full and a retry is scheduled.
+    is_retry_scheduled: bool,
+    /// The start time of the last checkpoint.
+    last_checkpoint_at: Instant,
+    /// The newest transaction at the last maintenance check.
+    last_checked_txn: TxnId,
+    /// Whether a burst of writes has filled the cache, so that a checkpoint is due once the store is idle again. That
+    /// checkpoint lets the cache release the memory blocks that hold dirty pages.
+    needs_burst_checkpoint: bool,
+    /// The file's length at the start of the compaction in progress.
     compacting: Option<u64>,
-    /// Whether its next step has a time.
-    step_due: bool,
-    /// Whether this is the end: nobody waits for room any more.
+    /// Whether the next compaction step is scheduled.
+    is_compaction_step_scheduled: bool,
+    /// Whether the actor is closing, in which case checkpoints no longer wait for space.
     closing: bool,
     space: Arc<Space>,
     metrics: Arc<Metrics>,
@@ -128,30 +133,31 @@ pub struct StorageActor {
 
 impl StorageActor {
     pub fn new(
-        kv: Kv,
+        mut kv: Kv,
         writer: Addr<CheckpointActor>,
         published: Published,
         space: Arc<Space>,
         metrics: Arc<Metrics>,
         on_fatal: OnFatal,
     ) -> StorageActor {
+        published.publish_access_changes(&mut kv);
         StorageActor {
             kv,
             writer,
             published,
-            waiting: Vec::new(),
+            snapshot_waiters: Vec::new(),
             receiving: None,
             received: BTreeMap::new(),
-            transfers: 0,
-            life: 0,
-            file: 0,
-            held: Vec::new(),
-            retrying: false,
-            checkpointed: Instant::now(),
-            looked_at: 0,
-            has_burst: false,
+            last_transfer: 0,
+            generation: 0,
+            file_generation: 0,
+            held_batches: Vec::new(),
+            is_retry_scheduled: false,
+            last_checkpoint_at: Instant::now(),
+            last_checked_txn: 0,
+            needs_burst_checkpoint: false,
             compacting: None,
-            step_due: false,
+            is_compaction_step_scheduled: false,
             closing: false,
             space,
             metrics,
@@ -159,20 +165,22 @@ impl StorageActor {
         }
     }
 
-    /// Turns an error that leaves the state in doubt into the end of the node.
+    /// Stops the node because of an error that leaves the state in doubt.
     fn fatal(&self, error: StorageError) -> io::Error {
         (self.on_fatal)(error.to_string());
         io::Error::other(error)
     }
 
-    fn check_life(&self, life: u64) -> Result<(), io::Error> {
-        match life == self.life {
+    fn check_generation(&self, generation: u64) -> Result<(), io::Error> {
+        match generation == self.generation {
             true => Ok(()),
-            false => Err(io::Error::other("the store was given to another Raft meanwhile")),
+            false => Err(io::Error::other(
+                "the store was reset and now belongs to a newer Raft instance",
+            )),
         }
     }
 
-    /// Tells readers and metrics what is applied now.
+    /// Publishes the applied state to subscribers and metrics.
     fn publish(&self) {
         let state = self.kv.reader().snapshot();
         self.metrics.revision.set(state.revision());
@@ -184,10 +192,10 @@ impl StorageActor {
         self.metrics.history_changes.set(changes);
         self.metrics.history_bytes.set(bytes);
         self.publish_sizes();
-        self.published.tell(&self.kv, &state);
+        self.published.publish(&self.kv, &state);
     }
 
-    /// Tells metrics how large the file is: without a write, too, a checkpoint may cut it.
+    /// Publishes the store's sizes. A checkpoint can shrink the file even without a write.
     fn publish_sizes(&self) {
         let stats = self.kv.stats();
         self.metrics.db_file_bytes.set(stats.file_bytes);
@@ -198,26 +206,28 @@ impl StorageActor {
         self.space.note_growth(stats.growth_bytes);
     }
 
-    /// Begins a checkpoint unless one is in flight. With nothing new to write, the answer is the
-    /// durable state, or the present one when nothing was ever written.
+    /// Starts a checkpoint unless one is in progress. If there is nothing new to write, waiting callers get the durable
+    /// state, or the current one if nothing was ever written.
     fn checkpoint(&mut self, ctx: &mut Context<Self>) {
         match self.kv.begin_checkpoint() {
             Ok(Some(checkpoint)) => {
-                let (begun, file) = (Instant::now(), self.file);
-                self.checkpointed = begun;
+                let (started, file_generation) = (Instant::now(), self.file_generation);
+                self.last_checkpoint_at = started;
                 let writing = self.writer.send(WriteCheckpoint(checkpoint)).into_actor(self);
                 ctx.spawn(writing.map(move |written, actor, ctx| {
-                    actor.metrics.checkpoint.observe(begun.elapsed());
-                    actor.held.clear(); // lets go of who waits
+                    actor.metrics.checkpoint.observe(started.elapsed());
+                    actor.held_batches.clear(); // releases the waiting batches
                     match written {
-                        Ok(written) if actor.file == file => actor.finish_checkpoint(written, ctx),
-                        // Another store is in place by now, durable as it came.
-                        _ => actor.answer_snapshots(),
+                        Ok(written) if actor.file_generation == file_generation => {
+                            actor.finish_checkpoint(written, ctx)
+                        }
+                        // The store was replaced meanwhile, and the new one is already durable.
+                        _ => actor.reply_to_snapshots(),
                     }
                 }));
             }
             Ok(None) if self.kv.checkpoint_in_flight() => {}
-            Ok(None) => self.answer_snapshots(),
+            Ok(None) => self.reply_to_snapshots(),
             Err(error) => self.checkpoint_failed(error, ctx),
         }
     }
@@ -229,10 +239,10 @@ impl StorageActor {
     ) {
         match self.kv.finish_checkpoint(written) {
             Ok(()) => {
-                log::debug!("checkpoint: {:?}", self.kv.stats());
+                log::debug!("checkpoint finished: {:?}", self.kv.stats());
                 self.publish_sizes();
-                self.answer_snapshots();
-                self.save_level(ctx);
+                self.reply_to_snapshots();
+                self.checkpoint_if_level_rose(ctx);
                 self.compact(ctx);
             }
             Err(error) => self.checkpoint_failed(error, ctx),
@@ -243,36 +253,36 @@ impl StorageActor {
         if !error.is_disk_full() {
             return self.fail_snapshots(error);
         }
-        let has_more_room = self.space.note_full(&error);
-        if !has_more_room {
-            self.give_up_compaction(&error);
+        let freed_space = self.space.note_full(&error);
+        if !freed_space {
+            self.abort_compaction(&error);
             if self.closing {
                 return self.refuse_snapshots(&error.to_string());
             }
         }
-        self.retrying = true;
-        let after = if has_more_room { Duration::ZERO } else { RETRY_CHECKPOINT_AFTER };
-        ctx.run_later(after, |actor, ctx| {
-            actor.retrying = false;
-            match actor.waiting.is_empty() && actor.compacting.is_none() {
-                true => actor.save_level(ctx),
+        self.is_retry_scheduled = true;
+        let delay = if freed_space { Duration::ZERO } else { CHECKPOINT_RETRY_DELAY };
+        ctx.run_later(delay, |actor, ctx| {
+            actor.is_retry_scheduled = false;
+            match actor.snapshot_waiters.is_empty() && actor.compacting.is_none() {
+                true => actor.checkpoint_if_level_rose(ctx),
                 false => actor.checkpoint(ctx),
             }
         });
     }
 
-    /// Has the file say soon that the level rose: an older program refuses it then by name, and before that only when it
-    /// comes to the entry in the log.
-    fn save_level(&mut self, ctx: &mut Context<Self>) {
+    /// Takes a checkpoint if the protocol level has risen since the last one. An older binary then refuses the file
+    /// explicitly, instead of failing only when it reaches the log entry.
+    fn checkpoint_if_level_rose(&mut self, ctx: &mut Context<Self>) {
         let durable = self.kv.durable().map_or(FIRST_LEVEL, |state| state.level());
-        if *self.published.level.borrow() > durable && !self.retrying {
+        if *self.published.level.borrow() > durable && !self.is_retry_scheduled {
             self.checkpoint(ctx);
         }
     }
 
-    fn answer_snapshots(&mut self) {
+    fn reply_to_snapshots(&mut self) {
         let state = self.kv.durable().unwrap_or_else(|| self.kv.reader().snapshot());
-        self.waiting.drain(..).for_each(|reply| drop(reply.send(Ok(state.clone()))));
+        self.snapshot_waiters.drain(..).for_each(|reply| drop(reply.send(Ok(state.clone()))));
     }
 
     fn fail_snapshots(&mut self, error: StorageError) {
@@ -281,7 +291,7 @@ impl StorageActor {
     }
 
     fn refuse_snapshots(&mut self, reason: &str) {
-        for reply in self.waiting.drain(..) {
+        for reply in self.snapshot_waiters.drain(..) {
             let _ = reply.send(Err(io::Error::other(reason.to_owned())));
         }
     }
@@ -291,7 +301,7 @@ impl Actor for StorageActor {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        self.look_for_gains_at_times(ctx);
+        self.schedule_maintenance(ctx);
         self.count_keys(ctx);
         self.metrics.cache_limit_bytes.set(self.kv.pool_bytes());
         self.publish();
@@ -318,11 +328,13 @@ impl Handler<TakeSnapshot> for StorageActor {
     type Result = ResponseFuture<Result<KvSnapshot, io::Error>>;
 
     fn handle(&mut self, _: TakeSnapshot, ctx: &mut Self::Context) -> Self::Result {
-        let (reply, answer) = oneshot::channel();
-        self.waiting.push(reply);
+        let (reply, response) = oneshot::channel();
+        self.snapshot_waiters.push(reply);
         self.checkpoint(ctx);
         Box::pin(async move {
-            answer.await.unwrap_or_else(|_| Err(io::Error::other("the storage actor is closed")))
+            response
+                .await
+                .unwrap_or_else(|_| Err(io::Error::other("the storage actor has stopped")))
         })
     }
 }
@@ -331,27 +343,29 @@ impl Handler<WipeStore> for StorageActor {
     type Result = Result<u64, io::Error>;
 
     fn handle(&mut self, _: WipeStore, _: &mut Self::Context) -> Self::Result {
-        self.life += 1;
-        self.file += 1;
+        self.generation += 1;
+        self.file_generation += 1;
         self.end_compaction();
-        self.give_up_receiving();
+        self.abort_receiving();
         self.received.clear();
         let wiped = self.kv.wipe().map(|()| self.publish());
-        wiped.map(|()| self.life).map_err(|error| self.fatal(error))
+        wiped.map(|()| self.generation).map_err(|error| self.fatal(error))
     }
 }
 
 impl Handler<Close> for StorageActor {
     type Result = ResponseActFuture<Self, ()>;
 
-    /// A last checkpoint makes the next start quick: it has nothing to replay.
+    /// Takes a final checkpoint, so that the next start has nothing to replay.
     fn handle(&mut self, _: Close, ctx: &mut Self::Context) -> Self::Result {
         self.closing = true;
-        let checkpointed = ctx.address().send(TakeSnapshot);
+        let checkpoint = ctx.address().send(TakeSnapshot);
         let writer = self.writer.clone();
         let closing = async move {
-            if let Ok(Err(error)) = checkpointed.await {
-                log::error!("no checkpoint at close, the log will be replayed: {error}");
+            if let Ok(Err(error)) = checkpoint.await {
+                log::error!(
+                    "failed to write a checkpoint at shutdown; the next start will replay the log: {error}"
+                );
             }
             let _ = writer.send(Close).await;
         };

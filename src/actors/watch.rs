@@ -1,4 +1,4 @@
-//! The watch actor: tells watchers of applied changes, on every node from its own applied state.
+//! The watch actor: delivers applied changes to watchers, on every node from its own state.
 //!
 //! ```text
 //!   storage actor ── applied index ──▶ watch actor ── batches ──▶ mailboxes ──▶ feeds (polled by HTTP workers)
@@ -6,31 +6,34 @@
 //!        └── commits roots ──▶ pinned state ┴── change index ── walked by both ───┘
 //! ```
 //!
-//! Nothing is copied on the apply path. When a batch was applied and somebody watches, the actor pins the newest
-//! state and reads from its change index what is new (`fanout`); while it does so more may be applied, and
-//! is read in the next round. When nobody watches, it does not even wait for the index.
+//! Nothing is copied on the apply path. After entries were applied, the actor runs a *round*: it pins the newest
+//! snapshot, reads the new changes from its change index, which lists the history in revision order, and distributes
+//! them to the watchers (`fanout`). Changes that are applied meanwhile are read in the next round. If history is
+//! trimmed before the actor has read it, the storage actor keeps the older snapshot pinned in a *backlog*
+//! (`watch_backlog` in `storage::kv`). Without watchers the actor does nothing.
 //!
-//! A feed (`feed`) first reads history from the change index by itself, piece by piece and at the speed of
-//! its client, from a state that it pins anew for each piece, so that a slow client keeps no pages. When it
-//! has nearly caught up it asks to be attached: from the actor's position on, all batches come to its `mailbox`. It
-//! reads up to that position and goes over to the mailbox, leaving out what it has read already. So there is
-//! neither a gap nor a repetition at the seam, and it does not matter how far the two were apart.
+//! A *feed* (`feed`) is the event stream of one watcher. A feed that starts at an earlier revision first reads history
+//! itself, in chunks and at the pace of its client. It pins a snapshot only while it reads a chunk, so a slow client
+//! keeps no pages from being reused. When the feed has nearly caught up it is *attached*: from then on, the actor
+//! queues all events after its *position*, the last revision that it has distributed, in the watcher's `mailbox`. The
+//! feed reads history up to that position and then switches to the mailbox, skipping what it has already read.
 //!
-//! A watcher that does not take its batches is cut, and resumes from where it was; it then reads history until it
-//! keeps up. Snapshots that are installed bring the change index along. If that does not reach back to a
-//! watcher's position, or the node begins a new life with an empty store, the watch ends and says so.
+//! A watcher that does not consume its batches is disconnected, and can resume from history. A single large write does
+//! not disconnect a watcher: see `mailbox`. A snapshot that is installed from the leader includes the change index. If
+//! that index does not reach back to a watcher's position, or the store is wiped, the watch ends with an error.
 //!
-//! A feed also knows how far it has come while there is nothing to tell (`position`). So a protocol whose watches are never cut
-//! has another feed go on from there.
+//! A feed knows up to which revision it has delivered everything, even if its range has had no events (`position`). An
+//! API that must not disconnect its watchers can therefore replace an ended feed with a new one that resumes from that
+//! revision.
 //!
-//! Left out: many watchers that resume at once read the same history each for itself.
+//! Limitation: watchers that resume at the same time each read the same history.
 
+mod budget;
 mod fanout;
 mod feed;
 mod index;
 mod mailbox;
 mod position;
-mod share;
 #[cfg(test)]
 mod tests;
 
@@ -41,33 +44,33 @@ use std::time::Duration;
 use actix::prelude::*;
 use tokio::sync::watch;
 
-use self::fanout::{Fanout, Member};
+pub use self::budget::Share;
+use self::fanout::Fanout;
 use self::feed::WatcherFeed;
-use self::mailbox::Mailbox;
+use self::mailbox::{Mailbox, STALL_TIMEOUT};
 use self::position::Position;
-pub use self::share::Share;
-use super::messages::inside::Close;
+use super::messages::internal::Close;
 use super::messages::{RequestError, Watch, Watching};
 use super::raft::context::DAMAGED;
 use crate::metrics::Metrics;
 use crate::planted_bugs::{PlantedBug, planted};
-use crate::storage::kv::{KvReader, PastError};
+use crate::storage::kv::{HistoryError, KvReader, KvSnapshot};
 use crate::types::{KeyRange, Revision};
 
-/// After a round there is a pause of a millisecond for so many streams that it woke. To wake one and to write to its
-/// socket takes about as long, and changes that come meanwhile share the next: a thousand streams cost a bounded
-/// part of the machine, at the price of some milliseconds, and a few have each change at once.
+/// After a round, the actor pauses for one millisecond per this many deliveries, which is about the time needed to send
+/// them. Changes that arrive meanwhile share the next round. A large number of streams thus uses a bounded share of the
+/// CPU, while a small number gets each change immediately.
 const STREAMS_PER_PAUSE_MS: u32 = 100;
 
-/// Tells one watcher from another.
+/// The id of a watcher.
 type WatcherId = u64;
 
-/// From a feed that has nearly caught up: send batches to its mailbox from now on.
+/// Sent by a feed that has nearly caught up, to have batches queued in its mailbox.
 #[derive(Message)]
 #[rtype(result = "()")]
 struct Attach(WatcherId);
 
-/// From a feed that is dropped.
+/// Sent by a feed when it is dropped.
 #[derive(Message)]
 #[rtype(result = "()")]
 struct Detach(WatcherId);
@@ -75,11 +78,11 @@ struct Detach(WatcherId);
 /// A watcher, attached or not.
 struct Watcher {
     range: KeyRange,
-    previous: bool,
+    wants_previous: bool,
     mailbox: Arc<Mailbox>,
 }
 
-/// See the module.
+/// Serves all watches of a node.
 pub struct WatchActor {
     reader: KvReader,
     /// Changes with every applied batch.
@@ -88,11 +91,13 @@ pub struct WatchActor {
     watchers: BTreeMap<WatcherId, Watcher>,
     last_id: WatcherId,
     fanout: Fanout,
-    /// The life of the store that `position` belongs to.
-    life: u64,
+    /// The generation of the store that `position` belongs to.
+    generation: u64,
     position: Arc<Position>,
-    /// Whether a round will come with the next applied batch.
-    is_following: bool,
+    /// Whether a round is scheduled for the next applied batch.
+    is_round_scheduled: bool,
+    /// Whether a check for stalled watchers is scheduled.
+    is_stall_check_scheduled: bool,
 }
 
 impl WatchActor {
@@ -101,7 +106,7 @@ impl WatchActor {
         applied: watch::Receiver<u64>,
         metrics: Arc<Metrics>,
     ) -> WatchActor {
-        let (life, state) = reader.snapshot_in_life();
+        let (generation, state) = reader.snapshot_with_generation();
         let position = Arc::new(Position::new(state.revision()));
         WatchActor {
             reader,
@@ -110,18 +115,20 @@ impl WatchActor {
             watchers: BTreeMap::new(),
             last_id: 0,
             fanout: Fanout::default(),
-            life,
+            generation,
             position,
-            is_following: false,
+            is_round_scheduled: false,
+            is_stall_check_scheduled: false,
         }
     }
 
-    /// Has a round come with the next applied batch.
-    fn follow(&mut self, pause: Duration, ctx: &mut Context<Self>) {
-        if std::mem::replace(&mut self.is_following, true) {
+    /// Schedules a round for the next applied batch.
+    fn schedule_round(&mut self, pause: Duration, ctx: &mut Context<Self>) {
+        if std::mem::replace(&mut self.is_round_scheduled, true) {
             return;
         }
-        // A clone has seen what this one has seen last, so nothing that is applied meanwhile is missed.
+        // The cloned receiver inherits the last value that a round has seen, so it also fires for entries that are
+        // applied during the pause.
         let mut applied = self.applied.clone();
         let next = async move {
             if !pause.is_zero() {
@@ -130,46 +137,110 @@ impl WatchActor {
             applied.changed().await
         };
         ctx.spawn(next.into_actor(self).map(|changed, actor, ctx| {
-            actor.is_following = false;
+            actor.is_round_scheduled = false;
             if changed.is_err() {
-                actor.end_all(closing());
+                actor.end_all(shutdown_error());
             } else if !actor.fanout.is_empty() {
-                let woken = actor.round();
-                let pause_ms = woken / STREAMS_PER_PAUSE_MS;
-                actor.follow(Duration::from_millis(pause_ms.into()), ctx);
+                let deliveries = actor.run_round();
+                actor.release_snapshots();
+                actor.schedule_stall_check(ctx);
+                let pause_ms = deliveries / STREAMS_PER_PAUSE_MS;
+                actor.schedule_round(Duration::from_millis(pause_ms.into()), ctx);
             }
         }));
     }
 
-    /// Tells what was applied since the last round; returns how many streams it woke.
-    fn round(&mut self) -> u32 {
+    /// Delivers what was applied since the last round, and returns the number of deliveries.
+    fn run_round(&mut self) -> u32 {
         self.applied.borrow_and_update();
-        let (life, state) = self.reader.snapshot_in_life();
-        let position = self.position.get();
-        if life != self.life {
-            self.life = life;
-            self.fanout.end_all(&new_life());
-        } else if state.revision() > position {
+        let (generation, newest) = self.reader.snapshot_with_generation();
+        if generation != self.generation {
+            self.generation = generation;
+            self.fanout.end_all(&store_reset_error());
+            self.position.advance(newest.revision());
+            return 0;
+        }
+        // Fetch the backlog after `newest`, so that it includes every snapshot with changes that were trimmed from
+        // `newest`. An entry that only trims history creates no revision, so a snapshot in the backlog may have the
+        // same revision as `newest`.
+        let mut states = self.reader.watch_backlog().snapshots();
+        states.retain(|state| state.revision() <= newest.revision());
+        states.push(newest);
+        states.iter().map(|state| self.deliver(state)).sum()
+    }
+
+    /// Delivers the new changes of one snapshot, and returns the number of deliveries.
+    fn deliver(&mut self, state: &KvSnapshot) -> u32 {
+        let (position, mut deliveries) = (self.position.get(), 0);
+        if state.revision() > position {
             let missed = u64::from(planted(PlantedBug::WatchMissesBatchBoundary));
-            match self.fanout.spread(&state, position + 1 + missed) {
-                Ok(spread) => {
-                    self.metrics.watchers_cut.inc_by(spread.cut);
-                    self.position.advance(state.revision());
-                    return spread.woken;
+            match self.fanout.deliver(state, position + 1 + missed) {
+                Ok(stats) => {
+                    self.metrics.watchers_cut.inc_by(stats.disconnected);
+                    deliveries = stats.deliveries;
                 }
-                // What is trimmed is what this node had come to: a snapshot brought it far beyond. Which of it
-                // a watcher needs, its next question tells.
-                Err(PastError::Trimmed { .. }) => self.fanout.end_all(&overtaken()),
-                Err(error) => self.fanout.end_all(&past_error(error, state.revision())),
+                // An installed snapshot moved the node far ahead. Each watcher learns on resuming whether the history
+                // that it needs is still retained.
+                Err(HistoryError::Trimmed { .. }) => {
+                    self.fanout.end_all(&snapshot_installed_error())
+                }
+                Err(error) => self.fanout.end_all(&history_error(error, state.revision())),
             }
         }
         self.position.advance(state.revision());
-        0
+        deliveries
+    }
+
+    /// Moves the position to the newest revision if no watcher is attached, since no rounds ran meanwhile.
+    fn catch_up_if_idle(&mut self) {
+        if self.fanout.is_empty() {
+            // Enable the backlog before pinning the snapshot, so that no later change is trimmed before it has been
+            // read.
+            self.reader.watch_backlog().keep_after(0);
+            self.applied.borrow_and_update();
+            let (generation, state) = self.reader.snapshot_with_generation();
+            self.generation = generation;
+            self.position.advance(state.revision());
+        }
+    }
+
+    /// Queues all events after the current position in the watcher's mailbox.
+    fn attach(&mut self, id: WatcherId, ctx: &mut Context<Self>) {
+        let Some(Watcher { range, wants_previous: previous, mailbox }) = self.watchers.get(&id)
+        else {
+            return;
+        };
+        mailbox.attach(self.position.get());
+        self.fanout.join(range, id, *previous, mailbox.clone());
+        self.schedule_round(Duration::ZERO, ctx);
+    }
+
+    /// Tells the backlog which changes have not been delivered yet, so that it can release older snapshots.
+    fn release_snapshots(&self) {
+        if self.fanout.is_empty() {
+            self.reader.watch_backlog().clear();
+        } else {
+            self.reader.watch_backlog().keep_after(self.position.get());
+        }
+    }
+
+    /// Periodically disconnects watchers that pin a snapshot without reading it.
+    fn schedule_stall_check(&mut self, ctx: &mut Context<Self>) {
+        if !self.fanout.has_spans() || std::mem::replace(&mut self.is_stall_check_scheduled, true) {
+            return;
+        }
+        ctx.run_later(STALL_TIMEOUT / 4, |actor, ctx| {
+            actor.is_stall_check_scheduled = false;
+            actor.metrics.watchers_cut.inc_by(actor.fanout.disconnect_stalled());
+            actor.release_snapshots();
+            actor.schedule_stall_check(ctx);
+        });
     }
 
     fn end_all(&mut self, reason: RequestError) {
         self.watchers.values().for_each(|watcher| watcher.mailbox.end(reason.clone()));
         self.fanout.end_all(&reason);
+        self.release_snapshots();
     }
 }
 
@@ -180,34 +251,46 @@ impl Actor for WatchActor {
 impl Handler<Watch> for WatchActor {
     type Result = Result<Watching, RequestError>;
 
-    fn handle(&mut self, question: Watch, ctx: &mut Self::Context) -> Self::Result {
-        if self.reader.is_stand_in() {
+    fn handle(&mut self, request: Watch, ctx: &mut Self::Context) -> Self::Result {
+        if self.reader.is_placeholder() {
             return Err(RequestError::NotReady { reason: DAMAGED.into() });
         }
-        let (life, state) = self.reader.snapshot_in_life();
+        self.catch_up_if_idle();
+        let (generation, state) = self.reader.snapshot_with_generation();
         let revision = state.revision();
-        let next = question.from.unwrap_or(revision + 1).max(1);
-        if next <= revision {
-            state.changes(next, false).map_err(|error| past_error(error, revision))?;
+        let next = request.from.unwrap_or(revision + 1).max(1);
+        if next <= revision
+            && let Err(error) = state.changes(next, false)
+        {
+            self.release_snapshots();
+            return Err(history_error(error, revision));
         }
         self.last_id += 1;
         let mailbox = Arc::new(Mailbox::new(self.position.clone()));
         let watcher = Watcher {
-            range: question.range.clone(),
-            previous: question.previous,
+            range: request.range.clone(),
+            wants_previous: request.previous,
             mailbox: mailbox.clone(),
         };
         self.watchers.insert(self.last_id, watcher);
         self.metrics.watchers.set(self.watchers.len() as u64);
-        let feed = WatcherFeed::new(feed::Parts {
+        // An up-to-date watch is attached before the client learns of it, so it never depends on history.
+        let is_attached = generation == self.generation && next > self.position.get();
+        if is_attached {
+            self.attach(self.last_id, ctx);
+        }
+        self.release_snapshots();
+        let feed = WatcherFeed::new(feed::FeedParams {
             id: self.last_id,
-            hub: ctx.address(),
+            actor: ctx.address(),
             mailbox,
             reader: self.reader.clone(),
-            life,
+            generation,
             metrics: self.metrics.clone(),
-            question,
+            request,
             next,
+            oldest: state.oldest_revision(),
+            is_attached,
         });
         Ok(Watching { revision, next, feed: Box::pin(feed) })
     }
@@ -217,18 +300,9 @@ impl Handler<Attach> for WatchActor {
     type Result = ();
 
     fn handle(&mut self, Attach(id): Attach, ctx: &mut Self::Context) {
-        let Some(Watcher { range, previous, mailbox }) = self.watchers.get(&id) else { return };
-        if self.fanout.is_empty() {
-            // Nobody was told of anything for a while: the position is that of the newest state.
-            self.applied.borrow_and_update();
-            let (life, state) = self.reader.snapshot_in_life();
-            self.life = life;
-            self.position.advance(state.revision());
-        }
-        mailbox.attach(self.position.get());
-        let member = Member { id, previous: *previous, mailbox: mailbox.clone() };
-        self.fanout.join(range, member);
-        self.follow(Duration::ZERO, ctx);
+        self.catch_up_if_idle();
+        self.attach(id, ctx);
+        self.release_snapshots();
     }
 }
 
@@ -238,6 +312,8 @@ impl Handler<Detach> for WatchActor {
     fn handle(&mut self, Detach(id): Detach, _: &mut Self::Context) {
         if let Some(watcher) = self.watchers.remove(&id) {
             self.fanout.leave(&watcher.range, id);
+            self.position.remove_waker(id);
+            self.release_snapshots();
         }
         self.metrics.watchers.set(self.watchers.len() as u64);
     }
@@ -246,33 +322,35 @@ impl Handler<Detach> for WatchActor {
 impl Handler<Close> for WatchActor {
     type Result = ();
 
-    /// Ends every watch; further ones find nobody.
+    /// Ends every watch and stops the actor.
     fn handle(&mut self, _: Close, ctx: &mut Self::Context) {
-        self.end_all(closing());
+        self.end_all(shutdown_error());
         ctx.stop();
     }
 }
 
-fn closing() -> RequestError {
-    RequestError::NotReady { reason: "this node is closing; resume at another".into() }
+fn shutdown_error() -> RequestError {
+    RequestError::NotReady {
+        reason: "this node is shutting down; resume the watch on another node".into(),
+    }
 }
 
-fn new_life() -> RequestError {
-    let reason = "this node begins anew with an empty store; resume at another".into();
+fn store_reset_error() -> RequestError {
+    let reason = "this node's store was reset; resume the watch on another node".into();
     RequestError::NotReady { reason }
 }
 
-fn overtaken() -> RequestError {
-    let reason = "this node took over a newer state as a whole; resume, here or at another".into();
+fn snapshot_installed_error() -> RequestError {
+    let reason = "this node installed a snapshot and skipped revisions; resume the watch on this or another node".into();
     RequestError::NotReady { reason }
 }
 
-/// Why changes cannot be read, on a node whose state is at `revision`.
-fn past_error(error: PastError, revision: Revision) -> RequestError {
+/// Converts a history error on a node whose state is at `revision`.
+fn history_error(error: HistoryError, revision: Revision) -> RequestError {
     match error {
-        PastError::Trimmed { oldest } => RequestError::RevisionTrimmed { oldest, revision },
-        // Nobody asks a state for what it has not come to.
-        PastError::Future { .. } => new_life(),
-        PastError::Storage(error) => RequestError::Storage { detail: error.to_string() },
+        HistoryError::Trimmed { oldest } => RequestError::RevisionTrimmed { oldest, revision },
+        // Revisions only go back when the store is wiped.
+        HistoryError::Future { .. } => store_reset_error(),
+        HistoryError::Storage(error) => RequestError::Storage { detail: error.to_string() },
     }
 }

@@ -1,21 +1,21 @@
-//! What must hold between settings that are each fine alone.
+//! Constraints between settings that are each valid on their own.
 
 use std::time::Duration;
 
 use super::error::{ConfigError, ConfigErrors};
 use super::{Config, HostPort};
 
-/// What the record of the longest value has beside it: its key, the entry around it, headers.
-const RECORD_ROOM_BYTES: u64 = 1024 * 1024;
+/// The space that a log record may need in addition to its value: the key, the entry's other fields, and headers.
+const RECORD_OVERHEAD_BYTES: u64 = 1024 * 1024;
 
-/// Silence of which a restart may be the cause.
-const LEAST_PATIENCE: Duration = Duration::from_secs(10);
+/// The minimum of `membership.remove_dead_after`. A shorter outage may be just a restart.
+const MIN_REMOVE_DEAD_AFTER: Duration = Duration::from_secs(10);
 
-/// Segments are written in blocks of this length.
+/// The block size in which log segments are written.
 const SEGMENT_UNIT_BYTES: u64 = 4_096;
 
 impl Config {
-    /// Whether the settings can work together; [`Config::load`] has asked this already.
+    /// Checks that the settings are consistent with each other. [`Config::load`] already does this.
     pub fn check(&self) -> Result<(), ConfigErrors> {
         let mut errors = Vec::new();
         check(self, &mut errors);
@@ -26,103 +26,119 @@ impl Config {
     }
 }
 
+/// Adds warnings about settings that work together, but probably not as intended.
+pub fn warn(config: &mut Config) {
+    let derived = config.etcd_advertise().filter(|_| config.etcd_advertise_url.is_none());
+    if let Some((addr, url)) = config.reachable_etcd().zip(derived)
+        && url.at.is_loopback()
+    {
+        config.warnings.push(format!(
+            "the etcd API listens on {addr} but advertises the loopback URL {url}, so remote clients that take their \
+             endpoints from the member list cannot connect; set etcd_advertise_url to a URL that they can reach"
+        ));
+    }
+}
+
 pub fn check(config: &Config, errors: &mut Vec<ConfigError>) {
-    let mut conflict = |keys: &[&'static str], problem: String, mend| {
+    let mut conflict = |keys: &[&'static str], problem: String, remedy| {
         let keys = keys.iter().map(|&key| (key, config.origin(key))).collect();
-        errors.push(ConfigError::Conflict { keys, problem, mend });
+        errors.push(ConfigError::Conflict { keys, problem, mend: remedy });
     };
 
+    let is_standalone = config.bootstraps() && config.seeds.is_empty();
     match &config.raft_advertise_addr {
-        None if config.raft_addr.is_wildcard() => conflict(
+        None if config.raft_addr.is_wildcard() && !is_standalone => conflict(
             &["raft_addr"],
-            format!("peers cannot connect to {}, which means every interface", config.raft_addr),
-            "set raft_advertise_addr to the name and port at which peers reach this node, such as node1:7001",
+            format!("peers cannot connect to {}, which is a wildcard address", config.raft_addr),
+            "set raft_advertise_addr to the host and port at which peers reach this node, such as node1:7001",
         ),
         Some(addr) if addr.is_wildcard() => conflict(
             &["raft_advertise_addr"],
-            format!("peers cannot connect to {addr}, which means every interface"),
-            "set it to the name and port at which peers reach this node, such as node1:7001",
+            format!("peers cannot connect to {addr}, which is a wildcard address"),
+            "set it to the host and port at which peers reach this node, such as node1:7001",
         ),
         _ => {}
     }
     if let Some(addr) = config.http_advertise_addr.as_ref().filter(|addr| addr.at.is_wildcard()) {
         conflict(
             &["http_advertise_addr"],
-            format!("clients cannot connect to {addr}, which means every interface"),
+            format!("clients cannot connect to {addr}, which is a wildcard address"),
             "set it to the URL at which clients reach this node, such as http://node1:8081",
         );
     }
     if let Some(url) = config.etcd_advertise_url.as_ref().filter(|url| url.at.is_wildcard()) {
         conflict(
             &["etcd_advertise_url"],
-            format!("clients cannot connect to {url}, which means every interface"),
+            format!("clients cannot connect to {url}, which is a wildcard address"),
             "set it to the URL at which clients reach this node, such as http://node1:2379",
         );
     }
     if config.seeds.iter().any(|seed| seed.at.is_wildcard()) {
         conflict(
             &["seeds"],
-            "one of them means every interface, to which nobody can connect".to_owned(),
-            "name the seeds by host, such as http://node1:8081",
+            "one of the seeds is a wildcard address, which cannot be connected to".to_owned(),
+            "give the host of each seed, such as http://node1:8081",
         );
     }
-    let patience = config.membership.remove_dead_after;
-    if !patience.is_zero() && patience < LEAST_PATIENCE {
+    let dead_after = config.membership.remove_dead_after;
+    if !dead_after.is_zero() && dead_after < MIN_REMOVE_DEAD_AFTER {
         conflict(
             &["membership.remove_dead_after"],
-            "a node that restarts would be removed".to_owned(),
-            "set it to 10s or more, or to 0s for never",
+            "the time is so short that a restarting node would be removed".to_owned(),
+            "set it to at least 10s, or to 0s to disable removal",
         );
     }
-    // Where nobody has set it, it gives way.
-    let etcd = config.etcd_addr.as_ref().filter(|_| config.insists_on_etcd());
+    // The default etcd address is no conflict: the node runs without it if the port is in use.
+    let etcd = config.etcd_addr.as_ref().filter(|_| config.requires_etcd());
     let listeners: Vec<(&str, &HostPort)> =
-        config.listeners().chain(etcd.map(|on| ("etcd_addr", on))).collect();
-    for (number, &(other, with)) in listeners.iter().enumerate() {
-        for &(key, on) in &listeners[..number] {
-            let may_share = (key, other) == ("http_addr", "bare_http_addr");
-            if !overlap(on, with) || may_share && config.serves_only_bare() {
+        config.listeners().chain(etcd.map(|addr| ("etcd_addr", addr))).collect();
+    for (number, &(other_key, other_addr)) in listeners.iter().enumerate() {
+        for &(key, addr) in &listeners[..number] {
+            let may_share = (key, other_key) == ("http_addr", "bare_http_addr");
+            if !overlap(addr, other_addr) || may_share && config.serves_only_bare() {
                 continue;
             }
-            let mend = match may_share {
+            let remedy = match may_share {
                 true => {
-                    "give them two ports, or write the same for both to serve the bare-key API alone"
+                    "use different ports, or set both to the same address to serve only the bare-key API"
                 }
-                false => "give them two ports",
+                false => "use different ports",
             };
-            conflict(&[key, other], format!("both listen on port {}", on.port), mend);
+            conflict(&[key, other_key], format!("both listen on port {}", addr.port), remedy);
         }
     }
-    for (key, is_set) in
-        [("https_addr", config.https_addr.is_some()), ("tls_mixed", config.tls_mixed)]
-    {
+    for (key, is_set) in [
+        ("https_addr", config.https_addr.is_some()),
+        ("tls_mixed", config.tls_mixed),
+        ("client_cert_auth", config.client_cert_auth),
+    ] {
         if is_set && config.tls_dir.is_none() {
             conflict(
                 &[key],
-                "there is no certificate for it".to_owned(),
-                "set tls_dir to the directory of ca.crt, tls.crt and tls.key; `conure-db cert` makes them",
+                "this setting requires a TLS certificate".to_owned(),
+                "set tls_dir to a directory with ca.crt, tls.crt and tls.key; generate them with `conure-db cert`",
             );
         }
     }
     if config.join && config.bootstrap == Some(true) {
         conflict(
             &["join", "bootstrap"],
-            "one says that this node founds no cluster, the other that it does".to_owned(),
+            "join forbids bootstrapping a cluster, but bootstrap requires it".to_owned(),
             "remove one of them",
         );
     }
     if config.exit_when_removed && config.membership.rejoin {
         conflict(
             &["exit_when_removed", "membership.rejoin"],
-            "one ends a removed node that is started, the other has it ask to be let in".to_owned(),
+            "a removed node cannot both exit and request to rejoin".to_owned(),
             "remove one of them",
         );
     }
     if config.cluster.iter().any(HostPort::is_wildcard) {
         conflict(
             &["cluster"],
-            "one of the addresses means every interface, to which nobody can connect".to_owned(),
-            "name the nodes by host, such as node1:7001,node2:7001,node3:7001",
+            "one of the addresses is a wildcard address, which cannot be connected to".to_owned(),
+            "give the host of each node, such as node1:7001,node2:7001,node3:7001",
         );
     }
     for (key, is_set) in
@@ -131,8 +147,9 @@ pub fn check(config: &Config, errors: &mut Vec<ConfigError>) {
         if is_set && !config.cluster.is_empty() {
             conflict(
                 &["cluster", key],
-                "the list says already who founds the cluster and whom to ask".to_owned(),
-                "remove one of them; the list is for all nodes that found the cluster together",
+                "the cluster list already determines which node bootstraps and which nodes join"
+                    .to_owned(),
+                "remove one of them; use cluster when all nodes form the cluster together",
             );
         }
     }
@@ -151,32 +168,32 @@ pub fn check(config: &Config, errors: &mut Vec<ConfigError>) {
     }
 
     let segment_bytes = config.storage.log_segment_bytes;
-    for (limit, bytes, mend) in [
+    for (limit, bytes, remedy) in [
         (
             "limits.max_value_bytes",
             config.limits.max_value_bytes,
-            "set storage.log_segment_bytes to 1MiB above limits.max_value_bytes or more",
+            "set storage.log_segment_bytes to at least 1MiB more than limits.max_value_bytes",
         ),
         (
             "limits.max_txn_bytes",
             config.limits.max_txn_bytes,
-            "set storage.log_segment_bytes to 1MiB above limits.max_txn_bytes or more",
+            "set storage.log_segment_bytes to at least 1MiB more than limits.max_txn_bytes",
         ),
     ] {
-        if segment_bytes < bytes as u64 + RECORD_ROOM_BYTES {
+        if segment_bytes < bytes as u64 + RECORD_OVERHEAD_BYTES {
             conflict(
                 &[limit, "storage.log_segment_bytes"],
-                "the reserve for a full disk, two segments, is for entries of one at most"
+                "a log entry must fit in one segment, because only two segments are reserved for a full disk"
                     .to_owned(),
-                mend,
+                remedy,
             );
         }
     }
     if !segment_bytes.is_multiple_of(SEGMENT_UNIT_BYTES) {
         conflict(
             &["storage.log_segment_bytes"],
-            format!("{segment_bytes} is no multiple of {SEGMENT_UNIT_BYTES}"),
-            "give it a whole number of MiB, such as 16MiB",
+            format!("{segment_bytes} is not a multiple of {SEGMENT_UNIT_BYTES}"),
+            "use a whole number of MiB, such as 16MiB",
         );
     }
 
@@ -184,29 +201,30 @@ pub fn check(config: &Config, errors: &mut Vec<ConfigError>) {
     if raft.election_timeout_min >= raft.election_timeout_max {
         conflict(
             &["raft.election_timeout_min", "raft.election_timeout_max"],
-            "the least is not below the most, and equal timeouts split votes again and again"
+            "the minimum must be less than the maximum, because equal timeouts split votes repeatedly"
                 .to_owned(),
-            "set the most to twice the least",
+            "set the maximum to twice the minimum",
         );
     }
     if raft.lease_clock_drift >= raft.election_timeout_min {
         conflict(
             &["raft.lease_clock_drift", "raft.election_timeout_min"],
-            "nothing would be left of a lease".to_owned(),
-            "set the drift well below the timeout, such as 50ms of 300ms, or to 0s for no reads by lease",
+            "the drift must be less than the timeout, or a read lease would never be valid"
+                .to_owned(),
+            "set the drift well below the timeout, such as 50ms for 300ms, or to 0s to disable lease reads",
         );
     }
     if raft.heartbeat_interval * 2 > raft.election_timeout_min {
         conflict(
             &["raft.heartbeat_interval", "raft.election_timeout_min"],
             "one late heartbeat would start an election".to_owned(),
-            "set the election timeout to three heartbeats or more",
+            "set the election timeout to at least three heartbeat intervals",
         );
     }
 }
 
-/// Whether one machine cannot listen on both. Two names of one host are not recognized: the second
-/// bind then fails, and says so.
+/// Returns whether two listen addresses conflict. Two names for the same host are not detected: the second bind then
+/// fails with an error.
 pub fn overlap(a: &HostPort, b: &HostPort) -> bool {
     a.port == b.port && (a.host == b.host || a.is_wildcard() || b.is_wildcard())
 }

@@ -1,23 +1,22 @@
 //! The flags of `conure-db`.
 //!
-//! Flags are kept as the text they were given: one table (`settings`) reads them, so that a bad
-//! value says the same thing from whichever place it comes. The keys on top have a flag each, the
-//! nested ones are reached by `--set`.
+//! Flags are kept as raw text and parsed by the table in `settings`, so that an invalid value produces the same error
+//! from every source. Each top-level key has its own flag; nested keys use `--set`.
 
 use clap::Parser;
 
-/// A node of ConureDB, a distributed key-value store.
+/// Run a node of ConureDB, a distributed key-value store.
 ///
-/// Settings come from defaults, overruled by the file, by the environment (CONURE_NODE_ID,
-/// CONURE_LIMITS__MAX_VALUE_BYTES) and by flags, in this order.
+/// Settings come from four sources, each overriding the previous ones: the defaults, the configuration file,
+/// environment variables (such as CONURE_NODE_ID or CONURE_LIMITS__MAX_VALUE_BYTES), and flags.
 #[derive(Parser, Clone, Debug, Default)]
 #[command(name = "conure-db", version)]
 pub struct Cli {
-    /// YAML file of settings
+    /// YAML configuration file
     #[arg(long, value_name = "PATH", env = "CONURE_CONFIG")]
     pub config: Option<String>,
 
-    /// Print the settings in force, with where each came from, and exit
+    /// Print the effective settings and their sources, then exit
     #[arg(long)]
     pub check_config: bool,
 
@@ -29,140 +28,148 @@ pub struct Cli {
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<String>,
 
-    /// Where to listen for peers [default: 127.0.0.1:7001]
+    /// Listen address for Raft traffic from other nodes [default: 127.0.0.1:7001]
     #[arg(long, value_name = "HOST:PORT")]
     pub raft_addr: Option<String>,
 
-    /// Where peers reach this node [default: --raft-addr]
+    /// Raft address advertised to other nodes [default: --raft-addr]
     #[arg(long, value_name = "HOST:PORT")]
     pub raft_advertise_addr: Option<String>,
 
-    /// Where to serve HTTP; no host means every interface [default: :8081]
+    /// Listen address of the HTTP API; omit the host to listen on all interfaces [default: :8081, or 127.0.0.1:8081 with --tls-dir]
     #[arg(long, value_name = "HOST:PORT")]
     pub http_addr: Option<String>,
 
-    /// Where to serve HTTPS [default: :8443 with --tls-dir]
+    /// Listen address for HTTPS [default: :8443 with --tls-dir]
     #[arg(long, value_name = "HOST:PORT")]
     pub https_addr: Option<String>,
 
-    /// Directory with ca.crt, tls.crt and tls.key, as `conure-db cert` makes it: encrypts HTTP and what nodes say
+    /// Directory with ca.crt, tls.crt and tls.key, as created by `conure-db cert`; enables TLS for clients and between
+    /// nodes
     #[arg(long, value_name = "DIR")]
     pub tls_dir: Option<String>,
 
-    /// Speak with nodes that have no TLS yet, too, while a cluster changes over
+    /// Also allow unencrypted connections between nodes, while a cluster migrates to TLS
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub tls_mixed: Option<String>,
 
-    /// Where clients reach this node [default: made from --http-addr]
+    /// Require a client certificate signed by the CA on every client port, loopback included
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub client_cert_auth: Option<String>,
+
+    /// HTTP URL advertised to clients [default: derived from --http-addr]
     #[arg(long, value_name = "URL")]
     pub http_advertise_addr: Option<String>,
 
-    /// Where to serve the bare-key API, on which every path is a key [default: nowhere]
+    /// Listen address of the bare-key API, where every URL path is a key [default: disabled]
     #[arg(long, value_name = "HOST:PORT")]
     pub bare_http_addr: Option<String>,
 
-    /// Where to serve etcd's API, or none [default: 127.0.0.1:2379, if that is free]
+    /// Listen address of the etcd API, or `none` to disable it [default: 127.0.0.1:2379, if that is free]
     #[arg(long, value_name = "HOST:PORT")]
     pub etcd_addr: Option<String>,
 
-    /// Where clients of etcd's API reach this node [default: made from --etcd-addr]
+    /// URL advertised to etcd clients [default: derived from --etcd-addr]
     #[arg(long, value_name = "URL")]
     pub etcd_advertise_url: Option<String>,
 
-    /// Origins of web pages that may ask this node, with commas between [default: none]
+    /// Comma-separated web origins that may send requests to this node from a browser [default: none]
     #[arg(long, value_name = "ORIGINS")]
     pub http_origins: Option<String>,
 
-    /// Names by which clients on this machine reach this node, with commas between; * for any [default: none]
+    /// Comma-separated host names that clients on this machine may use in the Host header, which is checked to prevent
+    /// DNS rebinding; * allows any [default: none]
     #[arg(long, value_name = "NAMES")]
     pub http_hosts: Option<String>,
 
-    /// Found a cluster when there is no data yet [default: true, false with --seeds and --cluster]
+    /// Bootstrap a new cluster if the data directory is empty [default: true, false with --seeds, --cluster or --join]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub bootstrap: Option<String>,
 
-    /// HTTP addresses of nodes to join, with commas between
+    /// Comma-separated HTTP addresses of existing members to join through
     #[arg(long, value_name = "URLS")]
     pub seeds: Option<String>,
 
-    /// Raft addresses of all nodes, with commas between, the same on each: the first founds the cluster
+    /// Comma-separated Raft addresses of all nodes, identical on every node; the first one bootstraps the cluster
     #[arg(long, value_name = "HOST:PORT,...")]
     pub cluster: Option<String>,
 
-    /// Join a cluster, and never found one
+    /// Only join an existing cluster; never bootstrap a new one
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub join: Option<String>,
 
-    /// End when this node was removed from its cluster
+    /// Exit when this node is removed from its cluster
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub exit_when_removed: Option<String>,
 
-    /// Serve an eventually consistent store, too, below /eventual
+    /// Also serve an eventually consistent store under /eventual
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub eventual: Option<String>,
 
-    /// Secret that all nodes share; other users of the machine see flags, so prefer the file
+    /// Shared secret that authenticates nodes to each other; prefer --cluster-secret-file, because other local users
+    /// can see flags
     #[arg(long, value_name = "TEXT")]
     pub cluster_secret: Option<String>,
 
-    /// File that holds the secret
+    /// File that contains the cluster secret
     #[arg(long, value_name = "PATH")]
     pub cluster_secret_file: Option<String>,
 
-    /// The secret that is being replaced, which counts as long as it is given
+    /// Previous cluster secret during a rotation; accepted for as long as it is set
     #[arg(long, value_name = "TEXT")]
     pub former_cluster_secret: Option<String>,
 
-    /// File that holds the secret that is being replaced
+    /// File that contains the previous cluster secret
     #[arg(long, value_name = "PATH")]
     pub former_cluster_secret_file: Option<String>,
 
-    /// File that holds a token, whose holder may do everything: for the first login, and when the last admin is gone
+    /// File that contains a token with full access, for the first login or for recovery when no admin is left
     #[arg(long, value_name = "PATH")]
     pub admin_token_file: Option<String>,
 
-    /// What a follower does with a write: forward or redirect [default: forward]
+    /// Handling of writes at a follower: forward them to the leader, or redirect the client [default: forward]
     #[arg(long, value_name = "MODE")]
     pub follower_mode: Option<String>,
 
-    /// The longest a linearizable read waits [default: 3s]
+    /// Timeout of a linearizable read [default: 3s]
     #[arg(long, value_name = "DURATION")]
     pub barrier_timeout: Option<String>,
 
-    /// What to log: a level, also by target (info,conuredb::http=debug) [default: info]
+    /// Log filter: a level, optionally with levels per target (info,conuredb::http=debug) [default: info]
     #[arg(long, value_name = "FILTER")]
     pub log_level: Option<String>,
 
-    /// How to log: text or json [default: text]
+    /// Log format: text or json [default: text]
     #[arg(long, value_name = "FORMAT")]
     pub log_format: Option<String>,
 
-    /// Which requests to log with whoever asked: none, changes or all [default: changes]
-    #[arg(long, value_name = "WHICH")]
+    /// Requests to write to the audit log, with their caller: none, changes (of the cluster, users or roles, plus
+    /// backups and denied requests) or all [default: changes]
+    #[arg(long, value_name = "LEVEL")]
     pub audit: Option<String>,
 
-    /// Log requests that take longer; 0s for none [default: 1s]
+    /// Log requests that take longer than this; 0s disables it [default: 1s]
     #[arg(long, value_name = "DURATION")]
     pub log_slow_request: Option<String>,
 
-    /// Any setting by its key, such as limits.max_value_bytes=1MiB; repeatable
+    /// Set any setting by its key, such as limits.max_value_bytes=1MiB; repeatable
     #[arg(long, value_name = "KEY=VALUE", value_parser = key_and_value)]
     pub set: Vec<(String, String)>,
 
-    /// What a mode of the program sets; overruled by all that a person says.
+    /// The defaults of a mode such as `kvs` or `metastore`. Every other source overrides them.
     #[arg(skip)]
     pub defaults: Vec<(String, String)>,
 }
 
 impl Cli {
-    /// Whether any flag was given. A settings file may come from the environment, and is none.
+    /// Returns whether any flag was given. `--config` does not count, because it may come from the environment.
     pub fn has_flags(&self) -> bool {
-        self.check_config || !self.given().is_empty()
+        self.check_config || !self.settings().is_empty()
     }
 
-    /// Each setting that was given: its key, the flag, the text.
-    pub(super) fn given(&self) -> Vec<(String, String, String)> {
-        let own = [
+    /// Returns the key, flag and text of each setting that was given.
+    pub(super) fn settings(&self) -> Vec<(String, String, String)> {
+        let top_level = [
             ("node_id", &self.node_id),
             ("data_dir", &self.data_dir),
             ("raft_addr", &self.raft_addr),
@@ -171,6 +178,7 @@ impl Cli {
             ("https_addr", &self.https_addr),
             ("tls_dir", &self.tls_dir),
             ("tls_mixed", &self.tls_mixed),
+            ("client_cert_auth", &self.client_cert_auth),
             ("http_advertise_addr", &self.http_advertise_addr),
             ("bare_http_addr", &self.bare_http_addr),
             ("etcd_addr", &self.etcd_addr),
@@ -195,17 +203,17 @@ impl Cli {
             ("audit", &self.audit),
             ("log_slow_request", &self.log_slow_request),
         ];
-        let own = own.into_iter().filter_map(|(key, text)| {
+        let top_level = top_level.into_iter().filter_map(|(key, text)| {
             let flag = format!("--{}", key.replace('_', "-"));
             text.clone().map(|text| (key.to_owned(), flag, text))
         });
         let set =
             self.set.iter().map(|(key, text)| (key.clone(), "--set".to_owned(), text.clone()));
-        own.chain(set).collect()
+        top_level.chain(set).collect()
     }
 }
 
-/// Reads the text of a `--set`.
+/// Parses the `KEY=VALUE` argument of `--set`.
 pub fn key_and_value(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((key, value)) => Ok((key.trim().to_owned(), value.to_owned())),

@@ -1,54 +1,54 @@
-//! What can be wrong with a configuration.
+//! Configuration errors.
 //!
-//! Each error names the key, where its value came from, and how to mend it; [`ConfigErrors`] holds all
-//! of them at once, so that a person mends a file in one go and not by restarting once per line.
-//! No error carries the value of a secret.
+//! Each error names the key, the source of its value, and the remedy. [`ConfigErrors`] collects all of them, so that
+//! the operator can fix a file in one pass instead of restarting once per error. No error contains a secret.
 
 use std::fmt;
 use std::io;
 
 use crate::text::NotText;
 
-/// One thing that is wrong.
+/// A single configuration error.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     #[error(
-        "cannot read {path}, named by {origin}: {source}; mend the path or the file's permissions"
+        "cannot read {path}, set by {origin}: {source}; check the path and the file's permissions"
     )]
     Unreadable { path: String, origin: String, source: io::Error },
 
-    #[error("cannot read {path}, named by {origin}, since {source}{hint}")]
+    #[error("cannot read {path}, set by {origin}: {source}{hint}")]
     NotText { path: String, origin: String, source: NotText, hint: &'static str },
 
-    #[error("file {path} is not YAML of `key: value` lines: {source}")]
+    #[error("file {path} is not YAML with `key: value` lines: {source}")]
     NotYaml { path: String, source: Box<dyn std::error::Error + Send + Sync> },
 
-    #[error("{origin}: there is no setting {key:?}; {}", suggestion(*.nearest))]
+    #[error("{origin}: unknown setting {key:?}; {}", suggestion(*.nearest))]
     UnknownKey { key: String, origin: String, nearest: Option<&'static str> },
 
     #[error("{origin}: {key} is given twice; remove one of them")]
     Duplicate { key: &'static str, origin: String },
 
-    #[error("{origin}: {key} {problem}; give it {good}")]
+    #[error("{origin}: {key} {problem}; expected {good}")]
     BadValue {
         key: &'static str,
         origin: String,
         problem: String,
-        /// What a good value looks like, with an example.
+        /// A description of valid values, with an example.
         good: &'static str,
     },
 
-    /// Settings that are fine alone and impossible together.
+    /// Settings that are valid on their own but incompatible with each other.
     #[error("{}: {problem}; {mend}", join_keys(.keys))]
     Conflict {
-        /// Each key with where its value came from.
+        /// Each key with the source of its value.
         keys: Vec<(&'static str, String)>,
         problem: String,
+        /// The remedy.
         mend: &'static str,
     },
 }
 
-/// Everything that is wrong; never empty.
+/// All errors of a configuration; never empty.
 #[derive(Debug)]
 pub struct ConfigErrors(pub Vec<ConfigError>);
 

@@ -1,6 +1,6 @@
-//! Where the configuration meets the machine: the file, the secret's file and the environment.
+//! Loading of the configuration from the settings file, the secret files and the environment.
 //!
-//! All that is impure about the configuration stands here, for the binary to call once.
+//! The I/O for the configuration is concentrated here. The binary calls it once, at startup.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -9,27 +9,27 @@ use std::path::PathBuf;
 use config::ValueKind;
 
 use super::error::{ConfigError, ConfigErrors};
-use super::{Cli, Config, Secret, layers, places, settings, value};
+use super::{Cli, Config, Secret, layers, paths, settings, value};
 use crate::text;
 
 impl Config {
-    /// The configuration of this process. A secret that stands in a file is read into
-    /// [`Config::cluster_secret`].
+    /// Loads the configuration of this process. A secret given as a file is read into [`Config::cluster_secret`].
     pub fn load(cli: &Cli) -> Result<Config, ConfigErrors> {
         let file = match &cli.config {
-            Some(given) if !is_empty_variable(FILE_VARIABLE, given) => Some(settings_file(given)?),
+            Some(argument) if !is_empty_variable(FILE_VARIABLE, argument) => {
+                Some(settings_file(argument)?)
+            }
             _ => None,
         };
         let file = file.as_ref().map(|(path, text)| (path.as_str(), text.as_str()));
-        // A variable that is not UTF-8 is a bad value of its setting, which the replacement
-        // character makes it.
+        // A variable that is not UTF-8 gets replacement characters, which make it an invalid value of its setting.
         let lossy = |text: OsString| text.to_string_lossy().into_owned();
         let environment = std::env::vars_os().map(|(name, value)| (lossy(name), lossy(value)));
         let mut config = Config::from_layers(file, environment, cli)?;
         if let Some((path, text)) = file
             && text::trimmed(text).is_empty()
         {
-            config.warnings.push(format!("file {path} is empty: it sets nothing"));
+            config.warnings.push(format!("configuration file {path} is empty"));
         }
         let (file, origins) = (&mut config.cluster_secret_file, &mut config.origins);
         if let Some(secret) = read_secret("cluster_secret", file, origins)? {
@@ -47,8 +47,8 @@ impl Config {
                 return Err(ConfigErrors(vec![ConfigError::BadValue {
                     key: "admin_token_file",
                     origin,
-                    problem: format!("names {}, whose token can be guessed", path.display()),
-                    good: "a file with 16 characters or more, such as `openssl rand -hex 32` prints",
+                    problem: format!("refers to {}, whose token is too short", path.display()),
+                    good: "a file with a token of at least 16 characters, such as the output of `openssl rand -hex 32`",
                 }]));
             }
             config.admin_token = Some(token);
@@ -56,7 +56,7 @@ impl Config {
         Ok(config)
     }
 
-    /// The configuration that a file (its path and text), variables and flags make together.
+    /// Builds the configuration from a file (its path and text), environment variables and flags.
     pub fn from_layers(
         file: Option<(&str, &str)>,
         environment: impl IntoIterator<Item = (String, String)>,
@@ -68,13 +68,13 @@ impl Config {
             stack.push(layers::file(path, text, &mut errors));
         }
         stack.push(layers::environment(environment, &mut errors));
-        stack.push(layers::flags(cli.given(), &mut errors));
+        stack.push(layers::flags(cli.settings(), &mut errors));
         layers::merge(stack, errors)
     }
 }
 
-/// Reads the secret of this key from the file that is named for it. The file is forgotten, so that what `check` refuses, a
-/// secret given twice, stays refused.
+/// Reads the secret for `key` from `file`. Clears `file`, because `check` refuses a configuration that has both a
+/// secret and its file.
 fn read_secret(
     key: &'static str,
     file: &mut Option<PathBuf>,
@@ -83,57 +83,59 @@ fn read_secret(
     let Some(path) = file.take() else { return Ok(None) };
     let file_key = settings::find(&format!("{key}_file")).map_or(key, |setting| setting.key);
     let origin = origins.remove(file_key).unwrap_or_else(|| "default".to_owned());
-    let named_by = format!("{file_key} ({origin})");
-    let hint = "; a secret of random bytes is written as text, by base64 for one";
-    let text = read(&path.to_string_lossy(), &named_by, hint)?;
-    // Without them the text counts in all versions of the protocol between nodes.
+    let set_by = format!("{file_key} ({origin})");
+    let hint = "; encode a binary secret as text, for example with base64";
+    let text = read(&path.to_string_lossy(), &set_by, hint)?;
+    // Nodes of every peer protocol version strip trailing line breaks from a secret file, so even the verbatim form of
+    // the secret (`Secret::expose_literal`) excludes them.
     let text = text.trim_end_matches(['\r', '\n']);
     if text.is_empty() {
         return Err(ConfigError::BadValue {
             key: file_key,
             origin,
-            problem: format!("names {}, which is empty", path.display()),
-            good: "the path of a file that holds the secret",
+            problem: format!("refers to {}, which is empty", path.display()),
+            good: "the path of a file that contains the secret",
         });
     }
     origins.insert(key, format!("{file_key} {}", path.display()));
     Ok(Some(Secret::new(text)))
 }
 
-/// The directory that `--data-dir`, or the variable behind it, names to a program that works on it while no node runs: the
-/// one that the node means. With what there is to warn about.
-pub fn data_dir(given: &str) -> Result<(PathBuf, Vec<String>), String> {
-    if is_empty_variable("CONURE_DATA_DIR", given) {
+/// Resolves `--data-dir` or its variable for an offline tool, exactly as a node would. Returns the directory and any
+/// warnings.
+pub fn data_dir(argument: &str) -> Result<(PathBuf, Vec<String>), String> {
+    if is_empty_variable("CONURE_DATA_DIR", argument) {
         return Ok((Config::default().data_dir, Vec::new()));
     }
     let mut warnings = Vec::new();
-    let path = places::data_dir(&ValueKind::String(given.to_owned()), &mut warnings)?;
+    let path = paths::data_dir(&ValueKind::String(argument.to_owned()), &mut warnings)?;
     Ok((path, warnings))
 }
 
-/// The name that `--node-id`, or the variable behind it, gives to a node that does not run yet.
-pub fn node_id(given: &str) -> Result<String, String> {
-    match is_empty_variable("CONURE_NODE_ID", given) {
+/// Resolves `--node-id` or its variable for a node that is not running yet.
+pub fn node_id(argument: &str) -> Result<String, String> {
+    match is_empty_variable("CONURE_NODE_ID", argument) {
         true => Ok(Config::default().node_id),
-        false => value::node_name(&ValueKind::String(given.to_owned())),
+        false => value::node_name(&ValueKind::String(argument.to_owned())),
     }
 }
 
-/// Shortest token that allows everything.
+/// The minimum length of the admin token.
 const MIN_TOKEN_BYTES: usize = 16;
 
-/// The variable of `--config`.
+/// The environment variable for `--config`.
 const FILE_VARIABLE: &str = "CONURE_CONFIG";
 
-/// Whether what was given is an empty variable, which counts as unset, and no flag.
-fn is_empty_variable(variable: &str, given: &str) -> bool {
-    text::unquoted(given).is_empty() && std::env::var(variable).is_ok_and(|text| text == given)
+/// Returns whether `argument` comes from an empty variable, which counts as unset, rather than from a flag.
+fn is_empty_variable(variable: &str, argument: &str) -> bool {
+    text::unquoted(argument).is_empty()
+        && std::env::var(variable).is_ok_and(|text| text == argument)
 }
 
-/// The path and the text of the settings file.
-fn settings_file(given: &str) -> Result<(String, String), ConfigError> {
+/// Returns the path and the text of the settings file.
+fn settings_file(argument: &str) -> Result<(String, String), ConfigError> {
     let origin = format!("--config or {FILE_VARIABLE}");
-    let path = places::file(given).map_err(|problem| ConfigError::BadValue {
+    let path = paths::file(argument).map_err(|problem| ConfigError::BadValue {
         key: "config",
         origin: origin.clone(),
         problem,

@@ -1,19 +1,19 @@
-//! A name by which clients reach a node, as they say it in the header `Host`.
+//! Host names that a node accepts in the `Host` header.
 
 use std::fmt;
 use std::str::FromStr;
 
-/// Such as `db.example`, or `*` for any.
+/// A host name such as `db.example`, or `*` for any.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HostName(String);
 
-/// Not the name of a host.
+/// The error for an invalid host name.
 #[derive(Debug, thiserror::Error)]
-#[error("{0:?} is no name of a host, which has no scheme, port or path")]
-pub struct NoHostName(String);
+#[error("invalid host name {0:?}: it must not include a scheme, port or path")]
+pub struct InvalidHostName(String);
 
 impl HostName {
-    /// Whether it stands for this host.
+    /// Returns whether this name matches `host`, ignoring case.
     pub fn is(&self, host: &str) -> bool {
         self.0 == "*" || self.0.eq_ignore_ascii_case(host)
     }
@@ -26,13 +26,13 @@ impl fmt::Display for HostName {
 }
 
 impl FromStr for HostName {
-    type Err = NoHostName;
+    type Err = InvalidHostName;
 
-    fn from_str(text: &str) -> Result<HostName, NoHostName> {
-        let is_of_name = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
-        match text == "*" || !text.is_empty() && text.bytes().all(is_of_name) {
+    fn from_str(text: &str) -> Result<HostName, InvalidHostName> {
+        let is_name_byte = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
+        match text == "*" || !text.is_empty() && text.bytes().all(is_name_byte) {
             true => Ok(HostName(text.to_owned())),
-            false => Err(NoHostName(text.to_owned())),
+            false => Err(InvalidHostName(text.to_owned())),
         }
     }
 }
@@ -42,9 +42,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_stands_alone_and_in_any_case() {
-        assert!("db.example".parse::<HostName>().expect("a name").is("DB.Example"));
-        assert!(!"db.example".parse::<HostName>().expect("a name").is("other.example"));
+    fn host_name_ignores_case_and_rejects_urls() {
+        assert!("db.example".parse::<HostName>().unwrap().is("DB.Example"));
+        assert!(!"db.example".parse::<HostName>().unwrap().is("other.example"));
         assert!("*".parse::<HostName>().expect("any").is("evil.example"));
         for text in ["", "http://db.example", "db.example:8081", "*.example", "a b"] {
             assert!(text.parse::<HostName>().is_err(), "{text}");

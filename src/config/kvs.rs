@@ -1,4 +1,5 @@
-//! The configuration file of KVS: its keys, as the original has them, and what they are for a node here.
+//! The configuration file of an eventually consistent node (`conure-db kvs`). Its keys are those of the original KVS,
+//! the store with which this mode is compatible.
 
 use std::time::Duration;
 
@@ -8,10 +9,10 @@ use super::error::{ConfigError, ConfigErrors};
 use super::settings::{self, Setting};
 use super::{HostPort, value, yaml};
 
-/// The file that is read, or written, where none is named.
+/// The default path of the file, for reading and for writing.
 pub const FILE: &str = "config.yaml";
 
-/// What `config.yaml` says. [`KvsConfig::of`] is what it says when it is first written.
+/// The settings in `config.yaml`. [`KvsConfig::for_host`] returns the defaults with which the file is first written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KvsConfig {
     pub node_id: String,
@@ -29,17 +30,20 @@ pub struct KvsConfig {
     pub fetch_delay: Duration,
 }
 
-/// Each key with what it takes, in the order of the file.
+/// Each key with a description of its valid values, in file order.
 const KEYS: [(&str, &str); 14] = [
-    ("node_id", "1 to 64 of A-Z a-z 0-9 . _ -, such as \"node1\""),
-    ("bind_address", "an address of this machine, such as \"127.0.0.1\", or \"0.0.0.0\" for all"),
+    ("node_id", "1 to 64 characters from A-Z a-z 0-9 . _ -, such as \"node1\""),
+    (
+        "bind_address",
+        "an address of this machine, such as \"127.0.0.1\", or \"0.0.0.0\" for all interfaces",
+    ),
     ("port", "a number from 1 to 65535"),
     ("data_dir", "a directory, such as \"./data\""),
     ("seed_nodes", "a list of addresses, such as [\"127.0.0.1:8081\"]"),
     ("read_only", "true or false"),
     ("log_level", "debug, info, warn or error"),
     ("gossip_interval_min", "seconds from 1 to 86400"),
-    ("gossip_interval_max", "seconds from 1 to 86400, not below gossip_interval_min"),
+    ("gossip_interval_max", "seconds from 1 to 86400, and at least gossip_interval_min"),
     ("sync_interval", "seconds from 1 to 86400"),
     ("catchup_interval", "seconds from 1 to 86400"),
     ("bootstrap_max_age_hours", "hours from 1 to 876000"),
@@ -47,14 +51,18 @@ const KEYS: [(&str, &str); 14] = [
     ("fetch_delay_ms", "milliseconds up to 60000"),
 ];
 
-const DAY: u64 = 24 * 3_600;
+const DAY_SECONDS: u64 = 24 * 3_600;
 
 impl KvsConfig {
-    /// The defaults, on a machine of this name.
-    pub fn of(hostname: &str) -> KvsConfig {
-        let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
-        let name: String =
-            hostname.trim().chars().map(|c| if is_plain(c) { c } else { '-' }).take(64).collect();
+    /// Returns the defaults for a machine named `hostname`.
+    pub fn for_host(hostname: &str) -> KvsConfig {
+        let is_name_char = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
+        let name: String = hostname
+            .trim()
+            .chars()
+            .map(|c| if is_name_char(c) { c } else { '-' })
+            .take(64)
+            .collect();
         KvsConfig {
             node_id: if name.is_empty() { "node1".into() } else { name },
             bind_address: "127.0.0.1".into(),
@@ -72,111 +80,120 @@ impl KvsConfig {
         }
     }
 
-    /// Reads a file's text over the defaults.
+    #[doc(hidden)]
+    pub fn of(hostname: &str) -> KvsConfig {
+        Self::for_host(hostname)
+    }
+
+    /// Parses the text of a file. Missing keys keep their defaults.
     pub fn parse(path: &str, text: &str, hostname: &str) -> Result<KvsConfig, ConfigErrors> {
         let table = yaml::parse(text)
             .map_err(|source| ConfigError::NotYaml { path: path.to_owned(), source })?;
         let mut reader =
-            Reader { origin: format!("file {path}"), values: Map::new(), errors: Vec::new() };
+            KeyParser { origin: format!("file {path}"), values: Map::new(), errors: Vec::new() };
         let mut entries: Vec<(String, Value)> = table.into_iter().collect();
         entries.sort_by(|(a, _), (b, _)| a.cmp(b));
         entries.into_iter().for_each(|(key, value)| reader.add(&key, value.kind));
-        let mut read = KvsConfig::of(hostname);
-        let (mut least, mut most) = read.gossip_interval;
-        let has_least = reader.values.contains_key("gossip_interval_min");
+        let mut config = KvsConfig::for_host(hostname);
+        let (mut min, mut max) = config.gossip_interval;
+        let has_min = reader.values.contains_key("gossip_interval_min");
         let ms = |raw: &ValueKind| value::size(raw, 0..=60_000).map(Duration::from_millis);
         let hours = |raw: &ValueKind| {
             value::size(raw, 1..=876_000).map(|it: u64| Duration::from_secs(it * 3_600))
         };
-        reader.read("node_id", &mut read.node_id, |raw| node_id(raw, text));
-        reader.read("bind_address", &mut read.bind_address, bind_address);
-        reader.read("port", &mut read.port, |raw| value::size(raw, 1..=u64::from(u16::MAX)));
-        reader.read("data_dir", &mut read.data_dir, value::text);
-        reader.read("seed_nodes", &mut read.seed_nodes, seeds);
-        reader.read("read_only", &mut read.read_only, value::boolean);
-        reader.read("log_level", &mut read.log_level, log_level);
-        reader.read("gossip_interval_min", &mut least, seconds);
-        reader.read("gossip_interval_max", &mut most, |raw| match seconds(raw)? {
-            most if most < least && has_least => Err(format!("is {most:?}")),
-            most => Ok(most),
+        reader.read("node_id", &mut config.node_id, |raw| node_id(raw, text));
+        reader.read("bind_address", &mut config.bind_address, bind_address);
+        reader.read("port", &mut config.port, |raw| value::size(raw, 1..=u64::from(u16::MAX)));
+        reader.read("data_dir", &mut config.data_dir, value::text);
+        reader.read("seed_nodes", &mut config.seed_nodes, seeds);
+        reader.read("read_only", &mut config.read_only, value::boolean);
+        reader.read("log_level", &mut config.log_level, log_level);
+        reader.read("gossip_interval_min", &mut min, seconds);
+        reader.read("gossip_interval_max", &mut max, |raw| match seconds(raw)? {
+            max if max < min && has_min => Err(format!("is {max:?}")),
+            max => Ok(max),
         });
-        reader.read("sync_interval", &mut read.sync_interval, seconds);
-        reader.read("catchup_interval", &mut read.catchup_interval, seconds);
-        reader.read("bootstrap_max_age_hours", &mut read.bootstrap_max_age, hours);
-        reader.read("throttle_delay_ms", &mut read.throttle_delay, ms);
-        reader.read("fetch_delay_ms", &mut read.fetch_delay, ms);
-        read.gossip_interval = (least, most.max(least));
+        reader.read("sync_interval", &mut config.sync_interval, seconds);
+        reader.read("catchup_interval", &mut config.catchup_interval, seconds);
+        reader.read("bootstrap_max_age_hours", &mut config.bootstrap_max_age, hours);
+        reader.read("throttle_delay_ms", &mut config.throttle_delay, ms);
+        reader.read("fetch_delay_ms", &mut config.fetch_delay, ms);
+        config.gossip_interval = (min, max.max(min));
         match reader.errors.is_empty() {
-            true => Ok(read),
+            true => Ok(config),
             false => Err(ConfigErrors(reader.errors)),
         }
     }
 
-    /// The file with these settings.
+    /// Formats these settings as a commented YAML file.
     pub fn to_yaml(&self) -> String {
         let KvsConfig { node_id, bind_address, port, data_dir, read_only, log_level, .. } = self;
         let seeds: Vec<String> = self.seed_nodes.iter().map(|seed| format!("{seed:?}")).collect();
-        let (least, most) = self.gossip_interval;
+        let (min, max) = self.gossip_interval;
         let lines: [(&str, String, &str); 14] = [
-            ("node_id", format!("{node_id:?}"), "The name of this node, which no other one has"),
+            ("node_id", format!("{node_id:?}"), "Name of this node; must be unique in the store"),
             (
                 "bind_address",
                 format!("{bind_address:?}"),
-                "Where it listens; 0.0.0.0 for every interface",
+                "Listen address; 0.0.0.0 listens on all interfaces",
             ),
-            ("port", port.to_string(), "The port for clients and for the other nodes"),
+            ("port", port.to_string(), "Port for clients and for other nodes"),
             (
                 "data_dir",
                 format!("{data_dir:?}"),
-                "Its files are in a directory of its name in this one",
+                "Data directory; the node stores its files in a subdirectory named after node_id",
             ),
             (
                 "seed_nodes",
                 format!("[{}]", seeds.join(", ")),
-                "host:port of nodes to begin with; none for a store of its own",
+                "Nodes to join through, as host:port; leave empty to start a new store",
             ),
             (
                 "read_only",
                 read_only.to_string(),
-                "Whether clients may only read; the others' writes arrive all the same",
+                "Whether to reject writes from clients; writes replicated from other nodes are still applied",
             ),
-            ("log_level", format!("{log_level:?}"), "debug, info, warn or error"),
+            ("log_level", format!("{log_level:?}"), "Log level: debug, info, warn or error"),
             (
                 "gossip_interval_min",
-                least.as_secs().to_string(),
-                "Seconds between two exchanges of the member list that nothing else asks for: at least",
+                min.as_secs().to_string(),
+                "Minimum interval, in seconds, between periodic exchanges of the member list",
             ),
-            ("gossip_interval_max", most.as_secs().to_string(), "and at most"),
+            (
+                "gossip_interval_max",
+                max.as_secs().to_string(),
+                "Maximum interval, in seconds, between those exchanges",
+            ),
             (
                 "sync_interval",
                 self.sync_interval.as_secs().to_string(),
-                "Seconds until it proves again with another node that both have the same",
+                "Interval, in seconds, between checks that this node and a peer hold the same data",
             ),
             (
                 "catchup_interval",
                 self.catchup_interval.as_secs().to_string(),
-                "The longest pause, in seconds, between attempts to get what it lacks",
+                "Maximum backoff, in seconds, between attempts to fetch missing data",
             ),
             (
                 "bootstrap_max_age_hours",
                 (self.bootstrap_max_age.as_secs() / 3_600).to_string(),
-                "A node that is silent for so many hours is forgotten; when it comes back it compares everything",
+                "Hours after which an unreachable node is dropped; if it returns, it does a full resync",
             ),
             (
                 "throttle_delay_ms",
                 self.throttle_delay.as_millis().to_string(),
-                "The pause for each 4 MiB that it takes in while it serves clients",
+                "Delay, in milliseconds, after each 4 MiB fetched while the node serves clients",
             ),
             (
                 "fetch_delay_ms",
                 self.fetch_delay.as_millis().to_string(),
-                "The same while it is new and serves none yet",
+                "Delay, in milliseconds, after each 4 MiB fetched by a new node that does not serve clients yet",
             ),
         ];
         lines.map(|(key, value, about)| format!("# {about}.\n{key}: {value}\n")).concat()
     }
 
-    /// `host:port` of what it listens on.
+    /// Returns the listen address as `host:port`.
     pub fn address(&self) -> String {
         match self.bind_address.contains(':') {
             true => format!("[{}]:{}", self.bind_address, self.port),
@@ -185,18 +202,18 @@ impl KvsConfig {
     }
 }
 
-struct Reader {
+struct KeyParser {
     origin: String,
     values: Map<String, ValueKind>,
     errors: Vec<ConfigError>,
 }
 
-impl Reader {
+impl KeyParser {
     fn add(&mut self, key: &str, kind: ValueKind) {
-        let (plain, origin) =
+        let (normalized_key, origin) =
             (key.trim().to_ascii_lowercase().replace('-', "_"), self.origin.clone());
-        let Some((key, _)) = KEYS.iter().find(|(known, _)| *known == plain) else {
-            self.errors.push(unknown(key, &plain, origin));
+        let Some((key, _)) = KEYS.iter().find(|(known, _)| *known == normalized_key) else {
+            self.errors.push(unknown_key(key, &normalized_key, origin));
             return;
         };
         if self.values.insert((*key).to_owned(), kind).is_some() {
@@ -204,7 +221,7 @@ impl Reader {
         }
     }
 
-    /// Sets what the file says of a key. A key without a value is as if it were not there.
+    /// Parses the value of `key` into `to`. A key without a value counts as absent.
     fn read<T>(
         &mut self,
         key: &'static str,
@@ -215,55 +232,60 @@ impl Reader {
         match read(raw) {
             Ok(value) => *to = value,
             Err(problem) => {
-                let good =
-                    KEYS.iter().find(|(known, _)| *known == key).map_or("", |(_, good)| good);
+                let expected = KEYS
+                    .iter()
+                    .find(|(known, _)| *known == key)
+                    .map_or("", |(_, expected)| expected);
                 self.errors.push(ConfigError::BadValue {
                     key,
                     origin: self.origin.clone(),
                     problem,
-                    good,
+                    good: expected,
                 });
             }
         }
     }
 }
 
-/// Why the file cannot have a key, which is `plain` in lower case.
-fn unknown(key: &str, plain: &str, origin: String) -> ConfigError {
-    if let Some(Setting { key, good, .. }) = settings::find(plain) {
+/// Returns the error for an unknown key. `normalized_key` is the key normalized to lower case.
+fn unknown_key(key: &str, normalized_key: &str, origin: String) -> ConfigError {
+    if let Some(Setting { key, expected, .. }) = settings::find(normalized_key) {
         let variable = key.to_ascii_uppercase().replace('.', "__");
-        let problem = format!("is no key of this file, but the variable CONURE_{variable}");
-        return ConfigError::BadValue { key, origin, problem, good };
+        let problem =
+            format!("cannot be set in this file; use the environment variable CONURE_{variable}");
+        return ConfigError::BadValue { key, origin, problem, good: expected };
     }
-    let near = |known: &str| strsim::jaro_winkler(known, plain);
-    let nearest = KEYS.iter().map(|(key, _)| *key).max_by(|a, b| near(a).total_cmp(&near(b)));
+    let similarity = |known: &str| strsim::jaro_winkler(known, normalized_key);
+    let nearest =
+        KEYS.iter().map(|(key, _)| *key).max_by(|a, b| similarity(a).total_cmp(&similarity(b)));
     ConfigError::UnknownKey { key: key.to_owned(), origin, nearest }
 }
 
-/// The name of a node, and of its directory. `file` is the text that it stands in.
+/// Parses the node's name, which also names its directory. `file` is the text of the whole file.
 fn node_id(raw: &ValueKind, file: &str) -> Result<String, String> {
-    // YAML reads a number where a name was meant, and 007 as 7.
-    let is_spelt = |number: &str| {
+    // YAML parses a numeric name as a number, which loses its spelling: 007 becomes 7. Accept a number only if it
+    // appears in the file exactly as it would be printed.
+    let is_written_as = |number: &str| {
         let mut lines = file.lines().filter(|line| line.to_ascii_lowercase().contains("node"));
         lines.any(|line| line.split(|c: char| !c.is_alphanumeric()).any(|word| word == number))
     };
     let name = match raw {
-        ValueKind::I64(number) if is_spelt(&number.to_string()) => number.to_string(),
+        ValueKind::I64(number) if is_written_as(&number.to_string()) => number.to_string(),
         raw => value::node_name(raw)?,
     };
     match [".", ".."].contains(&&*name) {
-        true => Err(format!("is {name:?}, which no directory of its own can be called")),
+        true => Err(format!("is {name:?}, which is not a valid directory name")),
         false => Ok(name),
     }
 }
 
-/// Seconds, or a duration with its unit.
+/// Parses a number of seconds, or a duration with a unit.
 fn seconds(raw: &ValueKind) -> Result<Duration, String> {
     match raw {
         ValueKind::String(text) if !text.trim().bytes().all(|byte| byte.is_ascii_digit()) => {
-            value::duration(raw, Duration::from_secs(1)..=Duration::from_secs(DAY))
+            value::duration(raw, Duration::from_secs(1)..=Duration::from_secs(DAY_SECONDS))
         }
-        raw => value::size(raw, 1..=DAY).map(Duration::from_secs),
+        raw => value::size(raw, 1..=DAY_SECONDS).map(Duration::from_secs),
     }
 }
 
@@ -278,16 +300,21 @@ fn bind_address(raw: &ValueKind) -> Result<String, String> {
 }
 
 fn seeds(raw: &ValueKind) -> Result<Vec<String>, String> {
-    let plain = |text: &str| text.trim_start_matches("http://").trim_end_matches('/').to_owned();
+    let strip_url =
+        |text: &str| text.trim_start_matches("http://").trim_end_matches('/').to_owned();
     let all = match raw {
         ValueKind::Array(items) => {
             items.iter().map(|item| value::text(&item.kind)).collect::<Result<Vec<_>, _>>()?
         }
         raw => value::text(raw)?.split(',').map(|seed| seed.trim().to_owned()).collect(),
     };
-    let given = all.iter().filter(|seed| !seed.is_empty()).map(|seed| plain(seed));
+    let given = all.iter().filter(|seed| !seed.is_empty()).map(|seed| strip_url(seed));
     let parse = |seed: String| seed.parse::<HostPort>().map(|it| it.to_string());
-    given.map(|seed| parse(seed.clone()).map_err(|why| format!("has {seed:?}: {why}"))).collect()
+    given
+        .map(|seed| {
+            parse(seed.clone()).map_err(|why| format!("has the invalid address {seed:?}: {why}"))
+        })
+        .collect()
 }
 
 fn log_level(raw: &ValueKind) -> Result<String, String> {

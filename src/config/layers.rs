@@ -1,20 +1,20 @@
-//! The places a setting can stand in, each made a layer; the `config` crate lays them over each other.
+//! Configuration layers, one for each source. The `config` crate merges them.
 //!
-//! Every value carries its origin through the merge: `file conure.yml`, `environment variable
-//! CONURE_NODE_ID`, `flag --node-id`. Unknown keys are found layer by layer, before the merge, so that a
-//! misspelt one is an error also where it overrules nothing.
+//! Every value keeps its origin, a description of its source, through the merge: `file conure.yml`, `environment
+//! variable CONURE_NODE_ID`, `flag --node-id`. Unknown keys are detected in each layer before the merge, so that a
+//! misspelt key is an error even if it overrides nothing.
 
 use config::{Map, Source, Value, ValueKind};
 
 use super::error::{ConfigError, ConfigErrors};
 use super::settings::{SETTINGS, find};
-use super::{Config, HostPort, check, places, variables, yaml};
+use super::{Config, HostPort, check, paths, variables, yaml};
 use crate::text;
 
-/// Where HTTPS is served unless somebody says otherwise.
+/// The default HTTPS port.
 const HTTPS_PORT: u16 = 8_443;
 
-/// One layer: values by dotted key, all of them known ones.
+/// The values from one source, by dotted key. Contains only known keys.
 #[derive(Clone, Debug, Default)]
 pub struct Layer {
     values: Map<String, Value>,
@@ -41,9 +41,9 @@ impl Layer {
             });
         };
         let origin = origin.to_owned();
-        // No setting is a table, and the merge would give one no origin.
+        // No setting is a table, and a table would lose its origin in the merge.
         if matches!(kind, ValueKind::Table(_)) {
-            let (key, good, problem) = (setting.key, setting.good, "is a section".to_owned());
+            let (key, good, problem) = (setting.key, setting.expected, "is a section".to_owned());
             return errors.push(ConfigError::BadValue { key, origin, problem, good });
         }
         if self.values.insert(key, Value::new(Some(&origin), kind)).is_some() {
@@ -52,7 +52,7 @@ impl Layer {
     }
 }
 
-/// A YAML file's text. Sections nest; `limits.max_value_bytes: 1` in one line is taken too.
+/// Builds the layer for a YAML file. Accepts nested sections and dotted keys such as `limits.max_value_bytes: 1`.
 pub fn file(path: &str, text: &str, errors: &mut Vec<ConfigError>) -> Layer {
     let mut layer = Layer::default();
     let origin = format!("file {path}");
@@ -86,16 +86,17 @@ fn add_table(
     }
 }
 
-/// The environment. An empty variable counts as unset, which is what compose files make of `${SEEDS:-}`, and env files of
-/// `SEEDS=""`.
+/// Builds the layer for the environment. An empty variable counts as unset, because compose files produce one from
+/// `${SEEDS:-}` and env files from `SEEDS=""`.
 pub fn environment(
     variables: impl IntoIterator<Item = (String, String)>,
     errors: &mut Vec<ConfigError>,
 ) -> Layer {
     let mut layer = Layer::default();
     for (name, key, text) in variables::settings(variables) {
-        // Text of quotes alone has been a name of a directory and a secret.
-        let is_literal = key.ends_with("cluster_secret") || places::holds_node(&text);
+        // A value that consists only of quotes normally counts as empty. It is kept if it is a cluster secret, or
+        // names a directory with a node's data, because an existing deployment may rely on it.
+        let is_literal = key.ends_with("cluster_secret") || paths::holds_node(&text);
         if text.is_empty() || text::unquoted(&text).is_empty() && !is_literal {
             continue;
         }
@@ -105,7 +106,7 @@ pub fn environment(
     layer
 }
 
-/// Flags: key, flag and text of each that was given.
+/// Builds the layer for the flags, from the key, flag and text of each.
 pub fn flags(given: Vec<(String, String, String)>, errors: &mut Vec<ConfigError>) -> Layer {
     let mut layer = Layer::default();
     for (key, flag, text) in given {
@@ -114,7 +115,7 @@ pub fn flags(given: Vec<(String, String, String)>, errors: &mut Vec<ConfigError>
     layer
 }
 
-/// What a mode of the program sets.
+/// Builds the layer for the defaults of a mode of the binary, such as `kvs` or `metastore`.
 pub fn mode(defaults: &[(String, String)], errors: &mut Vec<ConfigError>) -> Layer {
     let mut layer = Layer::default();
     for (key, text) in defaults {
@@ -123,24 +124,25 @@ pub fn mode(defaults: &[(String, String)], errors: &mut Vec<ConfigError>) -> Lay
     layer
 }
 
-/// Lays `layers` over each other and over the defaults, the last on top, and checks the result.
+/// Merges `layers` over the defaults, later layers taking precedence, and validates the result.
 pub fn merge(layers: Vec<Layer>, mut errors: Vec<ConfigError>) -> Result<Config, ConfigErrors> {
     let mut builder = config::Config::builder();
     for layer in layers {
         builder = builder.add_source(layer);
     }
     let merged = builder.build().map(|merged| merged.cache);
-    let merged = merged.unwrap_or_else(|why| unreachable!("a layer is in memory: {why}"));
+    let merged =
+        merged.unwrap_or_else(|why| unreachable!("merging in-memory layers cannot fail: {why}"));
     let mut config = Config::default();
     for setting in SETTINGS {
         let Some(value) = lookup(&merged, setting.key) else { continue };
         let origin = value.origin().unwrap_or("default").to_owned();
-        let told = config.warnings.len();
-        let read = (setting.set)(&mut config, &value.kind);
-        for warning in &mut config.warnings[told..] {
+        let warning_count = config.warnings.len();
+        let result = (setting.set)(&mut config, &value.kind);
+        for warning in &mut config.warnings[warning_count..] {
             *warning = format!("{origin}: {} {warning}", setting.key);
         }
-        match read {
+        match result {
             Ok(()) => {
                 config.origins.insert(setting.key, origin);
             }
@@ -148,7 +150,7 @@ pub fn merge(layers: Vec<Layer>, mut errors: Vec<ConfigError>) -> Result<Config,
                 key: setting.key,
                 origin,
                 problem,
-                good: setting.good,
+                good: setting.expected,
             }),
         }
     }
@@ -159,6 +161,7 @@ pub fn merge(layers: Vec<Layer>, mut errors: Vec<ConfigError>) -> Result<Config,
         }
         config.https_addr.get_or_insert_with(|| at("", HTTPS_PORT));
     }
+    check::warn(&mut config);
     check::check(&config, &mut errors);
     match errors.is_empty() {
         true => Ok(config),
@@ -173,8 +176,8 @@ fn lookup<'a>(root: &'a Value, key: &str) -> Option<&'a Value> {
     })
 }
 
-/// What other programs call some settings.
-const OTHER_WORDS: [(&str, &str); 8] = [
+/// Names that other software uses for some settings, for suggestions.
+const SYNONYMS: [(&str, &str); 8] = [
     ("port", "http_addr"),
     ("host", "http_addr"),
     ("httpport", "http_addr"),
@@ -185,32 +188,18 @@ const OTHER_WORDS: [(&str, &str); 8] = [
     ("data", "data_dir"),
 ];
 
-/// The setting whose key looks most like `key`, if one does: the same letters (`LIMITS_MAX_VALUE_BYTES`
-/// with one underscore for two), the last part alone, or at most two letters apart.
+/// Returns the known key that is most similar to `key`, if any: one that differs only in separators
+/// (`LIMITS_MAX_VALUE_BYTES` with one underscore instead of two), has `key` as its last part, or is at most two edits
+/// away.
 fn nearest(key: &str) -> Option<&'static str> {
     let letters = |key: &str| key.replace(['.', '_', '-'], "").to_ascii_lowercase();
     let wanted = letters(key);
     let last = |key: &'static str| key.rsplit('.').next().unwrap_or(key);
-    if let Some((_, key)) = OTHER_WORDS.iter().find(|(word, _)| *word == wanted) {
+    if let Some((_, key)) = SYNONYMS.iter().find(|(word, _)| *word == wanted) {
         return Some(key);
     }
     let mut keys = SETTINGS.iter().map(|setting| setting.key);
-    keys.clone()
-        .find(|known| letters(known) == wanted || letters(last(known)) == wanted)
-        .or_else(|| keys.find(|known| known.len() > 4 && distance(&letters(known), &wanted) <= 2))
-}
-
-/// Letters to insert, remove or change to get from one word to the other (Levenshtein).
-fn distance(a: &str, b: &str) -> usize {
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, x) in a.bytes().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, y) in b.bytes().enumerate() {
-            let change = diagonal + usize::from(x != y);
-            diagonal = row[j + 1];
-            row[j + 1] = change.min(diagonal + 1).min(row[j] + 1);
-        }
-    }
-    row[b.len()]
+    keys.clone().find(|known| letters(known) == wanted || letters(last(known)) == wanted).or_else(
+        || keys.find(|known| known.len() > 4 && strsim::levenshtein(&letters(known), &wanted) <= 2),
+    )
 }

@@ -1,19 +1,19 @@
-//! The origin of a web page: scheme, host and port, as a browser says it.
+//! Web origins: scheme, host and port, as a browser sends them.
 
 use std::fmt;
 use std::str::FromStr;
 
-/// Such as `https://panel.example` or `http://localhost:3000`.
+/// An origin such as `https://panel.example` or `http://localhost:3000`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WebOrigin(String);
 
-/// Not what a browser would call an origin.
+/// The error for an invalid origin.
 #[derive(Debug, thiserror::Error)]
-#[error("is {0:?}, no origin of a web page")]
-pub struct NoOrigin(String);
+#[error("invalid web origin {0:?}")]
+pub struct InvalidOrigin(String);
 
 impl WebOrigin {
-    /// Whether the header `Origin` names this one.
+    /// Returns whether the value of an `Origin` header matches this origin.
     pub fn is(&self, header: &str) -> bool {
         self.0 == header
     }
@@ -26,23 +26,23 @@ impl fmt::Display for WebOrigin {
 }
 
 impl FromStr for WebOrigin {
-    type Err = NoOrigin;
+    type Err = InvalidOrigin;
 
-    /// A slash at the end is none of the origin, and copied with it. The port that the scheme implies is left out, as
+    /// Parses an origin. Drops a trailing slash, which is often copied along, and the scheme's default port, as
     /// browsers do.
-    fn from_str(text: &str) -> Result<WebOrigin, NoOrigin> {
-        let bad = || NoOrigin(text.to_owned());
+    fn from_str(text: &str) -> Result<WebOrigin, InvalidOrigin> {
+        let bad = || InvalidOrigin(text.to_owned());
         let lower = text.to_ascii_lowercase();
         let (scheme, host) = lower.split_once("://").ok_or_else(bad)?;
-        let implied = match scheme {
+        let default_port = match scheme {
             "http" => ":80",
             "https" => ":443",
             _ => return Err(bad()),
         };
         let host = host.strip_suffix('/').unwrap_or(host);
-        let host = host.strip_suffix(implied).unwrap_or(host);
-        let is_of_host = |byte: u8| byte.is_ascii_alphanumeric() || b".-:[]_".contains(&byte);
-        match !host.is_empty() && host.bytes().all(is_of_host) {
+        let host = host.strip_suffix(default_port).unwrap_or(host);
+        let is_host_byte = |byte: u8| byte.is_ascii_alphanumeric() || b".-:[]_".contains(&byte);
+        match !host.is_empty() && host.bytes().all(is_host_byte) {
             true => Ok(WebOrigin(format!("{scheme}://{host}"))),
             false => Err(bad()),
         }
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_origin_is_read_as_browsers_say_it() {
+    fn origin_is_normalized_as_browsers_send_it() {
         for (text, origin) in [
             ("https://panel.example", "https://panel.example"),
             ("HTTP://LocalHost:3000/", "http://localhost:3000"),

@@ -1,7 +1,7 @@
 //! The effective configuration as YAML, for `conure-db --check-config`.
 //!
-//! What is printed is itself a configuration file that gives the same settings. The secret is not in
-//! it, and neither is a mask that could be taken for one: it is a comment.
+//! The output is itself a configuration file that yields the same settings. The cluster secret is replaced by a
+//! comment, because a placeholder such as `***` would be read back as the secret.
 
 use std::fmt::{self, Write};
 
@@ -9,10 +9,10 @@ use super::Config;
 use super::settings::SETTINGS;
 
 impl Config {
-    /// Every setting in force, with where it came from.
+    /// Formats every effective setting together with its source.
     pub fn to_yaml(&self) -> String {
         let mut yaml = String::new();
-        self.write_yaml(&mut yaml).expect("a string takes all that is written");
+        self.write_yaml(&mut yaml).expect("writing to a String cannot fail");
         yaml
     }
 
@@ -27,7 +27,7 @@ impl Config {
             let indent = if parent.is_empty() { "" } else { "  " };
             let line = match (setting.show)(self) {
                 Some(value) => format!("{indent}{name}: {value}"),
-                None => format!("{indent}# {name}: {}", self.why_not_shown(setting.key)),
+                None => format!("{indent}# {name}: {}", self.placeholder(setting.key)),
             };
             match self.origins.get(setting.key) {
                 Some(origin) => writeln!(yaml, "{line}  # {}", origin.escape_debug())?,
@@ -37,12 +37,12 @@ impl Config {
         Ok(())
     }
 
-    fn why_not_shown(&self, key: &str) -> &'static str {
+    fn placeholder(&self, key: &str) -> &'static str {
         match key {
             "cluster_secret" if self.cluster_secret.is_some() => "(set, not shown)",
-            "bootstrap" if self.bootstraps() => "(not set, which means true)",
-            "bootstrap" => "(not set, which means false where there are seeds or a cluster)",
-            "etcd_addr" => "(not set, which means 127.0.0.1:2379 where that is free)",
+            "bootstrap" if self.bootstraps() => "(not set; defaults to true)",
+            "bootstrap" => "(not set; defaults to false with seeds, cluster or join)",
+            "etcd_addr" => "(not set; defaults to 127.0.0.1:2379 if that is free)",
             _ => "(not set)",
         }
     }

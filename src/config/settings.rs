@@ -1,29 +1,29 @@
-//! The table of settings: for each key how it is read, what it may be, and how it is shown.
+//! The table of settings: the parser, valid range and output format of each key.
 //!
-//! A setting exists because it stands here; unknown keys are those that do not. Bounds are wide: they keep
-//! out what cannot work (a zero timeout) or what another part could not carry, not what is unusual.
+//! A key that is not in this table is unknown. The ranges are wide: they exclude values that cannot work (a zero
+//! timeout) or that another component could not handle, but not values that are merely unusual.
 
 use std::time::Duration;
 
 use config::ValueKind;
 
 use super::value::{self, Problem, Yaml};
-use super::{Config, places};
+use super::{Config, paths};
 use crate::types::MAX_TXN_OPS;
 
 /// One setting.
 pub struct Setting {
-    /// Its dotted key.
+    /// The dotted key.
     pub key: &'static str,
-    /// What a good value looks like, with an example.
-    pub good: &'static str,
-    /// Reads a value into the configuration.
+    /// A description of valid values, with an example.
+    pub expected: &'static str,
+    /// Parses a value into the configuration.
     pub set: fn(&mut Config, &ValueKind) -> Result<(), Problem>,
-    /// The effective value as YAML, `None` when there is none or it must not be shown.
+    /// Formats the effective value as YAML. Returns `None` if there is none or it must not be shown.
     pub show: fn(&Config) -> Option<String>,
 }
 
-/// The setting with this key.
+/// Returns the setting with this key.
 pub fn find(key: &str) -> Option<&'static Setting> {
     SETTINGS.iter().find(|setting| setting.key == key)
 }
@@ -34,19 +34,19 @@ const HOUR: Duration = Duration::from_secs(3_600);
 const SECOND: Duration = Duration::from_secs(1);
 const CENTURY: Duration = Duration::from_secs(100 * 365 * 24 * 3_600);
 
-/// The longest request line and headers that the HTTP server (actix-http) reads, whatever it is set to.
-const MAX_HEAD_BYTES: usize = 128 << 10;
+/// The hard limit of the HTTP server (actix-http) on the request line plus headers, regardless of the setting.
+const MAX_HEADER_BYTES: usize = 128 << 10;
 
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
 
-/// A setting that is shown as the field it fills.
+/// Declares a setting that is stored in one field and printed from it.
 macro_rules! setting {
-    ($key:literal, $($field:ident).+, $read:expr, $good:literal) => {
+    ($key:literal, $($field:ident).+, $read:expr, $expected:literal) => {
         Setting {
             key: $key,
-            good: $good,
+            expected: $expected,
             set: |config, raw| {
                 config.$($field).+ = $read(raw)?;
                 Ok(())
@@ -56,12 +56,12 @@ macro_rules! setting {
     };
 }
 
-/// A setting whose reader may warn.
-macro_rules! warned {
-    ($key:literal, $($field:ident).+, $read:expr, $good:literal) => {
+/// Declares a setting whose parser may add warnings.
+macro_rules! setting_with_warnings {
+    ($key:literal, $($field:ident).+, $read:expr, $expected:literal) => {
         Setting {
             key: $key,
-            good: $good,
+            expected: $expected,
             set: |config, raw| {
                 config.$($field).+ = $read(raw, &mut config.warnings)?;
                 Ok(())
@@ -71,12 +71,12 @@ macro_rules! warned {
     };
 }
 
-/// An optional setting; `$show` tells what is in force when it is not set.
+/// Declares an optional setting. `$show` formats the effective value, which may be derived from other settings.
 macro_rules! optional {
-    ($key:literal, $field:ident, $read:expr, $good:literal, $show:expr) => {
+    ($key:literal, $field:ident, $read:expr, $expected:literal, $show:expr) => {
         Setting {
             key: $key,
-            good: $good,
+            expected: $expected,
             set: |config, raw| {
                 config.$field = Some($read(raw)?);
                 Ok(())
@@ -86,49 +86,55 @@ macro_rules! optional {
     };
 }
 
-/// All settings, in the order in which they are shown.
+/// All settings, in display order.
 pub static SETTINGS: &[Setting] = &[
-    setting!("node_id", node_id, value::node_name, "1 to 64 of A-Z a-z 0-9 . _ -, such as node1"),
-    warned!(
+    setting!(
+        "node_id",
+        node_id,
+        value::node_name,
+        "1 to 64 characters from A-Z a-z 0-9 . _ -, such as node1"
+    ),
+    setting_with_warnings!(
         "data_dir",
         data_dir,
-        places::data_dir,
+        paths::data_dir,
         "a directory, such as ./data or /var/lib/conuredb"
     ),
     setting!(
         "raft_addr",
         raft_addr,
         value::parsed,
-        "a host and a port to listen on for peers, such as 127.0.0.1:7001"
+        "a host and port to listen on for peers, such as 127.0.0.1:7001"
     ),
     optional!(
         "raft_advertise_addr",
         raft_advertise_addr,
         value::parsed,
-        "the host and the port at which peers reach this node, such as node1:7001",
+        "the host and port at which peers reach this node, such as node1:7001",
         |config| Some(config.raft_advertise().yaml())
     ),
     setting!(
         "http_addr",
         http_addr,
         value::parsed,
-        "a host and a port to serve HTTP on, such as :8081 (every interface)"
+        "a host and port to serve HTTP on, such as :8081 (all interfaces)"
     ),
     optional!(
         "https_addr",
         https_addr,
         value::parsed,
-        "a host and a port to serve HTTPS on, such as :8443",
+        "a host and port to serve HTTPS on, such as :8443",
         |config| config.https_addr.as_ref().map(Yaml::yaml)
     ),
     optional!(
         "tls_dir",
         tls_dir,
-        |raw| places::directory(value::literal(raw)?),
-        "the directory of ca.crt, tls.crt and tls.key, such as /etc/conuredb/tls",
+        |raw| paths::directory(value::literal(raw)?),
+        "a directory with ca.crt, tls.crt and tls.key, such as /etc/conuredb/tls",
         |config| config.tls_dir.as_ref().map(Yaml::yaml)
     ),
     setting!("tls_mixed", tls_mixed, value::boolean, "true or false"),
+    setting!("client_cert_auth", client_cert_auth, value::boolean, "true or false"),
     optional!(
         "http_advertise_addr",
         http_advertise_addr,
@@ -140,39 +146,39 @@ pub static SETTINGS: &[Setting] = &[
         "bare_http_addr",
         bare_http_addr,
         value::parsed,
-        "a host and a port to serve the bare-key API on, such as :9121",
+        "a host and port to serve the bare-key API on, such as :9121",
         |config| config.bare_http_addr.as_ref().map(Yaml::yaml)
     ),
     Setting {
         key: "etcd_addr",
-        good: "a host and a port to serve etcd's API on, such as :2379, or none",
+        expected: "a host and port to serve the etcd API on, such as :2379, or none",
         set: |config, raw| {
-            config.etcd_addr = value::unless_none(raw)?;
+            config.etcd_addr = value::parsed_or_none(raw)?;
             Ok(())
         },
-        // The default, shown and read again, would be an address that somebody insists on.
-        show: |config| config.insists_on_etcd().then(|| config.etcd_addr.yaml()),
+        // Printing the default would make it an explicit, mandatory address when the output is read back.
+        show: |config| config.requires_etcd().then(|| config.etcd_addr.yaml()),
     },
     optional!(
         "etcd_advertise_url",
         etcd_advertise_url,
         value::parsed,
-        "the URL at which clients of etcd's API reach this node, such as http://node1:2379",
+        "the URL at which etcd clients reach this node, such as http://node1:2379",
         |config| config.etcd_advertise().map(|url| url.yaml())
     ),
     setting!(
         "http_origins",
         http_origins,
         value::list,
-        "the origins of web pages that may ask this node, such as https://panel.example"
+        "the web origins that may send requests to this node, such as https://panel.example"
     ),
     setting!(
         "http_hosts",
         http_hosts,
         value::list,
-        "names by which clients on this machine reach the node, such as db.example, or * for any"
+        "the host names that clients on this machine use for this node, such as db.example, or * for any"
     ),
-    // Showing "true" for a default would make it an explicit true when it is read again.
+    // Printing "true" for the default would make it an explicit true when the output is read back.
     optional!("bootstrap", bootstrap, value::boolean, "true or false", |config| {
         config.bootstrap.map(|yes| yes.yaml())
     }),
@@ -186,7 +192,7 @@ pub static SETTINGS: &[Setting] = &[
         "cluster",
         cluster,
         value::list,
-        "the Raft addresses of all nodes, the same list on each, such as node1:7001,node2:7001,node3:7001"
+        "the Raft addresses of all nodes, identical on every node, such as node1:7001,node2:7001,node3:7001"
     ),
     setting!("join", join, value::boolean, "true or false"),
     setting!("exit_when_removed", exit_when_removed, value::boolean, "true or false"),
@@ -195,8 +201,8 @@ pub static SETTINGS: &[Setting] = &[
     optional!(
         "cluster_secret_file",
         cluster_secret_file,
-        |raw| places::file(value::literal(raw)?),
-        "the path of a file that holds the secret, such as /run/secrets/conure",
+        |raw| paths::file(value::literal(raw)?),
+        "the path of a file that contains the secret, such as /run/secrets/conure",
         |config| config.cluster_secret_file.as_ref().map(Yaml::yaml)
     ),
     optional!("former_cluster_secret", former_cluster_secret, value::secret, "quoted text", |_| {
@@ -205,15 +211,15 @@ pub static SETTINGS: &[Setting] = &[
     optional!(
         "former_cluster_secret_file",
         former_cluster_secret_file,
-        |raw| places::file(value::literal(raw)?),
-        "the path of a file that holds the secret that is being replaced",
+        |raw| paths::file(value::literal(raw)?),
+        "the path of a file that contains the previous secret",
         |config| config.former_cluster_secret_file.as_ref().map(Yaml::yaml)
     ),
     optional!(
         "admin_token_file",
         admin_token_file,
-        |raw| places::file(value::literal(raw)?),
-        "the path of a file that holds a token of 16 characters or more",
+        |raw| paths::file(value::literal(raw)?),
+        "the path of a file that contains a token of at least 16 characters",
         |config| config.admin_token_file.as_ref().map(Yaml::yaml)
     ),
     setting!("follower_mode", follower_mode, value::follower_mode, "forward or redirect"),
@@ -223,11 +229,11 @@ pub static SETTINGS: &[Setting] = &[
         |raw| value::duration(raw, MILLI..=HOUR),
         "a duration, such as 3s"
     ),
-    warned!(
+    setting_with_warnings!(
         "log_level",
         log_level,
         value::log_filter,
-        "off, error, warn, info, debug or trace, also by target: info,conuredb::http=debug"
+        "off, error, warn, info, debug or trace, optionally per target: info,conuredb::http=debug"
     ),
     setting!("log_format", log_format, value::log_format, "text or json"),
     setting!("audit", audit, value::audit, "none, changes or all"),
@@ -235,7 +241,7 @@ pub static SETTINGS: &[Setting] = &[
         "log_slow_request",
         log_slow_request,
         |raw| value::duration(raw, Duration::ZERO..=HOUR),
-        "a duration, such as 500ms, or 0s for none"
+        "a duration, such as 500ms, or 0s to disable it"
     ),
     setting!(
         "limits.max_value_bytes",
@@ -247,38 +253,38 @@ pub static SETTINGS: &[Setting] = &[
         "limits.max_inflight_writes",
         limits.max_inflight_writes,
         |raw| value::size(raw, 1..=MIB),
-        "a number from 1, such as 1024"
+        "a positive integer, such as 1024"
     ),
     setting!(
         "limits.max_inflight_reads",
         limits.max_inflight_reads,
         |raw| value::size(raw, 1..=MIB),
-        "a number from 1, such as 4096"
+        "a positive integer, such as 4096"
     ),
     setting!(
         "limits.max_connections",
         limits.max_connections,
         |raw| value::size(raw, 1..=MIB),
-        "a number from 1, such as 10000"
+        "a positive integer, such as 10000"
     ),
     // The longest key, percent-encoded, makes a request line of 12 KiB.
-    warned!(
+    setting_with_warnings!(
         "limits.max_header_bytes",
         limits.max_header_bytes,
-        |raw, warnings| value::size_to(raw, 16 * KIB..=MIB, MAX_HEAD_BYTES, warnings),
+        |raw, warnings| value::clamped_size(raw, 16 * KIB..=MIB, MAX_HEADER_BYTES, warnings),
         "a size from 16KiB to 128KiB, such as 32KiB"
     ),
     setting!(
         "limits.max_scan_results",
         limits.max_scan_results,
         |raw| value::size(raw, 1..=MIB),
-        "a number from 1, such as 10000"
+        "a positive integer, such as 10000"
     ),
     setting!(
         "limits.max_pinned_scans",
         limits.max_pinned_scans,
         |raw| value::size(raw, 1..=MIB),
-        "a number from 1, such as 64"
+        "a positive integer, such as 64"
     ),
     setting!(
         "limits.max_txn_ops",
@@ -296,7 +302,7 @@ pub static SETTINGS: &[Setting] = &[
         "limits.max_watchers",
         limits.max_watchers,
         |raw| value::size(raw, 1..=MIB),
-        "a number from 1, such as 4096"
+        "a positive integer, such as 4096"
     ),
     setting!(
         "timeouts.write",
@@ -338,7 +344,7 @@ pub static SETTINGS: &[Setting] = &[
         "raft.checkpoint_log_bytes",
         raft.checkpoint_log_bytes,
         |raw| value::size_or_zero(raw, MIB..=64 * GIB),
-        "a size from 1MiB, such as 64MiB, or 0 for what the load calls for"
+        "a size of at least 1MiB, such as 64MiB, or 0 to adapt to the load"
     ),
     setting!(
         "raft.keep_log_entries",
@@ -350,19 +356,19 @@ pub static SETTINGS: &[Setting] = &[
         "raft.snapshot_bytes_per_second",
         raft.snapshot_bytes_per_second,
         |raw| value::size(raw, 0..=64 * GIB),
-        "a size, such as 64MiB, or 0 for no bound"
+        "a size, such as 64MiB, or 0 for no limit"
     ),
     setting!(
         "raft.lease_clock_drift",
         raft.lease_clock_drift,
         |raw| value::duration(raw, Duration::ZERO..=MINUTE),
-        "a duration, such as 50ms, or 0s for no reads by lease"
+        "a duration, such as 50ms, or 0s to disable lease reads"
     ),
     setting!(
         "storage.cache_bytes",
         storage.cache_bytes,
         |raw| value::size_or_zero(raw, MIB..=1024 * GIB),
-        "a size from 1MiB, such as 256MiB, or 0 for a quarter of the memory"
+        "a size of at least 1MiB, such as 256MiB, or 0 for a quarter of the memory"
     ),
     setting!(
         "storage.log_segment_bytes",
@@ -372,9 +378,9 @@ pub static SETTINGS: &[Setting] = &[
     ),
     Setting {
         key: "storage.log_dir",
-        good: "a directory, such as /mnt/log/conuredb",
+        expected: "a directory, such as /mnt/log/conuredb",
         set: |config, raw| {
-            config.storage.log_dir = Some(places::directory(value::literal(raw)?)?);
+            config.storage.log_dir = Some(paths::directory(value::literal(raw)?)?);
             Ok(())
         },
         show: |config| config.storage.log_dir.as_ref().map(Yaml::yaml),
@@ -383,31 +389,31 @@ pub static SETTINGS: &[Setting] = &[
         "storage.scrub_bytes_per_second",
         storage.scrub_bytes_per_second,
         |raw| value::size(raw, 0..=GIB),
-        "a size up to 1GiB, such as 4MiB, or 0 for none"
+        "a size up to 1GiB, such as 4MiB, or 0 to disable the scrub"
     ),
     setting!(
         "storage.history_max_changes",
         storage.history_max_changes,
         |raw| value::size(raw, 1..=GIB),
-        "a number from 1, such as 65536"
+        "a positive integer, such as 65536"
     ),
     setting!(
         "storage.history_max_bytes",
         storage.history_max_bytes,
         |raw| value::size(raw, KIB..=1024 * GIB),
-        "a size from 1KiB, such as 64MiB"
+        "a size of at least 1KiB, such as 64MiB"
     ),
-    warned!(
+    setting_with_warnings!(
         "storage.history_max_age",
         storage.history_max_age,
         |raw, warnings| value::age(raw, SECOND..=CENTURY, warnings),
-        "a duration from 1s, such as 24h, or 0s for any"
+        "a duration of at least 1s, such as 24h, or 0s for no limit"
     ),
     setting!(
         "membership.remove_dead_after",
         membership.remove_dead_after,
         |raw| value::duration(raw, Duration::ZERO..=720 * HOUR),
-        "a duration from 10s, such as 24h, or 0s for never"
+        "a duration of at least 10s, such as 24h, or 0s to disable removal"
     ),
     setting!("membership.odd_voters", membership.odd_voters, value::boolean, "true or false"),
     setting!(

@@ -1,8 +1,8 @@
-//! From what a person wrote to what a setting holds, and back.
+//! Parsing and formatting of setting values.
 //!
-//! The environment and flags give text, YAML gives text, numbers, booleans and lists. Each reader takes
-//! what is unambiguous and refuses the rest by saying what it got: `node_id: 007` is the number 7
-//! to YAML, so a text setting does not take numbers.
+//! The environment and flags supply text; YAML supplies text, numbers, booleans and lists. Each parser accepts only
+//! unambiguous input, and otherwise reports what it received. For example, YAML reads `node_id: 007` as the number 7,
+//! so a text setting refuses numbers.
 
 use std::fmt::Display;
 use std::ops::RangeInclusive;
@@ -14,13 +14,13 @@ use config::ValueKind;
 
 use super::{Audit, Config, FollowerMode, LogFormat, Secret};
 use crate::logs::{self, FilterError};
-use crate::text::{self, NoDuration, unquoted};
+use crate::text::{self, DurationError, unquoted};
 use crate::types::is_node_name;
 
-/// What is wrong with a value, put so that it can follow the key: "is 0, out of 1 to 9".
+/// The problem with a value, phrased to follow the key: "is 0, outside the range 1 to 9".
 pub type Problem = String;
 
-/// Plain text without what stands around it; empty text is no value.
+/// Parses text, without surrounding whitespace or quotes. Empty text is an error.
 pub fn text(raw: &ValueKind) -> Result<String, Problem> {
     match unquoted(literal(raw)?) {
         "" => Err("is empty".to_owned()),
@@ -28,47 +28,51 @@ pub fn text(raw: &ValueKind) -> Result<String, Problem> {
     }
 }
 
-/// Text as it was given.
+/// Returns the text unchanged.
 pub fn literal(raw: &ValueKind) -> Result<&str, Problem> {
     match raw {
         ValueKind::String(text) => Ok(text),
         ValueKind::Nil => Err("has no value".to_owned()),
         ValueKind::Array(_) => Err("is a list".to_owned()),
-        other => Err(format!("is {other} without quotes, which YAML reads as no text")),
+        other => Err(format!("is {other} without quotes, which YAML does not read as a string")),
     }
 }
 
-/// Text that one of the crate's own types parses.
+/// Parses text with the `FromStr` implementation of `T`.
 pub fn parsed<T: FromStr<Err: Display>>(raw: &ValueKind) -> Result<T, Problem> {
     let text = text(raw)?;
     text.parse().map_err(|why| format!("is {text:?}: {why}"))
 }
 
-/// The same where there may be none, which is said.
-pub fn unless_none<T: FromStr<Err: Display>>(raw: &ValueKind) -> Result<Option<T>, Problem> {
+/// Parses like `parsed`, but returns `None` for the text `none`.
+pub fn parsed_or_none<T: FromStr<Err: Display>>(raw: &ValueKind) -> Result<Option<T>, Problem> {
     match text(raw)?.eq_ignore_ascii_case("none") {
         true => Ok(None),
         false => parsed(raw).map(Some),
     }
 }
 
-/// A number of things or bytes: 1048576, or 1MiB.
+/// Parses a count or a byte size: 1048576, or 1MiB.
 pub fn size<T: TryFrom<u64>>(raw: &ValueKind, range: RangeInclusive<u64>) -> Result<T, Problem> {
     let number = match raw {
         ValueKind::I64(number) => u64::try_from(*number).ok(),
         ValueKind::U64(number) => Some(*number),
         ValueKind::String(text) => parse_size(unquoted(text))?,
         ValueKind::Float(number) => {
-            return Err(format!("is {number} with a point or an exponent, no whole number"));
+            return Err(format!(
+                "is {number} with a decimal point or an exponent, which is not an integer"
+            ));
         }
         _ => text(raw).map(|_| None)?,
     };
-    let number = number.ok_or_else(|| format!("is {raw}, no whole number"))?;
+    let number = number.ok_or_else(|| format!("is {raw}, which is not a non-negative integer"))?;
     let fits = if range.contains(&number) { T::try_from(number).ok() } else { None };
-    fits.ok_or_else(|| format!("is {number}, out of {} to {}", range.start(), range.end()))
+    fits.ok_or_else(|| {
+        format!("is {number}, outside the range {} to {}", range.start(), range.end())
+    })
 }
 
-/// A size within the range, or 0 where that has a meaning of its own.
+/// Parses a size within `range`, or 0, which has a special meaning.
 pub fn size_or_zero<T: TryFrom<u64>>(
     raw: &ValueKind,
     range: RangeInclusive<u64>,
@@ -76,7 +80,7 @@ pub fn size_or_zero<T: TryFrom<u64>>(
     size(raw, 0..=0).or_else(|_| size(raw, range))
 }
 
-/// `None` when what stands before the unit is no whole number.
+/// Parses a size with an optional unit. Returns `None` if the part before the unit is not an integer.
 fn parse_size(text: &str) -> Result<Option<u64>, Problem> {
     let digits = text.trim_end_matches(|c: char| !c.is_ascii_digit());
     let shift = match text[digits.len()..].trim() {
@@ -87,7 +91,7 @@ fn parse_size(text: &str) -> Result<Option<u64>, Problem> {
         _ if digits.is_empty() => return Ok(None),
         unit => {
             return Err(format!(
-                "is {text}, and {unit} is no unit of it: only KiB, MiB and GiB are"
+                "has the invalid unit \"{unit}\" in {text}: valid units are KiB, MiB and GiB"
             ));
         }
     };
@@ -99,31 +103,34 @@ pub fn duration(raw: &ValueKind, range: RangeInclusive<Duration>) -> Result<Dura
         return Err(format!("is {number} without a unit"));
     }
     let text = text(raw)?;
-    let duration =
-        text::duration(&text).map_err(|why| format!("is {text:?}, no duration ({why})"))?;
+    let duration = text::duration(&text)
+        .map_err(|why| format!("has the invalid duration {text:?} ({why})"))?;
     match range.contains(&duration) {
         true => Ok(duration),
         false => Err(format!(
-            "is {text}, out of {} to {}",
+            "is {text}, outside the range {} to {}",
             humantime::format_duration(*range.start()),
             humantime::format_duration(*range.end())
         )),
     }
 }
 
-/// A duration, or none at all. Only here are months in range, so that `30M` may be in force somewhere: it is warned about.
+/// Parses a maximum age, or zero for unlimited.
+///
+/// Other settings refuse the unit `M`, which could mean minutes or months. This is the only setting whose range
+/// includes months, so existing configurations may use `30M`. It is therefore accepted as months, with a warning.
 pub fn age(
     raw: &ValueKind,
     range: RangeInclusive<Duration>,
     warnings: &mut Vec<Problem>,
 ) -> Result<Duration, Problem> {
-    let given = text(raw).unwrap_or_default();
-    if text::duration(&given) == Err(NoDuration::Ambiguous)
-        && let Ok(age) = humantime::parse_duration(&given)
+    let input = text(raw).unwrap_or_default();
+    if text::duration(&input) == Err(DurationError::Ambiguous)
+        && let Ok(age) = humantime::parse_duration(&input)
         && range.contains(&age)
     {
         warnings.push(format!(
-            "is {given}, and M counts as months in it: write {}s for the same, or m for minutes",
+            "is {input}, where M means months: write {}s for the same duration, or m for minutes",
             age.as_secs()
         ));
         return Ok(age);
@@ -137,14 +144,14 @@ pub fn age(
 pub fn boolean(raw: &ValueKind) -> Result<bool, Problem> {
     match raw {
         ValueKind::Boolean(yes) => Ok(*yes),
-        // As in YAML, where True is the same.
+        // Case-insensitive, since YAML also accepts `True`.
         ValueKind::String(text) if unquoted(text).eq_ignore_ascii_case("true") => Ok(true),
         ValueKind::String(text) if unquoted(text).eq_ignore_ascii_case("false") => Ok(false),
-        _ => Err(format!("is {raw}, neither true nor false")),
+        _ => Err(format!("is {raw}, which is not a boolean")),
     }
 }
 
-/// A YAML list, or text with commas between the items.
+/// Parses a YAML list or comma-separated text.
 pub fn list<T: FromStr<Err: Display>>(raw: &ValueKind) -> Result<Vec<T>, Problem> {
     match raw {
         ValueKind::Array(items) => items.iter().map(|item| parsed(&item.kind)).collect(),
@@ -157,7 +164,7 @@ pub fn list<T: FromStr<Err: Display>>(raw: &ValueKind) -> Result<Vec<T>, Problem
     }
 }
 
-/// A node's name: it stands in URLs, log lines, metric labels and the peers' handshake.
+/// Parses a node name, which appears in URLs, log lines, metric labels and the peer handshake.
 pub fn node_name(raw: &ValueKind) -> Result<String, Problem> {
     let name = text(raw)?;
     match is_node_name(&name) {
@@ -166,31 +173,32 @@ pub fn node_name(raw: &ValueKind) -> Result<String, Problem> {
     }
 }
 
-/// A size of which a greater one is cut to `most`, with a warning.
-pub fn size_to(
+/// Parses a size and clamps it to `max`, with a warning.
+pub fn clamped_size(
     raw: &ValueKind,
     range: RangeInclusive<u64>,
-    most: usize,
+    max: usize,
     warnings: &mut Vec<Problem>,
 ) -> Result<usize, Problem> {
     let size: usize = size(raw, range)?;
-    if size > most {
-        warnings.push(format!("is {size}, and more than {most} has no effect: {most} is in force"));
+    if size > max {
+        warnings.push(format!("is {size}, but values above {max} have no effect; using {max}"));
     }
-    Ok(size.min(most))
+    Ok(size.min(max))
 }
 
-/// A filter of the log. One that names no part of the program would leave the log nearly empty, so the default holds.
+/// Parses a log filter. A filter with an unknown target would leave the log nearly empty, so it is replaced by the
+/// default, with a warning.
 pub fn log_filter(raw: &ValueKind, warnings: &mut Vec<Problem>) -> Result<String, Problem> {
     let filter = text(raw)?;
     match logs::check_filter(&filter) {
         Ok(()) => Ok(filter),
         Err(error @ FilterError::NoTarget { .. }) => {
             let default = Config::default().log_level;
-            warnings.push(format!("is {filter:?}, and {error}; {default} is in force"));
+            warnings.push(format!("is {filter:?}: {error}; using {default}"));
             Ok(default)
         }
-        Err(error) => Err(format!("is {filter:?}, and {error}")),
+        Err(error) => Err(format!("is {filter:?}: {error}")),
     }
 }
 
@@ -219,22 +227,22 @@ pub fn audit(raw: &ValueKind) -> Result<Audit, Problem> {
     }
 }
 
-/// A secret. Its text is in no message, also not when it is a wrong one.
+/// Parses a secret. No error message contains the text, even if it is invalid.
 pub fn secret(raw: &ValueKind) -> Result<Secret, Problem> {
     match raw {
-        // All of it: see `Secret::expose_literal`.
+        // Keep the text untrimmed: see `Secret::expose_literal`.
         ValueKind::String(text) if !text.is_empty() => Ok(Secret::new(text.as_str())),
         ValueKind::String(_) | ValueKind::Nil => Err("is empty".to_owned()),
         _ => Err("is not quoted text".to_owned()),
     }
 }
 
-/// A value as YAML that the readers above read as the same value.
+/// Formatting as YAML that the parsers above read back as the same value.
 pub trait Yaml {
     fn yaml(&self) -> String;
 }
 
-/// Quoted as JSON, whose strings are YAML strings too: nothing in it can turn into another type.
+/// Quotes a value as a JSON string, which is also a YAML string and cannot be read as another type.
 fn quoted(value: impl Display) -> String {
     serde_json::Value::String(value.to_string()).to_string()
 }

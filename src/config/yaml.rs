@@ -1,45 +1,46 @@
-//! The text of a settings file as a table of values, however editors saved it.
+//! Parsing of a YAML settings file, tolerant of the ways in which editors save it.
 
 use std::error::Error;
 
 use config::{FileFormat, Format, Map, Value};
 
-/// Reads a file of `key: value` lines.
+/// Parses a file of `key: value` lines.
 pub fn parse(text: &str) -> Result<Map<String, Value>, Box<dyn Error + Send + Sync>> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    // YAML 1.2, section 5.4: any of them ends a line, and counts as a line feed.
+    // YAML 1.2, section 5.4: CRLF and CR are line breaks, and are normalized to a line feed.
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
-    // The parser wants a table: a file of comments only is one without keys.
+    // The parser requires a table, so treat a file with only comments as an empty one.
     let is_blank = |line: &str| matches!(line.trim().as_bytes(), [] | [b'#', ..] | b"---");
     if text.lines().all(is_blank) {
         return Ok(Map::new());
     }
     let parse = |text: &str| FileFormat::Yaml.parse(None, text);
-    // The parser refuses tabs between a key and its value, which YAML allows. Lines copied from a web page have blanks there that
-    // do not break.
-    let parsed = parse(&text).or_else(|error| match text.contains(['\t', NO_BREAK]) {
-        true => parse(&with_blanks_after_keys(&text)),
+    // The parser refuses tabs between a key and its value, although YAML allows them. Lines copied from a web page may
+    // have non-breaking spaces there.
+    let parsed = parse(&text).or_else(|error| match text.contains(['\t', NO_BREAK_SPACE]) {
+        true => parse(&normalize_key_separators(&text)),
         false => Err(error),
     });
-    // The parser takes a title for the beginning of a key, and blames the line behind it.
+    // If the file begins with a line of plain text, such as a title, the parser takes it for the start of a key and
+    // reports an error on the following line. Point to the line that is really at fault.
     let first = (1..).zip(text.lines()).find(|(_, line)| !is_blank(line));
     let title = first.filter(|(_, line)| !line.contains([':', '{']));
     parsed.map_err(|error| match title {
         Some((number, _)) => {
-            format!("{error}; line {number} has no key: remove it, or put # before it").into()
+            format!("{error}; line {number} has no key: remove it, or comment it out with #").into()
         }
         None => error,
     })
 }
 
-const NO_BREAK: char = '\u{a0}';
+const NO_BREAK_SPACE: char = '\u{a0}';
 
-fn with_blanks_after_keys(text: &str) -> String {
+fn normalize_key_separators(text: &str) -> String {
     let is_key =
         |name: &str| name.bytes().all(|byte| byte.is_ascii_alphabetic() || b" ._-".contains(&byte));
     let line = |line: &str| match line.split_once(':') {
-        Some((name, value)) if value.starts_with(['\t', NO_BREAK, ' ']) => {
-            let name = name.replace(NO_BREAK, " ");
+        Some((name, value)) if value.starts_with(['\t', NO_BREAK_SPACE, ' ']) => {
+            let name = name.replace(NO_BREAK_SPACE, " ");
             match is_key(&name) {
                 true => format!("{name}: {}\n", value.trim_start()),
                 false => format!("{line}\n"),

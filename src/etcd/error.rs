@@ -1,5 +1,5 @@
-//! What clients of etcd are told when something goes wrong. They compare the code and the text byte for byte, so no text here
-//! says more than etcd's does.
+//! The errors of the etcd API. Clients compare code and text byte for byte, so etcd's texts are reproduced without
+//! additions.
 
 use tonic::{Code, Status};
 
@@ -7,7 +7,7 @@ use crate::actors::messages::{NotKept, RequestError};
 use crate::frontend::refusal::Refusal;
 use crate::types::{AccessRefusal, Outcome, PartRefusal};
 
-/// The errors that have a text of etcd's.
+/// The errors for which etcd defines a text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EtcdError {
     EmptyKey,
@@ -20,8 +20,8 @@ pub enum EtcdError {
     TooLarge,
     UserEmpty,
     AuthFailed,
-    /// Nobody has to sign in.
-    NoUsers,
+    /// Authentication is off.
+    AuthNotEnabled,
     InvalidAuthToken,
     PermissionDenied,
     UserExists,
@@ -34,18 +34,18 @@ pub enum EtcdError {
     PermissionNotGranted,
     NoRootUser,
     NoRootRole,
-    /// Of what would leave nobody who can manage users.
+    /// The change would leave no user who can manage users.
     InvalidAuthManagement,
     Compacted,
-    Future,
+    FutureRevision,
     LeaseNotFound,
     LeaseExists,
-    LeaseTooLong,
+    LeaseTtlTooLarge,
     NoSpace,
     TooManyRequests,
     NoLeader,
     TimedOut,
-    /// Also of a write whose outcome is not known.
+    /// Also used for a write whose outcome is unknown.
     LeaderFailed,
     Corrupt,
     Stopped,
@@ -53,16 +53,15 @@ pub enum EtcdError {
     MemberNotFound,
     PeerUrlExists,
     TooFewMembers,
-    /// Of a member that votes already.
-    NoLearner,
-    LearnerBehind,
+    /// The member to promote is already a voter.
+    NotLearner,
     NotLeader,
     BadTransferee,
     Canceled,
 }
 
 impl EtcdError {
-    fn row(self) -> (Code, &'static str) {
+    fn code_and_text(self) -> (Code, &'static str) {
         match self {
             EtcdError::EmptyKey => (Code::InvalidArgument, "key is not provided"),
             EtcdError::KeyNotFound => (Code::InvalidArgument, "key not found"),
@@ -78,7 +77,9 @@ impl EtcdError {
             EtcdError::AuthFailed => {
                 (Code::InvalidArgument, "authentication failed, invalid user ID or password")
             }
-            EtcdError::NoUsers => (Code::FailedPrecondition, "authentication is not enabled"),
+            EtcdError::AuthNotEnabled => {
+                (Code::FailedPrecondition, "authentication is not enabled")
+            }
             EtcdError::InvalidAuthToken => (Code::Unauthenticated, "invalid auth token"),
             EtcdError::PermissionDenied => (Code::PermissionDenied, "permission denied"),
             EtcdError::UserExists => (Code::FailedPrecondition, "user name already exists"),
@@ -101,10 +102,12 @@ impl EtcdError {
             EtcdError::Compacted => {
                 (Code::OutOfRange, "mvcc: required revision has been compacted")
             }
-            EtcdError::Future => (Code::OutOfRange, "mvcc: required revision is a future revision"),
+            EtcdError::FutureRevision => {
+                (Code::OutOfRange, "mvcc: required revision is a future revision")
+            }
             EtcdError::LeaseNotFound => (Code::NotFound, "requested lease not found"),
             EtcdError::LeaseExists => (Code::FailedPrecondition, "lease already exists"),
-            EtcdError::LeaseTooLong => (Code::OutOfRange, "too large lease TTL"),
+            EtcdError::LeaseTtlTooLarge => (Code::OutOfRange, "too large lease TTL"),
             EtcdError::NoSpace => (Code::ResourceExhausted, "mvcc: database space exceeded"),
             EtcdError::TooManyRequests => (Code::ResourceExhausted, "too many requests"),
             EtcdError::NoLeader => (Code::Unavailable, "no leader"),
@@ -121,11 +124,9 @@ impl EtcdError {
                 Code::FailedPrecondition,
                 "re-configuration failed due to not enough started members",
             ),
-            EtcdError::NoLearner => (Code::FailedPrecondition, "can only promote a learner member"),
-            EtcdError::LearnerBehind => (
-                Code::FailedPrecondition,
-                "can only promote a learner member which is in sync with leader",
-            ),
+            EtcdError::NotLearner => {
+                (Code::FailedPrecondition, "can only promote a learner member")
+            }
             EtcdError::NotLeader => (Code::FailedPrecondition, "not leader"),
             EtcdError::BadTransferee => (Code::FailedPrecondition, "bad leader transferee"),
             EtcdError::Canceled => (Code::Cancelled, "watch canceled"),
@@ -133,30 +134,55 @@ impl EtcdError {
     }
 }
 
-/// A text of ConureDB's own, where etcd has none.
-fn own(code: Code, why: impl std::fmt::Display) -> Status {
-    Status::new(code, format!("etcdserver: {why}"))
+/// Builds a status with etcd's prefix and a free-form text.
+fn prefixed_status(code: Code, message: impl std::fmt::Display) -> Status {
+    Status::new(code, format!("etcdserver: {message}"))
 }
 
-/// What was asked for wrongly, in a way that etcd would take.
-pub fn invalid(why: impl std::fmt::Display) -> Status {
-    own(Code::InvalidArgument, why)
+/// Reports an invalid argument for which etcd has no error.
+pub fn invalid(message: impl std::fmt::Display) -> Status {
+    prefixed_status(Code::InvalidArgument, message)
 }
 
-/// What cannot be done, for a reason that etcd does not have.
-pub fn impossible(why: impl std::fmt::Display) -> Status {
-    own(Code::FailedPrecondition, why)
+/// Reports a failed precondition for which etcd has no error.
+pub fn failed_precondition(message: impl std::fmt::Display) -> Status {
+    prefixed_status(Code::FailedPrecondition, message)
+}
+
+/// Reports a response that exceeds `max_bytes`. Repeating the request cannot help.
+pub fn response_too_large(max_bytes: usize) -> Status {
+    prefixed_status(
+        Code::ResourceExhausted,
+        format_args!(
+            "the response is too large: this node sends at most {} MiB (2 GiB, or a quarter of its memory); \
+             request fewer keys at a time",
+            max_bytes >> 20
+        ),
+    )
+}
+
+/// Converts an error that occurred while building the response to a write that was already applied. The returned status
+/// never suggests that the write was refused.
+pub fn from_error_after_write(error: &Status) -> Status {
+    if error.code() != Code::ResourceExhausted {
+        return EtcdError::LeaderFailed.into();
+    }
+    let message = error.message().trim_start_matches("etcdserver: ");
+    prefixed_status(
+        Code::Unknown,
+        format_args!("the write was applied, but its result cannot be sent: {message}"),
+    )
 }
 
 impl From<EtcdError> for Status {
     fn from(error: EtcdError) -> Status {
-        let (code, text) = error.row();
-        own(code, text)
+        let (code, text) = error.code_and_text();
+        prefixed_status(code, text)
     }
 }
 
-/// What an error of the node is to clients of etcd.
-pub fn of_node(error: RequestError) -> Status {
+/// Converts an error of the node to its etcd equivalent.
+pub fn from_node_error(error: RequestError) -> Status {
     match error {
         RequestError::NoLeader { .. }
         | RequestError::NotReady { .. }
@@ -167,66 +193,79 @@ pub fn of_node(error: RequestError) -> Status {
         RequestError::RevisionTrimmed { .. } => EtcdError::Compacted.into(),
         RequestError::Storage { .. } => EtcdError::Corrupt.into(),
         RequestError::Forbidden { .. } => EtcdError::PermissionDenied.into(),
-        RequestError::TooStale { .. } | RequestError::SlowWatcher => own(Code::Unavailable, error),
+        RequestError::TooStale { .. } | RequestError::SlowWatcher => {
+            prefixed_status(Code::Unavailable, error)
+        }
         RequestError::NodeConflict { .. }
         | RequestError::UnknownNode { .. }
-        | RequestError::Refused { .. } => own(Code::FailedPrecondition, error),
+        | RequestError::Refused { .. } => prefixed_status(Code::FailedPrecondition, error),
     }
 }
 
-pub fn of_refusal(refusal: Refusal) -> Status {
+pub fn from_refusal(refusal: Refusal) -> Status {
     match refusal {
         Refusal::Unauthorized(_) => EtcdError::InvalidAuthToken.into(),
         Refusal::Overloaded(_) => EtcdError::TooManyRequests.into(),
-        Refusal::CrossOrigin(why) | Refusal::UnknownHost(why) => own(Code::PermissionDenied, why),
-        Refusal::Internal(why) => own(Code::Internal, why),
-        Refusal::Node(error) => of_node(error),
+        Refusal::CrossOrigin(message) | Refusal::UnknownHost(message) => {
+            prefixed_status(Code::PermissionDenied, message)
+        }
+        Refusal::Internal(message) => prefixed_status(Code::Internal, message),
+        Refusal::Node(error) => from_node_error(error),
     }
 }
 
-/// The same of a stream that cannot go on. By this code clients open another one, here or elsewhere.
-pub fn of_overload(refusal: Refusal) -> Status {
-    own(Code::Unavailable, of_refusal(refusal).message().trim_start_matches("etcdserver: "))
+/// Converts a refusal that ends a stream. The code `Unavailable` makes clients open a new stream, here or at another
+/// member.
+pub fn from_stream_refusal(refusal: Refusal) -> Status {
+    prefixed_status(
+        Code::Unavailable,
+        from_refusal(refusal).message().trim_start_matches("etcdserver: "),
+    )
 }
 
-/// The same of somebody who has to sign in, by what was shown as `Authorization`. Clients sign in again by these texts.
-pub fn of_gate(refusal: Refusal, shown: Option<&[u8]>) -> Status {
-    let is_password = |shown: &[u8]| shown.len() > 6 && shown[..6].eq_ignore_ascii_case(b"basic ");
-    match (refusal, shown) {
+/// Converts an authentication failure. The error depends on whether `authorization` is absent, a password or a token.
+/// Clients recognize the texts of these errors and authenticate again.
+pub fn from_auth_failure(refusal: Refusal, authorization: Option<&[u8]>) -> Status {
+    let is_password = |authorization: &[u8]| {
+        authorization.len() > 6 && authorization[..6].eq_ignore_ascii_case(b"basic ")
+    };
+    match (refusal, authorization) {
         (Refusal::Unauthorized(_), None) => EtcdError::UserEmpty.into(),
-        (Refusal::Unauthorized(_), Some(shown)) if is_password(shown) => {
+        (Refusal::Unauthorized(_), Some(authorization)) if is_password(authorization) => {
             EtcdError::AuthFailed.into()
         }
-        (refusal, _) => of_refusal(refusal),
+        (refusal, _) => from_refusal(refusal),
     }
 }
 
-pub fn of_past(error: NotKept) -> Status {
+pub fn from_history_error(error: NotKept) -> Status {
     match error {
         NotKept::Trimmed { .. } => EtcdError::Compacted.into(),
-        NotKept::Future { .. } => EtcdError::Future.into(),
+        NotKept::Future { .. } => EtcdError::FutureRevision.into(),
     }
 }
 
-/// Why a write that went through the log wrote nothing.
-pub fn not_written(outcome: Outcome) -> Status {
+/// Converts the outcome of a write that was committed but rejected by the state machine.
+pub fn from_rejected_write(outcome: Outcome) -> Status {
     match outcome {
         Outcome::NoLease(_) => EtcdError::LeaseNotFound.into(),
-        Outcome::LeaseLimit(limit) => own(Code::ResourceExhausted, limit),
-        Outcome::AccessRefused(refusal) => of_access(refusal),
+        Outcome::LeaseLimit(limit) => prefixed_status(Code::ResourceExhausted, limit),
+        Outcome::AccessRefused(refusal) => from_access_refusal(refusal),
         Outcome::NotOwner(_) => EtcdError::PermissionDenied.into(),
         Outcome::PartRefused(PartRefusal::NoKey) => EtcdError::KeyNotFound.into(),
         Outcome::PartRefused(PartRefusal::Trimmed) => EtcdError::Compacted.into(),
-        Outcome::PartRefused(PartRefusal::Future) => EtcdError::Future.into(),
+        Outcome::PartRefused(PartRefusal::Future) => EtcdError::FutureRevision.into(),
         Outcome::PartRefused(PartRefusal::TooLarge) => EtcdError::TooLarge.into(),
         Outcome::AlreadyCompacted => EtcdError::Compacted.into(),
-        Outcome::RevisionToCome => EtcdError::Future.into(),
-        outcome => own(Code::Internal, format!("the write was answered with {outcome:?}")),
+        Outcome::RevisionToCome => EtcdError::FutureRevision.into(),
+        outcome => {
+            prefixed_status(Code::Internal, format!("unexpected outcome of a write: {outcome:?}"))
+        }
     }
 }
 
-/// Why who may do what was left as it is.
-fn of_access(refusal: AccessRefusal) -> Status {
+/// Converts the refusal of a change of users or roles.
+fn from_access_refusal(refusal: AccessRefusal) -> Status {
     match refusal {
         AccessRefusal::NoUser(_) => EtcdError::UserNotFound.into(),
         AccessRefusal::NoRole(_) => EtcdError::RoleNotFound.into(),
@@ -239,17 +278,17 @@ fn of_access(refusal: AccessRefusal) -> Status {
         AccessRefusal::RootStays | AccessRefusal::NoAdminLeft => {
             EtcdError::InvalidAuthManagement.into()
         }
-        AccessRefusal::Disabled => EtcdError::NoUsers.into(),
+        AccessRefusal::Disabled => EtcdError::AuthNotEnabled.into(),
         AccessRefusal::NoToken
         | AccessRefusal::AdminStays
         | AccessRefusal::TooMany
         | AccessRefusal::TooManyRanges
         | AccessRefusal::TooLarge
-        | AccessRefusal::NoRootPassword => impossible(refusal),
+        | AccessRefusal::NoRootPassword => failed_precondition(refusal),
     }
 }
 
-/// The status of HTTP that stands for one of gRPC, as etcd's gateway has it.
+/// Maps a gRPC code to an HTTP status, as etcd's gateway does.
 pub fn gateway_status(code: Code) -> u16 {
     match code {
         Code::Ok => 200,
@@ -267,7 +306,8 @@ pub fn gateway_status(code: Code) -> u16 {
     }
 }
 
-/// The same for metrics and the log. But who has not signed in is told apart here, as whoever reads the log looks for that.
+/// Maps a status to an HTTP status for metrics and logs. Unlike in the gateway, authentication failures become 401,
+/// which operators search for.
 pub fn http_status(status: &Status) -> u16 {
     let is = |error: EtcdError| status.message() == Status::from(error).message();
     match status.code() {

@@ -1,24 +1,34 @@
 //! `Range`, `Put` and `DeleteRange`.
 //!
-//! A write that tells what it replaced, or leaves a part of that, is a transaction of one part (`txn`).
+//! A write that returns the previous values, or keeps the current value or lease, runs as a single-operation
+//! transaction (`txn`).
+
+pub(crate) mod compact;
+pub(crate) mod convert;
+pub(crate) mod page_counts;
+pub(crate) mod range_stream;
+pub(crate) mod scan;
+pub(crate) mod txn;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use tonic::Status;
 
-use super::call::Call;
-use super::error::{EtcdError, not_written};
-use super::part;
+use super::error::{EtcdError, from_rejected_write};
+use super::rpc::call::Call;
+
 use super::proto::{
     DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
 };
-use super::txn::Answer;
 use crate::types::{Condition, Key, KeyRange, MAX_KEY_BYTES, Operation, Outcome, TxnPart};
+use txn::ResponseBuilder;
 
-/// The keys that a request is about: `key` alone, those from it up to `end`, or, where `end` is a zero byte, all from it on.
-pub fn range_of(key: &Bytes, end: &Bytes) -> Result<KeyRange, Status> {
-    // No key is longer, so neither is a bound that means anything; and what goes into the log has a bound.
+/// Returns the range of a request: only `key` if `end` is empty, all keys from `key` on if `end` is a zero byte, and
+/// `key..end` otherwise.
+pub fn key_range(key: &Bytes, end: &Bytes) -> Result<KeyRange, Status> {
+    // A bound never needs to be longer than the successor of the longest key. The check also limits the size of the
+    // log entry.
     if key.len().max(end.len()) > MAX_KEY_BYTES + 1 {
         return Err(EtcdError::TooLarge.into());
     }
@@ -33,12 +43,12 @@ pub fn range_of(key: &Bytes, end: &Bytes) -> Result<KeyRange, Status> {
 
 pub async fn range(request: RangeRequest, call: Arc<Call>) -> Result<RangeResponse, Status> {
     let _ = call.key.set(request.key.clone());
-    Answer::to_read(request.serializable, &call).await?.range(&request).await
+    ResponseBuilder::for_read(request.serializable, &call).await?.range(&request).await
 }
 
 pub async fn put(request: PutRequest, call: Arc<Call>) -> Result<PutResponse, Status> {
     let _ = call.key.set(request.key.clone());
-    match part::of_put(&request, &call)? {
+    match convert::from_put(&request, &call)? {
         TxnPart::Put {
             key,
             value: Some(value),
@@ -51,11 +61,14 @@ pub async fn put(request: PutRequest, call: Arc<Call>) -> Result<PutResponse, St
                 Outcome::Put { revision, .. } => {
                     Ok(PutResponse { header: call.header(revision), prev_kv: None })
                 }
-                outcome => Err(not_written(outcome)),
+                outcome => Err(from_rejected_write(outcome)),
             }
         }
-        // In a box, so that a plain put does not carry its room.
-        part => Box::pin(async { Answer::to_write(part, &call).await?.put(&request).await }).await,
+        // Boxed, so that this large future does not enlarge the future of a plain put.
+        part => {
+            Box::pin(async { ResponseBuilder::for_write(part, &call).await?.put(&request).await })
+                .await
+        }
     }
 }
 
@@ -64,10 +77,10 @@ pub async fn delete_range(
     call: Arc<Call>,
 ) -> Result<DeleteRangeResponse, Status> {
     let _ = call.key.set(request.key.clone());
-    let range = range_of(&request.key, &request.range_end)?;
+    let range = key_range(&request.key, &request.range_end)?;
     if request.prev_kv {
         let part = TxnPart::Delete { range, with_previous: true };
-        return Answer::to_write(part, &call).await?.delete(&request).await;
+        return ResponseBuilder::for_write(part, &call).await?.delete(&request).await;
     }
     let operation = match Key::new(request.key) {
         Ok(key) if request.range_end.is_empty() => {
@@ -81,7 +94,7 @@ pub async fn delete_range(
             deleted: count as i64,
             prev_kvs: Vec::new(),
         }),
-        outcome => Err(not_written(outcome)),
+        outcome => Err(from_rejected_write(outcome)),
     }
 }
 
@@ -90,19 +103,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_end_names_one_key_a_range_or_all_that_follow() {
+    fn range_end_selects_one_key_a_range_or_an_open_range() {
         let range = |key: &'static [u8], end: &'static [u8]| {
-            range_of(&Bytes::from_static(key), &Bytes::from_static(end)).ok()
+            key_range(&Bytes::from_static(key), &Bytes::from_static(end)).ok()
         };
-        let has =
-            |range: &Option<KeyRange>, key: &[u8]| range.as_ref().expect("a range").contains(key);
+        let contains = |range: &Option<KeyRange>, key: &[u8]| {
+            range.as_ref().expect("the range is valid").contains(key)
+        };
         let one = range(b"a", b"");
-        assert!(has(&one, b"a") && !has(&one, b"a\0") && !has(&one, b"b"));
+        assert!(contains(&one, b"a") && !contains(&one, b"a\0") && !contains(&one, b"b"));
         let all = range(b"\0", b"\0");
-        assert!(has(&all, b"\0") && has(&all, b"\xff\xff"));
-        let some = range(b"a", b"c");
-        assert!(has(&some, b"bz") && !has(&some, b"c"));
-        assert!(range(b"c", b"a").expect("no error").is_empty());
+        assert!(contains(&all, b"\0") && contains(&all, b"\xff\xff"));
+        let bounded = range(b"a", b"c");
+        assert!(contains(&bounded, b"bz") && !contains(&bounded, b"c"));
+        assert!(range(b"c", b"a").expect("a reversed range is not an error").is_empty());
         assert_eq!(range(b"", b"\0"), None);
     }
 }

@@ -1,69 +1,48 @@
-//! Floor 3: etcd's API, version 3, by gRPC and as JSON. Turns calls into messages, and answers and errors into replies.
+//! Layer 3: the etcd v3 API, over gRPC and as JSON. Translates calls into actor messages, and their results into
+//! responses.
 //!
-//! It stands beside `http`, on [`crate::frontend`], and knows the node by its messages alone. docs/ETCD.md says what is served.
+//! Like `http`, it is built on [`crate::frontend`] and reaches the node only through messages. docs/ETCD.md lists the
+//! supported calls.
 //!
-//! In the order to read:
+//! In reading order:
 //!
-//! | file | what it tells |
+//! | module | contents |
 //! |---|---|
-//! | `proto`, `json` | the messages, as they are on the wire, and as JSON |
-//! | `endpoint`, `route` | which call is answered by what, and what all of them share |
-//! | `call` | a call under way: its time, its share of the budgets, its questions to the node |
-//! | `unary`, `stream` | calls of one message each way; calls that are conversations |
-//! | `gateway` | the same calls as JSON over HTTP |
-//! | `kv`, `walk` | ranges, puts and deletes; how a range is walked |
-//! | `pages` | lists that come in pages: how many keys are left behind each |
-//! | `range_stream` | a range whose answer comes in parts |
-//! | `txn`, `part` | transactions, and whatever reads what it writes; how the log carries what is asked |
-//! | `compact`, `hash` | the end of the past; whether nodes have the same |
+//! | `proto`, `encoding` | the protobuf messages; their protobuf and JSON encoding, within the memory budgets |
+//! | `transport` | the listener, its worker threads, and HTTP/2 |
+//! | `rpc` | endpoints and dispatch; unary and streaming calls; the JSON gateway; read-your-writes on a member |
+//! | `kv` | `Range`, `Put`, `DeleteRange`, `Txn` and `Compact` |
 //! | `watch` | watches |
-//! | `lease` | leases |
-//! | `turns`, `queue` | locks and elections; the queue at a name, by which both go |
-//! | `auth`, `accounts` | signing in; users and roles |
-//! | `members`, `changes` | the cluster, its health and its alarms; who belongs to it, and who leads |
-//! | `snapshot` | all of the store, as the file that an etcd of it would have |
-//! | `defragment` | what is a compaction everywhere else |
-//! | `plain`, `probes` | what is asked by HTTP and is no call; whether a node lives and is ready |
-//! | `error` | what clients compare byte for byte |
-//! | `body`, `requests`, `server` | the bytes of bodies; the requests of a connection; the listener and its connections |
-//! | `workers` | the threads that serve connections |
-//! | `gathered`, `authority` | writes that leave together; what older clients call a server |
+//! | `lease` | leases, and the stream that renews them in batches |
+//! | `concurrency` | the lock and election services, and their wait queue |
+//! | `auth` | authentication, users and roles |
+//! | `cluster` | member list, status and alarms; membership and leadership changes |
+//! | `maintenance` | snapshots, hashes and defragmentation; health, version and metrics over plain HTTP |
+//! | `error` | etcd's error codes and texts, which clients compare byte for byte |
+//! | `coalescing` | coalescing of small writes to a connection |
+//! | `fuzzing` | entry points for the fuzz targets |
 
-mod accounts;
 mod auth;
-mod authority;
-mod body;
-mod call;
-mod changes;
-mod compact;
-mod defragment;
-mod endpoint;
+mod cluster;
+#[doc(hidden)]
+pub mod coalescing;
+mod concurrency;
+mod encoding;
 mod error;
-mod gateway;
-pub mod gathered;
-mod hash;
-mod json;
+#[doc(hidden)]
+pub mod fuzzing;
 mod kv;
 mod lease;
-mod members;
-mod pages;
-mod part;
-mod plain;
-mod probes;
+mod maintenance;
+#[doc(hidden)]
 pub mod proto;
-mod queue;
-mod range_stream;
-mod requests;
-mod route;
-mod server;
-mod snapshot;
-mod stream;
-mod turns;
-mod txn;
-mod unary;
-mod walk;
+mod rpc;
+mod transport;
 mod watch;
-mod workers;
+
+// Module names of release 0.2.
+#[doc(hidden)]
+pub use self::coalescing as gathered;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -72,49 +51,61 @@ use tokio::sync::{self, Semaphore};
 use tokio_rustls::TlsAcceptor;
 
 use crate::frontend::Frontend;
-use crate::frontend::tls::{ClientTls, JudgeClient};
-use pages::Pages;
+use crate::frontend::tls::{ClientTls, ClientVerifier};
+use kv::page_counts::PageCounts;
+use rpc::consistency::AcknowledgedRevision;
 
-pub use server::Server;
+pub use transport::server::Server;
 
-/// Calls at the same time, those that wait for their turn among them. Clients open a thousand at once and expect that they are
+/// The maximum number of concurrent calls, including queued ones. Clients open a thousand at once and expect them to be
 /// queued; etcd refuses beyond 5,000.
 const MAX_CALLS: usize = 8_192;
 
-/// What this API lets its owner decide, beside what it shares with others.
+/// The options of the etcd API, in addition to those shared with the other protocols.
 #[derive(Debug, Clone)]
 pub struct EtcdOptions {
-    /// Where clients are told to reach this node.
+    /// The client URL that this node advertises.
     pub url: String,
     pub max_connections: usize,
-    /// Whether nodes speak TLS with each other.
+    /// Whether nodes use TLS with each other.
     pub peers_have_tls: bool,
-    /// After how long a follower misses its leader at the latest.
+    /// The longest time until a follower detects the loss of its leader.
     pub election_timeout: Duration,
 }
 
-/// What all calls to a server share.
+/// The state shared by all calls to a server.
 pub struct Etcd {
     frontend: Arc<Frontend>,
     options: EtcdOptions,
-    places: Semaphore,
-    pages: Pages,
-    /// Whether the server ends.
+    call_permits: Semaphore,
+    page_counts: PageCounts,
+    acknowledged_revision: AcknowledgedRevision,
+    /// Whether the server is shutting down.
     closing: sync::watch::Sender<bool>,
-    /// Whether there has been no leader for longer than it takes to elect one.
+    /// Whether there has been no leader for longer than an election takes.
     is_leaderless: sync::watch::Sender<bool>,
-    tls: Option<(TlsAcceptor, Arc<JudgeClient>)>,
+    tls: Option<(TlsAcceptor, Arc<ClientVerifier>)>,
 }
 
 impl Etcd {
-    /// With TLS, what comes from other machines has to be encrypted.
+    /// Creates the shared state. With `tls`, clients on other machines must use TLS.
     pub fn new(frontend: Arc<Frontend>, options: EtcdOptions, tls: Option<ClientTls>) -> Etcd {
-        let tls = tls.map(|ClientTls { mut config, judge }| {
+        let tls = tls.map(|ClientTls { mut config, judge: verifier }| {
             config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-            (TlsAcceptor::from(Arc::new(config)), judge)
+            (TlsAcceptor::from(Arc::new(config)), verifier)
         });
         let [closing, is_leaderless] = [(); 2].map(|()| sync::watch::Sender::new(false));
-        let (places, pages) = (Semaphore::new(MAX_CALLS), Pages::default());
-        Etcd { frontend, options, places, pages, closing, is_leaderless, tls }
+        let (call_permits, page_counts) = (Semaphore::new(MAX_CALLS), PageCounts::default());
+        let acknowledged = AcknowledgedRevision::default();
+        Etcd {
+            frontend,
+            options,
+            call_permits,
+            page_counts,
+            acknowledged_revision: acknowledged,
+            closing,
+            is_leaderless,
+            tls,
+        }
     }
 }

@@ -1,27 +1,27 @@
-//! The messages of etcd's API that are served, as they are on the wire.
+//! The protobuf messages of the supported part of etcd's API.
 //!
-//! They are described by `prost`'s derives alone: there is no generator and no generated file that could fall behind. Names and
-//! numbers are the interface. Fields that this node has no use for are left out, and passed over where a client sends them.
-//! `messages!` gives them their form in JSON, too.
+//! They are defined with `prost`'s derives alone, so there is no code generator and no generated file to keep in sync.
+//! Field names and tags are the interface. Unused fields are omitted, and skipped if a client sends them. `messages!`
+//! also derives the JSON mapping.
 //!
-//! Where a message holds one of several things, each is an optional field here, which is the same on the wire.
+//! Each alternative of a `oneof` is an optional field here, which is equivalent on the wire.
 
 mod auth;
 mod cluster;
+mod concurrency;
 mod kv;
 mod lease;
-mod turns;
 mod watch;
 
 use prost::Message;
 
-use super::json::messages;
+use super::encoding::json::messages;
 
 pub use self::auth::*;
 pub use self::cluster::*;
+pub use self::concurrency::*;
 pub use self::kv::*;
 pub use self::lease::*;
-pub use self::turns::*;
 pub use self::watch::*;
 
 messages! {

@@ -1,67 +1,61 @@
-//! The service `Watch`: one conversation, many watches.
+//! The `Watch` service: one bidirectional stream that multiplexes many watches.
 //!
 //! ```text
-//!   client ── create, cancel, progress ──▶ Watches ──▶ replies, one at a time
+//!   client ── create, cancel, progress ──▶ Watches ──▶ responses, one at a time
 //!                                             ▲
 //!   node ── feeds, one for each watch ────────┘
 //! ```
 //!
-//! One task has all watches of a stream. It asks for the next reply only when the connection has taken the one before, so what a
-//! client does not read stays in the feeds, which have bounds of their own. A feed that was cut for that is replaced by another
-//! one, which reads what was missed from the past: clients of etcd know no watch that ends for being slow.
+//! One task serves all watches of a stream. Each watch has a *feed*, the stream of event batches that the node delivers
+//! to it. The task builds the next response only when the connection has accepted the previous one, so events that a
+//! client does not read stay in the feeds, which are bounded. etcd clients do not expect a watch to be canceled for
+//! being slow, so a feed that overflows is replaced by one that reads the missed events from history.
 //!
-//! [`watches`] has the requests and whose turn it is, [`watcher`] a single watch, [`woken`] which of many has something to tell.
+//! [`watches`] handles requests and orders the responses, [`watcher`] is a single watch, and [`ready_set`] tracks which watches are ready.
 
+mod ready_set;
 mod watcher;
 mod watches;
-mod woken;
 
 use std::future::poll_fn;
 use std::sync::Arc;
 
 use futures_util::StreamExt;
-use prost::Message;
 use tonic::Status;
 
 use self::watches::Watches;
-use super::call::Call;
-use super::error;
 use super::proto::{WatchRequest, WatchResponse};
-use super::stream::{Answers, Said};
-use crate::frontend::gate::MayStill;
+use super::rpc::call::Call;
+use super::rpc::stream::{RequestStream, ResponseSender};
+use crate::frontend::access_control::StreamAuth;
 
-/// Tells a client of the changes it asks for, until it leaves.
+/// Serves the watches of one stream until the client disconnects.
 pub async fn watch(
-    mut said: Said<WatchRequest>,
-    answers: Answers<WatchResponse>,
+    mut requests: RequestStream<WatchRequest>,
+    responses: ResponseSender<WatchResponse>,
     call: Arc<Call>,
 ) -> Result<(), Status> {
-    let mut may = MayStill::of(call.frontend());
-    let mut hold = call.frontend().admission.hold();
+    let (auth, mut auth_changes) =
+        (StreamAuth::capture(call.frontend()), StreamAuth::capture(call.frontend()));
     let mut watches = Watches::new(call);
-    let mut is_asking = true;
-    while let Ok(room) = answers.reserve().await {
-        // There is room for one, so the reply before has left.
-        hold.release();
-        let reply = tokio::select! {
-            request = said.next(), if is_asking => match request {
-                Some(request) => watches.answer(request?, &may),
-                // Who asks no more may still listen.
-                None => {
-                    is_asking = false;
-                    None
+    let mut is_half_closed = false;
+    while let Ok(slot) = responses.reserve().await {
+        let response = tokio::select! {
+            request = requests.next(), if !is_half_closed && watches.accepts_requests() => {
+                match request {
+                    Some(request) => watches.handle(request?, &auth),
+                    // The client may half-close the stream and keep receiving events.
+                    None => is_half_closed = true,
                 }
-            },
-            reply = poll_fn(|cx| watches.poll_next(cx)) => Some(reply?),
-            () = may.changed() => {
-                watches.judge(&may);
-                None
+                continue;
+            }
+            response = poll_fn(|cx| watches.poll_next(&auth, cx)) => response?,
+            () = auth_changes.changed() => {
+                watches.authorize(&auth);
+                continue;
             }
         };
-        if let Some(reply) = reply {
-            hold.grow(reply.encoded_len()).map_err(error::of_overload)?;
-            room.send(Ok(reply));
-        }
+        slot.send(Ok(response));
     }
     Ok(())
 }

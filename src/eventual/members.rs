@@ -1,29 +1,29 @@
-//! Who belongs to an eventually consistent store, as each node has it.
+//! The gossiped member list of an eventually consistent store.
 //!
-//! Nobody decides who is a member. Each node has a list, and a node that hears of another list takes the greater entry
-//! of each node: the one that was changed more often. A node that finds itself struck off writes itself in again, so
-//! nobody who is there stays out by a mistake.
+//! No node is authoritative for membership. Each keeps its own list and merges every list that it receives: for each
+//! name, the entry with the higher version wins. A node that finds itself removed adds itself again, so a live node is
+//! never excluded by mistake.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// Most members: everybody talks to everybody.
+/// The maximum number of members. Replication uses a full mesh.
 pub const MAX_MEMBERS: usize = 256;
 
-/// Most entries of a list, those who are gone among them.
+/// The maximum number of entries in a list, including removed members.
 const MAX_ENTRIES: usize = 4 * MAX_MEMBERS;
 
-/// What is known of a node. Of two entries the greater one holds.
+/// The entry of one node in the member list. A merge keeps the greater of two entries.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Entry {
-    /// How often it was changed.
+    /// The version of this entry, which each update increments.
     pub count: u64,
-    /// Whether it is a member, or was one.
+    /// Whether the node is a member. False after its removal.
     pub is_present: bool,
-    /// `host:port` at which it serves clients and members.
+    /// The `host:port` at which the node serves clients and members.
     pub address: String,
-    /// When its directory was made, milliseconds since the Unix epoch.
+    /// The creation time of the node's data directory, in milliseconds since the Unix epoch.
     pub joined_ms: u64,
 }
 
@@ -36,7 +36,7 @@ impl Members {
         self.0.get(name)
     }
 
-    /// The members, in the order of their names.
+    /// Returns the current members, ordered by name.
     pub fn present(&self) -> impl Iterator<Item = (&String, &Entry)> {
         self.0.iter().filter(|(_, entry)| entry.is_present)
     }
@@ -45,12 +45,12 @@ impl Members {
         self.get(name).is_some_and(|entry| entry.is_present)
     }
 
-    /// Takes what another list knows better. Returns whether anything was.
+    /// Merges `other` into this list. Returns whether the list has changed.
     pub fn merge(&mut self, other: &Members) -> bool {
         let mut is_changed = false;
         for (name, entry) in &other.0 {
-            let has_room = self.0.contains_key(name) || self.0.len() < MAX_ENTRIES;
-            if has_room && self.get(name).is_none_or(|mine| entry > mine) {
+            let has_capacity = self.0.contains_key(name) || self.0.len() < MAX_ENTRIES;
+            if has_capacity && self.get(name).is_none_or(|local| entry > local) {
                 self.0.insert(name.clone(), entry.clone());
                 is_changed = true;
             }
@@ -58,31 +58,45 @@ impl Members {
         is_changed
     }
 
-    /// Writes a node in, at this address. Returns whether it was not there like this.
-    pub fn write_in(&mut self, name: &str, address: &str, joined_ms: u64) -> bool {
-        let former = self.get(name);
-        if former.is_some_and(|entry| {
+    /// Adds a node at `address`, or updates its entry. Returns whether the list has changed.
+    pub fn upsert(&mut self, name: &str, address: &str, joined_ms: u64) -> bool {
+        let previous = self.get(name);
+        if previous.is_some_and(|entry| {
             entry.is_present && entry.address == address && entry.joined_ms == joined_ms
         }) {
             return false;
         }
-        let count = former.map_or(1, |entry| entry.count + 1);
+        let count = previous.map_or(1, |entry| entry.count + 1);
         let entry = Entry { count, is_present: true, address: address.into(), joined_ms };
         self.0.insert(name.into(), entry);
         true
     }
 
-    /// Corrects the address of a node, where it has a better one.
-    pub fn place(&mut self, name: &str, better: impl FnOnce(&str) -> Option<String>) {
+    #[doc(hidden)]
+    pub fn write_in(&mut self, name: &str, address: &str, joined_ms: u64) -> bool {
+        self.upsert(name, address, joined_ms)
+    }
+
+    /// Replaces the address of a node if `replacement` returns one. The version of the entry does not change.
+    pub fn replace_address(
+        &mut self,
+        name: &str,
+        replacement: impl FnOnce(&str) -> Option<String>,
+    ) {
         if let Some(entry) = self.0.get_mut(name)
-            && let Some(address) = better(&entry.address)
+            && let Some(address) = replacement(&entry.address)
         {
             entry.address = address;
         }
     }
 
-    /// Strikes a node off. Returns whether it was there.
-    pub fn strike_off(&mut self, name: &str) -> bool {
+    #[doc(hidden)]
+    pub fn place(&mut self, name: &str, replacement: impl FnOnce(&str) -> Option<String>) {
+        self.replace_address(name, replacement)
+    }
+
+    /// Marks a node as removed. Returns whether it was a member.
+    pub fn mark_removed(&mut self, name: &str) -> bool {
         match self.0.get_mut(name) {
             Some(entry) if entry.is_present => {
                 (entry.count, entry.is_present) = (entry.count + 1, false);
@@ -92,12 +106,17 @@ impl Members {
         }
     }
 
-    /// The list of a node that has left: itself alone.
+    #[doc(hidden)]
+    pub fn strike_off(&mut self, name: &str) -> bool {
+        self.mark_removed(name)
+    }
+
+    /// Returns a list that contains only `name`, for a node that leaves the store.
     pub fn alone(&self, name: &str) -> Members {
         Members(
             self.0
                 .get_key_value(name)
-                .map(|(name, it)| (name.clone(), it.clone()))
+                .map(|(name, entry)| (name.clone(), entry.clone()))
                 .into_iter()
                 .collect(),
         )
@@ -113,29 +132,29 @@ mod tests {
     }
 
     #[test]
-    fn two_lists_come_to_the_same_in_either_order() {
+    fn merge_converges_in_either_order() {
         let (mut one, mut other) = (Members::default(), Members::default());
-        one.write_in("a", "a:1", 1);
-        one.write_in("b", "b:1", 2);
+        one.upsert("a", "a:1", 1);
+        one.upsert("b", "b:1", 2);
         other.merge(&one);
-        other.strike_off("b");
-        other.write_in("c", "c:1", 3);
-        one.write_in("a", "a:2", 1);
-        let (mine, theirs) = (one.clone(), other.clone());
-        assert!(one.merge(&theirs) && other.merge(&mine));
+        other.mark_removed("b");
+        other.upsert("c", "c:1", 3);
+        one.upsert("a", "a:2", 1);
+        let (local, theirs) = (one.clone(), other.clone());
+        assert!(one.merge(&theirs) && other.merge(&local));
         assert_eq!(one, other);
         assert_eq!(names(&one), ["a", "c"]);
         assert_eq!(one.get("a").map(|entry| &*entry.address), Some("a:2"));
-        assert!(!one.merge(&other), "there is nothing new");
+        assert!(!one.merge(&other), "a repeated merge changes nothing");
     }
 
     #[test]
-    fn who_was_struck_off_and_is_there_writes_itself_in_again() {
+    fn removed_live_node_adds_itself_again() {
         let mut list = Members::default();
-        assert!(list.write_in("a", "a:1", 1) && !list.write_in("a", "a:1", 1));
+        assert!(list.upsert("a", "a:1", 1) && !list.upsert("a", "a:1", 1));
         let before = list.clone();
-        assert!(list.strike_off("a") && !list.strike_off("a"));
-        assert!(!list.merge(&before), "an older list brings nobody back");
-        assert!(list.write_in("a", "a:1", 1) && list.has("a"));
+        assert!(list.mark_removed("a") && !list.mark_removed("a"));
+        assert!(!list.merge(&before), "an older list does not restore a removed member");
+        assert!(list.upsert("a", "a:1", 1) && list.has("a"));
     }
 }

@@ -1,7 +1,8 @@
-//! The stamps of versions: who wrote what, and which of two versions of a key wins.
+//! Version metadata and last-writer-wins conflict resolution.
 //!
-//! The order is total and every node computes it alone, so taking the greater version is commutative, associative
-//! and idempotent: it does not matter who brings what in which order, or how often.
+//! Each version of a key carries a stamp: a hybrid timestamp, and a dot that identifies the write. Stamps are totally
+//! ordered, and every node computes the order locally. Keeping the greater version is therefore commutative,
+//! associative and idempotent: versions may arrive from any node, in any order and any number of times.
 
 use std::cmp::Reverse;
 use std::fmt;
@@ -10,31 +11,40 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::Revision;
 
-/// Bits of an origin, of a revision and of an ordinal in a version's name. Together they are what a UUID of version 8 has
-/// free (RFC 9562).
+/// The widths of the origin, revision and ordinal in a dot. Together they fill the custom bits of a version 8 UUID (RFC
+/// 9562).
 const ORIGIN_BITS: u32 = 62;
 const REVISION_BITS: u32 = 48;
 const ORDINAL_BITS: u32 = 12;
 
-/// Bits of an origin that are drawn at random.
+/// The number of random low bits in an origin.
 const RANDOM_BITS: u32 = 20;
 
-/// Bits of a moment that count writes within a millisecond.
-const COUNT_BITS: u32 = 16;
+/// The width of the logical counter, which orders writes within one millisecond.
+const COUNTER_BITS: u32 = 16;
 
-/// A life of a node: drawn anew with the first write after each start. A directory may be an older copy of itself, and
-/// would otherwise give names again that others know. The older node has the smaller number.
+/// The ID of one run of a node, and the unit that version vectors track.
+///
+/// A node generates a new origin after each start, before its first write. Its directory may have been restored from an
+/// older copy, and under its previous origin it would reuse dots (IDs of writes) that other nodes have seen. A node
+/// whose directory was created earlier has a smaller origin.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Origin(u64);
 
 impl Origin {
-    /// That of a node that joined at `joined_ms`, milliseconds since the Unix epoch. `random` tells its lives apart.
+    /// Creates an origin for a node that joined at `joined_ms`, in milliseconds since the Unix epoch. `random`
+    /// distinguishes the runs of that node.
     pub fn new(joined_ms: u64, random: u64) -> Origin {
         let random = random & ((1 << RANDOM_BITS) - 1);
         Origin((joined_ms << RANDOM_BITS | random) & ((1 << ORIGIN_BITS) - 1))
     }
 
-    /// The number that it is stored as.
+    /// Returns when the node's directory was created, in milliseconds since the Unix epoch.
+    pub fn joined_ms(self) -> u64 {
+        self.0 >> RANDOM_BITS
+    }
+
+    /// Returns the stored representation.
     pub fn number(self) -> u64 {
         self.0
     }
@@ -50,7 +60,8 @@ impl fmt::Debug for Origin {
     }
 }
 
-/// Names a version: the write of one life of a node, and which of the keys that it wrote.
+/// The unique ID of a version: its origin, the revision at that origin, and its position among the keys written at that
+/// revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Dot {
     pub origin: Origin,
@@ -58,7 +69,7 @@ pub struct Dot {
     pub ordinal: u16,
 }
 
-/// A UUID of version 8: revision, ordinal, origin.
+/// Formats the dot as a version 8 UUID: revision, ordinal, origin.
 impl fmt::Display for Dot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let revision = self.revision & ((1 << REVISION_BITS) - 1);
@@ -70,27 +81,29 @@ impl fmt::Display for Dot {
     }
 }
 
-/// Not a name of a version.
+/// The error for text that is not the UUID of a version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "it is not the UUID of a version: 32 hexadecimal digits in groups of 8, 4, 4, 4 and 12, of version 8"
+    "invalid version UUID: expected a version 8 UUID, with 32 hexadecimal digits in groups of 8, 4, 4, 4 and 12"
 )]
-pub struct NotAName;
+pub struct InvalidVersionId;
+#[doc(hidden)]
+pub use self::InvalidVersionId as NotAName;
 
 impl std::str::FromStr for Dot {
-    type Err = NotAName;
+    type Err = InvalidVersionId;
 
-    fn from_str(text: &str) -> Result<Dot, NotAName> {
+    fn from_str(text: &str) -> Result<Dot, InvalidVersionId> {
         let groups: Vec<&str> = text.split('-').collect();
         let lens: Vec<usize> = groups.iter().map(|group| group.len()).collect();
         let digits = groups.concat();
         if lens != [8, 4, 4, 4, 12] || !digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            return Err(NotAName);
+            return Err(InvalidVersionId);
         }
-        let number = |digits: &str| u64::from_str_radix(digits, 16).map_err(|_| NotAName);
+        let number = |digits: &str| u64::from_str_radix(digits, 16).map_err(|_| InvalidVersionId);
         let (high, low) = (number(&digits[..16])?, number(&digits[16..])?);
         if high >> ORDINAL_BITS & 0xf != 8 || low >> ORIGIN_BITS != 0b10 {
-            return Err(NotAName);
+            return Err(InvalidVersionId);
         }
         Ok(Dot {
             origin: Origin(low & ((1 << ORIGIN_BITS) - 1)),
@@ -100,80 +113,93 @@ impl std::str::FromStr for Dot {
     }
 }
 
-/// When something was written: milliseconds since the Unix epoch, and a count.
+/// A hybrid timestamp: milliseconds since the Unix epoch, followed by a logical counter.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
-pub struct Moment(u64);
+pub struct HybridTimestamp(u64);
+#[doc(hidden)]
+pub use self::HybridTimestamp as Moment;
 
-impl Moment {
-    pub fn at_ms(ms: u64) -> Moment {
-        Moment(ms.min(u64::MAX >> COUNT_BITS) << COUNT_BITS)
+impl HybridTimestamp {
+    pub fn at_ms(ms: u64) -> HybridTimestamp {
+        HybridTimestamp(ms.min(u64::MAX >> COUNTER_BITS) << COUNTER_BITS)
     }
 
     pub fn ms(self) -> u64 {
-        self.0 >> COUNT_BITS
+        self.0 >> COUNTER_BITS
     }
 
-    /// The number that it is stored as.
+    /// Returns the stored representation.
     pub fn number(self) -> u64 {
         self.0
     }
 
-    pub fn from_number(number: u64) -> Moment {
-        Moment(number)
+    pub fn from_number(number: u64) -> HybridTimestamp {
+        HybridTimestamp(number)
     }
 
-    /// The next one: a write beats what it replaces, whatever the clock says.
-    pub fn next(self) -> Moment {
-        Moment(self.0.saturating_add(1))
+    /// Returns the next greater timestamp. With it, a write wins over the version that it replaces, regardless of the
+    /// wall clock.
+    pub fn next(self) -> HybridTimestamp {
+        HybridTimestamp(self.0.saturating_add(1))
     }
 }
 
-/// A version that no writer will bring any more travels under a dot of whoever tells it anew.
+/// The new dot of a reissued version. A node reissues a version under a dot of its own when the original writer will no
+/// longer deliver it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Told {
-    /// How often that happened.
+pub struct Reissue {
+    /// The number of times the version has been reissued.
     pub times: u8,
     pub dot: Dot,
 }
+#[doc(hidden)]
+pub use self::Reissue as Told;
 
-/// What a version of a key carries beside its value.
+/// The metadata of a version: its hybrid timestamp and identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Stamp {
-    pub time: Moment,
-    /// The dot that its writer gave it.
+    pub time: HybridTimestamp,
+    /// The version's ID: the dot assigned by the original writer.
     pub name: Dot,
-    pub told: Option<Told>,
-    /// The time of the version that its writer replaced.
-    pub base: Moment,
+    /// The latest reissue of the version, if it was reissued.
+    pub told: Option<Reissue>,
+    /// The timestamp of the version that the writer replaced, for detecting conflicts.
+    pub base: HybridTimestamp,
 }
 
 impl Stamp {
-    /// What a node writes over what it has of a key, a tombstone included.
-    pub fn over(former: Option<&Stamp>, clock: Moment, name: Dot) -> Stamp {
-        let base = former.map_or(Moment::default(), |former| former.time);
-        let least = former.map_or(Moment::default(), |former| former.time.next());
-        Stamp { time: clock.max(least), name, told: None, base }
+    /// Creates the stamp of a write that replaces `previous`, the node's current version or tombstone of the key. The
+    /// timestamp is `clock`, raised if necessary to exceed that of `previous`.
+    pub fn over(previous: Option<&Stamp>, clock: HybridTimestamp, dot: Dot) -> Stamp {
+        let base = previous.map_or(HybridTimestamp::default(), |previous| previous.time);
+        let earliest = previous.map_or(HybridTimestamp::default(), |previous| previous.time.next());
+        Stamp { time: clock.max(earliest), name: dot, told: None, base }
     }
 
-    /// The dot under which it travels.
+    /// Returns the dot under which the version is replicated: the reissued one, if any.
     pub fn dot(&self) -> Dot {
-        self.told.map_or(self.name, |told| told.dot)
+        self.told.map_or(self.name, |reissue| reissue.dot)
     }
 
-    /// The same version under another dot.
+    /// Returns the stamp of this version reissued under `dot`.
+    pub fn reissue(&self, dot: Dot) -> Stamp {
+        let times = self.told.map_or(0, |reissue| reissue.times).saturating_add(1);
+        Stamp { told: Some(Reissue { times, dot }), ..*self }
+    }
+
+    #[doc(hidden)]
     pub fn tell_anew(&self, dot: Dot) -> Stamp {
-        let times = self.told.map_or(0, |told| told.times).saturating_add(1);
-        Stamp { told: Some(Told { times, dot }), ..*self }
+        self.reissue(dot)
     }
 
-    /// Whether it wins over another version of its key. Of two writes of one moment that of the older node wins.
+    /// Returns whether this version wins over `other` by last-writer-wins. On equal timestamps, the older node wins.
     pub fn beats(&self, other: &Stamp) -> bool {
         self.rank() > other.rank()
     }
 
-    /// Whether its writer cannot have seen the version that it beats.
+    /// Returns whether the writes were concurrent: the writer of this version cannot have seen `loser`.
     pub fn conflicts_with(&self, loser: &Stamp) -> bool {
         self.name != loser.name && loser.time > self.base
     }
@@ -192,12 +218,12 @@ mod tests {
         Dot { origin: Origin::new(joined_ms, 7), revision, ordinal: 0 }
     }
 
-    fn stamp(ms: u64, name: Dot) -> Stamp {
-        Stamp::over(None, Moment::at_ms(ms), name)
+    fn stamp(ms: u64, dot: Dot) -> Stamp {
+        Stamp::over(None, HybridTimestamp::at_ms(ms), dot)
     }
 
     #[test]
-    fn a_name_is_a_uuid_of_version_8_and_comes_back() {
+    fn dot_round_trips_as_a_version_8_uuid() {
         for name in [
             Dot { origin: Origin::new(1_672_531_200_000, 0xf_ffff), revision: 1, ordinal: 0 },
             Dot { origin: Origin::new(0, 0), revision: (1 << 48) - 1, ordinal: 4_095 },
@@ -217,12 +243,12 @@ mod tests {
             "+0000000-0001-8000-8000-000000000000",
             "0000000é-001-8000-8000-000000000000",
         ] {
-            assert_eq!(text.parse::<Dot>(), Err(NotAName), "{text}");
+            assert_eq!(text.parse::<Dot>(), Err(InvalidVersionId), "{text}");
         }
     }
 
     #[test]
-    fn the_later_version_wins_and_of_two_of_one_moment_that_of_the_older_node() {
+    fn later_version_wins_and_older_node_breaks_ties() {
         let (old, young) = (dot(1_000, 9), dot(2_000, 1));
         assert!(stamp(6, young).beats(&stamp(5, old)));
         assert!(stamp(5, old).beats(&stamp(5, young)));
@@ -230,21 +256,24 @@ mod tests {
     }
 
     #[test]
-    fn a_write_beats_what_its_node_showed_before_whatever_the_clock_says() {
+    fn write_beats_the_version_it_replaces_despite_the_clock() {
         let first = stamp(1_000, dot(1, 1));
-        let second = Stamp::over(Some(&first), Moment::at_ms(3), dot(2, 1));
+        let second = Stamp::over(Some(&first), HybridTimestamp::at_ms(3), dot(2, 1));
         assert!(second.beats(&first) && !second.conflicts_with(&first));
         assert_eq!(second.time.ms(), 1_000);
-        let unaware = stamp(2_000, dot(3, 1));
-        assert!(unaware.beats(&second) && unaware.conflicts_with(&second));
+        let concurrent = stamp(2_000, dot(3, 1));
+        assert!(concurrent.beats(&second) && concurrent.conflicts_with(&second));
     }
 
     #[test]
-    fn a_version_that_is_told_anew_keeps_its_name_and_wins_over_itself() {
+    fn reissued_version_keeps_its_id_and_beats_the_original() {
         let first = stamp(5, dot(1, 1));
-        let anew = first.tell_anew(dot(2, 8));
-        assert_eq!((anew.name, anew.dot(), anew.time), (first.name, dot(2, 8), first.time));
-        assert!(anew.beats(&first) && anew.tell_anew(dot(1, 2)).beats(&anew));
-        assert!(!anew.conflicts_with(&first));
+        let reissued = first.reissue(dot(2, 8));
+        assert_eq!(
+            (reissued.name, reissued.dot(), reissued.time),
+            (first.name, dot(2, 8), first.time)
+        );
+        assert!(reissued.beats(&first) && reissued.reissue(dot(1, 2)).beats(&reissued));
+        assert!(!reissued.conflicts_with(&first));
     }
 }

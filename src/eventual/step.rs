@@ -1,116 +1,137 @@
-//! What the log of an eventually consistent store carries beside the writes of clients, and what came of it.
+//! Steps: the replication commands that an eventually consistent store logs besides client writes, and their results.
 //!
-//! A node writes what it takes from others into its own log, so a crash loses nothing of it, and the state is a function
-//! of the log as everywhere. A step is proposed from a look at an earlier state. So each step carries what it rests on,
-//! and does nothing where that does not hold any more.
+//! A node writes everything that it receives from other nodes to its own log, so a crash loses none of it and the state
+//! remains a function of the log. A step is proposed on the basis of an earlier snapshot. It therefore carries its
+//! preconditions, and has no effect if they no longer hold when it is applied.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::gc::{GcHorizon, SyncState};
+use super::identity::{STORE_ID_LEVEL, StoreId, StoreIds};
 use super::members::Members;
-use super::settled::{Settled, Standing};
-use super::stamp::{Dot, Moment, Origin, Stamp};
+use super::stamp::{Dot, HybridTimestamp, Origin, Stamp};
 use super::vector::Vector;
-use crate::types::{Key, Revision, shared};
+use crate::types::{FIRST_LEVEL, Key, Level, Revision, shared};
 
-/// Most versions that one step may write anew: a stamp has 12 bits for which of its revision's it is.
-pub const MAX_ANEW: usize = 4_096;
+/// The maximum number of versions that one step may reissue: the ordinal of a dot has 12 bits.
+pub const MAX_REISSUED: usize = 4_096;
+#[doc(hidden)]
+pub use self::MAX_REISSUED as MAX_ANEW;
 
-/// A version of a key as it travels.
+/// A replicated record: one version of a key, as sent between nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Carried {
+pub struct ReplicatedRecord {
     pub key: Key,
     pub stamp: Stamp,
-    /// When it ends by itself, milliseconds since the Unix epoch.
+    /// The expiry time, in milliseconds since the Unix epoch.
     pub end_ms: Option<u64>,
     pub content: Content,
 }
+#[doc(hidden)]
+pub use self::ReplicatedRecord as Carried;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Content {
     Value(#[serde(deserialize_with = "shared::deserialize")] Bytes),
-    /// There is a value, and whoever asked said that it has it.
+    /// An omitted value: it was not sent, because the requester's version vector covers the version.
     Left,
-    /// Its time was up where it comes from, and the value is gone there.
+    /// An expired value: the record has expired on the sender, which no longer has the value.
     Ended,
     Deleted,
 }
 
-impl Carried {
-    /// When it ends by itself.
-    pub fn end(&self) -> Option<Moment> {
-        self.end_ms.map(Moment::at_ms)
+impl ReplicatedRecord {
+    /// Returns the expiry time, if the record has a TTL.
+    pub fn end(&self) -> Option<HybridTimestamp> {
+        self.end_ms.map(HybridTimestamp::at_ms)
     }
 
     pub fn is_deleted(&self) -> bool {
         self.content == Content::Deleted
     }
 
-    /// Bytes of key and value.
+    /// Returns the size of the key and value in bytes.
     pub fn payload_bytes(&self) -> usize {
         let value = if let Content::Value(value) = &self.content { value.len() } else { 0 };
         self.key.as_bytes().len() + value
     }
 }
 
-/// What a node knows after it has taken versions, beside them.
+/// The writes that a node is known to have after merging a set of versions. Its version vector advances to cover them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Knowledge {
-    /// Nothing more: it is a piece of something that goes on.
+pub enum Coverage {
+    /// The version vector does not advance, as after an intermediate chunk of a scan.
     Same,
-    /// All that `origin` wrote in `(after, through]`. Without what came before, nothing is taken.
+    /// All writes of `origin` in `(after, through]`. The step is rejected unless the node already covers `after`.
     Stream { origin: Origin, after: Revision, through: Revision },
-    /// All that this covers: a walk came to its end.
+    /// Everything that this vector covers. Used at the completion of an anti-entropy scan (a *walk*).
     Walk(Vector),
 }
+#[doc(hidden)]
+pub use self::Coverage as Knowledge;
 
-/// See the module.
+/// A replication command in a node's log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Step {
-    /// A life of the node begins; the first one makes the store what it is.
+    /// Starts a new origin. The first such step marks the store as eventually consistent.
     Begin { origin: Origin },
-    /// Takes versions from a member of this standing, where both have forgotten the same deletions. If not, it does what is
-    /// needed to get there: forgets what the other has forgotten, or begins to return, with this origin.
-    Take { there: Standing, records: Vec<Carried>, knows: Knowledge, anew: Origin },
-    /// Every member has what this covers: its deletions may be forgotten.
-    Settle(Settled),
-    /// Removes what is left of these keys, if it is forgotten.
+    /// Merges versions from a member, if its GC horizon equals the local one. `there` is the member's sync state, and
+    /// `knows` is the coverage that the merge adds. If the horizons differ, the step may advance the local horizon, or
+    /// start a full resync under the new origin `anew`.
+    Take { there: SyncState, records: Vec<ReplicatedRecord>, knows: Coverage, anew: Origin },
+    /// Advances the GC horizon to include this one. Every member covers it, so its tombstones may be purged.
+    Settle(GcHorizon),
+    /// Purges the stored versions of these keys if they are within the GC horizon.
     Clear { keys: Vec<Key> },
-    /// A returning node becomes like a member in the keys behind `after` up to `to`, of which `records` is all that the member
-    /// has; the last piece brings what the node has and has forgotten then.
+    /// Applies one chunk of a full resync to the keys in `(after, to]`. `there` is the member's version vector, and
+    /// `records` is everything that the member has in that range. In the last chunk, `end` is the sync state that the
+    /// node adopts.
     Compare {
         there: Vector,
         after: Option<Key>,
         to: Option<Key>,
-        records: Vec<Carried>,
-        end: Option<Standing>,
+        records: Vec<ReplicatedRecord>,
+        end: Option<SyncState>,
     },
-    /// Nobody is there to return to: it goes on with what it has.
+    /// Abandons a full resync because no member is available. The node continues with its own data.
     GiveUp,
-    /// Nobody else will bring these versions any more.
+    /// Reissues versions that no other node will deliver.
     TellAnew { versions: Vec<(Key, Dot)> },
-    /// Who the members are, as this or another node has it. Who is apart takes no list.
+    /// Merges a member list from this or another node. A node that has left its store (`is_apart`) ignores it.
     Members(Members),
-    /// The node leaves the others, or comes back to them, with this list.
+    /// Detaches the node from the other members, or reattaches it, and replaces its member list.
     SetApart { is_apart: bool, members: Members },
+    /// Adds IDs to those of the node's store. It has no effect on a node that has left its store.
+    MergeStoreIds(StoreIds),
+    /// Leaves the store: detaches the node with this member list, as the only member of the new store `store`.
+    Leave { members: Members, store: StoreId },
 }
 
 impl Step {
-    /// Whether it brings values.
+    /// Returns the protocol level that introduced this step.
+    pub(crate) fn level(&self) -> Level {
+        match self {
+            Step::MergeStoreIds(_) | Step::Leave { .. } => STORE_ID_LEVEL,
+            _ => FIRST_LEVEL,
+        }
+    }
+
+    /// Returns whether the step contains values, and so needs disk space.
     pub fn adds(&self) -> bool {
         match self {
             Step::Take { records, .. } | Step::Compare { records, .. } => {
-                records.iter().any(|carried| matches!(carried.content, Content::Value(_)))
+                records.iter().any(|record| matches!(record.content, Content::Value(_)))
             }
             _ => false,
         }
     }
 
-    /// Bytes of keys and values in it.
+    /// Returns the total size of the step's keys and values in bytes.
     pub fn payload_bytes(&self) -> usize {
         match self {
             Step::Take { records, .. } | Step::Compare { records, .. } => {
-                records.iter().map(Carried::payload_bytes).sum()
+                records.iter().map(ReplicatedRecord::payload_bytes).sum()
             }
             Step::Clear { keys } => keys.iter().map(|key| key.as_bytes().len()).sum(),
             Step::TellAnew { versions } => {
@@ -120,26 +141,31 @@ impl Step {
             | Step::Settle(_)
             | Step::GiveUp
             | Step::Members(_)
-            | Step::SetApart { .. } => 0,
+            | Step::SetApart { .. }
+            | Step::MergeStoreIds(_)
+            | Step::Leave { .. } => 0,
         }
     }
 }
 
-/// What a step did.
+/// The result of applying a step.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Stepped {
-    /// Whether it rested on what holds. If not, it wrote nothing.
+pub struct StepResult {
+    /// Whether the step was applied, that is, whether its preconditions held. If not, it wrote no versions.
     pub is_done: bool,
-    /// Versions that are the present ones now, those that were that already, and those that are lesser.
+    /// The numbers of received versions that became current (`taken`), were already present (`known`), and lost to a
+    /// greater version (`lost`).
     pub taken: u32,
     pub known: u32,
     pub lost: u32,
-    /// How often neither writer had seen the other's version, and the first few of these.
+    /// The number of conflicts between concurrent writes. `examples` holds the first few.
     pub conflicts: u32,
     pub examples: Vec<Conflict>,
 }
+#[doc(hidden)]
+pub use self::StepResult as Stepped;
 
-/// Two versions of a key whose writers knew nothing of each other.
+/// Two concurrent versions of a key: neither writer had seen the other's.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Conflict {
     pub key: Key,

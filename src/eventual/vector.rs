@@ -1,4 +1,4 @@
-//! Up to where a node has everything.
+//! Version vectors, which summarize the writes that a node has received.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -9,17 +9,18 @@ use serde::{Deserialize, Serialize};
 use super::stamp::{Dot, Origin};
 use crate::types::Revision;
 
-/// For each origin, up to which of its revisions. An origin that is missing stands for revision 0.
+/// A version vector: for each origin, the revision up to which all writes were received. An absent origin means
+/// revision 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Vector(BTreeMap<Origin, Revision>);
 
 impl Vector {
-    /// Of how many origins it has something.
+    /// Returns the number of origins in the vector.
     pub fn origins(&self) -> usize {
         self.0.len()
     }
 
-    /// Up to which revision of `origin`.
+    /// Returns the revision up to which `origin` is covered.
     pub fn of(&self, origin: Origin) -> Revision {
         self.0.get(&origin).copied().unwrap_or_default()
     }
@@ -28,40 +29,40 @@ impl Vector {
         self.of(dot.origin) >= dot.revision
     }
 
-    /// Whether it covers all that `other` does.
+    /// Returns whether this vector covers everything that `other` covers.
     pub fn covers_all(&self, other: &Vector) -> bool {
         other.0.iter().all(|(origin, revision)| self.of(*origin) >= *revision)
     }
 
-    /// The origins of which it has more than `other`.
+    /// Returns the origins for which this vector is ahead of `other`.
     pub fn beyond(&self, other: &Vector) -> impl Iterator<Item = Origin> {
         self.0.keys().copied().filter(|origin| self.of(*origin) > other.of(*origin))
     }
 
-    /// Has everything of `origin` up to `revision`, and what it had before.
+    /// Raises the entry of `origin` to `revision`. An entry never decreases.
     pub fn advance(&mut self, origin: Origin, revision: Revision) {
         if revision > self.of(origin) {
             self.0.insert(origin, revision);
         }
     }
 
-    /// What either covers.
+    /// Returns the pointwise maximum, which covers what either vector covers.
     pub fn join(mut self, other: &Vector) -> Vector {
         other.0.iter().for_each(|(origin, revision)| self.advance(*origin, *revision));
         self
     }
 
-    /// What both cover.
+    /// Returns the pointwise minimum, which covers what both vectors cover.
     pub fn meet(&self, other: &Vector) -> Vector {
-        let least = |(origin, revision): (&Origin, &Revision)| {
+        let minimum = |(origin, revision): (&Origin, &Revision)| {
             let revision = (*revision).min(other.of(*origin));
             (revision > 0).then_some((*origin, revision))
         };
-        Vector(self.0.iter().filter_map(least).collect())
+        Vector(self.0.iter().filter_map(minimum).collect())
     }
 
-    /// Which of two that have seen different things is the greater: an order that all nodes agree on, by the oldest
-    /// origin that they differ in.
+    /// Compares two vectors by the oldest origin in which they differ. This is a total order, so all nodes break a tie
+    /// between concurrent vectors in the same way.
     pub fn order(&self, other: &Vector) -> Ordering {
         let origins = self.0.keys().chain(other.0.keys());
         let first = origins.filter(|origin| self.of(**origin) != other.of(**origin)).min();
@@ -69,7 +70,7 @@ impl Vector {
     }
 }
 
-/// Each origin with its revision, in one order everywhere.
+/// Formats each origin with its revision, in the same order on every node.
 impl fmt::Display for Vector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (number, (origin, revision)) in self.0.iter().enumerate() {
@@ -97,17 +98,17 @@ mod tests {
     }
 
     #[test]
-    fn a_join_covers_both_and_a_meet_is_covered_by_both() {
+    fn join_covers_both_and_meet_is_covered_by_both() {
         let (one, other) = (vector([(1, 5), (2, 3)]), vector([(1, 2), (3, 9)]));
         assert_eq!(one.clone().join(&other), vector([(1, 5), (2, 3), (3, 9)]));
         assert_eq!(one.meet(&other), vector([(1, 2)]));
         assert!(!one.covers_all(&other) && !other.covers_all(&one));
         assert!(one.covers_all(&one.meet(&other)) && one.clone().join(&other).covers_all(&one));
-        assert_eq!(vector([(4, 0)]), Vector::default(), "nothing of an origin is no entry");
+        assert_eq!(vector([(4, 0)]), Vector::default(), "revision 0 creates no entry");
     }
 
     #[test]
-    fn two_vectors_are_in_one_order_for_everybody() {
+    fn order_is_total_and_antisymmetric() {
         let (one, other) = (vector([(1, 5), (9, 1)]), vector([(2, 8), (1, 4)]));
         assert_eq!((one.order(&other), other.order(&one)), (Ordering::Greater, Ordering::Less));
         assert_eq!(one.order(&one), Ordering::Equal);

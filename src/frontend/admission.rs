@@ -1,18 +1,20 @@
-//! Bounds the work a node accepts: permits for requests, a budget for the bytes of bodies.
+//! Admission control: permits, which limit the number of concurrent requests, and the *byte budget*, which limits the
+//! memory of all request and response bodies. A request's share of that budget is a [`MemoryHold`].
 //!
-//! Mailboxes of actors do not bound anything for their senders (a bound is per sender, and there is one
-//! sender per request), so the bound stands here, at the edge. Over HTTP nobody waits for a permit: a full
-//! node says 429 at once, and the client, who knows whether the request still matters, decides. Clients of
-//! etcd open many calls at once and expect a queue, so theirs wait in turn (`queue_write`, `queue_read`).
+//! Actor mailboxes give no backpressure here (their limit is per sender, and each request is a sender), so the limits
+//! are enforced before a request is sent to an actor. HTTP requests never wait for a permit: a saturated node responds
+//! with 429 at once, and the client decides whether to retry. etcd clients open many calls at once and expect queueing,
+//! so their calls wait in FIFO order (`queue_write`, `queue_read`).
 //!
-//! Permits count requests between the floor and the node: a write from its proposal to its outcome,
-//! a read from the question for a state to the finished reply. They are taken after the body has
-//! arrived, so that slow senders cannot use them up. The byte budget covers a body from its first byte:
-//! of a request until the node has answered, of a reply until it was handed to the socket. Bodies
-//! below [`FREE_BYTES`] are not counted; permits and connections bound those.
+//! A write holds its permit from proposal to outcome, and a read from requesting a view until the response is built.
+//! Permits are acquired after the body has arrived, so that slow senders cannot exhaust them. The byte budget covers a
+//! body from its first byte: a request body until the node has responded, and a response body until it is handed to the
+//! socket. Bodies up to [`UNCOUNTED_BYTES`] are not counted; the limits on permits and connections bound those.
 //!
-//! What the members of an eventually consistent store say to each other has a budget of its own, so that neither they nor clients
-//! starve the others.
+//! The responses of the etcd API have a separate budget, for which they wait ([`super::responses`]).
+//!
+//! Traffic between the members of an eventually consistent store also has its own budget, so that members and clients
+//! cannot starve each other.
 
 use std::sync::Arc;
 
@@ -21,29 +23,32 @@ use tokio::time::{Instant, timeout_at};
 
 use super::options::Options;
 use super::refusal::Refusal;
+use super::responses::{Reservation, ResponseBudget};
 use crate::codec::MAX_ENCODED_BYTES;
 use crate::metrics::Metrics;
 
-/// Bodies up to this size pass uncounted, which spares most requests a shared counter.
-const FREE_BYTES: usize = 16 * 1024;
+/// Bodies up to this size are not charged to the byte budget, so most requests never touch the shared counter.
+pub const UNCOUNTED_BYTES: usize = 16 * 1024;
 
-/// The budget is taken in steps of this size as a body grows.
-const STEP_BYTES: usize = 64 * 1024;
+/// The granularity in which a growing body acquires budget.
+pub const STEP_BYTES: usize = 64 * 1024;
 
-/// Changes of the cluster under way at the same time. They are rare and serialized by the leader; a
-/// bound of their own lets a broken member be removed while writes are being refused.
+/// The maximum number of concurrent cluster changes. They are rare and serialized by the leader. A separate limit lets
+/// a broken member be removed while writes are being refused.
 const MAX_INFLIGHT_ADMIN: usize = 16;
 
-/// Backups under way at the same time. Each keeps an old state of the store, and reads all of it from the disk.
+/// The maximum number of concurrent backups. Each pins an old state of the store and reads all of it from disk.
 const MAX_BACKUPS: usize = 2;
 
-/// Reads for those who sign in by what this node does not know yet. A bound of their own keeps strangers from the permits of users.
-const MAX_SIGN_INS: usize = 256;
+/// The maximum number of concurrent linearizable reads with which this node catches up in order to verify credentials
+/// that it does not know yet. A separate limit keeps unauthenticated clients from using up the read permits of users.
+const MAX_AUTH_READS: usize = 256;
 
-/// Bytes of members' questions: two of the longest, or 33 whole batches.
+/// The byte budget for replication requests from the members of an eventually consistent store: two requests of the
+/// maximum size, or 33 full batches.
 const MAX_MEMBER_BYTES: usize = 2 * MAX_ENCODED_BYTES;
 
-/// A place among the requests of one kind; dropping it gives the place back.
+/// A slot for one request of a kind, released on drop.
 pub type Permit = OwnedSemaphorePermit;
 
 /// The permits and the byte budget of one server, shared by its workers.
@@ -53,15 +58,16 @@ pub struct Admission {
     admin: Arc<Semaphore>,
     watchers: Arc<Semaphore>,
     backups: Arc<Semaphore>,
-    sign_ins: Arc<Semaphore>,
+    auth_reads: Arc<Semaphore>,
     bytes: Arc<Semaphore>,
     member_bytes: Arc<Semaphore>,
+    responses: Arc<ResponseBudget>,
     metrics: Arc<Metrics>,
 }
 
 impl Admission {
     pub fn new(options: &Options, metrics: Arc<Metrics>) -> Admission {
-        // A semaphore panics beyond its greatest count.
+        // `Semaphore::new` panics above `MAX_PERMITS`.
         let permits = |count: usize| Arc::new(Semaphore::new(count.min(Semaphore::MAX_PERMITS)));
         Admission {
             writes: permits(options.limits.max_inflight_writes),
@@ -69,9 +75,10 @@ impl Admission {
             admin: permits(MAX_INFLIGHT_ADMIN),
             watchers: permits(options.limits.max_watchers),
             backups: permits(MAX_BACKUPS),
-            sign_ins: permits(MAX_SIGN_INS),
+            auth_reads: permits(MAX_AUTH_READS),
             bytes: permits(options.max_body_bytes_in_flight as usize),
             member_bytes: permits(MAX_MEMBER_BYTES),
+            responses: ResponseBudget::new(options.max_body_bytes_in_flight, metrics.clone()),
             metrics,
         }
     }
@@ -84,97 +91,107 @@ impl Admission {
         self.permit(&self.reads, "reads")
     }
 
-    /// The same, waited for in turn until then. How many may wait is bounded by whoever asks.
-    pub async fn queue_write(&self, until: Instant) -> Result<Permit, Refusal> {
-        self.queue(&self.writes, "writes", until).await
+    /// Waits in FIFO order for a write permit, at most until `deadline`. The caller must limit the number of waiters.
+    pub async fn queue_write(&self, deadline: Instant) -> Result<Permit, Refusal> {
+        self.queue(&self.writes, "writes", deadline).await
     }
 
-    /// The same for a read.
-    pub async fn queue_read(&self, until: Instant) -> Result<Permit, Refusal> {
-        self.queue(&self.reads, "reads", until).await
+    /// Waits in FIFO order for a read permit, at most until `deadline`.
+    pub async fn queue_read(&self, deadline: Instant) -> Result<Permit, Refusal> {
+        self.queue(&self.reads, "reads", deadline).await
     }
 
-    /// The same for the read of somebody who signs in.
-    pub async fn queue_sign_in(&self, until: Instant) -> Result<Permit, Refusal> {
-        self.queue(&self.sign_ins, "sign_ins", until).await
+    /// Waits in FIFO order for a permit for an authentication read, at most until `deadline`.
+    pub async fn queue_auth_read(&self, deadline: Instant) -> Result<Permit, Refusal> {
+        self.queue(&self.auth_reads, "sign_ins", deadline).await
     }
 
     pub fn admin(&self) -> Result<Permit, Refusal> {
         self.permit(&self.admin, "admin")
     }
 
-    /// A place for as long as a watch lasts.
+    /// Acquires a permit for the lifetime of a watch.
     pub fn watcher(&self) -> Result<Permit, Refusal> {
         self.permit(&self.watchers, "watchers")
     }
 
-    /// A place for as long as a backup is being sent.
+    /// Acquires a permit for the duration of a backup transfer.
     pub fn backup(&self) -> Result<Permit, Refusal> {
         self.permit(&self.backups, "backups")
     }
 
     fn permit(&self, semaphore: &Arc<Semaphore>, limit: &'static str) -> Result<Permit, Refusal> {
-        semaphore.clone().try_acquire_owned().map_err(|_| self.full(limit))
+        semaphore.clone().try_acquire_owned().map_err(|_| self.overloaded(limit))
     }
 
     async fn queue(
         &self,
         semaphore: &Arc<Semaphore>,
         limit: &'static str,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<Permit, Refusal> {
-        // Those who wait have taken what is free, so nobody passes them.
+        // Released permits go to waiters first, so this fast path cannot jump the queue.
         if let Ok(permit) = semaphore.clone().try_acquire_owned() {
             return Ok(permit);
         }
-        match Box::pin(timeout_at(until, semaphore.clone().acquire_owned())).await {
+        match Box::pin(timeout_at(deadline, semaphore.clone().acquire_owned())).await {
             Ok(Ok(permit)) => Ok(permit),
-            _ => Err(self.full(limit)),
+            _ => Err(self.overloaded(limit)),
         }
     }
 
-    fn full(&self, limit: &'static str) -> Refusal {
+    fn overloaded(&self, limit: &'static str) -> Refusal {
         self.metrics.observe_rejected(limit);
-        let reached = "in flight on this node is reached; try again later";
-        Refusal::Overloaded(format!("the limit of {limit} {reached}"))
+        Refusal::Overloaded(format!(
+            "this node has reached its limit on concurrent requests ({limit}); try again later"
+        ))
     }
 
-    /// An empty share of the byte budget, which grows with a body.
-    pub fn hold(&self) -> Hold {
-        Hold { permit: None, budget: self.bytes.clone(), metrics: self.metrics.clone() }
+    /// Creates an empty share of the byte budget, which grows with a body.
+    pub fn hold(&self) -> MemoryHold {
+        MemoryHold { permit: None, budget: self.bytes.clone(), metrics: self.metrics.clone() }
     }
 
-    /// The same of the members' budget.
-    pub fn member_hold(&self) -> Hold {
-        Hold { permit: None, budget: self.member_bytes.clone(), metrics: self.metrics.clone() }
+    /// Creates an empty reservation in the budget for responses that wait for memory.
+    pub fn reservation(&self) -> Reservation {
+        self.responses.reservation()
+    }
+
+    /// Creates an empty share of the byte budget for replication requests.
+    pub fn member_hold(&self) -> MemoryHold {
+        MemoryHold {
+            permit: None,
+            budget: self.member_bytes.clone(),
+            metrics: self.metrics.clone(),
+        }
     }
 }
 
-/// A share of the byte budget; dropping it gives the bytes back.
-pub struct Hold {
+/// A share of the byte budget, released on drop.
+pub struct MemoryHold {
     permit: Option<OwnedSemaphorePermit>,
     budget: Arc<Semaphore>,
     metrics: Arc<Metrics>,
 }
 
-impl Hold {
-    /// Another share of the same budget, empty.
-    pub fn another(&self) -> Hold {
-        Hold { permit: None, budget: self.budget.clone(), metrics: self.metrics.clone() }
+impl MemoryHold {
+    /// Creates another, empty share of the same budget.
+    pub fn new_empty(&self) -> MemoryHold {
+        MemoryHold { permit: None, budget: self.budget.clone(), metrics: self.metrics.clone() }
     }
 
     pub fn held_bytes(&self) -> usize {
         self.permit.as_ref().map_or(0, |permit| permit.num_permits())
     }
 
-    /// Makes the share cover a body of `len_bytes`, if the budget has room; else nothing changes.
+    /// Grows the share to cover a body of `len_bytes`. Returns `false` and changes nothing if the budget is exhausted.
     pub fn try_grow(&mut self, len_bytes: usize) -> bool {
         let held = self.held_bytes();
-        if len_bytes <= FREE_BYTES.max(held) {
+        if len_bytes <= UNCOUNTED_BYTES.max(held) {
             return true;
         }
-        let wanted = len_bytes.next_multiple_of(STEP_BYTES) - held;
-        let Ok(count) = u32::try_from(wanted) else { return false };
+        let additional = len_bytes.next_multiple_of(STEP_BYTES) - held;
+        let Ok(count) = u32::try_from(additional) else { return false };
         let Ok(more) = self.budget.clone().try_acquire_many_owned(count) else { return false };
         match &mut self.permit {
             Some(permit) => permit.merge(more),
@@ -184,17 +201,17 @@ impl Hold {
         true
     }
 
-    /// [`Hold::try_grow`], with the refusal that clients see.
+    /// Calls [`MemoryHold::try_grow`], and turns a failure into the error that clients see.
     pub fn grow(&mut self, len_bytes: usize) -> Result<(), Refusal> {
         if self.try_grow(len_bytes) {
             return Ok(());
         }
         self.metrics.observe_rejected("body_bytes");
-        let why = "this node holds as many bytes of bodies as it may; try again later";
-        Err(Refusal::Overloaded(why.to_owned()))
+        let detail = "this node has reached its memory limit for request and response bodies; try again later";
+        Err(Refusal::Overloaded(detail.to_owned()))
     }
 
-    /// Gives all bytes back, for the share to cover another body.
+    /// Releases all bytes, so that the share can cover another body.
     pub fn release(&mut self) {
         let held = i64::try_from(self.held_bytes()).unwrap_or(i64::MAX);
         self.metrics.http_body_bytes.dec_by(held);
@@ -202,7 +219,7 @@ impl Hold {
     }
 }
 
-impl Drop for Hold {
+impl Drop for MemoryHold {
     fn drop(&mut self) {
         self.release();
     }
@@ -213,14 +230,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_byte_budget_is_never_exceeded_and_comes_back() {
+    fn byte_budget_is_enforced_and_released() {
         let metrics = Arc::new(Metrics::new("test"));
         let options =
             Options { max_body_bytes_in_flight: 3 * STEP_BYTES as u32, ..Default::default() };
         let admission = Admission::new(&options, metrics.clone());
         let mut first = admission.hold();
-        assert!(first.try_grow(FREE_BYTES) && first.held_bytes() == 0);
-        assert!(first.try_grow(FREE_BYTES + 1) && first.held_bytes() == STEP_BYTES);
+        assert!(first.try_grow(UNCOUNTED_BYTES) && first.held_bytes() == 0);
+        assert!(first.try_grow(UNCOUNTED_BYTES + 1) && first.held_bytes() == STEP_BYTES);
         assert!(first.try_grow(2 * STEP_BYTES));
         let mut second = admission.hold();
         assert!(second.try_grow(STEP_BYTES));
@@ -234,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn members_and_clients_take_no_bytes_from_each_other() {
+    fn members_and_clients_have_separate_budgets() {
         let options = Options { max_body_bytes_in_flight: STEP_BYTES as u32, ..Default::default() };
         let admission = Admission::new(&options, Arc::new(Metrics::new("test")));
         let (mut member, mut client) = (admission.member_hold(), admission.hold());

@@ -1,17 +1,17 @@
-//! Under which names a node is asked.
+//! Protection against DNS rebinding.
 //!
-//! A web page can have its own name point at 127.0.0.1, and is then of the same origin as whatever answers there. Its requests
-//! come from this machine and carry that name. So from this machine a node is only asked by names that no such page can have.
-//! Clients elsewhere notice nothing.
+//! A web page can point its own host name at 127.0.0.1, and then has the same origin as any server there. The page's
+//! requests come from this machine, but carry the page's host name in `Host`. Requests from loopback must therefore use
+//! a host name that a public web page cannot have. Remote clients are not affected.
 
 use std::net::IpAddr;
 
 use super::refusal::Refusal;
-use super::{Frontend, gate, node};
+use super::{Frontend, access_control, node};
 use crate::config::{HostPort, HttpAddr};
 
-/// Domains that nobody can register.
-const PRIVATE: [&str; 9] = [
+/// Domains that cannot be registered publicly.
+const PRIVATE_DOMAINS: [&str; 9] = [
     "localhost",
     "local",
     "internal",
@@ -23,54 +23,55 @@ const PRIVATE: [&str; 9] = [
     "example",
 ];
 
-/// Refuses a request from this machine by a name that may be an attacker's. `named` are the hosts that it names: browsers
-/// always name one.
+/// Refuses a loopback request whose host name may be controlled by an attacker. `hosts` lists the hosts in the request;
+/// browsers always send one.
 pub async fn check(
-    from: Option<IpAddr>,
-    named: impl IntoIterator<Item = &str>,
+    peer: Option<IpAddr>,
+    hosts: impl IntoIterator<Item = &str>,
     state: &Frontend,
 ) -> Result<(), Refusal> {
-    let is_near = from.is_some_and(|from| from.to_canonical().is_loopback());
-    // Such a page has no token.
-    if !is_near || !gate::is_open(state) {
+    let is_loopback = peer.is_some_and(|peer| peer.to_canonical().is_loopback());
+    // With authentication on, the check is unnecessary: a rebinding page has no token.
+    if !is_loopback || !access_control::is_auth_disabled(state) {
         return Ok(());
     }
-    for host in named.into_iter().map(host_of) {
-        let is_known = is_private(host) || state.options.hosts.iter().any(|known| known.is(host));
+    for host in hosts.into_iter().map(strip_port) {
+        let is_known =
+            is_private_host(host) || state.options.hosts.iter().any(|known| known.is(host));
         if !is_known && !Box::pin(is_advertised(host, state)).await {
             return Err(Refusal::UnknownHost(format!(
-                "this node is not known as {host}; add the name to http_hosts if it is, or ask it by its address"
+                "unknown host name {host}; add it to http_hosts if it belongs to this node, or connect by IP address"
             )));
         }
     }
     Ok(())
 }
 
-/// A host without its port, and without the dot that ends a full name.
-fn host_of(named: &str) -> &str {
-    let host = match named.rsplit_once(':') {
+/// Strips the port and the trailing dot of a fully qualified name.
+fn strip_port(authority: &str) -> &str {
+    let host = match authority.rsplit_once(':') {
         Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => host,
-        _ => named,
+        _ => authority,
     };
     host.strip_suffix('.').unwrap_or(host)
 }
 
-fn is_private(host: &str) -> bool {
+fn is_private_host(host: &str) -> bool {
     let ip = host.strip_prefix('[').and_then(|ip| ip.strip_suffix(']')).unwrap_or(host);
-    let is_below = |domain: &&str| {
+    let is_subdomain = |domain: &&str| {
         let rest = host.len().checked_sub(domain.len()).and_then(|at| host.split_at_checked(at));
         rest.is_some_and(|(rest, end)| end.eq_ignore_ascii_case(domain) && rest.ends_with('.'))
     };
-    !host.contains('.') || ip.parse::<IpAddr>().is_ok() || PRIVATE.iter().any(is_below)
+    !host.contains('.') || ip.parse::<IpAddr>().is_ok() || PRIVATE_DOMAINS.iter().any(is_subdomain)
 }
 
-/// Whether a member tells others to reach it there.
+/// Returns whether `host` is in the advertised address of a member.
 async fn is_advertised(host: &str, state: &Frontend) -> bool {
     let Ok(members) = node::members(state).await else { return false };
     members.members.iter().any(|member| {
         let http = member.http_addr.parse::<HttpAddr>().map(|addr| addr.at);
         let raft = member.raft_addr.parse::<HostPort>();
-        [http, raft].iter().flatten().any(|at| at.host.eq_ignore_ascii_case(host))
+        [http, raft].iter().flatten().any(|address| address.host.eq_ignore_ascii_case(host))
     })
 }
 
@@ -79,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_that_a_web_page_cannot_have_are_private() {
+    fn only_non_public_host_names_are_private() {
         for host in [
             "localhost:8081",
             "127.0.0.1:8081",
@@ -92,7 +93,7 @@ mod tests {
             "conure.default.svc.",
             "app.localhost",
         ] {
-            assert!(is_private(host_of(host)), "{host}");
+            assert!(is_private_host(strip_port(host)), "{host}");
         }
         for host in [
             "evil.com",
@@ -102,7 +103,7 @@ mod tests {
             "10.0.0.7.evil.com",
             "xlocal.io",
         ] {
-            assert!(!is_private(host_of(host)), "{host}");
+            assert!(!is_private_host(strip_port(host)), "{host}");
         }
     }
 }

@@ -1,56 +1,70 @@
-//! What every protocol for clients needs, whichever library serves it: `http` and `etcd` stand on it.
+//! The protocol-independent layer of the client API, shared by `http` and `etcd`.
 //!
-//! A request of either counts against the same bounds, is judged by the same rules, and is logged in the same lines. Nothing
-//! here knows how a request is spelt.
+//! Requests of both protocols count against the same limits, are authorized by the same rules and are logged in the
+//! same format. Nothing here depends on how a request is encoded.
 //!
-//! | file | what it tells |
+//! | file | contents |
 //! |---|---|
-//! | `options` | limits, times and names, as the node's settings have them |
-//! | `admission` | bounds: requests and bytes in flight |
-//! | `gate` | who asks, and what they may: the one place where that is decided |
-//! | `origin`, `host` | what web pages of other sites may ask, and under which names anybody |
-//! | `node` | questions to the node, and what it means when there is no answer |
-//! | `trace`, `access` | the ids of requests; what is logged of them |
-//! | `tls` | encrypted connections, and the certificates that clients show |
-//! | `refusal` | why a request is not answered as it was meant |
+//! | `options` | limits, timeouts and names from the node's settings |
+//! | `admission` | admission control: limits on requests and bytes in flight |
+//! | `responses` | the memory budget for responses that wait instead of being refused |
+//! | `json_shape` | measuring JSON before it is parsed |
+//! | `access_control` | all authentication and authorization |
+//! | `origin`, `host` | protection against cross-site requests and DNS rebinding |
+//! | `node` | calls to the node's actors, with timeouts |
+//! | `trace`, `access_log` | request ids; the access, slow-request and audit logs |
+//! | `tls` | TLS for client connections, and client certificates |
+//! | `refusal` | the protocol-independent error type |
 
-pub(crate) mod access;
+pub(crate) mod access_control;
+pub(crate) mod access_log;
 pub(crate) mod admission;
-pub(crate) mod gate;
 pub(crate) mod host;
+pub(crate) mod json_shape;
 pub(crate) mod node;
 pub mod options;
 pub(crate) mod origin;
 pub(crate) mod refusal;
+pub(crate) mod responses;
 pub mod tls;
 pub(crate) mod trace;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
+#[doc(hidden)]
+pub use self::Permissions as May;
 use crate::actors::messages::{Gateway, Security};
+use crate::logs::RejectionLog;
 use crate::metrics::Metrics;
-use access::Lines;
+pub use access_control::Permissions;
+use access_control::passwords::Passwords;
+use access_control::rates::RateLimiter;
+use access_control::tokens::SigningKeys;
+use access_log::LineLimiter;
 use admission::Admission;
-pub use gate::May;
-use gate::passwords::Passwords;
-use gate::rates::Rates;
 use options::Options;
-use trace::Ids;
+use trace::RequestIds;
 
-/// What all requests to a node share.
+/// The state shared by all requests to a node.
 pub struct Frontend {
     pub(crate) gateway: Gateway,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) options: Options,
     pub(crate) admission: Admission,
-    pub(crate) ids: Ids,
-    pub(crate) slow_lines: Lines,
-    pub(crate) stranger_lines: Lines,
+    pub(crate) request_ids: RequestIds,
+    pub(crate) slow_log_limiter: LineLimiter,
+    pub(crate) unauthenticated_log_limiter: LineLimiter,
+    pub(crate) tls_rejection_log: RejectionLog,
     pub(crate) security: Security,
     pub(crate) passwords: Passwords,
-    rates: Arc<Rates>,
-    /// Whether this is the store beside the cluster's, whose users count here.
-    is_guest: bool,
+    signing_keys: SigningKeys,
+    rate_limiter: Arc<RateLimiter>,
+    /// Whether this front end serves an eventually consistent store that runs alongside the cluster and has no users of
+    /// its own.
+    uses_cluster_users: bool,
+    /// Whether users and roles were confirmed to be current since startup ([`access_control::startup`]).
+    has_caught_up: AtomicBool,
 }
 
 impl Frontend {
@@ -58,22 +72,31 @@ impl Frontend {
         let security = gateway.security.clone();
         Frontend {
             passwords: Passwords::new(security.random.next_u128()),
-            rates: Arc::default(),
+            signing_keys: SigningKeys::default(),
+            rate_limiter: Arc::default(),
             security,
-            is_guest: false,
+            uses_cluster_users: false,
+            has_caught_up: AtomicBool::new(false),
             admission: Admission::new(&options, metrics.clone()),
-            ids: Ids::new(options.request_id_base),
-            slow_lines: Lines::default(),
-            stranger_lines: Lines::default(),
+            request_ids: RequestIds::new(options.request_id_base),
+            slow_log_limiter: LineLimiter::default(),
+            unauthenticated_log_limiter: LineLimiter::default(),
+            tls_rejection_log: RejectionLog::default(),
             gateway,
             metrics,
             options,
         }
     }
 
-    /// The same for a store beside that of `host`, by whose users it is used.
-    pub fn guest_of(self, host: &Frontend) -> Frontend {
-        let (security, rates) = (host.security.clone(), host.rates.clone());
-        Frontend { security, rates, is_guest: true, ..self }
+    /// Makes this the front end of an eventually consistent store that runs alongside a cluster, and shares the users
+    /// and rate limits of the cluster's front end.
+    pub fn sharing_users_with(self, cluster: &Frontend) -> Frontend {
+        let (security, rates) = (cluster.security.clone(), cluster.rate_limiter.clone());
+        Frontend { security, rate_limiter: rates, uses_cluster_users: true, ..self }
+    }
+
+    #[doc(hidden)]
+    pub fn guest_of(self, cluster: &Frontend) -> Frontend {
+        self.sharing_users_with(cluster)
     }
 }

@@ -1,12 +1,12 @@
-//! Asks the node below: a message through the gateway, its answer or why there is none.
+//! Calls from the front end to the node's actors, through the gateway.
 //!
-//! The node promises an answer within the time a message names. Should that fail, [`GRACE`] later the
-//! floor answers by itself: no request hangs, and for a write the answer is "outcome unknown", since the
-//! message was delivered.
+//! The node promises to respond within the timeout that a message carries. If it does not, the front end fails the
+//! request [`RESPONSE_GRACE_PERIOD`] later, so no request hangs. For a write the error is "outcome unknown", since the message was
+//! delivered.
 //!
-//! What bounds the node's work must not depend on clients that stay. The protocol layer drops a
-//! handler when its connection breaks; the question then goes on in a task of its own and keeps its
-//! permit and its bytes until the node has answered.
+//! Admission control must not depend on clients staying connected. The protocol layer drops a handler when its
+//! connection breaks. The call then continues in a task of its own, and keeps its permit and its share of the byte
+//! budget until the node has responded.
 
 use std::time::Duration;
 
@@ -14,75 +14,78 @@ use actix::prelude::*;
 use scopeguard::{ScopeGuard, guard};
 use tokio::time::Instant;
 
-use super::admission::{Hold, Permit};
-use super::gate::{self, Allowed};
+use super::access_control::{self, AuthorizedWrite};
+use super::admission::{MemoryHold, Permit};
 use super::refusal::Refusal;
 use super::{Frontend, trace};
-use crate::actors::messages::replica::{GetLives, Lives};
+use crate::actors::messages::replica::{GetLives, OriginHistory};
 use crate::actors::messages::{
     Backup, Consistency, EtcdFile, GetMembers, GetStatus, Members, Read, ReadView, RequestError,
     Status, TakeBackup, TakeEtcdFile, Watch, Watching, Write,
 };
 use crate::types::{Operation, Outcome, RequestId};
 
-/// How long after its own time limit the node may still answer.
-const GRACE: Duration = Duration::from_secs(1);
+/// The extra time that the node gets to respond after a message's timeout.
+const RESPONSE_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
-/// How long the node may take for what it answers from memory.
-const FROM_MEMORY: Duration = Duration::from_secs(2);
+/// The timeout for queries that the node serves from memory.
+const LOCAL_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Sends `message` and waits for its answer, `held` being kept until then.
-pub async fn ask<M, T, H>(
+/// Sends `message` and waits for the response. `held`, such as a permit, is kept alive until then and returned with the
+/// response. `no_response` builds the error if the node does not respond.
+pub async fn call<M, T, H>(
     recipient: &Recipient<M>,
     message: M,
     timeout: Duration,
     held: H,
-    lost: fn(String) -> RequestError,
+    no_response: fn(String) -> RequestError,
 ) -> Result<(T, H), RequestError>
 where
     M: Message<Result = Result<T, RequestError>> + Send + 'static,
     T: Send + 'static,
     H: Send + 'static,
 {
-    wait(recipient.send(message), timeout, held, lost).await
+    wait(recipient.send(message), timeout, held, no_response).await
 }
 
-/// The same for the answer to a message that was sent.
+/// Waits for the response to a message that was already sent, keeping `held` alive until then.
 async fn wait<T: Send + 'static, H: Send + 'static>(
-    answer: impl Future<Output = Result<Result<T, RequestError>, MailboxError>> + Send + 'static,
+    response: impl Future<Output = Result<Result<T, RequestError>, MailboxError>> + Send + 'static,
     timeout: Duration,
     held: H,
-    lost: fn(String) -> RequestError,
+    no_response: fn(String) -> RequestError,
 ) -> Result<(T, H), RequestError> {
-    let answer = Box::pin(tokio::time::timeout(timeout + GRACE, answer));
-    let mut question = guard((answer, held), |(answer, held)| {
-        // A worker that ends drops its handlers outside of its runtime.
+    let response = Box::pin(tokio::time::timeout(timeout + RESPONSE_GRACE_PERIOD, response));
+    let mut pending = guard((response, held), |(response, held)| {
+        // A worker that shuts down drops its handlers outside of its runtime.
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         runtime.spawn(async move {
-            let _ = answer.await;
+            let _ = response.await;
             drop(held);
         });
     });
-    let answered = trace::asking(question.0.as_mut()).await;
-    let (_, held) = ScopeGuard::into_inner(question);
-    match answered {
-        Ok(Ok(answer)) => answer.map(|answer| (answer, held)),
-        Ok(Err(_)) => Err(lost("the node stopped before it answered".to_owned())),
-        Err(_) => Err(lost("the node gave no answer".to_owned())),
+    let result = trace::time_node_call(pending.0.as_mut()).await;
+    let (_, held) = ScopeGuard::into_inner(pending);
+    match result {
+        Ok(Ok(response)) => response.map(|response| (response, held)),
+        Ok(Err(_)) => Err(no_response("the node stopped before it responded".to_owned())),
+        Err(_) => Err(no_response("the node did not respond in time".to_owned())),
     }
 }
 
-/// Why a question that changes nothing has no answer.
-fn lost_read(reason: String) -> RequestError {
+/// Builds the error for a read-only call that got no response.
+fn unanswered_read(reason: String) -> RequestError {
     RequestError::NotReady { reason }
 }
 
-/// Why a request that changes something has no answer: it was handed over, so it may have happened.
-pub fn lost_change(reason: String) -> RequestError {
+/// Builds the "outcome unknown" error for a write or administrative request that got no response. The request was
+/// delivered, so it may have been applied.
+pub fn outcome_unknown(reason: String) -> RequestError {
     RequestError::OutcomeUnknown { reason }
 }
 
-/// Proposes a write, at the leader if this node passes it on, and waits so long for its outcome. `hold` covers the value's bytes.
+/// Authorizes and proposes a write, forwarding it to the leader if `forward` is set, and waits up to `timeout` for its
+/// outcome. `hold` covers the value's bytes.
 pub async fn write(
     state: &Frontend,
     mut operation: Operation,
@@ -90,116 +93,132 @@ pub async fn write(
     forward: bool,
     timeout: Duration,
     permit: Permit,
-    hold: Hold,
+    hold: MemoryHold,
 ) -> Result<Outcome, RequestError> {
     let mut held = (permit, hold);
     loop {
-        // Kept for another turn only where somebody has to sign in.
-        let kept_id = (!gate::is_open(state)).then(|| request_id.clone());
-        let Allowed { operation: allowed, request_id: own, epoch } =
-            gate::judged(state, operation, request_id)?;
-        let again = kept_id.map(|id| (allowed.clone(), id));
-        let message =
-            Write { operation: allowed, request_id: own, timeout, forward, trace: trace::id() };
-        let (outcome, back) =
-            wait(state.gateway.write.send(message), timeout, held, lost_change).await?;
-        held = back;
+        // The write is copied for a retry only if authentication is on.
+        let retry_id = (!access_control::is_auth_disabled(state)).then(|| request_id.clone());
+        let AuthorizedWrite { operation: authorized, request_id: scoped_id, epoch } =
+            access_control::authorize(state, operation, request_id)?;
+        let retry = retry_id.map(|id| (authorized.clone(), id));
+        let message = Write {
+            operation: authorized,
+            request_id: scoped_id,
+            timeout,
+            forward,
+            trace: trace::id(),
+        };
+        let (outcome, returned) =
+            wait(state.gateway.write.send(message), timeout, held, outcome_unknown).await?;
+        held = returned;
         if outcome != Outcome::Outdated {
             return Ok(outcome);
         }
-        // The rules have changed, and this node hears of it now or soon.
+        // The state machine rejected the write because the auth epoch has changed. Wait until this node has applied
+        // that change, then authorize the write again and retry.
         let mut access = state.security.access.clone();
-        let changed = tokio::time::timeout(timeout, access.wait_for(|now| now.epoch != epoch));
-        let is_known = Box::pin(changed).await.is_ok_and(|it| it.is_ok());
-        match again {
-            Some((again, id)) if is_known => (operation, request_id) = (again.unjudged(), id),
+        let changed =
+            tokio::time::timeout(timeout, access.wait_for(|current| current.epoch != epoch));
+        let is_applied = Box::pin(changed).await.is_ok_and(|result| result.is_ok());
+        match retry {
+            Some((retry, id)) if is_applied => {
+                (operation, request_id) = (retry.without_authorization(), id)
+            }
             _ => {
-                let reason = "who may do what has just changed; ask again".to_owned();
+                let reason =
+                    "permissions changed while the request was in flight; retry it".to_owned();
                 return Err(RequestError::NotReady { reason });
             }
         }
     }
 }
 
-/// Gets a state to read from. The permit is kept until the reply is built.
+/// Returns a view restricted to the caller's permissions. The permit is kept until the response is built.
 pub async fn read(
-    question: Read,
+    query: Read,
     permit: Permit,
     state: &Frontend,
 ) -> Result<(ReadView, Permit), RequestError> {
-    // Judged when it is here: whatever was taken away before the read began is known then.
-    let (view, permit) = read_all(question, permit, state).await?;
-    Ok((gate::shown(state, view), permit))
+    // Resolve permissions after the view arrives, so that every revocation that preceded the read is known.
+    let (view, permit) = read_unrestricted(query, permit, state).await?;
+    Ok((access_control::restrict_view(state, view), permit))
 }
 
-/// The same with all keys, whoever asks: for replies that tell of no key, and for states that are kept for other requests.
-pub async fn read_all(
-    question: Read,
+/// Returns an unrestricted view, for responses that reveal no key and for views that are kept for other requests.
+pub async fn read_unrestricted(
+    query: Read,
     permit: Permit,
     state: &Frontend,
 ) -> Result<(ReadView, Permit), RequestError> {
-    wait(state.gateway.read.send(question), question.timeout, permit, lost_read).await
+    wait(state.gateway.read.send(query), query.timeout, permit, unanswered_read).await
 }
 
-/// Waits until this node has applied what was acknowledged before, for somebody who has not signed in yet.
+/// Waits until this node has applied all previously acknowledged writes, on behalf of a client that is not
+/// authenticated yet.
 pub async fn catch_up(state: &Frontend) -> Result<(), Refusal> {
     let timeout = state.options.barrier_timeout;
-    let question = Read { consistency: Consistency::Linearizable, timeout, forward: true };
-    let permit = state.admission.queue_sign_in(Instant::now() + timeout).await?;
-    let view = read_all(question, permit, state).await;
+    let query = Read { consistency: Consistency::Linearizable, timeout, forward: true };
+    let permit = state.admission.queue_auth_read(Instant::now() + timeout).await?;
+    let view = read_unrestricted(query, permit, state).await;
     Ok(view.map(drop)?)
 }
 
-/// Gets a backup to send.
+/// Starts a backup for streaming to the client.
 pub async fn take_backup(
-    of: Read,
+    read: Read,
     permit: Permit,
     state: &Frontend,
 ) -> Result<(Backup, Permit), RequestError> {
-    let message = TakeBackup { of, trace: trace::id() };
-    ask(&state.gateway.backup, message, of.timeout, permit, lost_read).await
+    let message = TakeBackup { of: read, trace: trace::id() };
+    call(&state.gateway.backup, message, read.timeout, permit, unanswered_read).await
 }
 
-/// Gets the same for an etcd.
-pub async fn take_etcd_file(
-    of: Read,
+/// Starts a backup in etcd's snapshot format. The returned `EtcdFile` is a function that produces the file's length and
+/// chunks.
+pub async fn start_etcd_snapshot(
+    read: Read,
     permit: Permit,
     state: &Frontend,
 ) -> Result<(EtcdFile, Permit), RequestError> {
-    let message = TakeEtcdFile { of, trace: trace::id() };
-    ask(&state.gateway.etcd_file, message, of.timeout, permit, lost_read).await
+    let message = TakeEtcdFile { of: read, trace: trace::id() };
+    call(&state.gateway.etcd_file, message, read.timeout, permit, unanswered_read).await
 }
 
 pub async fn status(state: &Frontend) -> Result<Status, RequestError> {
-    from_memory(&state.gateway.status, GetStatus).await
+    query_local(&state.gateway.status, GetStatus).await
 }
 
-/// The members as this node has them: none while it takes no part in its cluster.
+/// Returns this node's member list, which is empty while it does not participate in its cluster.
 pub async fn members(state: &Frontend) -> Result<Members, RequestError> {
-    from_memory(&state.gateway.members, GetMembers).await
+    query_local(&state.gateway.members, GetMembers).await
 }
 
-/// Begins a watch.
-pub async fn watch(question: Watch, state: &Frontend) -> Result<Watching, RequestError> {
-    gate::check_read(state, &question.range)?;
-    from_memory(&state.gateway.watch, question).await?
+/// Starts a watch. There is no timeout, because the watch actor may be busy with a large write.
+pub async fn watch(watch: Watch, state: &Frontend) -> Result<Watching, RequestError> {
+    access_control::check_read(state, &watch.range)?;
+    let watching = trace::time_node_call(state.gateway.watch.send(watch)).await;
+    watching.map_err(|_| unanswered_read("the node is shutting down".to_owned()))?
 }
 
-/// Which revisions are of this node's past, where each node counts its own.
-pub async fn lives(state: &Frontend) -> Result<Option<Lives>, RequestError> {
+/// Returns the origins under which this node has counted its revisions, or `None` on a Raft node. Only a node of an
+/// eventually consistent store counts its own revisions.
+pub async fn origins(state: &Frontend) -> Result<Option<OriginHistory>, RequestError> {
     let Some(replicas) = &state.gateway.replica else { return Ok(None) };
-    from_memory(&replicas.lives, GetLives).await?.map(Some)
+    query_local(&replicas.lives, GetLives).await?.map(Some)
 }
 
-async fn from_memory<M>(recipient: &Recipient<M>, message: M) -> Result<M::Result, RequestError>
+async fn query_local<M>(recipient: &Recipient<M>, message: M) -> Result<M::Result, RequestError>
 where
     M: Message + Send + 'static,
     M::Result: Send,
 {
-    match trace::asking(tokio::time::timeout(FROM_MEMORY, recipient.send(message))).await {
-        Ok(Ok(answer)) => Ok(answer),
-        Ok(Err(_)) => Err(lost_read("the node is closing".to_owned())),
-        Err(_) => Err(lost_read("the node gave no answer".to_owned())),
+    match trace::time_node_call(tokio::time::timeout(LOCAL_QUERY_TIMEOUT, recipient.send(message)))
+        .await
+    {
+        Ok(Ok(response)) => Ok(response),
+        Ok(Err(_)) => Err(unanswered_read("the node is shutting down".to_owned())),
+        Err(_) => Err(unanswered_read("the node did not respond in time".to_owned())),
     }
 }
 
@@ -213,13 +232,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_question_that_outlives_its_runtime_gives_back_what_it_holds() {
+    fn call_that_outlives_its_runtime_releases_its_permit() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
-        let (runtime, held) = (runtime.expect("a runtime"), Arc::new(()));
-        let mut question = Box::pin(wait::<(), _>(pending(), GRACE, held.clone(), lost_read));
-        runtime.block_on(async { assert!(question.as_mut().now_or_never().is_none()) });
+        let (runtime, held) = (runtime.unwrap(), Arc::new(()));
+        let mut pending = Box::pin(wait::<(), _>(
+            pending(),
+            RESPONSE_GRACE_PERIOD,
+            held.clone(),
+            unanswered_read,
+        ));
+        runtime.block_on(async { assert!(pending.as_mut().now_or_never().is_none()) });
         assert_eq!(Arc::strong_count(&held), 2);
-        drop(question);
+        drop(pending);
         assert_eq!(Arc::strong_count(&held), 1);
     }
 }

@@ -1,7 +1,7 @@
-//! What the protocols for clients let their owner decide: limits, times and the mode of a follower.
+//! The configuration of the client protocols: limits, timeouts and the follower mode.
 //!
-//! The node hands over its settings; this floor itself reads none. What no operator needs to move is a constant beside its
-//! use.
+//! The node passes its settings in; this layer reads none itself. Values that no operator needs to tune are constants
+//! next to their use.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -13,55 +13,81 @@ use crate::config::{HostName, Limits, Timeouts, WebOrigin};
 use crate::logs::{Audit, LogFormat, LogSwitch};
 use crate::types::TokenHash;
 
-/// Limits, times and names of a node's servers.
+/// The lower bound of `max_response_bytes`. However little memory there is, a response must be able to hold the largest
+/// value that a node can be configured to accept.
+const MIN_RESPONSE_LIMIT_BYTES: usize = 128 << 20;
+
+/// The limits, timeouts and names of a node's client servers.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// The name every reply carries in `X-Conure-Served-By`.
     pub node_name: String,
-    /// What `/health` says of how the node was started.
+    /// The startup mode that `/health` reports.
     pub mode: String,
     pub follower_mode: FollowerMode,
-    /// Whether clients may only read, on a node of an eventually consistent store.
+    /// Whether clients may only read. Applies to a node of an eventually consistent store.
     pub is_read_only: bool,
-    /// Whether values there are any bytes, not JSON alone.
+    /// Whether an eventually consistent store accepts arbitrary bytes as values, rather than only JSON.
     pub takes_any_bytes: bool,
-    /// The address of the listener, if there is one, on which every path is a key.
+    /// The address of the metaStore listener, if there is one. On that listener every path is a key.
     pub bare_addr: Option<SocketAddr>,
-    /// Origins whose web pages may ask this node.
+    /// The origins whose web pages may send requests to this node.
     pub origins: Vec<WebOrigin>,
-    /// Names under which clients on this machine reach the node, beside those that no web page can have.
+    /// The host names that local clients may use, in addition to those that cannot belong to a public web page. The
+    /// protection against DNS rebinding refuses unknown names.
     pub hosts: Vec<HostName>,
-    /// Whether others than this machine reach the node.
+    /// Whether the node is reachable from other machines.
     pub is_reachable: bool,
-    /// The sum of the token in `admin_token_file`, whose holder may do everything.
+    /// The hash of the token in `admin_token_file`, which grants every permission.
     pub admin_token: Option<TokenHash>,
-    /// What nodes prove to know when they ask over HTTP.
+    /// Whether every request except health probes needs a client certificate.
+    pub client_cert_auth: bool,
+    /// The secrets with which nodes authenticate over HTTP.
     pub node_secrets: Vec<Bytes>,
-    /// The log of this process, which requests may change.
+    /// The handle through which requests reconfigure the logging of this process.
     pub log: LogSwitch,
     pub audit: Audit,
-    /// Requests that take longer are logged; zero for none.
+    /// The threshold above which a request is logged as slow; zero disables that log.
     pub slow_request: Duration,
-    /// What the ids of this process's requests begin with: drawn at random.
+    /// The random prefix of the request ids that this process generates.
     pub request_id_base: u64,
-    /// Whether `consistency=lease` may be asked for.
+    /// Whether clients may request `consistency=lease`.
     pub lease_reads: bool,
 
-    /// Those of the settings.
+    /// The limits and timeouts from the node's settings.
     pub limits: Limits,
     pub timeouts: Timeouts,
-    /// Bytes of request and reply bodies held at the same time. Not below the cost of one JSON reply
-    /// with a value of the greatest length.
+    /// The budget for request and response bodies held at the same time. It is at least the cost of one JSON response
+    /// with a value of the maximum length.
     pub max_body_bytes_in_flight: u32,
+    /// The largest response of the etcd API. gRPC clients accept at most 2 GiB.
+    pub max_response_bytes: usize,
 
-    /// For a linearizable read to get its state.
+    /// The timeout for a linearizable read to obtain its read index and its view.
     pub barrier_timeout: Duration,
-    /// For a change of membership or leadership.
+    /// The timeout for a change of membership or leadership.
     pub join_timeout: Duration,
-    /// How long a client may leave what it was sent unread before its connection is cut.
+    /// The time for which a client may leave a response unread before it is disconnected.
     pub stall_timeout: Duration,
-    /// How long an idle connection is kept.
+    /// The time for which an idle connection is kept open.
     pub keep_alive: Duration,
+}
+
+impl Options {
+    /// Adjusts the memory limits: the byte budget must fit a response with the largest value, and the largest response
+    /// must fit the `memory_bytes` that the process may use.
+    pub fn fitted_to_memory(mut self, memory_bytes: Option<u64>) -> Options {
+        // JSON takes up to six bytes for a byte of a value. The factor of seven leaves some memory for other requests.
+        let largest_reply = u32::try_from(7 * self.limits.max_value_bytes).unwrap_or(u32::MAX);
+        self.max_body_bytes_in_flight = self.max_body_bytes_in_flight.max(largest_reply);
+        // A response may take a quarter of the memory: it exists twice while it is encoded, and the page cache takes
+        // another quarter.
+        if let Some(quarter) = memory_bytes.and_then(|bytes| usize::try_from(bytes / 4).ok()) {
+            self.max_response_bytes =
+                self.max_response_bytes.min(quarter.max(MIN_RESPONSE_LIMIT_BYTES));
+        }
+        self
+    }
 }
 
 impl Default for Options {
@@ -77,8 +103,9 @@ impl Default for Options {
             hosts: Vec::new(),
             is_reachable: false,
             admin_token: None,
+            client_cert_auth: false,
             node_secrets: Vec::new(),
-            log: LogSwitch::new("info", LogFormat::Text).expect("a level is a filter"),
+            log: LogSwitch::new("info", LogFormat::Text).expect("`info` is a valid filter"),
             audit: Audit::default(),
             slow_request: Duration::from_secs(1),
             request_id_base: 0,
@@ -86,6 +113,7 @@ impl Default for Options {
             limits: Limits::default(),
             timeouts: Timeouts::default(),
             max_body_bytes_in_flight: 256 * 1024 * 1024,
+            max_response_bytes: 2 << 30,
             barrier_timeout: Duration::from_secs(3),
             join_timeout: Duration::from_secs(30),
             stall_timeout: Duration::from_secs(30),

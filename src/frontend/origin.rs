@@ -1,36 +1,37 @@
-//! Web pages of other sites: what they may ask.
+//! Protection against cross-site requests from browsers.
 //!
-//! A browser sends what any page asks of any address, localhost and other machines of its network included, and says where the
-//! page is from. A page of another site may do nothing here, unless its origin is known to the protocol that it speaks: neither
-//! write, nor learn by loading something whether it is there. A link that somebody follows is no such request.
+//! A browser sends the requests of any page to any address, including localhost and the local network, and reports the
+//! page's origin in headers. Cross-site requests are refused, unless the protocol that received the request has the
+//! origin on its allowlist. A page of another site can thus neither write keys nor probe for a key by loading it as a
+//! resource. Following a link is allowed.
 //!
-//! Programs that are no browsers send none of these headers.
+//! Clients other than browsers send none of these headers.
 
 use super::refusal::Refusal;
 
-/// Refuses what a page of another site asks. `said` is what a header says; `is_get` whether the request is one that a link
-/// makes.
+/// Refuses a cross-site request. `header` looks up a header, and `is_get` is whether the method is one that a link could
+/// use.
 pub fn check<'a>(
     is_get: bool,
-    said: impl Fn(&'static str) -> Option<&'a str>,
+    header: impl Fn(&'static str) -> Option<&'a str>,
 ) -> Result<(), Refusal> {
-    let origin = said("origin");
-    let is_own = match said("sec-fetch-site") {
+    let origin = header("origin");
+    let is_same_origin = match header("sec-fetch-site") {
         Some(site) => matches!(site, "same-origin" | "none"),
-        None => origin.is_none_or(|origin| is_of(origin, said("host"))),
+        None => origin.is_none_or(|origin| origin_matches_host(origin, header("host"))),
     };
-    let is_link = is_get && said("sec-fetch-mode") == Some("navigate");
-    match is_own || is_link {
+    let is_link = is_get && header("sec-fetch-mode") == Some("navigate");
+    match is_same_origin || is_link {
         true => Ok(()),
         false => {
-            let page = origin.unwrap_or("another site");
-            Err(Refusal::CrossOrigin(format!("a web page of {page} may not ask this node")))
+            let source = origin.unwrap_or("another site");
+            Err(Refusal::CrossOrigin(format!("cross-origin request from {source} is not allowed")))
         }
     }
 }
 
-/// Whether an origin is what the request was sent to: how browsers that do not name the site show it.
-fn is_of(origin: &str, host: Option<&str>) -> bool {
-    let of_page = origin.split_once("://").map(|(_, host)| host);
-    host.is_some_and(|host| of_page.is_some_and(|page| page.eq_ignore_ascii_case(host)))
+/// Returns whether `origin` matches `host`: the same-origin test for browsers that do not send `Sec-Fetch-Site`.
+fn origin_matches_host(origin: &str, host: Option<&str>) -> bool {
+    let origin_host = origin.split_once("://").map(|(_, host)| host);
+    host.is_some_and(|host| origin_host.is_some_and(|page| page.eq_ignore_ascii_case(host)))
 }

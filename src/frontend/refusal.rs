@@ -1,23 +1,23 @@
-//! Why a request is not answered as it was meant, before each protocol puts it in its own words.
+//! The protocol-independent errors of the front end, which each protocol maps to its own codes.
 
 use crate::actors::messages::RequestError;
 
-/// See the module. The texts say what to do.
+/// The reason why a request failed. The messages include what to do next.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// One has to sign in and has not, or what was shown does not count.
+    /// Credentials are missing or invalid.
     #[error("{0}")]
     Unauthorized(String),
-    /// A page of another site asks.
+    /// The request comes from a web page of another site.
     #[error("{0}")]
     CrossOrigin(String),
-    /// The node is asked by a name that may be an attacker's.
+    /// The request's host name may be controlled by an attacker.
     #[error("{0}")]
     UnknownHost(String),
-    /// The node has as much work as it takes.
+    /// The node has reached a limit on its load.
     #[error("{0}")]
     Overloaded(String),
-    /// The program broke its own rules.
+    /// An internal invariant was violated.
     #[error("{0}")]
     Internal(String),
     #[error(transparent)]

@@ -1,34 +1,48 @@
-//! Encrypted connections of clients, and the certificates that these may show.
+//! TLS for client connections, and client certificates.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
+use x509_parser::parse_x509_certificate;
 
-use super::gate::ClientCertificate;
+use super::access_control::ClientCertificate;
 
-/// Time for a handshake of TLS: a client that begins none would keep its connection for nothing.
+/// The TLS handshake timeout, which keeps a client that never starts the handshake from occupying a connection.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Whether the certificate that a client has shown, with those that sign it behind, is taken now.
-pub type JudgeClient = dyn Fn(&[CertificateDer<'_>]) -> bool + Send + Sync;
+/// Returns whether the certificate chain of an open connection is still trusted. Expiry is tracked separately.
+pub type ClientVerifier = dyn Fn(&[CertificateDer<'_>]) -> bool + Send + Sync;
+#[doc(hidden)]
+pub use self::ClientVerifier as JudgeClient;
 
-/// TLS on a socket.
+/// The TLS configuration of a client listener.
 #[derive(Clone)]
 pub struct ClientTls {
     pub config: ServerConfig,
-    pub judge: Arc<JudgeClient>,
+    /// The verifier that rechecks the certificate chain of an open connection.
+    pub judge: Arc<ClientVerifier>,
 }
 
-/// Whose certificate a client has shown, if any; the handshake has verified it.
+/// Describes the certificate chain that the handshake has verified, if the client presented one.
 pub fn certificate_of(
     chain: Option<&[CertificateDer<'static>]>,
-    judge: &Arc<JudgeClient>,
+    verifier: &Arc<ClientVerifier>,
 ) -> Option<Arc<ClientCertificate>> {
     let chain = chain?;
-    let (_, certificate) = x509_parser::parse_x509_certificate(chain.first()?).ok()?;
-    let name = certificate.subject().iter_common_name().next()?.as_str().ok()?.to_owned();
-    let (judge, chain) = (judge.clone(), chain.to_vec());
-    Some(ClientCertificate::new(name, move || judge(&chain)))
+    let mut parsed = chain.iter().map(|der| parse_x509_certificate(der).ok().map(|(_, it)| it));
+    let leaf = parsed.next()??;
+    let name = leaf.subject().iter_common_name().find_map(|name| name.as_str().ok());
+    let is_node = leaf.extended_key_usage().ok()?.is_some_and(|usage| !usage.value.client_auth);
+    // Issuers that are not valid now were not part of the verified path.
+    let issuers = parsed.flatten().filter(|issuer| issuer.validity().is_valid());
+    let last_second = issuers
+        .map(|issuer| issuer.validity().not_after.timestamp())
+        .fold(leaf.validity().not_after.timestamp(), i64::min);
+    let expires_at_ms = (u64::try_from(last_second).ok()? + 1) * 1_000;
+    // Replace control characters, because the name appears in log lines.
+    let name = name.unwrap_or_default().replace(char::is_control, "?");
+    let (verifier, chain) = (verifier.clone(), chain.to_vec());
+    Some(ClientCertificate::new(name, is_node, expires_at_ms, move || verifier(&chain)))
 }

@@ -1,10 +1,10 @@
-//! The id of a request, and where its time goes.
+//! The per-request context: request id, caller and timing.
 //!
-//! A request brings its id in `X-Request-Id`, or gets one here. It goes back in the reply's header and in problem
-//! documents, into what is logged of the request, and with a write to the leader, so that the lines of several nodes
-//! can be put together.
+//! The id is taken from `X-Request-Id` or generated here. It appears in the response headers, in problem documents and
+//! in the request's log lines, and it accompanies a write to the leader, so that the logs of several nodes can be
+//! correlated.
 //!
-//! What belongs to a request is found through the task that answers it, so that no handler has to pass it on.
+//! The context is task-local, so handlers do not have to pass it around.
 
 use std::fmt::Write;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,54 +13,56 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::access::Spelt;
-use super::gate::{May, Signed};
+use super::access_control::{AuthenticatedCaller, ClientCertificate, Permissions};
+use super::access_log::LogField;
 
-/// Longest id that is taken from a request, in bytes.
+/// The maximum length of a client-supplied request id.
 const MAX_ID_BYTES: usize = 128;
 
 tokio::task_local! {
-    static CURRENT: Arc<Current>;
+    static CURRENT: Arc<RequestContext>;
 }
 
-/// Makes the ids of requests that bring none: unique in this process by a counter, among processes by a number that
-/// was drawn at its start.
-pub struct Ids {
-    /// The drawn number, spelt.
-    base: String,
+/// The generator of request ids. A counter makes them unique within the process, and a random prefix chosen at startup
+/// makes them unique across processes.
+pub struct RequestIds {
+    /// The random prefix in hexadecimal.
+    prefix: String,
     last: AtomicU64,
 }
 
-impl Ids {
-    pub fn new(base: u64) -> Ids {
-        Ids { base: format!("{base:016x}-"), last: AtomicU64::new(0) }
+impl RequestIds {
+    pub fn new(prefix: u64) -> RequestIds {
+        RequestIds { prefix: format!("{prefix:016x}-"), last: AtomicU64::new(0) }
     }
 
     fn next(&self) -> Arc<str> {
         let nth = self.last.fetch_add(1, Ordering::Relaxed) + 1;
-        let mut id = String::with_capacity(2 * self.base.len());
-        id.push_str(&self.base);
-        write!(id, "{nth:x}").expect("a string takes every write");
+        let mut id = String::with_capacity(2 * self.prefix.len());
+        id.push_str(&self.prefix);
+        write!(id, "{nth:x}").expect("writing to a string cannot fail");
         id.into()
     }
 }
 
-/// A request that is being answered.
-pub struct Current {
+/// The context of a request in progress.
+pub struct RequestContext {
     pub id: Arc<str>,
-    body: Account,
-    node: Account,
-    caller: OnceLock<May>,
-    /// For the log: what it changes, where that is no key, and the name that came with a password.
-    pub about: OnceLock<Box<str>>,
-    pub tried: OnceLock<Box<str>>,
+    body: PhaseTime,
+    node: PhaseTime,
+    caller: OnceLock<Permissions>,
+    certificate: OnceLock<Arc<ClientCertificate>>,
+    /// For the log: the member, user or role that the request changes.
+    pub subject: OnceLock<Box<str>>,
+    /// For the log: the user name of a password login.
+    pub login_user: OnceLock<Box<str>>,
 }
 
-/// Time that a request has spent on something, in nanoseconds.
+/// The time that a request has spent in one phase, in nanoseconds.
 #[derive(Default)]
-struct Account(AtomicU64);
+struct PhaseTime(AtomicU64);
 
-impl Account {
+impl PhaseTime {
     fn add(&self, time: Duration) {
         self.0.fetch_add(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
@@ -70,97 +72,113 @@ impl Account {
     }
 }
 
-impl Current {
-    /// One that brings this id, or none.
-    pub fn new(given: Option<&str>, ids: &Ids) -> Arc<Current> {
-        let id = given.filter(|id| is_sane(id)).map_or_else(|| ids.next(), Arc::from);
-        Arc::new(Current {
+impl RequestContext {
+    /// Creates a context with the request id that the client sent, or with a generated one if that is missing or
+    /// invalid.
+    pub fn new(client_request_id: Option<&str>, ids: &RequestIds) -> Arc<RequestContext> {
+        let id =
+            client_request_id.filter(|id| is_safe_id(id)).map_or_else(|| ids.next(), Arc::from);
+        Arc::new(RequestContext {
             id,
-            body: Account::default(),
-            node: Account::default(),
+            body: PhaseTime::default(),
+            node: PhaseTime::default(),
             caller: OnceLock::new(),
-            about: OnceLock::new(),
-            tried: OnceLock::new(),
+            certificate: OnceLock::new(),
+            subject: OnceLock::new(),
+            login_user: OnceLock::new(),
         })
     }
 
-    /// How long its body took to arrive.
+    /// Returns the time spent receiving the body.
     pub fn body_time(&self) -> Duration {
         self.body.total()
     }
 
-    /// How long the node took to answer what the request asked of it.
+    /// Returns the time spent waiting for the node.
     pub fn node_time(&self) -> Duration {
         self.node.total()
     }
 
-    /// Who asks, as far as that was found out.
-    pub fn caller(&self) -> Arc<Signed> {
-        self.caller.get().map(|may| may.signed().clone()).unwrap_or_default()
+    /// Returns the caller, which is unauthenticated until one has been recorded.
+    pub fn caller(&self) -> Arc<AuthenticatedCaller> {
+        self.caller.get().map(|permissions| permissions.caller().clone()).unwrap_or_default()
     }
 
-    /// Answers the request as this one.
-    pub fn scope<F: Future>(self: Arc<Current>, answer: F) -> impl Future<Output = F::Output> {
-        CURRENT.scope(self, answer)
+    /// Runs `future` with this as the current request.
+    pub fn scope<F: Future>(
+        self: Arc<RequestContext>,
+        future: F,
+    ) -> impl Future<Output = F::Output> {
+        CURRENT.scope(self, future)
     }
 }
 
-/// Ids go to logs and headers as they are.
-fn is_sane(id: &str) -> bool {
-    let fits = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.:/+=@~".contains(&byte);
-    (1..=MAX_ID_BYTES).contains(&id.len()) && id.bytes().all(fits)
+/// Returns whether an id is safe to put in logs and headers unescaped.
+fn is_safe_id(id: &str) -> bool {
+    let is_safe = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.:/+=@~".contains(&byte);
+    (1..=MAX_ID_BYTES).contains(&id.len()) && id.bytes().all(is_safe)
 }
 
-/// Has `work` go on as a part of the request that is being answered, whichever task does it.
-pub fn carried<F: Future>(work: F) -> impl Future<Output = F::Output> {
+/// Attaches the current request's context to `work`, so that it can run in another task.
+pub fn with_current_context<F: Future>(work: F) -> impl Future<Output = F::Output> {
     CURRENT.scope(CURRENT.with(Arc::clone), work)
 }
 
-/// The id of the request that is being answered.
+/// Returns the id of the current request.
 pub fn id() -> Option<Arc<str>> {
-    CURRENT.try_with(|current| current.id.clone()).ok()
+    CURRENT.try_with(|context| context.id.clone()).ok()
 }
 
-/// Notes who asks, which is found out once for a request.
-pub fn note_caller(may: May) {
-    let _ = CURRENT.try_with(|current| current.caller.set(may));
+/// Records the caller, which is authenticated once per request.
+pub fn record_caller(permissions: Permissions) {
+    let _ = CURRENT.try_with(|context| context.caller.set(permissions));
 }
 
-/// Notes which member, user or role the request changes.
-pub fn note_about(what: &str) {
-    let _ = CURRENT.try_with(|current| current.about.set(Spelt::word(what)));
+/// Records the client certificate of the request's connection.
+pub fn record_certificate(certificate: Arc<ClientCertificate>) {
+    let _ = CURRENT.try_with(|context| context.certificate.set(certificate));
 }
 
-/// Notes as whom somebody signs in by a password, which may be wrong.
-pub fn note_tried(name: &str) {
-    let _ = CURRENT.try_with(|current| current.tried.set(Spelt::word(name)));
+/// Applies `read` to the client certificate of the request's connection, if there is one.
+pub fn with_certificate<T>(read: impl FnOnce(&Arc<ClientCertificate>) -> T) -> Option<T> {
+    CURRENT.try_with(|context| context.certificate.get().map(read)).ok().flatten()
 }
 
-/// What the caller might do when the request entered.
-pub fn may() -> Option<May> {
-    CURRENT.try_with(|current| current.caller.get().cloned()).ok().flatten()
+/// Records which member, user or role the request changes.
+pub fn record_subject(subject: &str) {
+    let _ = CURRENT.try_with(|context| context.subject.set(LogField::sanitize(subject)));
 }
 
-/// Who asks, as far as that was found out.
-pub fn caller() -> Arc<Signed> {
-    CURRENT.try_with(|current| current.caller()).unwrap_or_default()
+/// Records the user name of a password login, which may yet fail.
+pub fn record_login_user(name: &str) {
+    let _ = CURRENT.try_with(|context| context.login_user.set(LogField::sanitize(name)));
 }
 
-/// Waits for the node, on the request's account.
-pub async fn asking<F: Future>(question: F) -> F::Output {
-    timed(question, |current| &current.node).await
+/// Returns the caller's permissions as of the start of the request.
+pub fn permissions() -> Option<Permissions> {
+    CURRENT.try_with(|context| context.caller.get().cloned()).ok().flatten()
 }
 
-/// Waits for the request's body.
-pub async fn reading<F: Future>(body: F) -> F::Output {
-    timed(body, |current| &current.body).await
+/// Returns the caller, which is unauthenticated until one has been recorded.
+pub fn caller() -> Arc<AuthenticatedCaller> {
+    CURRENT.try_with(|context| context.caller()).unwrap_or_default()
 }
 
-async fn timed<F: Future>(wait: F, account: fn(&Current) -> &Account) -> F::Output {
-    let begun = Instant::now();
+/// Awaits a call to the node, and adds the wait to the request's node time.
+pub async fn time_node_call<F: Future>(call: F) -> F::Output {
+    timed(call, |context| &context.node).await
+}
+
+/// Awaits the request's body, and adds the wait to its body time.
+pub async fn time_body_read<F: Future>(body: F) -> F::Output {
+    timed(body, |context| &context.body).await
+}
+
+async fn timed<F: Future>(wait: F, phase: fn(&RequestContext) -> &PhaseTime) -> F::Output {
+    let started = Instant::now();
     let output = wait.await;
-    // Outside a request, in a test of a part, nobody asks.
-    let _ = CURRENT.try_with(|current| account(current).add(begun.elapsed()));
+    // Unit tests call this outside of any request.
+    let _ = CURRENT.try_with(|context| phase(context).add(started.elapsed()));
     output
 }
 
@@ -169,34 +187,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sane_id_is_kept_and_another_replaced() {
-        let ids = Ids::new(0xabc);
-        let id = |given: &str| Current::new(Some(given), &ids).id.to_string();
+    fn valid_id_is_kept_and_invalid_id_is_replaced() {
+        let ids = RequestIds::new(0xabc);
+        let id = |client_id: &str| RequestContext::new(Some(client_id), &ids).id.to_string();
         let longest = "x".repeat(MAX_ID_BYTES);
-        for given in ["7f3a", "req-1.2:3/4", &longest] {
-            assert_eq!(id(given), given);
+        for client_id in ["7f3a", "req-1.2:3/4", &longest] {
+            assert_eq!(id(client_id), client_id);
         }
-        let made = ["", "two words", "a\"b", "a\\b", "ä", &format!("{longest}x")].map(id);
-        for (nth, made) in made.iter().enumerate() {
-            assert_eq!(*made, format!("0000000000000abc-{:x}", nth + 1));
+        let generated = ["", "two words", "a\"b", "a\\b", "ä", &format!("{longest}x")].map(id);
+        for (nth, generated) in generated.iter().enumerate() {
+            assert_eq!(*generated, format!("0000000000000abc-{:x}", nth + 1));
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn waiting_is_put_to_the_request_that_waits() {
-        let current = Current::new(None, &Ids::new(1));
+    async fn wait_time_is_attributed_to_the_current_request() {
+        let context = RequestContext::new(None, &RequestIds::new(1));
         let second = Duration::from_secs(1);
-        current
+        context
             .clone()
             .scope(async {
-                reading(tokio::time::sleep(second)).await;
-                asking(tokio::time::sleep(2 * second)).await;
-                asking(tokio::time::sleep(second)).await;
+                time_body_read(tokio::time::sleep(second)).await;
+                time_node_call(tokio::time::sleep(2 * second)).await;
+                time_node_call(tokio::time::sleep(second)).await;
                 assert_eq!(id(), Some("0000000000000001-1".into()));
             })
             .await;
         let second = second.as_secs();
-        let times = [current.body_time(), current.node_time()].map(|time| time.as_secs());
+        let times = [context.body_time(), context.node_time()].map(|time| time.as_secs());
         assert_eq!((times, id()), ([second, 3 * second], None));
     }
 }

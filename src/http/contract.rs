@@ -1,21 +1,21 @@
-//! The contract as data: which resources there are, which requests they take, what is answered.
+//! The API contract as data: resources, their operations and their responses.
 //!
-//! The router finds a handler here ([`find`]), handlers read their parameters by the lists that stand here, and
-//! `GET /openapi.json` is this table in another spelling ([`openapi`]). So a route or a parameter cannot be in
-//! one and missing in the other. What is answered cannot be derived from a handler; the contract tests hold every
-//! reply they get against the document, and provoke every answer that it promises.
+//! The router looks up handlers here ([`find`]), handlers parse their parameters with the lists defined here, and
+//! `GET /openapi.json` is generated from the same table ([`openapi`]). A route or parameter therefore cannot exist in
+//! one and be missing from the other. Responses cannot be derived from handlers, so the contract tests validate every
+//! response against the document, and provoke every response that it lists.
 //!
-//! To add a request: an [`Operation`] in [`table`] with its handler, parameters ([`parameters`]), answers and schemas
-//! ([`schemas`]). One that has a body, or that is asked so often that its future should not be boxed, is a variant of
-//! [`Endpoint`] with an arm in `route::answer`, which the compiler asks for.
+//! To add a request, add an [`Operation`] to [`table`] with its handler, parameters ([`parameters`]), responses and
+//! schemas ([`schemas`]). An operation that has a body, or is so frequent that its future should not be boxed, needs a
+//! variant of [`Endpoint`] and an arm in `route::dispatch`, which the compiler enforces.
 //!
-//! | file | what it tells |
+//! | file | contents |
 //! |---|---|
-//! | `contract` | the shapes, and how a request finds its operation |
+//! | `contract` | the types, and the lookup of a request's operation |
 //! | `table` | the resources and their operations |
-//! | `parameters` | what stands in queries and headers |
-//! | `schemas` | the documents of bodies |
-//! | `openapi` | all of it as OpenAPI 3.1 |
+//! | `parameters` | query parameters and headers |
+//! | `schemas` | the JSON schemas of bodies |
+//! | `openapi` | the contract as OpenAPI 3.1 |
 
 pub mod openapi;
 pub mod parameters;
@@ -28,23 +28,23 @@ use futures_util::future::LocalBoxFuture;
 
 use self::parameters::{Header, Parameter};
 use super::State;
-use super::error::{Answer, Code};
-use super::gate::Needs;
-use super::target::Params;
+use super::access_control::RequiredPermission;
+use super::error::{Code, HandlerResult};
+use super::protocol::target::Params;
 
-/// What a request asks for: each has a handler, which the router calls.
+/// The handler that the router calls for an operation.
 #[derive(Clone, Copy)]
 pub enum Endpoint {
-    /// One without a body: its row in `table` says who may ask, and what answers.
-    Plain(Needs, Handler),
+    /// An endpoint without a request body. Its entry in `table` gives the required permission and the handler.
+    Plain(RequiredPermission, Handler),
     Read,
     Put,
     Delete,
     Txn,
-    Leases,
-    Grant,
-    Lease,
-    Revoke,
+    ListLeases,
+    GrantLease,
+    GetLease,
+    RevokeLease,
     KeepAlive,
     Watch,
     Join,
@@ -55,82 +55,87 @@ pub enum Endpoint {
     ChangeAccess,
 }
 
-/// Answers a request, with the parameters that its row allows.
-pub type Handler = for<'a> fn(Params, &'a HttpRequest, &'a State) -> LocalBoxFuture<'a, Answer>;
+/// A function that handles a request, given its query parsed with the operation's parameter lists.
+pub type Handler =
+    for<'a> fn(Params, &'a HttpRequest, &'a State) -> LocalBoxFuture<'a, HandlerResult>;
 
 impl Endpoint {
-    /// What one has to have to ask for it. Without `_`: a new one says so, or does not compile.
-    pub fn needs(self) -> Needs {
+    /// Returns the required permission. The match has no `_` arm, so that a new endpoint must declare one.
+    pub fn required_permission(self) -> RequiredPermission {
         match self {
-            Endpoint::Plain(needs, _) => needs,
-            Endpoint::Login | Endpoint::ChangeAccess | Endpoint::Leases | Endpoint::Lease => {
-                Needs::Login
-            }
+            Endpoint::Plain(required, _) => required,
+            Endpoint::Login
+            | Endpoint::ChangeAccess
+            | Endpoint::ListLeases
+            | Endpoint::GetLease => RequiredPermission::Login,
             Endpoint::Read
             | Endpoint::Put
             | Endpoint::Delete
             | Endpoint::Txn
-            | Endpoint::Grant
-            | Endpoint::Revoke
+            | Endpoint::GrantLease
+            | Endpoint::RevokeLease
             | Endpoint::KeepAlive
-            | Endpoint::Watch => Needs::Keys,
-            Endpoint::Join => Needs::Join,
-            Endpoint::Remove | Endpoint::Transfer | Endpoint::SetLogLevel => Needs::Operate,
+            | Endpoint::Watch => RequiredPermission::Keys,
+            Endpoint::Join => RequiredPermission::Join,
+            Endpoint::Remove | Endpoint::Transfer | Endpoint::SetLogLevel => {
+                RequiredPermission::Operate
+            }
         }
     }
 }
 
-/// Where a resource is: on the raw path of a request.
+/// The path pattern of a resource, matched against the raw path of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Path {
     Exact(&'static str),
-    /// All between the two belongs to the parameter, slashes too.
-    Around {
-        before: &'static str,
+    /// Everything between `prefix` and `suffix` is the parameter, including slashes.
+    Parameterized {
+        prefix: &'static str,
         parameter: &'static Parameter,
-        after: &'static str,
+        suffix: &'static str,
     },
 }
 
 impl Path {
-    /// Whether `path` is here, with what it says for the parameter.
+    /// Returns `Some` if `path` matches, containing the value of the path parameter if there is one.
     fn matches(self, path: &str) -> Option<Option<&str>> {
         match self {
             Path::Exact(exact) => (path == exact).then_some(None),
-            Path::Around { before, after, .. } => {
-                path.strip_prefix(before)?.strip_suffix(after).map(Some)
+            Path::Parameterized { prefix, suffix, .. } => {
+                path.strip_prefix(prefix)?.strip_suffix(suffix).map(Some)
             }
         }
     }
 
-    /// What a request at this path names: the parameter, or what stands in the query.
-    pub fn names(self) -> &'static str {
+    /// Returns the name under which the access log records what a request addresses: the name of the path parameter, or
+    /// `key` if the path has none.
+    pub fn subject_name(self) -> &'static str {
         match self {
             Path::Exact(_) => "key",
-            Path::Around { parameter, .. } => parameter.name,
+            Path::Parameterized { parameter, .. } => parameter.name,
         }
     }
 
-    /// As OpenAPI spells it.
+    /// Returns the OpenAPI path template.
     fn template(self) -> String {
         match self {
             Path::Exact(exact) => exact.to_owned(),
-            Path::Around { before, parameter, after } => {
-                format!("{before}{{{}}}{after}", parameter.name)
+            Path::Parameterized { prefix, parameter, suffix } => {
+                format!("{prefix}{{{}}}{suffix}", parameter.name)
             }
         }
     }
 }
 
-/// A resource and what can be done to it.
+/// A resource and its operations.
 pub struct Resource {
     pub path: Path,
-    /// Its name in the metrics.
+    /// The route label in metrics.
     pub label: &'static str,
     pub operations: &'static [Operation],
 }
 
-/// The methods of the contract. HEAD is answered wherever GET is.
+/// The HTTP methods of the contract. HEAD is supported wherever GET is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verb {
     Get,
@@ -140,9 +145,9 @@ pub enum Verb {
 }
 
 impl Verb {
-    fn of(method: &Method) -> Option<Verb> {
+    fn from_method(method: &Method) -> Option<Verb> {
         Some(match *method {
-            // HEAD is answered as GET; the protocol layer leaves the body out.
+            // HEAD is handled as GET, and the protocol layer omits the body.
             Method::GET | Method::HEAD => Verb::Get,
             Method::PUT => Verb::Put,
             Method::POST => Verb::Post,
@@ -161,77 +166,79 @@ impl Verb {
     }
 }
 
-/// A method of a resource.
+/// One HTTP method on a resource: its handler, its inputs and its possible responses.
 pub struct Operation {
     pub endpoint: Endpoint,
     pub verb: Verb,
-    /// Its name for generated clients.
+    /// The OpenAPI `operationId`, used by generated clients.
     pub id: &'static str,
     pub tag: &'static str,
     pub summary: &'static str,
-    /// The parameters of the query, in lists that handlers read by.
+    /// The query parameters, grouped into the lists with which handlers parse them.
     pub parameters: &'static [&'static [Parameter]],
-    /// The request's headers that mean something.
+    /// The request headers that the operation interprets.
     pub headers: &'static [Header],
     pub body: Option<Body>,
-    pub answers: &'static [Success],
+    pub responses: &'static [Success],
+    /// The error codes that the operation may produce, in groups. [`Operation::codes`] adds those of authentication.
     pub problems: &'static [&'static [Code]],
 }
 
 impl Operation {
-    /// The codes of all errors that it may answer.
+    /// Returns all error codes that the operation may produce.
     pub fn codes(&self) -> Vec<Code> {
-        let by_caller: &[Code] = match self.endpoint.needs() {
-            Needs::Nothing => &[],
-            Needs::Login => &[Code::Unauthorized],
-            Needs::Keys
-            | Needs::Monitor
-            | Needs::Join
-            | Needs::Operate
-            | Needs::Backup
-            | Needs::Admin => &[Code::Unauthorized, Code::Forbidden],
+        let auth_codes: &[Code] = match self.endpoint.required_permission() {
+            RequiredPermission::Nothing => &[],
+            RequiredPermission::Login => &[Code::Unauthorized],
+            RequiredPermission::Keys
+            | RequiredPermission::Monitor
+            | RequiredPermission::Join
+            | RequiredPermission::Operate
+            | RequiredPermission::Backup
+            | RequiredPermission::Admin => &[Code::Unauthorized, Code::Forbidden],
         };
-        [by_caller, &self.problems.concat()].concat()
+        [auth_codes, &self.problems.concat()].concat()
     }
 }
 
 /// The body of a request.
 pub struct Body {
-    pub about: &'static str,
+    pub description: &'static str,
     pub is_required: bool,
     /// Media types, each with the name of its schema.
     pub content: &'static [(&'static str, &'static str)],
 }
 
-/// An answer that is no problem document.
+/// A response other than a problem document.
 pub struct Success {
     pub status: u16,
-    pub about: &'static str,
+    pub description: &'static str,
     pub headers: &'static [Header],
     pub content: &'static [Content],
 }
 
-/// A body of an answer.
+/// One representation of a response body.
 pub struct Content {
     pub media_type: &'static str,
     pub schema: &'static str,
-    /// Of a stream: the schema of a line, or of an event's data.
+    /// For a stream, the schema of one line or of one event's data.
     pub item: Option<&'static str>,
 }
 
-/// The resource at this raw path, and what the path says for its parameter.
+/// Returns the resource at a raw path, and the value of its path parameter.
 pub fn find(path: &str) -> Option<(&'static Resource, Option<&str>)> {
-    table::resources().find_map(|it| it.path.matches(path).map(|rest| (it, rest)))
+    table::resources()
+        .find_map(|resource| resource.path.matches(path).map(|path_param| (resource, path_param)))
 }
 
 impl Resource {
     pub fn operation(&self, method: &Method) -> Option<&'static Operation> {
-        let verb = Verb::of(method)?;
+        let verb = Verb::from_method(method)?;
         self.operations.iter().find(|operation| operation.verb == verb)
     }
 
-    /// The value of `Allow`.
-    pub fn allowed(&self) -> String {
+    /// Returns the value of the `Allow` header.
+    pub fn allowed_methods(&self) -> String {
         let names = self.operations.iter().map(|operation| match operation.verb {
             Verb::Get => "GET, HEAD",
             Verb::Put => "PUT",
@@ -249,8 +256,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_raw_path_after_kv_belongs_to_the_key() {
-        let found = |path| find(path).map(|(resource, rest)| (resource.label, rest));
+    fn raw_path_after_kv_is_the_key() {
+        let found = |path| find(path).map(|(resource, path_param)| (resource.label, path_param));
         assert_eq!(found("/kv"), Some(("kv", None)));
         assert_eq!(found("/kv/"), Some(("kv", Some(""))));
         assert_eq!(found("/kv/../status"), Some(("kv", Some("../status"))));
@@ -260,23 +267,23 @@ mod tests {
         assert_eq!(found("/leases/1"), Some(("leases", Some("1"))));
         assert_eq!(found("/leases/1/keepalive"), Some(("lease_keepalive", Some("1"))));
         assert_eq!(found("/status"), Some(("status", None)));
-        for nowhere in ["/kvx", "/leasesx", "/status/", "/%73tatus", "", "*"] {
-            assert_eq!(found(nowhere), None, "{nowhere}");
+        for unknown in ["/kvx", "/leasesx", "/status/", "/%73tatus", "", "*"] {
+            assert_eq!(found(unknown), None, "{unknown}");
         }
     }
 
     #[test]
-    fn each_request_stands_once_in_the_table() {
+    fn operations_and_error_codes_are_unique() {
         let mut ids = BTreeSet::new();
         for resource in table::resources() {
             let mut verbs = Vec::new();
             for operation in resource.operations {
-                assert!(ids.insert(operation.id), "{} twice", operation.id);
+                assert!(ids.insert(operation.id), "duplicate operation ID {}", operation.id);
                 assert!(!verbs.contains(&operation.verb), "{}", operation.id);
                 verbs.push(operation.verb);
                 let codes = operation.codes();
                 let distinct: BTreeSet<&str> = codes.iter().map(|code| code.name()).collect();
-                assert_eq!(distinct.len(), codes.len(), "{}: a code twice", operation.id);
+                assert_eq!(distinct.len(), codes.len(), "{}: duplicate error code", operation.id);
             }
         }
     }

@@ -1,16 +1,16 @@
-//! Errors as clients see them: RFC 9457 problem documents with stable codes.
+//! Error responses: RFC 9457 problem documents with stable codes.
 //!
-//! A [`Problem`] is what went wrong ([`Code`], which fixes the status) and the words for a person
-//! (`detail`, which says what to do next where that is known). Two members are for programs that retry:
+//! A [`Problem`] consists of a [`Code`], which determines the status, and a human-readable `detail`, which includes the
+//! remedy if one is known. Two fields of the document support automatic retries:
 //!
-//! - `applied` is `"no"` when the request surely had no effect, `"unknown"` when it may have one.
-//!   Reads never change anything and carry `"no"`.
-//! - `retryable` is whether the same request, sent again, may succeed and cannot do harm. A write whose
-//!   outcome is unknown is retryable only if it carried an `Idempotency-Key`.
+//! - `applied` is `"no"` if the request certainly had no effect, and `"unknown"` if it may have one. Reads always
+//!   report `"no"`.
+//! - `retryable` is whether repeating the request may succeed and is safe. A write with an unknown outcome is retryable
+//!   only if it carried an `Idempotency-Key`.
 //!
-//! Every [`RequestError`] of the node below is mapped here and nowhere else. What this module cannot
-//! shape are the refusals of the protocol parser, which never reach the floor: it answers a bare 400
-//! to a head it cannot read, 431 to one beyond its own limits and 408 to one that comes too slowly.
+//! Every [`RequestError`] is mapped here and nowhere else. Requests that actix-http's parser rejects never reach this
+//! layer, and get no document: 400 for a malformed header, 431 for one beyond the parser's limits, and 408 for one that
+//! arrives too slowly.
 
 use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
@@ -18,19 +18,19 @@ use actix_web::http::header::{self, HeaderName, HeaderValue};
 use actix_web::http::uri::PathAndQuery;
 use serde_json::{Map, Value, json};
 
-use super::contract::parameters::{ETAG, Header, STORE_REVISION_IF_ANY};
-use super::headers;
-use super::reply::Reply;
+use super::contract::parameters::{ETAG, Header, OPTIONAL_STORE_REVISION};
+use super::protocol::headers;
+use super::protocol::reply::Reply;
 use crate::actors::messages::RequestError;
 use crate::api::problem::{self as api, Applied};
 use crate::frontend::refusal::Refusal;
 use crate::types::{KeyError, Revision};
 
-/// Seconds a client is asked to wait after a 429, 503 or 507. An election takes about as long, and a full disk is
-/// looked at as often.
+/// The `Retry-After` of a 429, 503 or 507. An election takes about this long, and a full disk is checked at this
+/// interval.
 const RETRY_AFTER_SECONDS: HeaderValue = HeaderValue::from_static("1");
 
-/// What went wrong, in a form that programs may rely on.
+/// A stable, machine-readable error code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Code {
     MissingKey,
@@ -53,7 +53,9 @@ pub enum Code {
     HeadTooLarge,
     NodeConflict,
     Refused,
+    /// A later write of the same client has been applied, so this write's outcome is no longer stored.
     Superseded,
+    /// The `Idempotency-Key` was already used for a different write.
     KeyReused,
     RevisionTrimmed,
     SlowWatcher,
@@ -72,67 +74,66 @@ pub enum Code {
 }
 
 impl Code {
-    /// Its status, its name on the wire and its title, in one table.
-    fn row(self) -> (u16, &'static str, &'static str) {
+    /// Returns the code's HTTP status, wire name and title.
+    fn definition(self) -> (u16, &'static str, &'static str) {
         match self {
-            Code::MissingKey => (400, "missing_key", "The request names no key"),
-            Code::KeyTooLong => (400, "key_too_long", "The key is too long"),
-            Code::BadParameter => (400, "bad_parameter", "A parameter or header is not valid"),
-            Code::BadBody => (400, "bad_body", "The body is not valid"),
-            Code::TooManyOps => (400, "too_many_ops", "The transaction has too many operations"),
-            Code::RevisionInFuture => {
-                (400, "revision_in_future", "The store has not come to this revision")
-            }
-            Code::Unauthorized => (401, "unauthorized", "Nobody has signed in"),
-            Code::Forbidden => (403, "forbidden", "Whoever asks may not"),
-            Code::ReadOnly => (403, "read_only", "This node takes no writes"),
-            Code::CrossOrigin => (403, "cross_origin", "Another site's page may not ask this"),
-            Code::UnknownHost => (421, "unknown_host", "The node is not known by this name"),
-            Code::KeyNotFound => (404, "key_not_found", "The key does not exist"),
-            Code::UnknownNode => (404, "unknown_node", "The cluster has no such member"),
-            Code::NotFound => (404, "not_found", "There is no such resource"),
-            Code::MethodNotAllowed => (405, "method_not_allowed", "The method is not allowed here"),
-            Code::RequestTimeout => (408, "request_timeout", "The request came too slowly"),
-            Code::ValueTooLarge => (413, "value_too_large", "The value is too large"),
-            Code::HeadTooLarge => (431, "head_too_large", "The request's head is too large"),
-            Code::NodeConflict => (409, "node_conflict", "Another node is in the way"),
-            Code::Refused => (409, "refused", "The cluster does not allow this"),
-            Code::Superseded => (409, "superseded", "A later write of this client was applied"),
-            Code::KeyReused => (409, "key_reused", "The idempotency key belongs to another write"),
-            Code::RevisionTrimmed => (410, "revision_trimmed", "The revision is no longer kept"),
-            Code::SlowWatcher => (429, "slow_watcher", "The watcher took its events too slowly"),
-            Code::LeaseNotFound => (404, "lease_not_found", "There is no such lease"),
-            Code::LeaseLimit => (409, "lease_limit", "A limit of leases is reached"),
-            Code::ConditionFailed => (412, "condition_failed", "The condition does not hold"),
-            Code::Overloaded => (429, "overloaded", "The node has as much work as it takes"),
-            Code::NotLeader => (307, "not_leader", "Another node leads"),
-            Code::NoLeader => (503, "no_leader", "No leader can be reached"),
-            Code::NotReady => (503, "not_ready", "The node cannot serve this now"),
-            Code::TooStale => (503, "too_stale", "The node's state is older than allowed"),
-            Code::Timeout => (504, "timeout", "No answer in time"),
-            Code::StorageFull => (507, "storage_full", "The disk is full"),
-            Code::StorageFailed => (500, "storage_failed", "The node cannot read its storage"),
-            Code::Internal => (500, "internal", "The node broke its own rules"),
+            Code::MissingKey => (400, "missing_key", "Missing key"),
+            Code::KeyTooLong => (400, "key_too_long", "Key too long"),
+            Code::BadParameter => (400, "bad_parameter", "Invalid parameter or header"),
+            Code::BadBody => (400, "bad_body", "Invalid request body"),
+            Code::TooManyOps => (400, "too_many_ops", "Too many operations in transaction"),
+            Code::RevisionInFuture => (400, "revision_in_future", "Revision is in the future"),
+            Code::Unauthorized => (401, "unauthorized", "Authentication failed"),
+            Code::Forbidden => (403, "forbidden", "Permission denied"),
+            Code::ReadOnly => (403, "read_only", "Node is read-only"),
+            Code::CrossOrigin => (403, "cross_origin", "Cross-origin request not allowed"),
+            Code::UnknownHost => (421, "unknown_host", "Unknown host name"),
+            Code::KeyNotFound => (404, "key_not_found", "Key not found"),
+            Code::UnknownNode => (404, "unknown_node", "Cluster member not found"),
+            Code::NotFound => (404, "not_found", "Resource not found"),
+            Code::MethodNotAllowed => (405, "method_not_allowed", "Method not allowed"),
+            Code::RequestTimeout => (408, "request_timeout", "Timed out reading the request"),
+            Code::ValueTooLarge => (413, "value_too_large", "Value too large"),
+            Code::HeadTooLarge => (431, "head_too_large", "Request headers too large"),
+            Code::NodeConflict => (409, "node_conflict", "Conflict with another node"),
+            Code::Refused => (409, "refused", "Request refused by the cluster"),
+            Code::Superseded => (409, "superseded", "Write superseded by a later one"),
+            Code::KeyReused => (409, "key_reused", "Idempotency key reused for another write"),
+            Code::RevisionTrimmed => (410, "revision_trimmed", "Revision no longer in history"),
+            Code::SlowWatcher => (429, "slow_watcher", "Watcher too slow"),
+            Code::LeaseNotFound => (404, "lease_not_found", "Lease not found"),
+            Code::LeaseLimit => (409, "lease_limit", "Lease limit reached"),
+            Code::ConditionFailed => (412, "condition_failed", "Precondition failed"),
+            Code::Overloaded => (429, "overloaded", "Node overloaded"),
+            Code::NotLeader => (307, "not_leader", "Node is not the leader"),
+            Code::NoLeader => (503, "no_leader", "No leader available"),
+            Code::NotReady => (503, "not_ready", "Node not ready"),
+            Code::TooStale => (503, "too_stale", "Local state too stale"),
+            Code::Timeout => (504, "timeout", "Request timed out"),
+            Code::StorageFull => (507, "storage_full", "Disk full"),
+            Code::StorageFailed => (500, "storage_failed", "Storage failure"),
+            Code::Internal => (500, "internal", "Internal error"),
         }
     }
 
     pub fn status_number(self) -> u16 {
-        self.row().0
+        self.definition().0
     }
 
     pub fn name(self) -> &'static str {
-        self.row().1
+        self.definition().1
     }
 
     pub fn title(self) -> &'static str {
-        self.row().2
+        self.definition().2
     }
 
-    /// The headers that such a reply may have, beside those of every reply and of its status.
+    /// Returns the headers that are specific to this code. They exclude the headers of every response, and those that
+    /// follow from the HTTP status, such as `Retry-After`.
     pub fn headers(self) -> &'static [Header] {
         match self {
-            Code::KeyNotFound => &[STORE_REVISION_IF_ANY],
-            Code::ConditionFailed => &[ETAG, STORE_REVISION_IF_ANY],
+            Code::KeyNotFound => &[OPTIONAL_STORE_REVISION],
+            Code::ConditionFailed => &[ETAG, OPTIONAL_STORE_REVISION],
             _ => &[],
         }
     }
@@ -157,28 +158,28 @@ impl Code {
     }
 }
 
-/// An error reply in the making.
+/// A builder for an error response.
 #[derive(Debug)]
 pub struct Problem {
     code: Code,
-    /// What it is about: a parameter, a header, a field of the body, such as `success[0].ttl`.
-    place: String,
+    /// The location of the error: a parameter, a header, or a field of the body such as `success[0].ttl`.
+    location: String,
     detail: String,
     applied: Applied,
     retryable: bool,
-    /// Further members of the document.
+    /// The additional fields of the document, which RFC 9457 calls extension members.
     members: Map<String, Value>,
     headers: Vec<(HeaderName, HeaderValue)>,
 }
 
-/// What handlers return.
-pub type Answer = Result<Reply, Problem>;
+/// The result of a handler.
+pub type HandlerResult = Result<Reply, Problem>;
 
 impl Problem {
     pub fn new(code: Code, detail: impl Into<String>) -> Problem {
         Problem {
             code,
-            place: String::new(),
+            location: String::new(),
             detail: detail.into(),
             applied: Applied::No,
             retryable: code.is_retryable(),
@@ -187,7 +188,7 @@ impl Problem {
         }
     }
 
-    /// A parameter or header that is not valid: its name, and what is allowed.
+    /// Creates the error for an invalid parameter or header. `allowed` describes the valid values.
     pub fn parameter(name: &str, allowed: impl std::fmt::Display) -> Problem {
         Problem::new(Code::BadParameter, allowed.to_string()).at(name)
     }
@@ -201,24 +202,24 @@ impl Problem {
         self.code == code
     }
 
-    /// Adds a member to the document.
+    /// Adds a field to the document.
     pub fn with(mut self, name: &str, value: impl Into<Value>) -> Problem {
         self.members.insert(name.to_owned(), value.into());
         self
     }
 
-    /// Says where it was found; the inner place first.
-    pub fn at(mut self, place: &str) -> Problem {
-        self.place = match self.place.is_empty() {
-            true => place.to_owned(),
-            false => format!("{place}.{}", self.place),
+    /// Prepends `location` to the error's location. Call it for the innermost location first.
+    pub fn at(mut self, location: &str) -> Problem {
+        self.location = match self.location.is_empty() {
+            true => location.to_owned(),
+            false => format!("{location}.{}", self.location),
         };
         self
     }
 
-    /// Says what can be done about it.
-    pub fn hint(mut self, what: &str) -> Problem {
-        self.detail = format!("{}; {what}", self.detail);
+    /// Appends a remedy to the detail.
+    pub fn hint(mut self, remedy: &str) -> Problem {
+        self.detail = format!("{}; {remedy}", self.detail);
         self
     }
 
@@ -227,30 +228,37 @@ impl Problem {
         self
     }
 
-    /// Says that the request may have had an effect.
+    /// Marks the request as possibly applied, and so not retryable.
     pub fn outcome_unknown(mut self) -> Problem {
         self.applied = Applied::Unknown;
         self.retryable = false;
         self
     }
 
-    /// Says that the request carried an `Idempotency-Key`: sent again it is applied at most once.
+    /// Reports that this attempt was refused, but that an earlier one with the same `Idempotency-Key` was processed.
+    pub fn applied_earlier(mut self) -> Problem {
+        self.applied = Applied::Unknown;
+        self.hint("an earlier request with this Idempotency-Key was processed")
+    }
+
+    /// Records that the request carried an `Idempotency-Key`. It is then applied at most once, so a timeout is
+    /// retryable.
     pub fn idempotent(mut self) -> Problem {
         self.retryable |= self.code == Code::Timeout;
         self
     }
 
-    /// What went wrong, and where.
+    /// Returns the detail, prefixed with the location.
     fn detail(&self) -> String {
-        match self.place.is_empty() {
+        match self.location.is_empty() {
             true => self.detail.clone(),
-            false => format!("{}: {}", self.place, self.detail),
+            false => format!("{}: {}", self.location, self.detail),
         }
     }
 
-    /// The document.
+    /// Returns the problem document as JSON.
     pub fn document(&self) -> Value {
-        let (status, name, title) = self.code.row();
+        let (status, name, title) = self.code.definition();
         let problem = api::Problem {
             status,
             code: name.to_owned(),
@@ -264,17 +272,17 @@ impl Problem {
         json!(api::ProblemDocument { urn, problem, members: self.members.clone() })
     }
 
-    /// The reply: status, headers and document.
+    /// Converts the problem to a response with its status, headers and document.
     pub fn into_reply(self) -> Reply {
         let document = format!("{}\n", self.document());
         self.with_body("application/problem+json", document)
     }
 
-    /// The reply as a line of text for people: `what` failed, and why if that is to be told.
-    pub fn into_text(self, what: &str, with_reason: bool) -> Reply {
+    /// Converts the problem to a plain-text response: `summary`, followed by the detail if `with_reason` is set.
+    pub fn into_text(self, summary: &str, with_reason: bool) -> Reply {
         let line = match with_reason {
-            true => format!("{what}: {}\n", self.detail()),
-            false => format!("{what}\n"),
+            true => format!("{summary}: {}\n", self.detail()),
+            false => format!("{summary}\n"),
         };
         self.with_body("text/plain; charset=utf-8", line)
     }
@@ -286,7 +294,7 @@ impl Problem {
             reply = reply.header(name, value);
         }
         if matches!(self.code, Code::NotReady) {
-            reply = reply.last();
+            reply = reply.close_connection();
         }
         match status {
             StatusCode::TOO_MANY_REQUESTS
@@ -298,34 +306,41 @@ impl Problem {
         }
     }
 
-    /// The reply to a request that only `leader_http` can answer: the same target over there.
+    /// Creates a redirect to the same target at `leader_http`, for a request that only the leader can serve.
     fn redirect(leader_name: &str, leader_raft: &str, leader_http: &str, target: &str) -> Problem {
         let location = format!("{}{target}", leader_http.trim_end_matches('/'));
         let problem = match HeaderValue::from_bytes(location.as_bytes()) {
             Ok(location) if !leader_http.is_empty() => Problem::new(
                 Code::NotLeader,
-                format!("node {leader_name} leads; send the request to {leader_http}"),
+                format!("node {leader_name} is the leader; send the request to {leader_http}"),
             )
             .header(header::LOCATION, location),
             _ => Problem::new(
                 Code::NoLeader,
-                format!("node {leader_name} leads, and its HTTP address is not known here"),
+                format!(
+                    "node {leader_name} is the leader, but its HTTP address is unknown to this node"
+                ),
             ),
         };
         problem.with("leader", leader_raft).with("leader_http", leader_http)
     }
 
-    /// Maps an error of the node; a redirect leads to the request's own target.
+    /// Converts an error that the node returned for `request`. A redirect to the leader keeps the request's path and
+    /// query.
     pub fn from_node(error: RequestError, request: &HttpRequest) -> Problem {
-        Problem::of(error, request.uri().path_and_query().map_or("/", PathAndQuery::as_str))
+        Problem::from_request_error(
+            error,
+            request.uri().path_and_query().map_or("/", PathAndQuery::as_str),
+        )
     }
 
-    /// Maps an error that ends a stream, whose request is over.
-    pub fn in_stream(error: RequestError) -> Problem {
-        Problem::of(error, "/")
+    /// Converts an error of the node where the request is not available, as in a response stream. A redirect points to
+    /// the path `/` on the leader.
+    pub fn without_request(error: RequestError) -> Problem {
+        Problem::from_request_error(error, "/")
     }
 
-    fn of(error: RequestError, target: &str) -> Problem {
+    fn from_request_error(error: RequestError, target: &str) -> Problem {
         let applied = error.applied();
         let detail = error.to_string();
         let problem = match error {
@@ -359,17 +374,16 @@ impl Problem {
         }
     }
 
-    /// What needs a key or a range names neither.
+    /// Creates the error for a request that names neither a key nor a range.
     pub fn missing_key() -> Problem {
-        let detail =
-            "name a key with key=, or a range with prefix= (empty for all keys), start= or end=";
+        let detail = "missing key: specify a key with key=, or a range with prefix= (empty for all keys), start= or end=";
         Problem::new(Code::MissingKey, detail)
     }
 
-    /// The reply to a condition that did not hold; `current` is the key's `mod_revision`.
+    /// Creates the error for a failed precondition. `current` is the key's `mod_revision`.
     pub fn condition_failed(current: Option<Revision>, revision: Revision) -> Problem {
         let detail = match current {
-            Some(current) => format!("the key is at revision {current}"),
+            Some(current) => format!("the key was last modified at revision {current}"),
             None => "the key does not exist".to_owned(),
         };
         let problem = Problem::new(Code::ConditionFailed, detail)
@@ -383,19 +397,19 @@ impl Problem {
     }
 }
 
-/// Of what is refused before the node was asked for an answer: it sends nobody to another node.
+/// Maps a refusal by the front end. It occurs before the request is sent to the node, so it never redirects.
 impl From<Refusal> for Problem {
     fn from(refusal: Refusal) -> Problem {
         match refusal {
-            Refusal::Unauthorized(why) => {
+            Refusal::Unauthorized(detail) => {
                 let bearer = HeaderValue::from_static("Bearer");
-                Problem::new(Code::Unauthorized, why).header(header::WWW_AUTHENTICATE, bearer)
+                Problem::new(Code::Unauthorized, detail).header(header::WWW_AUTHENTICATE, bearer)
             }
-            Refusal::Overloaded(why) => Problem::new(Code::Overloaded, why),
-            Refusal::CrossOrigin(why) => Problem::new(Code::CrossOrigin, why),
-            Refusal::UnknownHost(why) => Problem::new(Code::UnknownHost, why),
-            Refusal::Internal(why) => Problem::new(Code::Internal, why),
-            Refusal::Node(error) => Problem::in_stream(error),
+            Refusal::Overloaded(detail) => Problem::new(Code::Overloaded, detail),
+            Refusal::CrossOrigin(detail) => Problem::new(Code::CrossOrigin, detail),
+            Refusal::UnknownHost(detail) => Problem::new(Code::UnknownHost, detail),
+            Refusal::Internal(detail) => Problem::new(Code::Internal, detail),
+            Refusal::Node(error) => Problem::without_request(error),
         }
     }
 }

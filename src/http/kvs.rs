@@ -1,15 +1,17 @@
-//! The API of KVS, on a node of an eventually consistent store: it stands before the contract, and adds to it.
+//! The KVS API of an eventually consistent store. It extends the native API (the *contract*, see [`super::contract`])
+//! and takes precedence over it.
 //!
-//! | request | answer |
+//! | request | response |
 //! |---|---|
 //! | `PUT /kv/{path}`, a JSON body | 200 with the version's `uuid` and `timestamp` |
-//! | `GET /kv/{path}` | 200 and the bytes that were put; 404. `?after=UUID` waits for that version |
-//! | `DELETE /kv/{path}` | 204, also of what this node does not have: it may be on its way |
-//! | `/members…` | who belongs to the store, see `members` |
+//! | `GET /kv/{path}` | 200 with the stored bytes, or 404. `?after=UUID` waits for that version |
+//! | `DELETE /kv/{path}` | 204, even for an absent key: a write of it may still be in flight |
+//! | `/members…` | membership, see `members` |
 //! | `GET /health` | `mode` is `normal`, `read-only` or `syncing` |
-//! | `GET /openapi.json` | all that this node answers |
+//! | `GET /openapi.json` | the whole API of this node |
 //!
-//! All else is as in the contract, but for what needs a leader or more than one key: it is refused with the reason.
+//! All other requests follow the contract, except that those which need a leader or change several keys are refused
+//! with an explanation.
 
 mod document;
 mod members;
@@ -18,118 +20,127 @@ mod values;
 use actix_web::HttpRequest;
 use actix_web::http::{Method, StatusCode};
 
-use super::body::RequestBody;
-use super::error::{Answer, Code, Problem};
-use super::gate::Needs;
-use super::reply::Reply;
+use super::State;
+use super::access_control::RequiredPermission;
+use super::error::{Code, HandlerResult, Problem};
+use super::protocol::body::RequestBody;
+use super::protocol::reply::Reply;
+use super::protocol::target;
 use super::route::method_not_allowed;
-use super::{State, target};
 use crate::actors::messages::replica::Replicas;
 
-const ONE_KEY: &str =
-    "each key of a KVS node stands for itself: there are no transactions and no leases";
+const NO_TXNS_OR_LEASES: &str =
+    "a KVS node does not support transactions or leases: each key is replicated independently";
 
-/// What this API answers itself.
+/// A resource that this API handles itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Resource<'a> {
-    /// A key, raw.
+    /// A key, still percent-encoded.
     Value(&'a str),
     Members(&'a str),
     Health,
     Ready,
-    Document,
-    /// Not here, for this reason.
-    Missing(&'static str),
+    OpenApi,
+    /// A resource that a KVS node does not support, with the reason.
+    Unsupported(&'static str),
 }
 
 fn find(path: &str) -> Option<Resource<'_>> {
     const NO_LEADER: &str = "a KVS node has no leader and no Raft members; see /members/";
-    const NO_USERS: &str =
-        "a KVS node has no users; beside a Raft cluster, those of the cluster count";
-    let first = path.strip_prefix('/')?.split('/').next()?;
-    Some(match first {
+    const NO_USERS: &str = "a KVS node has no users of its own; when it runs alongside a Raft cluster, it uses the cluster's users";
+    let first_segment = path.strip_prefix('/')?.split('/').next()?;
+    Some(match first_segment {
         "kv" => Resource::Value(path.strip_prefix("/kv/")?),
         "members" => Resource::Members(path["/members".len()..].trim_matches('/')),
         "health" if path == "/health" => Resource::Health,
         "readyz" if path == "/readyz" => Resource::Ready,
-        "openapi.json" if path == "/openapi.json" => Resource::Document,
-        "txn" | "leases" => Resource::Missing(ONE_KEY),
-        "join" | "remove" | "transfer" | "raft" => Resource::Missing(NO_LEADER),
-        "access" | "login" | "whoami" => Resource::Missing(NO_USERS),
+        "openapi.json" if path == "/openapi.json" => Resource::OpenApi,
+        "txn" | "leases" => Resource::Unsupported(NO_TXNS_OR_LEASES),
+        "join" | "remove" | "transfer" | "raft" => Resource::Unsupported(NO_LEADER),
+        "access" | "login" | "whoami" => Resource::Unsupported(NO_USERS),
         _ => return None,
     })
 }
 
-/// What one has to have for a request of this API.
-pub fn needs(path: &str, method: &Method) -> Option<Needs> {
+/// Returns the permission that a request requires, or `None` if it is not part of this API.
+pub fn required_permission(path: &str, method: &Method) -> Option<RequiredPermission> {
     Some(match find(path)? {
-        Resource::Value(_) => Needs::Keys,
-        // What nodes say to each other is sealed by the cluster secret.
-        Resource::Members("sync") => Needs::Nothing,
-        Resource::Members(_) if [Method::GET, Method::HEAD].contains(method) => Needs::Monitor,
-        Resource::Members(_) => Needs::Operate,
-        Resource::Health => Needs::Monitor,
-        Resource::Ready | Resource::Document | Resource::Missing(_) => Needs::Nothing,
+        Resource::Value(_) => RequiredPermission::Keys,
+        // Messages between nodes are authenticated with the cluster secret.
+        Resource::Members("sync") => RequiredPermission::Nothing,
+        Resource::Members(_) if [Method::GET, Method::HEAD].contains(method) => {
+            RequiredPermission::Monitor
+        }
+        Resource::Members(_) => RequiredPermission::Operate,
+        Resource::Health => RequiredPermission::Monitor,
+        Resource::Ready | Resource::OpenApi | Resource::Unsupported(_) => {
+            RequiredPermission::Nothing
+        }
     })
 }
 
-/// What the metrics call a request that only this API knows.
+/// Returns the metrics label of a route that exists only in this API.
 pub fn label(path: &str) -> &'static str {
     if matches!(find(path), Some(Resource::Members(_))) { "members" } else { "none" }
 }
 
-/// The answer of this API, if the request is one of its own. One that changes a key by another way has to pass here, too.
-pub async fn answer(
+/// Handles a request of the KVS API, or returns `None` if the native API must handle it. Writes to `/kv?key=` belong to
+/// the native API, but must pass through here first: they are refused if the node is read-only or syncing, or if they
+/// use a lease or a range.
+pub async fn handle(
     path: &str,
     replicas: &Replicas,
     request: &HttpRequest,
     body: &mut RequestBody,
     state: &State,
-) -> Option<Answer> {
+) -> Option<HandlerResult> {
     let method = request.method();
     let is_get = [Method::GET, Method::HEAD].contains(method);
     let resource = find(path);
-    let is_of_keys = matches!(resource, Some(Resource::Value(_))) || path == "/kv";
-    if is_of_keys && [Method::PUT, Method::DELETE].contains(method) {
+    let is_key_request = matches!(resource, Some(Resource::Value(_))) || path == "/kv";
+    if is_key_request && [Method::PUT, Method::DELETE].contains(method) {
         if let Err(problem) = check_writable(replicas, state) {
             return Some(Err(problem));
         }
-        if names(request, "lease") {
-            return Some(Err(Problem::new(Code::NotFound, ONE_KEY)));
+        if has_parameter(request, "lease") {
+            return Some(Err(Problem::new(Code::NotFound, NO_TXNS_OR_LEASES)));
         }
-        if resource.is_none() && method == Method::DELETE && !names(request, "key") {
-            let why = "a KVS node deletes one key at a time: name it, as in DELETE /kv/KEY";
-            return Some(Err(Problem::new(Code::NotFound, why)));
+        if resource.is_none() && method == Method::DELETE && !has_parameter(request, "key") {
+            let detail = "a KVS node does not support range deletes; delete one key at a time with DELETE /kv/KEY";
+            return Some(Err(Problem::new(Code::NotFound, detail)));
         }
     }
     Some(match resource? {
-        Resource::Value(raw) => Box::pin(values::answer(raw, replicas, request, body, state)).await,
-        Resource::Members(rest) => {
-            Box::pin(members::answer(rest, replicas, request, body, state)).await
+        Resource::Value(raw_key) => {
+            Box::pin(values::handle(raw_key, replicas, request, body, state)).await
+        }
+        Resource::Members(subpath) => {
+            Box::pin(members::handle(subpath, replicas, request, body, state)).await
         }
         Resource::Health if is_get => Box::pin(members::health(replicas, state)).await,
         Resource::Health => Err(method_not_allowed("GET, HEAD")),
+        // A ready node returns `None` here, so that the native API responds.
         Resource::Ready => Err(check_ready(replicas).err()?),
-        // Other methods are refused as everywhere.
-        Resource::Document if is_get => Ok(document()),
-        Resource::Document => return None,
-        Resource::Missing(why) => Err(Problem::new(Code::NotFound, why)),
+        // Other methods fall through to the native API, which refuses them.
+        Resource::OpenApi if is_get => Ok(openapi_reply()),
+        Resource::OpenApi => return None,
+        Resource::Unsupported(detail) => Err(Problem::new(Code::NotFound, detail)),
     })
 }
 
-fn document() -> Reply {
+fn openapi_reply() -> Reply {
     Reply::new(StatusCode::OK, "application/json", document::DOCUMENT.clone())
 }
 
-/// Whether the query has this parameter.
-fn names(request: &HttpRequest, parameter: &str) -> bool {
+/// Returns whether the query contains `parameter`.
+fn has_parameter(request: &HttpRequest, parameter: &str) -> bool {
     target::names(request.uri().query()).any(|name| name == parameter)
 }
 
 fn check_writable(replicas: &Replicas, state: &State) -> Result<(), Problem> {
     if state.options.is_read_only {
-        let why = "this node takes no writes of clients, by `read_only` in its configuration; ask another one";
-        return Err(Problem::new(Code::ReadOnly, why));
+        let detail = "this node is read-only (`read_only` is set in its configuration); send writes to another node";
+        return Err(Problem::new(Code::ReadOnly, detail));
     }
     check_ready(replicas)
 }
@@ -138,7 +149,7 @@ fn check_ready(replicas: &Replicas) -> Result<(), Problem> {
     match replicas.mode.is_syncing() {
         true => Err(Problem::new(
             Code::NotReady,
-            "this node starts, or gets the data of the others first",
+            "this node is starting or syncing data from the other members; retry later",
         )),
         false => Ok(()),
     }
@@ -149,14 +160,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_behind_kv_is_a_key_and_what_needs_a_leader_is_not_here() {
+    fn kv_paths_are_keys_and_raft_routes_are_unsupported() {
         assert_eq!(find("/kv/a//b/../c%2F"), Some(Resource::Value("a//b/../c%2F")));
         assert_eq!(find("/kv/members/"), Some(Resource::Value("members/")));
         assert_eq!(find("/members/"), Some(Resource::Members("")));
         assert_eq!(find("/members/join"), Some(Resource::Members("join")));
         assert_eq!(find("/health"), Some(Resource::Health));
-        assert!(matches!(find("/raft/config"), Some(Resource::Missing(_))));
-        assert!(matches!(find("/leases/1/keepalive"), Some(Resource::Missing(_))));
+        assert!(matches!(find("/raft/config"), Some(Resource::Unsupported(_))));
+        assert!(matches!(find("/leases/1/keepalive"), Some(Resource::Unsupported(_))));
         for other in ["/kv", "/watch", "/status", "/", "", "*"] {
             assert_eq!(find(other), None, "{other}");
         }

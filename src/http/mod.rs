@@ -1,75 +1,56 @@
-//! Floor 3: HTTP. Turns requests into messages, and answers and errors into replies.
+//! The HTTP API (layer 3). It translates requests into actor messages, and results and errors into responses.
 //!
-//! It knows floor 0 and [`crate::actors::messages`], never storage or the Raft library: all it can do
-//! to a node it does through a [`Gateway`]. The program binds the sockets and hands them to [`server`];
-//! the node's HTTP actor keeps the handle that stops it.
+//! This layer depends on the shared base modules (layer 0) and [`crate::actors::messages`], never on storage or the
+//! Raft library: it reaches the node only through a [`Gateway`]. The binary binds the sockets and passes them to
+//! [`server`]. The node's HTTP actor keeps the handle that stops the server.
 //!
-//! In the order to read:
+//! In reading order:
 //!
-//! | file | what it tells |
+//! | module | contents |
 //! |---|---|
-//! | `contract` | what may be asked and what is answered, as data; `/openapi.json` |
-//! | `route`, `target`, `headers` | what a request asks for: its handler, keys and parameters from the raw target, conditions |
-//! | `kv`, `item` | one key; a record as JSON |
-//! | `past` | an earlier revision in place of the present one; the history of a key |
-//! | `txn` | transactions |
-//! | `leases` | leases: granted, kept alive, revoked, listed |
-//! | `scan`, `page`, `cursor`, `pins` | ranges: what is asked, the walk, the token between pages, the states kept for it |
-//! | `watch` | changes as they come: what is asked, the stream, how events are spelt |
-//! | `lines` | ranges of any length, a document a line |
-//! | `backup`, `compact` | all of the store as one file; the store's own file made smaller |
-//! | `bare` | the API of metaStore, on a listener where every path is a key |
-//! | `kvs` | what a node of an eventually consistent store answers before all others |
-//! | `cluster`, `health` | membership, leadership, status; probes and metrics |
-//! | `node` | what a request says of how it is to be read |
-//! | `origin` | which web pages may ask |
-//! | `users` | users, roles and tokens |
-//! | `log_level` | what is logged |
-//! | `body`, `reply` | bodies in, bodies out, within their bounds |
+//! | `contract` | the API as data: routes, parameters and responses; `/openapi.json` |
+//! | `route` | routing, and the processing common to all requests |
+//! | `protocol` | request targets, headers, bodies with bounded memory, responses and CORS |
+//! | `node`, `replay` | reads and writes through the gateway; repeated writes with an `Idempotency-Key` |
+//! | `kv` | single-key requests, and the history of a key |
+//! | `scan` | range requests: pagination, cursors, pinned snapshots and NDJSON streams |
+//! | `txn`, `leases`, `watch` | transactions; leases; watches as server-sent events |
+//! | `admin` | cluster, users, health, backup, compaction and the log filter |
+//! | `metastore` | the metaStore API, on a listener where every path is a key |
+//! | `kvs` | the KVS API, which takes precedence on an eventually consistent store |
 //! | `error` | problem documents |
+//! | `wrong_port` | a log line for gRPC clients that connect here |
 //!
-//! Who asks and what they may, bounds, request ids and the lines that are logged stand below, in [`crate::frontend`], for every
-//! protocol alike.
+//! Authentication, authorization, admission control, request IDs and the access log are shared by all protocols, and
+//! live in [`crate::frontend`].
 //!
-//! The life of a PUT: `route::serve` measures it and finds `kv::put`, which decodes the key, reads
-//! the body against cap and budget, takes a permit and asks the node; the outcome, or the error,
-//! becomes a reply. Nothing is kept between requests but the pins of scans.
+//! As an example, for a PUT `route::serve` starts the request's metrics and dispatches to `kv::put`. That handler
+//! decodes the key, reads the body within its size limit and the byte budget (the node's memory limit for all bodies),
+//! acquires a write permit and sends the write to the node. The outcome or error becomes the response. The only state
+//! that this module keeps between requests is the pinned snapshots of scans and the pending joins of the metaStore API.
 //!
-//! Limits that are not this floor's own. The protocol layer (actix-http 3) answers a head it cannot parse
-//! with 400, one with more than 96 fields or 128 KiB with 431, a target beyond 64 KiB with 400 and a
-//! first head that takes longer than `request_timeout` with 408; these replies have no body and do not
-//! say who served them. It queues up to 16 pipelined requests of a connection. Two gaps of it stay: a
-//! slow head on a connection that has served a request already is not timed (`max_connections` bounds
-//! it), and HTTP/2 is not offered.
+//! Below this module is actix-http 3, which the comments call the *protocol layer*. It has limits of its own. It
+//! responds with 400 to a request header that it cannot parse or a target over 64 KiB, with 431 to more than 96 fields
+//! or 128 KiB of headers, and with 408 if the first request header takes longer than `request_timeout`. These responses
+//! have no body and do not name the serving node. It queues up to 16 pipelined requests per connection. Two limitations
+//! remain: a slow request header on a connection that has already served a request has no timeout (`max_connections`
+//! bounds such connections), and HTTP/2 is not offered.
 
-mod backup;
-mod bare;
-mod body;
-mod cluster;
-mod compact;
+mod admin;
 mod contract;
-mod cursor;
 mod error;
-mod headers;
-mod health;
-mod item;
 mod kv;
 mod kvs;
 mod leases;
-mod lines;
-mod log_level;
+mod metastore;
 mod node;
-mod origin;
-mod page;
-mod past;
-mod pins;
-mod reply;
+mod protocol;
+mod replay;
 mod route;
 mod scan;
-mod target;
 mod txn;
-mod users;
 mod watch;
+mod wrong_port;
 
 use std::any::Any;
 use std::io;
@@ -85,30 +66,32 @@ use actix_web::rt::net::TcpStream;
 use actix_web::{App, HttpRequest, HttpServer, web};
 use bytes::Bytes;
 
+use super::frontend::access_control::ClientCertificate;
 use crate::actors::messages::Gateway;
-use crate::frontend::tls::{self, ClientTls, JudgeClient};
-use crate::frontend::{Frontend, access, admission, gate, host, options, trace};
+use crate::actors::messages::replica::ReplicaAdmin;
+use crate::frontend::tls::{self, ClientTls, ClientVerifier};
+use crate::frontend::{Frontend, access_control, access_log, admission, host, options, trace};
 use crate::metrics::{InFlight, Metrics};
 use crate::threads;
-use bare::Awaited;
-use gate::ClientCertificate;
-use pins::Pins;
+use metastore::PendingJoins;
+use scan::pins::Pins;
 use socket2::SockRef;
 
 pub use options::{FollowerMode, Options as HttpOptions};
 
-/// How long a connection with an unread request body is read on after its reply, so that the client gets
-/// to read the reply. A client that still sends after this sees a reset.
+/// The time for which an unread request body is drained after the response, so that the client can read the response. A
+/// client that is still sending after that sees a reset.
 const LINGER: Duration = Duration::from_secs(5);
 
-/// What all requests to a server share, on all its workers.
+/// The state shared by all requests and workers of a server.
 pub struct State {
     frontend: Arc<Frontend>,
-    pins: Pins,
-    awaited: Awaited,
+    pinned_snapshots: Pins,
+    pending_joins: PendingJoins,
     served_by: HeaderValue,
-    /// The eventually consistent store beside this one, below `/eventual`.
+    /// The state of the eventually consistent store that runs alongside the cluster, served under `/eventual`.
     eventual: Option<Box<State>>,
+    replica_admin: Option<ReplicaAdmin>,
 }
 
 impl Deref for State {
@@ -121,111 +104,140 @@ impl Deref for State {
 
 impl State {
     pub fn new(gateway: Gateway, metrics: Arc<Metrics>, options: HttpOptions) -> State {
-        State::of(Arc::new(Frontend::new(gateway, metrics, options)))
+        State::from_frontend(Arc::new(Frontend::new(gateway, metrics, options)))
     }
 
-    /// One whose requests count together with those of other protocols.
-    pub fn of(frontend: Arc<Frontend>) -> State {
+    /// Creates a state that shares `frontend`, and so its limits, with other protocols.
+    pub fn from_frontend(frontend: Arc<Frontend>) -> State {
         let Frontend { options, metrics, .. } = &*frontend;
         State {
-            pins: Pins::new(options.limits.max_pinned_scans, metrics.clone()),
-            awaited: Awaited::default(),
-            served_by: header_of_name(&options.node_name),
+            pinned_snapshots: Pins::new(options.limits.max_pinned_scans, metrics.clone()),
+            pending_joins: PendingJoins::default(),
+            served_by: node_name_header(&options.node_name),
             eventual: None,
+            replica_admin: None,
             frontend,
         }
     }
 
-    /// The same, with an eventually consistent store beside it.
+    #[doc(hidden)]
+    pub fn of(frontend: Arc<Frontend>) -> State {
+        Self::from_frontend(frontend)
+    }
+
+    /// Adds an eventually consistent store, served under `/eventual`.
     pub fn with_eventual(self, eventual: Frontend) -> State {
-        let eventual = State::of(Arc::new(eventual.guest_of(&self)));
+        let eventual = State::from_frontend(Arc::new(eventual.sharing_users_with(&self)));
         State { eventual: Some(Box::new(eventual)), ..self }
     }
 
-    /// Which store a path is about, and the path as that has it.
-    fn of_path<'a>(&'a self, path: &'a str) -> (&'a State, &'a str) {
-        let rest = path.strip_prefix("/eventual").filter(|rest| rest.starts_with('/'));
-        match (&self.eventual, rest) {
-            (Some(eventual), Some(rest)) => (eventual, rest),
+    /// Sets the actors that receive the administrative requests of eventually consistent stores. `own` is given if this
+    /// node's main store is eventually consistent. `eventual` is for the second store that [`State::with_eventual`] has
+    /// added.
+    pub fn with_replica_admins(
+        mut self,
+        own: Option<ReplicaAdmin>,
+        eventual: Option<ReplicaAdmin>,
+    ) -> State {
+        self.replica_admin = own;
+        if let Some(state) = &mut self.eventual {
+            state.replica_admin = eventual;
+        }
+        self
+    }
+
+    /// Returns the store that serves `path`, and the path relative to that store.
+    fn store_for_path<'a>(&'a self, path: &'a str) -> (&'a State, &'a str) {
+        let subpath = path.strip_prefix("/eventual").filter(|subpath| subpath.starts_with('/'));
+        match (&self.eventual, subpath) {
+            (Some(eventual), Some(subpath)) => (eventual, subpath),
             _ => (self, path),
         }
     }
 
-    /// Whether the node passes on what only the leader can answer; `redirect` is the request's wish.
-    fn forwards(&self, redirect: bool) -> bool {
+    /// Returns whether a request that needs the leader is forwarded to it, as opposed to redirected. `redirect` is the
+    /// value of the query parameter `redirect`.
+    fn should_forward(&self, redirect: bool) -> bool {
         self.options.follower_mode == FollowerMode::Forward && !redirect
     }
 }
 
-/// A node's name as a header; bytes a header cannot hold are written as `?`.
-fn header_of_name(name: &str) -> HeaderValue {
+/// Converts a node name to a header value, replacing characters that a header cannot hold with `?`.
+fn node_name_header(name: &str) -> HeaderValue {
     let visible: String =
         name.chars().map(|c| if c == ' ' || c.is_ascii_graphic() { c } else { '?' }).collect();
     HeaderValue::from_str(&visible).unwrap_or(HeaderValue::from_static("?"))
 }
 
-/// The contract as OpenAPI 3.1: what `GET /openapi.json` answers.
+/// Returns the OpenAPI 3.1 document that `GET /openapi.json` serves.
 pub fn openapi() -> Bytes {
     contract::openapi::DOCUMENT.clone()
 }
 
-/// Sets an application up to serve the whole contract. [`server`] does this on every worker; tests
-/// may use it without sockets.
+/// Configures an application to serve the whole API. [`server`] does this on every worker; tests may use it without
+/// sockets.
 pub fn configure(state: web::Data<State>) -> impl Fn(&mut web::ServiceConfig) {
     move |config| {
         config.app_data(state.clone()).default_service(web::to(route::serve));
     }
 }
 
-/// The certificate that the client of a request has shown.
-fn certificate_of(request: &HttpRequest) -> Option<Arc<ClientCertificate>> {
+/// Returns the client certificate of a request's connection.
+fn client_certificate(request: &HttpRequest) -> Option<Arc<ClientCertificate>> {
     request.conn_data::<Arc<ClientCertificate>>().cloned()
 }
 
-/// Whose certificate a client of HTTPS has shown; the handshake has verified it.
-fn shown_by(stream: &dyn Any, judge: &Arc<JudgeClient>) -> Option<Arc<ClientCertificate>> {
+/// Returns the certificate that an HTTPS client has presented. The handshake has already verified it.
+fn peer_certificate(
+    stream: &dyn Any,
+    verifier: &Arc<ClientVerifier>,
+) -> Option<Arc<ClientCertificate>> {
     let stream = stream.downcast_ref::<TlsStream<TcpStream>>()?;
-    tls::certificate_of(stream.get_ref().1.peer_certificates(), judge)
+    tls::certificate_of(stream.get_ref().1.peer_certificates(), verifier)
 }
 
-/// A socket that is bound already.
+/// A bound listening socket.
 pub struct Socket {
     pub listener: TcpListener,
-    /// For HTTPS.
+    /// The TLS configuration, if the socket serves HTTPS.
     pub tls: Option<ClientTls>,
 }
 
-/// A server on these sockets.
+/// Creates a server on these sockets.
 ///
-/// It runs while the returned future is polled, in an actix system; it listens to no signals. Stop it by
-/// its handle (`Server::handle`, then `stop(true)`): it stops accepting, closes idle connections, lets
-/// running requests finish for `shutdown_timeout`, then ends. Requests need the node to answer them, so
-/// stop the server first.
+/// The server runs in an actix system while the returned future is polled, and handles no signals. Stop it through its
+/// handle (`Server::handle`, then `stop(true)`): it stops accepting, closes idle connections, gives requests in flight
+/// `shutdown_timeout` to finish, and exits. Those requests need the node, so stop the server before the node.
 pub fn server(state: State, sockets: Vec<Socket>, workers: usize) -> io::Result<Server> {
     let workers = workers.max(1);
     let options = state.options.clone();
     let state = web::Data::new(state);
     let metrics = state.metrics.clone();
-    // Each worker makes its own.
+    // Each worker builds its own application.
     let app = move || {
         threads::name(c"http");
         App::new().configure(configure(state.clone()))
     };
-    let judge = sockets.iter().find_map(|socket| Some(socket.tls.as_ref()?.judge.clone()));
+    let verifier = sockets.iter().find_map(|socket| Some(socket.tls.as_ref()?.judge.clone()));
+    let wrong_port = wrong_port::Detector::default();
     let mut server = HttpServer::new(app)
-        // Dropped with the connection.
-        .on_connect(move |stream, kept| {
-            kept.insert(InFlight::new(&metrics.http_connections));
-            if let Some(certificate) = judge.as_ref().and_then(|judge| shown_by(stream, judge)) {
-                kept.insert(certificate);
+        // The guard counts this connection in the metrics until the connection is dropped.
+        .on_connect(move |stream, extensions| {
+            extensions.insert(InFlight::new(&metrics.http_connections));
+            wrong_port.check(stream);
+            if let Some(certificate) =
+                verifier.as_ref().and_then(|verifier| peer_certificate(stream, verifier))
+            {
+                extensions.insert(certificate);
             }
         })
         .workers(workers)
         .max_connections((options.limits.max_connections / workers).max(1))
         .client_request_timeout(options.timeouts.request)
         .client_disconnect_timeout(LINGER)
-        // A client that closes its side has left. Told from one that listens on only by writing to it, it would keep
-        // its place among the watches until the second heartbeat.
+        // Treat a half-closed connection as closed. Only a write could distinguish a client that has disconnected from
+        // one that is still reading, so a disconnected watcher would otherwise hold its permit until the second
+        // heartbeat.
         .h1_allow_half_closed(false)
         .keep_alive(options.keep_alive)
         .shutdown_timeout(options.timeouts.shutdown.as_secs().max(1))
@@ -233,8 +245,8 @@ pub fn server(state: State, sockets: Vec<Socket>, workers: usize) -> io::Result<
         .tls_handshake_timeout(tls::HANDSHAKE_TIMEOUT)
         .disable_signals();
     for Socket { listener, tls } in sockets {
-        // Accepted connections have it from the listener. It also cuts who reads nothing: bytes that wait for
-        // room at the receiver count as those that were not acknowledged.
+        // Accepted connections inherit this timeout for unacknowledged data. It also disconnects a client that stops
+        // reading, because the kernel applies it to data that are blocked by a full receive window too.
         SockRef::from(&listener).set_tcp_user_timeout(Some(options.stall_timeout))?;
         server = match tls {
             Some(tls) => server.listen_rustls_0_23(listener, tls.config)?,

@@ -1,73 +1,75 @@
-//! What a request says of how it is to be read, and the state that it gets.
+//! The consistency options of a request, and reads and writes through the gateway.
 
 use actix_web::HttpRequest;
 
-use super::admission::{Hold, Permit};
+use super::admission::{MemoryHold, Permit};
 use super::error::Problem;
-use super::target::Params;
-use super::{State, gate};
+use super::protocol::target::Params;
+use super::{State, access_control};
 use crate::actors::messages::{Consistency, Read, ReadView, RequestError};
 use crate::frontend::node;
 pub use crate::frontend::node::*;
 use crate::types::{Operation, Outcome, RequestId};
 
-/// What `consistency`, `stale`, `max_stale` and `redirect` ask for.
-pub fn question(params: &Params, state: &State) -> Result<Read, Problem> {
+/// Builds a read request from the parameters `consistency`, `stale`, `max_stale` and `redirect`.
+pub fn read_request(params: &Params, state: &State) -> Result<Read, Problem> {
     let consistency = consistency(params, state.options.lease_reads)?;
-    let forward = state.forwards(params.flag("redirect")?);
+    let forward = state.should_forward(params.flag("redirect")?);
     Ok(Read { consistency, timeout: state.options.barrier_timeout, forward })
 }
 
 fn consistency(params: &Params, lease_reads: bool) -> Result<Consistency, Problem> {
     let (stale, max_stale) = (params.flag("stale")?, params.duration("max_stale")?);
-    let refuse = |why| Err(Problem::parameter("consistency", why));
+    let invalid = |detail| Err(Problem::parameter("consistency", detail));
     match params.bytes("consistency").as_deref() {
-        Some(_) if stale => refuse("says how reads are that are not stale; leave it or stale out"),
-        Some(b"lease") if !lease_reads => refuse(
-            "lease is off on this node: it needs a bound of what clocks differ by, raft.lease_clock_drift",
+        Some(_) if stale => invalid("cannot be combined with stale; remove one of them"),
+        Some(b"lease") if !lease_reads => invalid(
+            "lease reads are disabled on this node; enable them by setting raft.lease_clock_drift, the \
+             maximum clock drift between nodes",
         ),
         Some(b"lease" | b"linearizable") | None if !stale && max_stale.is_some() => {
-            Err(Problem::parameter("max_stale", "bounds a stale read; add stale=true"))
+            Err(Problem::parameter("max_stale", "applies only to stale reads; add stale=true"))
         }
         Some(b"lease") => Ok(Consistency::Lease),
         Some(b"linearizable") => Ok(Consistency::Linearizable),
-        Some(_) => refuse("takes linearizable or lease"),
+        Some(_) => invalid("must be linearizable or lease"),
         None if stale => Ok(Consistency::Stale { max_stale }),
         None => Ok(Consistency::Linearizable),
     }
 }
 
-/// Proposes a write, and waits for its outcome as long as the settings say.
+/// Proposes a write, and waits for its outcome up to the configured write timeout.
 pub async fn write(
     state: &State,
     operation: Operation,
     request_id: Option<RequestId>,
     forward: bool,
     permit: Permit,
-    hold: Hold,
+    hold: MemoryHold,
 ) -> Result<Outcome, RequestError> {
     let timeout = state.options.timeouts.write;
     node::write(state, operation, request_id, forward, timeout, permit, hold).await
 }
 
-/// Gets a state to read from. The permit is kept until the reply is built.
+/// Returns a view of the keys that the caller may read, and a read permit to hold until the response is built.
 pub async fn read(
-    question: Read,
+    query: Read,
     request: &HttpRequest,
     state: &State,
 ) -> Result<(ReadView, Permit), Problem> {
-    let (read, permit) = read_all(question, request, state).await?;
-    Ok((gate::shown(state, read), permit))
+    let (read, permit) = read_unrestricted(query, request, state).await?;
+    Ok((access_control::restrict_view(state, read), permit))
 }
 
-/// The same with all keys, whoever asks. [`gate::shown`] makes of it what a caller may see.
-pub async fn read_all(
-    question: Read,
+/// Returns a view of all keys, regardless of the caller. [`access_control::restrict_view`] restricts it to those that the caller may
+/// read.
+pub async fn read_unrestricted(
+    query: Read,
     request: &HttpRequest,
     state: &State,
 ) -> Result<(ReadView, Permit), Problem> {
     let permit = state.admission.read()?;
-    let read = node::read_all(question, permit, state).await;
+    let read = node::read_unrestricted(query, permit, state).await;
     read.map_err(|error| Problem::from_node(error, request))
 }
 
@@ -77,17 +79,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn how_fresh_a_read_is_is_said_once_and_by_lease_only_where_that_is_on() {
-        let asked = |query, lease_reads| {
+    fn consistency_rejects_conflicts_and_disabled_lease_reads() {
+        let parse = |query, lease_reads| {
             let params = Params::parse(Some(query), &[BACKUP]);
-            consistency(&params.expect("known names"), lease_reads).ok()
+            consistency(&params.expect("the parameters are valid"), lease_reads).ok()
         };
-        assert_eq!(asked("", true), Some(Consistency::Linearizable));
-        assert_eq!(asked("consistency=linearizable", false), Some(Consistency::Linearizable));
-        assert_eq!(asked("consistency=lease", true), Some(Consistency::Lease));
-        assert_eq!(asked("consistency=lease", false), None);
-        assert_eq!(asked("stale", true), Some(Consistency::Stale { max_stale: None }));
-        let refused = [
+        assert_eq!(parse("", true), Some(Consistency::Linearizable));
+        assert_eq!(parse("consistency=linearizable", false), Some(Consistency::Linearizable));
+        assert_eq!(parse("consistency=lease", true), Some(Consistency::Lease));
+        assert_eq!(parse("consistency=lease", false), None);
+        assert_eq!(parse("stale", true), Some(Consistency::Stale { max_stale: None }));
+        let invalid = [
             "consistency",
             "consistency=Lease",
             "consistency=stale",
@@ -95,8 +97,8 @@ mod tests {
             "consistency=lease&max_stale=1s",
             "max_stale=1s",
         ];
-        for query in refused {
-            assert_eq!(asked(query, true), None, "{query}");
+        for query in invalid {
+            assert_eq!(parse(query, true), None, "{query}");
         }
     }
 }

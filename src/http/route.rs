@@ -1,194 +1,236 @@
-//! Finds the handler of a request and does what every request shares.
+//! Routing, and the processing common to all requests.
 //!
-//! Routes are matched on the raw path, by the table of [`super::contract`], because the web framework's router
-//! decodes a path before it matches: keys with a newline would not be found and `%25` would be kept apart from its
-//! byte.
+//! Routes are matched on the raw path against the table in [`super::contract`]. The web framework's router is not used
+//! because it partly decodes a path before matching: keys that contain a newline would not be found, and `%25` would
+//! not be decoded to `%` like other escapes.
 //!
-//! Every request passes [`serve`]: it gets an id, is measured, its head is held against the limit, and its reply
-//! says who served it.
+//! Every request passes through [`serve`], which assigns its ID, records metrics, enforces the header size limit and
+//! names the serving node in the response.
 
-use actix_web::http::Method;
+use std::sync::Arc;
+
 use actix_web::http::header::{self, HeaderValue};
+use actix_web::http::{ConnectionType, Method};
 use actix_web::{HttpRequest, HttpResponse, web};
-use scopeguard::{ScopeGuard, guard};
 use tokio::time::Instant;
 
-use super::access::{CLIENT_LEFT, Finished, Spelt};
-use super::body::RequestBody;
+use super::access_control::{self, ClientCertificate, Credentials, RequiredPermission};
+use super::access_log::{LogField, RequestInfo, RequestTracker};
+use super::admin::{cluster, log_level, users};
 use super::contract::{self, Endpoint, Resource};
-use super::error::{Answer, Code, Problem};
-use super::gate::{self, Credentials, Needs};
-use super::headers::{REQUEST_ID, SERVED_BY};
-use super::target::Params;
-use super::trace::Current;
+use super::error::{Code, HandlerResult, Problem};
+use super::protocol::body::RequestBody;
+use super::protocol::cors;
+use super::protocol::headers::{REQUEST_ID, SERVED_BY};
+use super::protocol::target::{self, Params};
+use super::trace::RequestContext;
 use super::{
-    State, bare, certificate_of, cluster, host, kv, kvs, leases, log_level, origin, scan, txn,
-    users, watch,
+    State, client_certificate, host, kv, kvs, leases, metastore, replay, scan, txn, watch,
 };
-use crate::metrics::InFlight;
+use crate::frontend::refusal::Refusal;
 
-/// Answers a request: the only service of the server.
+/// Health probes, which need no client certificate because a kubelet cannot present one.
+const PROBES: [&str; 2] = ["/livez", "/readyz"];
+
+/// Handles a request. This is the server's only service.
 pub async fn serve(
     request: HttpRequest,
     payload: web::Payload,
-    shared: web::Data<State>,
+    root_state: web::Data<State>,
 ) -> HttpResponse {
-    let (state, path) = shared.of_path(request.uri().path());
+    let (state, path) = root_state.store_for_path(request.uri().path());
     let started = Instant::now();
-    let _in_flight = InFlight::new(&state.metrics.http_in_flight);
-    let given = request.headers().get(REQUEST_ID).and_then(|id| id.to_str().ok());
-    let current = Current::new(given, &state.ids);
-    let is_bare = state.options.bare_addr == Some(request.app_config().local_addr());
-    let found = if is_bare { None } else { contract::find(path) };
+    let client_request_id = request.headers().get(REQUEST_ID).and_then(|id| id.to_str().ok());
+    let context = RequestContext::new(client_request_id, &state.request_ids);
+    let is_metastore = state.options.bare_addr == Some(request.app_config().local_addr());
+    let matched = if is_metastore { None } else { contract::find(path) };
     let mut body = RequestBody::new(&request, payload);
-    let page = origin::allowed(&request, &state.options.origins);
-    let needs = needs_of(&request, path, found, is_bare, state);
-    let (route, named, rest) = match found {
-        Some((resource, rest)) => (resource.label, resource.path.names(), rest),
-        None if is_bare => ("bare", "key", Some(bare::rest_of(&request))),
+    let allowed_origin = cors::allowed(&request, &state.options.origins);
+    let required = required_permission(&request, path, matched, is_metastore, state);
+    let (route, subject_name, path_param) = match matched {
+        Some((resource, path_param)) => (resource.label, resource.path.subject_name(), path_param),
+        // `bare` is the route label of the metaStore listener.
+        None if is_metastore => ("bare", "key", Some(metastore::raw_target(&request))),
         None if state.gateway.replica.is_some() => (kvs::label(path), "key", None),
         None => ("none", "key", None),
     };
-    let method = method_label(request.method());
-    let tell = |status, elapsed| {
-        let finished = Finished {
-            current: &current,
-            method,
+    let tracker = RequestTracker::start(
+        state,
+        RequestInfo {
+            context: &context,
+            started,
+            method: method_label(request.method()),
             route,
-            key: &|| Spelt::of(rest, request.uri().query()),
-            named,
+            key: || LogField::from_target(path_param, request.uri().query()),
+            subject_name,
             client: request.peer_addr(),
-            needs,
-            is_about_access: ["login", "access"].contains(&route),
-            status,
-            elapsed,
-        };
-        finished.tell(state);
-    };
-    let unanswered = guard((), |()| tell(CLIENT_LEFT, started.elapsed()));
-    let answering = async {
-        check_head(&request, state.options.limits.max_header_bytes)?;
+            required,
+            is_access_control: ["login", "access"].contains(&route),
+        },
+    );
+    let certificate = request.conn_data::<Arc<ClientCertificate>>();
+    let handling = async {
+        check_header_size(&request, state.options.limits.max_header_bytes)?;
         check_host(&request, state).await?;
-        if page.is_none() {
-            origin::check(&request)?;
-        } else if let Some(reply) = origin::preflight(&request) {
+        if allowed_origin.is_none() {
+            cors::check(&request)?;
+        } else if let Some(reply) = cors::preflight(&request) {
             return Ok(reply);
         }
-        gate::enter(|| credentials_of(&request, started), needs, state).await?;
-        match is_bare {
-            // Boxed, so that other requests do not carry its room.
-            true => Box::pin(bare::answer(&request, &mut body, state)).await,
-            false => match other_api(path, &request, &mut body, state).await {
-                Some(answer) => answer,
-                None => answer(&request, &mut body, state, found).await,
+        if required != RequiredPermission::Nothing || !PROBES.contains(&path) {
+            let checked = access_control::check_certificate(certificate, required, state);
+            checked.map_err(|refusal| Refusal::Unauthorized(refusal.to_string()))?;
+        }
+        if access_control::startup::must_catch_up(required, state) && needs_current_users(&request)
+        {
+            Box::pin(access_control::startup::catch_up(state)).await?;
+        }
+        if let Err(refusal) =
+            access_control::authenticate(|| extract_credentials(&request, started), required, state)
+                .await
+        {
+            // A KVS node has its own handlers for the same paths, so its rate-limit refusals are never deferred (see
+            // `replay`).
+            let resource = matched.filter(|_| state.gateway.replica.is_none());
+            let operation = resource.and_then(|(resource, _)| resource.operation(request.method()));
+            replay::defer_rate_limit(
+                refusal,
+                operation.map(|operation| operation.endpoint),
+                &request,
+            )?;
+        }
+        match is_metastore {
+            // Boxed, so that it does not enlarge the future of every other request.
+            true => Box::pin(metastore::handle(&request, &mut body, state)).await,
+            false => match try_kvs_api(path, &request, &mut body, state).await {
+                Some(result) => result,
+                None => dispatch(&request, &mut body, state, matched).await,
             },
         }
     };
-    let reply = match current.clone().scope(answering).await {
+    let reply = match context.clone().scope(handling).await {
         Ok(reply) => reply,
-        Err(problem) if is_bare => bare::refuse(problem, &request),
-        Err(problem) => problem.with("request_id", &*current.id).into_reply(),
+        Err(problem) if is_metastore => metastore::error_reply(problem, &request),
+        Err(problem) => {
+            let checked_problem =
+                context.clone().scope(replay::mark_if_applied_earlier(problem, &request, state));
+            Box::pin(checked_problem).await.with("request_id", &*context.id).into_reply()
+        }
     };
     body.discard().await;
-    let id = HeaderValue::from_str(&current.id).expect("an id is visible ASCII");
-    let own = [(SERVED_BY, state.served_by.clone()), (REQUEST_ID, id)];
-    let mut response = reply.finish(own, body.into_rest());
-    if let Some(page) = page {
-        origin::open_to(page, &mut response);
+    let id = HeaderValue::from_str(&context.id).expect("request IDs are visible ASCII");
+    let id_headers = [(SERVED_BY, state.served_by.clone()), (REQUEST_ID, id)];
+    let mut response = reply.finish(id_headers, body.into_unread());
+    // Close the connection before its client certificate expires, so that a client with a renewed certificate
+    // reconnects without seeing an error.
+    if certificate
+        .is_some_and(|certificate| !certificate.is_valid_for(state.options.keep_alive, state))
+    {
+        response.head_mut().set_connection_type(ConnectionType::Close);
     }
-    let (status, elapsed) = (response.status().as_u16(), started.elapsed());
-    state.metrics.observe_request(route, method, status, elapsed);
-    ScopeGuard::into_inner(unanswered);
-    tell(status, elapsed);
+    if let Some(allowed_origin) = allowed_origin {
+        cors::add_cors_headers(allowed_origin, &mut response);
+    }
+    tracker.finish(response.status().as_u16(), started.elapsed());
     response
 }
 
 async fn check_host(request: &HttpRequest, state: &State) -> Result<(), Problem> {
-    let named = request.headers().get_all(header::HOST);
-    let named = named.map(|host| host.to_str().unwrap_or("?."));
-    let from = request.peer_addr().map(|from| from.ip());
-    Ok(host::check(from, named, state).await?)
+    let hosts = request.headers().get_all(header::HOST);
+    let hosts = hosts.map(|host| host.to_str().unwrap_or("?."));
+    let peer = request.peer_addr().map(|peer| peer.ip());
+    Ok(host::check(peer, hosts, state).await?)
 }
 
-fn credentials_of(request: &HttpRequest, arrived: Instant) -> Credentials<'_> {
+fn extract_credentials(request: &HttpRequest, arrived: Instant) -> Credentials<'_> {
     let authorization = request.headers().get(header::AUTHORIZATION).map(HeaderValue::as_bytes);
     Credentials {
         authorization,
-        certificate: authorization.is_none().then(|| certificate_of(request)).flatten(),
-        from: request.peer_addr().map(|from| from.ip()),
+        certificate: authorization.is_none().then(|| client_certificate(request)).flatten(),
+        peer: request.peer_addr().map(|peer| peer.ip()),
         arrived,
     }
 }
 
-/// What one has to have to ask this.
-fn needs_of(
+/// Returns whether a request must be authenticated against up-to-date users and roles: it presents credentials and is
+/// not a stale read.
+fn needs_current_users(request: &HttpRequest) -> bool {
+    (request.headers().contains_key(header::AUTHORIZATION) || client_certificate(request).is_some())
+        && !target::names(request.uri().query()).any(|name| name == "stale")
+}
+
+/// Returns the permission that a request requires.
+fn required_permission(
     request: &HttpRequest,
     path: &str,
-    found: Option<(&'static Resource, Option<&str>)>,
-    is_bare: bool,
+    matched: Option<(&'static Resource, Option<&str>)>,
+    is_metastore: bool,
     state: &State,
-) -> Needs {
-    if is_bare {
-        return bare::needs(request);
+) -> RequiredPermission {
+    if is_metastore {
+        return metastore::required_permission(request);
     }
     if state.gateway.replica.is_some()
-        && let Some(needs) = kvs::needs(path, request.method())
+        && let Some(required) = kvs::required_permission(path, request.method())
     {
-        return needs;
+        return required;
     }
-    let operation = found.and_then(|(resource, _)| resource.operation(request.method()));
-    // What there is not is refused to everybody.
-    operation.map_or(Needs::Nothing, |operation| operation.endpoint.needs())
+    let operation = matched.and_then(|(resource, _)| resource.operation(request.method()));
+    // An unknown route needs no permission: it is refused for every client.
+    operation
+        .map_or(RequiredPermission::Nothing, |operation| operation.endpoint.required_permission())
 }
 
-/// The answer of the API that stands before the contract on some nodes, if the request is its own.
-async fn other_api(
+/// Handles the request with the KVS API, which takes precedence over the native API on a KVS node. Returns `None` if
+/// the KVS API does not apply.
+async fn try_kvs_api(
     path: &str,
     request: &HttpRequest,
     body: &mut RequestBody,
     state: &State,
-) -> Option<Answer> {
+) -> Option<HandlerResult> {
     let replicas = state.gateway.replica.as_ref()?;
-    kvs::answer(path, replicas, request, body, state).await
+    kvs::handle(path, replicas, request, body, state).await
 }
 
-async fn answer(
+async fn dispatch(
     request: &HttpRequest,
     body: &mut RequestBody,
     state: &State,
-    found: Option<(&'static Resource, Option<&str>)>,
-) -> Answer {
-    let Some((resource, rest)) = found else {
+    matched: Option<(&'static Resource, Option<&str>)>,
+) -> HandlerResult {
+    let Some((resource, path_param)) = matched else {
         return Err(Problem::new(
             Code::NotFound,
-            "no resource has this path; GET /openapi.json names those that there are",
+            "unknown path; GET /openapi.json lists all endpoints",
         ));
     };
     let Some(operation) = resource.operation(request.method()) else {
-        return Err(method_not_allowed(&resource.allowed()));
+        return Err(method_not_allowed(&resource.allowed_methods()));
     };
     if operation.parameters.is_empty() {
         Params::parse(request.uri().query(), &[])?;
     }
-    // What the path says of a lease; only paths that do are asked for one.
-    let id = rest.unwrap_or_default();
-    let is_range = rest.is_none() && scan::is_asked(request);
-    // A future is moved several times, and is as large as its largest arm: all but the most frequent are in boxes.
+    // The lease ID, used only by routes that have one in their path.
+    let id = path_param.unwrap_or_default();
+    let is_range = path_param.is_none() && scan::is_range_request(request);
+    // An async function's future is as large as the largest future that it awaits, and is moved several times. So all
+    // but the most frequent handlers are boxed.
     match operation.endpoint {
         Endpoint::Plain(_, handler) => {
             let params = Params::parse(request.uri().query(), operation.parameters)?;
             handler(params, request, state).await
         }
         Endpoint::Read if is_range => Box::pin(scan::get(request, state)).await,
-        Endpoint::Read => kv::get(request, rest, state).await,
-        Endpoint::Put => kv::put(request, rest, body, state).await,
+        Endpoint::Read => kv::get(request, path_param, state).await,
+        Endpoint::Put => kv::put(request, path_param, body, state).await,
         Endpoint::Delete if is_range => Box::pin(scan::delete(request, state)).await,
-        Endpoint::Delete => Box::pin(kv::delete(request, rest, state)).await,
+        Endpoint::Delete => Box::pin(kv::delete(request, path_param, state)).await,
         Endpoint::Txn => Box::pin(txn::post(request, body, state)).await,
-        Endpoint::Leases => Box::pin(leases::list(request, state)).await,
-        Endpoint::Grant => Box::pin(leases::grant(request, body, state)).await,
-        Endpoint::Lease => Box::pin(leases::show(request, id, state)).await,
-        Endpoint::Revoke => Box::pin(leases::revoke(request, id, state)).await,
+        Endpoint::ListLeases => Box::pin(leases::list(request, state)).await,
+        Endpoint::GrantLease => Box::pin(leases::grant(request, body, state)).await,
+        Endpoint::GetLease => Box::pin(leases::show(request, id, state)).await,
+        Endpoint::RevokeLease => Box::pin(leases::revoke(request, id, state)).await,
         Endpoint::KeepAlive => Box::pin(leases::keep_alive(request, id, state)).await,
         Endpoint::Watch => Box::pin(watch::get(request, state)).await,
         Endpoint::Join => Box::pin(cluster::join(request, body, state)).await,
@@ -200,15 +242,15 @@ async fn answer(
     }
 }
 
-/// The refusal of a method, with those that a resource takes.
+/// Returns a 405 error that lists the resource's `allowed` methods.
 pub fn method_not_allowed(allowed: &str) -> Problem {
     let header = HeaderValue::from_str(allowed).expect("names of methods are visible ASCII");
-    Problem::new(Code::MethodNotAllowed, format!("this resource takes {allowed}"))
+    Problem::new(Code::MethodNotAllowed, format!("allowed methods: {allowed}"))
         .header(header::ALLOW, header)
 }
 
-/// Holds the head against the configured limit. The parser's own, larger limits bound the memory.
-fn check_head(request: &HttpRequest, max_bytes: usize) -> Result<(), Problem> {
+/// Enforces the configured header size limit. Memory use is bounded by the parser's own, larger limits.
+fn check_header_size(request: &HttpRequest, max_bytes: usize) -> Result<(), Problem> {
     let line = request.uri().path_and_query().map_or(0, |target| target.as_str().len());
     let fields = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len());
     let len_bytes = line + fields.sum::<usize>();
@@ -217,11 +259,13 @@ fn check_head(request: &HttpRequest, max_bytes: usize) -> Result<(), Problem> {
     }
     Err(Problem::new(
         Code::HeadTooLarge,
-        format!("the head has {len_bytes} bytes, at most {max_bytes} are served"),
+        format!(
+            "request line and headers are {len_bytes} bytes, which exceeds the limit of {max_bytes}"
+        ),
     ))
 }
 
-/// A method's name in metrics and logs.
+/// Returns a method's name for metrics and logs.
 pub fn method_label(method: &Method) -> &'static str {
     match *method {
         Method::GET => "GET",

@@ -1,10 +1,15 @@
-//! Ranges of keys: pages of `GET /kv?prefix=…` and the one write of `DELETE /kv?prefix=…`.
+//! Range requests: paginated `GET /kv?prefix=…` and atomic `DELETE /kv?prefix=…`.
 //!
-//! This module reads the request and finds the state; [`super::page`] walks it. A scan sees one
-//! revision from its first page to its last: the cursor names it. Any node has that revision while the past
-//! is kept so far back; beyond that the node that gave the cursor has it pinned for a while
-//! ([`super::pins`]). When neither does, the answer is 410, and the client starts anew or goes on from its
-//! last key with `start`, at the price of seeing a later state.
+//! This module parses the request and obtains the snapshot, and [`page`] scans it. A scan sees one revision, named in
+//! its cursor, from the first page to the last. Any node can serve that revision while it is in the history. Once the
+//! revision has been trimmed, only the node that issued the cursor can serve it, because that node keeps the snapshot
+//! pinned for a while ([`pins`]). If the revision is neither in the history nor pinned, the response is 410. The client
+//! then either restarts the scan, or continues from its last key with `start` at the cost of seeing a later state.
+
+pub(crate) mod cursor;
+pub(crate) mod ndjson;
+pub(crate) mod page;
+pub(crate) mod pins;
 
 use actix_web::HttpRequest;
 use actix_web::body::BoxBody;
@@ -15,61 +20,64 @@ use tokio::time::Instant;
 
 use super::admission::Permit;
 use super::contract::parameters::{DELETE_RANGE, RANGE, READ_RANGE};
-use super::cursor::{Cursor, Plan};
-use super::error::{Answer, Code, Problem};
-use super::kv::delete_by;
-use super::lines::Lines;
-use super::page::{self, Page};
-use super::reply::Reply;
-use super::target::{self, Params};
-use super::{State, gate, headers, node, past};
+use super::error::{Code, HandlerResult, Problem};
+use super::kv::execute_delete;
+use super::kv::history;
+use super::protocol::headers;
+use super::protocol::reply::Reply;
+use super::protocol::target::{self, Params};
+use super::{State, access_control, node};
 use crate::actors::messages::ReadView;
 use crate::types::{Condition, KeyRange, Operation, Revision};
+use cursor::{Cursor, ScanPlan};
+use ndjson::NdjsonStream;
+use page::Page;
 
-/// Items of a page when the request does not say.
+/// The page size if the request has no `limit`.
 const DEFAULT_LIMIT: usize = 100;
 
-/// Longest delimiter; its length is one byte of a cursor.
+/// The maximum length of a delimiter, which a cursor stores in one byte.
 const MAX_DELIMITER_BYTES: usize = u8::MAX as usize;
 
-/// Whether a request to `/kv` means a range.
-pub fn is_asked(request: &HttpRequest) -> bool {
+/// Returns whether a request to `/kv` is a range request.
+pub fn is_range_request(request: &HttpRequest) -> bool {
     let names = || target::names(request.uri().query());
     names().any(|name| RANGE.iter().any(|range| range.name == name))
         && names().all(|name| name != "key")
 }
 
-/// `GET`: a page of a range, all of it as lines, or its size.
-pub async fn get(request: &HttpRequest, state: &State) -> Answer {
+/// `GET`: returns a page of a range, the whole range as NDJSON, or its key count.
+pub async fn get(request: &HttpRequest, state: &State) -> HandlerResult {
     let params = Params::parse(request.uri().query(), &[RANGE, READ_RANGE])?;
     let deadline = Instant::now() + state.options.timeouts.request;
     if params.flag("count_only")? {
         return count(request, &params, state, deadline).await;
     }
-    let as_lines = headers::wants(request, headers::NDJSON);
+    let is_ndjson = headers::wants(request, headers::NDJSON);
     let limit = params.count("limit")?;
     let (read, plan, fingerprint, permit) = match params.bytes("cursor") {
         None => {
-            let plan = plan_of(&params)?;
-            let (read, permit) = past::read_all(&params, request, state).await?;
-            (read, plan, fingerprint_of(&params), permit)
+            let plan = parse_plan(&params)?;
+            let (read, permit) = history::read_unrestricted(&params, request, state).await?;
+            (read, plan, scan_fingerprint(&params), permit)
         }
         Some(token) => {
-            let cursor = cursor_of(&token, &params)?;
-            let (read, permit) = state_of(&cursor, &params, request, state).await?;
-            (read, cursor.rest, cursor.fingerprint, permit)
+            let cursor = parse_cursor(&token, &params)?;
+            let (read, permit) = snapshot_for_cursor(&cursor, &params, request, state).await?;
+            (read, cursor.remaining, cursor.fingerprint, permit)
         }
     };
-    let ReadView { view, stale_for, .. } = gate::shown(state, read.clone());
-    // The lines of an answer that has begun cannot say that it is refused.
-    let checked = gate::check_read(state, &plan.range);
+    let ReadView { view, stale_for, .. } = access_control::restrict_view(state, read.clone());
+    // Check the permission now: a streaming response cannot be refused once it has started.
+    let checked = access_control::check_read(state, &plan.range);
     checked.map_err(|error| Problem::from_node(error, request))?;
     let mut hold = state.admission.hold();
     let vary = (header::VARY, HeaderValue::from_static("accept"));
-    if as_lines {
+    if is_ndjson {
         let revision = view.revision();
-        let revoked = Box::pin(gate::revocation(state, plan.range.clone()));
-        let lines = Lines::new(view.in_passing(), plan, limit, revoked, hold, permit);
+        let revoked = Box::pin(access_control::revocation(state, plan.range.clone()));
+        // `in_passing` bypasses the page cache, so that a long scan does not evict hot pages.
+        let lines = NdjsonStream::new(view.in_passing(), plan, limit, revoked, hold, permit);
         let reply = Reply::stream(headers::NDJSON, BoxBody::new(lines)).header(vary.0, vary.1);
         return Ok(reply.stale_for(stale_for).revision(revision));
     }
@@ -77,36 +85,47 @@ pub async fn get(request: &HttpRequest, state: &State) -> Answer {
     let page = page::build(&*view, plan, limit, deadline, &mut hold).await;
     let page = page.map_err(|error| error.into_problem(request))?;
     let revision = view.revision();
-    let next = page.next.as_ref().map(|rest| {
-        state.pins.keep(read);
-        Cursor { revision, fingerprint, rest: rest.clone() }.encode()
+    let next = page.next.as_ref().map(|remaining| {
+        state.pinned_snapshots.pin(read);
+        Cursor { revision, fingerprint, remaining: remaining.clone() }.encode()
     });
     let reply = page_reply(page, next, revision).holding(hold).header(vary.0, vary.1);
     Ok(reply.stale_for(stale_for).revision(revision))
 }
 
 /// `DELETE`: removes every key of a range in one write.
-pub async fn delete(request: &HttpRequest, state: &State) -> Answer {
+pub async fn delete(request: &HttpRequest, state: &State) -> HandlerResult {
     let params = Params::parse(request.uri().query(), &[DELETE_RANGE])?;
-    let range = plan_of(&params)?.range;
+    let range = parse_plan(&params)?.range;
     if headers::write_condition(request.headers())? != Condition::None {
-        return Err(Problem::parameter("if-match, if-none-match", "apply to one key"));
+        return Err(Problem::parameter(
+            "if-match, if-none-match",
+            "not supported on a range, only on a single key",
+        ));
     }
-    let request_id = headers::request_id(request.headers())?;
+    let request_id = headers::idempotency_key(request.headers())?;
     let operation = Operation::DeleteRange { range };
-    let deleted = delete_by(operation, request_id, &params, request, state).await?;
-    Ok(Reply::sorted(&deleted).header(headers::DELETED, deleted.deleted).revision(deleted.revision))
+    let deleted = execute_delete(operation, request_id, &params, request, state).await?;
+    Ok(Reply::sorted_json(&deleted)
+        .header(headers::DELETED, deleted.deleted)
+        .revision(deleted.revision))
 }
 
-/// Answers `count_only`: counts all of the range, without a page.
-async fn count(request: &HttpRequest, params: &Params, state: &State, deadline: Instant) -> Answer {
+/// Handles `count_only`: counts the keys of the whole range and returns no items.
+async fn count(
+    request: &HttpRequest,
+    params: &Params,
+    state: &State,
+    deadline: Instant,
+) -> HandlerResult {
     for name in ["limit", "cursor", "delimiter", "reverse", "keys_only"] {
         if params.has(name) {
-            return Err(Problem::parameter(name, "does not go with count_only"));
+            return Err(Problem::parameter(name, "cannot be combined with count_only"));
         }
     }
-    let plan = plan_of(params)?;
-    let (view, _permit) = past::read(params, request, state).await?;
+    let plan = parse_plan(params)?;
+    let (view, _permit) = history::read(params, request, state).await?;
+    // `in_passing` bypasses the page cache.
     let count = page::count(&*view.view.in_passing(), &plan.range, deadline).await;
     let count = count.map_err(|error| error.into_problem(request))?;
     let revision = view.view.revision();
@@ -116,40 +135,43 @@ async fn count(request: &HttpRequest, params: &Params, state: &State, deadline: 
 
 fn page_reply(page: Page, next: Option<String>, revision: Revision) -> Reply {
     let mut body = page.json;
-    // A token is base64url and needs no escapes.
+    // An encoded cursor is base64url, so it needs no JSON escaping.
     let next = next.map_or_else(|| "null".to_owned(), |token| format!("\"{token}\""));
     body.extend_from_slice(format!(",\"next\":{next},\"revision\":{revision}}}").as_bytes());
-    Reply::spelt_json(body)
+    Reply::encoded_json(body)
 }
 
-/// The range that `prefix`, `start` and `end` name together.
-pub fn range_of(params: &Params) -> Result<KeyRange, Problem> {
+/// Returns the range that `prefix`, `start` and `end` specify together.
+pub fn parse_range(params: &Params) -> Result<KeyRange, Problem> {
     let (start, end) = (params.bound("start")?, params.bound("end")?);
     let prefix = params.bound("prefix")?;
     if prefix.is_none() && start.is_none() && end.is_none() {
         return Err(Problem::new(
             Code::MissingKey,
-            "name a range with prefix= (empty for all keys), start= or end=",
+            "missing range: specify prefix= (empty for all keys), start= or end=",
         ));
     }
     if end.as_ref().is_some_and(Bytes::is_empty) {
-        return Err(Problem::parameter("end", "is empty; leave it out to reach the last key"));
+        return Err(Problem::parameter(
+            "end",
+            "must not be empty; omit it to include the last key",
+        ));
     }
     let between = KeyRange { start: start.unwrap_or_default(), end };
     Ok(KeyRange::prefix(prefix.unwrap_or_default()).intersect(&between))
 }
 
-/// The range, and how to walk it.
-fn plan_of(params: &Params) -> Result<Plan, Problem> {
-    let range = range_of(params)?;
+/// Parses the range and the scan options.
+fn parse_plan(params: &Params) -> Result<ScanPlan, Problem> {
+    let range = parse_range(params)?;
     let delimiter = params.bytes("delimiter");
     if let Some(delimiter) = &delimiter
         && !(1..=MAX_DELIMITER_BYTES).contains(&delimiter.len())
     {
-        let allowed = format!("takes 1 to {MAX_DELIMITER_BYTES} bytes");
+        let allowed = format!("must be 1 to {MAX_DELIMITER_BYTES} bytes long");
         return Err(Problem::parameter("delimiter", allowed));
     }
-    Ok(Plan {
+    Ok(ScanPlan {
         range,
         reverse: params.flag("reverse")?,
         keys_only: params.flag("keys_only")?,
@@ -158,13 +180,13 @@ fn plan_of(params: &Params) -> Result<Plan, Problem> {
     })
 }
 
-/// The parameters that make a scan what it is.
-const SCAN_NAMES: [&str; 6] = ["prefix", "start", "end", "delimiter", "reverse", "keys_only"];
+/// The parameters that define a scan.
+const SCAN_PARAMETERS: [&str; 6] = ["prefix", "start", "end", "delimiter", "reverse", "keys_only"];
 
-/// Tells scans apart by the parameters they began with.
-fn fingerprint_of(params: &Params) -> u32 {
+/// Hashes the parameters that define a scan.
+fn scan_fingerprint(params: &Params) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
-    for name in SCAN_NAMES {
+    for name in SCAN_PARAMETERS {
         let value = params.raw(name);
         hasher.update(&[u8::from(value.is_some())]);
         let value = value.unwrap_or_default();
@@ -174,39 +196,43 @@ fn fingerprint_of(params: &Params) -> u32 {
     hasher.finalize()
 }
 
-/// Decodes a cursor and holds it against the parameters beside it: none, or those it began with.
-fn cursor_of(token: &[u8], params: &Params) -> Result<Cursor, Problem> {
+/// Decodes a cursor and validates the accompanying scan parameters, which must be absent or equal to those of the first
+/// request.
+fn parse_cursor(token: &[u8], params: &Params) -> Result<Cursor, Problem> {
     let cursor = Cursor::decode(token).ok_or_else(|| {
-        Problem::parameter("cursor", "is not a cursor this server gave; pass `next` on unchanged")
+        Problem::parameter(
+            "cursor",
+            "invalid cursor; pass the `next` value of the previous page unchanged",
+        )
     })?;
     if params.revision("revision")?.is_some_and(|revision| revision != cursor.revision) {
-        return Err(Problem::parameter("revision", "is not that of the cursor; leave it out"));
+        return Err(Problem::parameter("revision", "differs from the cursor's revision; omit it"));
     }
-    let is_alone = !SCAN_NAMES.iter().any(|name| params.has(name));
-    if is_alone || fingerprint_of(params) == cursor.fingerprint {
+    let has_no_scan_params = !SCAN_PARAMETERS.iter().any(|name| params.has(name));
+    if has_no_scan_params || scan_fingerprint(params) == cursor.fingerprint {
         return Ok(cursor);
     }
-    let names = SCAN_NAMES.join(", ");
-    Err(Problem::parameter("cursor", format!("belongs to a scan with other values of {names}")))
+    let names = SCAN_PARAMETERS.join(", ");
+    Err(Problem::parameter("cursor", format!("belongs to a scan with different values of {names}")))
 }
 
-/// The state a cursor goes on in, with all keys: the one that was pinned for it, or the past of a newer one.
-async fn state_of(
+/// Returns the snapshot at a cursor's revision, not yet restricted to the caller's permissions: the pinned one, or else
+/// a historical view of a newer snapshot.
+async fn snapshot_for_cursor(
     cursor: &Cursor,
     params: &Params,
     request: &HttpRequest,
     state: &State,
 ) -> Result<(ReadView, Permit), Problem> {
-    let question = node::question(params, state)?;
-    let life = (state.gateway.state)().life;
-    if let Some(pinned) = state.pins.find(life, cursor.revision) {
+    let query = node::read_request(params, state)?;
+    let generation = (state.gateway.state)().life;
+    if let Some(pinned) = state.pinned_snapshots.find(generation, cursor.revision) {
         return Ok((pinned, state.admission.read()?));
     }
-    let (fresh, permit) = node::read_all(question, request, state).await?;
-    let view = past::at(&*fresh.view, cursor.revision).map_err(|problem| {
-        problem.hint(
-            "start the scan anew, or go on from the last key with start=, at a later revision",
-        )
+    let (current, permit) = node::read_unrestricted(query, request, state).await?;
+    let view = history::view_at(&*current.view, cursor.revision).map_err(|problem| {
+        problem
+            .hint("restart the scan, or continue from the last key with start= at a later revision")
     })?;
-    Ok((ReadView { view, ..fresh }, permit))
+    Ok((ReadView { view, ..current }, permit))
 }

@@ -1,208 +1,248 @@
-//! `POST /txn`: comparisons, and the operations of one of two branches, in one atomic write.
+//! `POST /txn`: evaluates comparisons and executes one of two branches, in one atomic write.
 //!
-//! The body is read against a limit, then item by item, so that a refusal says which item is wrong and why.
-//! Bytes are text, or base64 under the name with `_base64`, as everywhere. What a transaction means stands in
-//! [`crate::types::Txn`]; here is its JSON.
+//! The body is read within a size limit and then parsed item by item, so that an error names the invalid item and the
+//! reason. As elsewhere in the API, bytes are given as text, or as base64 in a field with the suffix `_base64`.
+//! [`crate::types::Txn`] defines the semantics, and this module the JSON format.
 
-mod answer;
 mod fields;
+mod response;
 
 use actix_web::HttpRequest;
 use bytes::Bytes;
 use serde_json_borrow::Value;
 
 use self::fields::{Fields, KEY, VALUE};
-use super::body::{Cap, RequestBody};
+use super::State;
 use super::contract::parameters;
-use super::error::{Answer, Code, Problem};
-use super::kv::{carry_out, not_written};
-use super::reply::Reply;
-use super::target::{self, Params};
-use super::{State, headers};
+use super::error::{Code, HandlerResult, Problem};
+use super::kv::{execute_write, outcome_to_problem};
+use super::protocol::body::{RequestBody, SizeLimit};
+use super::protocol::headers;
+use super::protocol::reply::Reply;
+use super::protocol::target::{self, Params};
 use crate::api::txn::TxnDone;
+use crate::frontend::json_shape::JsonShape;
 use crate::text;
 use crate::types::{
-    Compare, Key, KeyError, KeyRange, MAX_TXN_RANGE_ITEMS, Operand, Operation, Outcome, Relation,
-    Txn, TxnOp,
+    Compare, Key, KeyError, KeyRange, MAX_TXN_OPS, MAX_TXN_RANGE_ITEMS, Operand, Operation,
+    Outcome, Relation, Txn, TxnOp, TxnResult,
 };
 
-/// Records that a range reads when it does not say.
+/// The number of records that a range reads if it has no `limit`.
 const DEFAULT_LIMIT: usize = 100;
 
 /// The lists of the body: comparisons, and the operations of either branch.
 const LISTS: [&str; 3] = ["compare", "success", "failure"];
 
+/// The maximum number of JSON values in a body: enough for the longest lists that any setting allows, with every field
+/// set. The parsed tree needs up to 100 bytes per value.
+const MAX_VALUES: usize = LISTS.len() * (MAX_TXN_OPS + 1) * 16;
+
 const EXAMPLE: &str = r#"{"compare":[{"key":"a","version":1}],"success":[{"op":"put","key":"a","value":"1"}],"failure":[{"op":"get","key":"a"}]}"#;
 
-/// Carries a transaction out.
-pub async fn post(request: &HttpRequest, body: &mut RequestBody, state: &State) -> Answer {
+/// Parses and executes a transaction.
+pub async fn post(request: &HttpRequest, body: &mut RequestBody, state: &State) -> HandlerResult {
     let params = Params::parse(request.uri().query(), &[parameters::TXN])?;
-    let forward = state.forwards(params.flag("redirect")?);
-    let request_id = headers::request_id(request.headers())?;
+    let forward = state.should_forward(params.flag("redirect")?);
+    let request_id = headers::idempotency_key(request.headers())?;
     let (options, mut hold) = (&state.options, state.admission.hold());
-    let cap = Cap::of_transactions(options);
-    let bytes = body.read(cap, options.timeouts.request, &mut hold).await?;
-    let txn = parse(&bytes, options.limits.max_txn_ops, Cap::of_values(options))?;
+    let body_limit = SizeLimit::for_transactions(options);
+    let bytes = body.read(body_limit, options.timeouts.request, &mut hold).await?;
+    let txn = parse(&bytes, options.limits.max_txn_ops, SizeLimit::for_values(options))?;
     drop(bytes);
     let operation = Operation::Txn(txn.clone());
-    match carry_out(operation, request_id, forward, hold, request, state).await? {
-        Outcome::Txn { succeeded, revision, results } => {
+    match execute_write(operation, request_id, forward, hold, request, state).await? {
+        Outcome::Txn { succeeded, revision, mut results } => {
             let mut hold = state.admission.hold();
-            hold.grow(answer::max_json_bytes(&results))?;
-            let results = txn.branch(succeeded).iter().zip(results).map(answer::answer).collect();
+            if let Err(refusal) = hold.grow(response::max_json_bytes(&results)) {
+                // A transaction that has written must not be reported as refused. If its results do not fit into the
+                // byte budget, those of its reads are omitted from the response instead, by marking them `Forgotten`.
+                let is_read = |result: &TxnResult| {
+                    matches!(result, TxnResult::Found { .. } | TxnResult::Forgotten)
+                };
+                if results.iter().all(is_read) {
+                    return Err(refusal.into());
+                }
+                let reads = results.iter_mut().filter(|result| is_read(result));
+                reads.for_each(|result| *result = TxnResult::Forgotten);
+            }
+            let results =
+                txn.branch(succeeded).iter().zip(results).map(response::to_response).collect();
             Ok(Reply::json(&TxnDone { succeeded, revision, results })
                 .revision(revision)
                 .holding(hold))
         }
-        outcome => Err(not_written(outcome)),
+        outcome => Err(outcome_to_problem(outcome)),
     }
 }
 
-fn parse(bytes: &[u8], max_ops: usize, cap: Cap) -> Result<Txn, Problem> {
-    let hinted = |problem: Problem| problem.hint(&format!("the body is JSON such as {EXAMPLE}"));
+fn parse(bytes: &[u8], max_ops: usize, value_limit: SizeLimit) -> Result<Txn, Problem> {
+    if bytes.len() > MAX_VALUES && JsonShape::measure(bytes).values > MAX_VALUES {
+        let detail = format!(
+            "the body has more than {MAX_VALUES} JSON values; each list of a transaction is limited to \
+             {max_ops} items (limits.max_txn_ops)"
+        );
+        return Err(Problem::new(Code::TooManyOps, detail).with("max_ops", max_ops));
+    }
+    let with_example = |problem: Problem| problem.hint(&format!("expected JSON such as {EXAMPLE}"));
     let body = serde_json::from_slice(text::without_mark(bytes));
-    let body = body.map_err(|error| hinted(bad(error.to_string())))?;
-    let lists = lists(&body).map_err(hinted)?;
+    let body = body.map_err(|error| with_example(bad_body(error.to_string())))?;
+    let lists = parse_lists(&body).map_err(with_example)?;
     for (list, items) in LISTS.iter().zip(&lists) {
         if items.len() > max_ops {
             let detail = format!(
-                "{list} has {} items, a list of a transaction has at most {max_ops} \
-                 (limits.max_txn_ops)",
+                "{list} has {} items, which exceeds the limit of {max_ops} per list (limits.max_txn_ops)",
                 items.len()
             );
             return Err(Problem::new(Code::TooManyOps, detail).with("max_ops", max_ops));
         }
     }
     let [compare, success, failure] = lists;
-    let compare = each("compare", compare, comparison)?;
-    let success = each("success", success, |fields| operation(fields, cap))?;
-    let failure = each("failure", failure, |fields| operation(fields, cap))?;
-    Txn::new(compare, success, failure).map_err(|error| bad(error.to_string()))
+    let compare = parse_each("compare", compare, parse_comparison)?;
+    let success = parse_each("success", success, |fields| parse_operation(fields, value_limit))?;
+    let failure = parse_each("failure", failure, |fields| parse_operation(fields, value_limit))?;
+    Txn::new(compare, success, failure).map_err(|error| bad_body(error.to_string()))
 }
 
-fn lists<'a>(body: &'a Value<'a>) -> Result<[Vec<Fields<'a>>; 3], Problem> {
-    let mut body = Fields::of(body)?;
+fn parse_lists<'a>(body: &'a Value<'a>) -> Result<[Vec<Fields<'a>>; 3], Problem> {
+    let mut body = Fields::new(body)?;
     let mut lists = [const { Vec::new() }; 3];
     for (name, list) in LISTS.into_iter().zip(&mut lists) {
-        *list = each(name, body.list(name)?, Fields::of)?;
+        *list = parse_each(name, body.list(name)?, Fields::new)?;
     }
-    body.end()?;
+    body.finish()?;
     Ok(lists)
 }
 
-fn bad(detail: String) -> Problem {
+fn bad_body(detail: String) -> Problem {
     Problem::new(Code::BadBody, detail)
 }
 
-/// Reads the items of a list; an error begins with the item's place.
-fn each<A, B>(
+/// Parses the items of a list, prefixing an error with the item's location.
+fn parse_each<A, B>(
     list: &str,
     items: impl IntoIterator<Item = A>,
-    read: impl Fn(A) -> Result<B, Problem>,
+    parse_item: impl Fn(A) -> Result<B, Problem>,
 ) -> Result<Vec<B>, Problem> {
-    let one = |(at, item)| read(item).map_err(|problem| problem.at(&format!("{list}[{at}]")));
-    items.into_iter().enumerate().map(one).collect()
+    let parse_at =
+        |(index, item)| parse_item(item).map_err(|problem| problem.at(&format!("{list}[{index}]")));
+    items.into_iter().enumerate().map(parse_at).collect()
 }
 
-fn comparison(mut fields: Fields<'_>) -> Result<Compare, Problem> {
+fn parse_comparison(mut fields: Fields<'_>) -> Result<Compare, Problem> {
     let key = fields.bytes(KEY)?;
-    let is = fields.text("is")?;
+    let relation = fields.text("is")?;
     let operands = [
         fields.bytes(VALUE)?.map(Operand::Value),
-        fields.take::<Option<_>>("version")?.map(Operand::Version),
-        fields.take::<Option<_>>("create_revision")?.map(Operand::CreateRevision),
-        fields.take::<Option<_>>("mod_revision")?.map(Operand::ModRevision),
-        fields.take::<Option<_>>("exists")?.map(Operand::Exists),
+        fields.scalar::<Option<_>>("version")?.map(Operand::Version),
+        fields.scalar::<Option<_>>("create_revision")?.map(Operand::CreateRevision),
+        fields.scalar::<Option<_>>("mod_revision")?.map(Operand::ModRevision),
+        fields.scalar::<Option<_>>("exists")?.map(Operand::Exists),
     ];
-    fields.end()?;
-    let is = match is {
+    fields.finish()?;
+    let relation = match relation {
         None => Relation::Equal,
         Some(name) => {
             let known = Relation::NAMES.iter().find(|(known, _)| *known == name);
-            let none = || bad(format!("{name:?} is none of = != < <= > >=")).at("is");
-            known.ok_or_else(none)?.1
+            let unknown_operator = || {
+                bad_body(format!("invalid operator {name:?}; expected one of = != < <= > >="))
+                    .at("is")
+            };
+            known.ok_or_else(unknown_operator)?.1
         }
     };
     let mut operands = operands.into_iter().flatten();
-    let (Some(to), None) = (operands.next(), operands.next()) else {
-        let detail = "compare with one of value, version, create_revision, mod_revision and exists";
-        return Err(bad(detail.to_owned()));
+    let (Some(operand), None) = (operands.next(), operands.next()) else {
+        let detail = "a comparison requires exactly one of value, version, create_revision, mod_revision and exists";
+        return Err(bad_body(detail.to_owned()));
     };
-    if matches!(to, Operand::Exists(_)) && !matches!(is, Relation::Equal | Relation::NotEqual) {
-        return Err(bad("exists is true or false, and compared by = or !=".to_owned()));
+    if matches!(operand, Operand::Exists(_))
+        && !matches!(relation, Relation::Equal | Relation::NotEqual)
+    {
+        return Err(bad_body(
+            "exists is a boolean and can be compared only with = or !=".to_owned(),
+        ));
     }
-    Ok(Compare { key: key_of(key)?, is, to })
+    Ok(Compare { key: required_key(key)?, is: relation, to: operand })
 }
 
-fn operation(mut fields: Fields<'_>, cap: Cap) -> Result<TxnOp, Problem> {
+fn parse_operation(mut fields: Fields<'_>, value_limit: SizeLimit) -> Result<TxnOp, Problem> {
     let op = match fields.get("op") {
         Some(Value::Str(op)) => &**op,
-        Some(_) => return Err(bad("takes put, get, range or delete".to_owned()).at("op")),
-        None => return Err(bad("missing field `op`".to_owned())),
+        Some(_) => return Err(bad_body("must be put, get, range or delete".to_owned()).at("op")),
+        None => return Err(bad_body("missing field `op`".to_owned())),
     };
     match op {
         "put" => {
             let (key, value) = (fields.bytes(KEY)?, fields.bytes(VALUE)?);
             let (ttl, lease) = (fields.text("ttl")?, fields.text("lease")?);
-            fields.end()?;
-            let value = value.ok_or_else(|| bad("a put needs value or value_base64".to_owned()))?;
-            if value.len() > cap.bytes {
-                return Err(cap.exceeded());
+            fields.finish()?;
+            let value =
+                value.ok_or_else(|| bad_body("a put requires value or value_base64".to_owned()))?;
+            if value.len() > value_limit.bytes {
+                return Err(value_limit.exceeded());
             }
             let ttl = ttl.map(text::duration).transpose();
-            let ttl =
-                ttl.map_err(|why| bad(format!("takes a duration, such as 30s: {why}")).at("ttl"))?;
+            let ttl = ttl.map_err(|error| {
+                bad_body(format!("must be a duration, such as 30s: {error}")).at("ttl")
+            })?;
             let lifetime = target::lifetime(ttl, lease)?;
-            Ok(TxnOp::Put { key: key_of(key)?, value, lifetime })
+            Ok(TxnOp::Put { key: required_key(key)?, value, lifetime })
         }
         "get" => {
             let key = fields.bytes(KEY)?;
-            fields.end()?;
-            Ok(TxnOp::Get { key: key_of(key)? })
+            fields.finish()?;
+            Ok(TxnOp::Get { key: required_key(key)? })
         }
         "range" => {
             let bounds = fields.bounds()?;
-            let limit = fields.take::<Option<_>>("limit")?.unwrap_or(DEFAULT_LIMIT);
-            let (reverse, keys_only) = (fields.take("reverse")?, fields.take("keys_only")?);
-            fields.end()?;
+            let limit = fields.scalar::<Option<_>>("limit")?.unwrap_or(DEFAULT_LIMIT);
+            let (reverse, keys_only) = (fields.scalar("reverse")?, fields.scalar("keys_only")?);
+            fields.finish()?;
             if !(1..=MAX_TXN_RANGE_ITEMS).contains(&limit) {
-                return Err(bad(format!("takes 1 to {MAX_TXN_RANGE_ITEMS}")).at("limit"));
+                return Err(
+                    bad_body(format!("must be between 1 and {MAX_TXN_RANGE_ITEMS}")).at("limit")
+                );
             }
-            let range = range_of(bounds)?;
-            let range =
-                range.ok_or_else(|| bad("a range needs prefix, start or end".to_owned()))?;
+            let range = range_from_bounds(bounds)?;
+            let range = range
+                .ok_or_else(|| bad_body("a range requires prefix, start or end".to_owned()))?;
             Ok(TxnOp::Range { range, limit, reverse, keys_only })
         }
         "delete" => {
             let (key, bounds) = (fields.bytes(KEY)?, fields.bounds()?);
-            fields.end()?;
-            let range = match (range_of(bounds)?, key) {
-                (None, key) => KeyRange::only(&key_of(key)?),
+            fields.finish()?;
+            let range = match (range_from_bounds(bounds)?, key) {
+                (None, key) => KeyRange::only(&required_key(key)?),
                 (Some(range), None) => range,
                 (Some(_), Some(_)) => {
-                    return Err(bad("a delete is of a key, or of a range".to_owned()));
+                    return Err(bad_body(
+                        "a delete accepts either a key or a range, not both".to_owned(),
+                    ));
                 }
             };
             Ok(TxnOp::Delete { range })
         }
         _ => {
             let known = "`put`, `get`, `range`, `delete`";
-            Err(bad(format!("unknown variant `{op}`, expected one of {known}")))
+            Err(bad_body(format!("unknown variant `{op}`, expected one of {known}")))
         }
     }
 }
 
-fn key_of(bytes: Option<Bytes>) -> Result<Key, Problem> {
+fn required_key(bytes: Option<Bytes>) -> Result<Key, Problem> {
     Ok(Key::new(bytes.ok_or(KeyError::Empty)?)?)
 }
 
-fn range_of([prefix, start, end]: [Option<Bytes>; 3]) -> Result<Option<KeyRange>, Problem> {
+fn range_from_bounds(
+    [prefix, start, end]: [Option<Bytes>; 3],
+) -> Result<Option<KeyRange>, Problem> {
     if prefix.is_none() && start.is_none() && end.is_none() {
         return Ok(None);
     }
     if end.as_ref().is_some_and(Bytes::is_empty) {
-        let detail = "is empty; leave it out to reach the last key";
-        return Err(bad(detail.to_owned()).at("end"));
+        let detail = "must not be empty; omit it to include the last key";
+        return Err(bad_body(detail.to_owned()).at("end"));
     }
     let between = KeyRange { start: start.unwrap_or_default(), end };
     Ok(Some(KeyRange::prefix(prefix.unwrap_or_default()).intersect(&between)))

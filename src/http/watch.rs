@@ -1,23 +1,24 @@
-//! `GET /watch`: the changes of a key or a range as server-sent events, for as long as the client stays.
+//! `GET /watch`: streams the changes of a key or range as server-sent events until the client disconnects.
 //!
 //! ```text
-//! retry: 1000               how long a browser waits before it connects again
-//! id: 41                    where this watch begins: behind revision 41
+//! retry: 1000               the delay before a browser reconnects
+//! id: 41                    the start position: after revision 41
 //!
 //! event: put
 //! data: {"key":"a","value":"1","mod_revision":42,"create_revision":42,"version":1}
 //! id: 42
 //!
-//! : heartbeat               after 15 s of silence; its id says how far the watch has come
+//! : heartbeat               after 15 s without events; its id reports the progress
 //! id: 57
 //! ```
 //!
-//! `id` is what `Last-Event-ID` brings back, and stands only where a watch can be resumed: with the last event of a
-//! revision. Who is cut in the middle of a revision of many keys gets all of it again, and knows it by its
-//! `mod_revision`. A stream that cannot go on ends with an `error` event, whose data is a problem document.
+//! A client resumes by sending `id` back as `Last-Event-ID`, so an `id` appears only where a watch can resume: on the
+//! last event of a revision. A client that is disconnected in the middle of a multi-key revision receives that whole
+//! revision again, and can detect the duplicates by `mod_revision`. A stream that cannot continue closes with an
+//! `error` event whose data is a problem document.
 //!
-//! A watch holds a permit of its own kind and none of the reads'. This module reads the request; [`stream`] is the
-//! body, [`wire`] how events are spelt, [`position`] how their ids are.
+//! A watch holds a watcher permit, not a read permit. This module parses the request, [`stream`] is the response body,
+//! [`wire`] encodes events, and [`position`] encodes their IDs.
 
 mod position;
 mod stream;
@@ -32,108 +33,116 @@ use actix_web::http::{Method, StatusCode};
 use bytes::Bytes;
 
 use self::position::Position;
-use self::stream::EventStream;
+use self::stream::{EventStream, WatchPermission};
 use super::contract::parameters;
-use super::error::{Answer, Code, Problem};
-use super::reply::Reply;
-use super::target::Params;
-use super::{State, gate, node, scan};
+use super::error::{Code, HandlerResult, Problem};
+use super::protocol::reply::Reply;
+use super::protocol::target::Params;
+use super::{State, node, scan};
 use crate::actors::messages::Watch;
-use crate::actors::messages::replica::{Lives, Origin};
+use crate::actors::messages::replica::{Origin, OriginHistory};
 use crate::types::{Key, KeyRange, Revision};
 
-/// Silence after which a heartbeat is sent. Proxies cut connections that are silent for a minute.
-const HEARTBEAT_EVERY: Duration = Duration::from_secs(15);
+/// The idle time after which a heartbeat is sent. Proxies close connections that are idle for a minute.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);
 
 const MEDIA_TYPE: &str = "text/event-stream";
 
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 
-/// Has nginx pass events on as they come.
+/// Disables response buffering in nginx.
 const UNBUFFERED: (HeaderName, HeaderValue) =
     (HeaderName::from_static("x-accel-buffering"), HeaderValue::from_static("no"));
 
-pub async fn get(request: &HttpRequest, state: &State) -> Answer {
+pub async fn get(request: &HttpRequest, state: &State) -> HandlerResult {
     let params = Params::parse(request.uri().query(), &[parameters::WATCH])?;
-    let last = last_of(request)?;
-    let life = life_of(last, request, state).await?;
-    let question = Watch {
-        range: range_of(&params)?,
-        from: from_of(last, &params)?,
+    let last_position = parse_last_event_id(request)?;
+    let origin = current_origin(last_position, request, state).await?;
+    let watch = Watch {
+        range: parse_range(&params)?,
+        from: start_revision(last_position, &params)?,
         previous: params.flag("prev")?,
-        progress_every: Some(HEARTBEAT_EVERY),
+        progress_every: Some(HEARTBEAT_INTERVAL),
     };
     if request.method() == Method::HEAD {
         return Ok(Reply::new(StatusCode::OK, MEDIA_TYPE, Bytes::new()));
     }
     let permit = state.admission.watcher()?;
-    let revoked = Box::pin(gate::revocation(state, question.range.clone()));
-    let watching = node::watch(question, state).await;
+    let permission = WatchPermission::new(state, watch.range.clone());
+    let watching = node::watch(watch, state).await;
     let watching = watching.map_err(|error| Problem::from_node(error, request))?;
     let revision = watching.revision;
-    let events = EventStream::new(watching, life, revoked, permit, state.admission.hold());
+    let events = EventStream::new(watching, origin, permission, permit, state.admission.hold());
     let (name, value) = UNBUFFERED;
     Ok(Reply::stream(MEDIA_TYPE, BoxBody::new(events)).header(name, value).revision(revision))
 }
 
-/// A key, or what names a range in a scan.
-fn range_of(params: &Params) -> Result<KeyRange, Problem> {
-    let names_range = ["prefix", "start", "end"].iter().any(|name| params.has(name));
+/// Parses the watched key, or a range specified as in a scan.
+fn parse_range(params: &Params) -> Result<KeyRange, Problem> {
+    let has_range = ["prefix", "start", "end"].iter().any(|name| params.has(name));
     let range = match params.bytes("key") {
-        Some(_) if names_range => {
-            return Err(Problem::parameter("key", "does not go with prefix, start or end"));
+        Some(_) if has_range => {
+            return Err(Problem::parameter("key", "cannot be combined with prefix, start or end"));
         }
         Some(key) => {
             let key = Key::new(key)?.into_bytes();
             let end = key.iter().copied().chain([0]).collect::<Vec<u8>>();
             KeyRange { start: key, end: Some(end.into()) }
         }
-        None if names_range => scan::range_of(params)?,
+        None if has_range => scan::parse_range(params)?,
         None => return Err(Problem::missing_key()),
     };
     match range.is_empty() {
-        true => Err(Problem::parameter("end", "leaves no key between it and the start")),
+        true => {
+            Err(Problem::parameter("end", "must be greater than the start; the range is empty"))
+        }
         false => Ok(range),
     }
 }
 
-/// The position that a client saw last.
-fn last_of(request: &HttpRequest) -> Result<Option<Position>, Problem> {
+/// Parses `Last-Event-ID`, the last position that the client saw.
+fn parse_last_event_id(request: &HttpRequest) -> Result<Option<Position>, Problem> {
     let Some(last) = request.headers().get(LAST_EVENT_ID).filter(|last| !last.is_empty()) else {
         return Ok(None);
     };
     let last = last.to_str().ok().and_then(|last| last.parse::<Position>().ok());
     last.filter(|last| last.revision < Revision::MAX).map(Some).ok_or_else(|| {
-        let what = "Last-Event-ID: takes the id of an event of this stream, which is a revision";
-        Problem::new(Code::BadParameter, what)
+        let detail =
+            "Last-Event-ID: must be the id of an event from this stream, which is a revision";
+        Problem::new(Code::BadParameter, detail)
     })
 }
 
-/// The first revision to tell of. What a client saw last goes before what its URL says, which stays the same when a
-/// browser connects again.
-fn from_of(last: Option<Position>, params: &Params) -> Result<Option<Revision>, Problem> {
+/// Returns the first revision to deliver. `Last-Event-ID` takes precedence over `from_revision`, because a browser
+/// reconnects with the same URL.
+fn start_revision(
+    last_position: Option<Position>,
+    params: &Params,
+) -> Result<Option<Revision>, Problem> {
     let from = params.count("from_revision")?.map(|from| from as Revision);
-    Ok(last.map(|last| last.revision + 1).or(from))
+    Ok(last_position.map(|last| last.revision + 1).or(from))
 }
 
-/// The life of the node, where positions name it; not if `last` is none of its own.
-async fn life_of(
-    last: Option<Position>,
+/// Returns the node's current origin (the ID of this run of a KVS node), or `None` on a Raft node, whose positions have
+/// no origin. Fails if `last_position` does not belong to this node's history.
+async fn current_origin(
+    last_position: Option<Position>,
     request: &HttpRequest,
     state: &State,
 ) -> Result<Option<Origin>, Problem> {
-    let lives = node::lives(state).await;
-    let lives = lives.map_err(|error| Problem::from_node(error, request))?;
-    let is_own = |last: Position| match (&lives, last.life) {
-        (Some(lives), Some(life)) => lives.has(life, last.revision),
-        (lives, life) => lives.is_none() && life.is_none(),
+    let origins = node::origins(state).await;
+    let origins = origins.map_err(|error| Problem::from_node(error, request))?;
+    let is_in_local_history = |last: Position| match (&origins, last.origin) {
+        (Some(origins), Some(origin)) => origins.has(origin, last.revision),
+        (origins, origin) => origins.is_none() && origin.is_none(),
     };
-    match last.is_none_or(is_own) {
-        true => Ok(lives.map(|Lives { present, .. }| present)),
+    match last_position.is_none_or(is_in_local_history) {
+        true => Ok(origins.map(|OriginHistory { present: current, .. }| current)),
         false => Err(Problem::new(
             Code::RevisionTrimmed,
-            "Last-Event-ID: this position is none of this node's. A node of an eventually consistent store counts revisions for \
-             itself: read the keys, and watch from behind the revision of that read",
+            "Last-Event-ID: this position is not from this node's history. Each node of an eventually \
+             consistent store has its own revisions: read the keys again, and watch from the revision after \
+             that read",
         )),
     }
 }

@@ -1,4 +1,4 @@
-//! Requests of clients, by route, method and status.
+//! Metrics of client requests, by route, method and status.
 
 use std::hash::{Hash, Hasher};
 use std::time::Duration;
@@ -10,7 +10,7 @@ use prometheus_client::registry::{Registry, Unit};
 
 use super::kinds::{Counter, buckets};
 
-/// Names a finished request. All three come from fixed sets: no client chooses them.
+/// The labels of a completed request. All three come from fixed sets that clients cannot extend.
 #[derive(Clone, Debug, PartialEq, Eq, EncodeLabelSet)]
 struct RequestLabels {
     route: &'static str,
@@ -24,7 +24,8 @@ struct RouteLabels {
     method: &'static str,
 }
 
-// Every request looks both up. Routes are few, so lengths tell them apart well enough, and cost less than the texts.
+// Every request looks up both label sets. There are few routes, so hashing the lengths is enough, and cheaper than
+// hashing the strings.
 impl Hash for RequestLabels {
     fn hash<H: Hasher>(&self, state: &mut H) {
         state.write_usize(self.route.len() << 24 | self.method.len() << 16 | self.status as usize);
@@ -42,33 +43,34 @@ struct LimitLabels {
     limit: &'static str,
 }
 
-/// The limits whose refusals are counted; there from the start, so that a rate of them is 0 and not unknown.
+/// The limits whose rejections are counted. Their series exist from the start, so that their rate is 0 rather than
+/// absent.
 const LIMITS: [&str; 8] =
     ["writes", "reads", "admin", "watchers", "backups", "sign_ins", "body_bytes", "rate"];
 
-pub struct Http {
+pub struct HttpMetrics {
     requests: Family<RequestLabels, Counter>,
     seconds: Family<RouteLabels, Histogram, fn() -> Histogram>,
     rejected: Family<LimitLabels, Counter>,
 }
 
-impl Http {
-    pub fn new(add: &mut Registry) -> Http {
-        let http = Http {
+impl HttpMetrics {
+    pub fn new(registry: &mut Registry) -> HttpMetrics {
+        let http = HttpMetrics {
             requests: Family::default(),
             seconds: Family::new_with_constructor(buckets),
             rejected: Family::default(),
         };
-        let about = "Requests answered, by route, method and status";
-        add.register("http_requests", about, http.requests.clone());
-        add.register_with_unit(
+        let help = "Completed requests, by route, method and status";
+        registry.register("http_requests", help, http.requests.clone());
+        registry.register_with_unit(
             "http_request_duration",
-            "From a request's head to the head of its reply, by route and method",
+            "Time from request headers to response headers, by route and method",
             Unit::Seconds,
             http.seconds.clone(),
         );
-        let about = "Requests refused because a limit was reached, by limit";
-        add.register("http_rejected", about, http.rejected.clone());
+        let help = "Requests refused because a limit was reached, by limit";
+        registry.register("http_rejected", help, http.rejected.clone());
         for limit in LIMITS {
             drop(http.rejected.get_or_create(&LimitLabels { limit }));
         }

@@ -1,4 +1,4 @@
-//! The kinds of metrics, and how each is registered.
+//! The metric types and their registration.
 
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -7,20 +7,19 @@ use prometheus_client::metrics::histogram::{self as distribution, exponential_bu
 use prometheus_client::metrics::{counter, gauge};
 use prometheus_client::registry::{Registry, Unit};
 
-/// A value that is set: a size, an index, a number of things there are now.
+/// A current value, such as a size, an index or a count.
 pub type Gauge = gauge::Gauge<u64, AtomicU64>;
 
-/// What may be below zero: a difference, or what is taken and given back by several threads, in any order.
+/// A signed gauge: a difference, or a value that several threads add to and subtract from in any order.
 pub type Balance = gauge::Gauge;
 
-/// A number of things that happened since the process started.
+/// A count of events since the process started.
 pub type Counter = counter::Counter;
 
 /// A histogram of durations.
 ///
-/// Buckets double from 50 µs, about an fdatasync on preallocated blocks, up to 26 s, above every
-/// default time limit: one set of buckets serves a disk's flush and a request that waited for an
-/// election.
+/// The buckets double from 50 µs, about one fdatasync on preallocated blocks, up to 26 s. One set of buckets thus
+/// covers both a disk flush and a request that waited for an election.
 #[derive(Clone, Debug)]
 pub struct Histogram(distribution::Histogram);
 
@@ -30,12 +29,12 @@ impl Histogram {
     }
 }
 
-/// The buckets of a histogram, for families.
+/// Creates a histogram with the standard buckets, for use in metric families.
 pub fn buckets() -> distribution::Histogram {
     distribution::Histogram::new(exponential_buckets(50e-6, 2.0, 20))
 }
 
-/// Counts one thing in a gauge for as long as it lives, however it ends: a place in a queue, a request under way.
+/// A guard that increments a gauge until it is dropped, for example for a queue slot or an in-flight request.
 #[derive(Debug)]
 pub struct InFlight(Gauge);
 
@@ -52,7 +51,7 @@ impl Drop for InFlight {
     }
 }
 
-/// The type of a metric that is registered by the function of this name.
+/// Expands to the type of the metric that the function with this name registers.
 macro_rules! type_of {
     (gauge) => {
         $crate::metrics::kinds::Gauge
@@ -84,7 +83,7 @@ pub fn gauge(registry: &mut Registry, name: &str, help: &str) -> Gauge {
     gauge
 }
 
-/// The name gets `_bytes` behind it.
+/// Registers a gauge with the suffix `_bytes`.
 pub fn gauge_bytes(registry: &mut Registry, name: &str, help: &str) -> Gauge {
     let gauge = Gauge::default();
     registry.register_with_unit(name, help, Unit::Bytes, gauge.clone());
@@ -97,28 +96,28 @@ pub fn balance(registry: &mut Registry, name: &str, help: &str) -> Balance {
     balance
 }
 
-/// The name gets `_bytes` behind it.
+/// Registers a signed gauge with the suffix `_bytes`.
 pub fn balance_bytes(registry: &mut Registry, name: &str, help: &str) -> Balance {
     let balance = Balance::default();
     registry.register_with_unit(name, help, Unit::Bytes, balance.clone());
     balance
 }
 
-/// The name gets `_total` behind it.
+/// Registers a counter with the suffix `_total`.
 pub fn counter(registry: &mut Registry, name: &str, help: &str) -> Counter {
     let counter = Counter::default();
     registry.register(name, help, counter.clone());
     counter
 }
 
-/// The name gets `_bytes_total` behind it.
+/// Registers a counter with the suffix `_bytes_total`.
 pub fn counter_bytes(registry: &mut Registry, name: &str, help: &str) -> Counter {
     let counter = Counter::default();
     registry.register_with_unit(name, help, Unit::Bytes, counter.clone());
     counter
 }
 
-/// The name gets `_seconds` behind it.
+/// Registers a histogram with the suffix `_seconds`.
 pub fn histogram(registry: &mut Registry, name: &str, help: &str) -> Histogram {
     let histogram = Histogram(buckets());
     registry.register_with_unit(name, help, Unit::Seconds, histogram.0.clone());
@@ -130,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_in_flight_is_counted_until_it_ends() {
+    fn in_flight_guard_counts_until_dropped() {
         let gauge = Gauge::default();
         let in_flight = [InFlight::new(&gauge), InFlight::new(&gauge)];
         assert_eq!(gauge.get(), 2);

@@ -1,4 +1,4 @@
-//! What a node measures of the others: how long they take to answer, how far they are behind.
+//! Metrics about peers: round-trip time, replication lag and failed requests.
 
 use std::time::Duration;
 
@@ -19,7 +19,8 @@ struct LaneLabels {
     lane: &'static str,
 }
 
-/// What connections to peers are for; counted from the start, so that a rate of failures is 0 and not unknown.
+/// The lanes, or purposes, of peer connections. Their series exist from the start, so that a failure rate is 0 rather
+/// than absent.
 const LANES: [&str; 4] = ["heartbeat", "raft", "forward", "snapshot"];
 
 pub struct Peers {
@@ -30,25 +31,25 @@ pub struct Peers {
 }
 
 impl Peers {
-    pub fn new(add: &mut Registry) -> Peers {
+    pub fn new(registry: &mut Registry) -> Peers {
         let peers = Peers {
             round_trip: Family::new_with_constructor(buckets),
             lag: Family::default(),
             replica_lag: Family::default(),
             failures: Family::default(),
         };
-        add.register_with_unit(
+        registry.register_with_unit(
             "peer_round_trip",
-            "From a heartbeat to its answer, on the leader, by peer",
+            "Heartbeat round-trip time measured on the leader, by peer",
             Unit::Seconds,
             peers.round_trip.clone(),
         );
-        let about = "Entries that a peer lacks, on the leader, by peer";
-        add.register("peer_lag_entries", about, peers.lag.clone());
-        let about = "Age of the oldest change that a member lacks, by peer";
-        add.register_with_unit("replica_lag", about, Unit::Seconds, peers.replica_lag.clone());
-        let about = "Requests to peers that got no answer, by what the connection is for (lane)";
-        add.register("peer_request_failures", about, peers.failures.clone());
+        let help = "Replication lag in log entries measured on the leader, by peer";
+        registry.register("peer_lag_entries", help, peers.lag.clone());
+        let help = "Age of the oldest change that a member is missing, by peer";
+        registry.register_with_unit("replica_lag", help, Unit::Seconds, peers.replica_lag.clone());
+        let help = "Requests to peers that got no response, by connection purpose (lane)";
+        registry.register("peer_request_failures", help, peers.failures.clone());
         for lane in LANES {
             drop(peers.failures.get_or_create(&LaneLabels { lane }));
         }
@@ -64,7 +65,7 @@ impl Peers {
         self.lag.get_or_create(&PeerLabels { peer: peer.to_owned() }).set(entries);
     }
 
-    /// This node does not lead: it does not know how far the others are.
+    /// Clears the replication lag, which only the leader knows.
     pub fn forget_lag(&self) {
         self.lag.clear();
     }
@@ -73,17 +74,17 @@ impl Peers {
         self.replica_lag.get_or_create(&PeerLabels { peer: peer.to_owned() }).set(lag.as_secs());
     }
 
-    /// The members of an eventually consistent store are others now.
+    /// Clears the replica lag after the members of an eventually consistent store have changed.
     pub fn forget_replica_lag(&self) {
         self.replica_lag.clear();
     }
 
-    /// Counts a request without an answer. `lane` is a name fixed in the program.
+    /// Counts a request that got no response. `lane` must come from a fixed set.
     pub fn count_failure(&self, lane: &'static str) {
         self.failures.get_or_create(&LaneLabels { lane }).inc();
     }
 
-    /// The membership changed.
+    /// Clears the round-trip times and the replication lag after a membership change.
     pub fn forget(&self) {
         self.round_trip.clear();
         self.lag.clear();

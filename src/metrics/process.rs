@@ -1,6 +1,6 @@
-//! What the system knows of the process and its disk, asked when somebody reads the metrics.
+//! Process and disk statistics, sampled from the operating system on each scrape.
 //!
-//! The names are those that Prometheus has for every program, so that dashboards and alerts for all of them work.
+//! The process metrics have Prometheus's standard names, so that generic dashboards and alerts work.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -10,23 +10,23 @@ use prometheus_client::registry::{Registry, Unit};
 
 use super::kinds::{self, Gauge, gauge_bytes};
 
-/// What is known now; what is not stays as it was.
+/// A sample of the statistics. A field that is `None` leaves its metric unchanged.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Sample {
-    /// Of all threads, since the start, in the program and in the system.
+    /// The user and system CPU time of all threads since the process started.
     pub cpu_seconds: Option<f64>,
     pub resident_bytes: Option<u64>,
     pub virtual_bytes: Option<u64>,
     pub open_fds: Option<u64>,
     pub max_fds: Option<u64>,
     pub threads: Option<u64>,
-    /// Since 1970.
+    /// The start time, in seconds since the Unix epoch.
     pub start_time_seconds: Option<f64>,
-    /// What files of the data directory may still grow by.
+    /// The free space available to the data directory.
     pub disk_free_bytes: Option<u64>,
 }
 
-pub struct Process {
+pub struct ProcessMetrics {
     cpu_seconds: Counter<f64, AtomicU64>,
     resident_bytes: Gauge,
     virtual_bytes: Gauge,
@@ -37,33 +37,50 @@ pub struct Process {
     disk_free_bytes: Gauge,
 }
 
-impl Process {
-    pub fn new(add: &mut Registry, of_process: &mut Registry) -> Process {
+impl ProcessMetrics {
+    pub fn new(registry: &mut Registry, process_registry: &mut Registry) -> ProcessMetrics {
         let (cpu_seconds, start_time_seconds) = (Counter::default(), gauge::Gauge::default());
-        let about = "Processor time of all threads";
-        of_process.register_with_unit("process_cpu", about, Unit::Seconds, cpu_seconds.clone());
-        let about = "When the process started, since 1970";
+        let help = "CPU time of all threads";
+        process_registry.register_with_unit(
+            "process_cpu",
+            help,
+            Unit::Seconds,
+            cpu_seconds.clone(),
+        );
+        let help = "Start time of the process since the Unix epoch";
         let started = start_time_seconds.clone();
-        of_process.register_with_unit("process_start_time", about, Unit::Seconds, started);
-        Process {
+        process_registry.register_with_unit("process_start_time", help, Unit::Seconds, started);
+        ProcessMetrics {
             cpu_seconds,
             start_time_seconds,
-            resident_bytes: gauge_bytes(of_process, "process_resident_memory", "Memory in use"),
-            virtual_bytes: gauge_bytes(of_process, "process_virtual_memory", "Addresses in use"),
-            open_fds: kinds::gauge(of_process, "process_open_fds", "Open files and sockets"),
-            max_fds: kinds::gauge(of_process, "process_max_fds", "The most that may be open"),
-            threads: kinds::gauge(of_process, "process_threads", "Threads"),
+            resident_bytes: gauge_bytes(
+                process_registry,
+                "process_resident_memory",
+                "Resident memory size",
+            ),
+            virtual_bytes: gauge_bytes(
+                process_registry,
+                "process_virtual_memory",
+                "Virtual memory size",
+            ),
+            open_fds: kinds::gauge(process_registry, "process_open_fds", "Open file descriptors"),
+            max_fds: kinds::gauge(
+                process_registry,
+                "process_max_fds",
+                "Maximum number of open file descriptors",
+            ),
+            threads: kinds::gauge(process_registry, "process_threads", "Threads of the process"),
             disk_free_bytes: gauge_bytes(
-                add,
+                registry,
                 "disk_free",
-                "What the files of the data directory may still grow by",
+                "Free disk space available to the data directory",
             ),
         }
     }
 
-    pub fn take(&self, sample: &Sample) {
+    pub fn update(&self, sample: &Sample) {
         if let Some(seconds) = sample.cpu_seconds {
-            // A counter of this library goes up by steps; here the sum is what is known.
+            // The library's counter only supports increments, but the sample is a total.
             self.cpu_seconds.inner().store(seconds.to_bits(), Ordering::Relaxed);
         }
         if let Some(seconds) = sample.start_time_seconds {

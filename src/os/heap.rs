@@ -1,47 +1,53 @@
-//! The allocator of the programs, and which pages of memory it gets.
+//! The allocator of the binaries, and its use of transparent huge pages.
 //!
-//! One thread allocates for a request and another one frees, which costs the C library's allocator a seventh of a node's
-//! processor time. So the programs use mimalloc, which asks for huge pages.
+//! Memory for a request is allocated by one thread and freed by another, which with the C library's allocator costs a
+//! seventh of a node's CPU time. The binaries therefore use mimalloc. It asks the kernel for transparent huge pages,
+//! which help in one case and hurt in another:
 //!
-//! * What requests allocate is better in small pages. The allocator gives parts of huge ones back and takes them again, which
-//!   costs 5 % of the writes and 27 MB of a node.
-//! * Gigabytes of long values are better in huge ones. Linux frees a process's memory before it closes its sockets, by which
-//!   followers learn that their leader is gone. That takes 130 ms for a gibibyte of small pages, and 9 ms for huge ones.
+//! * Allocations for requests do better in small pages. The allocator repeatedly releases and reclaims parts of huge
+//!   pages, which costs 5 % of write throughput and 27 MB per node.
+//! * Gigabytes of large values do better in huge pages. Linux frees a process's memory before it closes its sockets,
+//!   and followers detect the loss of their leader by that close. Freeing one GiB takes 130 ms in small pages and 9 ms
+//!   in huge ones.
 //!
-//! So the heap begins with small pages, and what grows beyond them gets huge ones.
+//! The heap therefore starts with small pages, and uses huge pages once it grows beyond its first segments.
 
 use std::ffi::{c_int, c_long};
 
 pub use mimalloc::MiMalloc as Allocator;
 
-/// For so long freed memory waits to be used again, before the system gets it back. With the allocator's own 10 ms most long
-/// values lie in pages that were just given back, and their faults are a fifth of a node's processor time.
+/// The time for which freed memory is kept for reuse before it is returned to the system. With mimalloc's default of 10
+/// ms, most large values land in pages that were just returned, and their page faults take a fifth of a node's CPU
+/// time.
 const PURGE_DELAY_MS: c_long = 250;
 
 /// `mi_option_purge_delay` of `mimalloc.h`. The crate has no name for it.
-const PURGE_DELAY: c_int = 15;
+const PURGE_DELAY_OPTION: c_int = 15;
 
 unsafe extern "C" {
     fn mi_option_set_default(option: c_int, value: c_long);
 }
 
-/// Has the [`Allocator`] keep freed memory for a moment, unless `MIMALLOC_PURGE_DELAY` is set. To be called before there is a second
-/// thread.
+/// Makes the [`Allocator`] keep freed memory briefly, unless `MIMALLOC_PURGE_DELAY` is set. Must be called before a
+/// second thread is started.
 pub fn keep_freed_memory() {
-    // SAFETY: it checks the option, and stores a number that says when memory is given back and not which.
-    unsafe { mi_option_set_default(PURGE_DELAY, PURGE_DELAY_MS) }
+    // SAFETY: the function validates the option and stores a number that affects when memory is released, not which
+    // memory.
+    unsafe { mi_option_set_default(PURGE_DELAY_OPTION, PURGE_DELAY_MS) }
 }
 
-/// The allocator gives each thread a segment of this size, at a multiple of it. The first 32 follow each other in one mapping.
+/// The size and alignment of the segment that the allocator gives each thread. The first 32 segments are contiguous in
+/// one mapping.
 const SEGMENT_BYTES: usize = 32 << 20;
 
-/// Leaves room in small pages for so many threads, at most 32. To be called first in a program that has the [`Allocator`], while
-/// its heap is one segment.
+/// Disables huge pages for the first `threads` segments, one per expected thread. `threads` must be at most 32. Must be
+/// called at the start of a binary that uses the [`Allocator`], while its heap is a single segment.
 pub fn begin_with_small_pages(threads: usize) {
     let allocated = Box::new(0_u8);
     let start = std::ptr::from_ref(&*allocated).map_addr(|at| at - at % SEGMENT_BYTES);
     let advice = rustix::mm::Advice::LinuxNoHugepage;
-    // SAFETY: the advice changes no byte and no right to one, whatever lies in the range. Where it is refused, huge pages serve too.
+    // SAFETY: the advice changes neither contents nor access permissions, whatever is mapped in the range. A failure
+    // is ignored, since it only leaves huge pages enabled.
     let _ =
         unsafe { rustix::mm::madvise(start.cast_mut().cast(), threads * SEGMENT_BYTES, advice) };
 }
@@ -54,12 +60,12 @@ mod tests {
         safe fn mi_option_get(option: c_int) -> c_long;
     }
 
-    /// Another version of the allocator may number its options otherwise.
+    /// Guards against another version of the allocator numbering its options differently.
     #[test]
-    fn the_option_that_is_set_is_the_one_of_ten_milliseconds() {
-        let around = || [-1, 0, 1].map(|beside| mi_option_get(PURGE_DELAY + beside));
-        assert_eq!(around(), [1, 10, 0]);
+    fn purge_delay_option_number_is_correct() {
+        let neighbours = || [-1, 0, 1].map(|offset| mi_option_get(PURGE_DELAY_OPTION + offset));
+        assert_eq!(neighbours(), [1, 10, 0]);
         keep_freed_memory();
-        assert_eq!(around(), [1, PURGE_DELAY_MS, 0]);
+        assert_eq!(neighbours(), [1, PURGE_DELAY_MS, 0]);
     }
 }

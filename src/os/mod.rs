@@ -1,18 +1,30 @@
-//! The outermost layer: this machine's clock, randomness, memory and network, for a real node; and the pages that
-//! its programs print about themselves.
+//! The operating system layer: the real clock, randomness, memory and network of a node, and the man pages and shell
+//! completions of the binaries.
 //!
-//! The rest of the program reaches them through traits; only here, in `storage::disk`'s real disk and in the
-//! binaries are the operating system's own calls allowed. Nothing but the binaries imports this.
-#![allow(clippy::disallowed_methods)] // what everybody else has to take from here, or from a trait
+//! The rest of the code uses the clock, randomness and the network through traits, so that the simulator can replace
+//! them. Direct calls to the operating system are allowed only in the *outermost layer*: this module, the real disk of
+//! `storage::disk`, the shell and the binaries. Only the binaries import this module.
+#![allow(clippy::disallowed_methods)] // other modules must get these from here, or through a trait
 
-pub mod courier;
+#[doc(hidden)]
 pub mod files;
+#[doc(hidden)]
+pub mod flags;
+#[doc(hidden)]
 pub mod heap;
+#[doc(hidden)]
+pub mod manpages;
 pub mod net;
-pub mod pages;
+#[doc(hidden)]
 pub mod process;
+#[doc(hidden)]
+pub mod replica_transport;
 pub mod seeds;
 pub mod tls;
+
+// Module names of release 0.2.
+#[doc(hidden)]
+pub use self::{manpages as pages, replica_transport as courier};
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -23,12 +35,12 @@ pub struct OsClock;
 
 impl Clock for OsClock {
     fn unix_ms(&self) -> u64 {
-        // A clock before 1970 is a clock that was never set: zero is as good as any.
+        // A clock before 1970 was never set, so zero is as good as any value.
         SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
     }
 }
 
-/// The machine's randomness, fit for ids and nonces.
+/// The machine's random number generator, suitable for ids and nonces.
 pub struct OsRandom;
 
 impl Random for OsRandom {
@@ -36,3 +48,7 @@ impl Random for OsRandom {
         rand::random()
     }
 }
+
+// The name in release 0.1.
+#[doc(hidden)]
+pub use OsRandom as OsChance;

@@ -1,5 +1,6 @@
 //! TCP between nodes.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
@@ -12,33 +13,33 @@ use tokio::net::{TcpListener, TcpStream, lookup_host};
 use tokio::time::timeout;
 
 use crate::actors::peer::net::{Incoming, Listener, Network, Stream};
+use crate::config::HttpAddr;
 
-/// Connections that may wait to be accepted. All clients of a node that went come back at once, and who finds no room
-/// tries again a second later; the kernel lowers it to `net.core.somaxconn`.
+/// The listen backlog, which the kernel caps at `net.core.somaxconn`. All clients of a failed node reconnect at once,
+/// and a connection that finds the backlog full is retried only a second later.
 const BACKLOG: i32 = 4_096;
 
-/// Listens on the first of the addresses of `host:port` that works. `[::]` takes IPv4 connections too, also where
-/// `net.ipv6.bindv6only` says otherwise.
+/// Listens on the first address of `host:port` that can be bound. `[::]` also accepts IPv4 connections, regardless of
+/// `net.ipv6.bindv6only`.
 pub fn bind(address: &str) -> io::Result<std::net::TcpListener> {
-    first_that_works(address.to_socket_addrs()?)
+    bind_first(address.to_socket_addrs()?)
 }
 
-fn first_that_works(
-    addresses: impl Iterator<Item = SocketAddr>,
-) -> io::Result<std::net::TcpListener> {
-    let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+fn bind_first(addresses: impl Iterator<Item = SocketAddr>) -> io::Result<std::net::TcpListener> {
+    let mut last_error =
+        io::Error::new(io::ErrorKind::NotFound, "the host name resolves to no address");
     for address in addresses {
         let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP));
         match socket.and_then(|socket| listen(socket, address)) {
             Ok(listener) => return Ok(listener),
-            Err(error) => last = error,
+            Err(error) => last_error = error,
         }
     }
-    Err(last)
+    Err(last_error)
 }
 
 fn listen(socket: Socket, address: SocketAddr) -> io::Result<std::net::TcpListener> {
-    // Connections of a former process on this port do not keep it.
+    // Lingering connections of a previous process must not block the port.
     socket.set_reuse_address(true)?;
     if address.is_ipv6() && address.ip().is_unspecified() {
         socket.set_only_v6(false)?;
@@ -48,55 +49,68 @@ fn listen(socket: Socket, address: SocketAddr) -> io::Result<std::net::TcpListen
     Ok(socket.into())
 }
 
-/// How long an address is waited for before the next one of the same name is tried beside it (RFC 8305). One whose
-/// packets a firewall swallows would take minutes to fail.
-const HEAD_START: Duration = Duration::from_millis(250);
+/// The delay before the next address of a host name is tried concurrently (Happy Eyeballs, RFC 8305). Without this, an
+/// address whose packets a firewall drops would block the others for minutes.
+const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
-/// Connects to `host:port`. The name is resolved anew, and its addresses are tried until one answers.
+/// Connects to `host:port`. The name is resolved on every call, and its addresses are tried until one accepts.
 pub async fn connect(address: &str) -> io::Result<TcpStream> {
-    let stream = first_to_answer(lookup_host(address).await?, TcpStream::connect).await?;
-    // Requests are small and waited for: never hold them back.
+    let stream = connect_first(lookup_host(address).await?, TcpStream::connect).await?;
+    // Requests are small and latency-sensitive, so disable Nagle's algorithm.
     stream.set_nodelay(true)?;
     Ok(stream)
 }
 
-/// Listens on `host:port`. No host: every interface, by IPv6 where there is one, since that takes IPv4 too.
+/// The maximum number of addresses used per name.
+const MAX_ADDRESSES: usize = 256;
+
+/// Returns the distinct addresses of `host:port` or of an HTTP base URL, or none if the lookup fails.
+pub(super) async fn resolve(address: String) -> Vec<SocketAddr> {
+    let Ok(address) = address.parse::<HttpAddr>() else { return Vec::new() };
+    let found = lookup_host(address.at.to_string()).await;
+    let distinct: BTreeSet<SocketAddr> = found.into_iter().flatten().collect();
+    distinct.into_iter().take(MAX_ADDRESSES).collect()
+}
+
+/// Listens on `host:port`. An empty host means all interfaces: dual-stack IPv6 if available, and otherwise IPv4.
 pub async fn listen_at(address: &str) -> io::Result<TcpListener> {
     let socket = match address.strip_prefix(':') {
         Some(port) => match bind(&format!("[::]:{port}")) {
             Ok(socket) => socket,
             Err(_) => bind(&format!("0.0.0.0:{port}"))?,
         },
-        None => first_that_works(lookup_host(address).await?)?,
+        None => bind_first(lookup_host(address).await?)?,
     };
     socket.set_nonblocking(true)?;
     TcpListener::from_std(socket)
 }
 
-/// Real sockets, nothing encrypted.
+/// The network over real, unencrypted TCP sockets.
 pub struct TcpNetwork;
 
-/// The first connection that `connect` makes to one of the addresses. It is refused only if all of them refuse it: then nobody
-/// listens.
-async fn first_to_answer<T, F>(
+/// Returns the first connection that `connect` establishes to any of the addresses. The error is `ConnectionRefused`
+/// only if all of them refuse, which means that no process is listening.
+async fn connect_first<T, F>(
     addresses: impl IntoIterator<Item = SocketAddr>,
     connect: impl Fn(SocketAddr) -> F,
 ) -> io::Result<T>
 where
     F: Future<Output = io::Result<T>>,
 {
-    let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+    let mut last_error =
+        io::Error::new(io::ErrorKind::NotFound, "the host name resolves to no address");
     let mut connecting = FuturesUnordered::new();
     let mut addresses = addresses.into_iter();
     loop {
         connecting.extend(addresses.next().map(&connect));
-        match timeout(HEAD_START, connecting.next()).await {
+        match timeout(ATTEMPT_DELAY, connecting.next()).await {
             Ok(Some(Ok(connected))) => return Ok(connected),
             Ok(Some(Err(error))) => {
-                let is_less = [io::ErrorKind::NotFound, io::ErrorKind::ConnectionRefused];
-                last = if is_less.contains(&last.kind()) { error } else { last };
+                let less_informative = [io::ErrorKind::NotFound, io::ErrorKind::ConnectionRefused];
+                last_error =
+                    if less_informative.contains(&last_error.kind()) { error } else { last_error };
             }
-            Ok(None) => return Err(last),
+            Ok(None) => return Err(last_error),
             Err(_) => {}
         }
     }
@@ -116,7 +130,7 @@ impl Network for TcpNetwork {
     }
 }
 
-/// A listener on a socket that is bound already. For whoever has to tell others the port before there is a node.
+/// Wraps an already bound socket, for callers that need to know the port before the node starts.
 pub fn listen_on(socket: std::net::TcpListener) -> io::Result<Box<dyn Listener>> {
     socket.set_nonblocking(true)?;
     Ok(Box::new(OsListener { socket: TcpListener::from_std(socket)? }))
@@ -145,11 +159,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_interface_means_ipv4_too_whatever_the_system_is_set_to() {
+    fn ipv6_wildcard_accepts_ipv4_despite_bindv6only() {
         let Ok(socket) = Socket::new(Domain::IPV6, Type::STREAM, None) else {
-            return println!("not checked here: there is no IPv6");
+            return println!("skipped: IPv6 is not available");
         };
-        // As `bindv6only` has it.
+        // Simulate `bindv6only`.
         socket.set_only_v6(true).unwrap();
         let listener = listen(socket, "[::]:0".parse().unwrap()).unwrap();
         let port = listener.local_addr().unwrap().port();
@@ -157,34 +171,34 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn many_that_connect_at_once_find_room_before_they_are_accepted() {
-        let listener = TcpNetwork.listen("127.0.0.1:0").await.expect("a free port");
-        let address = listener.local_address().parse().expect("an address");
-        // Who finds none gets no answer.
-        let limit = Duration::from_secs(30);
-        let connect = |_| std::net::TcpStream::connect_timeout(&address, limit);
+    async fn backlog_holds_burst_of_connections() {
+        let listener = TcpNetwork.listen("127.0.0.1:0").await.unwrap();
+        let address = listener.local_address().parse().unwrap();
+        // A connection attempt that finds the backlog full gets no response.
+        let connect_timeout = Duration::from_secs(30);
+        let connect = |_| std::net::TcpStream::connect_timeout(&address, connect_timeout);
         let waiting: io::Result<Vec<_>> = (0..400).map(connect).collect();
-        assert_eq!(waiting.expect("room for each").len(), 400);
+        assert_eq!(waiting.expect("the backlog holds every connection").len(), 400);
     }
 
     async fn connect(addresses: &[&str]) -> Result<SocketAddr, io::ErrorKind> {
-        let addresses = addresses.iter().map(|address| address.parse().expect("an address"));
+        let addresses = addresses.iter().map(|address| address.parse().unwrap());
         let connect = async |address: SocketAddr| match address.port() {
             1 => std::future::pending().await,
             2 => Err(io::ErrorKind::ConnectionRefused.into()),
             _ => Ok(address),
         };
-        first_to_answer(addresses, connect).await.map_err(|error| error.kind())
+        connect_first(addresses, connect).await.map_err(|error| error.kind())
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_address_that_is_silent_or_refuses_holds_up_no_other() {
-        let begun = tokio::time::Instant::now();
-        let there = "[::1]:3".parse().expect("an address");
-        assert_eq!(connect(&["[::1]:2", "[::1]:3"]).await, Ok(there));
-        assert!(begun.elapsed() < HEAD_START);
-        assert_eq!(connect(&["[::1]:1", "[::1]:2", "[::1]:3"]).await, Ok(there));
-        assert!(begun.elapsed() < 2 * HEAD_START);
+    async fn unresponsive_address_does_not_block_others() {
+        let started = tokio::time::Instant::now();
+        let reachable = "[::1]:3".parse().unwrap();
+        assert_eq!(connect(&["[::1]:2", "[::1]:3"]).await, Ok(reachable));
+        assert!(started.elapsed() < ATTEMPT_DELAY);
+        assert_eq!(connect(&["[::1]:1", "[::1]:2", "[::1]:3"]).await, Ok(reachable));
+        assert!(started.elapsed() < 2 * ATTEMPT_DELAY);
         assert_eq!(connect(&["[::1]:2"]).await, Err(io::ErrorKind::ConnectionRefused));
         assert_eq!(connect(&[]).await, Err(io::ErrorKind::NotFound));
     }

@@ -1,44 +1,58 @@
-//! What a node asks others over HTTP, by the project's own client.
+//! Requests from a node to its seeds, the existing members through which it joins a cluster. They are sent over HTTP
+//! with the project's own client.
 
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use tokio::time::timeout;
 
-use super::OsClock;
 use super::tls::Tls;
-use crate::actors::membership::seeds::{Cluster, MemberOfIt, Seeds};
+use super::{OsClock, net};
+use crate::actors::membership::seeds::{Cluster, ClusterMember, Seeds};
 use crate::actors::peer::handshake::PeerInfo;
 use crate::client::{self, Client, ClientError, ClientOptions, Credentials, Join};
+use crate::config::HttpAddr;
 use crate::env::Clock;
 use crate::proof;
 use crate::types::AskedBy;
 
-/// Time for one seed. The cluster goes on with a join that takes longer; this node sees it by its membership.
-const SEED_LIMIT: Duration = Duration::from_secs(5);
+/// The timeout of a request to one seed. If a join takes longer, the cluster still completes it, and this node finds
+/// out when it receives the new membership.
+const SEED_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// See the module.
+/// The separator in a target of the form `SEED via SOCKET_ADDRESS`. Such a target selects one of several addresses to
+/// which a seed's host name resolves.
+const VIA: &str = " via ";
+
+/// The HTTP implementation of `Seeds`.
 pub struct HttpSeeds {
-    /// Whom this node trusts, if it has TLS.
+    /// This node's TLS configuration, if any.
     pub tls: Option<Arc<Tls>>,
-    /// The cluster secret, which opens clusters that have users.
+    /// The cluster secret, which authenticates this node to clusters that have users.
     pub secret: Vec<u8>,
 }
 
 impl HttpSeeds {
-    /// A client of one node. It is made anew each time, so that it asks no other.
-    fn client_of(&self, node: &str) -> Result<Client, String> {
+    /// Creates a client for one node. A fresh client is used each time, so that it knows no other node to fail over to.
+    fn client_for(&self, target: &str) -> Result<Client, String> {
+        let (node, via) = target.split_once(VIA).unwrap_or((target, ""));
+        let host = node.parse::<HttpAddr>().ok().map(|node| node.at.host);
+        let resolved_host = host.as_deref().zip(via.parse::<SocketAddr>().ok());
         let ca = self.tls.as_ref().map(|tls| tls.ca());
+        let identity = self.tls.as_ref().and_then(|tls| tls.seed_identity());
         let options = ClientOptions {
-            timeout: SEED_LIMIT,
-            attempt_timeout: SEED_LIMIT,
-            tls: client::Tls { ca, identity: None },
+            timeout: SEED_TIMEOUT,
+            attempt_timeout: SEED_TIMEOUT,
+            tls: client::Tls { ca, identity },
             ..ClientOptions::new(rand::random())
         };
-        let client = Client::new(vec![node.to_string()], options);
+        let client =
+            Client::with_resolved_hosts(vec![node.to_string()], options, resolved_host.as_slice());
         let proof = proof::header(&self.secret, OsClock.unix_ms());
         client
-            .map(|client| client.signed_in(&Credentials::Header(proof)))
+            .map(|client| client.with_credentials(&Credentials::Header(proof)))
             .map_err(|error| error.to_string())
     }
 }
@@ -51,9 +65,13 @@ impl Seeds for HttpSeeds {
         voter: bool,
         asked_by: AskedBy,
     ) -> BoxFuture<'static, Result<(), String>> {
-        let client = self.client_of(seed);
-        // A member may be its own seed. Who has no cluster and finds itself in one has found another of its name.
+        let client = self.client_for(seed);
+        // A seed that has this node's name may be this node itself, which is allowed once it is a member. But if this
+        // node has no cluster yet and the seed has one, the seed is a different node and the names conflict.
         let is_new = !own.cluster_id.is_some();
+        // A DNS name that covers all nodes also resolves to this node. That address must be skipped, because a node
+        // cannot announce its new address to the cluster through itself.
+        let may_be_this_node = seed.contains(VIA);
         let join = Join {
             id: own.name.clone(),
             raft_addr: own.raft_addr.clone(),
@@ -63,43 +81,58 @@ impl Seeds for HttpSeeds {
         };
         Box::pin(async move {
             let client = client?;
-            // Who serves the bare-key API alone has no status to tell.
-            if is_new
-                && let Ok(there) = client.status().await
-                && there.node_id == join.id
-                && there.cluster_id.is_some_and(|id| !id.is_empty())
+            // A failed status request is ignored: a listener that serves only the bare-key API has no status.
+            if (is_new || may_be_this_node)
+                && let Ok(status) = client.status().await
+                && status.node_id == join.id
+                && status.cluster_id.is_some_and(|id| !id.is_empty())
             {
+                if !is_new {
+                    return Err("the address belongs to this node itself".into());
+                }
                 return Err(format!(
-                    "the node there is called {} as well: set node_id on this one to a name of its own, and \
-                     raft_advertise_addr to an address at which the others reach it",
+                    "the node at this address is also named {}; set a unique node_id on this node, and set \
+                     raft_advertise_addr to an address that the other nodes can reach",
                     join.id
                 ));
             }
             client.join(&join).await.map_err(|error| match error {
                 ClientError::Lost { .. } => {
-                    "it has not finished: this node may be getting its data now".into()
+                    "the join has not completed yet; this node may still be receiving data".into()
                 }
                 error => error.to_string(),
             })
         })
     }
 
+    fn resolve(&self, seed: &str) -> BoxFuture<'static, Vec<(IpAddr, String)>> {
+        let seed = seed.to_owned();
+        Box::pin(async move {
+            let found = timeout(SEED_TIMEOUT, net::resolve(seed.clone())).await.unwrap_or_default();
+            let target = |via: &SocketAddr| (via.ip(), format!("{seed}{VIA}{via}"));
+            if found.len() > 1 { found.iter().map(target).collect() } else { Vec::new() }
+        })
+    }
+
     fn cluster(&self, address: &str) -> BoxFuture<'static, Result<Option<Cluster>, String>> {
-        let client = self.client_of(address);
+        let client = self.client_for(address);
         Box::pin(async move {
             let client = client?;
             let status = client.status().await.map_err(|error| error.to_string())?;
             if status.cluster_id.is_none_or(|id| id.is_empty()) {
                 return Ok(None);
             }
-            let known = client.members().await.map_err(|error| error.to_string())?;
-            let member = |member: client::Member| MemberOfIt {
+            let membership = client.members().await.map_err(|error| error.to_string())?;
+            let member = |member: client::Member| ClusterMember {
                 name: member.id,
                 raft_addr: member.address,
                 voter: member.suffrage == "voter",
             };
-            let leader = Some(known.leader).filter(|leader| !leader.is_empty());
-            Ok(Some(Cluster { leader, members: known.servers.into_iter().map(member).collect() }))
+            let leader = Some(membership.leader).filter(|leader| !leader.is_empty());
+            Ok(Some(Cluster {
+                leader,
+                members: membership.servers.into_iter().map(member).collect(),
+            }))
         })
     }
 }

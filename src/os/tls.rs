@@ -1,19 +1,19 @@
-//! TLS of a node: its own certificate, those that it trusts, and both read anew when their files change.
+//! The TLS configuration of a node: its certificate and trusted CAs, reloaded when their files change.
 //!
-//! | file | what it tells |
+//! | file | contents |
 //! |---|---|
-//! | `files` | the directory of a node, read and judged as a whole |
-//! | `trust` | what a certificate has to be, in whose place |
-//! | `sides` | the two as rustls asks for them, always as of now |
-//! | `net` | the network between nodes, encrypted |
-//! | `socket` | what lies below a connection |
-//! | `user` | the files of a client |
+//! | `files` | loading and validation of a node's certificate directory |
+//! | `trust` | verification of certificate chains, by role |
+//! | `configs` | rustls client and server configurations that always use the current files |
+//! | `net` | the encrypted network between nodes |
+//! | `socket` | the buffered socket below a connection |
+//! | `user` | loading of a client's certificate files |
 //!
-//! No session is resumed: a resumed connection is one whose certificate nobody looks at again.
+//! Session resumption is disabled, because a resumed connection would skip certificate verification.
 
+mod configs;
 mod files;
 mod net;
-mod sides;
 mod socket;
 mod trust;
 mod user;
@@ -29,68 +29,95 @@ use rustls::pki_types::CertificateDer;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+pub use self::configs::no_tls;
 pub use self::files::TlsError;
 use self::files::{Files, Names};
 pub use self::net::TlsNetwork;
-pub use self::sides::no_tls;
 pub use self::socket::Socket;
 pub use self::trust::NODE_URN;
-use self::trust::Use;
+use self::trust::{CertRole, is_server_only};
 pub use self::user::{read_ca, read_identity};
 use crate::env::Clock;
+use crate::logs::RejectionLog;
 use crate::metrics::Metrics;
 use crate::os::OsClock;
 
-/// How often the files are looked at. Certificates are renewed weeks before they end.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
+/// The interval at which the files are checked for changes. Certificates are renewed weeks before they expire.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 
 const DAY_MS: u64 = 24 * 3_600 * 1_000;
 
-/// From so many days before its end on, a certificate is spoken of once a day.
-const TELL_DAYS_BEFORE: u64 = 14;
+/// The number of days before a certificate's expiry from which a warning is logged daily.
+const EXPIRY_WARNING_DAYS: u64 = 14;
 
-/// See the module.
+/// The policy for node certificates that are presented on client ports.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum NodeCertificates {
+    /// A node certificate, which is valid only for server authentication, fails the handshake.
+    Rejected,
+    /// Node certificates are accepted, because eventually consistent (KVS) nodes replicate over HTTPS.
+    Accepted,
+    /// Node certificates are accepted, and this node presents its own to seeds, which require a client certificate.
+    Presented,
+}
+
+/// A node's reloadable certificates and trust store.
 pub struct Tls {
     dir: PathBuf,
     names: Names,
     files: ArcSwap<Files>,
     renewals: watch::Sender<u64>,
+    node_certificates: NodeCertificates,
+    rejections: RejectionLog,
 }
 
 impl Tls {
-    /// Reads the directory. The certificate in it has to be for all these hosts, by which others reach this node.
+    /// Loads the directory. Its certificate must be valid for all `hosts`, the names by which others reach this node.
     pub fn open(dir: PathBuf, hosts: Vec<String>, node: &str) -> Result<Arc<Tls>, TlsError> {
-        let names = Names { hosts, node: node.to_owned() };
-        let files = Files::read(&dir)?.checked(&names)?;
-        let renewals = watch::Sender::new(0);
-        Ok(Arc::new(Tls { dir, names, files: ArcSwap::from_pointee(files), renewals }))
+        Tls::open_with(dir, hosts, node, NodeCertificates::Rejected)
     }
 
-    /// Takes over what is put into the directory, if it is sound. What was there stays in use until then.
+    /// Like [`Tls::open`], with a policy for node certificates on client ports.
+    pub fn open_with(
+        dir: PathBuf,
+        hosts: Vec<String>,
+        node: &str,
+        node_certificates: NodeCertificates,
+    ) -> Result<Arc<Tls>, TlsError> {
+        let names = Names { hosts, node: node.to_owned() };
+        let files = Files::read(&dir)?.validate(&names)?;
+        let renewals = watch::Sender::new(0);
+        let (files, rejections) = (ArcSwap::from_pointee(files), RejectionLog::default());
+        Ok(Arc::new(Tls { dir, names, files, renewals, node_certificates, rejections }))
+    }
+
+    /// Polls the certificate directory forever, and reloads the files when they change. The previous files stay in use
+    /// until the new ones are valid.
     pub async fn follow(self: Arc<Tls>, metrics: Arc<Metrics>) {
-        // Files are replaced one after the other, so what is wrong at one look alone is none.
+        // Files are replaced one at a time, so they may be inconsistent for a moment. A single failed check is not
+        // reported.
         let mut failures = 0;
-        let mut told = None;
+        let mut warned_days = None;
         loop {
             let expires_at = self.files.load().expires_at;
             metrics.tls_expires_seconds.set(expires_at);
             let days_left = (expires_at * 1_000).saturating_sub(OsClock.unix_ms()) / DAY_MS;
-            if days_left < TELL_DAYS_BEFORE && told != Some(days_left) {
-                told = Some(days_left);
+            if days_left < EXPIRY_WARNING_DAYS && warned_days != Some(days_left) {
+                warned_days = Some(days_left);
                 log::warn!(
-                    "the certificate in {} ends in {days_left} days: renew it, or others will not speak with this node",
-                    self.dir.display()
+                    "the certificate chain in {} expires in {days_left} days: renew the certificate of {}, or clients and \
+                     nodes will reject this node",
+                    self.dir.display(),
+                    self.files.load().first_to_expire
                 );
             }
-            sleep(LOOK_EVERY).await;
-            match self.look() {
+            sleep(RELOAD_INTERVAL).await;
+            match self.reload() {
                 Ok(is_new) => {
                     failures = 0;
                     if is_new {
-                        log::info!(
-                            "the certificates in {} are new: from now on they count",
-                            self.dir.display()
-                        );
+                        log::info!("reloaded TLS certificates from {}", self.dir.display());
                     }
                 }
                 Err(error) => {
@@ -99,23 +126,26 @@ impl Tls {
                         metrics.tls_reload_failures.inc();
                     }
                     if failures == 2 {
-                        log::error!("{error}; the certificates from before stay in use");
+                        log::error!(
+                            "failed to reload TLS certificates, keeping the previous ones: {error}"
+                        );
                     }
                 }
             }
         }
     }
 
-    /// Takes new files into use, if there are some.
-    fn look(&self) -> Result<bool, TlsError> {
-        let used = self.files.load_full();
-        let found = Files::read(&self.dir).and_then(|files| match files.is_same(&used) {
+    /// Reloads the files if they have changed, and returns whether they had. A new revocation list takes effect even if
+    /// another file is invalid.
+    fn reload(&self) -> Result<bool, TlsError> {
+        let current = self.files.load_full();
+        let found = Files::read(&self.dir).and_then(|files| match files.is_same(&current) {
             true => Ok(None),
-            false => files.checked(&self.names).map(Some),
+            false => files.validate(&self.names).map(Some),
         });
         let (new, problem) = match found {
             Ok(new) => (new, None),
-            Err(problem) => (used.revoking_anew()?, Some(problem)),
+            Err(problem) => (current.with_current_crl()?, Some(problem)),
         };
         let is_new = new.is_some();
         if let Some(files) = new {
@@ -125,21 +155,43 @@ impl Tls {
         problem.map_or(Ok(is_new), Err)
     }
 
-    /// Whether a chain is taken from a client now.
+    /// Returns whether a client's chain would be accepted now.
     pub fn takes_client(&self, chain: &[CertificateDer<'_>]) -> bool {
-        self.files.load().trust.check(chain, Use::Client).is_ok()
+        self.files.load().trust.check(chain, CertRole::Client).is_ok()
     }
 
-    /// The certificates that sign those of nodes, as text.
+    /// Returns whether the chain of an open client connection is still trusted, even if it has expired since the handshake.
+    pub fn still_trusts_client(&self, chain: &[CertificateDer<'_>]) -> bool {
+        let Some(leaf) = chain.first() else { return false };
+        self.files.load().trust.trusts_despite_expiry(chain, self.role_on_client_port(leaf))
+    }
+
+    fn role_on_client_port(&self, leaf: &CertificateDer<'_>) -> CertRole {
+        let accepts_nodes = self.node_certificates != NodeCertificates::Rejected;
+        if accepts_nodes && is_server_only(leaf) { CertRole::Server } else { CertRole::Client }
+    }
+
+    /// Returns the certificate chain and key, as PEM, that this node presents to seeds.
+    pub(crate) fn seed_identity(&self) -> Option<Vec<u8>> {
+        self.must_present_certificate().then(|| self.files.load().identity_pem()).flatten()
+    }
+
+    /// Returns whether the client ports of other nodes are expected to require this node's certificate.
+    pub(crate) fn must_present_certificate(&self) -> bool {
+        self.node_certificates == NodeCertificates::Presented
+    }
+
+    /// Returns the CA certificates that sign node certificates, as PEM.
     pub fn ca(&self) -> Vec<u8> {
         self.files.load().ca_pem().to_vec()
     }
 }
 
-/// What encrypts and signs.
+/// Returns the cryptography provider.
 fn provider() -> Arc<CryptoProvider> {
     let mut provider = crate::client::crypto();
-    // rustls takes P-384 whenever a client knows it, though that began with X25519: a round trip more, and slow arithmetic.
+    // rustls picks P-384 whenever a client supports it, even if the client sent an X25519 key share. That costs a round
+    // trip and slow arithmetic.
     provider.kx_groups.retain(|group| group.name() != NamedGroup::secp384r1);
     Arc::new(provider)
 }

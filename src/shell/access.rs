@@ -1,6 +1,7 @@
-//! `login`, `user`, `role`, `token`: who may do what.
+//! The access control commands: `login`, `user`, `role` and `token`.
 
 use std::io::IsTerminal;
+use std::time::{Duration, UNIX_EPOCH};
 
 use serde_json::json;
 
@@ -8,9 +9,11 @@ use super::columns::table;
 use super::command::access::Access;
 use super::exit::Failure;
 use super::files::{FileArg, InFile};
+use super::lexer::quote;
+use super::output::for_terminal_or_script;
 use super::run::Session;
-use super::{secret, tokens};
-use crate::api::access::{Access as Listed, Change, RangeRight, Role, User};
+use super::{password, tokens};
+use crate::api::access::{Access as AccessRules, Change, RangePermission, Role, Token, User};
 use crate::client::Credentials;
 use crate::text;
 use crate::types::{hash_of, token_id};
@@ -18,40 +21,46 @@ use crate::types::{hash_of, token_id};
 impl Session {
     pub(super) async fn access(&mut self, access: Access) -> Result<(), Failure> {
         match access {
-            Access::Login { user, password } => self.login(user, password).await,
+            Access::Login { user, password_file: password } => self.login(user, password).await,
             Access::Logout => self.logout().await,
             Access::WhoAmI => {
-                let me = self.client.who_am_i().await?;
-                let text = || match &me.user {
-                    Some(user) => format!("{user}: {}\n", me.roles.join(", ")),
-                    None => "nobody has to sign in: everybody may do everything\n".to_owned(),
+                let identity = self.client.who_am_i().await?;
+                let text = || match &identity.user {
+                    Some(user) => format!("{user}: {}\n", identity.roles.join(", ")),
+                    None => for_terminal_or_script(
+                        "authentication is disabled: every client has full access\n",
+                        "nobody has to sign in: everybody may do everything\n",
+                    )
+                    .to_owned(),
                 };
-                self.answer(text, || json!(me))
+                self.print_result(text, || json!(identity))
             }
-            Access::AddUser { name, roles, password } => self.add_user(name, roles, password).await,
-            Access::SetPassword { name, password } => {
+            Access::AddUser { name, roles, password_file: password } => {
+                self.add_user(name, roles, password).await
+            }
+            Access::SetPassword { name, password_file: password } => {
                 let is_own = self.client.who_am_i().await?.user.as_ref() == Some(&name);
                 let password = self.set_password(&name, None, password).await?;
-                // It has ended all tokens, the present one too.
-                let signed = match is_own {
-                    true => self.sign_in(&name, password.text.clone()).await,
+                // The change revoked all of the user's tokens, including the current one.
+                let logged_in = match is_own {
+                    true => self.log_in_with_password(&name, password.text.clone()).await,
                     false => Ok(()),
                 };
-                self.tell_password(&name, &password, None)?;
-                signed
+                self.print_password_result(&name, &password, None)?;
+                logged_in
             }
             Access::SetRoles { name, roles } => {
-                if !self.is_user(&name).await? {
+                if !self.user_exists(&name).await? {
                     return Err(Failure::Extra(format!(
-                        "there is no user {name}: `user add` makes one"
+                        "user {name} does not exist; create it with `user add`"
                     )));
                 }
                 self.change(Change::SetUser { name, roles: Some(roles), password: None }).await?;
-                self.say("OK")
+                self.print_message("OK")
             }
             Access::Change(change) => {
                 self.change(change).await?;
-                self.say("OK")
+                self.print_message("OK")
             }
             Access::Users => {
                 let users = self.client.access().await?.users;
@@ -60,28 +69,34 @@ impl Session {
                     vec![user.name.clone(), user.roles.join(","), rate]
                 };
                 let rows: Vec<Vec<String>> = users.iter().map(row).collect();
-                self.answer(|| table(&["USER", "ROLES", "RATE"], &rows), || json!(users))
+                self.print_result(|| table(&["USER", "ROLES", "RATE"], &rows), || json!(users))
             }
             Access::Roles => {
-                let Listed { roles, ranges, .. } = self.client.access().await?;
+                let AccessRules { roles, ranges, .. } = self.client.access().await?;
                 let rows: Vec<Vec<String>> = roles
                     .iter()
                     .map(|(name, role)| {
-                        let own = ranges.iter().filter(|right| right.role == *name);
-                        vec![name.clone(), summary(role, own)]
+                        let role_ranges =
+                            ranges.iter().filter(|permission| permission.role == *name);
+                        vec![name.clone(), describe_permissions(role, role_ranges)]
                     })
                     .collect();
-                self.answer(|| table(&["ROLE", "MAY"], &rows), || json!(roles))
+                self.print_result(
+                    || table(&["ROLE", for_terminal_or_script("PERMISSIONS", "MAY")], &rows),
+                    || json!(roles),
+                )
             }
             Access::Tokens => {
                 let tokens = self.client.access().await?.tokens;
-                let rows: Vec<Vec<String>> =
-                    tokens.iter().map(|it| vec![it.id.clone(), it.user.clone()]).collect();
-                self.answer(|| table(&["TOKEN", "USER"], &rows), || json!(tokens))
+                let row = |it: &Token| {
+                    vec![it.id.clone(), it.user.clone(), format_expiry(it.expires_at_ms)]
+                };
+                let rows: Vec<Vec<String>> = tokens.iter().map(row).collect();
+                self.print_result(|| table(&["TOKEN", "USER", "EXPIRES"], &rows), || json!(tokens))
             }
             Access::NewToken { user, ttl } => {
-                let made = self.client.login(Some(&user), ttl).await?;
-                self.answer(|| format!("{}\n", made.token), || json!(made))
+                let issued = self.client.login(Some(&user), ttl).await?;
+                self.print_result(|| format!("{}\n", issued.token), || json!(issued))
             }
         }
     }
@@ -90,165 +105,214 @@ impl Session {
         Ok(self.client.change_access(&change).await?)
     }
 
-    /// The first user is signed in at once: without that, nobody could go on here.
+    /// Adds a user. Adding the first user enables authentication, so the session then logs in as that user to remain
+    /// usable.
     async fn add_user(
         &mut self,
         name: String,
         roles: Vec<String>,
-        given: Option<FileArg>,
+        password_file: Option<FileArg>,
     ) -> Result<(), Failure> {
         let is_first = self.client.who_am_i().await?.user.is_none();
-        if self.is_user(&name).await? {
-            let why =
-                format!("there is a user {name}: `user password` and `user roles` change one");
-            return Err(Failure::Extra(why));
+        if self.user_exists(&name).await? {
+            let message = format!(
+                "user {name} already exists; change it with `user password` or `user roles`"
+            );
+            return Err(Failure::Extra(message));
         }
-        let password = self.set_password(&name, Some(roles), given).await?;
-        let more = match is_first {
+        let password = self.set_password(&name, Some(roles), password_file).await?;
+        let notice = match is_first {
             false => None,
-            true => Some(match self.sign_in(&name, password.text.clone()).await {
-                Ok(()) => format!("from now on everybody signs in, and you are {name} here"),
+            true => Some(match self.log_in_with_password(&name, password.text.clone()).await {
+                Ok(()) => format!("Authentication enabled. Logged in as \"{name}\"."),
                 Err(why) => {
-                    format!("from now on everybody signs in, and you by `login {name}`: {why}")
+                    format!(
+                        "Authentication enabled, but logging in failed: {why}. Run `login {name}`."
+                    )
                 }
             }),
         };
-        self.tell_password(&name, &password, more)
+        self.print_password_result(&name, &password, notice)
     }
 
-    /// Gives a user a password, and roles if some are named.
+    /// Sets a user's password, and the roles if given.
     async fn set_password(
         &self,
         name: &str,
         roles: Option<Vec<String>>,
-        given: Option<FileArg>,
+        password_file: Option<FileArg>,
     ) -> Result<Password, Failure> {
-        let password = self.password(name, given)?;
+        let password = self.obtain_password(name, password_file)?;
         let (name, text) = (name.to_owned(), Some(password.text.clone()));
         self.change(Change::SetUser { name, roles, password: text }).await?;
         Ok(password)
     }
 
-    async fn is_user(&self, name: &str) -> Result<bool, Failure> {
+    async fn user_exists(&self, name: &str) -> Result<bool, Failure> {
         Ok(self.client.access().await?.users.iter().any(|user| user.name == name))
     }
 
-    /// Ends the token that was kept for these servers, and forgets it.
+    /// Revokes the token stored for these servers and deletes the local copy.
     async fn logout(&mut self) -> Result<(), Failure> {
         let servers = self.client.servers();
-        if let Some(token) = tokens::kept(&servers) {
+        if let Some(token) = tokens::load(&servers) {
             let remove = Change::RemoveToken { id: token_id(&hash_of(&token)) };
-            let own = self.client.clone().signed_in(&Credentials::Token(token));
-            // It may have ended by itself.
-            let _ = own.change_access(&remove).await;
+            let token_client = self.client.clone().with_credentials(&Credentials::Token(token));
+            // The token may have expired already.
+            let _ = token_client.change_access(&remove).await;
         }
-        tokens::keep(&servers, None)?;
-        self.client = self.client.clone().signed_out();
-        self.say("OK")
+        tokens::save(&servers, None)?;
+        self.client = self.client.clone().without_credentials();
+        self.print_message("OK")
     }
 
-    async fn login(&mut self, user: Option<String>, given: Option<FileArg>) -> Result<(), Failure> {
+    async fn login(
+        &mut self,
+        user: Option<String>,
+        password_file: Option<FileArg>,
+    ) -> Result<(), Failure> {
         let Some(user) = user else {
-            // By a certificate, or by a token that is to be replaced.
-            let made = self.client.login(None, None).await?;
-            self.keep(&made.token)?;
-            return self.say(&format!("signed in as {}", made.user));
+            // Without a user name, authenticate with the client certificate or the current token, and store the new
+            // token that the server issues.
+            let issued = self.client.login(None, None).await?;
+            self.use_token(&issued.token)?;
+            return self.print_message(&format!(
+                "{} in as {}",
+                for_terminal_or_script("logged", "signed"),
+                issued.user
+            ));
         };
-        let password = match given {
-            Some(place) => read(&place)?,
-            None => secret::ask(&format!("password of {user}: "))?.ok_or_else(|| {
-                Failure::Extra("no password was given; name a file by --password-file".to_owned())
-            })?,
+        let password = match password_file {
+            Some(file) => read_password(&file)?,
+            None => {
+                password::prompt_password(&format!("Password for {user}: "))?.ok_or_else(|| {
+                    Failure::Extra(
+                        "no password given; type it at a terminal, or use --password-file"
+                            .to_owned(),
+                    )
+                })?
+            }
         };
-        self.sign_in(&user, password).await?;
-        self.say(&format!("signed in as {user}"))
+        self.log_in_with_password(&user, password).await?;
+        self.print_message(&format!("{} in as {user}", for_terminal_or_script("logged", "signed")))
     }
 
-    /// Gets a token for a password, and keeps it.
-    async fn sign_in(&mut self, user: &str, password: String) -> Result<(), Failure> {
-        let by = Credentials::Password { user: user.to_owned(), password };
-        let made = self.client.clone().signed_in(&by).login(None, None).await?;
-        self.keep(&made.token)
+    /// Exchanges a password for a token, and stores the token.
+    async fn log_in_with_password(&mut self, user: &str, password: String) -> Result<(), Failure> {
+        let credentials = Credentials::Password { user: user.to_owned(), password };
+        let issued = self.client.clone().with_credentials(&credentials).login(None, None).await?;
+        self.use_token(&issued.token)
     }
 
-    fn keep(&mut self, token: &str) -> Result<(), Failure> {
-        self.client = self.client.clone().signed_in(&Credentials::Token(token.to_owned()));
-        tokens::keep(&self.client.servers(), Some(token))
+    fn use_token(&mut self, token: &str) -> Result<(), Failure> {
+        self.client = self.client.clone().with_credentials(&Credentials::Token(token.to_owned()));
+        tokens::save(&self.client.servers(), Some(token))
     }
 
-    /// The password in a file, or one that is typed, or made.
-    fn password(&self, name: &str, given: Option<FileArg>) -> Result<Password, Failure> {
-        if let Some(place) = given {
-            return Ok(Password { text: read(&place)?, is_made: false });
+    /// Reads a password from a file or the terminal, or else generates one.
+    fn obtain_password(
+        &self,
+        name: &str,
+        password_file: Option<FileArg>,
+    ) -> Result<Password, Failure> {
+        if let Some(file) = password_file {
+            return Ok(Password { text: read_password(&file)?, is_generated: false });
         }
-        let question = format!("password of {name} (Enter for one that is made): ");
-        let typed = if self.terminal && std::io::stdin().is_terminal() {
-            secret::ask_new(&question)?
+        let prompt = format!("Password for {name} (leave empty to generate one): ");
+        let typed = if self.is_terminal && std::io::stdin().is_terminal() {
+            password::prompt_new_password(&prompt)?
         } else {
             None
         };
         Ok(match typed {
-            Some(text) => Password { text, is_made: false },
-            None => Password { text: format!("{:032x}", (self.random)()), is_made: true },
+            Some(text) => Password { text, is_generated: false },
+            None => Password { text: format!("{:032x}", (self.random)()), is_generated: true },
         })
     }
 
-    /// Tells a password that nobody knows yet, and what else there is to say.
-    fn tell_password(
+    /// Prints the result, including the password if it was generated, followed by `notice`.
+    fn print_password_result(
         &self,
         name: &str,
         password: &Password,
-        more: Option<String>,
+        notice: Option<String>,
     ) -> Result<(), Failure> {
-        let made = password.is_made.then_some(&password.text);
+        let generated = password.is_generated.then_some(&password.text);
         let text = || {
             let first =
-                made.map_or("OK".to_owned(), |it| format!("the password of {name} is {it}"));
-            [Some(first), more.clone()].into_iter().flatten().map(|line| line + "\n").collect()
+                generated.map_or("OK".to_owned(), |it| format!("the password of {name} is {it}"));
+            [Some(first), notice.clone()].into_iter().flatten().map(|line| line + "\n").collect()
         };
-        self.answer(text, || json!({ "user": name, "password": made, "message": more }))
+        self.print_result(
+            text,
+            || json!({ "user": name, "password": generated, "message": notice }),
+        )
     }
 }
 
 struct Password {
     text: String,
-    /// Nobody knows it yet.
-    is_made: bool,
+    /// Whether the password was generated, so that the user does not know it yet.
+    is_generated: bool,
 }
 
-/// The first line of a file, without what stands around it.
-fn read(place: &FileArg) -> Result<String, Failure> {
-    let line = InFile::open(place)?.read_line()?.unwrap_or_default();
+/// Formats the expiry of a token in UTC.
+fn format_expiry(expires_at_ms: u64) -> String {
+    /// The start of the year 10000, which RFC 3339 cannot express.
+    const YEAR_10000_MS: u64 = 253_402_300_800_000;
+    if expires_at_ms == 0 || expires_at_ms >= YEAR_10000_MS {
+        return "never".to_owned();
+    }
+    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(expires_at_ms)).to_string()
+}
+
+/// Returns the first line of a file, trimmed.
+fn read_password(file: &FileArg) -> Result<String, Failure> {
+    let line = InFile::open(file)?.read_line()?.unwrap_or_default();
     Ok(text::trimmed(&String::from_utf8_lossy(&line)).to_owned())
 }
 
-fn summary<'a>(role: &Role, ranges: impl Iterator<Item = &'a RangeRight>) -> String {
-    let bound = |text: &Option<String>, base64: &Option<String>| {
+fn describe_permissions<'a>(
+    role: &Role,
+    ranges: impl Iterator<Item = &'a RangePermission>,
+) -> String {
+    let format_bound = |text: &Option<String>, base64: &Option<String>| {
         text.as_ref().map(|text| text.escape_debug().to_string()).or_else(|| base64.clone())
     };
-    let ranges = ranges.map(|right| {
-        let what = match (right.read, right.write) {
+    let ranges = ranges.map(|permission| {
+        let permission_name = match (permission.read, permission.write) {
             (true, true) => "read and write",
             (true, false) => "read",
             (false, _) => "write",
         };
-        let start = bound(&right.start, &right.start_base64).unwrap_or_default();
-        match bound(&right.end, &right.end_base64) {
-            Some(end) if end == format!("{start}\\0") => format!("{what} {start}"),
-            Some(end) => format!("{what} {start} to {end}"),
-            None => format!("{what} {start} and all behind it"),
+        let start = format_bound(&permission.start, &permission.start_base64).unwrap_or_default();
+        match format_bound(&permission.end, &permission.end_base64) {
+            Some(end) if end == format!("{start}\\0") => format!("{permission_name} {start}"),
+            Some(end) => format!("{permission_name} {start} to {end}"),
+            None => {
+                format!(
+                    "{permission_name} {start} and all {}",
+                    for_terminal_or_script("later keys", "behind it")
+                )
+            }
         }
     });
-    let keys = [("read", &role.read), ("write", &role.write)];
-    let keys = keys.into_iter().flat_map(|(what, prefixes)| {
-        prefixes.iter().map(move |prefix| format!("{what} {prefix}*"))
-    });
-    let others = [
+    let prefix_permissions = [("read", &role.read), ("write", &role.write)];
+    let prefix_permissions =
+        prefix_permissions.into_iter().flat_map(|(permission_name, prefixes)| {
+            prefixes
+                .iter()
+                .map(move |prefix| format!("{permission_name} prefix {}", quote(prefix.as_bytes())))
+        });
+    let global_permissions = [
         ("monitor", role.monitor),
         ("operate", role.operate),
         ("backup", role.backup),
         ("admin", role.admin),
     ];
-    let others = others.into_iter().filter(|(_, may)| *may).map(|(what, _)| what.to_owned());
-    keys.chain(ranges).chain(others).collect::<Vec<_>>().join(", ")
+    let global_permissions = global_permissions
+        .into_iter()
+        .filter(|(_, is_granted)| *is_granted)
+        .map(|(permission_name, _)| permission_name.to_owned());
+    prefix_permissions.chain(ranges).chain(global_permissions).collect::<Vec<_>>().join(", ")
 }

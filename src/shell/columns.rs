@@ -1,33 +1,33 @@
-//! Columns under headings, for people.
+//! Aligned tables for human-readable output.
 
 use unicode_width::UnicodeWidthStr;
 
-/// Longest cell that others are aligned to. A longer one stands out instead of moving all.
-const WIDEST: usize = 48;
+/// Maximum column width. A wider cell overflows its column instead of shifting all rows.
+const MAX_COLUMN_WIDTH: usize = 48;
 
-/// How wide each column is, so that several blocks of rows can be aligned alike.
+/// The width of each column, so that several blocks of rows can share one alignment.
 pub struct Columns {
     widths: Vec<usize>,
 }
 
 impl Columns {
-    /// Wide enough for the headings and for `rows`.
+    /// Computes widths that fit the headings and `rows`.
     pub fn fitting<'a>(headings: &[&str], rows: impl Iterator<Item = &'a [String]>) -> Columns {
         let mut widths: Vec<usize> = headings.iter().map(|heading| width(heading)).collect();
         for row in rows {
-            for (widest, cell) in widths.iter_mut().zip(row) {
-                *widest = (*widest).max(width(cell).min(WIDEST));
+            for (column_width, cell) in widths.iter_mut().zip(row) {
+                *column_width = (*column_width).max(width(cell).min(MAX_COLUMN_WIDTH));
             }
         }
         Columns { widths }
     }
 
-    /// One line. Its last cell is followed by nothing.
+    /// Formats one row, without trailing whitespace.
     pub fn line<S: AsRef<str>>(&self, cells: &[S]) -> String {
         let mut line = String::new();
-        for (cell, widest) in cells.iter().map(AsRef::as_ref).zip(&self.widths) {
+        for (cell, column_width) in cells.iter().map(AsRef::as_ref).zip(&self.widths) {
             line.push_str(cell);
-            line.extend(std::iter::repeat_n(' ', widest.saturating_sub(width(cell)) + 2));
+            line.extend(std::iter::repeat_n(' ', column_width.saturating_sub(width(cell)) + 2));
         }
         line.truncate(line.trim_end().len());
         line.push('\n');
@@ -35,7 +35,7 @@ impl Columns {
     }
 }
 
-/// All of a table at once.
+/// Formats a whole table.
 pub fn table(headings: &[&str], rows: &[Vec<String>]) -> String {
     let columns = Columns::fitting(headings, rows.iter().map(Vec::as_slice));
     let mut text = columns.line(headings);
@@ -43,7 +43,7 @@ pub fn table(headings: &[&str], rows: &[Vec<String>]) -> String {
     text
 }
 
-/// Columns of a terminal: some scripts take two for a character.
+/// Returns the display width in terminal columns. Characters of some scripts take two.
 fn width(cell: &str) -> usize {
     cell.width()
 }
@@ -53,9 +53,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_are_as_wide_as_their_widest_cell_up_to_a_bound() {
+    fn columns_fit_widest_cell_up_to_max_width() {
         let row = |cells: [&str; 3]| cells.map(str::to_owned).to_vec();
-        let long = "x".repeat(WIDEST + 9);
+        let long = "x".repeat(MAX_COLUMN_WIDTH + 9);
         assert_eq!(
             table(&["A", "LONG", "C"], &[row(["käse", "b", "c"]), row(["", "", ""])]),
             "A     LONG  C\nkäse  b     c\n\n"
@@ -65,6 +65,6 @@ mod tests {
             "A     B\n日本  b\ne\u{301}     b\n"
         );
         let text = table(&["A", "B"], &[row([&long, "b", ""]), row(["a", "b", ""])]);
-        assert_eq!(text.lines().nth(2), Some(&*format!("a{}b", " ".repeat(WIDEST + 1))));
+        assert_eq!(text.lines().nth(2), Some(&*format!("a{}b", " ".repeat(MAX_COLUMN_WIDTH + 1))));
     }
 }

@@ -1,9 +1,9 @@
-//! From words to a command, checked as far as it can be without a server.
+//! Parses words into a command, validating as much as possible without a server.
 
 pub mod access;
-pub mod given;
+pub mod args;
 pub mod leases;
-pub mod read;
+pub mod parsers;
 #[cfg(test)]
 mod tests;
 pub mod txn;
@@ -13,35 +13,35 @@ use std::time::Duration;
 
 use glob::Pattern;
 
-use self::given::Given;
+use self::args::CommandArgs;
 pub use self::leases::Lease;
 use super::files::FileArg;
-use super::spec::{self, Reader};
-use super::words::{Word, escape};
+use super::lexer::{Word, escape};
+use super::spec::{self, Parser};
 use crate::client::{Join, ReadOptions, Scan, Watch};
 use crate::types::{Condition, Lifetime, Revision, Txn};
 
-/// How much a scan or a history lists.
+/// The maximum number of items that `scan` or `history` lists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Limit {
-    /// A screen or two for a person, all for a program.
-    Usual,
-    Most(usize),
+    /// No `--limit` was given. About two screens of items are listed on a terminal, and all items otherwise.
+    Default,
+    AtMost(usize),
 }
 
-/// What to do.
+/// A parsed command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     Put {
         key: Vec<u8>,
-        value: Source,
+        value: ValueSource,
         lifetime: Lifetime,
         condition: Condition,
     },
     Get {
         key: Vec<u8>,
         read: ReadOptions,
-        show: Show,
+        show: GetOutput,
     },
     Delete {
         key: Vec<u8>,
@@ -49,33 +49,33 @@ pub enum Command {
     },
     DeletePrefix {
         prefix: Vec<u8>,
-        /// Do not ask, whatever it removes.
-        sure: bool,
+        /// Skip the confirmation, even if all keys are removed.
+        confirmed: bool,
     },
-    /// `limit` is that of all pages together.
+    /// Lists keys. `limit` applies to all pages together.
     Scan {
         scan: Scan,
         limit: Limit,
     },
-    /// What became of a key.
+    /// Lists the versions of a key.
     History {
         key: Vec<u8>,
         read: ReadOptions,
         limit: Limit,
     },
-    /// What differs between two revisions.
+    /// Lists the differences between two revisions.
     Diff {
         prefix: Vec<u8>,
         from: Revision,
         to: Revision,
     },
-    /// How long a key has still to live.
+    /// Shows the remaining TTL of a key.
     TimeToLive {
         key: Vec<u8>,
     },
     Txn(Txn),
-    /// Stores a value in place of another, if that is what is there.
-    Swap {
+    /// Compare-and-swap: stores `new` if the current value is `old`.
+    CompareAndSwap {
         key: Vec<u8>,
         old: Vec<u8>,
         new: Vec<u8>,
@@ -97,98 +97,102 @@ pub enum Command {
         name: Vec<u8>,
     },
     Status,
+    /// Checks readiness, or only liveness.
+    Health {
+        live: bool,
+    },
     Members,
     Join(Join),
     Remove {
         id: String,
     },
-    /// Removes all members whose names match, but those that are excepted.
+    /// Removes all members whose names match, except the listed ones.
     RemoveMatching {
         pattern: Pattern,
         except: Vec<String>,
     },
-    /// Whether these nodes can be restarted one after the other.
-    Spare {
+    /// `spare`: checks that these nodes can be restarted in order without losing the quorum.
+    CheckRestartOrder {
         order: Vec<String>,
     },
     Transfer {
         id: String,
     },
-    /// Saves all of the store.
+    /// Saves a backup of the whole store.
     Backup {
-        place: FileArg,
+        file: FileArg,
         read: ReadOptions,
     },
-    /// Writes keys as lines of JSON.
+    /// Writes keys as JSON lines.
     Export {
         prefix: Vec<u8>,
-        place: FileArg,
+        file: FileArg,
     },
-    /// Stores keys from such lines.
+    /// Stores keys from JSON lines.
     Import {
-        place: FileArg,
+        file: FileArg,
         from_line: u64,
     },
-    /// Has the server make its file smaller, and waits for that.
+    /// Makes the server shrink its file, and optionally waits for it to finish.
     Compact {
         wait: bool,
     },
-    /// What a node logs; another filter for it, if one is given.
+    /// Shows a node's log filter, or sets it if one is given.
     LogLevel(Option<String>),
     Access(access::Access),
     Help(Option<&'static str>),
     Exit,
-    /// The members, again and again.
+    /// Shows a live view of the members.
     Top {
         once: bool,
-        every: Duration,
+        interval: Duration,
     },
 }
 
-/// Where a value comes from.
+/// The source of a value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Source {
+pub enum ValueSource {
     Word(Vec<u8>),
     File(PathBuf),
     Stdin,
 }
 
-/// What to do with a value that was read.
+/// The output of `get`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Show {
+pub enum GetOutput {
     Value,
     Meta,
     Out(PathBuf),
 }
 
-/// Whether the words of a line are the beginning of a command that goes on in the next.
-pub fn goes_on(words: &[Word]) -> bool {
-    txn::goes_on(words)
+/// Returns whether the words are an incomplete command that continues on the next line.
+pub fn is_incomplete(words: &[Word]) -> bool {
+    txn::is_incomplete(words)
 }
 
-/// Words that are no command.
+/// An error while parsing a command.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UsageError {
-    #[error("there is no command {0:?}{meant}; `help` lists them", meant = meant(.0))]
+    #[error("unknown command {0:?}{hint}; run `help` to list the commands", hint = suggestion(.0))]
     UnknownCommand(String),
-    #[error("there is no option {0:?} before a command; `conuresh --help` lists them")]
+    #[error("unknown option {0:?} before the command; run `conuresh --help` to list the options")]
     UnknownLeadingOption(String),
-    #[error("{command} has no option {option}; `help {command}` lists them")]
+    #[error("{command}: unknown option {option}; run `help {command}` to list the options")]
     UnknownOption { command: &'static str, option: String },
     #[error(
-        "{command} has no option {option}; a word that begins with a dash stands behind --: `{command} {instead}`"
+        "{command}: unknown option {option}; to pass a value that starts with a dash, put it after --: `{command} {instead}`"
     )]
-    NoOption { command: &'static str, option: String, instead: String },
-    #[error("{command}: {option} is given twice")]
-    Twice { command: &'static str, option: &'static str },
-    #[error("-o takes json, table or plain, not {0:?}")]
-    Output(String),
+    ValueLooksLikeOption { command: &'static str, option: String, instead: String },
+    #[error("{command}: {option} is given more than once")]
+    DuplicateOption { command: &'static str, option: &'static str },
+    #[error("invalid output format {0:?}; -o takes json, table or plain")]
+    InvalidOutputFormat(String),
     #[error("{command}: {problem}; usage: {usage}")]
-    Bad { command: &'static str, problem: String, usage: &'static str },
+    InvalidArguments { command: &'static str, problem: String, usage: &'static str },
 }
 
-fn meant(name: &str) -> String {
-    spec::meant(name).map(|known| format!(", did you mean `{known}`?")).unwrap_or_default()
+fn suggestion(name: &str) -> String {
+    spec::suggest(name).map(|known| format!(", did you mean `{known}`?")).unwrap_or_default()
 }
 
 impl UsageError {
@@ -200,20 +204,20 @@ impl UsageError {
     }
 }
 
-/// Reads `words` as a command; `None` when there are none.
+/// Parses `words` as a command. Returns `None` if there are no words.
 pub fn parse(words: Vec<Word>) -> Result<Option<Command>, UsageError> {
     let mut words = words.into_iter();
     let Some(name) = words.next() else { return Ok(None) };
     let name = escape(&name.bytes);
-    let (spec, reader) = spec::find_row(&name).ok_or_else(|| UsageError::unknown(name))?;
-    let read = match reader {
-        Reader::Words(read) => return read(spec, words).map(Some),
-        Reader::Sorted(read) => read,
+    let (spec, parser) = spec::find_with_parser(&name).ok_or_else(|| UsageError::unknown(name))?;
+    let parse_fn = match parser {
+        Parser::RawWords(parse_fn) => return parse_fn(spec, words).map(Some),
+        Parser::Args(parse_fn) => parse_fn,
     };
-    let mut given = Given { spec, arguments: Vec::new(), options: Vec::new() };
-    let help = given.take(words)?;
-    if help {
+    let mut args = CommandArgs { spec, arguments: Vec::new(), options: Vec::new() };
+    let wants_help = args.parse(words)?;
+    if wants_help {
         return Ok(Some(Command::Help(Some(spec.name))));
     }
-    read(&mut given).map(Some)
+    parse_fn(&mut args).map(Some)
 }

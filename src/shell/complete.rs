@@ -1,8 +1,8 @@
-//! What the Tab key offers: commands, their options, and keys and nodes that the server has.
+//! Tab completion of commands, options, keys and node names.
 //!
-//! What a word stands for is read from the command's usage: `KEY` and `PREFIX` are keys of the store, `ID` a node. The
-//! server is asked for a few keys only, of its own state, and for a moment only: typing never waits longer than that,
-//! and where nobody answers nothing is offered.
+//! The kind of a word comes from the command's usage string: `KEY` and `PREFIX` stand for keys of the store, and `ID`
+//! for a node name. Keys are fetched with a small stale read and a short timeout, so typing never blocks for long. If
+//! no server responds, no keys or node names are offered.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -12,59 +12,61 @@ use tokio::runtime::Handle;
 use tokio::time::timeout;
 
 use super::extra::Vocabulary;
+use super::highlight::TXN_WORDS;
+use super::lexer::{parse_partial, quote, spans};
 use super::output;
-use super::paint::TXN_WORDS;
 use super::spec::Spec;
-use super::words::{begun, quote, spans};
 use crate::client::{Client, ReadOptions, Scan};
 
-/// How long a key press may wait for a server.
-const WAIT: Duration = Duration::from_millis(150);
+/// Maximum time that a key press waits for a server.
+const FETCH_TIMEOUT: Duration = Duration::from_millis(150);
 
-/// Most keys that are offered.
-const MOST_KEYS: usize = 50;
+/// Maximum number of keys that are offered.
+const MAX_KEYS: usize = 50;
 
 /// Operations of a transaction, after `then` and `else`.
 const TXN_OPERATIONS: [&str; 4] = ["put", "get", "delete", "scan"];
 
-/// What a server can tell.
-pub trait Known: Send {
-    /// Keys that begin with `prefix`, in order.
+/// A source of completions from the cluster.
+pub trait CompletionSource: Send {
+    /// Returns keys that begin with `prefix`, in order.
     fn keys(&self, prefix: &[u8]) -> Vec<Vec<u8>>;
 
-    /// The names of the nodes.
+    /// Returns the names of the nodes.
     fn nodes(&self) -> Vec<String>;
 }
 
-/// Asks the server that the shell talks to.
-pub struct FromServer {
+/// Fetches completions from the shell's server.
+pub struct ServerSource {
     client: Client,
     runtime: Handle,
 }
 
-impl FromServer {
-    pub fn new(client: Client, runtime: Handle) -> FromServer {
-        FromServer { client, runtime }
+impl ServerSource {
+    pub fn new(client: Client, runtime: Handle) -> ServerSource {
+        ServerSource { client, runtime }
     }
 }
 
-impl Known for FromServer {
+impl CompletionSource for ServerSource {
     fn keys(&self, prefix: &[u8]) -> Vec<Vec<u8>> {
         let scan = Scan {
             prefix: prefix.to_vec().into(),
             keys_only: true,
-            limit: Some(MOST_KEYS),
+            limit: Some(MAX_KEYS),
             read: ReadOptions { stale: true, ..ReadOptions::default() },
             ..Scan::default()
         };
-        let asked = self.runtime.block_on(async { timeout(WAIT, self.client.scan(&scan)).await });
-        let Ok(Ok(page)) = asked else { return Vec::new() };
-        page.items.into_iter().take(MOST_KEYS).map(|item| item.key.to_vec()).collect()
+        let response =
+            self.runtime.block_on(async { timeout(FETCH_TIMEOUT, self.client.scan(&scan)).await });
+        let Ok(Ok(page)) = response else { return Vec::new() };
+        page.items.into_iter().take(MAX_KEYS).map(|item| item.key.to_vec()).collect()
     }
 
     fn nodes(&self) -> Vec<String> {
-        let asked = self.runtime.block_on(async { timeout(WAIT, self.client.members()).await });
-        let Ok(Ok(members)) = asked else { return Vec::new() };
+        let response =
+            self.runtime.block_on(async { timeout(FETCH_TIMEOUT, self.client.members()).await });
+        let Ok(Ok(members)) = response else { return Vec::new() };
         members.servers.into_iter().map(|member| member.id).collect()
     }
 }
@@ -72,112 +74,124 @@ impl Known for FromServer {
 /// The completer of the prompt.
 pub struct Completions<K> {
     pub vocabulary: Vocabulary,
-    pub known: K,
+    pub source: K,
 }
 
-impl<K: Known> Completer for Completions<K> {
+impl<K: CompletionSource> Completer for Completions<K> {
     fn complete(&mut self, line: &str, pos: usize) -> CompletionResult {
-        CompletionResult::fresh(self.offers(&line[..pos]))
+        CompletionResult::fresh(self.suggestions(&line[..pos]))
     }
 }
 
-/// What the word that is being typed is.
+/// The kind of the word that is being typed.
 #[derive(Clone, Copy)]
-enum Kind {
+enum WordKind {
     Command,
     Option(&'static Spec),
     Key,
     Prefix,
     Node,
-    /// One of these.
-    Of(&'static [&'static str]),
-    /// Nothing that could be offered.
+    /// One of a fixed list of words.
+    OneOf(&'static [&'static str]),
+    /// A word that cannot be completed.
     Other,
 }
 
-impl<K: Known> Completions<K> {
-    /// What `typed`, all up to the cursor, can go on with.
-    fn offers(&self, typed: &str) -> Vec<Suggestion> {
+impl<K: CompletionSource> Completions<K> {
+    /// Returns the completions for `typed`, the line up to the cursor.
+    fn suggestions(&self, typed: &str) -> Vec<Suggestion> {
         let mut words = spans(typed);
         let last = match words.pop_if(|span| span.end == typed.len()) {
             Some(span) => span,
             None => typed.len()..typed.len(),
         };
-        let before: Vec<&str> = words.iter().map(|span| &typed[span.clone()]).collect();
+        let preceding_words: Vec<&str> = words.iter().map(|span| &typed[span.clone()]).collect();
         let word = &typed[last.clone()];
-        match self.kind(&before, word) {
-            Kind::Command => {
-                let fitting = self.vocabulary.all().filter(|spec| spec.name.starts_with(word));
-                fitting.map(|spec| offer(spec.name, Some(spec.about), &last)).collect()
+        match self.kind(&preceding_words, word) {
+            WordKind::Command => {
+                let matching = self.vocabulary.all().filter(|spec| spec.name.starts_with(word));
+                matching.map(|spec| suggestion(spec.name, Some(spec.about), &last)).collect()
             }
-            Kind::Option(spec) => {
-                let unused = spec.options.iter().filter(|option| !before.contains(&option.name));
-                let fitting = unused.filter(|option| option.name.starts_with(word));
+            WordKind::Option(spec) => {
+                let unused =
+                    spec.options.iter().filter(|option| !preceding_words.contains(&option.name));
+                let matching = unused.filter(|option| option.name.starts_with(word));
                 let output = "--output";
-                let mut offers: Vec<Suggestion> =
-                    fitting.map(|option| offer(option.name, Some(option.about), &last)).collect();
-                if output.starts_with(word) && !before.contains(&output) && !before.contains(&"-o")
+                let mut suggestions: Vec<Suggestion> = matching
+                    .map(|option| suggestion(option.name, Some(option.about), &last))
+                    .collect();
+                if output.starts_with(word)
+                    && !preceding_words.contains(&output)
+                    && !preceding_words.contains(&"-o")
                 {
-                    offers.push(offer(output, Some("json, table or plain"), &last));
+                    suggestions.push(suggestion(
+                        output,
+                        Some("output format: json, table or plain"),
+                        &last,
+                    ));
                 }
-                offers
+                suggestions
             }
-            Kind::Key => self.keys(word, &last, true),
-            Kind::Prefix => self.keys(word, &last, false),
-            Kind::Node => {
-                let nodes = self.known.nodes().into_iter().filter(|node| node.starts_with(word));
-                nodes.map(|node| offer(&node, None, &last)).collect()
+            WordKind::Key => self.keys(word, &last, true),
+            WordKind::Prefix => self.keys(word, &last, false),
+            WordKind::Node => {
+                let nodes = self.source.nodes().into_iter().filter(|node| node.starts_with(word));
+                nodes.map(|node| suggestion(&node, None, &last)).collect()
             }
-            Kind::Of(words) => {
-                let fitting = words.iter().filter(|known| known.starts_with(word));
-                fitting.map(|known| offer(known, None, &last)).collect()
+            WordKind::OneOf(words) => {
+                let matching = words.iter().filter(|candidate| candidate.starts_with(word));
+                matching.map(|candidate| suggestion(candidate, None, &last)).collect()
             }
-            Kind::Other => Vec::new(),
+            WordKind::Other => Vec::new(),
         }
     }
 
-    fn keys(&self, word: &str, at: &Range<usize>, is_whole: bool) -> Vec<Suggestion> {
-        let Some(typed) = begun(word) else { return Vec::new() };
-        let keys = self.known.keys(&typed.bytes).into_iter();
+    fn keys(&self, word: &str, at: &Range<usize>, is_full_key: bool) -> Vec<Suggestion> {
+        let Some(typed) = parse_partial(word) else { return Vec::new() };
+        let keys = self.source.keys(&typed.bytes).into_iter();
         keys.map(|key| {
-            let offered = offer(&quote(&key), None, at);
-            // A prefix may be meant to go on, a key is done.
-            Suggestion { append_whitespace: is_whole, ..offered }
+            let suggested = suggestion(&quote(&key), None, at);
+            // Append a space after a full key, but not after a prefix, which the user may want to extend.
+            Suggestion { append_whitespace: is_full_key, ..suggested }
         })
         .collect()
     }
 
-    fn kind(&self, before: &[&str], word: &str) -> Kind {
-        let Some((name, before)) = before.split_first() else { return Kind::Command };
-        let Some(spec) = self.vocabulary.find(name) else { return Kind::Other };
+    fn kind(&self, preceding_words: &[&str], word: &str) -> WordKind {
+        let Some((name, preceding_words)) = preceding_words.split_first() else {
+            return WordKind::Command;
+        };
+        let Some(spec) = self.vocabulary.find(name) else { return WordKind::Other };
         match spec.name {
-            "help" => return Kind::Command,
-            "txn" => return in_txn(before),
+            "help" => return WordKind::Command,
+            "txn" => return kind_in_txn(preceding_words),
             _ => {}
         }
-        if let Some(previous) = before.last() {
+        if let Some(previous) = preceding_words.last() {
             if matches!(*previous, "-o" | "--output") {
-                return Kind::Of(&output::NAMES);
+                return WordKind::OneOf(&output::NAMES);
             }
             let option = spec.options.iter().find(|option| option.name == *previous);
             match option.and_then(|option| option.value) {
-                // An ID of something else than a node.
-                Some("ID") => return Kind::Other,
-                Some(value) => return kind_of(value),
+                // As an option's value, `ID` is a lease ID rather than a node.
+                Some("ID") => return WordKind::Other,
+                Some(value) => return kind_of_placeholder(value),
                 None => {}
             }
         }
         match word.starts_with('-') {
-            true => Kind::Option(spec),
-            false => place_of(spec, before).map_or(Kind::Other, kind_of),
+            true => WordKind::Option(spec),
+            false => {
+                next_placeholder(spec, preceding_words).map_or(WordKind::Other, kind_of_placeholder)
+            }
         }
     }
 }
 
-/// What stands in the usage where the next argument after `before` would.
-fn place_of(spec: &'static Spec, before: &[&str]) -> Option<&'static str> {
+/// Returns the placeholder in the usage string for the next argument after `preceding_words`.
+fn next_placeholder(spec: &'static Spec, preceding_words: &[&str]) -> Option<&'static str> {
     let mut arguments = 0;
-    let mut words = before.iter();
+    let mut words = preceding_words.iter();
     while let Some(word) = words.next() {
         let is_option = word.starts_with('-') && word.len() > 1;
         let option = spec.options.iter().find(|option| option.name == *word);
@@ -192,26 +206,26 @@ fn place_of(spec: &'static Spec, before: &[&str]) -> Option<&'static str> {
     usage.split_whitespace().nth(1 + arguments)
 }
 
-/// What a word of a usage, `KEY` or `[PREFIX]`, asks for.
-fn kind_of(word: &str) -> Kind {
+/// Returns the kind of word for a placeholder such as `KEY` or `[PREFIX]`.
+fn kind_of_placeholder(word: &str) -> WordKind {
     match word.trim_matches(['[', ']', '…']) {
-        "KEY" => Kind::Key,
-        "PREFIX" => Kind::Prefix,
-        "ID" => Kind::Node,
-        _ => Kind::Other,
+        "KEY" => WordKind::Key,
+        "PREFIX" => WordKind::Prefix,
+        "ID" => WordKind::Node,
+        _ => WordKind::Other,
     }
 }
 
-fn in_txn(before: &[&str]) -> Kind {
-    match before.last() {
-        Some(&"then" | &"else") => Kind::Of(&TXN_OPERATIONS),
-        Some(&"if" | &"put" | &"get" | &"delete") => Kind::Key,
-        Some(&"scan" | &"--prefix") => Kind::Prefix,
-        _ => Kind::Of(&TXN_WORDS),
+fn kind_in_txn(preceding_words: &[&str]) -> WordKind {
+    match preceding_words.last() {
+        Some(&"then" | &"else") => WordKind::OneOf(&TXN_OPERATIONS),
+        Some(&"if" | &"put" | &"get" | &"delete") => WordKind::Key,
+        Some(&"scan" | &"--prefix") => WordKind::Prefix,
+        _ => WordKind::OneOf(&TXN_WORDS),
     }
 }
 
-fn offer(value: &str, about: Option<&str>, at: &Range<usize>) -> Suggestion {
+fn suggestion(value: &str, about: Option<&str>, at: &Range<usize>) -> Suggestion {
     Suggestion {
         value: value.to_owned(),
         description: about.map(str::to_owned),
@@ -223,12 +237,12 @@ fn offer(value: &str, about: Option<&str>, at: &Range<usize>) -> Suggestion {
 
 #[cfg(test)]
 mod tests {
-    use super::super::table::COMMANDS;
     use super::*;
+    use crate::shell::command_table::COMMANDS;
 
-    struct Few;
+    struct FakeSource;
 
-    impl Known for Few {
+    impl CompletionSource for FakeSource {
         fn keys(&self, prefix: &[u8]) -> Vec<Vec<u8>> {
             let all = [&b"user/1"[..], b"user/2", b"two words", b"\xff"];
             all.into_iter().filter(|key| key.starts_with(prefix)).map(<[u8]>::to_vec).collect()
@@ -239,25 +253,25 @@ mod tests {
         }
     }
 
-    fn offers(line: &str) -> Vec<String> {
-        let completions = Completions { vocabulary: Vocabulary::default(), known: Few };
-        completions.offers(line).into_iter().map(|offered| offered.value).collect()
+    fn suggestions(line: &str) -> Vec<String> {
+        let completions = Completions { vocabulary: Vocabulary::default(), source: FakeSource };
+        completions.suggestions(line).into_iter().map(|suggested| suggested.value).collect()
     }
 
     #[test]
     fn commands_and_their_options_are_offered() {
-        assert_eq!(offers("st"), ["status"]);
-        assert_eq!(offers("help t"), ["ttl", "txn", "transfer", "token", "top"]);
-        assert_eq!(offers("get k --m"), ["--meta"]);
-        assert_eq!(offers("ls --start a --o"), ["--output"]);
-        assert_eq!(offers("get k -o j"), ["json"]);
-        assert_eq!(offers("").len(), COMMANDS.len());
-        assert!(!offers("ls --start a --").contains(&"--start".to_owned()));
-        assert_eq!(offers("nothing k"), Vec::<String>::new());
+        assert_eq!(suggestions("st"), ["status"]);
+        assert_eq!(suggestions("help t"), ["ttl", "txn", "transfer", "token", "top"]);
+        assert_eq!(suggestions("get k --m"), ["--meta"]);
+        assert_eq!(suggestions("ls --start a --o"), ["--output"]);
+        assert_eq!(suggestions("get k -o j"), ["json"]);
+        assert_eq!(suggestions("").len(), COMMANDS.len());
+        assert!(!suggestions("ls --start a --").contains(&"--start".to_owned()));
+        assert_eq!(suggestions("nothing k"), Vec::<String>::new());
     }
 
     #[test]
-    fn keys_are_offered_where_a_command_takes_one() {
+    fn keys_are_offered_for_key_arguments() {
         for line in [
             "get us",
             "get --stale us",
@@ -272,25 +286,25 @@ mod tests {
         ] {
             let expected: &[&str] =
                 if line.starts_with("get k") { &[] } else { &["user/1", "user/2"] };
-            assert_eq!(offers(line), expected, "{line}");
+            assert_eq!(suggestions(line), expected, "{line}");
         }
-        assert_eq!(offers("put us va"), Vec::<String>::new());
-        assert_eq!(offers("diff us"), Vec::<String>::new());
-        assert_eq!(offers("remove "), ["node1", "node2"]);
+        assert_eq!(suggestions("put us va"), Vec::<String>::new());
+        assert_eq!(suggestions("diff us"), Vec::<String>::new());
+        assert_eq!(suggestions("remove "), ["node1", "node2"]);
     }
 
     #[test]
-    fn what_is_offered_reads_as_the_key_that_it_is() {
-        assert_eq!(offers("get tw"), ["\"two words\""]);
-        assert_eq!(offers("get \"two w"), ["\"two words\""]);
-        assert_eq!(offers(r"get \xff"), [r#""\xff""#]);
-        assert_eq!(offers("get 'us"), ["user/1", "user/2"]);
+    fn offered_keys_are_quoted() {
+        assert_eq!(suggestions("get tw"), ["\"two words\""]);
+        assert_eq!(suggestions("get \"two w"), ["\"two words\""]);
+        assert_eq!(suggestions(r"get \xff"), [r#""\xff""#]);
+        assert_eq!(suggestions("get 'us"), ["user/1", "user/2"]);
     }
 
     #[test]
-    fn a_transaction_goes_on_with_what_may_follow() {
-        assert_eq!(offers("txn "), TXN_WORDS);
-        assert_eq!(offers("txn then "), TXN_OPERATIONS);
-        assert_eq!(offers("txn if a exists th"), ["then"]);
+    fn txn_offers_keywords_and_operations() {
+        assert_eq!(suggestions("txn "), TXN_WORDS);
+        assert_eq!(suggestions("txn then "), TXN_OPERATIONS);
+        assert_eq!(suggestions("txn if a exists th"), ["then"]);
     }
 }

@@ -1,4 +1,4 @@
-//! The prompt: line editing, history, hints and the menu of completions, by `reedline`.
+//! The interactive prompt, built on `reedline`: line editing, history, hints and the completion menu.
 
 use std::borrow::Cow;
 
@@ -9,12 +9,12 @@ use reedline::{
     Validator, default_emacs_keybindings,
 };
 
-use super::ahead::{self, Line};
-use super::complete::{Completions, FromServer};
+use super::complete::{Completions, ServerSource};
 use super::exit::Failure;
 use super::extra::Vocabulary;
-use super::paint::Painter;
-use super::words::spans;
+use super::highlight::SyntaxHighlighter;
+use super::lexer::spans;
+use super::type_ahead::{self, Line};
 use super::{files, print, script};
 use crate::client::Status;
 
@@ -22,54 +22,61 @@ const MENU: &str = "completion";
 const HISTORY_LINES: usize = 5_000;
 
 pub struct Editor {
-    line: Reedline,
+    reedline: Reedline,
 }
 
 impl Editor {
-    pub fn new(vocabulary: Vocabulary, known: FromServer) -> Result<Editor, Failure> {
-        let mut keys = default_emacs_keybindings();
+    pub fn new(vocabulary: Vocabulary, source: ServerSource) -> Result<Editor, Failure> {
+        let mut keybindings = default_emacs_keybindings();
         let complete = vec![ReedlineEvent::Menu(MENU.to_owned()), ReedlineEvent::MenuNext];
-        keys.add_binding(KeyModifiers::NONE, KeyCode::Tab, ReedlineEvent::UntilFound(complete));
-        keys.add_binding(KeyModifiers::SHIFT, KeyCode::BackTab, ReedlineEvent::MenuPrevious);
+        keybindings.add_binding(
+            KeyModifiers::NONE,
+            KeyCode::Tab,
+            ReedlineEvent::UntilFound(complete),
+        );
+        keybindings.add_binding(KeyModifiers::SHIFT, KeyCode::BackTab, ReedlineEvent::MenuPrevious);
         let menu = ColumnarMenu::default().with_name(MENU);
-        let mut line = Reedline::create()
-            .with_completer(Box::new(Completions { vocabulary: vocabulary.clone(), known }))
+        let mut reedline = Reedline::create()
+            .with_completer(Box::new(Completions { vocabulary: vocabulary.clone(), source }))
             .with_quick_completions(true)
             .with_partial_completions(true)
             .with_menu(ReedlineMenu::EngineCompleter(Box::new(menu)))
-            .with_edit_mode(Box::new(Emacs::new(keys)))
+            .with_edit_mode(Box::new(Emacs::new(keybindings)))
             .with_hinter(Box::new(Hints::new(vocabulary.clone())))
-            .with_highlighter(Box::new(Painter { vocabulary }))
-            .with_validator(Box::new(WholeCommand))
+            .with_highlighter(Box::new(SyntaxHighlighter { vocabulary }))
+            .with_validator(Box::new(CommandValidator))
             .with_ansi_colors(!print::no_color())
-            // A line that begins with a blank is not remembered: a way to keep a secret out.
+            // A line that begins with a space is not saved, which keeps secrets out of the history.
             .with_history_exclusion_prefix(Some(" ".to_owned()));
         let history = files::history_path().map(|path| {
             files::make_private(&path).map_err(|why| why.to_string())?;
             FileBackedHistory::with_file(HISTORY_LINES, path).map_err(|why| why.to_string())
         });
         match history {
-            Some(Ok(history)) => line = line.with_history(Box::new(history)),
-            Some(Err(why)) => print::note(&format!("no history: {why}")),
-            None => print::note("no history: neither XDG_STATE_HOME nor HOME is set"),
+            Some(Ok(history)) => reedline = reedline.with_history(Box::new(history)),
+            Some(Err(why)) => print::note(&format!("command history is disabled: {why}")),
+            None => {
+                print::note("command history is disabled: neither XDG_STATE_HOME nor HOME is set")
+            }
         }
-        Ok(Editor { line })
+        Ok(Editor { reedline })
     }
 
-    /// The next line; `None` when the person leaves. `status` is who answers at the moment.
+    /// Reads the next line, or returns `None` on Ctrl-D. `status` is what the prompt shows: the current server's
+    /// status, or a label that says why there is none.
     pub fn read_line(
         &mut self,
         status: Result<Status, &'static str>,
     ) -> Result<Option<String>, Failure> {
-        let prompt = Greeting { status };
-        if let Some(line) = self.typed_before(&prompt) {
+        let prompt = StatusPrompt { status };
+        if let Some(line) = self.read_type_ahead(&prompt) {
             return Ok(Some(line));
         }
         loop {
-            match self.line.read_line(&prompt) {
+            match self.reedline.read_line(&prompt) {
                 Ok(Signal::Success(line)) => return Ok(Some(line)),
                 Ok(Signal::CtrlD) => return Ok(None),
-                // Ctrl-C: an empty line again.
+                // Ctrl-C: start over with an empty line.
                 Ok(_) => {}
                 Err(why) => return Err(Failure::Terminal(why.to_string())),
             }
@@ -78,66 +85,67 @@ impl Editor {
 }
 
 impl Editor {
-    /// A whole command that was typed before there was a prompt, shown as if it had been typed there. The beginning of one
-    /// is left in the editor.
-    fn typed_before(&mut self, prompt: &Greeting) -> Option<String> {
+    /// Returns a complete command that was typed ahead, echoing it as if it had been typed at the prompt. An incomplete
+    /// command is inserted into the editor instead.
+    fn read_type_ahead(&mut self, prompt: &StatusPrompt) -> Option<String> {
         let mut typed = String::new();
-        while let Some(line) = ahead::next() {
+        while let Some(line) = type_ahead::next() {
             typed.push_str(&line.text);
-            if !line.is_whole {
+            if !line.is_complete {
                 break;
             }
-            if !script::goes_on(&typed) {
+            if !script::is_incomplete(&typed) {
                 print::note(&format!("{}> {typed}", prompt.render_prompt_left()));
                 if !typed.starts_with(' ') && !typed.is_empty() {
-                    // Without a history there is nothing to search.
-                    let _ = self.line.history_mut().save(HistoryItem::from_command_line(&typed));
+                    // A failure only means that the line cannot be recalled.
+                    let _ =
+                        self.reedline.history_mut().save(HistoryItem::from_command_line(&typed));
                 }
                 return Some(typed);
             }
             typed.push('\n');
         }
         if !typed.is_empty() {
-            self.line.run_edit_commands(&[EditCommand::InsertString(typed)]);
+            self.reedline.run_edit_commands(&[EditCommand::InsertString(typed)]);
         }
         None
     }
 }
 
-/// Asks the person at the terminal. Who leaves by Ctrl-C or Ctrl-D has answered nothing.
-pub fn ask(question: &str) -> Result<String, Failure> {
-    if let Some(Line { text, is_whole: true }) = ahead::next() {
+/// Prompts the user for a reply. Ctrl-C and Ctrl-D yield an empty reply.
+pub fn prompt_line(question: &str) -> Result<String, Failure> {
+    if let Some(Line { text, is_complete: true }) = type_ahead::next() {
         print::note(&format!("{question}{text}"));
         return Ok(text.trim().to_owned());
     }
-    let asked = Reedline::create().read_line(&Question(question));
-    match asked.map_err(|why| Failure::Terminal(why.to_string()))? {
-        Signal::Success(answer) => Ok(answer.trim().to_owned()),
+    let signal = Reedline::create().read_line(&QuestionPrompt(question));
+    match signal.map_err(|why| Failure::Terminal(why.to_string()))? {
+        Signal::Success(reply) => Ok(reply.trim().to_owned()),
         _ => Ok(String::new()),
     }
 }
 
-/// `node1 leader> `, `node2 follower of node1> `, or what is missing.
-struct Greeting {
+/// The prompt: `node1 leader> `, `node2 follower of node1> `, or the reason why there is no status.
+struct StatusPrompt {
     status: Result<Status, &'static str>,
 }
 
-impl Greeting {
-    /// The leader's name, as far as the node that answers knows one.
+impl StatusPrompt {
+    /// Returns the leader's name, if the responding node knows it.
     fn leader(status: &Status) -> Option<&str> {
-        let known = [status.leader_id.as_deref().unwrap_or_default(), &status.leader];
-        known.into_iter().find(|leader| !leader.is_empty())
+        let candidates = [status.leader_id.as_deref().unwrap_or_default(), &status.leader];
+        candidates.into_iter().find(|leader| !leader.is_empty())
     }
 }
 
-impl Prompt for Greeting {
+impl Prompt for StatusPrompt {
     fn render_prompt_left(&self) -> Cow<'_, str> {
         let status = match &self.status {
             Ok(status) => status,
-            Err(missing) => return Cow::Borrowed(missing),
+            Err(label) => return Cow::Borrowed(label),
         };
         let (node, role) = (&status.node_id, &status.role);
-        Cow::Owned(match Greeting::leader(status) {
+        Cow::Owned(match StatusPrompt::leader(status) {
             _ if status.is_leader => format!("{node} {role}"),
             Some(leader) => format!("{node} {role} of {leader}"),
             None => format!("{node} {role}, no leader"),
@@ -159,7 +167,7 @@ impl Prompt for Greeting {
     fn render_prompt_history_search_indicator(&self, search: PromptHistorySearch) -> Cow<'_, str> {
         let failing = match search.status {
             PromptHistorySearchStatus::Passing => "",
-            PromptHistorySearchStatus::Failing => "nothing like ",
+            PromptHistorySearchStatus::Failing => "no match in ",
         };
         Cow::Owned(format!("({failing}history: {}) ", search.term))
     }
@@ -167,17 +175,17 @@ impl Prompt for Greeting {
     fn get_prompt_color(&self) -> Color {
         match &self.status {
             Ok(status) if status.is_leader => Color::Green,
-            Ok(status) if Greeting::leader(status).is_some() => Color::Cyan,
+            Ok(status) if StatusPrompt::leader(status).is_some() => Color::Cyan,
             Ok(_) => Color::Yellow,
             Err(_) => Color::Red,
         }
     }
 }
 
-/// A question as a prompt.
-struct Question<'a>(&'a str);
+/// A prompt that shows a question.
+struct QuestionPrompt<'a>(&'a str);
 
-impl Prompt for Question<'_> {
+impl Prompt for QuestionPrompt<'_> {
     fn render_prompt_left(&self) -> Cow<'_, str> {
         Cow::Borrowed(self.0)
     }
@@ -200,38 +208,39 @@ impl Prompt for Question<'_> {
 }
 
 const TXN_HINT: &str =
-    "if KEY value = VALUE, then put …, else get …; commit does it, Ctrl-C gives it up";
+    "if KEY value = VALUE, then put …, else get …; commit runs it, Ctrl-C cancels";
 
-/// Hints behind the cursor: how a line like this went on before, else which arguments are still to come.
+/// Hints after the cursor: the rest of a matching history line, or else the remaining arguments.
 struct Hints {
-    before: DefaultHinter,
+    history_hinter: DefaultHinter,
     vocabulary: Vocabulary,
 }
 
 impl Hints {
     fn new(vocabulary: Vocabulary) -> Hints {
-        let before = DefaultHinter::default().with_style(Color::DarkGray.normal());
-        Hints { before, vocabulary }
+        let history_hinter = DefaultHinter::default().with_style(Color::DarkGray.normal());
+        Hints { history_hinter, vocabulary }
     }
 
-    /// The arguments that the command still takes, once a blank ends the last word.
+    /// Returns the command's remaining arguments, once a space ends the last word.
     fn usage(&self, line: &str) -> Option<String> {
         let words = spans(line);
-        let is_between =
+        let is_between_words =
             line.ends_with(' ') && words.last().is_some_and(|span| span.end < line.len());
         let spec = self.vocabulary.find(&line[words.first()?.clone()])?;
         if spec.name == "txn" {
-            // Enter leads to the next line of it, where nothing else says how it ends.
+            // In a transaction, Enter starts a new line instead of running the command. Show how to finish the
+            // transaction on that empty line.
             let is_new_line = line.rsplit('\n').next().is_some_and(|last| last.trim().is_empty());
             return is_new_line.then(|| TXN_HINT.to_owned());
         }
-        let options = words.iter().any(|span| line[span.clone()].starts_with('-'));
-        if !is_between || options {
+        let has_options = words.iter().any(|span| line[span.clone()].starts_with('-'));
+        if !is_between_words || has_options {
             return None;
         }
         let usage = spec.usage.split(" | ").next()?;
-        let left: Vec<&str> = usage.split_whitespace().skip(words.len()).collect();
-        Some(left.join(" ")).filter(|left| !left.is_empty())
+        let remaining: Vec<&str> = usage.split_whitespace().skip(words.len()).collect();
+        Some(remaining.join(" ")).filter(|remaining| !remaining.is_empty())
     }
 }
 
@@ -244,31 +253,31 @@ impl Hinter for Hints {
         use_ansi_coloring: bool,
         cwd: &str,
     ) -> String {
-        let before = self.before.handle(line, pos, history, use_ansi_coloring, cwd);
-        // Without colours nobody could tell a hint that cannot be taken from what is typed.
-        if !before.is_empty() || !use_ansi_coloring || pos < line.len() {
-            return before;
+        let history_hint = self.history_hinter.handle(line, pos, history, use_ansi_coloring, cwd);
+        // A usage hint cannot be accepted as input. Without colours it would look like typed text, so it is omitted.
+        if !history_hint.is_empty() || !use_ansi_coloring || pos < line.len() {
+            return history_hint;
         }
         let usage = self.usage(line).unwrap_or_default();
         Color::DarkGray.italic().paint(usage).to_string()
     }
 
-    /// What the right arrow takes: usage is to be read, not to be taken.
+    /// Returns the text that the right arrow accepts: history hints only, never usage hints.
     fn complete_hint(&self) -> String {
-        self.before.complete_hint()
+        self.history_hinter.complete_hint()
     }
 
     fn next_hint_token(&self) -> String {
-        self.before.next_hint_token()
+        self.history_hinter.next_hint_token()
     }
 }
 
-/// Whether a line is a whole command.
-struct WholeCommand;
+/// Decides whether the input is a complete command.
+struct CommandValidator;
 
-impl Validator for WholeCommand {
+impl Validator for CommandValidator {
     fn validate(&self, line: &str) -> ValidationResult {
-        match script::goes_on(line) {
+        match script::is_incomplete(line) {
             true => ValidationResult::Incomplete,
             false => ValidationResult::Complete,
         }
@@ -280,8 +289,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_open_quote_goes_on() {
-        let open = |line| matches!(WholeCommand.validate(line), ValidationResult::Incomplete);
+    fn open_quote_continues_on_next_line() {
+        let open = |line| matches!(CommandValidator.validate(line), ValidationResult::Incomplete);
         assert!(open("put k \"a"));
         assert!(!open("put k \"a\""));
         assert!(!open("put k \\q"));
@@ -289,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn the_prompt_tells_the_node_and_who_leads() {
+    fn prompt_shows_node_and_leader() {
         let status = |role: &str, leader: &str| Status {
             node_id: "node2".to_owned(),
             role: role.to_owned(),
@@ -297,7 +306,7 @@ mod tests {
             leader_id: Some(leader.to_owned()),
             ..Status::default()
         };
-        let prompt = |status| Greeting { status }.render_prompt_left().into_owned();
+        let prompt = |status| StatusPrompt { status }.render_prompt_left().into_owned();
         assert_eq!(prompt(Ok(status("leader", "node2"))), "node2 leader");
         assert_eq!(prompt(Ok(status("follower", "node1"))), "node2 follower of node1");
         assert_eq!(prompt(Ok(status("candidate", ""))), "node2 candidate, no leader");
@@ -305,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn the_arguments_to_come_are_hinted() {
+    fn remaining_arguments_are_hinted() {
         let hint = |line: &str| Hints::new(Vocabulary::default()).usage(line).unwrap_or_default();
         assert_eq!(hint("put "), "KEY VALUE");
         assert_eq!(hint("put k "), "VALUE");

@@ -1,11 +1,11 @@
-//! How a command can fail, and the exit code that tells a script.
+//! Command failures and their exit codes.
 
 use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use super::command::UsageError;
-use super::words::{SplitError, quote};
+use super::lexer::{SplitError, quote};
 use crate::client::{Applied, ClientError, LeaseLost, RecipeError};
 use crate::text::NotText;
 use crate::types::LeaseId;
@@ -13,131 +13,158 @@ use crate::types::LeaseId;
 /// The exit codes, as `--help` shows them.
 pub const CODES: &str = "\
 Exit codes:
-  0  done
-  1  failed
-  2  no such command, or wrongly used
-  3  no server can be reached
-  4  there is no such key or node
-  5  the condition (--if-absent, --if-revision, cas) does not hold
+  0  success
+  1  failure
+  2  unknown command or invalid usage
+  3  no server is reachable
+  4  key, lease or node not found
+  5  condition failed (--if-absent, --if-revision, cas)
   6  the outcome of a write is unknown
   7  the lock or the leadership was lost
-  130  ended by Ctrl-C
-`lock` ends with the exit code of its program, or 127 when there is none, 126 when it cannot be run.
+  130  interrupted by Ctrl-C
+`lock` exits with the exit code of its program: 127 if that is not found, 126 if it cannot be run.
 ";
 
-/// Longest value that an error tells.
-const SHOWN_VALUE_BYTES: usize = 200;
+/// Maximum length of a value that is shown in an error.
+const MAX_SHOWN_VALUE_BYTES: usize = 200;
 
-/// Why a command did not do its work.
+/// The failure of a command.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
     #[error(transparent)]
     Split(#[from] SplitError),
     #[error(transparent)]
     Usage(#[from] UsageError),
-    #[error("there is no key {}", quote(.0))]
+    #[error("key {} not found", quote(.0))]
     NotFound(Vec<u8>),
-    #[error("there is no lease {0}: it has ended, or never was")]
+    #[error("lease {0} not found: it has expired, was revoked, or never existed")]
     NoLease(LeaseId),
+    /// An invalid key or transaction.
     #[error("{0}")]
     Key(String),
-    /// `None` when it is too long to be told.
-    #[error("the value of {} is {}", quote(.key), shown(.value.as_deref()))]
+    /// A compare-and-swap found a different value. `value` is the current one, or `None` if it is too large to be
+    /// returned.
+    #[error("comparison failed: the current value of {} is {}", quote(.key), display_value(.value.as_deref()))]
     OtherValue { key: Vec<u8>, value: Option<Vec<u8>> },
     #[error(transparent)]
     Client(#[from] ClientError),
+    /// A file operation failed. `doing` names the operation: "read" or "write".
     #[error("cannot {doing} {}: {source}", .path.display())]
     File { doing: &'static str, path: PathBuf, source: io::Error },
     #[error("cannot read standard input: {0}")]
     Stdin(io::Error),
     #[error("cannot read {what}: {why}")]
     NotText { what: String, why: NotText },
-    #[error("a value has at most {limit_bytes} bytes, and {what} holds more")]
+    #[error("value too large: {what} exceeds the limit of {limit_bytes} bytes")]
     TooLong { what: String, limit_bytes: u64 },
-    #[error("it is longer than {limit_bytes} bytes; store such a value with `put KEY --file FILE`")]
-    LineTooLong { limit_bytes: u64 },
     #[error(
-        "the array is longer than {limit_bytes} bytes; `jq -c '.[]'` makes lines of it, which may be as many as you like"
+        "the line exceeds the limit of {limit_bytes} bytes; store large values with `put KEY --file FILE`"
+    )]
+    LineTooLong { limit_bytes: u64 },
+    /// A multi-line JSON document in an import is too large.
+    #[error(
+        "the document exceeds the limit of {limit_bytes} bytes; split it into lines (for an array, use `jq -c '.[]'`)"
     )]
     LongArray { limit_bytes: u64 },
-    #[error("`{by}` reads standard input, which holds the commands here; {instead}")]
+    /// The command named in `by` needs standard input, but the shell reads its commands from there. `instead` tells the
+    /// user what to do.
+    #[error(
+        "`{by}` cannot read standard input, because the shell reads its commands from it; {instead}"
+    )]
     StdinTaken { by: &'static str, instead: &'static str },
-    #[error("line {number}: {problem}; a line is JSON such as {{\"key\":\"k\",\"value\":\"v\"}}")]
+    #[error(
+        "line {number}: {problem}; each line must be a JSON object such as {{\"key\":\"k\",\"value\":\"v\"}}"
+    )]
     BadLine { number: u64, problem: String },
-    #[error("{failure}; what stands before line {line} is stored: go on with --from-line {line}")]
+    #[error(
+        "{failure}; all lines before line {line} were imported: resume with --from-line {line}"
+    )]
     ImportStopped { line: u64, failure: Box<Failure> },
     #[error("cannot write the output: {0}")]
     Output(#[source] io::Error),
     #[error("cannot start threads: {0}")]
     Runtime(#[source] io::Error),
-    #[error("the terminal: {0}")]
+    #[error("terminal error: {0}")]
     Terminal(String),
-    #[error("this would remove every key of the store")]
+    /// Deleting all keys needs a confirmation, but `--yes` was not given and there is no terminal to prompt on.
+    #[error("refusing to delete all keys without confirmation")]
     Unsure,
-    #[error("this would remove every member; --except names those that stay")]
+    /// `remove --match` would remove all members.
+    #[error("refusing to remove all members; list the members to keep with --except")]
     NobodyLeft,
-    #[error("without {next} there would be no quorum: {}", if .down.is_empty() { "too few others vote" } else { .down })]
+    /// Restarting the node `next` would lose the quorum. `down` describes the voters that are not ready.
+    #[error("restarting {next} would lose the quorum: {}", if .down.is_empty() { "too few other voters" } else { .down })]
     Missed { next: String, down: String },
-    #[error("nothing was removed")]
+    /// The user declined the confirmation prompt.
+    #[error("cancelled; no keys were deleted")]
     Refused,
-    #[error("top redraws a terminal, and standard output is none")]
+    #[error("top requires standard output to be a terminal")]
     NoTerminal,
+    /// Any other failure, given as its message. It is not limited to the commands of the `Extra` trait.
     #[error("{0}")]
     Extra(String),
+    /// A failure of a lock or an election.
     #[error("{0}")]
     Recipe(RecipeError),
-    #[error("given up: asked to end before it was its turn")]
+    /// The wait for a lock or for leadership was interrupted by a signal. The guard process of `lock` also returns this
+    /// if `conuresh` has died before the program was started.
+    #[error("interrupted while waiting for the lock or the leadership")]
     GivenUp,
+    /// `lock` and `elect` are not supported in pipe mode.
     #[error(
-        "`lock` and `elect` end by signals: run them from the command line or the prompt, not in a pipe"
+        "`lock` and `elect` cannot be used in piped commands, because they handle signals; run them from the \
+         command line or the prompt"
     )]
     HeldInPipe,
-    #[error("the program was stopped: {0}")]
+    #[error("the program was terminated: {0}")]
     LockLost(LeaseLost),
-    #[error("the program ended with exit code {code}")]
+    #[error("the program exited with code {code}")]
     Program { code: u8 },
     #[error("cannot run {}: {source}", quote(.program))]
     Start { program: Vec<u8>, source: io::Error },
-    #[error("given up by Ctrl-C{}", if *.writes { "; it may have been applied or not" } else { "" })]
+    #[error("interrupted by Ctrl-C{}", if *.writes { "; the write may or may not have been applied" } else { "" })]
     Interrupted { writes: bool },
 }
 
-/// What to do after a refusal of a server.
-fn after_refusal(code: &str) -> Option<&'static str> {
+/// Returns a hint for a server's error code.
+fn hint_for_code(code: &str) -> Option<&'static str> {
     Some(match code {
-        "unauthorized" => "`login USER` signs in",
-        "forbidden" => "`whoami` tells your roles, and an admin changes them by `role set`",
-        "condition_failed" => "`get KEY --meta` tells the revision that there is",
+        "unauthorized" => "log in with `login USER`",
+        "forbidden" => {
+            "`whoami` shows your roles; an admin can change their permissions with `role set`"
+        }
+        "condition_failed" => "`get KEY --meta` shows the key's current revision",
         "no_leader" | "timeout" => {
-            "`top --once` shows which members answer; a majority of them has to run"
+            "`top --once` shows which members respond; a majority of the voters must be running"
         }
         "unknown_node" => "`members` lists the nodes",
-        "node_conflict" => "choose another ID, or `remove` the node that has it",
-        "storage_full" => "`delete` keys, or give the disk room; it clears by itself",
+        "node_conflict" => "choose another ID, or `remove` the node that uses this one",
+        "storage_full" => "`delete` keys or free disk space; writes then resume automatically",
         "overloaded" => {
-            "try again in a moment; limits.* of the node and `user list` say how much it takes"
+            "retry in a moment; see the node's limits.* settings, and `user list` for rate limits"
         }
-        "value_too_large" => "limits.max_value_bytes of the nodes says how long a value may be",
-        "revision_in_future" => "`status` tells the present revision",
-        "revision_trimmed" => "ask for a later revision; `status` tells the present one",
-        "too_stale" => "leave --stale away, or ask another server",
+        "value_too_large" => "the maximum value size is set by limits.max_value_bytes on the nodes",
+        "revision_in_future" => "`status` shows the current revision",
+        "revision_trimmed" => "request a later revision; `status` shows the current one",
+        "too_stale" => "omit --stale, or use another server",
         _ => return None,
     })
 }
 
-/// Whether a server is there, and its certificate is not trusted.
-fn is_of_tls(mut error: &dyn std::error::Error) -> bool {
+/// Returns whether the root cause is a certificate error, which means that a server is listening but the TLS handshake
+/// failed.
+fn is_certificate_error(mut error: &dyn std::error::Error) -> bool {
     while let Some(source) = error.source() {
         error = source;
     }
     error.to_string().contains("certificate")
 }
 
-/// A value in an error: all of a short one.
-fn shown(value: Option<&[u8]>) -> String {
+/// Formats a value for an error message. Only a short value is shown.
+fn display_value(value: Option<&[u8]>) -> String {
     match value {
-        Some(value) if value.len() <= SHOWN_VALUE_BYTES => quote(value),
-        _ => "another, longer one".to_owned(),
+        Some(value) if value.len() <= MAX_SHOWN_VALUE_BYTES => quote(value),
+        _ => "too long to show".to_owned(),
     }
 }
 
@@ -155,7 +182,7 @@ impl Failure {
         ExitCode::from(self.code())
     }
 
-    /// See [`CODES`].
+    /// Returns the exit code. See [`CODES`].
     pub fn code(&self) -> u8 {
         match self {
             Failure::Split(_)
@@ -180,21 +207,22 @@ impl Failure {
                 ClientError::Unreachable { .. }
                 | ClientError::Lost { .. }
                 | ClientError::Silent { .. } => 3,
-                ClientError::Refused { problem, .. } => match problem.status {
-                    404 => 4,
-                    412 => 5,
+                ClientError::Refused { problem, .. } => match problem.code.as_str() {
+                    // Match the error code, not the HTTP status: any web server returns 404.
+                    "key_not_found" | "lease_not_found" | "unknown_node" => 4,
+                    "condition_failed" => 5,
                     _ => 1,
                 },
                 _ => 1,
             },
             Failure::Interrupted { .. } => 130,
-            // The reader of the output has seen enough.
+            // The process that reads the output, such as `head`, closed the pipe because it needs no more.
             _ if self.is_broken_pipe() => 0,
             _ => 1,
         }
     }
 
-    /// The code of the server's refusal, if that is what it was.
+    /// Returns the server's error code, if the server refused the request.
     pub fn server_code(&self) -> Option<&str> {
         match self {
             Failure::Client(error) => error.problem().map(|problem| problem.code.as_str()),
@@ -202,40 +230,54 @@ impl Failure {
         }
     }
 
-    /// What a person may do next, where the error does not say so itself.
+    /// Returns a hint on what to do next, if the error message does not include one.
     pub fn next_step(&self) -> Option<&'static str> {
         Some(match self {
             Failure::Split(SplitError::OpenQuote(_)) => {
-                "close it, or write \\' or \\\" for a quote that belongs to the word"
+                "close the quote, or write \\' or \\\" for a literal quote"
             }
             Failure::NotFound(_) => {
-                "`scan` lists the keys that there are, `scan PREFIX` some of them"
+                "`scan` lists all keys, and `scan PREFIX` lists the keys with a prefix"
             }
             Failure::OtherValue { .. } => {
-                "repeat `cas` with that value, or overwrite it with `put`"
+                "retry `cas` with the current value, or overwrite it with `put`"
             }
             Failure::File { doing: "write", .. } => {
-                "name a file in a folder that exists, has room, and may be written"
+                "check that the directory exists, is writable and has free space"
             }
             Failure::File { .. } => {
-                "check the path and its permissions; `put KEY VALUE` takes no file"
+                "check the path and its permissions; to store a literal value, use `put KEY VALUE`"
             }
+            Failure::BadLine { number: 1, .. } => "no keys were imported; fix line 1 and retry",
             Failure::BadLine { .. } => {
-                "what stands before that line is stored: mend it, and go on with --from-line"
+                "the earlier lines were imported; fix this line and resume with --from-line"
             }
-            Failure::TooLong { .. } => "store it in several keys",
-            Failure::Unsure => {
-                "add --yes if that is meant, or name a prefix: `delete --prefix PREFIX`"
-            }
+            Failure::TooLong { .. } => "split the value across several keys",
+            Failure::Unsure => "add --yes to confirm, or give a prefix: `delete --prefix PREFIX`",
             Failure::Missed { .. } => {
-                "see to those that are down first: they have to be ready, or come first"
+                "start the nodes that are down first, or list them first in --order"
             }
-            Failure::NoTerminal => "`top --once` prints one table",
-            Failure::Interrupted { writes: true } => "read before writing again",
-            Failure::Client(ClientError::Unreachable { source, .. }) if !is_of_tls(source) => {
-                "start a node with `conure-db`, or name others: --server URL or CONURE_SERVER"
+            Failure::NoTerminal => "use `top --once` to print a single table",
+            Failure::Interrupted { writes: true } => {
+                "read the current state before you retry the write"
             }
-            Failure::Client(_) => return self.server_code().and_then(after_refusal),
+            Failure::Client(ClientError::Unreachable { source, .. })
+                if !is_certificate_error(source) =>
+            {
+                "start a node with `conure-db`, or select other servers with --server URL or CONURE_SERVER"
+            }
+            Failure::Client(ClientError::Refused { problem, .. })
+                if problem.code.is_empty() && problem.status < 500 =>
+            {
+                "check that --server names a node's HTTP API (port 8081 by default), not its etcd or bare-key port"
+            }
+            // A login does not help against a missing or invalid certificate.
+            Failure::Client(ClientError::Refused { problem, .. })
+                if problem.status == 401 && problem.detail.contains("certificate") =>
+            {
+                "to present a client certificate, use --server https://HOST:8443 with --ca, --cert and --key"
+            }
+            Failure::Client(_) => return self.server_code().and_then(hint_for_code),
             _ => return None,
         })
     }

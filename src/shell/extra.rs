@@ -1,4 +1,4 @@
-//! Commands beside the shell's own, from the program that opened it: `conure-db demo` has some for its nodes.
+//! Additional commands supplied by the program that embeds the shell. `conure-db demo` adds some to control its nodes.
 
 use std::sync::Arc;
 
@@ -6,18 +6,18 @@ use futures_util::future::BoxFuture;
 use serde_json::Value;
 
 use super::command::{Command, UsageError, parse};
+use super::command_table;
 use super::help;
+use super::lexer::{Word, escape};
 use super::output::{self, Output};
 use super::spec::{self, Spec};
-use super::table;
-use super::words::{Word, escape};
 
-/// What the program around the shell can do.
+/// The commands that an embedding program adds to the shell.
 pub trait Extra: Send + Sync {
-    /// Its commands. They take arguments and no options.
+    /// Returns the additional commands. They take arguments but no options.
     fn commands(&self) -> &'static [Spec];
 
-    /// Does one of them. An error says what to do next.
+    /// Runs one of the additional commands. An error message should include what to do next.
     fn run(
         &self,
         command: &'static str,
@@ -25,94 +25,98 @@ pub trait Extra: Send + Sync {
     ) -> BoxFuture<'_, Result<Done, String>>;
 }
 
-/// What was done, for a person and for a script.
+/// The result of an additional command, as text and as JSON.
 pub struct Done {
     pub text: String,
     pub json: Value,
 }
 
-/// All commands of a shell. Cheap to clone.
+/// The set of commands that a shell knows: the built-in ones, and those of the embedding program. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Vocabulary {
     pub extra: Option<Arc<dyn Extra>>,
 }
 
-/// What a line asks for.
-pub struct Asked {
-    pub what: What,
-    /// How it is to be answered, where the line says so.
+/// A parsed line.
+pub struct Invocation {
+    pub action: Action,
+    /// The output format, if the line specifies one.
     pub output: Option<Output>,
 }
 
-impl Asked {
-    /// Whether another program has the terminal meanwhile.
+impl Invocation {
+    /// Returns whether the command starts another program, which then uses the terminal.
     pub fn runs_a_program(&self) -> bool {
-        matches!(self.what, What::Own(Command::Lock { .. }))
+        matches!(self.action, Action::BuiltIn(Command::Lock { .. }))
     }
 }
 
-pub enum What {
-    Own(Command),
+pub enum Action {
+    BuiltIn(Command),
     Extra {
         command: &'static str,
         arguments: Vec<String>,
     },
-    /// Help about one of the others' commands.
+    /// Help for an additional command.
     Help(&'static Spec),
 }
 
 impl Vocabulary {
-    fn others(&self) -> &'static [Spec] {
+    fn extra_commands(&self) -> &'static [Spec] {
         self.extra.as_ref().map_or(&[], |extra| extra.commands())
     }
 
     pub fn all(&self) -> impl Iterator<Item = &'static Spec> {
-        table::COMMANDS.iter().chain(self.others())
+        command_table::COMMANDS.iter().chain(self.extra_commands())
     }
 
-    fn find_other(&self, name: &str) -> Option<&'static Spec> {
-        self.others().iter().find(|spec| spec.is_called(name))
+    fn find_extra(&self, name: &str) -> Option<&'static Spec> {
+        self.extra_commands().iter().find(|spec| spec.is_called(name))
     }
 
-    /// The command with this name or alias.
+    /// Returns the command with this name or alias.
     pub fn find(&self, name: &str) -> Option<&'static Spec> {
-        self.find_other(name).or_else(|| spec::find(name))
+        self.find_extra(name).or_else(|| spec::find(name))
     }
 
-    /// All commands, a line each.
+    /// Returns the list of all commands, one per line.
     pub fn overview(&self) -> String {
         help::overview(self.all())
     }
 
-    /// Reads `words` as a command; `None` when there are none.
-    pub fn read(&self, mut words: Vec<Word>) -> Result<Option<Asked>, UsageError> {
+    /// Parses `words` as a command. Returns `None` if there are no words.
+    pub fn read(&self, mut words: Vec<Word>) -> Result<Option<Invocation>, UsageError> {
         let spec = words.first().and_then(|name| self.find(&escape(&name.bytes)));
-        let output = output::take(&mut words, spec.is_some_and(Spec::takes_anything))?;
-        let what = match self.read_other(&words)? {
-            Some(what) => what,
+        let output = output::extract_option(&mut words, spec.is_some_and(Spec::takes_anything))?;
+        let action = match self.parse_extra(&words)? {
+            Some(action) => action,
             None => match parse(words)? {
-                Some(command) => What::Own(command),
+                Some(command) => Action::BuiltIn(command),
                 None => return Ok(None),
             },
         };
-        Ok(Some(Asked { what, output }))
+        Ok(Some(Invocation { action, output }))
     }
 
-    fn read_other(&self, words: &[Word]) -> Result<Option<What>, UsageError> {
+    fn parse_extra(&self, words: &[Word]) -> Result<Option<Action>, UsageError> {
         let Some((name, arguments)) = words.split_first() else { return Ok(None) };
         let arguments: Vec<String> = arguments.iter().map(|word| escape(&word.bytes)).collect();
         let name = escape(&name.bytes);
-        if let ("help" | "?", [about]) = (name.as_str(), &arguments[..]) {
-            return Ok(self.find_other(about).map(What::Help));
+        if let ("help" | "?", [topic]) = (name.as_str(), &arguments[..]) {
+            return Ok(self.find_extra(topic).map(Action::Help));
         }
-        let Some(spec) = self.find_other(&name) else { return Ok(None) };
+        let Some(spec) = self.find_extra(&name) else { return Ok(None) };
         if arguments.iter().any(|word| word == "--help" || word == "-h") {
-            return Ok(Some(What::Help(spec)));
+            return Ok(Some(Action::Help(spec)));
         }
         if !spec.arguments.contains(&arguments.len()) {
-            let problem = format!("it takes other arguments than these {}", arguments.len());
-            return Err(UsageError::Bad { command: spec.name, problem, usage: spec.usage });
+            let problem = format!("wrong number of arguments: got {}", arguments.len());
+            return Err(UsageError::InvalidArguments {
+                command: spec.name,
+                problem,
+                usage: spec.usage,
+            });
         }
-        Ok(Some(What::Extra { command: spec.name, arguments }))
+        Ok(Some(Action::Extra { command: spec.name, arguments }))
     }
 }

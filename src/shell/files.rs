@@ -1,6 +1,7 @@
-//! The files and streams of the shell: values in, values out, lines, the history's place.
+//! File and stream I/O of the shell: reading and writing values, reading lines, and the history file.
 //!
-//! The shell is the outermost layer: this module alone opens files. All reading is bounded.
+//! The shell does not run in the deterministic simulator, so it may open files directly instead of through the `Disk`
+//! trait. Every read here has a size limit.
 
 #[allow(clippy::disallowed_methods, reason = "the shell's user names a file to write")]
 mod out;
@@ -16,25 +17,25 @@ use bytes::Bytes;
 use super::exit::Failure;
 pub use out::OutFile;
 
-/// Longest value that is read from a file: the most a server can be set to take.
+/// Maximum size of a value read from a file: the highest limit that a server can be configured with.
 pub const MAX_VALUE_BYTES: u64 = 64 * 1024 * 1024;
 
-/// The value that a file holds.
+/// Reads a value from a file.
 pub fn read_value(path: &Path) -> Result<Bytes, Failure> {
-    let failed = |source| Failure::File { doing: "read", path: path.to_owned(), source };
+    let to_failure = |source| Failure::File { doing: "read", path: path.to_owned(), source };
     #[allow(clippy::disallowed_methods, reason = "the shell's user names a file to store")]
-    let file = std::fs::File::open(path).map_err(failed)?;
-    bounded(file, &path.display().to_string())?.map_err(failed)
+    let file = std::fs::File::open(path).map_err(to_failure)?;
+    read_bounded(file, &path.display().to_string())?.map_err(to_failure)
 }
 
-/// The value on standard input, to its end.
+/// Reads all of standard input as a value.
 pub fn read_stdin() -> Result<Bytes, Failure> {
-    bounded(io::stdin().lock(), "standard input")?.map_err(Failure::Stdin)
+    read_bounded(io::stdin().lock(), "standard input")?.map_err(Failure::Stdin)
 }
 
-fn bounded(from: impl Read, what: &str) -> Result<io::Result<Bytes>, Failure> {
+fn read_bounded(reader: impl Read, what: &str) -> Result<io::Result<Bytes>, Failure> {
     let mut value = Vec::new();
-    match from.take(MAX_VALUE_BYTES + 1).read_to_end(&mut value) {
+    match reader.take(MAX_VALUE_BYTES + 1).read_to_end(&mut value) {
         Ok(len_bytes) if len_bytes as u64 > MAX_VALUE_BYTES => {
             Err(Failure::TooLong { what: what.to_owned(), limit_bytes: MAX_VALUE_BYTES })
         }
@@ -43,76 +44,77 @@ fn bounded(from: impl Read, what: &str) -> Result<io::Result<Bytes>, Failure> {
     }
 }
 
-/// Puts a value into a file, instead of what that held.
+/// Writes a value to a file, replacing its contents.
 #[allow(clippy::disallowed_methods, reason = "the shell's user names a file for the value")]
 pub fn write_value(path: &Path, value: &[u8]) -> Result<(), Failure> {
-    let failed = |source| Failure::File { doing: "write", path: path.to_owned(), source };
-    std::fs::write(path, value).map_err(failed)
+    let to_failure = |source| Failure::File { doing: "write", path: path.to_owned(), source };
+    std::fs::write(path, value).map_err(to_failure)
 }
 
-/// The next line of standard input with its end, `None` after the last.
-pub fn read_line(from: &mut impl BufRead, limit_bytes: u64) -> Result<Option<Vec<u8>>, Failure> {
-    line_of(from, limit_bytes, Failure::Stdin)
+/// Reads the next line of standard input, including its terminator. Returns `None` at the end.
+pub fn read_line(reader: &mut impl BufRead, limit_bytes: u64) -> Result<Option<Vec<u8>>, Failure> {
+    read_bounded_line(reader, limit_bytes, Failure::Stdin)
 }
 
-fn line_of(
-    from: &mut impl BufRead,
+fn read_bounded_line(
+    reader: &mut impl BufRead,
     limit_bytes: u64,
-    failed: impl FnOnce(io::Error) -> Failure,
+    to_failure: impl FnOnce(io::Error) -> Failure,
 ) -> Result<Option<Vec<u8>>, Failure> {
     let mut line = Vec::new();
-    from.take(limit_bytes + 1).read_until(b'\n', &mut line).map_err(failed)?;
+    reader.take(limit_bytes + 1).read_until(b'\n', &mut line).map_err(to_failure)?;
     if line.len() as u64 > limit_bytes && !line.ends_with(b"\n") {
         return Err(Failure::LineTooLong { limit_bytes });
     }
     Ok(Some(line).filter(|line| !line.is_empty()))
 }
 
-/// Longest line of an import: a value of the greatest length, each byte an escape of six, and its key.
+/// Maximum length of an import line: the largest value with every byte written as a six-byte JSON escape (`\u00XX`),
+/// plus its key.
 const MAX_IMPORT_LINE_BYTES: u64 = 6 * MAX_VALUE_BYTES + 64 * 1024;
 
-/// How much is read and written at a time.
+/// Buffer size for reads and writes.
 const BUFFER_BYTES: usize = 256 * 1024;
 
-/// A file, or standard input or output in its place.
+/// A file argument: a path, or standard input or output.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FileArg {
-    Standard,
+    Stdio,
     File(PathBuf),
 }
 
 impl fmt::Display for FileArg {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            FileArg::Standard => f.write_str("-"),
+            FileArg::Stdio => f.write_str("-"),
             FileArg::File(path) => path.display().fmt(f),
         }
     }
 }
 
-/// Lines of a file or of standard input.
+/// A line reader for a file or standard input.
 pub struct InFile {
-    from: Box<dyn BufRead + Send>,
-    /// `None` of standard input.
+    reader: Box<dyn BufRead + Send>,
+    /// `None` for standard input.
     path: Option<PathBuf>,
     len_bytes: Option<u64>,
     read_bytes: u64,
 }
 
 impl InFile {
-    pub fn open(place: &FileArg) -> Result<InFile, Failure> {
-        let FileArg::File(path) = place else {
-            let from = Box::new(BufReader::with_capacity(BUFFER_BYTES, io::stdin()));
-            return Ok(InFile { from, path: None, len_bytes: None, read_bytes: 0 });
+    pub fn open(file_arg: &FileArg) -> Result<InFile, Failure> {
+        let FileArg::File(path) = file_arg else {
+            let reader = Box::new(BufReader::with_capacity(BUFFER_BYTES, io::stdin()));
+            return Ok(InFile { reader, path: None, len_bytes: None, read_bytes: 0 });
         };
-        let failed = |source| Failure::File { doing: "read", path: path.clone(), source };
+        let to_failure = |source| Failure::File { doing: "read", path: path.clone(), source };
         #[allow(clippy::disallowed_methods, reason = "the shell's user names a file to import")]
-        let file = File::open(path).map_err(failed)?;
-        let metadata = file.metadata().map_err(failed)?;
-        // A pipe that has a name has no length.
+        let file = File::open(path).map_err(to_failure)?;
+        let metadata = file.metadata().map_err(to_failure)?;
+        // A named pipe has no length.
         let len_bytes = metadata.is_file().then_some(metadata.len());
-        let from = Box::new(BufReader::with_capacity(BUFFER_BYTES, file));
-        Ok(InFile { from, path: Some(path.clone()), len_bytes, read_bytes: 0 })
+        let reader = Box::new(BufReader::with_capacity(BUFFER_BYTES, file));
+        Ok(InFile { reader, path: Some(path.clone()), len_bytes, read_bytes: 0 })
     }
 
     pub fn len_bytes(&self) -> Option<u64> {
@@ -123,19 +125,22 @@ impl InFile {
         self.read_bytes
     }
 
-    /// The next line with its end, `None` after the last.
+    /// Reads the next line, including its terminator. Returns `None` at the end.
     pub fn read_line(&mut self) -> Result<Option<Vec<u8>>, Failure> {
-        let line = line_of(&mut self.from, MAX_IMPORT_LINE_BYTES, |source| match &self.path {
-            None => Failure::Stdin(source),
-            Some(path) => Failure::File { doing: "read", path: path.clone(), source },
-        })?;
+        let line =
+            read_bounded_line(&mut self.reader, MAX_IMPORT_LINE_BYTES, |source| {
+                match &self.path {
+                    None => Failure::Stdin(source),
+                    Some(path) => Failure::File { doing: "read", path: path.clone(), source },
+                }
+            })?;
         self.read_bytes += line.as_ref().map_or(0, |line| line.len() as u64);
         Ok(line)
     }
 }
 
 impl InFile {
-    /// Adds all that follows to a line.
+    /// Appends the rest of the input to `line`.
     pub fn read_rest(&mut self, line: &mut Vec<u8>) -> Result<(), Failure> {
         while let Some(next) = self.read_line()? {
             line.extend(next);
@@ -147,7 +152,7 @@ impl InFile {
     }
 }
 
-/// Where the history stands: a file of the user's state directory. `None` without a home.
+/// Returns the path of the history file in the user's state directory, or `None` if there is no home directory.
 pub fn history_path() -> Option<PathBuf> {
     let absolute =
         |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
@@ -156,19 +161,24 @@ pub fn history_path() -> Option<PathBuf> {
     Some(state.join("conuresh").join("history"))
 }
 
-/// Makes a file, or the one that is there, and its directory their owner's alone: values are typed at the prompt.
+/// Creates the file if necessary, and makes it and its directory accessible only to their owner. The history contains
+/// the values typed at the prompt, and the token file contains credentials.
 #[allow(clippy::disallowed_methods, reason = "the history is the shell's own file")]
 pub fn make_private(path: &Path) -> io::Result<()> {
-    let private = |path: &Path, mode: u32| {
-        let is_open = std::fs::metadata(path)?.permissions().mode() & 0o077 != 0;
-        if is_open { std::fs::set_permissions(path, Permissions::from_mode(mode)) } else { Ok(()) }
+    let restrict = |path: &Path, mode: u32| {
+        let is_shared = std::fs::metadata(path)?.permissions().mode() & 0o077 != 0;
+        if is_shared {
+            std::fs::set_permissions(path, Permissions::from_mode(mode))
+        } else {
+            Ok(())
+        }
     };
     if let Some(directory) = path.parent() {
         DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-        private(directory, 0o700)?;
+        restrict(directory, 0o700)?;
     }
     OpenOptions::new().append(true).create(true).mode(0o600).open(path)?;
-    private(path, 0o600)
+    restrict(path, 0o600)
 }
 
 #[cfg(test)]
@@ -176,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_end_with_or_without_a_newline_and_have_a_bound() {
+    fn read_line_handles_missing_newline_and_length_limit() {
         let mut input = &b"one\n\nthree"[..];
         let mut next = || read_line(&mut input, 5).unwrap();
         assert_eq!(next(), Some(b"one\n".to_vec()));
@@ -188,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_typed_is_remembered_for_its_owner_alone() {
+    fn history_file_is_private() {
         let home = tempfile::tempdir().unwrap();
         let path = home.path().join("state/conuresh/history");
         let mode = |path: &Path| std::fs::metadata(path).unwrap().permissions().mode() & 0o777;

@@ -1,9 +1,9 @@
-//! `import`: keys and values from lines of JSON, or from what another store has exported.
+//! `import`: stores keys and values from JSON lines, or from the export of another store.
 //!
-//! Lines go in transactions, each under a name by which a retry is known. A batch is stored whole or not at all, one after
-//! the other; so an import that stops says from which line to go on, and one that is done again from the start stores
-//! the same again. What a server does not take in one transaction goes in halves, at last as single puts. A server
-//! that takes no transactions gets the puts of a batch side by side: their keys differ.
+//! Lines are sent in transactions, each with an idempotency key. Batches are stored atomically and in order, so an
+//! interrupted import reports the line to resume from, and repeating an import from the start stores the same data
+//! again. A batch that the server rejects as too large is halved, down to single puts. For a server without
+//! transactions, the puts of a batch are sent concurrently, which is safe because their keys differ.
 
 use std::collections::HashSet;
 use std::sync::atomic::Ordering;
@@ -13,8 +13,9 @@ use futures_util::{TryStreamExt, stream};
 use serde_json::json;
 
 use super::exit::Failure;
+use super::export_format::{Document, Line};
 use super::files::{FileArg, InFile};
-use super::line::Line;
+use super::output::for_terminal_or_script;
 use super::print;
 use super::progress::Progress;
 use super::run::{Mode, Session};
@@ -22,57 +23,61 @@ use crate::client::ClientError;
 use crate::text::{self, NotText};
 use crate::types::{Condition, Key, Lifetime, Txn, TxnOp};
 
-/// Puts of one transaction at most: what a server takes unless it is set otherwise.
-const BATCH_PUTS: usize = 128;
+/// Maximum number of puts per transaction: a server's default limit.
+const MAX_BATCH_PUTS: usize = 128;
 
-/// Bytes of keys and values of one transaction, about: as JSON they take up to six times as many, and a server takes
-/// 4 MiB unless it is set otherwise.
+/// Approximate size of the keys and values in one transaction. Encoded as JSON they can be six times as large, which
+/// still fits a server's default limit of 4 MiB.
 const BATCH_BYTES: usize = 512 * 1024;
 
-/// Single puts that are under way at a time, each on a connection of its own.
-const PUTS_AT_ONCE: usize = 64;
+/// Maximum number of single puts in flight, each on its own connection.
+const MAX_CONCURRENT_PUTS: usize = 64;
 
-/// What a server refuses of a transaction because it is too much at once: too many puts, or too many bytes. A KVS node has no
-/// transactions, so two puts are too many.
-const TOO_MANY: [&str; 2] = ["too_many_ops", "not_found"];
-const TOO_LARGE: &str = "value_too_large";
+/// Error codes for a transaction with too many puts and, in the next constant, too many bytes. An eventually consistent
+/// (KVS) node has no transactions and responds with `not_found`. Treating that as "too many puts" shrinks the batches
+/// down to single puts.
+const TOO_MANY_OPS_CODES: [&str; 2] = ["too_many_ops", "not_found"];
+const TOO_LARGE_CODE: &str = "value_too_large";
 
 impl Session {
-    pub(super) async fn import(&self, place: &FileArg, from_line: u64) -> Result<(), Failure> {
+    pub(super) async fn import(&self, input: &FileArg, from_line: u64) -> Result<(), Failure> {
         let mut import = Import::new(self, from_line);
         if self.mode == Mode::OneShot {
-            self.end_import_by_ctrl_c();
+            self.exit_import_on_ctrl_c();
         }
-        if let Err(stopped) = import.read(place, from_line).await {
-            // What was read before is stored, if it can be.
+        if let Err(failure) = import.read(input, from_line).await {
+            // Try to store the lines that were read before the error.
             import.flush().await?;
-            return Err(stopped);
+            return Err(failure);
         }
         import.flush().await?;
-        let Import { stored, left_out, .. } = import;
-        let rest = match left_out {
+        let Import { stored, skipped, .. } = import;
+        let skipped_note = match skipped {
             0 => String::new(),
-            _ => format!(", {left_out} left out that had expired or end with a lease"),
+            _ => for_terminal_or_script(
+                format!(", {skipped} skipped (expired or attached to a lease)"),
+                format!(", {skipped} left out that had expired or end with a lease"),
+            ),
         };
-        self.answer(
-            || format!("OK {stored} lines stored{rest}\n"),
-            || json!({ "stored": stored, "left_out": left_out }),
+        self.print_result(
+            || format!("OK {} stored{skipped_note}\n", print::count(stored, "line")),
+            || json!({ "stored": stored, "left_out": skipped }),
         )
     }
 
-    /// An import that ends before its last line, and where to go on.
-    pub(super) fn stopped_import(&self, failure: Failure) -> Failure {
-        let line = self.import_line.load(Ordering::Relaxed);
+    /// Wraps the failure of an import with the line to resume from.
+    pub(super) fn import_failure(&self, failure: Failure) -> Failure {
+        let line = self.import_resume_line.load(Ordering::Relaxed);
         Failure::ImportStopped { line, failure: Box::new(failure) }
     }
 
-    /// Has Ctrl-C end this program with a word on where to go on. It ends here, and not where the import is awaited:
-    /// that thread may be waiting for standard input.
-    fn end_import_by_ctrl_c(&self) {
-        let (next, output) = (self.import_line.clone(), self.output);
+    /// Makes Ctrl-C print the line to resume from and exit. The process exits from this task, because the thread that
+    /// runs the import may be blocked on standard input.
+    fn exit_import_on_ctrl_c(&self) {
+        let (resume_line, output) = (self.import_resume_line.clone(), self.output);
         tokio::spawn(async move {
             if tokio::signal::ctrl_c().await.is_ok() {
-                let line = next.load(Ordering::Relaxed);
+                let line = resume_line.load(Ordering::Relaxed);
                 let failure = Box::new(Failure::Interrupted { writes: false });
                 let stopped = Failure::ImportStopped { line, failure };
                 print::failure(&stopped, None, Some(output));
@@ -82,89 +87,98 @@ impl Session {
     }
 }
 
-/// An import under way: a batch at a time.
+/// An import in progress, with its current batch.
 struct Import<'s> {
     session: &'s Session,
     batch: Vec<TxnOp>,
-    /// Of the batch: a transaction puts a key once.
+    /// The keys in the batch. A transaction may put each key only once.
     keys: HashSet<Key>,
     batch_bytes: usize,
-    /// Puts of one transaction: fewer when the server takes no more.
-    most_puts: usize,
+    /// Maximum number of puts per transaction, reduced if the server rejects that many. At 1, no transactions are used:
+    /// the puts of a batch are sent concurrently.
+    max_puts: usize,
     stored: u64,
-    left_out: u64,
+    skipped: u64,
     now_ms: u64,
 }
 
 impl<'s> Import<'s> {
     fn new(session: &'s Session, from_line: u64) -> Import<'s> {
-        session.import_line.store(from_line.max(1), Ordering::Relaxed);
+        session.import_resume_line.store(from_line.max(1), Ordering::Relaxed);
         Import {
             session,
             batch: Vec::new(),
             keys: HashSet::new(),
             batch_bytes: 0,
-            most_puts: BATCH_PUTS,
+            max_puts: MAX_BATCH_PUTS,
             stored: 0,
-            left_out: 0,
+            skipped: 0,
             now_ms: unix_ms(),
         }
     }
 
-    /// Takes all lines of a file, from this number on. The elements of an array count as lines, as do the keys of a document of
-    /// etcd.
-    async fn read(&mut self, place: &FileArg, from_line: u64) -> Result<(), Failure> {
-        let mut file = InFile::open(place)?;
+    /// Imports the lines of a file, starting at `from_line`. Each element of a JSON array counts as one line, as does
+    /// each key in the output of `etcdctl`.
+    async fn read(&mut self, input: &FileArg, from_line: u64) -> Result<(), Failure> {
+        let mut file = InFile::open(input)?;
         let progress = Progress::new("import", file.len_bytes());
-        let mut number = 0;
+        let (mut line_number, mut is_incomplete) = (0, false);
         while let Some(mut text) = file.read_line()? {
-            if number == 0
+            if line_number == 0
                 && let Err(why @ (NotText::Utf16 | NotText::Gzip)) = text::decode(&text)
             {
-                return Err(Failure::NotText { what: place.to_string(), why });
+                return Err(Failure::NotText { what: input.to_string(), why });
             }
-            let is_array = text::without_mark(&text).trim_ascii_start().starts_with(b"[");
-            if is_array {
+            let start = text::without_mark(&text).trim_ascii();
+            // An array, or an object that is indented as `jq` prints it.
+            let is_multiline = start.starts_with(b"[") || (line_number == 0 && start == b"{");
+            if is_multiline {
                 file.read_rest(&mut text)?;
             }
             progress.set(file.read_bytes());
-            number += 1;
+            line_number += 1;
             if text.trim_ascii().is_empty() {
                 continue;
             }
-            let lines = match Line::decode(&text) {
-                Ok(lines) => lines,
-                // It was passed over by whoever goes on behind it.
-                Err(_) if number < from_line && !is_array => continue,
-                Err(problem) => return Err(Failure::BadLine { number, problem }),
+            let Document { lines, has_more } = match Document::decode(&text) {
+                Ok(document) => document,
+                // Ignore an invalid line before the resume point.
+                Err(_) if line_number < from_line && !is_multiline => continue,
+                Err(problem) => return Err(Failure::BadLine { number: line_number, problem }),
             };
-            let last = number + (lines.len() as u64).saturating_sub(1);
-            for (number, line) in (number..).zip(lines) {
-                if number >= from_line {
-                    self.take(number, line).await?;
+            let last = line_number + (lines.len() as u64).saturating_sub(1);
+            for (line_number, line) in (line_number..).zip(lines) {
+                if line_number >= from_line {
+                    self.add_line(line_number, line).await?;
                 }
             }
-            number = last;
+            (line_number, is_incomplete) = (last, has_more);
+        }
+        if is_incomplete {
+            print::note(
+                "warning: the input is only one page of a longer range, and the other pages were not \
+                 imported; use `conuresh export` to save a whole range",
+            );
         }
         Ok(())
     }
 
-    /// Takes a line, and stores the batch if that is full.
-    async fn take(&mut self, number: u64, line: Line) -> Result<(), Failure> {
+    /// Adds a line to the batch, first storing the batch if it is full.
+    async fn add_line(&mut self, line_number: u64, line: Line) -> Result<(), Failure> {
         let put = line.into_put(self.now_ms);
-        let put = put.map_err(|problem| Failure::BadLine { number, problem })?;
+        let put = put.map_err(|problem| Failure::BadLine { number: line_number, problem })?;
         let Some((key, value, ttl_ms)) = put else {
-            self.left_out += 1;
+            self.skipped += 1;
             return Ok(());
         };
         let len_bytes = key.as_bytes().len() + value.len();
-        let most_puts = if self.most_puts == 1 { BATCH_PUTS } else { self.most_puts };
-        let is_full = self.batch.len() >= most_puts
+        let max_puts = if self.max_puts == 1 { MAX_BATCH_PUTS } else { self.max_puts };
+        let is_full = self.batch.len() >= max_puts
             || self.batch_bytes + len_bytes > BATCH_BYTES
             || self.keys.contains(&key);
         if is_full {
             self.flush().await?;
-            self.session.import_line.store(number, Ordering::Relaxed);
+            self.session.import_resume_line.store(line_number, Ordering::Relaxed);
         }
         self.keys.insert(key.clone());
         self.batch_bytes += len_bytes;
@@ -173,38 +187,41 @@ impl<'s> Import<'s> {
         Ok(())
     }
 
-    /// Stores what is in the batch.
+    /// Stores the current batch.
     async fn flush(&mut self) -> Result<(), Failure> {
         let count = self.batch.len() as u64;
-        let mut parts = vec![std::mem::take(&mut self.batch)];
+        let mut sub_batches = vec![std::mem::take(&mut self.batch)];
         self.keys.clear();
         self.batch_bytes = 0;
-        while let Some(mut part) = parts.pop() {
-            if part.is_empty() || self.most_puts == 1 {
-                let puts = stream::iter(part.chunks(1).map(Ok));
-                let stored = puts.try_for_each_concurrent(PUTS_AT_ONCE, |put| self.store(put));
-                stored.await.map_err(|failure| self.session.stopped_import(failure))?;
+        while let Some(mut sub_batch) = sub_batches.pop() {
+            if sub_batch.is_empty() || self.max_puts == 1 {
+                let puts = stream::iter(sub_batch.chunks(1).map(Ok));
+                let stored =
+                    puts.try_for_each_concurrent(MAX_CONCURRENT_PUTS, |put| self.store(put));
+                stored.await.map_err(|failure| self.session.import_failure(failure))?;
                 continue;
             }
-            if part.len() > self.most_puts {
-                let rest = part.split_off(self.most_puts);
-                parts.extend([rest, part]);
+            if sub_batch.len() > self.max_puts {
+                let rest = sub_batch.split_off(self.max_puts);
+                sub_batches.extend([rest, sub_batch]);
                 continue;
             }
-            let is_too_many = |error: &ClientError| TOO_MANY.iter().any(|code| error.is_code(code));
-            match self.store(&part).await {
+            let is_too_many =
+                |error: &ClientError| TOO_MANY_OPS_CODES.iter().any(|code| error.is_code(code));
+            match self.store(&sub_batch).await {
                 Ok(()) => {}
                 Err(Failure::Client(error))
-                    if part.len() > 1 && (is_too_many(&error) || error.is_code(TOO_LARGE)) =>
+                    if sub_batch.len() > 1
+                        && (is_too_many(&error) || error.is_code(TOO_LARGE_CODE)) =>
                 {
-                    let rest = part.split_off(part.len() / 2);
+                    let rest = sub_batch.split_off(sub_batch.len() / 2);
                     if is_too_many(&error) {
-                        self.most_puts = part.len();
+                        self.max_puts = sub_batch.len();
                     }
-                    parts.extend([rest, part]);
+                    sub_batches.extend([rest, sub_batch]);
                 }
                 Err(failure) => {
-                    return Err(self.session.stopped_import(failure));
+                    return Err(self.session.import_failure(failure));
                 }
             }
         }
@@ -218,7 +235,9 @@ impl<'s> Import<'s> {
             let (key, value) = (key.as_bytes(), value.clone());
             match *lifetime {
                 Lifetime::Ttl { ms } => {
-                    client.put_for(key, value, Duration::from_millis(ms), Condition::None).await?
+                    client
+                        .put_with_ttl(key, value, Duration::from_millis(ms), Condition::None)
+                        .await?
                 }
                 _ => client.put(key, value, Condition::None).await?,
             };
@@ -230,10 +249,10 @@ impl<'s> Import<'s> {
     }
 }
 
-/// The wall clock, by which it is told how long a line has still to live.
+/// Returns the wall-clock time, from which the remaining TTL of a line is computed.
 #[allow(
     clippy::disallowed_methods,
-    reason = "the shell is an outermost layer: its user's clock counts"
+    reason = "the shell is an outermost layer, and uses the local clock"
 )]
 fn unix_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)

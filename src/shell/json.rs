@@ -1,6 +1,7 @@
-//! Answers as JSON. The names are those of the HTTP API, and they stay: scripts rely on them (docs/SHELL.md lists them).
+//! JSON output. The field names are those of the HTTP API and are stable, because scripts rely on them (docs/SHELL.md
+//! lists them).
 //!
-//! Bytes that are no UTF-8 stand in base64 under `key_base64`, `value_base64`, as the API has them.
+//! As in the API, bytes that are not UTF-8 are base64-encoded under `key_base64` and `value_base64`.
 
 use serde_json::{Value, json};
 
@@ -18,25 +19,25 @@ pub fn event(event: &Event) -> Value {
     object
 }
 
-/// A key that differs: what was and what is, null where there was or is nothing.
+/// Formats a changed key with its old and new record, each null if the key did not exist.
 pub fn change(key: &[u8], before: Option<&Item>, after: Option<&Item>) -> Value {
     let mut object = json!(Entry::of_key(key));
     (object["before"], object["after"]) = (json!(before), json!(after));
     object
 }
 
-pub fn log_level(now: &LogLevel) -> Value {
-    json!({ "node_id": now.node, "filter": now.filter })
+pub fn log_level(level: &LogLevel) -> Value {
+    json!({ "node_id": level.node, "filter": level.filter })
 }
 
-pub fn members(members: &Members, silent: &[Option<String>]) -> Value {
+pub fn members(members: &Members, probe_errors: &[Option<String>]) -> Value {
     let servers: Vec<Value> = members
         .servers
         .iter()
-        .zip(silent)
-        .map(|(member, silence)| {
-            // Nobody can ask one that has told no address.
-            let reachable = (!member.http_address.is_empty()).then_some(silence.is_none());
+        .zip(probe_errors)
+        .map(|(member, probe_error)| {
+            // Reachability is unknown for a member without an HTTP address.
+            let reachable = (!member.http_address.is_empty()).then_some(probe_error.is_none());
             json!({
                 "reachable": reachable,
                 "id": member.id,
@@ -50,19 +51,19 @@ pub fn members(members: &Members, silent: &[Option<String>]) -> Value {
     json!({ "leader": members.leader, "servers": servers })
 }
 
-pub fn txn(done: &TxnDone) -> Value {
-    let mut document = json!(done);
-    for result in document["results"].as_array_mut().into_iter().flatten() {
-        // The server leaves out what was not read; scripts find each field.
-        let mut whole = match result["op"].as_str() {
+pub fn txn(response: &TxnDone) -> Value {
+    let mut document = json!(response);
+    for op_result in document["results"].as_array_mut().into_iter().flatten() {
+        // The server omits unused fields; add defaults so that scripts always find every field.
+        let mut with_defaults = match op_result["op"].as_str() {
             Some("get") => json!({ "item": null, "too_large": false, "forgotten": false }),
             Some("range") => json!({ "items": [], "more": false, "forgotten": false }),
             _ => continue,
         };
-        for (name, value) in result.as_object_mut().into_iter().flatten() {
-            whole[name] = value.take();
+        for (name, value) in op_result.as_object_mut().into_iter().flatten() {
+            with_defaults[name] = value.take();
         }
-        *result = whole;
+        *op_result = with_defaults;
     }
     document
 }
@@ -84,8 +85,8 @@ pub fn failure(failure: &Failure, line: Option<u64>) -> Value {
     if let Some(code) = failure.server_code() {
         object["code"] = json!(code);
     }
-    if let Some(next) = failure.next_step() {
-        object["hint"] = json!(next);
+    if let Some(hint) = failure.next_step() {
+        object["hint"] = json!(hint);
     }
     if let Some(line) = line {
         object["line"] = json!(line);

@@ -1,13 +1,13 @@
-//! `lease`: grants, and what there is.
+//! The `lease` command: grants, renews, revokes and lists leases.
 
 use serde_json::json;
 
 use super::command::Lease;
 use super::exit::Failure;
+use super::lexer::escape;
 use super::output::Output;
 use super::print;
 use super::run::Session;
-use super::words::escape;
 use crate::api::item::Entry;
 use crate::client::LeaseInfo;
 use crate::types::LeaseId;
@@ -17,31 +17,34 @@ impl Session {
         match lease {
             Lease::Grant(ttl) => {
                 let id = self.client.lease_grant(ttl).await?;
-                self.answer(|| format!("{id}\n"), || json!({ "id": id.to_string() }))
+                self.print_result(|| format!("{id}\n"), || json!({ "id": id.to_string() }))
             }
             Lease::KeepAlive(id) => {
                 self.client.lease_keep_alive(id).await?;
-                self.say("OK")
+                self.print_message("OK")
             }
             Lease::Revoke(id) => {
                 let revoked = self.client.lease_revoke(id).await?;
                 let deleted = revoked.deleted;
-                self.answer(|| format!("OK deleted {deleted}\n"), || json!({ "deleted": deleted }))
+                self.print_result(
+                    || format!("OK deleted {deleted}\n"),
+                    || json!({ "deleted": deleted }),
+                )
             }
-            Lease::Show(id) => self.show(id).await,
-            Lease::List => self.list().await,
+            Lease::Show(id) => self.show_lease(id).await,
+            Lease::List => self.list_leases().await,
         }
     }
 
-    /// A lease, and its keys one a line.
-    async fn show(&self, id: LeaseId) -> Result<(), Failure> {
+    /// Prints a lease and its keys, one per line.
+    async fn show_lease(&self, id: LeaseId) -> Result<(), Failure> {
         let mut cursor: Option<String> = None;
         loop {
             let page = self.client.lease(id, cursor.as_deref()).await?;
             let page = page.ok_or_else(|| Failure::NoLease(id))?;
             if cursor.is_none() {
                 let lease = [page.lease];
-                self.answer(|| print::leases(&lease), || json!(lease[0]))?;
+                self.print_result(|| print::leases(&lease), || json!(lease[0]))?;
             }
             match self.output {
                 Output::Json => {
@@ -59,8 +62,8 @@ impl Session {
         }
     }
 
-    /// All leases, one a line.
-    async fn list(&self) -> Result<(), Failure> {
+    /// Prints all leases, one per line.
+    async fn list_leases(&self) -> Result<(), Failure> {
         let mut leases: Vec<LeaseInfo> = Vec::new();
         let mut cursor: Option<String> = None;
         loop {

@@ -1,46 +1,52 @@
-//! The three forms of an answer.
+//! The three output formats.
 //!
-//! | `-o` | |
+//! | `-o` | Format |
 //! |---|---|
-//! | `plain` | lines with tabs between fields, `get` exactly the bytes; what a pipe or file gets unless it asks |
-//! | `table` | columns under headings; what a terminal gets unless it asks |
-//! | `json` | one document a command, or one a line where there can be many; errors as JSON on standard error |
+//! | `plain` | tab-separated lines, and the exact bytes for `get`; the default for a pipe or file |
+//! | `table` | columns under headings; the default for a terminal |
+//! | `json` | one document per command, or one per line if there can be many; errors as JSON on standard error |
 //!
-//! It can be chosen for all commands, by the flag of `conuresh`, and for one, among its words. Where the words of a
-//! command may be anything, as those of `txn`, it stands first.
+//! `conuresh -o` sets the format for all commands, and `-o` among the words of a command sets it for that command. If a
+//! command accepts arbitrary words, as `txn` does, the option must directly follow its name.
+
+use std::io::{self, IsTerminal};
 
 use clap::ValueEnum;
 
 use super::command::UsageError;
-use super::words::{Word, escape};
+use super::lexer::{Word, escape};
 
-/// See the module.
+/// An output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Output {
-    /// Lines with tabs between fields
+    /// Tab-separated fields, one item per line
     Plain,
-    /// Columns under headings
+    /// Aligned columns with headings
     Table,
-    /// JSON: a document for each command, or one a line where there can be many
+    /// One JSON document per command, or one per line for lists and streams
     Json,
 }
 
-/// The names, as completion offers them.
+/// The format names, as completion offers them.
 pub const NAMES: [&str; 3] = ["json", "table", "plain"];
 
-/// Takes `-o FORM`, `--output FORM` and `--output=FORM` out of the words of a command, up to a `--`; only at their
-/// beginning where they may be `anything`.
-pub fn take(words: &mut Vec<Word>, anything: bool) -> Result<Option<Output>, UsageError> {
+/// Removes `-o FORMAT`, `--output FORMAT` and `--output=FORMAT` from the words of a command, up to a `--`, and returns the
+/// format. If `takes_any_words` is set, the command accepts arbitrary words, and the option is recognized only directly
+/// after the command's name.
+pub fn extract_option(
+    words: &mut Vec<Word>,
+    takes_any_words: bool,
+) -> Result<Option<Output>, UsageError> {
     let mut found = None;
     let mut at = 1;
     while at < words.len() {
         let word = &words[at];
-        if is_bare(word, b"--") || (anything && at > 1) {
+        if is_bare(word, b"--") || (takes_any_words && at > 1) {
             break;
         }
         let attached = word.bytes.strip_prefix(b"--output=").filter(|_| word.bare);
-        let (form, taken) = match attached {
-            Some(form) => (escape(form), 1),
+        let (format_name, word_count) = match attached {
+            Some(format_name) => (escape(format_name), 1),
             None if is_bare(word, b"-o") || is_bare(word, b"--output") => {
                 (words.get(at + 1).map(|word| escape(&word.bytes)).unwrap_or_default(), 2)
             }
@@ -49,8 +55,11 @@ pub fn take(words: &mut Vec<Word>, anything: bool) -> Result<Option<Output>, Usa
                 continue;
             }
         };
-        found = Some(Output::from_str(&form, false).map_err(|_| UsageError::Output(form))?);
-        words.drain(at..(at + taken).min(words.len()));
+        found = Some(
+            Output::from_str(&format_name, false)
+                .map_err(|_| UsageError::InvalidOutputFormat(format_name))?,
+        );
+        words.drain(at..(at + word_count).min(words.len()));
     }
     Ok(found)
 }
@@ -59,19 +68,25 @@ fn is_bare(word: &Word, text: &[u8]) -> bool {
     word.bare && word.bytes == text
 }
 
+/// Selects the wording of an output: `terminal` if standard output is a terminal, and `script` otherwise. Scripts parse
+/// and compare the `script` text, so it must not change between releases (docs/COMPATIBILITY.md).
+pub fn for_terminal_or_script<T>(terminal: T, script: T) -> T {
+    if io::stdout().is_terminal() { terminal } else { script }
+}
+
 #[cfg(test)]
 mod tests {
-    use super::super::words::split;
     use super::*;
+    use crate::shell::lexer::split;
 
     fn read(line: &str) -> (Result<Option<Output>, UsageError>, String) {
         let mut words = split(line.as_bytes()).unwrap();
-        let output = take(&mut words, line.starts_with("txn"));
+        let output = extract_option(&mut words, line.starts_with("txn"));
         (output, words.iter().map(|word| escape(&word.bytes)).collect::<Vec<_>>().join(" "))
     }
 
     #[test]
-    fn the_form_stands_anywhere_among_the_words_of_a_command() {
+    fn output_option_is_accepted_anywhere() {
         for line in ["get k -o json", "get -o json k", "get --output=json k", "get k --output json"]
         {
             assert_eq!(read(line), (Ok(Some(Output::Json)), "get k".to_owned()), "{line}");
@@ -80,12 +95,12 @@ mod tests {
     }
 
     #[test]
-    fn what_only_looks_like_it_is_left_alone() {
+    fn quoted_or_late_output_option_is_an_argument() {
         for line in ["put k '-o'", "put -- -o json", "txn then put -o json commit"] {
             assert_eq!(read(line).0, Ok(None), "{line}");
         }
         assert_eq!(read("txn -o json then get a").0, Ok(Some(Output::Json)));
-        assert_eq!(read("get k -o").0, Err(UsageError::Output(String::new())));
-        assert_eq!(read("get k -o xml").0, Err(UsageError::Output("xml".to_owned())));
+        assert_eq!(read("get k -o").0, Err(UsageError::InvalidOutputFormat(String::new())));
+        assert_eq!(read("get k -o xml").0, Err(UsageError::InvalidOutputFormat("xml".to_owned())));
     }
 }

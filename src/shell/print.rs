@@ -1,4 +1,4 @@
-//! What a person sees: values made safe for a terminal, tables, errors in colour.
+//! Human-readable output: values escaped for a terminal, tables, and coloured errors.
 
 use std::fmt::Write as _;
 use std::io::{self, IsTerminal, Write};
@@ -6,30 +6,32 @@ use std::io::{self, IsTerminal, Write};
 use reedline::Color;
 
 use super::exit::Failure;
+use super::lexer::{escape, is_safe};
 use super::output::Output;
-use super::words::{escape, is_safe};
 use super::{columns, json};
 use crate::client::{Event, Item, LeaseInfo, Member, Members, Status, Version};
 
-/// Most bytes of one value that `get` shows on a terminal, and `scan` in one line of it.
-const SHOWN_VALUE_BYTES: usize = 64 * 1024;
-const SHOWN_LINE_BYTES: usize = 200;
+/// Maximum bytes of a value that `get` shows on a terminal.
+const MAX_SHOWN_VALUE_BYTES: usize = 64 * 1024;
+/// Maximum bytes of a value that one line of a listing, such as `scan`, shows on a terminal.
+const MAX_SHOWN_LINE_BYTES: usize = 200;
 
-/// A value for a terminal: text as it is, other bytes escaped, their number with them.
+/// Formats a value for a terminal: text as it is, binary data escaped and followed by its length.
 pub fn value(bytes: &[u8]) -> String {
-    let shown = cut(bytes, SHOWN_VALUE_BYTES);
+    let shown = truncate(bytes, MAX_SHOWN_VALUE_BYTES);
     let safe = |text: &str| text.chars().all(|c| is_safe(c) || c == '\n' || c == '\t');
     let mut text = match std::str::from_utf8(shown) {
         Ok(text) if safe(text) => text.to_owned(),
         _ => {
             let mut text = escape(shown);
-            write!(text, "\n({} bytes, not text; `--out FILE` keeps them)", bytes.len())
-                .expect(STRING);
+            write!(text, "\n({} bytes of binary data; save them with `--out FILE`)", bytes.len())
+                .expect(INFALLIBLE_WRITE);
             text
         }
     };
     if shown.len() < bytes.len() {
-        write!(text, "\n… ({} bytes in all; `--out FILE` keeps them)", bytes.len()).expect(STRING);
+        write!(text, "\n… ({} bytes in total; save them with `--out FILE`)", bytes.len())
+            .expect(INFALLIBLE_WRITE);
     }
     if !text.ends_with('\n') {
         text.push('\n');
@@ -37,7 +39,7 @@ pub fn value(bytes: &[u8]) -> String {
     text
 }
 
-/// A line of a scan. What is not shown on a terminal is counted.
+/// Formats a line of a scan. On a terminal, a long value is truncated and followed by its length.
 pub fn item(item: &Item, terminal: bool) -> String {
     let mut line = escape(&item.key);
     push_value(&mut line, item.value.as_deref(), terminal);
@@ -45,28 +47,28 @@ pub fn item(item: &Item, terminal: bool) -> String {
     line
 }
 
-/// The cells of a scan: key, and value if there is one.
+/// Returns the cells of a scan row: the key, and the value if there is one.
 pub fn item_cells(item: &Item) -> Vec<String> {
     let mut cells = vec![escape(&item.key)];
     cells.extend(item.value.as_deref().map(cell));
     cells
 }
 
-/// The cells of a history: revision, what happened, value if there is one.
+/// Returns the cells of a history row: the revision, the kind of change, and the value if there is one.
 pub fn version_cells(version: &Version) -> Vec<String> {
     let mut cells = vec![version.revision.to_string(), version.kind.name().to_owned()];
     cells.extend(version.value.as_deref().map(cell));
     cells
 }
 
-/// A value in a cell.
+/// Formats a value for a table cell.
 fn cell(value: &[u8]) -> String {
     let mut text = String::new();
-    push_shown(&mut text, value, true);
+    push_escaped(&mut text, value, true);
     text
 }
 
-/// A line of a history.
+/// Formats a line of a history.
 pub fn version(version: &Version, terminal: bool) -> String {
     let kind = version.kind.name();
     let mut line = format!("{}\t{kind}", version.revision);
@@ -75,25 +77,25 @@ pub fn version(version: &Version, terminal: bool) -> String {
     line
 }
 
-/// Adds a value to a line, if there is one.
+/// Appends a tab and the value to a line, if there is a value.
 fn push_value(line: &mut String, value: Option<&[u8]>, terminal: bool) {
     if let Some(value) = value {
         line.push('\t');
-        push_shown(line, value, terminal);
+        push_escaped(line, value, terminal);
     }
 }
 
-/// Adds a value in one line, a long one on a terminal cut and counted.
-fn push_shown(line: &mut String, value: &[u8], terminal: bool) {
-    let shown = if terminal { cut(value, SHOWN_LINE_BYTES) } else { value };
+/// Appends an escaped value. On a terminal, a long value is truncated and followed by its length.
+fn push_escaped(line: &mut String, value: &[u8], terminal: bool) {
+    let shown = if terminal { truncate(value, MAX_SHOWN_LINE_BYTES) } else { value };
     line.push_str(&escape(shown));
     if shown.len() < value.len() {
-        write!(line, "… ({} bytes)", value.len()).expect(STRING);
+        write!(line, "… ({} bytes)", value.len()).expect(INFALLIBLE_WRITE);
     }
 }
 
-/// A line of a watch: revision, what happened, the key, the value if there is one; what was there before in the
-/// end, if it was asked for.
+/// Formats a watch event: revision, kind of change, key, the value if there is one, and finally the previous value if
+/// it was requested.
 pub fn event(event: &Event, terminal: bool) -> String {
     let Event { kind, item, previous } = event;
     let mut line = format!("{}\t{}\t{}", item.mod_revision, kind.name(), escape(&item.key));
@@ -106,16 +108,17 @@ pub fn event(event: &Event, terminal: bool) -> String {
     line
 }
 
-/// The first `most` bytes, less a character that would be cut in two.
-fn cut(bytes: &[u8], most: usize) -> &[u8] {
-    if bytes.len() <= most {
+/// Returns the first `max_bytes` bytes, or fewer to avoid splitting a character.
+fn truncate(bytes: &[u8], max_bytes: usize) -> &[u8] {
+    if bytes.len() <= max_bytes {
         return bytes;
     }
     let begins_character = |at: &usize| bytes[*at] & 0xc0 != 0x80;
-    let at = (most - 3..=most).rev().find(begins_character).unwrap_or(most);
+    let at = (max_bytes - 3..=max_bytes).rev().find(begins_character).unwrap_or(max_bytes);
     &bytes[..at]
 }
 
+/// Formats the metadata of a key, for `get --meta`.
 pub fn record(item: &Item) -> String {
     let value = item.value.as_deref().unwrap_or_default();
     let lease = item.lease.map(|id| format!("lease            {id}\n")).unwrap_or_default();
@@ -157,20 +160,20 @@ pub fn status(status: &Status) -> String {
     rows.iter().map(|(name, value)| format!("{name:<13}  {}\n", escape(value.as_bytes()))).collect()
 }
 
-/// The members; with each, why it gives no answer if it gives none.
-pub fn members(members: &Members, silent: &[Option<String>]) -> String {
+/// Formats the members as a table, with the reason for each that does not respond.
+pub fn members(members: &Members, probe_errors: &[Option<String>]) -> String {
     let text = |text: &str| escape(text.as_bytes());
-    let row = |(member, silence): (&Member, &Option<String>)| -> Vec<String> {
+    let row = |(member, probe_error): (&Member, &Option<String>)| -> Vec<String> {
         let Member { id, address, http_address, suffrage } = member;
         let leader = members.is_led_by(member).then_some("leader");
-        let state: Vec<&str> = leader.into_iter().chain(silence.as_deref()).collect();
+        let state: Vec<&str> = leader.into_iter().chain(probe_error.as_deref()).collect();
         vec![text(id), text(address), text(http_address), text(suffrage), text(&state.join(", "))]
     };
-    let rows: Vec<Vec<String>> = members.servers.iter().zip(silent).map(row).collect();
+    let rows: Vec<Vec<String>> = members.servers.iter().zip(probe_errors).map(row).collect();
     columns::table(&["NODE", "RAFT", "HTTP", "SUFFRAGE", ""], &rows)
 }
 
-/// Leases, one a line: id, time to live, what is left of it, how many keys.
+/// Formats leases, one per line: id, granted TTL, remaining TTL, number of keys.
 pub fn leases(leases: &[LeaseInfo]) -> String {
     let line = |lease: &LeaseInfo| {
         let [ttl, left] = [lease.ttl, lease.left].map(humantime::format_duration);
@@ -179,8 +182,7 @@ pub fn leases(leases: &[LeaseInfo]) -> String {
     leases.iter().map(line).collect()
 }
 
-/// Tells of a failure on standard error, after the number of its line if it has one. A reader of the
-/// output that left needs no words.
+/// Prints a failure to standard error, with its line number if it has one. A broken pipe is not reported.
 pub fn failure(failure: &Failure, line: Option<u64>, output: Option<Output>) {
     if failure.is_broken_pipe() {
         return;
@@ -188,37 +190,52 @@ pub fn failure(failure: &Failure, line: Option<u64>, output: Option<Output>) {
     if output == Some(Output::Json) {
         return note(&json::failure(failure, line).to_string());
     }
-    let place = line.map(|line| format!("line {line}: ")).unwrap_or_default();
-    note(&format!("{} {place}{}", paint(Color::Red, "error:"), lines_kept(&failure.to_string())));
-    if let Some(next) = failure.next_step() {
-        note(&format!("{} {next}", paint(Color::Cyan, "hint:")));
+    let location = line.map(|line| format!("line {line}: ")).unwrap_or_default();
+    note(&format!("{} {location}{}", paint(Color::Red, "error:"), sanitize(&failure.to_string())));
+    if let Some(hint) = failure.next_step() {
+        note(&format!("{} {hint}", paint(Color::Cyan, "hint:")));
     }
 }
 
-/// Tells something beside the output.
+/// Prints a message to standard error.
 pub fn note(text: &str) {
-    // Where standard error is closed there is nobody left to tell.
+    // If standard error is closed, there is nowhere to report that.
     let _ = writeln!(io::stderr(), "{text}");
+}
+
+/// Formats a number with a noun in the singular or plural.
+pub fn count(number: u64, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
+/// Warns if `prefix` ends in `*`, which users may take for a wildcard.
+pub fn note_wildcard(prefix: &[u8]) {
+    if let Some(literal_prefix) = prefix.strip_suffix(b"*") {
+        let literal_prefix = super::lexer::quote(literal_prefix);
+        note(&format!(
+            "note: * is not a wildcard; use --prefix {literal_prefix} for all keys with that prefix"
+        ));
+    }
 }
 
 pub fn welcome() {
     note(&format!(
-        "conuresh {}: `help` lists the commands, Ctrl-D leaves.",
+        "conuresh {}. Type `help` to list the commands, or press Ctrl-D to exit.",
         env!("CARGO_PKG_VERSION")
     ));
 }
 
-/// Text of a server, with nothing in it that acts on a terminal.
-fn lines_kept(text: &str) -> String {
+/// Replaces the characters in a server's text that could control a terminal, keeping newlines.
+fn sanitize(text: &str) -> String {
     text.chars().map(|c| if is_safe(c) || c == '\n' { c } else { '\u{fffd}' }).collect()
 }
 
-/// Whether somebody asked for no colours (<https://no-color.org>).
+/// Returns whether the user has disabled colours (<https://no-color.org>).
 pub fn no_color() -> bool {
     std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty())
 }
 
-/// In colour where standard error is a terminal and nobody asked for none.
+/// Colours the text if standard error is a terminal and colours are not disabled.
 fn paint(color: Color, text: &str) -> String {
     match io::stderr().is_terminal() && !no_color() {
         true => color.bold().paint(text).to_string(),
@@ -226,56 +243,59 @@ fn paint(color: Color, text: &str) -> String {
     }
 }
 
-const STRING: &str = "a string takes all that is written";
+const INFALLIBLE_WRITE: &str = "writing to a String cannot fail";
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn text_is_shown_as_it_is_and_other_bytes_escaped_with_their_number() {
+    fn binary_value_is_escaped_with_its_length() {
         assert_eq!(value(b"two\nlines"), "two\nlines\n");
         assert_eq!(value(b"ends\n"), "ends\n");
         assert_eq!(value(b""), "\n");
         assert_eq!(
             value(b"\x1b[2J\xff"),
-            "\\x1b[2J\\xff\n(5 bytes, not text; `--out FILE` keeps them)\n"
+            "\\x1b[2J\\xff\n(5 bytes of binary data; save them with `--out FILE`)\n"
         );
     }
 
     #[test]
-    fn a_long_value_is_cut_between_characters_and_counted() {
-        let long = "é".repeat(SHOWN_VALUE_BYTES);
+    fn long_value_is_truncated_at_character_boundary() {
+        let long = "é".repeat(MAX_SHOWN_VALUE_BYTES);
         let shown = value(long.as_bytes());
         assert!(shown.starts_with("éé") && !shown.contains('\\'));
         assert!(
-            shown.ends_with("(131072 bytes in all; `--out FILE` keeps them)\n"),
+            shown.ends_with("(131072 bytes in total; save them with `--out FILE`)\n"),
             "{}",
             &shown[shown.len() - 80..]
         );
-        assert_eq!(cut("aé".as_bytes(), 3), "aé".as_bytes());
+        assert_eq!(truncate("aé".as_bytes(), 3), "aé".as_bytes());
         let text = format!("{}é", "a".repeat(9));
-        assert_eq!(cut(text.as_bytes(), 10), b"aaaaaaaaa");
+        assert_eq!(truncate(text.as_bytes(), 10), b"aaaaaaaaa");
     }
 
     #[test]
-    fn status_tells_what_is_kept_and_how_often_the_file_was_compacted() {
-        let now = Status { db_bytes: 8192, db_bytes_live: 4096, ..Status::default() };
-        let last = |now: &Status| status(now).lines().last().map(str::to_owned);
-        assert_eq!(last(&now).as_deref(), Some("database       8192 bytes, 4096 of them in use"));
-        let now = Status { compactions: 2, oldest_revision: 7, ..now };
+    fn status_shows_oldest_revision_and_compactions() {
+        let node_status = Status { db_bytes: 8192, db_bytes_live: 4096, ..Status::default() };
+        let last = |node_status: &Status| status(node_status).lines().last().map(str::to_owned);
+        assert_eq!(
+            last(&node_status).as_deref(),
+            Some("database       8192 bytes, 4096 of them in use")
+        );
+        let node_status = Status { compactions: 2, oldest_revision: 7, ..node_status };
         assert!(
-            last(&now)
+            last(&node_status)
                 .is_some_and(|line| line.ends_with("compacted 2 times since the node started"))
         );
-        assert!(status(&now).contains("\noldest kept    7\n"));
-        let now = Status { compacting: true, ..now };
-        assert!(last(&now).is_some_and(|line| line.ends_with("in use, being compacted")));
+        assert!(status(&node_status).contains("\noldest kept    7\n"));
+        let node_status = Status { compacting: true, ..node_status };
+        assert!(last(&node_status).is_some_and(|line| line.ends_with("in use, being compacted")));
     }
 
     #[test]
-    fn a_scan_has_one_line_for_each_key_whatever_is_in_it() {
-        let of = |value: &[u8]| Item {
+    fn scan_prints_one_line_per_key() {
+        let item_with = |value: &[u8]| Item {
             key: "a\tb".into(),
             value: Some(value.to_vec().into()),
             create_revision: 1,
@@ -284,12 +304,12 @@ mod tests {
             expires_at_ms: None,
             lease: None,
         };
-        assert_eq!(item(&of(b"x\ny"), false), "a\\tb\tx\\ny\n");
+        assert_eq!(item(&item_with(b"x\ny"), false), "a\\tb\tx\\ny\n");
         assert_eq!(
-            item(&of(&[b'v'; 300]), true),
+            item(&item_with(&[b'v'; 300]), true),
             format!("a\\tb\t{}… (300 bytes)\n", "v".repeat(200))
         );
-        assert_eq!(item(&of(&[b'v'; 300]), false), format!("a\\tb\t{}\n", "v".repeat(300)));
-        assert_eq!(item(&Item { value: None, ..of(b"") }, true), "a\\tb\n");
+        assert_eq!(item(&item_with(&[b'v'; 300]), false), format!("a\\tb\t{}\n", "v".repeat(300)));
+        assert_eq!(item(&Item { value: None, ..item_with(b"") }, true), "a\\tb\n");
     }
 }

@@ -1,13 +1,14 @@
-//! How far a long command is, on standard error while that is a terminal.
+//! Progress of a long-running command, shown on standard error if that is a terminal.
 
 use indicatif::{ProgressBar, ProgressStyle};
 
-/// A line that shows bytes, and of how many where that is known. Gone when the command ends.
+/// A progress bar that shows the bytes processed, and the total if known. It is cleared on drop.
 pub struct Progress(ProgressBar);
 
 impl Progress {
-    /// `total_bytes` of what is read or written, if it is known. Where standard error is no terminal nothing is shown.
-    pub fn new(what: &'static str, total_bytes: Option<u64>) -> Progress {
+    /// Starts a progress bar, or a spinner if `total_bytes` is unknown. Nothing is shown unless standard error is a
+    /// terminal.
+    pub fn new(label: &'static str, total_bytes: Option<u64>) -> Progress {
         let (bar, template) = match total_bytes {
             Some(total) => {
                 (ProgressBar::new(total), "{msg} {wide_bar} {bytes} of {total_bytes}, {eta} left")
@@ -15,8 +16,8 @@ impl Progress {
             None => (ProgressBar::new_spinner(), "{msg} {bytes}, {bytes_per_sec}"),
         };
         let style = ProgressStyle::with_template(template);
-        bar.set_style(style.expect("the template names fields that there are"));
-        bar.set_message(what);
+        bar.set_style(style.expect("the progress template is valid"));
+        bar.set_message(label);
         Progress(bar)
     }
 

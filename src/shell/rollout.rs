@@ -1,5 +1,5 @@
-//! For a program that changes the nodes of a cluster one after the other, as an update does: which members go, and
-//! whether the others can spare each that is restarted.
+//! Commands for automated rolling changes such as upgrades: removing members, and checking that a sequence of restarts
+//! keeps the quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,33 +10,37 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::exit::Failure;
+use super::output::for_terminal_or_script;
 use super::print;
-use super::run::{MEMBER_LIMIT, Session};
-use super::top::reason;
+use super::run::{MEMBER_TIMEOUT, Session};
+use super::top::short_reason;
 
-/// How long after one look at the voters the next one follows.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// Interval between readiness checks of the voters.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Session {
-    /// Removes the members whose names match, one after the other. The leader goes last, so that it hands over once.
+    /// Removes the members whose names match, one at a time. The leader is removed last, so that leadership is
+    /// transferred only once.
     pub(super) async fn remove_matching(
         &self,
         pattern: &Pattern,
         except: &[String],
     ) -> Result<(), Failure> {
         let members = self.client.members().await?;
-        let goes = |name: &str| pattern.matches(name) && !except.iter().any(|stays| stays == name);
-        let mut going: Vec<_> = members.servers.iter().filter(|member| goes(&member.id)).collect();
-        if going.is_empty() {
-            return self.say("OK no member matches");
+        let should_remove =
+            |name: &str| pattern.matches(name) && !except.iter().any(|excepted| excepted == name);
+        let mut to_remove: Vec<_> =
+            members.servers.iter().filter(|member| should_remove(&member.id)).collect();
+        if to_remove.is_empty() {
+            return self.print_message("OK no member matches");
         }
-        if going.len() == members.servers.len() {
+        if to_remove.len() == members.servers.len() {
             return Err(Failure::NobodyLeft);
         }
-        going.sort_by_key(|member| members.is_led_by(member));
-        for member in going {
+        to_remove.sort_by_key(|member| members.is_led_by(member));
+        for member in to_remove {
             self.client.remove(&member.id).await?;
-            self.answer(
+            self.print_result(
                 || format!("OK removed {}\n", member.id),
                 || json!({ "removed": member.id }),
             )?;
@@ -44,23 +48,29 @@ impl Session {
         Ok(())
     }
 
-    /// Whether the nodes can be restarted in this order, each waited for, while a quorum goes on. A node that is not ready
-    /// may be so in a moment, as after an election, so it is asked again for as long as a command may take.
-    pub(super) async fn spare(&self, order: &[String]) -> Result<(), Failure> {
+    /// Checks that the nodes can be restarted in this order without losing the quorum, assuming that each is ready
+    /// again before the next one restarts. A node that is not ready may become ready soon, as after an election, so a
+    /// failed check is retried until the command's timeout.
+    pub(super) async fn check_restart_order(&self, order: &[String]) -> Result<(), Failure> {
         let deadline = Instant::now() + self.client.timeout();
         loop {
             let members = self.client.members().await?;
             let voters = members.servers.iter().filter(|member| member.suffrage == "voter");
-            let asked = join_all(voters.map(async |voter| {
-                let answer = self.client.ready_of(&voter.http_address, MEMBER_LIMIT).await;
-                (voter.id.as_str(), answer.err().map(|error| reason(&error)))
+            let checks = join_all(voters.map(async |voter| {
+                let response = self.client.ready_of(&voter.http_address, MEMBER_TIMEOUT).await;
+                (voter.id.as_str(), response.err().map(|error| short_reason(&error)))
             }));
-            let voters: BTreeMap<&str, Option<String>> = asked.await.into_iter().collect();
-            let Some(next) = missed(&voters, order) else {
+            let voters: BTreeMap<&str, Option<String>> = checks.await.into_iter().collect();
+            let Some(next) = first_unsafe_restart(&voters, order) else {
                 for name in order.iter().filter(|name| !voters.contains_key(name.as_str())) {
-                    print::note(&format!("{name} is no voter, so it is not missed"));
+                    print::note(&format!(
+                        "{name} is not a voter, so restarting it does not affect the quorum"
+                    ));
                 }
-                return self.say("OK in this order a quorum goes on");
+                return self.print_message(for_terminal_or_script(
+                    "OK a rolling restart in this order keeps the quorum",
+                    "OK in this order a quorum goes on",
+                ));
             };
             if Instant::now() >= deadline {
                 let down = voters.iter().filter_map(|(name, why)| Some((name, why.as_ref()?)));
@@ -68,55 +78,60 @@ impl Session {
                     down.map(|(name, why)| format!("{name} is not ready ({why})")).collect();
                 return Err(Failure::Missed { next: next.to_owned(), down: down.join(", ") });
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-/// The first of `order` without which there would be no quorum. `voters` says of each why it is not ready, if it is not. A
-/// restart mends a node that is down: it is waited for before the next one.
-fn missed<'a>(voters: &BTreeMap<&str, Option<String>>, order: &'a [String]) -> Option<&'a str> {
-    let sound = voters.iter().filter(|(_, why)| why.is_none());
-    let mut ready: BTreeSet<&str> = sound.map(|(name, _)| *name).collect();
-    let mut counted = order.iter().map(String::as_str).filter(|name| voters.contains_key(name));
-    counted.find(|name| {
-        let is_mended = ready.insert(name);
-        !is_mended && ready.len() - 1 <= voters.len() / 2
+/// Returns the first node in `order` whose restart would lose the quorum. `voters` maps each voter to the reason why it
+/// is not ready, or to `None` if it is ready. A node that is down counts as ready from its own restart on, since each
+/// restart is assumed to complete before the next one begins.
+fn first_unsafe_restart<'a>(
+    voters: &BTreeMap<&str, Option<String>>,
+    order: &'a [String],
+) -> Option<&'a str> {
+    let healthy = voters.iter().filter(|(_, why)| why.is_none());
+    let mut ready: BTreeSet<&str> = healthy.map(|(name, _)| *name).collect();
+    let mut restarted_voters =
+        order.iter().map(String::as_str).filter(|name| voters.contains_key(name));
+    restarted_voters.find(|name| {
+        let was_down = ready.insert(name);
+        !was_down && ready.len() - 1 <= voters.len() / 2
     })
 }
 
 #[cfg(test)]
 mod tests {
-    use super::missed;
+    use super::first_unsafe_restart;
 
-    /// The voters are `a`, `b`, … up to `last`; those of `down` are not ready. `order` has a letter for each restart.
-    fn missed_of(last: char, down: &str, order: &str) -> Option<String> {
+    /// The voters are `a`, `b`, … up to `last`; those in `down` are not ready. `order` has one letter per restart.
+    fn unsafe_restart(last: char, down: &str, order: &str) -> Option<String> {
         let names: Vec<String> = ('a'..=last).map(String::from).collect();
         let why = |name: &str| down.contains(name).then(|| "refused".to_owned());
         let voters = names.iter().map(|name| (name.as_str(), why(name))).collect();
         let order: Vec<String> = order.chars().map(String::from).collect();
-        missed(&voters, &order).map(str::to_owned)
+        first_unsafe_restart(&voters, &order).map(str::to_owned)
     }
 
     #[test]
-    fn a_node_can_be_spared_while_the_others_are_a_quorum() {
-        assert_eq!(missed_of('c', "", "cba"), None);
-        assert_eq!(missed_of('c', "a", "cba").as_deref(), Some("c"));
-        assert_eq!(missed_of('e', "a", "edcba"), None);
-        assert_eq!(missed_of('e', "ab", "edcba").as_deref(), Some("e"));
-        assert_eq!(missed_of('a', "", "a").as_deref(), Some("a"), "it is alone");
+    fn restart_is_safe_while_others_form_quorum() {
+        assert_eq!(unsafe_restart('c', "", "cba"), None);
+        assert_eq!(unsafe_restart('c', "a", "cba").as_deref(), Some("c"));
+        assert_eq!(unsafe_restart('e', "a", "edcba"), None);
+        assert_eq!(unsafe_restart('e', "ab", "edcba").as_deref(), Some("e"));
+        assert_eq!(unsafe_restart('a', "", "a").as_deref(), Some("a"), "it is the only voter");
     }
 
     #[test]
-    fn a_node_that_is_down_is_mended_by_its_own_restart() {
-        assert_eq!(missed_of('c', "c", "cba"), None);
-        assert_eq!(missed_of('c', "bc", "cba"), None);
-        assert_eq!(missed_of('c', "b", "cba").as_deref(), Some("c"));
+    fn down_node_counts_as_ready_after_its_restart() {
+        assert_eq!(unsafe_restart('c', "c", "cba"), None);
+        assert_eq!(unsafe_restart('c', "bc", "cba"), None);
+        assert_eq!(unsafe_restart('c', "b", "cba").as_deref(), Some("c"));
     }
 
     #[test]
-    fn who_does_not_vote_is_not_missed() {
-        assert_eq!(missed_of('c', "", "edcba"), None);
-        assert_eq!(missed_of('c', "a", "edcba").as_deref(), Some("c"));
+    fn nonvoters_do_not_affect_quorum() {
+        assert_eq!(unsafe_restart('c', "", "edcba"), None);
+        assert_eq!(unsafe_restart('c', "a", "edcba").as_deref(), Some("c"));
     }
 }

@@ -1,21 +1,24 @@
-//! What a command of the shell is, and how the one is found that a person typed.
+//! Command specifications, and their lookup by name.
 
 use std::ops::RangeInclusive;
 use std::vec::IntoIter;
 
-use super::command::given::Given;
+use super::command::args::CommandArgs;
 use super::command::{Command, UsageError};
-use super::table::{COMMANDS, READERS};
-use super::words::Word;
+use super::command_table::{COMMANDS, PARSERS};
+use super::lexer::Word;
 
-/// A command. Words in capitals in `usage` say what an argument is: KEY, PREFIX and ID are completed from the server.
+/// The specification of a command. Upper-case words in `usage` are placeholders; tab completion fetches the candidates
+/// for KEY, PREFIX and ID from the server.
 pub struct Spec {
     pub name: &'static str,
     pub aliases: &'static [&'static str],
-    /// Its arguments, as `help` shows them.
+    /// The command's syntax, as `help` shows it. `|` separates alternatives.
     pub usage: &'static str,
+    /// The description. The list of commands shows it up to the first colon or semicolon.
     pub about: &'static str,
     pub options: &'static [Opt],
+    /// The allowed number of positional arguments.
     pub arguments: RangeInclusive<usize>,
     pub examples: &'static [&'static str],
 }
@@ -23,18 +26,18 @@ pub struct Spec {
 /// An option of a command.
 pub struct Opt {
     pub name: &'static str,
-    /// What follows it, if something does.
+    /// The placeholder for the option's value, if it takes one.
     pub value: Option<&'static str>,
     pub about: &'static str,
 }
 
-/// What makes a command of the words behind its name.
+/// The parser for the words after a command's name.
 #[derive(Clone, Copy)]
-pub enum Reader {
-    /// Of arguments and options, sorted by the command's [`Spec`].
-    Sorted(fn(&mut Given) -> Result<Command, UsageError>),
-    /// Of the words as they stand.
-    Words(fn(&'static Spec, IntoIter<Word>) -> Result<Command, UsageError>),
+pub enum Parser {
+    /// Takes arguments and options, split according to the command's [`Spec`].
+    Args(fn(&mut CommandArgs) -> Result<Command, UsageError>),
+    /// Takes the raw words.
+    RawWords(fn(&'static Spec, IntoIter<Word>) -> Result<Command, UsageError>),
 }
 
 impl Spec {
@@ -42,25 +45,25 @@ impl Spec {
         self.name == name || self.aliases.contains(&name)
     }
 
-    /// Whether its words may be anything, in any number, which the usage tells.
+    /// Returns whether the command accepts any number of arbitrary words, which `…` in its usage indicates.
     pub fn takes_anything(&self) -> bool {
         self.usage.contains('…')
     }
 }
 
-/// The command with this name or alias.
+/// Returns the command with this name or alias.
 pub fn find(name: &str) -> Option<&'static Spec> {
-    find_row(name).map(|(spec, _)| spec)
+    find_with_parser(name).map(|(spec, _)| spec)
 }
 
-/// The same, with what reads its words.
-pub fn find_row(name: &str) -> Option<(&'static Spec, Reader)> {
-    let place = COMMANDS.iter().position(|spec| spec.is_called(name))?;
-    Some((&COMMANDS[place], READERS[place]))
+/// Like `find`, but also returns the command's parser.
+pub fn find_with_parser(name: &str) -> Option<(&'static Spec, Parser)> {
+    let index = COMMANDS.iter().position(|spec| spec.is_called(name))?;
+    Some((&COMMANDS[index], PARSERS[index]))
 }
 
-/// The command that was meant by one that there is not, as far as that can be told.
-pub fn meant(name: &str) -> Option<&'static str> {
+/// Returns the command closest to a misspelled name, if one is close enough.
+pub fn suggest(name: &str) -> Option<&'static str> {
     let name = name.to_lowercase();
     let known = COMMANDS.iter().flat_map(|spec| spec.aliases.iter().chain([&spec.name]));
     let distances = known.map(|known| (strsim::osa_distance(&name, known), *known));
@@ -71,16 +74,16 @@ pub fn meant(name: &str) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::super::extra::Vocabulary;
-    use super::super::words::split;
     use super::*;
+    use crate::shell::lexer::split;
 
     #[test]
-    fn every_example_is_a_command() {
+    fn every_example_parses() {
         for spec in COMMANDS {
             for example in spec.examples {
                 let words = split(example.as_bytes()).unwrap();
-                let asked = Vocabulary::default().read(words);
-                assert!(asked.unwrap_or_else(|why| panic!("{example}: {why}")).is_some());
+                let invocation = Vocabulary::default().read(words);
+                assert!(invocation.unwrap_or_else(|why| panic!("{example}: {why}")).is_some());
             }
         }
     }
@@ -96,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_that_there_is_not_leads_to_the_one_that_was_meant() {
+    fn misspelled_command_gets_suggestion() {
         for (typed, known) in [
             ("putt", Some("put")),
             ("GET", Some("get")),
@@ -104,7 +107,7 @@ mod tests {
             ("fetch", None),
             ("", None),
         ] {
-            assert_eq!(meant(typed), known, "{typed}");
+            assert_eq!(suggest(typed), known, "{typed}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The tokens that `login` keeps, in a file of their owner's alone: a server and its token a line.
+//! The tokens that `login` stores, in a file readable only by its owner. Each line holds a server and its token.
 
 use std::io;
 use std::path::PathBuf;
@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use super::exit::Failure;
 use super::files;
 
-/// `None` without a home.
+/// Returns the path of the file, or `None` if there is no home directory.
 fn path() -> Option<PathBuf> {
     let absolute =
         |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
@@ -24,24 +24,27 @@ fn read() -> Vec<(String, String)> {
     text.lines().filter_map(pair).collect()
 }
 
-/// The token that was kept for one of these servers.
-pub fn kept(servers: &[String]) -> Option<String> {
+/// Returns the stored token for one of these servers.
+pub fn load(servers: &[String]) -> Option<String> {
     read().into_iter().find(|(server, _)| servers.contains(server)).map(|(_, token)| token)
 }
+#[doc(hidden)]
+pub use self::load as kept;
 
-/// Keeps a token for these servers in place of the former one; none forgets that.
+/// Stores a token for these servers, replacing the previous one. `None` removes it.
 #[allow(clippy::disallowed_methods, reason = "the shell's own file")]
-pub fn keep(servers: &[String], token: Option<&str>) -> Result<(), Failure> {
+pub fn save(servers: &[String], token: Option<&str>) -> Result<(), Failure> {
     let Some(path) = path() else {
-        let why =
-            "there is no HOME to keep a token in; `token new USER` makes one for CONURE_TOKEN";
-        return if token.is_none() { Ok(()) } else { Err(Failure::Extra(why.to_owned())) };
+        let message = "cannot save the token: HOME is not set; create a token with `token new USER` and pass it in CONURE_TOKEN";
+        return if token.is_none() { Ok(()) } else { Err(Failure::Extra(message.to_owned())) };
     };
     let others = read().into_iter().filter(|(server, _)| !servers.contains(server));
-    let own = servers.iter().filter_map(|server| Some((server.clone(), token?.to_owned())));
+    let updated = servers.iter().filter_map(|server| Some((server.clone(), token?.to_owned())));
     let text: String =
-        others.chain(own).map(|(server, token)| format!("{server} {token}\n")).collect();
+        others.chain(updated).map(|(server, token)| format!("{server} {token}\n")).collect();
     let written: io::Result<()> =
         files::make_private(&path).and_then(|()| std::fs::write(&path, text));
     written.map_err(|source| Failure::File { doing: "write", path, source })
 }
+#[doc(hidden)]
+pub use self::save as keep;

@@ -1,11 +1,11 @@
-//! `top`: all members of the cluster, side by side, again and again.
+//! `top`: a live table of all members of the cluster.
 //!
-//! Each member is asked itself, so that one that is cut off from the others is seen as it sees itself, and one that gives
-//! no answer is seen to give none. What is counted (requests, their latency) is the difference between two looks.
+//! Each member is queried directly, so a partitioned member is shown as it sees itself, and an unresponsive one is
+//! shown as such. Request rates and latencies are computed from the difference between two samples.
 //!
 //! ```text
-//! top.rs        the loop: looks, keys, the terminal's other screen
-//! sample.rs     a look at all members, and what lies between two
+//! top.rs        the loop: sampling, keyboard input, the alternate screen
+//! sample.rs     a sample of all members, and the difference between two samples
 //! ```
 
 mod sample;
@@ -30,14 +30,14 @@ use super::columns;
 use super::exit::Failure;
 use super::output::Output;
 use super::run::Session;
-pub use sample::reason;
-use sample::{Look, Row};
+use sample::{ClusterSample, Row};
+pub use sample::{reason_for_listing, short_reason};
 
-/// How long a member may take to answer: longer than a stall of a busy machine, shorter than a person's patience.
-const ANSWER_LIMIT: Duration = Duration::from_secs(3);
+/// Timeout for a member's response: longer than a stall of a busy machine, but short enough for a user to wait.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How often the keyboard is looked at.
-const KEYS_EVERY: Duration = Duration::from_millis(100);
+/// Interval for polling the keyboard.
+const KEY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 const HEADINGS: [&str; 12] = [
     "NODE", "ROLE", "TERM", "LAG", "APPLIED", "REVISION", "READ/S", "WRITE/S", "P50", "P99",
@@ -45,40 +45,40 @@ const HEADINGS: [&str; 12] = [
 ];
 
 impl Session {
-    pub(super) async fn top(&self, once: bool, every: Duration) -> Result<(), Failure> {
+    pub(super) async fn top(&self, once: bool, interval: Duration) -> Result<(), Failure> {
         if once {
-            let limit = self.client.timeout();
-            let first = Look::at_all(&self.client, limit).await?;
-            tokio::time::sleep(every).await;
-            let rows = Look::at_all(&self.client, limit).await?.since(&first);
-            return self.answer(
+            let timeout = self.client.timeout();
+            let first = ClusterSample::collect(&self.client, timeout).await?;
+            tokio::time::sleep(interval).await;
+            let rows = ClusterSample::collect(&self.client, timeout).await?.rows_since(&first);
+            return self.print_result(
                 || table(&rows),
                 || json!({ "members": rows.iter().map(Row::json).collect::<Vec<_>>() }),
             );
         }
-        if self.output == Output::Json || !self.terminal {
+        if self.output == Output::Json || !self.is_terminal {
             return Err(Failure::NoTerminal);
         }
         let screen = Screen::enter()?;
-        let mut keys = Keys::watch();
-        let mut before: Option<Look> = None;
+        let mut keys = KeyReader::spawn();
+        let mut previous: Option<ClusterSample> = None;
         loop {
-            let next = Instant::now() + every;
-            let look = tokio::select! {
-                look = Look::at_all(&self.client, ANSWER_LIMIT) => look,
-                () = keys.quit() => return Ok(()),
+            let next = Instant::now() + interval;
+            let sample = tokio::select! {
+                sample = ClusterSample::collect(&self.client, RESPONSE_TIMEOUT) => sample,
+                () = keys.wait_for_quit() => return Ok(()),
             };
-            match look {
-                Ok(look) => {
-                    let rows = look.since(before.as_ref().unwrap_or(&look));
+            match sample {
+                Ok(sample) => {
+                    let rows = sample.rows_since(previous.as_ref().unwrap_or(&sample));
                     screen.draw(&table(&rows))?;
-                    before = Some(look);
+                    previous = Some(sample);
                 }
                 Err(error) => screen.draw(&format!("{error}\n"))?,
             }
             tokio::select! {
                 () = sleep_until(next) => {}
-                () = keys.quit() => return Ok(()),
+                () = keys.wait_for_quit() => return Ok(()),
             }
         }
     }
@@ -88,32 +88,33 @@ fn table(rows: &[Row]) -> String {
     columns::table(&HEADINGS, &rows.iter().map(Row::cells).collect::<Vec<_>>())
 }
 
-/// The terminal's other screen; left when dropped.
+/// The terminal's alternate screen, which is left on drop.
 struct Screen;
 
 impl Screen {
     fn enter() -> Result<Screen, Failure> {
-        enable_raw_mode().map_err(broken)?;
-        // From here on the drop puts back what has been changed.
+        enable_raw_mode().map_err(terminal_error)?;
+        // From here on, dropping `screen` restores the terminal.
         let screen = Screen;
-        execute!(io::stdout(), EnterAlternateScreen, Hide).map_err(broken)?;
+        execute!(io::stdout(), EnterAlternateScreen, Hide).map_err(terminal_error)?;
         Ok(screen)
     }
 
-    /// Shows `text` from the top, cut to the terminal.
+    /// Draws `text` from the top, clipped to the size of the terminal.
     fn draw(&self, text: &str) -> Result<(), Failure> {
-        let (columns, lines) = terminal::size().map_err(broken)?;
+        let (columns, lines) = terminal::size().map_err(terminal_error)?;
         let mut out = io::stdout().lock();
-        let footer = "q leaves";
-        let shown = text.lines().take(usize::from(lines).saturating_sub(2)).chain(["", footer]);
-        queue!(out, MoveTo(0, 0)).map_err(broken)?;
-        for (number, line) in shown.enumerate() {
+        let footer = "Press q to quit";
+        let visible = text.lines().take(usize::from(lines).saturating_sub(2)).chain(["", footer]);
+        queue!(out, MoveTo(0, 0)).map_err(terminal_error)?;
+        for (number, line) in visible.enumerate() {
             let line: String = line.chars().take(columns.into()).collect();
-            queue!(out, MoveTo(0, number as u16), Clear(ClearType::CurrentLine)).map_err(broken)?;
-            write!(out, "{line}").map_err(broken)?;
+            queue!(out, MoveTo(0, number as u16), Clear(ClearType::CurrentLine))
+                .map_err(terminal_error)?;
+            write!(out, "{line}").map_err(terminal_error)?;
         }
-        queue!(out, Clear(ClearType::FromCursorDown)).map_err(broken)?;
-        out.flush().map_err(broken)
+        queue!(out, Clear(ClearType::FromCursorDown)).map_err(terminal_error)?;
+        out.flush().map_err(terminal_error)
     }
 }
 
@@ -123,11 +124,11 @@ impl Drop for Screen {
     }
 }
 
-fn broken(why: io::Error) -> Failure {
+fn terminal_error(why: io::Error) -> Failure {
     Failure::Terminal(why.to_string())
 }
 
-/// Puts the terminal back as it was. Does nothing to one that was not changed, and to what is none.
+/// Restores the terminal. Does nothing if it was not changed or if there is no terminal.
 pub fn leave_screen() {
     if terminal::is_raw_mode_enabled().unwrap_or(false) {
         let _ = execute!(io::stdout(), LeaveAlternateScreen, Show);
@@ -135,24 +136,24 @@ pub fn leave_screen() {
     }
 }
 
-/// A thread that reads the keyboard until this is dropped. Raw mode makes of Ctrl-C a key like others.
-struct Keys {
+/// A thread that reads the keyboard until this is dropped. In raw mode Ctrl-C is an ordinary key.
+struct KeyReader {
     quits: mpsc::Receiver<()>,
-    is_over: Arc<AtomicBool>,
+    should_stop: Arc<AtomicBool>,
     reader: Option<tokio::task::JoinHandle<()>>,
 }
 
-impl Keys {
-    fn watch() -> Keys {
+impl KeyReader {
+    fn spawn() -> KeyReader {
         let (quit, quits) = mpsc::channel(1);
-        let is_over = Arc::new(AtomicBool::new(false));
-        let over = is_over.clone();
+        let should_stop = Arc::new(AtomicBool::new(false));
+        let stop_flag = should_stop.clone();
         let reader = tokio::task::spawn_blocking(move || {
-            while !over.load(Ordering::Relaxed) {
-                match event::poll(KEYS_EVERY)
-                    .and_then(|has_one| has_one.then(event::read).transpose())
+            while !stop_flag.load(Ordering::Relaxed) {
+                match event::poll(KEY_POLL_INTERVAL)
+                    .and_then(|is_ready| is_ready.then(event::read).transpose())
                 {
-                    Ok(Some(Event::Key(key))) if leaves(&key) => drop(quit.try_send(())),
+                    Ok(Some(Event::Key(key))) if is_quit_key(&key) => drop(quit.try_send(())),
                     Ok(_) => {}
                     // The terminal is gone.
                     Err(_) => {
@@ -162,26 +163,26 @@ impl Keys {
                 }
             }
         });
-        Keys { quits, is_over, reader: Some(reader) }
+        KeyReader { quits, should_stop, reader: Some(reader) }
     }
 
-    /// Resolves when the person wants to leave; the keyboard is not read any more then.
-    async fn quit(&mut self) {
+    /// Resolves when the user quits, after the thread has stopped reading the keyboard.
+    async fn wait_for_quit(&mut self) {
         self.quits.recv().await;
-        self.is_over.store(true, Ordering::Relaxed);
+        self.should_stop.store(true, Ordering::Relaxed);
         if let Some(reader) = self.reader.take() {
             let _ = reader.await;
         }
     }
 }
 
-impl Drop for Keys {
+impl Drop for KeyReader {
     fn drop(&mut self) {
-        self.is_over.store(true, Ordering::Relaxed);
+        self.should_stop.store(true, Ordering::Relaxed);
     }
 }
 
-fn leaves(key: &KeyEvent) -> bool {
+fn is_quit_key(key: &KeyEvent) -> bool {
     let is_ctrl_c = key.code == KeyCode::Char('c') && key.modifiers.contains(KeyModifiers::CONTROL);
     key.kind != KeyEventKind::Release
         && (is_ctrl_c || matches!(key.code, KeyCode::Char('q' | 'Q') | KeyCode::Esc))

@@ -1,66 +1,79 @@
-//! `txn` and `cas`: several keys at once, and what is printed of it.
+//! The `txn` and `cas` commands and their output.
 
 use std::fmt::Write;
 
 use serde_json::json;
 
 use super::exit::Failure;
-use super::output::Output;
+use super::lexer::escape;
+use super::output::{Output, for_terminal_or_script};
 use super::run::Session;
-use super::words::escape;
 use super::{json, print};
-use crate::client::TxnAnswer;
+use crate::client::TxnOpResult;
 use crate::types::{Compare, Key, Lifetime, Operand, Relation, Txn, TxnOp};
 
 impl Session {
     pub(super) async fn txn(&self, txn: &Txn) -> Result<(), Failure> {
-        let done = self.client.txn(txn).await?;
+        let response = self.client.txn(txn).await?;
         if self.output == Output::Json {
-            return self.write_lines([json::txn(&done)]);
+            return self.write_lines([json::txn(&response)]);
         }
-        let branch = if done.succeeded { "then" } else { "else" };
-        let mut text = format!("OK {branch}, revision {}\n", done.revision);
-        let operations = txn.branch(done.succeeded).iter();
-        for (operation, answer) in operations.zip(&done.results) {
-            self.print_answer(&mut text, operation, answer);
+        let outcome = if response.succeeded {
+            for_terminal_or_script("SUCCESS", "OK then")
+        } else {
+            for_terminal_or_script("FAILURE (comparison failed)", "OK else")
+        };
+        let mut text = format!("{outcome}, revision {}\n", response.revision);
+        let operations = txn.branch(response.succeeded).iter();
+        for (operation, result) in operations.zip(&response.results) {
+            self.push_result(&mut text, operation, result);
         }
         self.write(text.as_bytes())
     }
 
-    /// A line for a write and for each record that was read.
-    fn print_answer(&self, text: &mut String, operation: &TxnOp, answer: &TxnAnswer) {
+    /// Appends one line for a write, and one for each record that was read.
+    fn push_result(&self, text: &mut String, operation: &TxnOp, result: &TxnOpResult) {
         let key = match operation {
             TxnOp::Put { key, .. } | TxnOp::Get { key } => escape(key.as_bytes()),
             TxnOp::Range { .. } | TxnOp::Delete { .. } => String::new(),
         };
-        let said = match answer {
-            TxnAnswer::Put { version, .. } => format!("put {key}, version {version}"),
-            TxnAnswer::Delete { deleted } => format!("deleted {deleted}"),
-            TxnAnswer::Get { item: Some(item), .. } => {
-                text.push_str(&print::item(item, self.terminal));
+        let line = match result {
+            TxnOpResult::Put { version, .. } => format!("put {key}, version {version}"),
+            TxnOpResult::Delete { deleted } => format!("deleted {deleted}"),
+            TxnOpResult::Get { item: Some(item), .. } => {
+                text.push_str(&print::item(item, self.is_terminal));
                 return;
             }
-            TxnAnswer::Range { items, more, forgotten: false } => {
-                let lines = items.iter().map(|item| print::item(item, self.terminal));
+            TxnOpResult::Range { items, more, forgotten: false } => {
+                let lines = items.iter().map(|item| print::item(item, self.is_terminal));
                 text.extend(lines);
                 match more {
-                    true => "(more than fits a transaction)".to_owned(),
+                    true => for_terminal_or_script(
+                        "(more keys match than a transaction can return)",
+                        "(more than fits a transaction)",
+                    )
+                    .to_owned(),
                     false => return,
                 }
             }
-            TxnAnswer::Get { too_large: true, .. } => {
-                format!("{key}: too large for a transaction; `get` prints it")
+            TxnOpResult::Get { too_large: true, .. } => {
+                format!(
+                    "{key}: too large for a transaction; {}",
+                    for_terminal_or_script("read it with `get`", "`get` prints it")
+                )
             }
-            TxnAnswer::Get { forgotten: true, .. } | TxnAnswer::Range { .. } => {
-                "(done before, and what was read then is not known any more)".to_owned()
-            }
-            TxnAnswer::Get { .. } => format!("{key}: there is no such key"),
+            TxnOpResult::Get { forgotten: true, .. } | TxnOpResult::Range { .. } => for_terminal_or_script(
+                "(already applied by an earlier attempt; its read results are no longer available)",
+                "(done before, and what was read then is not known any more)",
+            )
+            .to_owned(),
+            TxnOpResult::Get { .. } => format!("{key}: there is no such key"),
         };
-        writeln!(text, "{said}").expect("a string takes all that is written");
+        writeln!(text, "{line}").expect("writing to a String cannot fail");
     }
 
-    /// Stores `new` if the value is `old`; if not, says what it is.
-    pub(super) async fn swap(
+    /// Stores `new` if the value is `old`. Otherwise fails with the current value.
+    pub(super) async fn compare_and_swap(
         &self,
         key: Vec<u8>,
         old: Vec<u8>,
@@ -72,16 +85,16 @@ impl Session {
         let put = TxnOp::Put { key: key.clone(), value: new.into(), lifetime: Lifetime::Unbounded };
         let txn = Txn::new(vec![is_old], vec![put], vec![TxnOp::Get { key: key.clone() }])
             .map_err(|error| Failure::Key(error.to_string()))?;
-        let mut done = self.client.txn(&txn).await?;
-        if done.succeeded {
-            return self.answer(
-                || format!("OK revision {}\n", done.revision),
-                || json!({ "swapped": true, "revision": done.revision }),
+        let mut response = self.client.txn(&txn).await?;
+        if response.succeeded {
+            return self.print_result(
+                || format!("OK revision {}\n", response.revision),
+                || json!({ "swapped": true, "revision": response.revision }),
             );
         }
-        let value = match done.results.pop() {
-            Some(TxnAnswer::Get { item: Some(item), .. }) => item.value,
-            Some(TxnAnswer::Get { item: None, too_large: false, forgotten: false }) => {
+        let value = match response.results.pop() {
+            Some(TxnOpResult::Get { item: Some(item), .. }) => item.value,
+            Some(TxnOpResult::Get { item: None, too_large: false, forgotten: false }) => {
                 return Err(Failure::NotFound(key.as_bytes().to_vec()));
             }
             _ => None,

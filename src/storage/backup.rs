@@ -1,32 +1,34 @@
-//! A whole state as a stream of pieces, and back: how a snapshot travels to another node.
+//! The snapshot stream: serializes a whole state as a sequence of chunks, for transfer to another node.
 //!
 //! ```text
-//! piece 0        "CONURESN" · version u8
-//! piece 1 … n-1  records, each: tree u8 · key length u16 · head length u8 · value length u32 · key · value
-//! piece n        number of records u64 · metadata (64 bytes) · CRC-32 over all pieces before, in order
+//! chunk 0        "CONURESN" · version u8
+//! chunk 1 … n-1  records, each: tree u8 · key length u16 · head length u8 · value length u32 · key · value
+//! chunk n        number of records u64 · metadata (64 bytes) · CRC-32 over all earlier chunks, in order
 //! ```
 //!
-//! All integers are little-endian. The head is the part of a value that stays in its leaf when the value is
-//! too long for one (0 where all of it is there). A piece holds whole records, about `PIECE_BYTES` of them or one
-//! larger one. The first byte of every piece says which of the three it is (0, 1, 2).
+//! All integers are little-endian. The head is the prefix of a value that stays in the B-tree leaf when the value is
+//! too large for a leaf; its length is 0 if the whole value is inline. A chunk holds whole records: about `CHUNK_BYTES`
+//! of them, or one larger record. The first byte of every chunk gives its kind (0, 1 or 2).
 //!
-//! Between nodes a piece is a message. In a file the same pieces are a backup:
+//! Between nodes, each chunk is a message. Stored in a file, the same chunks are a backup:
 //!
 //! ```text
-//! import    a store made of pieces      file      pieces in a file, each with its length and checksum
-//! restore   a data directory made of such a file, for a cluster of its own
-//! anew      where the revisions of that begin
-//! etcd      a data directory made of a snapshot of etcd     newest    its keys, sorted
-//! making    the file of a store that is being made
+//! import         builds a store from chunks
+//! file           the backup file: chunks, each with its length and checksum
+//! restore        builds the data directory of a new cluster from a backup file
+//! revisions      chooses the first revision of a restored store
+//! etcd           builds a data directory from an etcd snapshot
+//! external_sort  sorts the keys of an etcd snapshot
+//! staging        the file of a store under construction
 //! ```
 
 pub mod etcd;
+mod external_sort;
 pub mod file;
 mod import;
-mod making;
-mod newest;
 pub mod restore;
 mod revisions;
+mod staging;
 #[cfg(test)]
 mod tests;
 
@@ -35,114 +37,119 @@ use std::ops::ControlFlow;
 use bytes::{Buf, BufMut};
 
 pub use self::import::Import;
-pub(super) use self::making::remove_leftovers;
+pub(super) use self::staging::remove_temp_files;
 use super::error::StorageError;
 use super::kv::KvSnapshot;
 use super::{METADATA_BYTES, Metadata, TreeId};
 use crate::storage::engine::{EntryRef, Range, Snapshot};
 use crate::types::{FIRST_LEVEL, NEWEST_LEVEL};
 
-/// About how long a piece is.
-const PIECE_BYTES: usize = 256 * 1024;
+/// Approximate size of a chunk.
+const CHUNK_BYTES: usize = 256 * 1024;
 
 const MAGIC: [u8; 8] = *b"CONURESN";
 
-/// The version that a state of the first level is sent in; a higher one is sent in as many more.
+/// Stream version for a state at the first protocol level. Each higher level adds one.
 pub const FIRST_VERSION: u8 = 3;
 pub const NEWEST_VERSION: u8 = FIRST_VERSION + (NEWEST_LEVEL - FIRST_LEVEL) as u8;
 
-/// The oldest version that is read. It gives parts of values that are now stored as one.
+/// The oldest supported version. It splits some values into parts that are now stored as one.
 pub const OLDEST_VERSION: u8 = 2;
 
-const HEAD: u8 = 0;
+const HEADER: u8 = 0;
 const RECORDS: u8 = 1;
-const TAIL: u8 = 2;
+const TRAILER: u8 = 2;
 
-/// Bytes of a record before its key.
-const RECORD_BYTES: usize = 1 + 2 + 1 + 4;
-/// Bytes of the last piece after its kind.
-const TAIL_BYTES: usize = 8 + METADATA_BYTES + 4;
+/// Size of a record's header, which precedes its key.
+const RECORD_HEADER_BYTES: usize = 1 + 2 + 1 + 4;
+/// Size of the last chunk, excluding its kind byte.
+const TRAILER_BYTES: usize = 8 + METADATA_BYTES + 4;
 
-/// Why a received snapshot is not one.
+/// An error while importing a snapshot.
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
-    #[error("piece {found} of the snapshot came where piece {expected} was due")]
+    #[error("snapshot chunk out of order: expected chunk {expected}, received chunk {found}")]
     OutOfOrder { expected: u64, found: u64 },
-    #[error("piece {sequence} of the snapshot is damaged: {what}")]
+    #[error("snapshot chunk {sequence} is corrupt: {what}")]
     Damaged { sequence: u64, what: &'static str },
     #[error(
-        "the snapshot has format version {found}, this release reads {OLDEST_VERSION} to {NEWEST_VERSION}"
+        "unsupported snapshot format version {found}; this release reads versions {OLDEST_VERSION} to {NEWEST_VERSION}"
     )]
     Version { found: u8 },
-    #[error("the snapshot ended before its last piece")]
+    #[error("the snapshot is incomplete: its last chunk is missing")]
     Unfinished,
     #[error(transparent)]
     Storage(#[from] StorageError),
 }
 
 impl ImportError {
-    /// Whether space on the disk would help.
+    /// Returns whether the error is caused by a full disk.
     pub fn is_disk_full(&self) -> bool {
         matches!(self, ImportError::Storage(error) if error.is_disk_full())
     }
 }
 
-/// How far a state's level is above the first.
-fn raised(state: &KvSnapshot) -> u8 {
+/// Returns by how much the state's protocol level exceeds the first.
+fn levels_above_first(state: &KvSnapshot) -> u8 {
     (state.level() - FIRST_LEVEL) as u8
 }
 
-/// Walks a pinned state and yields it piece by piece.
+/// Serializes a pinned state chunk by chunk.
 pub struct Export {
     state: KvSnapshot,
-    /// The trees still to come, and where the walk of one is.
+    /// The trees that have not been started yet. `range` is the position in the current one.
     trees: Box<dyn Iterator<Item = TreeId> + Send>,
     range: Option<(TreeId, Range<Snapshot>)>,
     records: u64,
     crc: crc32fast::Hasher,
-    next: u8,
+    next_kind: u8,
 }
 
 impl Export {
     pub fn new(state: KvSnapshot) -> Export {
         let trees = Box::new(TreeId::all());
         let crc = crc32fast::Hasher::new();
-        Export { state, trees, range: None, records: 0, crc, next: HEAD }
+        Export { state, trees, range: None, records: 0, crc, next_kind: HEADER }
     }
 
-    /// The next piece; `None` after the last.
-    pub fn next_piece(&mut self) -> Result<Option<Vec<u8>>, StorageError> {
-        let mut piece = Vec::with_capacity(PIECE_BYTES + 4096);
-        match self.next {
-            HEAD => {
-                piece.put_u8(HEAD);
-                piece.put_slice(&MAGIC);
-                piece.put_u8(FIRST_VERSION + raised(&self.state));
-                self.next = RECORDS;
+    /// Returns the next chunk, or `None` after the last.
+    pub fn next_chunk(&mut self) -> Result<Option<Vec<u8>>, StorageError> {
+        let mut chunk = Vec::with_capacity(CHUNK_BYTES + 4096);
+        match self.next_kind {
+            HEADER => {
+                chunk.put_u8(HEADER);
+                chunk.put_slice(&MAGIC);
+                chunk.put_u8(FIRST_VERSION + levels_above_first(&self.state));
+                self.next_kind = RECORDS;
             }
             RECORDS => {
-                piece.put_u8(RECORDS);
-                if !self.fill(&mut piece)? {
-                    self.next = TAIL;
+                chunk.put_u8(RECORDS);
+                if !self.fill(&mut chunk)? {
+                    self.next_kind = TRAILER;
                 }
             }
-            TAIL => {
-                piece.put_u8(TAIL);
-                piece.put_u64_le(self.records);
-                piece.put_slice(self.state.metadata());
-                self.crc.update(&piece[..]);
-                piece.put_u32_le(self.crc.clone().finalize());
-                self.next = TAIL + 1;
-                return Ok(Some(piece));
+            TRAILER => {
+                chunk.put_u8(TRAILER);
+                chunk.put_u64_le(self.records);
+                chunk.put_slice(self.state.metadata());
+                self.crc.update(&chunk[..]);
+                chunk.put_u32_le(self.crc.clone().finalize());
+                self.next_kind = TRAILER + 1;
+                return Ok(Some(chunk));
             }
             _ => return Ok(None),
         }
-        self.crc.update(&piece);
-        Ok(Some(piece))
+        self.crc.update(&chunk);
+        Ok(Some(chunk))
     }
 
-    /// Fills a piece with records; says whether there may be more.
-    fn fill(&mut self, piece: &mut Vec<u8>) -> Result<bool, StorageError> {
+    #[doc(hidden)]
+    pub fn next_piece(&mut self) -> Result<Option<Vec<u8>>, StorageError> {
+        self.next_chunk()
+    }
+
+    /// Fills a chunk with records. Returns whether more records may follow.
+    fn fill(&mut self, chunk: &mut Vec<u8>) -> Result<bool, StorageError> {
         loop {
             let Some((tree, range)) = &mut self.range else {
                 let Some(tree) = self.trees.next() else { return Ok(false) };
@@ -152,8 +159,8 @@ impl Export {
             let records = &mut self.records;
             let full = range.visit(|entry| {
                 *records += 1;
-                match put_record(piece, *tree, &entry) {
-                    Ok(()) if piece.len() < PIECE_BYTES => ControlFlow::Continue(()),
+                match put_record(chunk, *tree, &entry) {
+                    Ok(()) if chunk.len() < CHUNK_BYTES => ControlFlow::Continue(()),
                     written => ControlFlow::Break(written),
                 }
             })?;
@@ -165,22 +172,22 @@ impl Export {
     }
 }
 
-fn put_record(piece: &mut Vec<u8>, tree: TreeId, entry: &EntryRef<'_>) -> Result<(), StorageError> {
+fn put_record(chunk: &mut Vec<u8>, tree: TreeId, entry: &EntryRef<'_>) -> Result<(), StorageError> {
     let head = entry.head();
-    let is_whole = head.len() == entry.value_len();
-    piece.put_u8(tree.index() as u8);
-    piece.put_u16_le(entry.key.len() as u16);
-    piece.put_u8(if is_whole { 0 } else { head.len() as u8 });
-    piece.put_u32_le(entry.value_len() as u32);
-    piece.put_slice(entry.key);
-    piece.put_slice(head);
-    if !is_whole {
-        piece.put_slice(&entry.value()?.body);
+    let is_inline = head.len() == entry.value_len();
+    chunk.put_u8(tree.index() as u8);
+    chunk.put_u16_le(entry.key.len() as u16);
+    chunk.put_u8(if is_inline { 0 } else { head.len() as u8 });
+    chunk.put_u32_le(entry.value_len() as u32);
+    chunk.put_slice(entry.key);
+    chunk.put_slice(head);
+    if !is_inline {
+        chunk.put_slice(&entry.value()?.body);
     }
     Ok(())
 }
 
-/// A record of a piece, in the parts that it is stored in.
+/// A record of a chunk, with its value split as it is stored.
 struct Record<'p> {
     tree: TreeId,
     key: &'p [u8],
@@ -188,88 +195,88 @@ struct Record<'p> {
     body: &'p [u8],
 }
 
-/// What pieces must be: in order, of whole records, and of the checksum that the last one has.
+/// Validates a stream: chunks must be in order, hold whole records, and match the checksum in the last one.
 #[derive(Default)]
-struct Pieces {
+struct StreamValidator {
     sequence: u64,
     records: u64,
     crc: crc32fast::Hasher,
-    /// What the last piece says.
+    /// The metadata from the last chunk, once it has arrived.
     metadata: Option<Metadata>,
 }
 
-impl Pieces {
-    /// Takes the next piece, and hands its records on.
-    fn take(
+impl StreamValidator {
+    /// Validates the next chunk and passes its records to `on_record`.
+    fn accept(
         &mut self,
-        piece: &[u8],
-        each: impl FnMut(Record<'_>) -> Result<(), StorageError>,
+        chunk: &[u8],
+        on_record: impl FnMut(Record<'_>) -> Result<(), StorageError>,
     ) -> Result<(), ImportError> {
         let sequence = self.sequence;
-        let damaged = |what| ImportError::Damaged { sequence, what };
-        let Some((&kind, body)) = piece.split_first().filter(|_| self.metadata.is_none()) else {
-            return Err(damaged("it is empty, or behind the last"));
+        let corrupt = |what| ImportError::Damaged { sequence, what };
+        let Some((&kind, body)) = chunk.split_first().filter(|_| self.metadata.is_none()) else {
+            return Err(corrupt("the chunk is empty, or follows the last chunk"));
         };
         match kind {
-            HEAD if sequence == 0 => check_head(body)?,
-            RECORDS if sequence > 0 => self.records += take_records(body, sequence, each)?,
-            TAIL if sequence > 0 => self.metadata = Some(self.take_tail(piece)?),
-            _ => return Err(damaged("it is of another kind than was due")),
+            HEADER if sequence == 0 => check_header(body)?,
+            RECORDS if sequence > 0 => self.records += read_records(body, sequence, on_record)?,
+            TRAILER if sequence > 0 => self.metadata = Some(self.read_trailer(chunk)?),
+            _ => return Err(corrupt("unexpected chunk kind")),
         }
-        self.crc.update(piece);
+        self.crc.update(chunk);
         self.sequence += 1;
         Ok(())
     }
 
-    fn take_tail(&mut self, piece: &[u8]) -> Result<Metadata, ImportError> {
-        let damaged = |what| ImportError::Damaged { sequence: self.sequence, what };
-        let mut rest = &piece[1..];
-        if rest.len() != TAIL_BYTES || rest.get_u64_le() != self.records {
-            return Err(damaged("it counts other records than came"));
+    fn read_trailer(&mut self, chunk: &[u8]) -> Result<Metadata, ImportError> {
+        let corrupt = |what| ImportError::Damaged { sequence: self.sequence, what };
+        let mut rest = &chunk[1..];
+        if rest.len() != TRAILER_BYTES || rest.get_u64_le() != self.records {
+            return Err(corrupt("the record count does not match the records received"));
         }
         let mut metadata = [0; METADATA_BYTES];
         rest.copy_to_slice(&mut metadata);
         let mut crc = self.crc.clone();
-        crc.update(&piece[..piece.len() - 4]);
+        crc.update(&chunk[..chunk.len() - 4]);
         match rest.get_u32_le() == crc.finalize() {
             true => Ok(metadata),
-            false => Err(damaged("the checksum of the whole does not match")),
+            false => Err(corrupt("the checksum of the snapshot does not match")),
         }
     }
 }
 
-fn check_head(body: &[u8]) -> Result<(), ImportError> {
+fn check_header(body: &[u8]) -> Result<(), ImportError> {
     match body.strip_prefix(&MAGIC) {
         Some([OLDEST_VERSION..=NEWEST_VERSION]) => Ok(()),
         Some([found]) => Err(ImportError::Version { found: *found }),
-        _ => Err(ImportError::Damaged { sequence: 0, what: "it does not begin a snapshot" }),
+        _ => Err(ImportError::Damaged { sequence: 0, what: "invalid snapshot header" }),
     }
 }
 
-/// Hands on the records of a piece; says how many there were.
-fn take_records(
+/// Passes the records of a chunk to `on_record`, and returns their number.
+fn read_records(
     mut rest: &[u8],
     sequence: u64,
-    mut each: impl FnMut(Record<'_>) -> Result<(), StorageError>,
+    mut on_record: impl FnMut(Record<'_>) -> Result<(), StorageError>,
 ) -> Result<u64, ImportError> {
-    let damaged = |what| ImportError::Damaged { sequence, what };
+    let corrupt = |what| ImportError::Damaged { sequence, what };
     let mut count = 0;
     while !rest.is_empty() {
-        if rest.len() < RECORD_BYTES {
-            return Err(damaged("a record is cut off"));
+        if rest.len() < RECORD_HEADER_BYTES {
+            return Err(corrupt("a record is truncated"));
         }
         let tree = usize::from(rest.get_u8());
-        let tree = TreeId::all().nth(tree).ok_or(damaged("an unknown tree"))?;
+        let tree = TreeId::all().nth(tree).ok_or(corrupt("a record belongs to an unknown tree"))?;
         let key_len = usize::from(rest.get_u16_le());
         let (head_len, value_len) = (usize::from(rest.get_u8()), rest.get_u32_le() as usize);
         if rest.len() < key_len + value_len || value_len < head_len {
-            return Err(damaged("a record is cut off"));
+            return Err(corrupt("a record is truncated"));
         }
-        let (key, behind) = rest.split_at(key_len);
-        let (value, behind) = behind.split_at(value_len);
+        let (key, after) = rest.split_at(key_len);
+        let (value, after) = after.split_at(value_len);
         let (head, body) = value.split_at(head_len);
-        each(Record { tree, key, head, body })?;
-        rest = behind;
+        on_record(Record { tree, key, head, body })?;
+        rest = after;
         count += 1;
     }
     Ok(count)

@@ -1,27 +1,31 @@
-//! The file of bbolt, in which etcd keeps its data and which `etcdctl snapshot save` makes.
+//! The bbolt file format, in which etcd stores its data and which `etcdctl snapshot save` writes.
 //!
 //! ```text
-//! page 0, 1      a meta page each; the one with the higher transaction holds
+//! page 0, 1      two meta pages; the one with the higher transaction id is current
 //! page 2 …       tree pages, a free list
 //! ```
 //!
-//! * The root tree has a name for each bucket, and the bucket as its value: the number of its own root page, or, where that is
-//!   0, a whole leaf page behind it.
-//! * An element tells how far behind itself its key lies; the value follows the key.
+//! * The root tree maps the name of each bucket to the number of the bucket's root page. If that number is 0, the
+//!   bucket is inline: a whole leaf page follows in the same value.
+//! * An element holds the offset of its key relative to the element itself. The value follows the key.
 //! * Numbers are little-endian, as on the machines that etcd runs on.
 
 #[cfg(test)]
-pub mod made;
+pub mod fixtures;
 mod message;
 pub mod page;
 pub mod read;
 mod walk;
 pub mod write;
 
-pub use message::{KEY_AT_MOST, KeyValue, Lease, locate_key};
+#[doc(hidden)]
+pub use self::MAX_KEY_OFFSET as KEY_AT_MOST;
+pub use message::{KeyValue, Lease, MAX_KEY_OFFSET, locate_key};
 
-/// Whether a file that begins like this is one of bbolt.
-pub fn is_begun_by(bytes: &[u8]) -> bool {
+/// Returns whether `bytes` are the start of a bbolt file.
+pub fn has_magic(bytes: &[u8]) -> bool {
     let meta = bytes.get(size_of::<page::Header>()..);
     meta.is_some_and(|meta| meta.starts_with(&page::MAGIC.to_le_bytes()))
 }
+#[doc(hidden)]
+pub use self::has_magic as is_begun_by;

@@ -1,40 +1,49 @@
-//! The B-tree: find, put and remove on the pages of a draft.
+//! B-tree operations: find, put and remove. Changes go through a `Draft`, which holds the uncommitted pages of a write
+//! transaction and implements copy-on-write.
 //!
-//! A B+tree: values in the leaves, separators and children in the branches, all leaves at one
-//! depth, no links between neighbours (a copy-on-write tree would have to copy along them).
+//! This is a B+tree: leaves hold the values, branches hold separators and child references, and all leaves are at the
+//! same depth. There are no sibling links, because copying one leaf would then force a copy of every leaf that links to
+//! it.
 //!
-//! Most changes leave the shape of the tree alone: the leaf takes the cell in place, and the branches above
-//! only learn its new address, as far up as they are not this transaction's own yet. The others
-//! change the shape ([`super::reshape`]).
+//! Most changes preserve the shape of the tree: the leaf is edited, which copies it unless the transaction already has,
+//! and the reference to the copy is propagated upward until it reaches a branch that the transaction has already
+//! copied. All other changes restructure the tree ([`rebalance`]).
 //!
-//! Left out: the error of one step leaves the tree half changed. The transaction around it refuses
-//! everything after and rolls back.
+//! An error in the middle of an operation leaves the tree partly modified. The enclosing transaction then refuses
+//! further operations and rolls back.
+
+pub(crate) mod append;
+pub(crate) mod bulk_remove;
+pub(crate) mod node;
+pub(crate) mod overwrite;
+pub(crate) mod rebalance;
+pub(crate) mod split;
 
 use std::cell::OnceCell;
 
-use crate::storage::append::{Edge, append, is_behind};
-use crate::storage::cache::{Guard, pin};
-use crate::storage::draft::Draft;
-use crate::storage::error::StorageError;
-use crate::storage::node::{
+use crate::storage::btree::append::{Edge, append, is_after_last_key};
+use crate::storage::btree::node::{
     Cell, MAX_INLINE_VALUE_BYTES, MAX_TREE_KEY_BYTES, MAX_VALUE_HEAD_BYTES, Node, NodeMut, Payload,
 };
-use crate::storage::page::PageRef;
-use crate::storage::pager::{Pages, StoredValue};
-use crate::storage::present::{Body, KeptBody, Present, Replaced};
-use crate::storage::reshape::{self, UNDERFULL_BYTES};
-use crate::storage::root::Tree;
-use crate::storage::split::build;
+use crate::storage::btree::overwrite::{Body, KeptBody, Present, PutResult};
+use crate::storage::btree::rebalance::UNDERFULL_BYTES;
+use crate::storage::btree::split::build;
+use crate::storage::error::StorageError;
+use crate::storage::pages::cache::{Guard, pin};
+use crate::storage::pages::draft::Draft;
+use crate::storage::pages::page::PageRef;
+use crate::storage::pages::pager::{Pages, StoredValue};
+use crate::storage::store::root::Tree;
 
-/// A branch on the way down, and the slot of the child that the way goes on with.
+/// One step of a descent: a branch, and the slot of the child that was followed.
 #[derive(Clone, Copy)]
-pub struct Step {
+pub struct PathStep {
     at: PageRef,
     slot: usize,
     child: PageRef,
 }
 
-/// Finds `key` and reads what its cell carries.
+/// Finds `key` and passes the payload of its cell to `read`.
 pub fn find<T>(
     pages: &impl Pages,
     tree: Tree,
@@ -45,7 +54,7 @@ pub fn find<T>(
     let Some(root) = tree.root else { return Ok(None) };
     let mut page = pages.node(root, guard)?;
     loop {
-        let node = Node::of(&page);
+        let node = Node::new(&page);
         if node.is_leaf() {
             return match node.search(key) {
                 Ok(slot) => read(node.payload(slot)).map(Some),
@@ -57,7 +66,7 @@ pub fn find<T>(
     }
 }
 
-/// The value of `key`.
+/// Returns the value of `key`.
 pub fn get(
     pages: &impl Pages,
     tree: Tree,
@@ -67,7 +76,7 @@ pub fn get(
     find(pages, tree, key, guard, |payload| pages.value(payload, guard))
 }
 
-/// Lends what of the value of `key` lies in its leaf.
+/// Calls `read` with the part of the value of `key` that is stored in its leaf.
 pub fn read_head<T>(
     pages: &impl Pages,
     tree: Tree,
@@ -77,20 +86,22 @@ pub fn read_head<T>(
     find(pages, tree, key, &pin(), |payload| Ok(read(payload.head())))
 }
 
-/// Most keys that `prefetch` takes at once: about as many lines as a processor core fetches at a time.
+/// Maximum number of keys for one call of `prefetch`: roughly the number of cache lines that a CPU core fetches in
+/// parallel.
 pub const PREFETCH_KEYS: usize = 16;
 
-/// Prefetches the path to each of `keys`, which are about to be written. Descends level by level, so that the cache misses of
-/// all keys overlap. Of a leaf it loads only what a search reads; the copy that follows loads the rest as fast.
+/// Prefetches the path to each of `keys`, which are about to be written. Descends level by level, so that the cache
+/// misses of all keys overlap. For a leaf, it prefetches only the part that a search reads: prefetching the rest would
+/// not speed up the copy that the write makes.
 pub fn prefetch(pages: &impl Pages, tree: Tree, keys: &[&[u8]]) -> Result<(), StorageError> {
     let guard = &pin();
     let Some(root) = tree.root else { return Ok(()) };
     let mut nodes = [root; PREFETCH_KEYS];
-    let mut level = Node::of(&pages.node(root, guard)?).level();
+    let mut level = Node::new(&pages.node(root, guard)?).level();
     while level > 0 {
         for (at, key) in nodes.iter_mut().zip(keys) {
             let page = pages.child(*at, level, guard)?;
-            let node = Node::of(&page);
+            let node = Node::new(&page);
             *at = node.child(node.child_slot(key));
         }
         level -= 1;
@@ -99,7 +110,7 @@ pub fn prefetch(pages: &impl Pages, tree: Tree, keys: &[&[u8]]) -> Result<(), St
     Ok(())
 }
 
-/// Lends the value of `key` where it lies; one that lies in two places is put together.
+/// Calls `read` with the value of `key`. An inline value is borrowed; one with an overflow page is assembled first.
 pub fn read<T>(
     pages: &impl Pages,
     tree: Tree,
@@ -113,7 +124,7 @@ pub fn read<T>(
     })
 }
 
-/// Refuses an entry that no tree can hold, before anything changed.
+/// Rejects an entry that is too large for a tree. Called before anything is modified.
 pub fn check_size(key: &[u8], head: &[u8], body_bytes: usize) -> Result<(), StorageError> {
     if key.len() > MAX_TREE_KEY_BYTES {
         return Err(StorageError::KeyTooLong { len_bytes: key.len() });
@@ -121,58 +132,59 @@ pub fn check_size(key: &[u8], head: &[u8], body_bytes: usize) -> Result<(), Stor
     if u32::try_from(head.len() + body_bytes).is_err() {
         return Err(StorageError::ValueTooLong { len_bytes: head.len() + body_bytes });
     }
-    assert!(head.len() <= MAX_VALUE_HEAD_BYTES, "a value's head is short by construction");
+    assert!(head.len() <= MAX_VALUE_HEAD_BYTES, "value head exceeds MAX_VALUE_HEAD_BYTES");
     Ok(())
 }
 
-/// Sets `key` to a value that `decide` gives the first part of, having seen what the key has, and `body`
-/// the rest; nothing is done if `decide` says no. Of a value too long for a leaf the first part, which has at
-/// most [`MAX_VALUE_HEAD_BYTES`], stays there all the same.
+/// Sets `key` to a value that consists of a head followed by `body`. `decide` receives the current value and an empty
+/// vector, to which it appends the new head. If `decide` returns `false`, nothing changes and the result is `None`.
+///
+/// The head has at most [`MAX_VALUE_HEAD_BYTES`] and stays in the leaf even if the value is too large to be inline.
 pub fn replace(
     draft: &mut Draft,
     tree: &mut Tree,
     key: &[u8],
     body: Body<'_>,
     decide: impl FnOnce(Option<Present<'_>>, &mut Vec<u8>) -> Result<bool, StorageError>,
-) -> Result<Option<Replaced>, StorageError> {
+) -> Result<Option<PutResult>, StorageError> {
     let guard = &pin();
-    let place = match tree.root {
-        Some(root) if !is_behind(draft, root, key, guard)? => {
-            Some(find_place(draft, root, key, guard)?)
+    let position = match tree.root {
+        Some(root) if !is_after_last_key(draft, root, key, guard)? => {
+            Some(find_position(draft, root, key, guard)?)
         }
         _ => None,
     };
-    let mut value = std::mem::take(&mut draft.value);
+    let mut value = std::mem::take(&mut draft.value_buffer);
     value.clear();
-    let kept = &OnceCell::new();
-    let is_set = match place {
+    let kept_body = &OnceCell::new();
+    let should_set = match position {
         None => decide(None, &mut value),
         Some(KeyPosition { leaf, found, .. }) => {
             let page = draft.page(leaf, guard)?;
-            let present = found.ok().map(|slot| Node::of(&page).payload(slot));
-            decide(present.map(|payload| Present { payload, draft, guard, kept }), &mut value)
+            let current = found.ok().map(|slot| Node::new(&page).payload(slot));
+            decide(current.map(|payload| Present { payload, draft, guard, kept_body }), &mut value)
         }
     }?;
-    let kept = kept.get().copied();
-    let replaced = match is_set {
+    let kept_body = kept_body.get().copied();
+    let result = match should_set {
         true => {
-            draft.kept = kept.map(|kept| kept.page);
-            let was_present = put_at(draft, tree, place, key, &mut value, body, guard);
-            draft.kept = None;
-            Some(Replaced { was_present: was_present?, kept })
+            draft.kept_page = kept_body.map(|kept_body| kept_body.page);
+            let was_present = put_at(draft, tree, position, key, &mut value, body, guard);
+            draft.kept_page = None;
+            Some(PutResult { was_present: was_present?, kept_body })
         }
         false => None,
     };
-    draft.value = value;
-    Ok(replaced)
+    draft.value_buffer = value;
+    Ok(result)
 }
 
-/// Puts `head` and `body` where `key` belongs: at `place`, or behind all others if that is none. Says whether the
-/// key was there before.
+/// Stores `head` and `body` under `key` at `position`, or after the last key if `position` is `None`. Returns whether the key
+/// existed.
 fn put_at(
     draft: &mut Draft,
     tree: &mut Tree,
-    place: Option<KeyPosition>,
+    position: Option<KeyPosition>,
     key: &[u8],
     head: &mut Vec<u8>,
     body: Body<'_>,
@@ -187,25 +199,25 @@ fn put_at(
         }
         Body::Bytes(body) => {
             let page = draft.create_value(body, guard)?;
-            Payload::Outline { head, len_bytes: len as u32, page }
+            Payload::Overflow { head, len_bytes: len as u32, page }
         }
         Body::Kept(KeptBody { page, .. }) => {
             debug_assert!(len > MAX_INLINE_VALUE_BYTES);
-            Payload::Outline { head, len_bytes: len as u32, page }
+            Payload::Overflow { head, len_bytes: len as u32, page }
         }
     };
-    let was_present = match (tree.root, place) {
+    let was_present = match (tree.root, position) {
         (Some(root), None) if append(draft, root, &Cell { key, payload }, guard)? => false,
-        (Some(root), place) => {
-            let place = match place {
-                Some(place) => place,
-                None => find_place(draft, root, key, guard)?,
+        (Some(root), position) => {
+            let position = match position {
+                Some(position) => position,
+                None => find_position(draft, root, key, guard)?,
             };
-            change(draft, tree, root, place, key, Some(payload), guard)?
+            put_or_remove(draft, tree, root, position, key, Some(payload), guard)?
         }
         (None, _) => {
-            let pieces = build(draft, 0, &[Cell { key, payload }], false, guard)?;
-            tree.root = pieces.first;
+            let replacement = build(draft, 0, &[Cell { key, payload }], false, guard)?;
+            tree.root = replacement.first;
             false
         }
     };
@@ -213,17 +225,17 @@ fn put_at(
     Ok(was_present)
 }
 
-/// Removes `key`; says whether it was there.
+/// Removes `key` and returns whether it existed.
 pub fn remove(draft: &mut Draft, tree: &mut Tree, key: &[u8]) -> Result<bool, StorageError> {
     let Some(root) = tree.root else { return Ok(false) };
     let guard = &pin();
-    let place = find_place(draft, root, key, guard)?;
-    let was_present = change(draft, tree, root, place, key, None, guard)?;
+    let position = find_position(draft, root, key, guard)?;
+    let was_present = put_or_remove(draft, tree, root, position, key, None, guard)?;
     tree.len -= u64::from(was_present);
     Ok(was_present)
 }
 
-/// Gives up all pages of the tree.
+/// Discards all pages of the tree.
 pub fn clear(draft: &mut Draft, tree: &mut Tree) -> Result<(), StorageError> {
     let mut nodes: Vec<(PageRef, Option<u8>)> =
         tree.root.map(|root| (root, None)).into_iter().collect();
@@ -233,53 +245,52 @@ pub fn clear(draft: &mut Draft, tree: &mut Tree) -> Result<(), StorageError> {
             Some(level) => draft.child(at, level, guard)?,
             None => draft.node(at, guard)?,
         };
-        let node = Node::of(&page);
-        let mut values = Vec::new();
+        let node = Node::new(&page);
+        let mut overflow_pages = Vec::new();
         for slot in 0..node.count() {
             match node.payload(slot) {
                 Payload::Child(child) => nodes.push((child, Some(node.level() - 1))),
-                Payload::Outline { page, .. } => values.push(page),
+                Payload::Overflow { page, .. } => overflow_pages.push(page),
                 Payload::Inline(_) => {}
             }
         }
         drop(page);
-        values.into_iter().try_for_each(|value| draft.discard(value))?;
+        overflow_pages.into_iter().try_for_each(|overflow| draft.discard(overflow))?;
         draft.discard(at)?;
     }
     *tree = Tree::default();
     Ok(())
 }
 
-/// Where a key belongs. The branches above the leaf are in the draft's path.
+/// The position of a key in a tree. The branches above the leaf are in the draft's `path`.
 #[derive(Clone, Copy)]
 struct KeyPosition {
     leaf: PageRef,
     /// Whether the leaf is the tree's last.
     is_last: bool,
-    /// The slot that the key has in the leaf, or would have.
+    /// The key's slot in the leaf (`Ok`), or its insertion point (`Err`).
     found: Result<usize, usize>,
 }
 
-/// Puts (`Some`) or removes (`None`) a cell, in place if that is possible. Says whether the key was there before.
-fn change(
+/// Puts (`Some`) or removes (`None`) a cell, in place if possible. Returns whether the key existed.
+fn put_or_remove(
     draft: &mut Draft,
     tree: &mut Tree,
     root: PageRef,
-    place: KeyPosition,
+    position: KeyPosition,
     key: &[u8],
     new: Option<Payload<'_>>,
     guard: &Guard,
 ) -> Result<bool, StorageError> {
-    match change_in_place(draft, tree, root, place, key, new, guard)? {
+    match try_in_place(draft, tree, root, position, key, new, guard)? {
         Some(was_present) => Ok(was_present),
-        None => reshape::change(draft, tree, root, key, new, guard),
+        None => rebalance::put_or_remove(draft, tree, root, key, new, guard),
     }
 }
 
-/// Puts (`Some`) or removes (`None`) a cell where that changes no node's cells but the leaf's. Says
-/// whether the key was there before, or nothing when the shape of the tree must change: then nothing
-/// was done.
-fn change_in_place(
+/// Puts (`Some`) or removes (`None`) a cell without adding or removing cells in any other node. Returns whether the key
+/// existed, or `None`, with nothing modified, if the tree must be restructured.
+fn try_in_place(
     draft: &mut Draft,
     tree: &mut Tree,
     root: PageRef,
@@ -288,22 +299,23 @@ fn change_in_place(
     new: Option<Payload<'_>>,
     guard: &Guard,
 ) -> Result<Option<bool>, StorageError> {
-    let done = change_leaf_in_place(draft, leaf, found, key, new, guard)?;
-    let Some((was_present, changed)) = done else { return Ok(None) };
+    let result = try_edit_leaf(draft, leaf, found, key, new, guard)?;
+    let Some((was_present, new_leaf)) = result else { return Ok(None) };
     let path = std::mem::take(&mut draft.path);
-    // The branches above a leaf that the transaction had made already are its own too.
-    if is_last && new.is_some() && (was_present, changed) == (false, leaf) {
-        draft.edges.note(Edge { root, parent: path.last().map(|step| step.at), leaf });
+    // A key was inserted into the last leaf, so cache the right edge for further appends. The leaf did not move, so
+    // the transaction had already copied it, and with it all branches above it.
+    if is_last && new.is_some() && (was_present, new_leaf) == (false, leaf) {
+        draft.edges.record(Edge { root, parent: path.last().map(|step| step.at), leaf });
     }
-    if let Some(root) = relink(draft, &path, changed, guard)? {
+    if let Some(root) = relink(draft, &path, new_leaf, guard)? {
         tree.root = Some(root);
     }
     draft.path = path;
     Ok(Some(was_present))
 }
 
-/// Finds the leaf that `key` belongs to, and notes the branches on the way.
-fn find_place(
+/// Finds the leaf for `key` and records the branches above it in the draft's `path`.
+fn find_position(
     draft: &mut Draft,
     root: PageRef,
     key: &[u8],
@@ -311,38 +323,38 @@ fn find_place(
 ) -> Result<KeyPosition, StorageError> {
     let mut path = std::mem::take(&mut draft.path);
     path.clear();
-    let place = walk_down(draft, root, key, &mut path, guard)?;
+    let position = descend(draft, root, key, &mut path, guard)?;
     draft.path = path;
-    Ok(place)
+    Ok(position)
 }
 
-fn walk_down(
+fn descend(
     draft: &Draft,
     root: PageRef,
     key: &[u8],
-    path: &mut Vec<Step>,
+    path: &mut Vec<PathStep>,
     guard: &Guard,
 ) -> Result<KeyPosition, StorageError> {
     let mut at = root;
     let mut is_last = true;
     let mut page = draft.node(at, guard)?;
     loop {
-        let node = Node::of(&page);
+        let node = Node::new(&page);
         if node.is_leaf() {
             return Ok(KeyPosition { leaf: at, is_last, found: node.search(key) });
         }
         let slot = node.child_slot(key);
         is_last &= slot + 1 == node.count();
         let (child, level) = (node.child(slot), node.level() - 1);
-        path.push(Step { at, slot, child });
+        path.push(PathStep { at, slot, child });
         at = child;
         page = draft.child(at, level, guard)?;
     }
 }
 
-/// Changes the leaf at `at`, where `key` was `found`, in place, if that leaves it one page that is not underfull.
-/// Returns whether the key was there before, and where the leaf is now.
-fn change_leaf_in_place(
+/// Edits the leaf `at` in place, provided that it remains a single page and is not underfull. `found` is the result of
+/// searching it for `key`. Returns whether the key existed, and the leaf's new reference.
+fn try_edit_leaf(
     draft: &mut Draft,
     at: PageRef,
     found: Result<usize, usize>,
@@ -351,8 +363,8 @@ fn change_leaf_in_place(
     guard: &Guard,
 ) -> Result<Option<(bool, PageRef)>, StorageError> {
     let page = draft.page(at, guard)?;
-    let node = Node::of(&page);
-    let (slot, was_present, gone_bytes) = match found {
+    let node = Node::new(&page);
+    let (slot, was_present, removed_bytes) = match found {
         Ok(slot) => (slot, true, node.cell_size(slot)),
         Err(slot) => (slot, false, 0),
     };
@@ -360,44 +372,44 @@ fn change_leaf_in_place(
         if !was_present {
             return Ok(Some((false, at)));
         }
-        if at.span > 1 || node.count() == 1 || node.used_bytes() - gone_bytes < UNDERFULL_BYTES {
+        if at.span > 1 || node.count() == 1 || node.used_bytes() - removed_bytes < UNDERFULL_BYTES {
             return Ok(None);
         }
-        let value = value_page(node.payload(slot));
+        let overflow = overflow_page(node.payload(slot));
         drop(page);
-        value.map_or(Ok(()), |value| draft.discard(value))?;
-        let at = draft.edit(at, guard, |bytes| NodeMut::of(bytes).remove(slot))?;
+        overflow.map_or(Ok(()), |overflow| draft.discard(overflow))?;
+        let at = draft.edit(at, guard, |bytes| NodeMut::new(bytes).remove(slot))?;
         return Ok(Some((true, at)));
     };
     let cell = Cell { key, payload };
-    let shrinks_under = gone_bytes > cell.size(node.prefix_len())
-        && node.used_bytes() - gone_bytes < UNDERFULL_BYTES;
-    if at.span > 1 || shrinks_under || !node.has_room_for(&cell, gone_bytes) {
+    let becomes_underfull = removed_bytes > cell.size(node.prefix_len())
+        && node.used_bytes() - removed_bytes < UNDERFULL_BYTES;
+    if at.span > 1 || becomes_underfull || !node.has_room_for(&cell, removed_bytes) {
         return Ok(None);
     }
-    let value = if was_present { value_page(node.payload(slot)) } else { None };
+    let overflow = if was_present { overflow_page(node.payload(slot)) } else { None };
     drop(page);
-    value.map_or(Ok(()), |value| draft.discard(value))?;
+    overflow.map_or(Ok(()), |overflow| draft.discard(overflow))?;
     let at = draft.edit(at, guard, |bytes| {
-        let mut node = NodeMut::of(bytes);
+        let mut node = NodeMut::new(bytes);
         if was_present { node.set_value(slot, &cell) } else { node.insert(slot, &cell) }
     })?;
     Ok(Some((was_present, at)))
 }
 
-/// The page that a cell's value has of its own.
-pub fn value_page(payload: Payload<'_>) -> Option<PageRef> {
+/// Returns the overflow page of a cell's value, if it has one.
+pub fn overflow_page(payload: Payload<'_>) -> Option<PageRef> {
     match payload {
-        Payload::Outline { page, .. } => Some(page),
+        Payload::Overflow { page, .. } => Some(page),
         Payload::Inline(_) | Payload::Child(_) => None,
     }
 }
 
-/// Tells the branches above that the last one's child is at `child` now. Returns the root if all of
-/// them had to be told.
+/// Points the last branch of `path` to `child` and propagates the change upward. Returns the root if the change
+/// propagated through the whole path.
 fn relink(
     draft: &mut Draft,
-    path: &[Step],
+    path: &[PathStep],
     mut child: PageRef,
     guard: &Guard,
 ) -> Result<Option<PageRef>, StorageError> {
@@ -405,7 +417,7 @@ fn relink(
         if step.child == child {
             return Ok(None);
         }
-        let set_child = |bytes: &mut [u8]| NodeMut::of(bytes).set_child(step.slot, child);
+        let set_child = |bytes: &mut [u8]| NodeMut::new(bytes).set_child(step.slot, child);
         child = draft.edit(step.at, guard, set_child)?;
     }
     Ok(Some(child))

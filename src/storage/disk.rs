@@ -1,17 +1,18 @@
-//! The disk as the storage floor sees it: one flat directory of files.
+//! The disk abstraction of the storage layer: one flat directory of files.
 //!
-//! Everything below the state machine reaches a disk through [`Disk`], so that a simulated node
-//! runs on a memory disk that loses unsynced writes, tears sectors and fails calls by seed.
-//! Every method is synchronous and blocks; callers own a thread for it, or are simulated.
+//! Everything below the state machine accesses the disk through [`Disk`], so that a simulated node can run on a memory
+//! disk that loses unsynced writes, tears sectors and fails calls, all determined by a seed. Every method is
+//! synchronous and blocks; callers either have a dedicated thread or are simulated.
 //!
-//! What a [`DiskFile`] promises is what a file system promises, no more:
-//! * a write is visible to reads at once, and durable only after [`DiskFile::sync_data`];
-//! * a power cut may keep any subset of the unsynced 512-byte sectors of the unsynced writes;
-//! * a created, renamed or removed name is durable only after [`Disk::sync_dir`].
+//! A [`DiskFile`] guarantees only what a file system does:
+//! * A write is visible to reads immediately, but durable only after [`DiskFile::sync_data`].
+//! * A power cut may keep any subset of the 512-byte sectors of the unsynced writes.
+//! * Creating, renaming or removing a file is durable only after [`Disk::sync_dir`].
 //!
-//! Four implementations: [`FileDisk`] is a real directory, [`MemDisk`] a simulated one, [`OverlayDisk`] one of the two
-//! that is read and not changed, [`SplitDisk`] two of them that look like one. All pass the tests of `conformance.rs`; only
-//! the memory disk can be crashed on purpose, so what a power cut does is specified there (`memory/image.rs`).
+//! There are four implementations. [`FileDisk`] is a real directory and [`MemDisk`] a simulated one. [`OverlayDisk`]
+//! wraps either and keeps all changes in memory, and [`SplitDisk`] presents two disks as one. All pass the tests in
+//! `conformance.rs`. Only the memory disk can be crashed deliberately, so the effects of a power cut are specified
+//! there (`memory/image.rs`).
 
 #[cfg(test)]
 mod conformance;
@@ -33,10 +34,10 @@ pub trait Disk: Send + Sync + 'static {
     /// Opens `name`, creating an empty file when there is none.
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>>;
 
-    /// The names of all files, sorted.
+    /// Returns the names of all files, sorted.
     fn list(&self) -> io::Result<Vec<String>>;
 
-    /// Renames a file over whatever has the name `to`, atomically.
+    /// Atomically renames a file, replacing any file named `to`.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
 
     /// Removes a file; an open handle keeps working.
@@ -45,53 +46,52 @@ pub trait Disk: Send + Sync + 'static {
     /// Makes creations, renames and removals durable.
     fn sync_dir(&self) -> io::Result<()>;
 
-    /// What files may still grow by. Others may take it first, and a quota may forbid it: a hint, never
-    /// a promise.
+    /// Returns the free space. This is only a hint: other processes may use the space first, or a quota may apply.
     fn free_bytes(&self) -> io::Result<u64>;
 
-    /// A real directory, for what keeps files of its own there.
+    /// Returns the path of a real directory, for an engine that manages its own files.
     #[cfg(feature = "rocksdb")]
     fn directory(&self) -> io::Result<std::path::PathBuf> {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// How a person finds `name` (the full path on a real disk): for messages only.
+    /// Returns the location of `name` (the full path on a real disk), for messages only.
     fn locate(&self, name: &str) -> String;
 }
 
-/// One open file. Positioned calls only, so that readers need no lock.
-#[allow(clippy::len_without_is_empty)] // `len` asks the system and can fail; nobody asks for emptiness
+/// An open file. All I/O is positional, so readers need no lock.
+#[allow(clippy::len_without_is_empty)] // `len` is a fallible system call, and no caller needs `is_empty`
 pub trait DiskFile: Send + Sync {
-    /// Fills `buf` from `offset`; `UnexpectedEof` when the file ends before.
+    /// Fills `buf` from `offset`. Fails with `UnexpectedEof` if the file is too short.
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()>;
 
     /// Writes all of `data` at `offset`, growing the file when needed.
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()>;
 
-    /// Makes all writes (and the length) durable: `fdatasync`. After an error nothing may be assumed
-    /// of what was written since the last success, and a retry proves nothing: the caller stops.
+    /// Makes all writes and the length durable (`fdatasync`). After an error, nothing may be assumed about the writes
+    /// since the last successful sync, and a retry proves nothing: the caller must stop.
     fn sync_data(&self) -> io::Result<()>;
 
-    /// Length in bytes.
+    /// Returns the length in bytes.
     fn len(&self) -> io::Result<u64>;
 
-    /// Cuts the file, or grows it with zeros.
+    /// Truncates the file, or extends it with zeros.
     fn set_len(&self, len: u64) -> io::Result<()>;
 
-    /// Grows the file to at least `len`, with blocks reserved for what is new, so that the first writes there do not fail
-    /// for want of space. A promise of file systems that write in place; those that copy on write may break it.
+    /// Extends the file to at least `len` and reserves blocks for the new range, so that the first writes there do not
+    /// fail for lack of space. File systems that write in place guarantee this; copy-on-write file systems may not.
     fn allocate(&self, len: u64) -> io::Result<()>;
 
-    /// Grows the file to `len` by a hole, which takes room where it is written and not before.
+    /// Extends the file sparsely to `len`: the new range is a hole, which takes up space only where it is written.
     fn stretch(&self, len: u64) -> io::Result<()> {
         self.set_len(len)
     }
 }
 
-/// The file whose lock says that a directory is in use; no other file may have this name.
+/// The lock file, which marks a directory as in use. No other file may have this name.
 const LOCK_NAME: &str = "LOCK";
 
-/// Refuses what is not the plain name of a file in the directory.
+/// Checks that `name` is a plain file name and not that of the lock file.
 fn check_name(name: &str) -> io::Result<()> {
     let plain = !matches!(name, "" | "." | "..") && !name.contains(['/', '\\', '\0']);
     if plain && name != LOCK_NAME {
@@ -99,6 +99,6 @@ fn check_name(name: &str) -> io::Result<()> {
     }
     Err(io::Error::new(
         io::ErrorKind::InvalidInput,
-        format!("{name:?} cannot name a file of a disk"),
+        format!("invalid file name {name:?}: must be a plain name other than LOCK"),
     ))
 }

@@ -1,23 +1,26 @@
-//! The store that the state machine is kept in: the tree, or RocksDB in a build with that feature.
+//! The storage engine under the state machine: the B-tree, or RocksDB with the `rocksdb` feature.
 //!
-//! Whatever stands above takes these names from here, and the compiler holds both engines against the same callers. Options,
-//! statistics, bounds and errors are the same types in both.
+//! Higher layers import these names from here, so the compiler checks both engines against the same callers. The
+//! engines share their types for options, statistics, bounds and errors.
 
-/// Whether the state is in RocksDB, which compacts by itself and is not scrubbed.
+/// Whether the engine is RocksDB, which compacts automatically and is not scrubbed.
 pub const IS_ROCKSDB: bool = cfg!(feature = "rocksdb");
 
 #[cfg(feature = "rocksdb")]
 pub use super::rocks::*;
 #[cfg(not(feature = "rocksdb"))]
-pub use super::{
-    checkpoint::{Checkpoint, CheckpointDone},
-    cursor::{EntryRef, Range},
-    scrub::Scrub,
-    snapshot::{Reader, Snapshot},
-    store::Store,
-    txn::{KeptBody, Present, WriteTxn},
-};
+pub use super::store::Store;
+#[cfg(not(feature = "rocksdb"))]
+pub use super::store::checkpoint::{Checkpoint, CheckpointDone};
+#[cfg(not(feature = "rocksdb"))]
+pub use super::store::cursor::{EntryRef, Range};
+#[cfg(not(feature = "rocksdb"))]
+pub use super::store::snapshot::{Reader, Snapshot};
+#[cfg(not(feature = "rocksdb"))]
+pub use super::store::txn::{KeptBody, Present, WriteTxn};
+#[cfg(not(feature = "rocksdb"))]
+pub use super::verify::scrub::Scrub;
 
-/// To be called before the process ends.
+/// Must be called before the process exits. Does nothing for the B-tree; only RocksDB needs it.
 #[cfg(not(feature = "rocksdb"))]
 pub fn before_exit() {}

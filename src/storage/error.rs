@@ -1,123 +1,144 @@
-//! What can go wrong in the B-tree's file, said so that the reader knows the next step.
+//! Errors of the B-tree file. Their messages include the remedy.
 //!
-//! Three questions decide what a caller does, and each has a method: is the disk full
-//! ([`StorageError::is_disk_full`]: free space and try again), are bytes damaged
-//! ([`StorageError::is_corrupt`]: refuse the operation, restore the node from its peers), is the
-//! state on disk unknown ([`StorageError::is_fatal`]: close the store, let the log replay).
-//! No variant stands for "not found": absence is an answer, not an error.
+//! Three predicates determine how a caller reacts:
+//!
+//! * [`StorageError::is_disk_full`]: free some space and retry.
+//! * [`StorageError::is_corrupt`]: refuse the operation, and restore the node from its peers.
+//! * [`StorageError::is_fatal`]: the state on disk is unknown; close the store and replay the log.
+//!
+//! There is no "not found" variant: a missing key is a normal result.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::{fmt, io};
 
-use crate::storage::node::MAX_TREE_KEY_BYTES;
+use crate::storage::btree::node::MAX_TREE_KEY_BYTES;
 
-/// Why the store refused an operation.
+/// The error of a store operation.
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
-    /// A call of the disk failed; the durable state is what it was.
-    #[error("{file}: cannot {action} at byte {offset}: {source}")]
+    /// A disk operation failed. The durable state is unchanged. `offset` is 0 if the operation has none.
+    #[error("{file}: cannot {action}{}: {source}", at_byte(*offset))]
     Io { file: String, action: &'static str, offset: u64, source: io::Error },
 
-    /// Bytes read from the disk are not those that were written there.
+    /// The bytes read from disk differ from those that were written.
     #[error(
-        "{file}: damaged at byte {offset}: expected {expected}, found {found}; check the disk, then \
-         remove the node's data directory and let it rejoin, or restore a backup"
+        "{file}: corruption detected, the file is damaged at byte {offset}: expected {expected}, found \
+         {found}; check the disk, then remove the node's data directory and let it rejoin, or restore a backup"
     )]
     Corrupt { file: String, offset: u64, expected: String, found: String },
 
-    /// Neither of the twin meta pages is whole, so no root is known.
+    /// Neither meta page is valid, so no root is known. `first` and `second` describe what is wrong with each.
     #[error(
-        "{file}: both meta pages are damaged ({first}; {second}); check the disk, then remove the \
-         node's data directory and let it rejoin, or restore a backup"
+        "{file}: corruption detected, both meta pages are damaged ({first}; {second}); check the disk, then \
+         remove the node's data directory and let it rejoin, or restore a backup"
     )]
     NoMeta { file: String, first: String, second: String },
 
-    /// The file was written by something else.
+    /// The file is not a ConureDB store.
     #[error("{file}: not a ConureDB store (it begins with {found}); check the data directory")]
     Foreign { file: String, found: String },
 
-    /// The file stands for a directory of RocksDB.
+    /// The file is a placeholder for a RocksDB directory.
     #[error(
-        "{file}: the state is in RocksDB, in the directory beside this file: only a node that was built with `--features \
-         rocksdb` reads it, and neither `check` nor `inspect`"
+        "{file}: the data is stored in RocksDB, in a directory next to this file; only a node built with \
+         `--features rocksdb` can read it, and `check` and `inspect` do not support it"
     )]
     InRocksDb { file: String },
 
-    /// The file is the tree, in a build that has RocksDB in its place.
+    /// The file is a B-tree, but this build uses RocksDB.
     #[error(
-        "{file}: the state is in ConureDB's own file, which a program built with `--features rocksdb` does not read: run \
-         one built without, or have the node join its cluster with an empty data directory"
+        "{file}: the data is stored in ConureDB's own file format, which a binary built with `--features \
+         rocksdb` cannot read; run a binary built without that feature, or let the node rejoin its cluster \
+         with an empty data directory"
     )]
     NotInRocksDb { file: String },
 
     /// The file was written by a release with another format.
     #[error(
-        "{file}: format version {found}, this release reads version {supported}; run the release \
-         that wrote it"
+        "{file}: unsupported format version {found}, this release reads version {supported}; run the release \
+         that wrote the file"
     )]
     OtherVersion { file: String, found: u32, supported: u32 },
 
-    /// An fsync, or the write of a meta page, failed: the disk may hold the old root or the new
-    /// one, and no retry can tell (a kernel may drop the pages that it failed to write).
+    /// An fsync or the write of a meta page failed. The disk may hold the old root or the new one, and a retry cannot
+    /// determine which, because the kernel may drop pages that it failed to write.
     #[error(
-        "{file}: cannot {action}: {source}; what is durable is unknown until the store reopens"
+        "{file}: cannot {action}: {source}; the state on disk is unknown until the store is reopened"
     )]
     DurabilityUnknown { file: String, action: &'static str, source: io::Error },
 
-    /// An earlier [`StorageError::DurabilityUnknown`] closed this store for checkpoints.
-    #[error("{file}: closed by an earlier failure to make a checkpoint durable; reopen the store")]
+    /// The store accepts no more checkpoints, because an earlier one failed with [`StorageError::DurabilityUnknown`].
+    #[error(
+        "{file}: the store is closed because an earlier checkpoint could not be made durable; reopen the store"
+    )]
     Stopped { file: String },
 
     /// A checkpoint was begun while another was in flight.
-    #[error("{file}: a checkpoint is in flight already")]
+    #[error("{file}: a checkpoint is already in progress")]
     CheckpointInFlight { file: String },
 
-    /// The transaction met an error before; it can only be dropped.
+    /// An earlier operation of the transaction failed; it can only be dropped.
     #[error("the transaction failed earlier and can only be rolled back")]
     TransactionFailed,
 
-    /// A value that the checksums call whole does not read as what it should be.
-    #[error("a stored value cannot be read: {what}; this is a defect, please report it")]
+    /// A value passed its checksum but cannot be decoded, or was written at a newer protocol level.
+    #[error("{}", describe_bad_value(what))]
     BadValue { what: &'static str },
 
-    #[error("a tree's key has at most {MAX_TREE_KEY_BYTES} bytes, this one has {len_bytes}")]
+    #[error("key of {len_bytes} bytes exceeds the B-tree's limit of {MAX_TREE_KEY_BYTES} bytes")]
     KeyTooLong { len_bytes: usize },
 
-    #[error("a value has at most {} bytes, this one has {len_bytes}", u32::MAX)]
+    #[error("value of {len_bytes} bytes exceeds the limit of {} bytes", u32::MAX)]
     ValueTooLong { len_bytes: usize },
 
-    /// The file has as many pages as the page table can number.
+    /// The file has reached the maximum number of pages that the page table can address.
     #[error("{file}: cannot grow beyond {max_pages} pages")]
     FileTooLarge { file: String, max_pages: u64 },
 }
 
 impl StorageError {
-    /// Whether space on the disk would help. Nothing changed; the operation may be tried again.
+    /// Returns whether the disk is full. Nothing has changed, and the operation may be retried.
     pub fn is_disk_full(&self) -> bool {
         matches!(self, StorageError::Io { source, .. } if is_full(source))
     }
 
-    /// Whether bytes on the disk were found damaged, so that no retry can succeed.
+    /// Returns whether data on disk is corrupt, so that no retry can succeed.
     pub fn is_corrupt(&self) -> bool {
         matches!(self, StorageError::Corrupt { .. } | StorageError::NoMeta { .. })
     }
 
-    /// Whether the store must be closed: what is durable is unknown.
+    /// Returns whether the store must be closed because its durable state is unknown.
     pub fn is_fatal(&self) -> bool {
         matches!(self, StorageError::DurabilityUnknown { .. } | StorageError::Stopped { .. })
     }
 }
 
-/// Whether a call of the disk failed for want of room, or of quota.
+/// Returns whether a disk operation failed for lack of space or quota.
 pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// What was found damaged last in a file, as the error said it; from any thread.
-#[derive(Debug, Default)]
-pub(in crate::storage) struct LastDamage(Mutex<Option<String>>);
+/// The `what` of a [`StorageError::BadValue`] for data that a newer release wrote.
+pub(in crate::storage) const UNSUPPORTED_LEVEL: &str =
+    "the root has a protocol level that this release does not support";
 
-impl LastDamage {
+fn describe_bad_value(what: &str) -> String {
+    if what == UNSUPPORTED_LEVEL {
+        format!("{what}; run the release that wrote the data, or a newer one")
+    } else {
+        format!("invalid stored value: {what}; this is a bug, please report it")
+    }
+}
+
+fn at_byte(offset: u64) -> String {
+    if offset == 0 { String::new() } else { format!(" at byte {offset}") }
+}
+
+/// The message of the latest corruption error in a file. Shared between threads.
+#[derive(Debug, Default)]
+pub(in crate::storage) struct LastCorruption(Mutex<Option<String>>);
+
+impl LastCorruption {
     pub fn note(&self, error: &impl fmt::Display) {
         *self.lock() = Some(error.to_string());
     }
@@ -128,5 +149,29 @@ impl LastDamage {
 
     fn lock(&self) -> MutexGuard<'_, Option<String>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn io_error_names_an_offset_only_if_it_has_one() {
+        let message = |offset| {
+            let (file, source) = ("conure.db".to_owned(), io::Error::other("no device"));
+            StorageError::Io { file, action: "read", offset, source }.to_string()
+        };
+        assert_eq!(message(0), "conure.db: cannot read: no device");
+        assert_eq!(message(4_096), "conure.db: cannot read at byte 4096: no device");
+    }
+
+    #[test]
+    fn newer_protocol_level_is_not_reported_as_a_bug() {
+        let message = |what| StorageError::BadValue { what }.to_string();
+        assert!(
+            message(UNSUPPORTED_LEVEL).ends_with("the release that wrote the data, or a newer one")
+        );
+        assert!(message("a truncated record").ends_with("this is a bug, please report it"));
     }
 }

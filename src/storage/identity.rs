@@ -1,13 +1,13 @@
-//! Who this data directory is: the file `identity`.
+//! The `identity` file of a data directory.
 //!
-//! It holds what must survive from the first start on and belongs to no log: the node's name, its
-//! incarnation ([`NodeId`], drawn once for each life of the data), the cluster it belongs to and where it
-//! stands there. The file is 512 bytes or less, written whole to `identity.new`, synced and renamed, so that
-//! a crash leaves the old one or the new one.
+//! It holds the state that must persist from the first start and is not part of any log: the node's name, its
+//! incarnation ([`NodeId`], chosen at random whenever the node starts with new data), its cluster, and its status in
+//! that cluster. The file is at most 512 bytes. It is written in full to `identity.new`, synced and renamed, so a crash
+//! leaves either the old or the new version.
 //!
-//! Giving up a former life (joining another cluster, or coming back after a removal) takes several files.
-//! [`Standing::Resetting`] is written first and cleared last; a node that finds it when it opens the directory wipes
-//! the rest again. See docs/FORMAT.md, "identity".
+//! Discarding an incarnation (to join another cluster, or to rejoin after a removal) changes several files.
+//! [`Standing::Resetting`] is written first and cleared last. A node that finds this status when it opens the directory
+//! wipes the other files again. See docs/FORMAT.md, "identity".
 
 use std::io;
 use std::sync::Arc;
@@ -21,34 +21,34 @@ pub(super) const NEW_FILE: &str = "identity.new";
 
 const MAGIC: [u8; 8] = *b"CONUREID";
 pub(super) const VERSION: u8 = 1;
-/// That of an eventually consistent store.
+/// The format version for an eventually consistent store.
 pub(super) const EVENTUAL_VERSION: u8 = 2;
-/// Magic, version, standing, name length, cluster id, node id, and the checksum after the name.
+/// Magic, version, status, name length, cluster id, node id, and the checksum after the name.
 const FIXED_BYTES: usize = 8 + 1 + 1 + 2 + 16 + 8 + 4;
-/// No identity is longer.
+/// Maximum size of the file.
 pub const MAX_BYTES: u64 = (FIXED_BYTES + MAX_NODE_NAME_BYTES) as u64;
 
-/// Where the node stands with its cluster.
+/// The node's membership status in its cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Standing {
     /// Belongs to no cluster yet, or was invited into one by its leader.
     Invited = 0,
-    /// Founded the cluster and may have to finish founding it after a crash.
+    /// The bootstrap node: it created the cluster, and may have to complete the bootstrap after a crash.
     Founder = 1,
-    /// Was removed from the cluster and serves no more.
+    /// Was removed from the cluster and no longer serves requests.
     Removed = 2,
-    /// Gives up its former life; everything but this file is to be wiped.
+    /// Is discarding its previous incarnation; all other files must be wiped.
     Resetting = 3,
-    /// A backup is being restored here, and may be there in part; no node may run on it.
+    /// A backup is being restored here and may be incomplete; no node may run on the directory.
     Restoring = 4,
-    /// Has lost what it acknowledged, as its leader found: it takes part no more.
+    /// Lost log entries that it had acknowledged, as detected by its leader. It no longer participates in consensus.
     LogRegressed = 5,
-    /// Found its data damaged, and cannot go on with them: it waits to be replaced by a new incarnation.
+    /// Found that its data is corrupt and cannot continue. It waits to be replaced by a new incarnation.
     Damaged = 6,
 }
 
 impl Standing {
-    /// Whether a node that stands so may take part in consensus.
+    /// Returns whether a node with this status may participate in consensus.
     pub fn takes_part(self) -> bool {
         !matches!(self, Standing::Removed | Standing::LogRegressed | Standing::Damaged)
     }
@@ -61,44 +61,47 @@ pub struct Identity {
     pub node_id: NodeId,
     pub cluster_id: ClusterId,
     pub standing: Standing,
-    /// Whether the store is an eventually consistent one. Releases that know of none refuse it by its version.
+    /// Whether the store is eventually consistent (a KVS node). The file then has a newer format version, so that
+    /// releases that do not support KVS nodes reject it.
     pub is_eventual: bool,
 }
 
-/// Why the identity could not be read or written.
+/// An error in reading or writing the identity.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     #[error("{file}: {source}")]
     Io { file: String, source: io::Error },
+    /// The file is corrupt.
     #[error(
-        "{file} is damaged ({what}): restore the data directory from a copy, or move it away and let this \
-         node join its cluster again with an empty one"
+        "corrupt identity file: {file} is damaged ({what}); restore the data directory from a copy, or move \
+         it away and let this node rejoin its cluster with an empty one"
     )]
     Damaged { file: String, what: &'static str },
     #[error(
-        "{file} has format version {found}, this release reads up to version {EVENTUAL_VERSION}: run the newer release"
+        "{file} has format version {found}, but this release reads only up to version {EVENTUAL_VERSION}; run \
+         the newer release"
     )]
     Version { file: String, found: u8 },
     #[error(
-        "{file} belongs to node \"{stored}\", but this node is configured as \"{configured}\": set node_id to \
-         \"{stored}\", or give this node a data directory of its own"
+        "{file} belongs to node \"{stored}\", but this node is configured as \"{configured}\"; set node_id to \
+         \"{stored}\", or give this node its own data directory"
     )]
     OtherNode { file: String, stored: String, configured: String },
+    /// The directory belongs to a KVS node but was opened as a Raft node, or the reverse.
     #[error(
-        "{directory} holds {}: change the command, or give this node a data directory of its own",
-        if *.is_eventual { "a KVS node, which `conure-db kvs` runs, not `conure-db`" }
-        else { "a node of a Raft cluster, which `conure-db` runs, not `conure-db kvs`" }
+        "{directory} holds {}; change the command, or give this node its own data directory",
+        if *.is_eventual { "a KVS node, which must be started with `conure-db kvs`, not `conure-db`" }
+        else { "a node of a Raft cluster, which must be started with `conure-db`, not `conure-db kvs`" }
     )]
     OtherKind { directory: String, is_eventual: bool },
     #[error(
-        "{file} says that a backup was being restored here, which did not end: run `conure-db restore` again, or \
-         empty the directory"
+        "{file}: a restore into this directory did not finish; run `conure-db restore` again, or empty the directory"
     )]
     HalfRestored { file: String },
 }
 
 impl Identity {
-    /// Reads the identity of a data directory; `None` in an empty one.
+    /// Reads the identity of a data directory. Returns `None` if it has none.
     pub fn load(disk: &Arc<dyn Disk>) -> Result<Option<Identity>, IdentityError> {
         let file = disk.locate(FILE);
         let io = |source| IdentityError::Io { file: file.clone(), source };
@@ -115,9 +118,14 @@ impl Identity {
         decode(&bytes, &file).map(Some)
     }
 
-    /// The identity that these bytes of a file are, if they are one.
-    pub fn of_bytes(bytes: &[u8]) -> Option<Identity> {
+    /// Decodes the contents of an identity file. Returns `None` if they are invalid.
+    pub fn from_bytes(bytes: &[u8]) -> Option<Identity> {
         decode(bytes, FILE).ok()
+    }
+
+    #[doc(hidden)]
+    pub fn of_bytes(bytes: &[u8]) -> Option<Identity> {
+        Self::from_bytes(bytes)
     }
 
     /// Replaces the identity, durably.
@@ -149,21 +157,21 @@ fn encode(identity: &Identity) -> Vec<u8> {
 }
 
 fn decode(bytes: &[u8], file: &str) -> Result<Identity, IdentityError> {
-    let damaged = |what| IdentityError::Damaged { file: file.into(), what };
-    let take = |range: std::ops::Range<usize>| bytes.get(range).ok_or(damaged("too short"));
-    if take(0..8)? != MAGIC {
-        return Err(damaged("not an identity file"));
+    let corrupt = |what| IdentityError::Damaged { file: file.into(), what };
+    let field = |range: std::ops::Range<usize>| bytes.get(range).ok_or(corrupt("too short"));
+    if field(0..8)? != MAGIC {
+        return Err(corrupt("not an identity file"));
     }
-    let version = take(8..9)?[0];
+    let version = field(8..9)?[0];
     if ![VERSION, EVENTUAL_VERSION].contains(&version) {
         return Err(IdentityError::Version { file: file.into(), found: version });
     }
     let (content, checksum) =
-        bytes.split_at_checked(bytes.len().wrapping_sub(4)).ok_or(damaged("too short"))?;
+        bytes.split_at_checked(bytes.len().wrapping_sub(4)).ok_or(corrupt("too short"))?;
     if crc32fast::hash(content).to_le_bytes() != checksum {
-        return Err(damaged("its checksum does not match"));
+        return Err(corrupt("checksum mismatch"));
     }
-    let standing = match take(9..10)?[0] {
+    let status = match field(9..10)?[0] {
         0 => Standing::Invited,
         1 => Standing::Founder,
         2 => Standing::Removed,
@@ -171,26 +179,26 @@ fn decode(bytes: &[u8], file: &str) -> Result<Identity, IdentityError> {
         4 => Standing::Restoring,
         5 => Standing::LogRegressed,
         6 => Standing::Damaged,
-        _ => return Err(damaged("unknown standing")),
+        _ => return Err(corrupt("unknown node status")),
     };
-    let name_len = u16::from_le_bytes(array(take(10..12)?)) as usize;
+    let name_len = u16::from_le_bytes(array(field(10..12)?)) as usize;
     if content.len() != FIXED_BYTES - 4 + name_len {
-        return Err(damaged("its length does not match"));
+        return Err(corrupt("length mismatch"));
     }
-    let name =
-        String::from_utf8(take(36..36 + name_len)?.to_vec()).map_err(|_| damaged("bad name"))?;
+    let name = String::from_utf8(field(36..36 + name_len)?.to_vec())
+        .map_err(|_| corrupt("invalid node name"))?;
     Ok(Identity {
         name,
-        node_id: u64::from_le_bytes(array(take(28..36)?)),
-        cluster_id: ClusterId(u128::from_le_bytes(array(take(12..28)?))),
-        standing,
+        node_id: u64::from_le_bytes(array(field(28..36)?)),
+        cluster_id: ClusterId(u128::from_le_bytes(array(field(12..28)?))),
+        standing: status,
         is_eventual: version == EVENTUAL_VERSION,
     })
 }
 
-/// The bytes of an integer; the caller took a range of exactly `N`.
+/// Converts a slice of exactly `N` bytes to an array.
 fn array<const N: usize>(bytes: &[u8]) -> [u8; N] {
-    bytes.try_into().expect("a range of N bytes")
+    bytes.try_into().expect("the caller passes a slice of exactly N bytes")
 }
 
 #[cfg(test)]
@@ -208,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_stored_is_loaded() {
+    fn identity_round_trips() {
         let eventual = Identity { is_eventual: true, ..identity() };
         for identity in [identity(), eventual] {
             assert_eq!(decode(&encode(&identity), "f").unwrap(), identity);
@@ -216,15 +224,15 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_and_every_cut_is_noticed() {
+    fn every_flipped_bit_and_truncation_is_detected() {
         let bytes = encode(&identity());
         for bit in 0..bytes.len() * 8 {
-            let mut damaged = bytes.clone();
-            damaged[bit / 8] ^= 1 << (bit % 8);
-            assert!(decode(&damaged, "f").is_err(), "bit {bit}");
+            let mut corrupt = bytes.clone();
+            corrupt[bit / 8] ^= 1 << (bit % 8);
+            assert!(decode(&corrupt, "f").is_err(), "bit {bit}");
         }
         for len in 0..bytes.len() {
-            assert!(decode(&bytes[..len], "f").is_err(), "cut at {len}");
+            assert!(decode(&bytes[..len], "f").is_err(), "truncated at {len}");
         }
     }
 }

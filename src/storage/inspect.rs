@@ -1,40 +1,42 @@
-//! Looking into a data directory that no node runs on, without changing a byte of it.
+//! Read-only inspection of the data directory of a stopped node.
 //!
-//! For an operator in doubt ([`survey`]: all that is damaged, by name) and for a reader of docs/FORMAT.md
-//! ([`StoreFile`], [`page`], [`super::log::inspect`]: what lies where). Everything here decodes; how it is shown is for
-//! the binary. The disk should be one that refuses to write ([`super::disk::FileDisk::open_read_only`]); nothing here
-//! asks it to.
+//! [`survey`] checks the whole directory and lists all corruption for an operator. [`StoreFile`], [`page`] and
+//! [`super::log::inspect`] show the layout described in docs/FORMAT.md. These modules only decode the files, and leave
+//! printing to the `conure-db` binary. They never write, but the disk should still be opened read-only
+//! ([`super::disk::FileDisk::open_read_only`]).
 //!
-//! Left out: repair. A node that lost bytes gets them from its peers, which know them for sure.
+//! There is no repair. A node that lost data recovers it from its peers, which have an authoritative copy.
 
 pub mod page;
 pub mod survey;
 
 use std::io;
 
-use crate::storage::cache::Cache;
 use crate::storage::disk::Disk;
 use crate::storage::error::StorageError;
-use crate::storage::freemap::Freemap;
 use crate::storage::kv;
-use crate::storage::open::{self, Twins};
-use crate::storage::pager::Pager;
-use crate::storage::walk::Walk;
+use crate::storage::pages::cache::Cache;
+use crate::storage::pages::freemap::Freemap;
+use crate::storage::pages::pager::Pager;
+use crate::storage::store::open::{self, MetaPages};
+use crate::storage::verify::walk::Walk;
 
-pub use crate::storage::meta::{Meta, MetaError};
-pub use crate::storage::page::{PAGE_BYTES, PageKind, PageRef};
-pub use crate::storage::root::{Root, Tree, TreeId};
-pub use crate::storage::walk::{Damage, KeySpan, LevelShape, TreeShape};
+#[doc(hidden)]
+pub use self::Corruption as Damage;
+pub use crate::storage::pages::meta::{Meta, MetaError};
+pub use crate::storage::pages::page::{PAGE_BYTES, PageKind, PageRef};
+pub use crate::storage::store::root::{Root, Tree, TreeId};
+pub use crate::storage::verify::walk::{Corruption, KeySpan, LevelShape, TreeShape};
 
-/// The B-tree's file, as it lies on the disk.
+/// The B-tree file in its on-disk state.
 pub struct StoreFile {
     pager: Pager,
-    twins: Twins,
+    meta_pages: MetaPages,
     len_bytes: u64,
 }
 
 impl StoreFile {
-    /// Opens the file; `None` when there is none.
+    /// Opens the file. Returns `None` if it does not exist.
     pub fn open(disk: &dyn Disk) -> Result<Option<StoreFile>, StorageError> {
         let location = disk.locate(kv::FILE);
         let io = |action: &'static str| {
@@ -46,13 +48,13 @@ impl StoreFile {
         }
         let file = disk.open(kv::FILE).map_err(io("open the file"))?;
         let len_bytes = file.len().map_err(io("read the length"))?;
-        let twins = open::read_twins(&*file, &location)?;
-        // Pages are read past the cache, so it gets no memory.
+        let meta_pages = open::read_meta_pages(&*file, &location)?;
+        // Reads bypass the cache, so it needs no memory.
         let (cache, _) = Cache::new(0);
-        Ok(Some(StoreFile { pager: Pager::new(file, location, cache), twins, len_bytes }))
+        Ok(Some(StoreFile { pager: Pager::new(file, location, cache), meta_pages, len_bytes }))
     }
 
-    /// The file's full name.
+    /// Returns the full path of the file.
     pub fn location(&self) -> &str {
         self.pager.location()
     }
@@ -61,33 +63,33 @@ impl StoreFile {
         self.len_bytes
     }
 
-    /// What the meta pages 0 and 1 say.
+    /// Returns the decoded meta pages 0 and 1.
     pub fn meta_pages(&self) -> &[Result<Meta, MetaError>] {
-        &self.twins
+        &self.meta_pages
     }
 
-    /// The meta page in force.
+    /// Returns the current meta page.
     pub fn meta(&self) -> Result<Meta, StorageError> {
-        open::in_force(&self.twins, self.location())
+        open::current_meta(&self.meta_pages, self.location())
     }
 
-    /// What a tree of the durable root is made of, as far as it can be read, and what is damaged in it,
-    /// with the number of all damages.
-    pub fn shape(&self, id: TreeId) -> Result<(TreeShape, Vec<Damage>, u64), StorageError> {
+    /// Walks a tree of the durable root. Returns the statistics of its readable part, the corruption found, and the
+    /// total number of problems.
+    pub fn shape(&self, id: TreeId) -> Result<(TreeShape, Vec<Corruption>, u64), StorageError> {
         let mut walk = Walk::new(&self.pager, Default::default());
-        let shape = walk.tree(id, self.meta()?.root.tree(id));
-        let (damages, count) = walk.into_damages();
-        Ok((shape, damages, count))
+        let shape = walk.check_tree(id, self.meta()?.root.tree(id));
+        let (problems, count) = walk.into_corruptions();
+        Ok((shape, problems, count))
     }
 
-    /// The map of free space that a meta page names, of which the root was read and nothing else.
-    fn map(&self, meta: &Meta) -> Result<Freemap, StorageError> {
+    /// Returns the free map that a meta page references. Only the map root is read; the groups are loaded on demand.
+    fn free_map(&self, meta: &Meta) -> Result<Freemap, StorageError> {
         open::read_map(&self.pager, meta)
     }
 
-    /// Whether the durable root has this page; `None` when the map cannot be read.
+    /// Returns whether the durable root contains this page, or `None` if the free map is unreadable.
     fn is_live(&self, number: u64) -> Option<bool> {
-        let mut map = self.map(&self.meta().ok()?).ok()?;
+        let mut map = self.free_map(&self.meta().ok()?).ok()?;
         let page = PageRef { number, birth: 0, span: 1 };
         map.ensure_loaded(page, &self.pager).ok()?;
         Some(map.is_live(page))

@@ -1,110 +1,117 @@
-//! The state machine: what a committed log entry does to the store.
+//! The replicated state machine, which applies committed log entries to the store.
 //!
-//! [`Kv::apply`] takes committed entries in log order and applies them in one copy-on-write commit that holds the
-//! data, the revision, the sessions, the membership and the applied log id together, so that a state on disk
-//! always says exactly which entries it contains. It is a pure function of the entries: no clock, no
-//! chance; the same log gives the same bytes in every tree on every node.
+//! [`Kv::apply`] applies entries in log order in a copy-on-write commit (`commit`). The commit holds the data, the
+//! revision, the sessions, the membership and the applied log id together, so a state on disk always records exactly
+//! which entries it contains. Applying is deterministic: it uses no local clock and no randomness, and the same log
+//! produces the same bytes in every tree on every node.
 //!
 //! Rules:
-//! * every command that writes takes one revision, however many keys it touches; a condition that
-//!   fails or a delete of nothing takes none;
-//! * a command with a request id is applied once (`sessions`);
-//! * an entry at or below the applied index is skipped: the log replays after a crash. The commands of one entry of
-//!   the log come as entries with one id, all in one commit, so that none of them is ever taken for the others.
+//! * Every command that writes takes one revision, however many keys it touches. A failed condition or a delete that
+//!   matches no key takes none.
+//! * A command with a request id is applied at most once (`sessions`).
+//! * An entry at or below the applied index is skipped, because the log is replayed after a crash. The commands of one
+//!   log entry arrive as entries with the same id and share one commit, so none of them is mistaken for a replay of the
+//!   others.
 //!
-//! Nothing here is durable before a checkpoint. That is the log's business: an entry is acknowledged
-//! when the log holds it on a quorum, and the log is kept until a checkpoint holds what it did.
+//! State becomes durable only at a checkpoint. Until then the log provides durability: an entry is acknowledged once a
+//! quorum has logged it, and the log is kept until a checkpoint contains its effects.
 //!
-//! The past is kept for a while as *undo* entries, one for each key changed (`history`): what a change replaced is
-//! moved into the change, so that present values are stored once, and reads of the present find them as if
-//! there were no past. `past` reads it, `changes` lists it, `versions` tells it of one key, `retention` says for how
-//! long.
+//! History is an undo log with one *change* per modified key (`history`). The replaced record is moved into the change,
+//! so current values are stored once and history does not slow down reads of the current state. `historical_read` reads
+//! earlier revisions, `changes` lists changes in order, `versions` lists the versions of one key, and `retention`
+//! limits how much is kept.
 //!
-//! Transactions of HTTP tell what they read in their outcome (`transact`). Those that may hold others tell the path that they
-//! took, and the front end reads the past for its answer (`nested`).
+//! The *head* of a record or change is the part of its encoding that precedes the value. It stays in the B-tree leaf
+//! even if the value is in overflow pages, so it is cheap to read.
 //!
-//! `by_change` has the records in the order in which they were made, for a file of etcd.
-//!
-//! Records that expire are removed by entries of the log (`deadlines`), never by a node's own clock; so are leases, with
-//! the keys that hang on them (`leases`).
-//!
-//! A store may be eventually consistent: then each version has a stamp beside its record (`replica`).
-//!
-//! Who may do what is a part of the state, too (`access`), and so is what clients of etcd are told of the cluster (`etcd`).
-//!
-//! What the release before would not understand is only written above its level (`level`).
+//! The other modules:
+//! * `transact`: transactions of the HTTP API, whose outcome contains what they read.
+//! * `nested`: nested transactions. Their outcome contains only the path taken, and the front end builds the response
+//!   from history.
+//! * `by_change`: records in the order of their last modification, for export as an etcd file.
+//! * `deadlines`, `leases`: expiry of records, and of leases with their attached keys. Both expire through log entries,
+//!   never by a node's own clock.
+//! * `lease_clock`: the clock of leases, which stops during outages.
+//! * `replica`: eventually consistent stores, in which each record carries version metadata (a stamp).
+//! * `access`: users and permissions.
+//! * `etcd`: cluster information for clients of etcd's API.
+//! * `level`: the protocol level, which gates everything that an older release could not read.
 
 mod access;
-mod ahead;
 mod batch;
 pub mod by_change;
 mod change;
 mod changes;
+mod clock_offset;
+mod commit;
 mod deadlines;
 mod etcd;
+mod historical_read;
 mod history;
 pub mod incarnations;
 pub mod layout;
+mod lease_clock;
 mod leases;
 mod level;
 mod nested;
 mod outcome;
-mod past;
 pub mod replica;
 mod retention;
 mod sessions;
 #[cfg(test)]
 mod tests;
+mod time_window;
 mod tombstones;
 mod transact;
 mod versions;
 mod view;
+mod watch_backlog;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-pub(in crate::storage) use self::ahead::hold_clock;
-use self::batch::{Batch, Progress};
-use self::change::ChangeBuffer;
+#[doc(hidden)]
+pub use self::HistoryError as PastError;
 pub use self::change::{ChangeId, ChangeKind};
 pub use self::changes::{Change, ChangeStep, Changes};
-pub(crate) use self::history::is_past;
+pub(in crate::storage) use self::clock_offset::pause_log_clock;
+use self::commit::AccessListener;
+pub use self::historical_read::HistoryError;
+pub(crate) use self::history::is_history_entry;
 pub use self::layout::BadBytes;
-use self::layout::KvMetadata;
-pub use self::past::PastError;
 use self::replica::Replica;
 use self::retention::Policy;
 use self::tombstones::Tombstones;
 pub use self::versions::{Version, Versions};
 pub use self::view::{KvReader, KvSnapshot, Records};
 use super::TreeId;
-use super::compact::{CompactProgress, STEP_PAGES};
 use super::disk::{Disk, MemDisk};
 use super::engine::{Checkpoint, CheckpointDone, Store};
 use super::error::StorageError;
+use super::store::compact::{CompactProgress, STEP_PAGES};
 use super::store::{StoreOptions, StoreStats};
-use super::txn::PREFETCH_KEYS;
 use crate::types::{
-    Access, Caller, Command, EtcdState, Judged, LogId, NodeId, Operation, Outcome, Retention,
+    Access, AuthorizedOperation, Caller, Command, EtcdState, LogId, NodeId, Operation, Retention,
 };
 
-/// The file of the store.
+/// The name of the store's file.
 pub const FILE: &str = "conure.db";
 
 /// The records, by key.
 pub(crate) const KV: TreeId = TreeId::new(0);
-/// What the store keeps about itself and has no place in the root.
+/// Internal state that does not fit into the metadata of the root, such as the membership and the access table.
 pub(crate) const SYSTEM: TreeId = TreeId::new(1);
-/// What replaced what, by revision. Trees 2 and 3 are those of `sessions`.
+/// The change index, which holds history: each change with the record that it replaced, by revision. Trees 2 and 3
+/// belong to `sessions`.
 pub(crate) const CHANGES: TreeId = TreeId::new(4);
-/// Which records and leases expire, by deadline.
+/// The records and leases that expire, by deadline.
 pub(crate) const DEADLINES: TreeId = TreeId::new(5);
 pub(crate) const LEASES: TreeId = TreeId::new(6);
-/// Which keys hang on leases, by lease.
+/// The keys attached to leases, by lease.
 pub(crate) const LEASE_KEYS: TreeId = TreeId::new(7);
 
-/// What people call the trees.
+/// The display names of the trees.
 pub const TREE_NAMES: [(TreeId, &str); 10] = [
     (KV, "records"),
     (SYSTEM, "system"),
@@ -118,37 +125,38 @@ pub const TREE_NAMES: [(TreeId, &str); 10] = [
     (replica::REPLICA, "replica"),
 ];
 
-/// Whether a tree is one of those that make retried requests apply once.
-pub(crate) fn is_of_sessions(tree: TreeId) -> bool {
+/// Returns whether `tree` belongs to the session table, which deduplicates retried requests.
+pub(crate) fn is_session_tree(tree: TreeId) -> bool {
     tree == sessions::SESSIONS || tree == sessions::AGES
 }
 
-/// What people call a tree, if it is one of these.
+/// Returns the display name of a tree, or `None` if the tree is unknown.
 pub fn tree_name(id: TreeId) -> Option<&'static str> {
     TREE_NAMES.iter().find(|(tree, _)| *tree == id).map(|(_, name)| *name)
 }
 
 pub(crate) const MEMBERSHIP: &[u8] = b"membership";
 
-/// A committed entry, as the state machine sees it; of an entry that holds several commands, one of them.
+/// A committed log entry, or one command of a log entry that holds several.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
     pub id: LogId,
     pub payload: Payload,
 }
 
-/// What an [`Entry`] carries.
+/// The content of an [`Entry`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Payload {
-    /// Nothing: a new leader's first entry.
+    /// The no-op entry that a new leader appends first.
     Blank,
-    /// A membership change: opaque to the store, which keeps the last one, but for the incarnations that it has.
+    /// A membership change. The store keeps the latest `entry` as opaque bytes, and interprets only the incarnations in
+    /// `members`.
     Membership {
         entry: Bytes,
         members: Vec<NodeId>,
     },
     Command(Command),
-    /// A command of somebody who has signed in, and the epoch of the rules that it was judged by.
+    /// The command of an authenticated user, with the auth epoch under which it was authorized.
     Judged {
         epoch: u64,
         caller: Caller,
@@ -157,19 +165,21 @@ pub enum Payload {
 }
 
 impl From<Command> for Payload {
-    /// Takes an operation that was judged out of its wrapping.
+    /// Unwraps an authorized operation into its own payload variant.
     fn from(command: Command) -> Payload {
-        let Operation::Judged(judged) = command.operation else { return Payload::Command(command) };
-        let Judged { epoch, caller, operation } = Arc::unwrap_or_clone(judged);
+        let Operation::Judged(authorized) = command.operation else {
+            return Payload::Command(command);
+        };
+        let AuthorizedOperation { epoch, caller, operation } = Arc::unwrap_or_clone(authorized);
         Payload::Judged { epoch, caller, command: Command { operation, ..command } }
     }
 }
 
-/// What the state machine holds of the Raft log.
+/// The state machine's position in the Raft log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AppliedState {
     pub last: Option<LogId>,
-    /// The last membership entry: where it stood, and its opaque bytes.
+    /// The log id and the opaque bytes of the last membership entry.
     pub membership: Option<(LogId, Bytes)>,
 }
 
@@ -177,242 +187,192 @@ pub struct AppliedState {
 pub struct Kv {
     disk: Arc<dyn Disk>,
     options: StoreOptions,
-    /// How much of the past is kept, and how much where that was never set.
+    /// The effective retention policy, and the retention that applies if none was ever set.
     policy: Policy,
-    unset: Retention,
+    default_retention: Retention,
     store: Store,
     reader: KvReader,
-    /// The state of the last finished checkpoint, pinned, and the state of one in flight.
-    durable: Option<KvSnapshot>,
-    writing: Option<KvSnapshot>,
+    /// The pinned states of the last finished checkpoint and of the checkpoint in progress.
+    durable_state: Option<KvSnapshot>,
+    in_flight_state: Option<KvSnapshot>,
     tombstones: Tombstones,
-    /// What the node knows of others, in an eventually consistent store.
+    /// The replication state, if the store is eventually consistent.
     replica: Option<Replica>,
     access: Arc<Access>,
+    access_listener: AccessListener,
     etcd: Arc<EtcdState>,
 }
 
 impl Kv {
-    /// Opens the store of a data directory, or makes an empty one.
+    /// Opens the store of a data directory, or creates an empty one.
     pub fn open(disk: Arc<dyn Disk>, options: StoreOptions) -> Result<Kv, StorageError> {
-        super::backup::remove_leftovers(&*disk)?;
+        super::backup::remove_temp_files(&*disk)?;
         let store = Store::open(&disk, FILE, options.clone())?;
-        Kv::of(disk, store, options, false)
+        Kv::from_store(disk, store, options, false)
     }
 
-    /// An empty store in memory where that of a data directory is damaged, which stays there as it is until
-    /// [`Kv::wipe`] begins a new one in its place.
-    pub fn stand_in(disk: Arc<dyn Disk>, options: StoreOptions) -> Result<Kv, StorageError> {
+    /// Creates an empty in-memory placeholder for a corrupt store. The corrupt file is left untouched until
+    /// [`Kv::wipe`] replaces it.
+    pub fn placeholder(disk: Arc<dyn Disk>, options: StoreOptions) -> Result<Kv, StorageError> {
         let memory: Arc<dyn Disk> = Arc::new(MemDisk::new());
         let store = Store::open(&memory, FILE, options.clone())?;
-        Kv::of(disk, store, options, true)
+        Kv::from_store(disk, store, options, true)
     }
 
-    fn of(
+    #[doc(hidden)]
+    pub fn stand_in(disk: Arc<dyn Disk>, options: StoreOptions) -> Result<Kv, StorageError> {
+        Self::placeholder(disk, options)
+    }
+
+    fn from_store(
         disk: Arc<dyn Disk>,
         store: Store,
         options: StoreOptions,
-        is_stand_in: bool,
+        is_placeholder: bool,
     ) -> Result<Kv, StorageError> {
-        let present = KvSnapshot::new(store.snapshot());
-        present.check()?;
-        let durable = present.applied().map(|_| present);
-        let reader = KvReader::new(store.reader(), is_stand_in);
-        let unset = Retention::default();
-        let policy = Policy::of(&store.snapshot(), unset)?;
-        let replica = replica::stored(&store.snapshot())?;
-        let access = access::stored(&store.snapshot())?;
-        let etcd = etcd::stored(&store.snapshot())?;
+        let state = KvSnapshot::new(store.snapshot());
+        state.check()?;
+        let durable = state.applied().map(|_| state);
+        let reader = KvReader::new(store.reader(), is_placeholder);
+        let default_retention = Retention::default();
+        let policy = Policy::load(&store.snapshot(), default_retention)?;
+        let replica = replica::load(&store.snapshot())?;
+        let access = access::load(&store.snapshot())?;
+        let etcd = etcd::load(&store.snapshot())?;
         Ok(Kv {
             disk,
             options,
             policy,
-            unset,
+            default_retention,
             store,
             reader,
-            durable,
-            writing: None,
+            durable_state: durable,
+            in_flight_state: None,
             tombstones: Tombstones::default(),
             replica,
             access,
+            access_listener: Box::new(|_| {}),
             etcd,
         })
     }
 
-    /// Where to read from any thread; follows installs.
+    /// Returns a reader that any thread may use. It stays valid across snapshot installs.
     pub fn reader(&self) -> KvReader {
         self.reader.clone()
     }
 
-    /// The state of the last checkpoint, `None` before the first.
+    /// Returns the state of the last checkpoint, or `None` before the first.
     pub fn durable(&self) -> Option<KvSnapshot> {
-        self.durable.clone()
+        self.durable_state.clone()
     }
 
-    /// Memory for pages; dirty ones should stay well below it.
+    /// Returns the size of the page cache. Dirty pages should stay well below it.
     pub fn pool_bytes(&self) -> u64 {
         self.options.cache_bytes as u64
     }
 
-    /// Pages in memory that are not on the disk yet.
+    /// Returns the size of the pages that have not been written to disk yet.
     pub fn dirty_bytes(&self) -> u64 {
         self.store.dirty_bytes()
     }
 
-    /// Takes a step in giving memory back to the system whose pages nobody reads.
+    /// Takes one step in releasing the memory of cold pages to the operating system.
     pub fn give_back_cold(&mut self) {
         self.store.give_back_cold();
     }
 
-    /// Sizes, for metrics.
+    /// Returns the store's sizes, for metrics.
     pub fn stats(&self) -> StoreStats {
         self.store.stats()
     }
 
-    /// Applies `entries`, which stand in the order of the log and end with all of an entry, in one commit and returns an
-    /// outcome for each. On an error nothing of it is applied.
-    pub fn apply(&mut self, entries: Vec<Entry>) -> Result<Vec<Outcome>, StorageError> {
-        let txn = self.store.begin();
-        let metadata = KvMetadata::decode(txn.metadata());
-        let (command, change) = (Progress::default(), ChangeBuffer::new());
-        let tombstones = self.tombstones.grown;
-        let (replica, is_replica_changed) = (self.replica.clone(), false);
-        let policy = self.policy;
-        let (access, caller) = (self.access.clone(), None);
-        let etcd = self.etcd.clone();
-        let mut batch = Batch {
-            txn,
-            metadata,
-            policy,
-            tombstones,
-            command,
-            change,
-            replica,
-            is_replica_changed,
-            access,
-            caller,
-            etcd,
-        };
-        let before = batch.metadata.applied;
-        let mut outcomes = Vec::with_capacity(entries.len());
-        for window in entries.chunks(PREFETCH_KEYS) {
-            // Applying waits for memory more than for anything else, and a batch knows its keys.
-            batch.prefetch(window)?;
-            for entry in window {
-                if before.is_some_and(|last| entry.id.index <= last.index) {
-                    outcomes.push(Outcome::None);
-                    continue;
-                }
-                batch.metadata.applied = Some(entry.id);
-                outcomes.push(batch.apply_entry(entry)?);
-            }
-        }
-        let Batch {
-            mut txn,
-            metadata,
-            policy,
-            tombstones,
-            replica,
-            is_replica_changed,
-            access,
-            etcd,
-            ..
-        } = batch;
-        metadata.put(&mut txn);
-        if let Some(replica) = replica.as_ref().filter(|_| is_replica_changed) {
-            replica::store(&mut txn, replica)?;
-        }
-        txn.commit()?;
-        self.policy = policy;
-        self.tombstones.grown = tombstones;
-        self.replica = replica;
-        self.access = access;
-        self.etcd = etcd;
-        Ok(outcomes)
-    }
-
-    /// Begins to make the present state durable; `None` when it already is, or when a checkpoint is
-    /// in flight. The caller runs [`Checkpoint::write`] wherever it likes and brings the result to
-    /// [`Kv::finish_checkpoint`].
+    /// Begins a checkpoint of the current state. Returns `None` if that state is already durable or a checkpoint is in
+    /// progress.
+    ///
+    /// The caller runs [`Checkpoint::write`] on any thread and passes the result to [`Kv::finish_checkpoint`].
     pub fn begin_checkpoint(&mut self) -> Result<Option<Checkpoint>, StorageError> {
-        if self.writing.is_some() {
+        if self.in_flight_state.is_some() {
             return Ok(None);
         }
-        let present = KvSnapshot::new(self.store.snapshot());
+        let state = KvSnapshot::new(self.store.snapshot());
         let checkpoint = self.store.begin_checkpoint()?;
         if checkpoint.is_some() {
-            self.writing = Some(present);
+            self.in_flight_state = Some(state);
         }
         Ok(checkpoint)
     }
 
-    /// Takes the result of a checkpoint: on success its state is the durable one.
+    /// Completes a checkpoint. On success, its state becomes the durable state.
     pub fn finish_checkpoint(
         &mut self,
-        written: Result<CheckpointDone, StorageError>,
+        result: Result<CheckpointDone, StorageError>,
     ) -> Result<(), StorageError> {
-        let state = self.writing.take();
-        if written.is_ok() {
-            // First, so that the store counts as free what only the state before held.
-            self.durable = state;
+        let state = self.in_flight_state.take();
+        if result.is_ok() {
+            // Unpin the previous durable state first, so that the store counts the pages that only that state used as
+            // free.
+            self.durable_state = state;
         }
-        self.store.finish_checkpoint(written)?;
+        self.store.finish_checkpoint(result)?;
         Ok(())
     }
 
-    /// Whether a checkpoint was begun and is not finished.
+    /// Returns whether a checkpoint is in progress.
     pub fn checkpoint_in_flight(&self) -> bool {
-        self.writing.is_some()
+        self.in_flight_state.is_some()
     }
 
-    /// Whether a compaction is worth beginning; it is left to [`Kv::compact_step`].
+    /// Returns whether a file compaction is worthwhile. [`Kv::compact_step`] performs it.
     pub fn wants_compaction(&self) -> bool {
         self.store.wants_compaction()
     }
 
-    /// Whether a compaction could make the file shorter, worth it or not.
+    /// Returns whether a file compaction could shrink the file at all.
     pub fn can_compact(&self) -> bool {
         self.store.can_compact()
     }
 
-    /// Compactions lengthen the file for a while, unless they are told that there is no room for that.
+    /// Sets whether compaction must avoid growing the file temporarily, for lack of disk space.
     pub fn confine_compaction(&mut self, is_confined: bool) {
         self.store.confine_compaction(is_confined);
     }
 
-    /// A step of a compaction beside everything else, see [`super::compact`]: no reader and no outcome
-    /// can tell. Checkpoints that it needs are begun as ever.
+    /// Runs one step of online file compaction (see [`super::store::compact`]), which affects neither readers nor
+    /// outcomes. The caller begins the checkpoints that it needs with [`Kv::begin_checkpoint`], as usual.
     pub fn compact_step(&mut self) -> Result<CompactProgress, StorageError> {
         self.store.compact_step(STEP_PAGES)
     }
 
-    /// Throws everything away and begins an empty store.
+    /// Discards all data and creates an empty store.
     pub fn wipe(&mut self) -> Result<(), StorageError> {
-        let io = |action| {
+        let io_error = |action| {
             let file = self.disk.locate(FILE);
             move |source| StorageError::Io { file, action, offset: 0, source }
         };
-        self.disk.remove(FILE).map_err(io("remove the file"))?;
-        self.disk.sync_dir().map_err(io("sync its directory"))?;
-        self.open_anew(true)
+        self.disk.remove(FILE).map_err(io_error("remove the file"))?;
+        self.disk.sync_dir().map_err(io_error("sync its directory"))?;
+        self.reopen_store(true)
     }
 
-    /// Opens what now has the name of the store; readers move over, old snapshots stay readable.
+    /// Opens the file that now has the store's name. Readers switch to it, and existing snapshots stay readable.
     pub(crate) fn reopen(&mut self) -> Result<(), StorageError> {
-        self.open_anew(false)
+        self.reopen_store(false)
     }
 
-    fn open_anew(&mut self, is_new_life: bool) -> Result<(), StorageError> {
+    fn reopen_store(&mut self, is_new_generation: bool) -> Result<(), StorageError> {
         self.store = Store::open(&self.disk, FILE, self.options.clone())?;
-        self.policy = Policy::of(&self.store.snapshot(), self.unset)?;
-        self.replica = replica::stored(&self.store.snapshot())?;
-        self.access = access::stored(&self.store.snapshot())?;
-        self.etcd = etcd::stored(&self.store.snapshot())?;
-        self.reader.replace(self.store.reader(), is_new_life);
-        let present = KvSnapshot::new(self.store.snapshot());
+        self.policy = Policy::load(&self.store.snapshot(), self.default_retention)?;
+        self.replica = replica::load(&self.store.snapshot())?;
+        self.access = access::load(&self.store.snapshot())?;
+        self.etcd = etcd::load(&self.store.snapshot())?;
+        if !is_new_generation {
+            (self.access_listener)(&self.access);
+        }
+        self.reader.replace(self.store.reader(), is_new_generation);
+        let state = KvSnapshot::new(self.store.snapshot());
         self.tombstones = Tombstones::default();
-        self.durable = present.applied().map(|_| present);
-        self.writing = None;
+        self.durable_state = state.applied().map(|_| state);
+        self.in_flight_state = None;
         Ok(())
     }
 
@@ -425,6 +385,6 @@ impl Kv {
     }
 }
 
-fn bad(bytes: BadBytes) -> StorageError {
+fn bad_value(bytes: BadBytes) -> StorageError {
     StorageError::BadValue { what: bytes.0 }
 }

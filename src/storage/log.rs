@@ -1,56 +1,55 @@
 //! The Raft log: entries, votes, truncations and purges in one ordered write-ahead log.
 //!
-//! Raft's safety rests on a few things being on the disk in the order in which they were said: a vote
-//! before the entries accepted under it, a truncation before the entries that replace what it cut. One
-//! sequence of records gives that order for free, and one `fdatasync` for all that came together.
+//! Raft's safety depends on certain writes reaching the disk in the order in which they were issued: a vote before the
+//! entries accepted under it, a truncation before the entries that replace the removed ones. A single sequence of
+//! records gives that order for free, and one `fdatasync` covers all that were staged together.
 //!
-//! # Two halves
+//! # Staging and flushing
 //!
-//! [`Log`] is shared by everyone. Its calls change the log in memory at once and put a record into a
-//! buffer; they never touch the disk. [`LogWriter`] is owned by the one thread that may wait for the
-//! disk: [`LogWriter::flush`] writes all that is staged and syncs it. What is staged meanwhile waits
-//! for the next flush, and so a group commit forms by itself. Every call that stages returns the
-//! [`Lsn`] of its record; it is durable when [`Log::durable`] has reached that number. Entries may be
-//! read before that, as Raft's leader does to replicate while its own disk is still busy.
+//! [`Log`] is the shared handle. Its methods update the in-memory log immediately and stage a record in a buffer; they
+//! never write to the disk. [`LogWriter`] is owned by the one thread that may block on the disk: [`LogWriter::flush`]
+//! writes and syncs all staged records. Records staged in the meantime wait for the next flush, which gives group
+//! commit. Every call that stages a record returns its [`Lsn`]; the record is durable once [`Log::durable`] has reached
+//! that number. Entries can be read before then, so the leader can replicate them while its own disk is still busy.
 //!
 //! ```text
 //!   append, save_vote, ──► Log ──► view: index and cache   ◄── read, state, term_at
 //!   truncate, purge         └────► staged records ──► LogWriter::flush ──► segments, one sync
 //! ```
 //!
-//! # Promises
+//! # Guarantees
 //!
-//! * What [`Log::durable`] covers survives any crash. Of what it does not cover a prefix survives:
-//!   never a record without all those before it.
-//! * A read returns the entries that were appended, or an error that names the damage; never others,
-//!   and never with a hole.
-//! * Once a write or sync failed the writer is poisoned: what the disk holds is unknown, and asking it
-//!   again proves nothing. Every later call that stages or flushes returns the same failure. The one
-//!   exception is a write that finds the disk full, or room for the next segment that cannot be made: what was not synced
-//!   is written again, so `flush` may be repeated once there is space.
+//! * Records up to [`Log::durable`] survive any crash. Of the later records a prefix survives: never a record without
+//!   all of its predecessors.
+//! * A read returns the entries that were appended, or an error that identifies the corruption. It never returns other
+//!   entries or leaves a gap.
+//! * A failed write or sync poisons the writer: the contents of the disk are unknown, and a successful retry would
+//!   prove nothing. Every later call that stages or flushes returns the same error. The one exception is a full disk
+//!   during a write or while the next segment is allocated: unsynced records are written again, so `flush` may be
+//!   retried once there is space.
 //!
 //! # Files
 //!
-//! Read `record.rs` (the bytes of a record), `segment.rs` (files) and `spares.rs` (where they come
-//! from) first; `view.rs` is the log in memory, `writer.rs` brings it to the disk, `reader.rs` fetches what the cache has not, and
-//! `recovery.rs` opens a log after a crash and decides what is torn and what is damaged; `inspect.rs`
-//! decides the same without changing anything; `scrub.rs` reads again what nobody reads.
+//! Start with `record.rs` (record format), `segment.rs` (segment files) and `spares.rs` (preallocation and recycling).
+//! `view.rs` is the in-memory log, `writer.rs` persists it, and `reader.rs` reads entries that are not cached.
+//! `recovery.rs` opens a log after a crash and distinguishes a torn tail from corruption; `inspect.rs` does the same
+//! read-only. `scrub.rs` verifies records that are otherwise never read.
 //!
-//! # Speed
+//! # Performance
 //!
-//! A flush is to cost little more than the one write and the one sync that it is. So the thread that stages a record
-//! lays it out and sums its payload, outside the lock; the writer fills in 48 bytes for each and hands what was staged
-//! to the disk as it lies. Segments to come are written with zeros between the flushes, a piece at a time
-//! ([`LogWriter::work_ahead`]).
+//! A flush should cost little more than its one write and one sync. The staging thread therefore encodes the record and
+//! checksums its payload, outside the lock. The writer only completes the 48-byte header of each record and writes the
+//! staged buffer as it is. Future segments are zero-filled between flushes, one chunk at a time
+//! ([`LogWriter::prepare_spare`]).
 //!
-//! # Left out
+//! # Limitations
 //!
-//! * The last flush before a crash cannot prove that it ended: if its records are damaged afterwards,
-//!   they look torn. [`LogWriter::maintain`] writes that proof when there is time; call it when idle
-//!   and before closing.
-//! * Nothing on this disk knows of a segment that was removed by hand from the end of the chain.
-//! * Recovered entries are not cached: the state machine replays them once, in order, from the system's cache. To keep
-//!   them would take fresh memory for each, which costs more than to read and verify the records again.
+//! * Only a later record can prove that a flush completed. If the records of the last flush are corrupted afterwards,
+//!   recovery therefore mistakes them for a torn write. [`LogWriter::maintain`] appends that proof, an empty *mark*
+//!   record; call it when idle and before closing.
+//! * If the newest segment file is removed manually, the loss cannot be detected from this disk alone.
+//! * Recovered entries are not cached: the state machine replays them once, in order, from the OS page cache. Caching
+//!   them would need a fresh allocation for each, which costs more than reading and verifying the records again.
 
 mod error;
 pub mod inspect;
@@ -83,25 +82,26 @@ use self::record::{Record, record_bytes};
 use self::segment::{SEGMENT_HEADER_BYTES, Segment};
 use self::view::View;
 use super::disk::Disk;
-use super::error::LastDamage;
+use super::error::LastCorruption;
 use crate::types::LogId;
 
-/// Longest vote, in bytes: two numbers and a flag need 17, and it must fit into a segment header.
+/// Maximum size of an encoded vote. A vote (two numbers and a flag) needs only 17 bytes. The limit ensures that it fits
+/// into a segment header.
 pub const MAX_VOTE_BYTES: usize = 1024;
 
-/// Longest payload that may be allowed, so that places in a segment of its own are numbers of 32 bits.
+/// Upper limit of the configurable payload size, so that offsets in a segment dedicated to one record fit in 32 bits.
 const MAX_PAYLOAD_BYTES: usize = 1 << 30;
 
-/// An entry of the Raft log. What the payload means is not the log's business.
+/// An entry of the Raft log. The payload is opaque to the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogEntry {
     pub id: LogId,
-    /// Kept in the cache as it is: a slice of a larger buffer keeps all of that buffer in memory.
+    /// Cached without copying: a slice of a larger buffer keeps that whole buffer in memory.
     pub payload: Bytes,
 }
 
-/// Number of a record. Records are counted from 1, without gaps, for the whole life of a log; 0 comes
-/// before all of them.
+/// Log sequence number of a record. Records are numbered from 1, without gaps, over the lifetime of a log; 0 precedes
+/// all of them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Lsn(pub u64);
 
@@ -111,20 +111,19 @@ impl Lsn {
     }
 }
 
-/// The bounds of a log.
+/// The size limits of a log.
 #[derive(Debug, Clone)]
 pub struct LogOptions {
-    /// Length of new segment files, except of one that is made for a longer record. Existing ones keep theirs.
+    /// Length of new segment files, except one created for an oversized record. Existing segments keep their length.
     pub segment_bytes: u64,
-    /// How much of the recent entries is kept in memory; what is not durable yet is kept in any case.
+    /// Memory budget for recent entries. Entries that are not yet durable are cached regardless.
     pub cache_bytes: usize,
-    /// Longest payload of an entry.
+    /// Maximum payload size of an entry.
     pub max_payload_bytes: usize,
-    /// How much may wait to be flushed before [`LogError::Backlog`]. One append of any size is taken
-    /// when nothing waits.
+    /// Limit on unflushed bytes, beyond which appends fail with [`LogError::Backlog`]. One append of any size is
+    /// accepted when nothing is staged.
     pub max_staged_bytes: usize,
-    /// Drawn at random for a new log and stored in it, so that nobody can foresee its checksums;
-    /// ignored when the log exists.
+    /// A random value that is stored in a new log to make its checksums unpredictable. Ignored if the log exists.
     pub nonce: u64,
 }
 
@@ -134,9 +133,9 @@ impl Default for LogOptions {
             // Large enough that a new segment, with its two syncs, is rare; small enough that one
             // fits into memory while it is recovered.
             segment_bytes: 16 << 20,
-            // What followers are sent and the state machine takes is of the last milliseconds.
+            // Replication and the state machine read entries from the last few milliseconds.
             cache_bytes: 16 << 20,
-            // A value of 8 MiB with its key and frame.
+            // An entry with a value of 8 MiB, its key and the encoding overhead.
             max_payload_bytes: 9 << 20,
             max_staged_bytes: 256 << 20,
             nonce: 0,
@@ -145,19 +144,21 @@ impl Default for LogOptions {
 }
 
 impl LogOptions {
-    fn check(&self) -> Result<(), LogError> {
-        let room_bytes = self.segment_bytes.saturating_sub(SEGMENT_HEADER_BYTES as u64);
+    fn validate(&self) -> Result<(), LogError> {
+        let capacity_bytes = self.segment_bytes.saturating_sub(SEGMENT_HEADER_BYTES as u64);
         if self.segment_bytes > u64::from(u32::MAX) {
-            return Err(LogError::Options("a segment has less than 4 GiB"));
+            return Err(LogError::Options("the segment size must be less than 4 GiB"));
         }
         if !self.segment_bytes.is_multiple_of(SEGMENT_HEADER_BYTES as u64) {
-            return Err(LogError::Options("the length of a segment is a multiple of 4,096"));
+            return Err(LogError::Options("the segment size must be a multiple of 4,096 bytes"));
         }
-        if record_bytes(MAX_VOTE_BYTES) as u64 > room_bytes {
-            return Err(LogError::Options("the longest vote does not fit into a segment"));
+        if record_bytes(MAX_VOTE_BYTES) as u64 > capacity_bytes {
+            return Err(LogError::Options(
+                "the segment size is too small for a vote of maximum size",
+            ));
         }
         if self.max_payload_bytes > MAX_PAYLOAD_BYTES {
-            return Err(LogError::Options("a record has at most 1 GiB"));
+            return Err(LogError::Options("the maximum payload size must not exceed 1 GiB"));
         }
         Ok(())
     }
@@ -169,38 +170,37 @@ pub struct Log {
     shared: Arc<Shared>,
 }
 
-/// What the handles and the writer share.
+/// State shared by the handles and the writer.
 struct Shared {
     options: LogOptions,
     inner: Mutex<Inner>,
-    damage: LastDamage,
+    last_corruption: LastCorruption,
 }
 
-/// Held for short moments only, never across a call to the disk.
+/// The state under the lock, which is held only briefly and never across disk I/O.
 struct Inner {
     view: View,
-    /// Records that no flush has taken yet, encoded, a batch for each call; their numbers end with
-    /// `last`.
+    /// Encoded records that no flush has picked up yet, one batch per call. The final record has the LSN `last_lsn`.
     staged: Vec<Vec<u8>>,
-    /// The buffer of a batch that is written, empty: fresh memory for each batch costs as much as
-    /// encoding into it.
-    unused: Vec<u8>,
+    /// The emptied buffer of a written batch, kept for reuse: a fresh allocation per batch costs as much as encoding
+    /// into it.
+    spare_buffer: Vec<u8>,
     /// Bytes of the records that are staged or being written.
     staged_bytes: usize,
     /// Bytes of all records staged since the log was opened.
     appended_bytes: u64,
-    /// Number of the record staged last.
-    last: Lsn,
-    durable: Lsn,
-    /// The segments that entries of the view can stand in, in order and without gaps.
+    /// LSN of the most recently staged record.
+    last_lsn: Lsn,
+    durable_lsn: Lsn,
+    /// The segments that may hold entries of the view, in order and without gaps.
     segments: VecDeque<Arc<Segment>>,
-    /// Why the writer is poisoned.
+    /// The error that poisoned the writer.
     failure: Option<LogError>,
 }
 
 impl Log {
-    /// Opens the log on `disk`, or makes one when there is none: verifies every record, cuts off what
-    /// a crash tore, and refuses damage to what had been acknowledged.
+    /// Opens the log on `disk`, or creates one if there is none. Verifies every record, truncates a torn tail, and
+    /// fails if an acknowledged record is corrupt.
     pub fn open(
         disk: Arc<dyn Disk>,
         options: LogOptions,
@@ -208,82 +208,88 @@ impl Log {
         recovery::open(disk, options)
     }
 
-    /// Removes all files of a log. Whoever holds handles on it must let go of them.
+    /// Removes all files of a log. Any handles on it must be dropped.
     pub fn wipe(disk: &Arc<dyn Disk>) -> Result<(), LogError> {
         segment::remove_all(&**disk)
     }
 
-    /// Longest payload of an entry.
+    /// Returns the maximum payload size of an entry.
     pub fn max_payload_bytes(&self) -> usize {
         self.shared.options.max_payload_bytes
     }
 
-    /// Bytes of the segment files that entries stand in.
+    /// Returns the total size of the segment files in use.
     pub fn file_bytes(&self) -> u64 {
         self.shared.lock().segments.iter().map(|segment| segment.len_bytes).sum()
     }
 
-    /// Bytes of all records staged since the log was opened.
+    /// Returns the total size of the records staged since the log was opened.
     pub fn appended_bytes(&self) -> u64 {
         self.shared.lock().appended_bytes
     }
 
-    /// Bytes of records that wait to be flushed, at most [`LogOptions::max_staged_bytes`].
+    /// Returns the size of the unflushed records, which [`LogOptions::max_staged_bytes`] limits.
     pub fn staged_bytes(&self) -> usize {
         self.shared.lock().staged_bytes
     }
 
-    /// Whether so much waits to be flushed, half of what may, that whoever appends should hold back.
-    pub fn lags(&self) -> bool {
+    /// Returns whether unflushed records exceed half their limit, in which case callers should delay appends.
+    pub fn is_backlogged(&self) -> bool {
         self.staged_bytes() > self.shared.options.max_staged_bytes / 2
     }
 
-    /// Whether [`Log::append`] would take these entries beside what waits to be flushed.
+    #[doc(hidden)]
+    pub fn lags(&self) -> bool {
+        self.is_backlogged()
+    }
+
+    /// Returns whether [`Log::append`] would accept these entries on top of the unflushed records.
     pub fn has_room_for(&self, entries: &[LogEntry]) -> bool {
         let len_bytes = entries.iter().map(|entry| record_bytes(entry.payload.len())).sum();
         self.shared.lock().has_room_for(len_bytes, &self.shared.options)
     }
 
-    /// Appends entries, which must continue the log; the first entry of an empty log that was never
-    /// purged may have any index. All of them are taken, or none.
+    /// Appends entries, which must continue the log. The first entry of an empty log that was never purged may have any
+    /// index. Either all entries are accepted or none.
     pub fn append(&self, entries: Vec<LogEntry>) -> Result<Lsn, LogError> {
         let options = &self.shared.options;
         let payloads = entries.iter().map(|entry| entry.payload.len());
         payloads
             .clone()
             .try_for_each(|len| check_len("a payload", len, options.max_payload_bytes))?;
-        let mut batch = std::mem::take(&mut self.shared.staging()?.unused);
+        let mut batch = std::mem::take(&mut self.shared.lock_for_staging()?.spare_buffer);
         batch.reserve(payloads.map(record_bytes).sum());
         for LogEntry { id, payload } in &entries {
             Record::Entry(*id).encode(payload, &mut batch);
         }
-        let mut inner = self.shared.staging()?;
-        inner.view.check_continued(&entries)?;
+        let mut inner = self.shared.lock_for_staging()?;
+        inner.view.check_contiguous(&entries)?;
         if !inner.has_room_for(batch.len(), options) {
             let max_bytes = options.max_staged_bytes;
             return Err(LogError::Backlog { staged_bytes: inner.staged_bytes, max_bytes });
         }
         for entry in entries {
-            inner.last = inner.last.next();
-            let lsn = inner.last;
+            inner.last_lsn = inner.last_lsn.next();
+            let lsn = inner.last_lsn;
             inner.view.stage(entry, lsn);
         }
-        inner.take(batch);
+        inner.push_batch(batch);
         inner.view.evict(options.cache_bytes);
-        Ok(inner.last)
+        Ok(inner.last_lsn)
     }
 
     /// Replaces the vote, at most [`MAX_VOTE_BYTES`] long.
     pub fn save_vote(&self, vote: Bytes) -> Result<Lsn, LogError> {
         check_len("a vote", vote.len(), MAX_VOTE_BYTES)?;
-        let mut inner = self.shared.staging()?;
+        let mut inner = self.shared.lock_for_staging()?;
         inner.stage(&Record::Vote(vote));
-        Ok(inner.last)
+        Ok(inner.last_lsn)
     }
 
-    /// Removes the entries after this index; `None` removes all of a log that was never purged.
+    /// Removes the entries after this index. `None` removes all entries, which is allowed only if the log was never
+    /// purged.
     pub fn truncate_after(&self, after: Option<u64>) -> Result<Lsn, LogError> {
-        let mut inner = self.shared.staging()?;
+        let mut inner = self.shared.lock_for_staging()?;
         let LogState { purged, last, .. } = inner.view.state();
         if let Some(purged) = *purged
             && after.is_none_or(|after| after < purged.index)
@@ -291,64 +297,70 @@ impl Log {
             return Err(LogError::TruncatesPurged { after, purged });
         }
         if last.is_none_or(|last| after.is_some_and(|after| after >= last.index)) {
-            return Ok(inner.last);
+            return Ok(inner.last_lsn);
         }
-        let kept = after.and_then(|index| Some(LogId { term: inner.view.term_at(index)?, index }));
-        // Before the first entry nothing is kept: only a log that was never purged gets here.
-        inner.stage(&kept.map_or(Record::Clear, Record::Truncate));
-        Ok(inner.last)
+        let last_kept =
+            after.and_then(|index| Some(LogId { term: inner.view.term_at(index)?, index }));
+        // `last_kept` is `None` when truncating before the first entry, which is possible only if the log was never purged.
+        inner.stage(&last_kept.map_or(Record::Clear, Record::Truncate));
+        Ok(inner.last_lsn)
     }
 
-    /// Gives up the entries up to `upto`, which may lie beyond the last one: the log then continues
-    /// after it.
+    /// Discards the entries up to `upto`. If `upto` is beyond the last entry, the log continues after `upto`.
     pub fn purge(&self, upto: LogId) -> Result<Lsn, LogError> {
-        let mut inner = self.shared.staging()?;
+        let mut inner = self.shared.lock_for_staging()?;
         if inner.view.state().purged.is_none_or(|purged| purged.index < upto.index) {
             inner.stage(&Record::Purge(upto));
         }
-        Ok(inner.last)
+        Ok(inner.last_lsn)
     }
 
-    /// All records up to this number survive a crash.
+    /// Returns the LSN up to which all records survive a crash.
     pub fn durable(&self) -> Lsn {
-        self.shared.lock().durable
+        self.shared.lock().durable_lsn
     }
 
-    /// Where the log begins and ends, and the vote, including what is only staged.
+    /// Returns the bounds of the log and the vote, including changes that are only staged.
     pub fn state(&self) -> LogState {
         self.shared.lock().view.state().clone()
     }
 
-    /// The term of the entry at `index`, if it is there or the last purged one.
+    /// Returns the term of the entry at `index`, if that entry is in the log or is the last purged one.
     pub fn term_at(&self, index: u64) -> Option<u64> {
         self.shared.lock().view.term_at(index)
     }
 
-    /// The entries of `range` that are there, from its first on, as far as their payloads fit into
-    /// `max_bytes`; at least one if there is any. Never waits for a flush.
+    /// Returns the entries of `range` that are in the log, in order, until their payloads would exceed `max_bytes`.
+    /// Returns at least one entry if there is any. Never waits for a flush.
     pub fn read(&self, range: Range<u64>, max_bytes: u64) -> Result<Vec<LogEntry>, LogError> {
-        reader::read(&self.shared, range, max_bytes).inspect_err(|error| self.note(error))
+        reader::read(&self.shared, range, max_bytes)
+            .inspect_err(|error| self.record_corruption(error))
     }
 
-    /// The last record that was found damaged since the log was opened, by whoever needed it, as the error said it.
+    /// Returns the message of the last corruption error that a read or the scrub hit since the log was opened.
+    pub fn last_corruption(&self) -> Option<String> {
+        self.shared.last_corruption.get()
+    }
+
+    #[doc(hidden)]
     pub fn damage(&self) -> Option<String> {
-        self.shared.damage.get()
+        self.last_corruption()
     }
 
-    fn note(&self, error: &LogError) {
+    fn record_corruption(&self, error: &LogError) {
         if error.is_corrupt() {
-            self.shared.damage.note(error);
+            self.shared.last_corruption.note(error);
         }
     }
 }
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().expect("no call panics while it holds the log")
+        self.inner.lock().expect("a thread panicked while holding the log's lock")
     }
 
-    /// The lock, unless the writer is poisoned.
-    fn staging(&self) -> Result<MutexGuard<'_, Inner>, LogError> {
+    /// Locks the log for staging. Fails if the writer is poisoned.
+    fn lock_for_staging(&self) -> Result<MutexGuard<'_, Inner>, LogError> {
         let inner = self.lock();
         match &inner.failure {
             Some(failure) => Err(failure.clone()),
@@ -362,17 +374,17 @@ impl Inner {
         self.staged_bytes == 0 || self.staged_bytes + len_bytes <= options.max_staged_bytes
     }
 
-    /// Stages a record that is no entry.
+    /// Stages a record other than an entry.
     fn stage(&mut self, record: &Record) {
         let payload = if let Record::Vote(vote) = record { &vote[..] } else { &[] };
         let mut batch = Vec::new();
         record.encode(payload, &mut batch);
-        self.last = self.last.next();
+        self.last_lsn = self.last_lsn.next();
         self.view.apply(record);
-        self.take(batch);
+        self.push_batch(batch);
     }
 
-    fn take(&mut self, batch: Vec<u8>) {
+    fn push_batch(&mut self, batch: Vec<u8>) {
         self.staged_bytes += batch.len();
         self.appended_bytes += batch.len() as u64;
         self.staged.push(batch);

@@ -1,80 +1,103 @@
-//! Floor 1: bytes on disk. Synchronous; knows no actors, no async runtime and no Raft library.
+//! On-disk storage, the lowest layer of the crate. It is synchronous and depends on no actors, async runtime or Raft
+//! library.
 //!
 //! # The B-tree file, `conure.db`
 //!
-//! A copy-on-write B-tree with one writer, lock-free snapshots, and durability by checkpoints; the
-//! Raft log is what makes a single commit durable. Files in the order to read them:
+//! A copy-on-write B-tree with a single writer and lock-free snapshots. Each commit creates a new *root*: one state of
+//! all trees in the file. A root becomes durable at a checkpoint; between checkpoints, the Raft log makes each commit
+//! durable. The modules, in reading order:
 //!
 //! ```text
-//! page       an extent of pages, its header, checksum and reference
-//! meta       the twin pages that name the durable root      root      what a commit makes: trees and metadata
-//! node       sorted cells in a page                         freemap   reuse after the last holder
-//! cache      pages in memory, read without locks            pager     load and verify
-//! draft      copy-on-write of one transaction               dirty     what the next checkpoint writes
-//! btree      get, put, remove                               reshape   splits and joins, with split
-//! append     puts in key order                              trim      removals from the left end
-//! cursor     ranges from both ends                          snapshot  a pinned root
-//! passing    walks over everything, past the cache
-//! txn        all or nothing                                 store     commit, checkpoint, space
-//! compact    packs leaves and empties the tail, a step at a time
-//! checkpoint the order of writes and fsyncs                 open      finding the durable root
-//! walk       every page read, checked and accounted for   check      the same of an open store
-//! scrub      every page read again, a piece at a time, while the store is in use
-//! engine     what the state machine sees of all this
-//! inspect    a data directory that no node runs on              versions  of all that is stored
-//! bolt       the file in which etcd keeps its data
-//! error      what a caller can do about it
+//! pages           the file as a set of pages
+//!   page          the page format: header, checksum and page reference
+//!   meta          the two meta pages that point to the durable root
+//!   freemap       page allocation, and reuse of pages that no root in use contains
+//!   cache         the page cache, with lock-free reads
+//!   pager         page loading and verification
+//!   uncached      large scans that bypass the cache
+//!   draft         the uncommitted pages of a write transaction (copy-on-write)
+//!   dirty         the pages that the next checkpoint writes
+//! btree           get, put and remove
+//!   node          slotted pages of sorted cells
+//!   rebalance     node splits and merges, together with `split`
+//!   append        fast path for puts in key order
+//!   overwrite     access to the value that a put replaces
+//!   bulk_remove   removal of key ranges
+//! store           commits and space accounting
+//!   root          the result of a commit: trees and metadata
+//!   txn           atomic write transactions
+//!   snapshot      a read-only view that pins one root
+//!   cursor        double-ended range iteration
+//!   checkpoint    the writes and fsyncs that make a root durable
+//!   open          opening or creating the file, and finding its durable root
+//!   compact       incremental compaction: packs leaves and shrinks the file
+//! verify          consistency checks
+//!   walk          traversal that verifies and accounts for every page
+//!   check         the same traversal on an open store
+//!   scrub         incremental verification of all pages while the store is in use
+//! error           errors, classified by how the caller must react
 //! ```
 //!
-//! Callers use [`store`] and what it hands out; no type of the private modules but those re-exported
-//! here is theirs to name.
+//! Callers use [`store`] and the types that it returns. They should not name a type of a private module unless it is
+//! re-exported here.
+//!
+//! # The other modules
+//!
+//! ```text
+//! disk            the trait for file I/O, with a real and an in-memory implementation
+//! log             the Raft log
+//! kv              the replicated state machine: keys, history, leases and users
+//! engine          selects the engine under `kv`: `store`, or `rocks` with the feature `rocksdb`
+//! backup          snapshot streams and backup files
+//! bolt            etcd's database file format
+//! identity        the file that names the node and its cluster
+//! reserve         disk space set aside for when the disk is full
+//! inspect         offline inspection of a data directory
+//! versions        version numbers of all stored formats
+//! ```
 
+#[doc(hidden)]
 pub mod backup;
+#[doc(hidden)]
 pub mod bolt;
-pub mod disk;
-pub mod identity;
-pub mod kv;
-pub mod log;
-pub mod reserve;
-
-mod append;
 mod btree;
-mod cache;
-pub mod check;
-pub mod checkpoint;
-pub mod compact;
-pub mod cursor;
-mod dirty;
-mod draft;
+pub mod disk;
+#[doc(hidden)]
 pub mod engine;
 pub mod error;
-mod freemap;
+#[doc(hidden)]
+pub mod identity;
+#[doc(hidden)]
 pub mod inspect;
-mod meta;
-mod node;
-mod open;
-mod page;
-mod pager;
-mod passing;
-mod present;
-mod reshape;
+#[doc(hidden)]
+pub mod kv;
+#[doc(hidden)]
+pub mod log;
+mod pages;
+#[doc(hidden)]
+pub mod reserve;
 #[cfg(feature = "rocksdb")]
 mod rocks;
-mod root;
-pub mod scrub;
-pub mod snapshot;
-mod split;
+#[doc(hidden)]
 pub mod store;
-mod trim;
-pub mod txn;
+#[doc(hidden)]
+pub mod verify;
+#[doc(hidden)]
 pub mod versions;
-mod walk;
 
-pub use cache::KEPT_CACHE_BYTES;
-pub use node::MAX_TREE_KEY_BYTES;
-pub use page::TxnId;
-pub use pager::StoredValue;
-pub use root::{METADATA_BYTES, Metadata, TreeId};
+pub use btree::node::MAX_TREE_KEY_BYTES;
+pub use pages::cache::KEPT_CACHE_BYTES;
+pub use pages::page::TxnId;
+pub use pages::pager::StoredValue;
+pub use store::root::{METADATA_BYTES, Metadata, TreeId};
+
+// The names of releases 0.1 and 0.2.
+#[doc(hidden)]
+pub use store::root::{METADATA_BYTES as FACTS_BYTES, Metadata as Facts};
+#[doc(hidden)]
+pub use store::{checkpoint, compact, cursor, snapshot, txn};
+#[doc(hidden)]
+pub use verify::{check, scrub};
 
 #[cfg(test)]
 mod tests;

@@ -1,12 +1,13 @@
-//! Room that is kept for the time when there is none.
+//! Disk space reserved for when the disk is full.
 //!
-//! A disk that is full must not stop a node: its log has to take the deletes that make room again, a
-//! vote, a change of membership, and the tree a checkpoint after which log and old pages can go. So a
-//! node holds a file of real blocks and nothing in it. When the disk is full it is removed, and what it
-//! held is there for the log and the tree; when there is room it is made again.
+//! A full disk must not stop a node. Its log must still accept votes, membership changes and the deletes that free
+//! space, and the B-tree needs a checkpoint before log entries and old pages can be released. A node therefore keeps a
+//! preallocated file with no data. When the disk is full, the file is removed to free its space for the log and the
+//! B-tree. It is recreated once there is enough space.
 //!
-//! The file means nothing: not its content, and not even that it is there. A crash may leave it cut
-//! short, so taking it reserves all of its blocks again, which costs nothing where they are there.
+//! The file records no state: a node draws no conclusions from its contents or from whether it exists. A crash may
+//! leave it truncated, so [`Reserve::take`] always allocates its full length again, which costs nothing for blocks that
+//! are already allocated.
 
 use std::io;
 use std::sync::Arc;
@@ -16,8 +17,9 @@ use super::disk::Disk;
 /// The name of the file.
 pub const FILE: &str = "reserve";
 
-/// Removes the reserve that a former process held, for a node that finds no room to start; whether there was one.
-pub fn give_up(disk: &dyn Disk) -> io::Result<bool> {
+/// Removes the reserve file that a previous process left, for a node that otherwise lacks the space to start. Returns
+/// whether there was one.
+pub fn remove_leftover(disk: &dyn Disk) -> io::Result<bool> {
     if !disk.list()?.iter().any(|name| name == FILE) {
         return Ok(false);
     }
@@ -25,8 +27,10 @@ pub fn give_up(disk: &dyn Disk) -> io::Result<bool> {
     disk.sync_dir()?;
     Ok(true)
 }
+#[doc(hidden)]
+pub use self::remove_leftover as give_up;
 
-/// See the module.
+/// A handle to the reserve file.
 pub struct Reserve {
     disk: Arc<dyn Disk>,
     len_bytes: u64,
@@ -34,7 +38,7 @@ pub struct Reserve {
 }
 
 impl Reserve {
-    /// A reserve of so many bytes, not taken yet.
+    /// Creates a handle for a reserve of `len_bytes`, without allocating it.
     pub fn new(disk: Arc<dyn Disk>, len_bytes: u64) -> Reserve {
         Reserve { disk, len_bytes, held: false }
     }
@@ -47,19 +51,19 @@ impl Reserve {
         self.held
     }
 
-    /// Takes the reserve if it is not held. A failure leaves nothing behind, as far as that can be helped.
+    /// Allocates the reserve unless it is already held. On failure, removes the partial file if possible.
     pub fn take(&mut self) -> io::Result<()> {
         if self.held {
             return Ok(());
         }
-        let take = || {
+        let allocate = || {
             let file = self.disk.open(FILE)?;
             file.allocate(self.len_bytes)?;
             file.sync_data()?;
             self.disk.sync_dir()
         };
-        if let Err(error) = take() {
-            // The space matters more than a second error about the same disk.
+        if let Err(error) = allocate() {
+            // Try to release the space; a second error from the same disk is not worth reporting.
             let _ = self.disk.remove(FILE);
             return Err(error);
         }
@@ -67,14 +71,19 @@ impl Reserve {
         Ok(())
     }
 
-    /// Gives the reserve back; whether there was something to give.
-    pub fn give_back(&mut self) -> io::Result<bool> {
+    /// Releases the reserve and returns whether it was held.
+    pub fn release(&mut self) -> io::Result<bool> {
         if !std::mem::take(&mut self.held) {
             return Ok(false);
         }
         self.disk.remove(FILE)?;
         self.disk.sync_dir()?;
         Ok(true)
+    }
+
+    #[doc(hidden)]
+    pub fn give_back(&mut self) -> io::Result<bool> {
+        self.release()
     }
 }
 
@@ -84,7 +93,7 @@ mod tests {
     use crate::storage::disk::{Calls, Fault, MemDisk};
 
     #[test]
-    fn it_takes_its_room_and_gives_it_back_as_often_as_asked() {
+    fn take_and_release_are_idempotent() {
         let disk = MemDisk::new();
         disk.set_capacity(Some(1000));
         let mut reserve = Reserve::new(Arc::new(disk.clone()), 600);
@@ -92,14 +101,14 @@ mod tests {
             reserve.take().unwrap();
             reserve.take().unwrap();
             assert_eq!(disk.free_bytes().unwrap(), 400);
-            assert!(reserve.give_back().unwrap());
-            assert!(!reserve.give_back().unwrap());
+            assert!(reserve.release().unwrap());
+            assert!(!reserve.release().unwrap());
             assert_eq!(disk.free_bytes().unwrap(), 1000);
         }
     }
 
     #[test]
-    fn what_cannot_be_taken_whole_is_not_taken() {
+    fn failed_allocation_leaves_no_file() {
         let disk = MemDisk::new();
         disk.set_capacity(Some(1000));
         let mut reserve = Reserve::new(Arc::new(disk.clone()), 1001);
@@ -109,11 +118,11 @@ mod tests {
         disk.fail(Calls::Sync, 0, Fault::Error(io::ErrorKind::Other));
         assert!(reserve.take().is_err());
         assert_eq!(disk.free_bytes().unwrap(), 1000);
-        assert!(!reserve.give_back().unwrap());
+        assert!(!reserve.release().unwrap());
     }
 
     #[test]
-    fn one_that_a_crash_cut_short_is_made_whole() {
+    fn truncated_reserve_is_reallocated() {
         let disk = MemDisk::new();
         disk.open(FILE).unwrap().allocate(10).unwrap();
         Reserve::new(Arc::new(disk.clone()), 500).take().unwrap();

@@ -1,30 +1,34 @@
-//! RocksDB in place of the tree: what [`super::engine`] is in a build with the feature `rocksdb`.
+//! The RocksDB engine, which replaces the B-tree as [`super::engine`] in a build with the feature `rocksdb`.
 //!
-//! Names and methods are those of the tree, and mean the same: one writer, snapshots from any thread, commits in memory, and
-//! checkpoints that make them durable. Files in the order to read them:
+//! Types and methods have the same names and semantics as those of the B-tree: a single writer, snapshots from any
+//! thread, in-memory commits, and checkpoints that make them durable. The files, in reading order:
 //!
 //! ```text
-//! files      which directory of RocksDB counts, and when one goes
-//! snapshot   a state, pinned                    range   its entries, from either end
-//! txn        changes, and reads through them    store   commit and checkpoint
+//! files      selects the current RocksDB directory and removes old ones
+//! snapshot   a read-only view of one committed state
+//! range      iteration over a key range, from either end
+//! txn        write transactions: uncommitted changes, and reads that see them
+//! store      commits and checkpoints
 //! ```
 //!
 //! # Keys
 //!
-//! There is one column family, so that one memtable is flushed as one. A key is the number of its tree and the key in
-//! it; behind all trees stands the root: metadata, and how many entries each tree has. A value is followed by the length of
-//! its head.
+//! There is a single column family, so that all trees share one memtable and are flushed atomically. A RocksDB key is
+//! the tree number followed by the key within that tree. One more key, which sorts after all trees, stores the *root*:
+//! the metadata and the entry count of each tree. Each stored value ends with one byte that gives the length of its
+//! head, the part that the B-tree would keep in the leaf.
 //!
-//! # Crashes
+//! # Crash safety
 //!
-//! A commit is one batch, root included, and is not written to RocksDB's own log, since the Raft log has it. RocksDB flushes
-//! batches in order and none in part, at checkpoints and whenever it likes. So the disk always has the state after some
-//! batch, which is that of the last checkpoint or a later one, and the root says from where on the Raft log replays.
+//! A commit is one write batch that includes the root. It bypasses RocksDB's write-ahead log, since the Raft log
+//! already has the data. RocksDB flushes at checkpoints and whenever else it chooses, but always in order and never
+//! part of a batch. The disk therefore always holds the state after some batch, at or after the last checkpoint, and
+//! the root records where replay of the Raft log must start.
 //!
-//! # What RocksDB does by itself
+//! # Work left to RocksDB
 //!
-//! It compacts at all times, so [`Store::can_compact`] says no, and verifies what it reads, so [`Scrub`] has nothing
-//! to do. Its files cannot be looked at with `conure-db check` and `inspect`, but with `ldb` and `sst_dump`.
+//! RocksDB compacts continuously, so [`Store::can_compact`] returns `false`. It verifies what it reads, so [`Scrub`]
+//! does nothing. Its files cannot be examined with `conure-db check` and `inspect`; use `ldb` and `sst_dump`.
 
 mod files;
 mod range;
@@ -38,36 +42,36 @@ pub use self::range::{EntryRef, Range};
 pub use self::snapshot::{Reader, Snapshot};
 pub use self::store::{Checkpoint, CheckpointDone, Store, before_exit};
 pub use self::txn::{KeptBody, Present, WriteTxn};
-use super::node::MAX_INLINE_VALUE_BYTES;
-use super::pager::StoredValue;
-use super::root::{TREES, TreeId};
-use super::scrub::Scrubbed;
+use super::btree::node::MAX_INLINE_VALUE_BYTES;
+use super::pages::pager::StoredValue;
+use super::store::root::{TREES, TreeId};
+use super::verify::scrub::ScrubReport;
 use bytes::Bytes;
 
-/// Where the root is.
+/// The key of the root.
 const ROOT: &[u8] = &[TREES as u8];
 
-/// A scrub that is always done.
+/// A no-op scrub.
 #[derive(Debug, Default)]
 pub struct Scrub(());
 
 impl Scrub {
-    pub fn step(&mut self, _: &Snapshot, _: u64) -> Scrubbed {
-        Scrubbed { is_pass_done: true, ..Scrubbed::default() }
+    pub fn step(&mut self, _: &Snapshot, _: u64) -> ScrubReport {
+        ScrubReport { is_pass_done: true, ..ScrubReport::default() }
     }
 }
 
-/// The key in RocksDB of a key in a tree.
+/// Returns the RocksDB key for a key in a tree.
 fn key_in(tree: TreeId, key: &[u8]) -> Vec<u8> {
     [&[tree.index() as u8], key].concat()
 }
 
-/// A value as it is stored.
+/// Encodes a value for storage: head, body, and one byte with the length of the head.
 fn joined(head: &[u8], body: &[u8]) -> Vec<u8> {
     [head, body, &[head.len() as u8]].concat()
 }
 
-/// The two parts of what is stored: a short value is all head, as in a leaf of the tree.
+/// Splits a stored value into head and body. A short value is all head, as in a B-tree leaf.
 fn parts(stored: &[u8]) -> (&[u8], &[u8]) {
     match stored.split_last() {
         Some((&head, value)) if value.len() > MAX_INLINE_VALUE_BYTES => {

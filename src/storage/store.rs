@@ -1,53 +1,60 @@
-//! The store: one writer, many snapshots, checkpoints beside them.
+//! The store: a single writer with concurrent snapshots and checkpoints.
 //!
-//! [`Store`] is the writer's side and is not shared: its owner is the only writer. Readers take snapshots through a
-//! [`Reader`] and meet the writer in two places only, the page table and the committed root, both lock-free.
+//! [`Store`] is the writer's side and is not shared, so its owner is the only writer. Readers take snapshots through a
+//! [`Reader`]. They share only the page table and the committed root with the writer, and both are lock-free.
 //!
-//! A commit does no I/O. It enters the transaction's pages in the table, swaps the root and retires
-//! what it replaced; the log makes it durable. What is in memory only (*dirty*) grows until a
-//! checkpoint, which the caller decides on by [`StoreStats::dirty_bytes`]:
+//! A commit does no I/O; the log makes it durable. It publishes the transaction's pages in the page table, swaps the
+//! root, and retires the replaced pages. Pages that exist only in memory (*dirty* pages) accumulate until a checkpoint,
+//! which the caller schedules based on [`StoreStats::dirty_bytes`]:
 //!
 //! ```text
-//! begin_checkpoint  (writer)    pins the committed root; a page list, no I/O
-//! Checkpoint::write (anywhere)  the I/O, while the writer commits on
-//! finish_checkpoint (writer)    the root is durable: the one before is let go
+//! begin_checkpoint  (writer)      pins the committed root and takes its page list; no I/O
+//! Checkpoint::write (any thread)  does the I/O while the writer continues to commit
+//! finish_checkpoint (writer)      the root is durable; releases the previous one
 //! ```
 //!
-//! A page that was replaced before any checkpoint wrote it, and that a snapshot still sees, stays in
-//! memory as long as the snapshot: at most what was dirty when the snapshot was taken.
+//! A dirty page that was replaced before any checkpoint wrote it stays in memory for as long as a snapshot can see it.
+//! This costs at most the pages that were dirty when the snapshot was taken.
 //!
-//! Left out: nothing here keeps two processes from opening one file; the owner of the data
-//! directory locks it.
+//! Nothing here prevents two processes from opening the same file. The owner of the data directory locks it.
+
+pub mod checkpoint;
+pub mod compact;
+pub mod cursor;
+pub(crate) mod open;
+pub(crate) mod root;
+pub mod snapshot;
+pub mod txn;
 
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 
 use crate::planted_bugs::{PlantedBug, planted};
-use crate::storage::cache::pin;
-use crate::storage::checkpoint::{Checkpoint, CheckpointDone};
-use crate::storage::compact::{Compaction, Settled};
-use crate::storage::dirty::{Dirty, DirtySet};
 use crate::storage::disk::Disk;
-use crate::storage::draft::Draft;
 use crate::storage::error::StorageError;
-use crate::storage::freemap::Freemap;
-use crate::storage::meta::Meta;
-use crate::storage::open;
-use crate::storage::page::{MAX_PAGES, PAGE_BYTES, Page, PageKind, PageRef, TxnId};
-use crate::storage::pager::Pager;
-use crate::storage::root::{FIRST_FORMAT, Root};
-use crate::storage::snapshot::{Reader, Snapshot};
-use crate::storage::txn::WriteTxn;
+use crate::storage::pages::cache::pin;
+use crate::storage::pages::dirty::{DirtyPages, DirtySet};
+use crate::storage::pages::draft::Draft;
+use crate::storage::pages::freemap::Freemap;
+use crate::storage::pages::meta::Meta;
+use crate::storage::pages::page::{MAX_PAGES, PAGE_BYTES, Page, PageKind, PageRef, TxnId};
+use crate::storage::pages::pager::Pager;
+use crate::storage::store::checkpoint::{Checkpoint, CheckpointDone};
+use crate::storage::store::compact::{Compaction, CompactionTrigger};
+use crate::storage::store::root::{FIRST_FORMAT, Root};
+use crate::storage::store::snapshot::{Reader, Snapshot};
+use crate::storage::store::txn::WriteTxn;
 
-/// A free tail this long is worth a checkpoint of its own, when nothing else changed (1 MiB).
-pub(super) const TAIL_WORTH_CUTTING_PAGES: u64 = 256;
+/// A run of free pages at the end of the file that is longer than this (1 MiB) justifies a checkpoint, which truncates
+/// it, even if nothing else changed.
+pub(super) const TRUNCATION_THRESHOLD_PAGES: u64 = 256;
 
-/// How a store is opened.
+/// Options for opening a store.
 #[derive(Clone, Debug)]
 pub struct StoreOptions {
-    /// Memory for pages. Dirty pages may exceed it: whoever commits begins a checkpoint before
-    /// [`StoreStats::dirty_bytes`] gets there.
+    /// Size of the page cache. Dirty pages may exceed it, so the caller should begin a checkpoint before
+    /// [`StoreStats::dirty_bytes`] reaches it.
     pub cache_bytes: usize,
 }
 
@@ -57,24 +64,24 @@ impl Default for StoreOptions {
     }
 }
 
-/// Where a store stands.
+/// Statistics of a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoreStats {
     /// The newest committed transaction, and the durable one.
     pub txn: TxnId,
     pub durable_txn: TxnId,
-    /// Logical length of the file: the sum of the next three.
+    /// Logical length of the file: the sum of `live_bytes`, `held_bytes` and `free_bytes`.
     pub file_bytes: u64,
-    /// The newest root's pages, the meta pages and the map of free space.
+    /// The newest root's pages, the meta pages and the free map.
     pub live_bytes: u64,
-    /// Pages that only an older root has: a snapshot's, the durable one's or a checkpoint's.
+    /// Pages that belong only to an older root: a snapshot's, a checkpoint's, or the durable root.
     pub held_bytes: u64,
     pub free_bytes: u64,
-    /// By how much the next checkpoint lengthens the file.
+    /// Bytes by which the next checkpoint will extend the file.
     pub growth_bytes: u64,
-    /// Live pages that are to be written, and those that a checkpoint under way writes.
+    /// Live pages that are not yet written, plus those of a checkpoint in flight.
     pub dirty_bytes: u64,
-    /// Memory that pages take, dirty ones included.
+    /// Memory used by cached pages, including dirty ones.
     pub cached_bytes: u64,
     /// Superseded roots that snapshots still pin, and the oldest of them.
     pub pinned_roots: usize,
@@ -85,54 +92,55 @@ pub struct StoreStats {
 pub struct Store {
     pub(super) pager: Arc<Pager>,
     committed: Arc<ArcSwap<Root>>,
-    /// Roots swapped out and perhaps still pinned, in order. Each is a holder in the free map.
+    /// Older roots that snapshots may still pin, oldest first. Each has a hold in the free map, which keeps its pages
+    /// from being reused.
     superseded: Vec<Arc<Root>>,
     pub(super) draft: Draft,
-    /// The committed root's pages that are not on disk, but for those of a checkpoint in flight.
+    /// The committed root's pages that are not on disk, except those of a checkpoint in flight.
     pub(super) dirty: DirtySet,
-    /// What the meta page in force says. Its root is a holder in the free map.
+    /// The current meta page. Its root has a hold in the free map.
     pub(super) durable: Meta,
-    /// The checkpoint begun and not finished. Its root is a holder in the free map.
+    /// The checkpoint that has begun but not finished. Its root has a hold in the free map.
     pub(super) in_flight: Option<PendingCheckpoint>,
-    is_stopped: bool,
-    /// The compaction under way, and what is known since the last one.
+    has_fatal_error: bool,
+    /// The compaction in progress, and the statistics collected since the last one.
     pub(super) compaction: Option<Compaction>,
-    pub(super) settled: Settled,
+    pub(super) compaction_trigger: CompactionTrigger,
 }
 
-/// A checkpoint on its way.
+/// The store's record of a checkpoint in flight.
 pub struct PendingCheckpoint {
     meta: Meta,
-    pub(super) pages: Arc<Dirty>,
+    pub(super) pages: Arc<DirtyPages>,
     bytes: u64,
 }
 
 impl Store {
-    /// Opens the file `name`, making an empty one when there is none.
+    /// Opens the file `name`, creating an empty one if it does not exist.
     pub fn open(
         disk: &Arc<dyn Disk>,
         name: &str,
         options: StoreOptions,
     ) -> Result<Store, StorageError> {
-        let open::Opened { pager, cache, meta, mut space } =
+        let open::OpenedFile { pager, cache, meta, mut freemap } =
             open::open(&**disk, name, options.cache_bytes)?;
-        space.hold(meta.root.txn);
+        freemap.hold(meta.root.txn);
         let pager = Arc::new(pager);
         Ok(Store {
             committed: Arc::new(ArcSwap::from_pointee(meta.root)),
-            draft: Draft::new(Arc::clone(&pager), cache, space),
+            draft: Draft::new(Arc::clone(&pager), cache, freemap),
             pager,
             superseded: Vec::new(),
             dirty: DirtySet::default(),
             durable: meta,
             in_flight: None,
-            is_stopped: false,
+            has_fatal_error: false,
             compaction: None,
-            settled: Settled::default(),
+            compaction_trigger: CompactionTrigger::default(),
         })
     }
 
-    /// A handle that takes snapshots beside the writer.
+    /// Returns a handle that takes snapshots concurrently with the writer.
     pub fn reader(&self) -> Reader {
         Reader { pager: Arc::clone(&self.pager), committed: Arc::clone(&self.committed) }
     }
@@ -151,17 +159,17 @@ impl Store {
 
     pub fn stats(&self) -> StoreStats {
         let bytes = |pages: u64| pages * PAGE_BYTES as u64;
-        let space = &self.draft.space;
-        let (held, free) = (space.waiting_pages(), space.free_pages());
-        let allocated = self.in_flight.as_ref().map_or(&self.durable, |flight| &flight.meta).end;
+        let freemap = &self.draft.freemap;
+        let (held, free) = (freemap.held_pages(), freemap.free_pages());
+        let allocated = self.in_flight.as_ref().map_or(&self.durable, |pending| &pending.meta).end;
         StoreStats {
             txn: self.root().txn,
             durable_txn: self.durable.root.txn,
-            file_bytes: bytes(space.end()),
-            live_bytes: bytes(space.end() - held - free),
+            file_bytes: bytes(freemap.end()),
+            live_bytes: bytes(freemap.end() - held - free),
             held_bytes: bytes(held),
             free_bytes: bytes(free),
-            growth_bytes: bytes(space.end().saturating_sub(allocated)),
+            growth_bytes: bytes(freemap.end().saturating_sub(allocated)),
             dirty_bytes: self.dirty_bytes(),
             cached_bytes: self.pager.cache().used_bytes() as u64,
             pinned_roots: self.superseded.len(),
@@ -171,53 +179,54 @@ impl Store {
 
     /// See [`StoreStats::dirty_bytes`].
     pub fn dirty_bytes(&self) -> u64 {
-        self.dirty.bytes() + self.in_flight.as_ref().map_or(0, |flight| flight.bytes)
+        self.dirty.bytes() + self.in_flight.as_ref().map_or(0, |pending| pending.bytes)
     }
 
-    /// Takes a step in giving memory back to the system whose pages nobody reads.
+    /// Runs one step of returning the memory of cold pages to the OS.
     pub fn give_back_cold(&mut self) {
-        self.draft.cache.give_back_cold();
+        self.draft.cache.release_cold_memory();
     }
 
-    /// The newest committed root, unpinned: the writer alone supersedes it.
+    /// Returns the newest committed root without pinning it, which is safe because only the writer supersedes it.
     pub(super) fn root(&self) -> Root {
         **self.committed.load()
     }
 
-    pub(super) fn space(&self) -> &Freemap {
-        &self.draft.space
+    pub(super) fn freemap(&self) -> &Freemap {
+        &self.draft.freemap
     }
 
     /// Makes the draft the newest committed root.
     pub(super) fn publish(&mut self, root: Root) -> TxnId {
         let txn = self.draft.txn();
         let dirty = &mut self.dirty;
-        // Pages before the root: who sees the root finds them.
+        // Publish the pages before the root, so that a reader that sees the root finds them.
         let retired = self.draft.publish(|page, frame| dirty.insert(page, frame));
         let superseded = self.committed.swap(Arc::new(Root { txn, ..root }));
-        self.settled.note_commit(&superseded);
-        self.draft.space.hold(superseded.txn);
+        self.compaction_trigger.record_commit(&superseded);
+        self.draft.freemap.hold(superseded.txn);
         self.superseded.push(superseded);
-        // Before the pages retire, lest they wait for a root that nobody pinned.
+        // Release unpinned roots before retiring the pages, or the pages would be held by a root that no snapshot
+        // pins.
         self.release_unpinned();
-        // Apart from what follows, so that the processor overlaps their waits for memory.
+        // A separate loop, so that the CPU can overlap the cache misses.
         for &page in &retired {
             self.dirty.remove(page, self.draft.cache.frame(page));
         }
         for &page in &retired {
-            if self.draft.space.retire(page, txn) {
-                self.draft.cache.forget(page);
+            if self.draft.freemap.retire(page, txn) {
+                self.draft.cache.remove(page);
             } else {
-                self.draft.cache.let_go(page);
+                self.draft.cache.evict_if_clean(page);
             }
         }
-        self.draft.recycle(retired);
-        self.draft.cache.collect(&pin());
+        self.draft.reuse_retired_buffer(retired);
+        self.draft.cache.release_retired(&pin());
         txn
     }
 
-    /// Lets go of the superseded roots that no snapshot pins any more. [`super::snapshot`] argues
-    /// why `Arc::get_mut` tells.
+    /// Releases the superseded roots that no snapshot pins any more. [`snapshot`] explains why `Arc::get_mut`
+    /// detects this reliably.
     pub(super) fn release_unpinned(&mut self) {
         let Store { superseded, draft, .. } = self;
         superseded.retain_mut(|root| {
@@ -229,12 +238,12 @@ impl Store {
         });
     }
 
-    /// Pins the committed root for being written; `None` when it is durable already. Whatever becomes
-    /// of the checkpoint is told to [`Store::finish_checkpoint`]; until then there is no other.
+    /// Pins the committed root for a checkpoint, or returns `None` if it is already durable. The outcome must be passed
+    /// to [`Store::finish_checkpoint`] before another checkpoint can begin.
     pub fn begin_checkpoint(&mut self) -> Result<Option<Checkpoint>, StorageError> {
         let pager = Arc::clone(&self.pager);
         let file = || pager.location().to_owned();
-        if self.is_stopped {
+        if self.has_fatal_error {
             return Err(StorageError::Stopped { file: file() });
         }
         if self.in_flight.is_some() {
@@ -247,29 +256,29 @@ impl Store {
             root.metadata = self.durable.root.metadata;
         }
         self.load_tail()?;
-        let space = &mut self.draft.space;
-        // What the map's own pages keep from being cut counts as tail, since the checkpoint moves
-        // them; it then is not worth another.
-        let is_tail_long = space.tail_pages() > TAIL_WORTH_CUTTING_PAGES;
+        let freemap = &mut self.draft.freemap;
+        // The free tail includes free pages that only the free map's own pages separate from the end of the file,
+        // because this checkpoint moves those map pages lower. Once moved, they cause no further checkpoint.
+        let is_tail_long = freemap.tail_pages() > TRUNCATION_THRESHOLD_PAGES;
         if root.txn == self.durable.root.txn && !is_tail_long {
             return Ok(None);
         }
-        space.cut_tail();
+        freemap.truncate_tail();
         let sequence = self.durable.sequence + 1;
-        let drawn = space.draw(sequence, &*pager)?;
-        if drawn.end > MAX_PAGES {
-            space.drawn_failed();
+        let serialized = freemap.serialize(sequence, &*pager)?;
+        if serialized.end > MAX_PAGES {
+            freemap.abort_serialized();
             return Err(StorageError::FileTooLarge { file: file(), max_pages: MAX_PAGES });
         }
-        let map: Vec<Page> = drawn
+        let map: Vec<Page> = serialized
             .root
             .iter()
-            .chain(&drawn.pages)
+            .chain(&serialized.pages)
             .map(|(at, payload)| Page::with_payload(PageKind::Map, *at, payload))
             .collect();
-        let (end, root_of_map) = (drawn.end, self.space().root());
-        let meta = Meta { sequence, end, map: root_of_map, root };
-        self.draft.space.hold(root.txn);
+        let (end, map_root) = (serialized.end, self.freemap().root());
+        let meta = Meta { sequence, end, map: map_root, root };
+        self.draft.freemap.hold(root.txn);
         let bytes = self.dirty.bytes();
         let pages = Arc::new(self.dirty.take());
         self.in_flight = Some(PendingCheckpoint { meta, pages: Arc::clone(&pages), bytes });
@@ -277,61 +286,74 @@ impl Store {
         Ok(Some(Checkpoint { pager: Arc::clone(&self.pager), meta, pages, map, commits }))
     }
 
-    /// Reads the part of the map that the file ends in, or the tail looks shorter than it is.
+    /// Loads the last group of the free map. Without it the free tail appears shorter than it is.
     pub(super) fn load_tail(&mut self) -> Result<(), StorageError> {
-        let space = &mut self.draft.space;
-        let last = PageRef { number: space.end() - 1, birth: 0, span: 1 };
-        space.ensure_loaded(last, &*self.pager)
+        let freemap = &mut self.draft.freemap;
+        let last = PageRef { number: freemap.end() - 1, birth: 0, span: 1 };
+        freemap.ensure_loaded(last, &*self.pager)
     }
 
-    /// Takes note of how the checkpoint in flight ended, and hands an error on.
+    /// Records the outcome of the checkpoint in flight, and returns its error if it failed.
     ///
-    /// After an error that is not fatal the durable root is the one before, and the next checkpoint
-    /// writes all that this one meant to and did not. After a fatal one the store begins no more checkpoints,
-    /// and all pages of both roots stay held.
+    /// After a non-fatal error the previous root remains the durable one, and the next checkpoint writes whatever this
+    /// one did not. After a fatal error the store begins no more checkpoints, and all pages of both roots stay held.
     pub fn finish_checkpoint(
         &mut self,
         result: Result<CheckpointDone, StorageError>,
     ) -> Result<TxnId, StorageError> {
-        let flight = self.in_flight.take().expect("a checkpoint that ends was begun");
-        let txn = flight.meta.root.txn;
+        let pending = self
+            .in_flight
+            .take()
+            .expect("finish_checkpoint was called without a checkpoint in progress");
+        let txn = pending.meta.root.txn;
         match result {
             Ok(done) => {
-                assert_eq!(done.meta, flight.meta, "the checkpoint that ends is the one begun");
-                self.draft.space.drawn_durable();
-                // What commits replaced before it was written stayed in memory for the checkpoint alone.
-                for page in flight.pages.iter().filter(|page| !self.draft.space.is_live(*page)) {
-                    self.draft.cache.let_go(page);
+                assert_eq!(done.meta, pending.meta, "the result belongs to another checkpoint");
+                self.draft.freemap.commit_serialized();
+                // Some of this checkpoint's pages were replaced by commits while it was in flight. They stayed cached
+                // only so that it could write them.
+                for page in pending.pages.iter().filter(|page| !self.draft.freemap.is_live(*page)) {
+                    self.draft.cache.evict_if_clean(page);
                 }
-                let before = std::mem::replace(&mut self.durable, flight.meta);
-                let free_pages = self.draft.space.free_pages();
-                self.draft.release(before.root.txn);
-                // Now, and not with the next write, which may not come.
+                let previous = std::mem::replace(&mut self.durable, pending.meta);
+                let free_before = self.draft.freemap.free_pages();
+                self.draft.release(previous.root.txn);
+                // Release the roots that are no longer pinned now, rather than at the next write, which may never
+                // come.
                 self.release_unpinned();
-                let now = self.draft.space.free_pages();
+                let free_after = self.draft.freemap.free_pages();
                 if !self.is_compacting() {
-                    let written = flight.bytes / PAGE_BYTES as u64;
-                    self.settled.note_checkpoint(written, now - free_pages, now);
+                    let written = pending.bytes / PAGE_BYTES as u64;
+                    self.compaction_trigger.record_checkpoint(
+                        written,
+                        free_after - free_before,
+                        free_after,
+                    );
                 }
-                self.settled.has_hole |= done.has_hole;
+                self.compaction_trigger.has_hole |= done.has_hole;
                 Ok(txn)
             }
             Err(error) if error.is_fatal() => {
-                self.in_flight = Some(flight);
-                self.is_stopped = true;
+                self.in_flight = Some(pending);
+                self.has_fatal_error = true;
                 Err(error)
             }
             Err(error) => {
-                for page in flight.pages.iter() {
-                    // Commits may have replaced some meanwhile, and some are written: the next sync covers them.
-                    if self.space().is_live(page) && self.pager.cache().is_dirty(page) {
+                for page in pending.pages.iter() {
+                    // Return the unwritten pages to the dirty set. Skip pages that commits have replaced meanwhile,
+                    // and pages already written, which the next checkpoint's sync makes durable.
+                    if self.freemap().is_live(page) && self.pager.cache().is_dirty(page) {
                         self.dirty.insert(page, self.draft.cache.frame(page));
                     }
                 }
-                self.draft.space.drawn_failed();
+                self.draft.freemap.abort_serialized();
                 self.draft.release(txn);
                 Err(error)
             }
         }
     }
 }
+
+// The name in release 0.1.
+#[doc(hidden)]
+pub use PendingCheckpoint as Flight;

@@ -1,47 +1,50 @@
-//! The version numbers of all that is stored, and of what is sent to be stored: docs/FORMAT.md has them as a table.
+//! Format versions of all stored files, and of the streams that are sent to be stored. docs/FORMAT.md lists them in a
+//! table.
 
 use std::ops::RangeInclusive;
 
 use super::backup::{self, file};
 use super::identity;
 use super::log::LOG_VERSION;
-use super::root::{FIRST_FORMAT, NEWEST_FORMAT, OLDEST_FORMAT};
+use super::store::root::{FIRST_FORMAT, NEWEST_FORMAT, OLDEST_FORMAT};
 use crate::types::{FIRST_LEVEL, Level, NEWEST_LEVEL};
 
 /// The versions of one kind of file or message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Versions {
+    /// The name of the file or message.
     pub what: &'static str,
+    /// The versions that this release reads.
     pub read: RangeInclusive<u32>,
-    /// What is written below the newest level of a cluster, and at it.
+    /// The versions written at the oldest and at the newest protocol level.
     pub written: [u32; 2],
 }
 
-/// The levels that [`Versions::written`] is told of.
+/// The protocol levels that the elements of [`Versions::written`] correspond to.
 pub const LEVELS: [Level; 2] = [FIRST_LEVEL, NEWEST_LEVEL];
 
-/// All of them.
+/// Returns the versions of all formats.
 pub fn all() -> [Versions; 5] {
-    let of = |what, read, written| Versions { what, read, written };
-    let one = |what, version: u32| of(what, version..=version, [version; 2]);
-    let wide = u32::from;
+    let versions = |what, read, written| Versions { what, read, written };
+    let single = |what, version: u32| versions(what, version..=version, [version; 2]);
+    let widen = u32::from;
     [
-        of(
+        versions(
             "identity",
-            wide(identity::VERSION)..=wide(identity::EVENTUAL_VERSION),
-            [identity::VERSION; 2].map(wide),
+            widen(identity::VERSION)..=widen(identity::EVENTUAL_VERSION),
+            [identity::VERSION; 2].map(widen),
         ),
-        one("log-….seg", LOG_VERSION),
-        of("conure.db", OLDEST_FORMAT..=NEWEST_FORMAT, [FIRST_FORMAT, NEWEST_FORMAT]),
-        of(
+        single("log-….seg", LOG_VERSION),
+        versions("conure.db", OLDEST_FORMAT..=NEWEST_FORMAT, [FIRST_FORMAT, NEWEST_FORMAT]),
+        versions(
             "snapshot stream",
-            wide(backup::OLDEST_VERSION)..=wide(backup::NEWEST_VERSION),
-            [backup::FIRST_VERSION, backup::NEWEST_VERSION].map(wide),
+            widen(backup::OLDEST_VERSION)..=widen(backup::NEWEST_VERSION),
+            [backup::FIRST_VERSION, backup::NEWEST_VERSION].map(widen),
         ),
-        of(
+        versions(
             "backup",
-            wide(file::FIRST_VERSION)..=wide(file::NEWEST_VERSION),
-            [file::FIRST_VERSION, file::NEWEST_VERSION].map(wide),
+            widen(file::FIRST_VERSION)..=widen(file::NEWEST_VERSION),
+            [file::FIRST_VERSION, file::NEWEST_VERSION].map(widen),
         ),
     ]
 }

@@ -1,11 +1,11 @@
-//! Who may do what, as the replicated state has it.
+//! Users, roles and tokens in the replicated state.
 //!
-//! * While there is no user, everybody may do everything. As soon as there is one, everybody signs in. Clients of etcd are used
-//!   to another order, for which [`AccountChange`] has the rule.
-//! * From then on there is always one who may change users, or the store could not be mended from within. So the last
-//!   one stays: removing users never opens the store.
-//! * `epoch` goes up with every change that may take a right away. A write carries the epoch that it was judged by, and is
-//!   applied only while that is the present one ([`Judged`]).
+//! * While there are no users, the store is *open*: every request is allowed. The first user makes authentication
+//!   mandatory. etcd clients expect a different sequence, which [`AccountChange`] supports.
+//! * From then on at least one admin must exist, or access could not be repaired through the API. The last admin
+//!   therefore cannot be removed, and removing users never opens the store.
+//! * `epoch` increases with every change that may revoke a permission. A write carries the epoch under which it was
+//!   authorized, and is applied only if that epoch is still current ([`AuthorizedOperation`]).
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
@@ -14,45 +14,53 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use smol_str::SmolStr;
 
-use super::{LeaseId, Operation};
+use super::{ETCD_LEVEL, LeaseId, Level, Operation};
 use crate::api::access::Role;
 use crate::codec;
 
 mod accounts;
-mod rights;
+mod permissions;
+mod tokens;
 
+#[doc(hidden)]
+pub use self::RangePermission as RangeRight;
+#[doc(hidden)]
+pub use self::RolePermissions as Rights;
 pub use self::accounts::{AccountChange, ROOT};
-pub use self::rights::{RangeRight, Rights};
+pub use self::permissions::{RangePermission, RolePermissions};
+#[doc(hidden)]
+pub use self::tokens::{MAX_PERMANENT_TOKENS, SIGNED_TOKEN_LEVEL, TokenKind};
 
-/// The role that there always is, and that cannot be changed.
+/// The built-in admin role, which always exists and cannot be changed.
 pub const ADMIN: &str = "admin";
 
-/// Who does not sign in, if there is a user of this name.
+/// The user that unauthenticated clients act as, if a user with this name exists.
 pub const ANONYMOUS: &str = "anonymous";
 
 pub const MAX_USERS: usize = 4_096;
 pub const MAX_ROLES: usize = 1_024;
 
-/// Users and roles together, as they are stored. With the most tokens beside them they still fit into what `codec` takes; a table
-/// that does not would stop every node that applies its entry.
+/// The maximum encoded size of all users and roles. Together with a full token table they must stay within the limit of
+/// `codec`; a larger table would stop every node that applies the entry.
 const MAX_RULES_MIB: usize = 8;
 
-/// Tokens of one user. Then the oldest makes room for the next, but those that last until they are removed.
+/// The maximum number of stored tokens with an expiry time per user. Further logins get signed tokens, which are not
+/// stored. Below protocol level 8 they evict the oldest stored token instead.
 pub const MAX_TOKENS_OF_USER: usize = 64;
 
-/// Longest prefix of a role, and the most of them. A range that it names has the same bounds.
+/// The maximum length and number of a role's prefixes. The same limits apply to its key ranges.
 pub const MAX_PREFIX_BYTES: usize = 1_024;
 pub const MAX_PREFIXES: usize = 256;
 
-/// SHA-256 of a token. The token itself is nowhere.
+/// The SHA-256 of a token. The token itself is never stored.
 pub type TokenHash = [u8; 32];
 
-/// The sum by which a token is known.
+/// Returns the hash under which a token is stored.
 pub fn hash_of(token: &str) -> TokenHash {
     Sha256::digest(token.as_bytes()).into()
 }
 
-/// How a token is called: by the beginning of its sum.
+/// Returns the id of a token: the first eight bytes of its hash, in hex.
 pub fn token_id(hash: &TokenHash) -> String {
     hash[..8].iter().map(|byte| format!("{byte:02x}")).collect()
 }
@@ -60,44 +68,50 @@ pub fn token_id(hash: &TokenHash) -> String {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct User {
     pub roles: Vec<String>,
-    /// As Argon2 has it, salt and costs included.
+    /// The Argon2 hash, including salt and cost parameters.
     pub password: Option<String>,
-    /// Requests a second at each node, where that has a limit.
+    /// The rate limit in requests per second on each node, if any.
     pub rate: Option<NonZeroU32>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Token {
     pub user: String,
-    /// By the clock of the log; 0 for one that does not end by itself.
+    /// The expiry time by the log clock; 0 if the token never expires.
     pub expires_at_ms: u64,
-    /// Counts the tokens that were made, so that the oldest is known.
+    /// A sequence number in order of creation, which identifies the oldest token.
     pub number: u64,
 }
 
 impl Token {
-    pub fn counts_at(&self, now_ms: u64) -> bool {
+    pub fn is_valid_at(&self, now_ms: u64) -> bool {
         self.expires_at_ms == 0 || now_ms < self.expires_at_ms
+    }
+
+    #[doc(hidden)]
+    pub fn counts_at(&self, now_ms: u64) -> bool {
+        self.is_valid_at(now_ms)
     }
 }
 
-/// See the module.
+/// The access control state of a store.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Access {
     pub epoch: u64,
     pub users: BTreeMap<String, User>,
     pub roles: BTreeMap<String, Role>,
+    /// Stored tokens, and from protocol level 8 on also the keys and revocations of signed tokens.
     pub tokens: BTreeMap<TokenHash, Token>,
-    /// What roles allow of keys that no prefix names.
-    pub ranges: BTreeMap<String, Vec<RangeRight>>,
-    /// Whether nobody has to sign in although there are users.
+    /// The permissions of each role on key ranges that are not prefixes.
+    pub ranges: BTreeMap<String, Vec<RangePermission>>,
+    /// Whether authentication is disabled even though users exist.
     pub is_disabled: bool,
 }
 
-/// A change of it, as the log carries it.
+/// A change to the access control state, as stored in the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AccessChange {
-    /// What is `None` stays as it is.
+    /// Creates or updates a user. A field that is `None` stays unchanged.
     SetUser {
         name: String,
         roles: Option<Vec<String>>,
@@ -121,7 +135,7 @@ pub enum AccessChange {
     RemoveToken {
         hash: TokenHash,
     },
-    /// What clients of etcd ask for.
+    /// A change requested through the etcd API.
     Account(AccountChange),
     SetRate {
         name: String,
@@ -129,103 +143,125 @@ pub enum AccessChange {
     },
 }
 
-/// Why a change was not made.
+/// The reason why a change was refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum AccessRefusal {
-    #[error("there is no user {0}")]
+    #[error("user {0} does not exist")]
     NoUser(String),
-    #[error("there is no role {0}: make it first")]
+    #[error("role {0} does not exist")]
     NoRole(String),
-    #[error("there is no such token")]
+    #[error("token not found")]
     NoToken,
-    #[error("the roles admin and root allow everything, and stay as they are")]
+    #[error("the built-in roles admin and root grant every permission and cannot be changed")]
     AdminStays,
     #[error(
-        "nobody could change users any more: one of them has to keep a role that allows that, such as admin"
+        "this change would leave no admin: at least one user must have a role that can manage users, such as admin"
     )]
     NoAdminLeft,
-    #[error("there are {MAX_USERS} users or {MAX_ROLES} roles, which is the most")]
+    #[error(
+        "the limit of {MAX_USERS} users, of {MAX_ROLES} roles or of stored tokens is reached; remove one that is no longer needed"
+    )]
     TooMany,
     #[error(
-        "nobody has to sign in here, so there are no tokens: `etcdctl auth enable` changes that"
+        "authentication is disabled, so no tokens are issued: enable it with `etcdctl auth enable`"
     )]
     Disabled,
-    #[error("there is a user {0} already")]
+    #[error("user {0} already exists")]
     UserExists(String),
-    #[error("there is a role {0} already")]
+    #[error("role {0} already exists")]
     RoleExists(String),
     #[error("the user does not have the role {0}")]
     RoleNotGranted(String),
-    #[error("the role {0} has no right to just these keys")]
+    #[error("role {0} has no permission on exactly this key range")]
     KeysNotGranted(String),
-    #[error("a role names up to {MAX_PREFIXES} ranges of keys")]
+    #[error("a role can have at most {MAX_PREFIXES} key ranges")]
     TooManyRanges,
-    #[error("there is no user root")]
+    #[error("user root does not exist")]
     NoRootUser,
     #[error("the user root does not have the role root")]
     NoRootRole,
-    #[error("root has no password, so nobody could sign in: `etcdctl user passwd root` gives one")]
+    #[error(
+        "user root has no password, so no admin could log in: set one with `etcdctl user passwd root`, or \
+         enable authentication over a connection with a client certificate"
+    )]
     NoRootPassword,
-    #[error("root stays while everybody has to sign in")]
+    #[error("the user root and its role root cannot be removed while authentication is enabled")]
     RootStays,
     #[error(
-        "users and roles would take more than {MAX_RULES_MIB} MiB: remove some, or give roles fewer and shorter prefixes"
+        "users and roles would exceed {MAX_RULES_MIB} MiB: remove some, or give roles fewer and shorter prefixes"
     )]
     TooLarge,
 }
 
-/// An operation of a user, judged by the rules of an epoch.
+/// A user's operation, with the auth epoch under which it was authorized.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Judged {
+pub struct AuthorizedOperation {
     pub epoch: u64,
     pub caller: Caller,
     pub operation: Operation,
 }
+#[doc(hidden)]
+pub use self::AuthorizedOperation as Judged;
 
-/// Whose operation it is, for what only the owner of a lease may do.
+/// The user who requested an operation, for checks of lease ownership.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Caller {
     pub user: SmolStr,
     pub is_admin: bool,
 }
 
-/// A lease of somebody else.
+/// The error for a lease that belongs to another user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NotOwner(pub LeaseId);
 
 impl Access {
-    /// Whether everybody may do everything.
+    /// Returns whether every request is allowed without authentication.
     pub fn is_open(&self) -> bool {
         self.is_disabled || self.users.is_empty()
     }
 
-    /// What the roles of a user allow together; nothing of one who is none.
-    pub fn rights_of(&self, user: &str) -> Option<Rights<'_>> {
+    /// Returns the combined permissions of a user's roles, or `None` if the user does not exist.
+    pub fn permissions_of(&self, user: &str) -> Option<RolePermissions<'_>> {
         let User { roles: names, rate, .. } = self.users.get(user)?;
         let roles: Vec<&Role> = names.iter().filter_map(|name| self.roles.get(name)).collect();
         let is_admin = names.iter().any(|name| [ADMIN, ROOT].contains(&&**name))
             || roles.iter().any(|role| role.admin);
         let ranges = names.iter().filter_map(|name| self.ranges.get(name)).flatten().collect();
-        Some(Rights { is_admin, rate: *rate, roles, ranges })
+        Some(RolePermissions { is_admin, rate: *rate, roles, ranges })
     }
 
-    /// Who shows this token, at this time.
+    #[doc(hidden)]
+    pub fn rights_of(&self, user: &str) -> Option<RolePermissions<'_>> {
+        self.permissions_of(user)
+    }
+
+    /// Returns the owner of a token, if the token is valid at `now_ms`.
     pub fn user_of(&self, hash: &TokenHash, now_ms: u64) -> Option<&str> {
         let token = self.tokens.get(hash)?;
-        token.counts_at(now_ms).then_some(token.user.as_str())
+        token.is_valid_at(now_ms).then_some(token.user.as_str())
     }
 
-    /// Makes a change, or says why not; then all is as before.
+    /// Applies a change by the rules of protocol level 7. A refused change has no effect.
     pub fn change(&mut self, change: &AccessChange, now_ms: u64) -> Result<(), AccessRefusal> {
+        self.change_at(change, now_ms, ETCD_LEVEL)
+    }
+
+    /// Applies a change by the rules of a protocol level. A refused change has no effect.
+    pub(crate) fn change_at(
+        &mut self,
+        change: &AccessChange,
+        now_ms: u64,
+        level: Level,
+    ) -> Result<(), AccessRefusal> {
         let mut next = self.clone();
-        next.carry_out(change, now_ms)?;
+        next.apply(change, now_ms, level)?;
         if !next.is_manageable_after(self, change) {
             return Err(AccessRefusal::NoAdminLeft);
         }
         if next.users.len() > MAX_USERS || next.roles.len() > MAX_ROLES {
             return Err(AccessRefusal::TooMany);
         }
-        if !matches!(change, AccessChange::AddToken { .. }) {
+        if change.may_revoke() {
             let rules = codec::encode(&(&next.users, &next.roles, &next.ranges));
             if !rules.is_ok_and(|rules| rules.len() <= MAX_RULES_MIB << 20) {
                 return Err(AccessRefusal::TooLarge);
@@ -236,27 +272,35 @@ impl Access {
         Ok(())
     }
 
-    /// Whether everybody may still do everything, or somebody can change users. Only one who disables it opens a store again,
-    /// and it closes for those alone who can sign in: by a password, or by what the change was asked with.
+    /// Returns whether the store can still be administered after `change`: authentication is not required, or an admin
+    /// exists. Once required, authentication ends only by being disabled explicitly. A change that makes it required
+    /// needs an admin who can authenticate, with a password or with the credentials that requested the change.
     fn is_manageable_after(&self, before: &Access, change: &AccessChange) -> bool {
         let (was_open, is_open) = (before.is_open(), self.is_open());
-        let can_sign_in = |name: &String, user: &User| {
-            let is_set = matches!(change, AccessChange::SetUser { name: set, .. } if set == name);
-            !was_open || user.password.is_some() || is_set
+        let can_log_in = |name: &String, user: &User| {
+            let is_changed_user =
+                matches!(change, AccessChange::SetUser { name: set, .. } if set == name);
+            !was_open || user.password.is_some() || is_changed_user
         };
         is_open && (was_open || self.is_disabled)
             || self.users.iter().any(|(name, user)| {
-                can_sign_in(name, user) && self.rights_of(name).is_some_and(|it| it.is_admin)
+                can_log_in(name, user)
+                    && self.permissions_of(name).is_some_and(|permissions| permissions.is_admin)
             })
     }
 
-    fn carry_out(&mut self, change: &AccessChange, now_ms: u64) -> Result<(), AccessRefusal> {
+    fn apply(
+        &mut self,
+        change: &AccessChange,
+        now_ms: u64,
+        level: Level,
+    ) -> Result<(), AccessRefusal> {
         match change {
             AccessChange::SetUser { name, roles, password } => {
-                let no_role = |role: &&String| {
+                let is_unknown_role = |role: &&String| {
                     ![ADMIN, ROOT].contains(&&***role) && !self.roles.contains_key(*role)
                 };
-                if let Some(missing) = roles.iter().flatten().find(no_role) {
+                if let Some(missing) = roles.iter().flatten().find(is_unknown_role) {
                     return Err(AccessRefusal::NoRole(missing.clone()));
                 }
                 if roles.is_none() && !self.users.contains_key(name) {
@@ -268,15 +312,12 @@ impl Access {
                 }
                 if password.is_some() {
                     user.password = password.clone();
-                    // Whoever had the former one may have made them.
+                    // Anyone who knew the previous password may have created these tokens.
                     self.tokens.retain(|_, token| token.user != *name);
                 }
                 self.is_disabled = false;
             }
-            AccessChange::RemoveUser { name } => {
-                self.users.remove(name).ok_or_else(|| AccessRefusal::NoUser(name.clone()))?;
-                self.tokens.retain(|_, token| token.user != *name);
-            }
+            AccessChange::RemoveUser { name } => self.remove_user(name)?,
             AccessChange::SetRole { name, .. } | AccessChange::RemoveRole { name }
                 if [ADMIN, ROOT].contains(&&**name) =>
             {
@@ -291,15 +332,12 @@ impl Access {
                 if !self.users.contains_key(user) {
                     return Err(AccessRefusal::NoUser(user.clone()));
                 }
-                // Whoever asks now may be anybody, and would keep it.
+                // In an open store the caller is unauthenticated, and could still use the token after authentication
+                // is enabled.
                 if self.is_open() {
                     return Err(AccessRefusal::Disabled);
                 }
-                self.tokens.retain(|_, it| it.expires_at_ms == 0 || now_ms < it.expires_at_ms);
-                self.make_room(user);
-                let number = self.tokens.values().map(|it| it.number).max().unwrap_or_default() + 1;
-                let expires_at_ms = if *ttl_ms == 0 { 0 } else { now_ms.saturating_add(*ttl_ms) };
-                self.tokens.insert(*hash, Token { user: user.clone(), expires_at_ms, number });
+                self.add_token((hash, user, *ttl_ms), now_ms, level)?;
             }
             AccessChange::RemoveToken { hash } => {
                 self.tokens.remove(hash).ok_or(AccessRefusal::NoToken)?;
@@ -313,22 +351,18 @@ impl Access {
         Ok(())
     }
 
-    /// Removes a role, from all users too.
+    fn remove_user(&mut self, name: &str) -> Result<(), AccessRefusal> {
+        self.users.remove(name).ok_or_else(|| AccessRefusal::NoUser(name.to_owned()))?;
+        self.tokens.retain(|_, token| token.user != name);
+        Ok(())
+    }
+
+    /// Removes a role and revokes it from all users.
     fn remove_role(&mut self, name: &str) -> Result<(), AccessRefusal> {
         self.roles.remove(name).ok_or_else(|| AccessRefusal::NoRole(name.to_owned()))?;
         self.ranges.remove(name);
         self.users.values_mut().for_each(|user| user.roles.retain(|role| role != name));
         Ok(())
-    }
-
-    /// Takes a token of a user who has as many as one may have: of those that end by themselves the oldest, if there is one.
-    fn make_room(&mut self, user: &str) {
-        let of_user = || self.tokens.iter().filter(|(_, it)| it.user == user);
-        let oldest = of_user().min_by_key(|(_, it)| (it.expires_at_ms == 0, it.number));
-        if let (MAX_TOKENS_OF_USER.., Some((hash, _))) = (of_user().count(), oldest) {
-            let hash = *hash;
-            self.tokens.remove(&hash);
-        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! What the cluster keeps for clients of etcd's API, beside their keys: where its members serve it, and alarms.
+//! Replicated state that only the etcd API needs: the client URLs of the members, and alarms.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,42 +6,42 @@ use serde::{Deserialize, Serialize};
 
 use super::{Level, NodeId};
 
-/// From this level on it is kept.
+/// The protocol level that introduced this state.
 pub const ETCD_LEVEL: Level = 7;
 
-/// The longest time to live that etcd grants to a lease, in seconds.
+/// The maximum lease TTL in etcd, in seconds.
 pub const ETCD_MAX_TTL_S: i64 = 9_000_000_000;
 
-/// Most alarms at a time. Clients may set one for any number, be it that of a member or not.
+/// The maximum number of active alarms. Clients may set an alarm for any id, not just that of a member.
 pub const MAX_ALARMS: usize = 256;
 
-/// What an alarm is about.
+/// The kind of an alarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum AlarmKind {
-    /// While there is one, writes that need room are refused.
+    /// While this alarm is active, writes that need disk space are refused.
     NoSpace,
-    /// It is shown, and stops nothing.
+    /// Reported to clients, but has no other effect.
     Corrupt,
 }
 
-/// An alarm is there or not.
+/// An active alarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Alarm {
     pub kind: AlarmKind,
-    /// Whom it is about. Whatever that is, it holds of the whole cluster.
+    /// The member that the alarm names. The alarm applies to the whole cluster regardless.
     pub node_id: NodeId,
 }
 
-/// See the module.
+/// The client URLs and alarms of the etcd API.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EtcdState {
-    /// Where members serve the API; those that serve it.
+    /// The URL of each member that serves the etcd API.
     pub urls: BTreeMap<NodeId, String>,
     pub alarms: BTreeSet<Alarm>,
 }
 
 impl EtcdState {
-    /// Whether writes that need room are refused.
+    /// Returns whether a `NoSpace` alarm is active.
     pub fn has_no_space(&self) -> bool {
         self.alarms.iter().any(|alarm| alarm.kind == AlarmKind::NoSpace)
     }

@@ -1,37 +1,72 @@
-//! Leases: a time to live that many keys share, and that is kept up as a whole.
+//! Leases: a TTL that many keys share and that is renewed for all of them at once.
 //!
-//! The holder of a lease keeps it alive; when it ends, its keys end with it, all at once and in one revision. What becomes of
-//! leases when stands in `storage::kv`'s `leases`.
+//! The holder of a lease keeps it alive. When it expires, its keys are deleted atomically, in one revision. The
+//! `leases` module of `storage::kv` describes the life cycle.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::LeaseId;
+use super::{LeaseId, Level, Outcome};
 
-/// Most leases at a time. They take about 110 MB of the store's file, and no memory of their own.
+/// From this protocol level on, leases are timed by the lease clock, can be renewed in batches, and can be used by every user who
+/// may write their keys.
+#[doc(hidden)]
+pub const LEASE_LEVEL: Level = 8;
+
+/// The interval at which an idle leader advances the lease clock. A leader change extends a lease by at most about this
+/// much.
+#[doc(hidden)]
+pub const LEASE_TICK_MS: u64 = 500;
+
+/// The maximum number of leases. That many take about 110 MB of the store's file, and no separate memory.
 pub const MAX_LEASES: u64 = 1_000_000;
 
-/// Most keys of one lease. They end in one entry of the log, so this bounds what one entry does: some tens of
-/// milliseconds.
+/// The maximum number of keys of one lease. One log entry deletes them all, so this bounds the work of an entry to some
+/// tens of milliseconds.
 pub const MAX_LEASE_KEYS: u64 = 4_096;
 
-/// Shortest time to live of a lease. Below it a single election would be longer than the lease.
+/// The minimum TTL of a lease. A shorter lease could expire during a single election.
 pub const MIN_LEASE_TTL_MS: u64 = 1_000;
 
-/// A lease as the store has it.
+/// A stored lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lease {
     pub id: LeaseId,
-    /// What a keepalive renews it to.
+    /// The TTL that a keep-alive restores.
     pub ttl_ms: u64,
-    /// When it may end, milliseconds since the Unix epoch by the clocks that the log carries.
+    /// The earliest expiry time by the log clock, in milliseconds since the Unix epoch. Inside the state machine it is
+    /// a time of the lease clock instead.
     pub expires_at_ms: u64,
-    /// How many keys end with it.
+    /// The number of attached keys.
     pub keys: u64,
 }
 
-/// A bound that a command would have exceeded.
+/// The result of renewing one lease of a batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Renewal {
+    /// The lease has its full TTL again.
+    Renewed { ttl_ms: u64 },
+    /// The lease has expired, was revoked or never existed.
+    NotFound,
+    /// The user may not use the lease.
+    Denied,
+}
+
+impl Renewal {
+    /// Converts the outcome of a single keep-alive.
+    #[doc(hidden)]
+    pub fn from_outcome(outcome: &Outcome) -> Option<Renewal> {
+        match outcome {
+            Outcome::Lease(lease) => Some(Renewal::Renewed { ttl_ms: lease.ttl_ms }),
+            Outcome::NoLease(_) => Some(Renewal::NotFound),
+            Outcome::NotOwner(_) => Some(Renewal::Denied),
+            _ => None,
+        }
+    }
+}
+
+/// A limit that a command would have exceeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LeaseLimit {
     /// [`MAX_LEASES`].
@@ -44,10 +79,13 @@ impl fmt::Display for LeaseLimit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             LeaseLimit::Leases => f.write_str(
-                "there are as many leases as there may be; revoke some, or let them end",
+                "the maximum number of leases is reached; revoke some, or wait for them to expire",
             ),
             LeaseLimit::Keys(id) => {
-                write!(f, "lease {id} would have more than {MAX_LEASE_KEYS} keys; grant another")
+                write!(
+                    f,
+                    "lease {id} would exceed the limit of {MAX_LEASE_KEYS} keys; grant another lease"
+                )
             }
         }
     }

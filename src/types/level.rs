@@ -1,15 +1,21 @@
-//! Protocol levels: what nodes of two releases share.
+//! Protocol levels, which let nodes of different releases form one cluster.
 //!
-//! A level is a version of all that one node writes and another reads: frames and requests, entries of the log, stored
-//! records, snapshots, backups. A release speaks its own level and that of the release before, so that the nodes of a
-//! cluster are upgraded one after the other. The *cluster's* level is a part of the replicated state: it rises when all
-//! members speak more (`actors::raft::members::level`), and never falls. Nothing newer is said, logged or stored before.
+//! A protocol level is a version of everything that one node writes and another reads: frames and requests, log entries,
+//! stored records, snapshots and backups. A release supports its own level and all earlier ones, so the nodes of a cluster
+//! can be upgraded one at a time. The *cluster's* level is part of the replicated state. It rises when all members support a
+//! higher one (`actors::raft::members::level`) and never falls. Until then, nothing newer is sent, logged or stored.
+//!
+//! | level | release |
+//! |---|---|
+//! | 6 | 0.1 |
+//! | 7 | 0.2 |
+//! | 8 | 0.3 |
 
-/// Counts the levels; equal to the version that the nodes of a release say when they meet.
+/// A protocol level. Equal to the protocol version that nodes exchange in their handshake.
 pub type Level = u16;
 
-/// The level of a cluster that was never raised; the oldest that this release speaks.
+/// The level of a cluster that was never raised, and the oldest that this release supports.
 pub const FIRST_LEVEL: Level = 6;
 
 /// The level that this release adds.
-pub const NEWEST_LEVEL: Level = 7;
+pub const NEWEST_LEVEL: Level = 8;

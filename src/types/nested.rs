@@ -1,10 +1,10 @@
-//! Transactions that may hold others, as clients of etcd send them.
+//! Nested transactions, as etcd clients send them.
 //!
-//! All comparisons are judged on the state before, those of inner transactions too. They choose one branch of each
-//! transaction, and so a *path*: the puts, deletes and reads that are to be done. One of them that cannot be done leaves
-//! everything as it was. What the path writes is one revision, in the order of its parts.
+//! All comparisons, including those of inner transactions, are evaluated against the state before the transaction. They
+//! select one branch of each transaction, and thereby a *path*: the puts, deletes and reads to execute. If any of these
+//! fails, nothing changes. The writes of the path form one revision, in the order of its parts.
 //!
-//! No path puts a key and writes it again ([`TxnPart::writes_twice`]): so a revision does one thing to a key.
+//! No path may put a key and write it again ([`TxnPart::writes_twice`]), so a revision changes each key at most once.
 
 mod writes;
 
@@ -13,23 +13,24 @@ use serde::{Deserialize, Serialize};
 
 use super::{Key, KeyRange, Lifetime, Record, Relation, Revision};
 
+/// One operation of a transaction, like etcd's `RequestOp`: a put, a delete, a read or an inner transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TxnPart {
     Put {
         key: Key,
-        /// `None` leaves what the key has, which then has to be there.
+        /// `None` keeps the current value, in which case the key must exist.
         value: Option<Bytes>,
-        /// The same.
+        /// `None` keeps the current lifetime, in which case the key must exist.
         lifetime: Option<Lifetime>,
-        /// Whether what was replaced is read for the answer.
+        /// Whether the response includes the previous record.
         with_previous: bool,
     },
     Delete {
         range: KeyRange,
         with_previous: bool,
     },
-    /// Nothing is read while the transaction is applied: whoever answers reads the state that the parts before have made,
-    /// or that of an earlier revision.
+    /// A range read. It is not executed during apply: the responding node reads the state that the preceding parts
+    /// produced, or an earlier revision.
     Read {
         range: KeyRange,
         revision: Option<Revision>,
@@ -44,16 +45,18 @@ pub struct NestedTxn {
     pub failure: Vec<TxnPart>,
 }
 
-/// What must hold of every key of a range, or, where it has none, of an absent one.
+/// A comparison that must hold for every key in a range. If the range has no keys, it is evaluated for an absent key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RangeCompare {
     pub range: KeyRange,
+    /// The comparison operator.
     pub is: Relation,
+    /// The field to compare, and the value to compare it with.
     pub to: RangeOperand,
 }
 
-/// Which field of a record, and what it is compared with. An absent key has numbers of 0, and no value: no comparison with
-/// one holds.
+/// The record field to compare, and the operand. For an absent key, numeric fields are 0 and every value comparison
+/// fails.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RangeOperand {
     Version(i64),
@@ -66,36 +69,37 @@ pub enum RangeOperand {
 /// The path that a transaction took.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TxnPath {
-    /// The store's revision before it.
+    /// The store's revision before the transaction.
     pub before: Revision,
-    /// Whether the comparisons held, of each transaction in the order in which the path comes to them.
+    /// The result of each transaction's comparisons, in the order in which the path reaches them.
     pub succeeded: Vec<bool>,
-    /// How many keys each of the other parts changed. So many changes of the revision come before those of the next part.
+    /// The number of keys that each put, delete and read of the path changed. The changes of the revision are in the
+    /// same order.
     pub changed: Vec<u64>,
 }
 
-/// Why a part of the path cannot be done.
+/// The reason why a part of the path cannot be executed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PartRefusal {
-    /// A put leaves what a key has that is not there.
+    /// A put keeps the value or lifetime of a key that does not exist.
     NoKey,
-    /// A read asks for a revision that is not kept.
+    /// A read requests a revision that was trimmed from the history.
     Trimmed,
-    /// A read asks for a revision to come.
+    /// A read requests a future revision.
     Future,
-    /// The answer is read from the past, which cannot hold so many changes.
+    /// The response would have to be read from the history, which cannot hold this many changes.
     TooLarge,
 }
 
 impl TxnPath {
-    /// The revision of what was written, or the store's when nothing was.
+    /// Returns the revision of the writes, or the store's revision if nothing was written.
     pub fn revision(&self) -> Revision {
         self.before + u64::from(self.changed.iter().any(|changed| *changed > 0))
     }
 }
 
 impl NestedTxn {
-    /// What is done when the comparisons hold, and when they do not.
+    /// Returns the branch to execute for this result of the comparisons.
     pub fn branch(&self, succeeded: bool) -> &[TxnPart] {
         if succeeded { &self.success } else { &self.failure }
     }
@@ -106,15 +110,15 @@ impl NestedTxn {
 }
 
 impl TxnPart {
-    /// Whether one of its puts, deletes and reads, of whichever branch, is such a one.
-    pub fn has(&self, is_such: fn(&TxnPart) -> bool) -> bool {
+    /// Returns whether any put, delete or read in any branch satisfies `predicate`.
+    pub fn has(&self, predicate: fn(&TxnPart) -> bool) -> bool {
         match self {
-            TxnPart::Txn(txn) => txn.parts().any(|part| part.has(is_such)),
-            part => is_such(part),
+            TxnPart::Txn(txn) => txn.parts().any(|part| part.has(predicate)),
+            part => predicate(part),
         }
     }
 
-    /// Whether it needs room.
+    /// Returns whether any branch has a put, and so needs disk space.
     pub fn adds(&self) -> bool {
         self.has(|part| matches!(part, TxnPart::Put { .. }))
     }
@@ -123,7 +127,7 @@ impl TxnPart {
         self.has(|part| !matches!(part, TxnPart::Read { .. }))
     }
 
-    /// Whether something of it is read for the answer.
+    /// Returns whether building the response may require reading from the store.
     pub fn is_read(&self) -> bool {
         self.has(|part| match part {
             TxnPart::Put { with_previous, .. } | TxnPart::Delete { with_previous, .. } => {
@@ -133,7 +137,7 @@ impl TxnPart {
         })
     }
 
-    /// Bytes of the client's keys and values in it.
+    /// Returns the total size of the client's keys and values in this part.
     pub fn payload_bytes(&self) -> usize {
         match self {
             TxnPart::Put { key, value, .. } => {
@@ -149,25 +153,27 @@ impl TxnPart {
 }
 
 impl RangeCompare {
-    /// Whether it holds of a key's `record`.
+    /// Evaluates the comparison for one key's `record`.
     pub fn holds(&self, record: Option<&Record>) -> bool {
-        let number = |field: fn(&Record) -> u64, to: &i64| {
-            self.is.holds(&(record.map_or(0, field) as i64), to)
+        let number = |field: fn(&Record) -> u64, operand: &i64| {
+            self.is.holds(&(record.map_or(0, field) as i64), operand)
         };
         match &self.to {
-            RangeOperand::Version(to) => number(|record| record.version, to),
-            RangeOperand::CreateRevision(to) => number(|record| record.create_revision, to),
-            RangeOperand::ModRevision(to) => number(|record| record.mod_revision, to),
-            RangeOperand::Lease(to) => {
-                number(|record| record.lease().map_or(0, |id| id.number()), to)
+            RangeOperand::Version(operand) => number(|record| record.version, operand),
+            RangeOperand::CreateRevision(operand) => {
+                number(|record| record.create_revision, operand)
             }
-            RangeOperand::Value(to) => {
-                record.is_some_and(|it| self.is.holds(&it.value[..], &to[..]))
+            RangeOperand::ModRevision(operand) => number(|record| record.mod_revision, operand),
+            RangeOperand::Lease(operand) => {
+                number(|record| record.lease().map_or(0, |id| id.number()), operand)
+            }
+            RangeOperand::Value(operand) => {
+                record.is_some_and(|record| self.is.holds(&record.value[..], &operand[..]))
             }
         }
     }
 
-    /// Whether it needs values, and not numbers alone.
+    /// Returns whether the comparison needs values rather than only metadata.
     pub fn reads_values(&self) -> bool {
         matches!(self.to, RangeOperand::Value(_))
     }

@@ -1,22 +1,44 @@
-//! How much of the past the store keeps.
+//! History retention.
 
 use serde::{Deserialize, Serialize};
 
-/// What of the past is kept: as long as it is within all of these. Set by an entry of the log, so it is the same on
-/// every node.
+use super::Level;
+
+/// The protocol level from which recent history is kept beyond the default limits, and a log entry never trims its own changes.
+#[doc(hidden)]
+pub const HISTORY_LEVEL: Level = 8;
+
+/// The limits of history. They are set by a log entry, so they are the same on every node.
+///
+/// From protocol level 8 on, `changes` and `bytes` are *soft* while they have their default values: changes of the last ten minutes
+/// are kept beyond them, up to 2 GiB. See [`HistoryBounds`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Retention {
-    /// Changes: keys put or deleted.
+    /// The number of changes. Each key that is put or deleted is one change.
     pub changes: u64,
-    /// Bytes of their keys and of the records they replaced.
+    /// The total size of the changes' keys and of the records that they replaced.
     pub bytes: u64,
-    /// Milliseconds since the change, by the clock of the log; `None` for any age.
+    /// The maximum age in milliseconds, by the log clock. `None` for any age.
     pub age_ms: Option<u64>,
 }
 
 impl Default for Retention {
-    /// A minute of a busy store, a day of an idle one; as many bytes as that is of kilobyte records.
+    /// These values apply without a log entry, so they must be the same in all releases.
     fn default() -> Retention {
         Retention { changes: 65_536, bytes: 64 << 20, age_ms: None }
     }
+}
+
+/// Limits on how far recent history may exceed the soft limits of its [`Retention`]. Set by a log entry.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HistoryBounds {
+    /// Whether the operator explicitly set the number of changes to its default value, which makes it a hard limit.
+    #[doc(hidden)]
+    pub fixed_changes: bool,
+    /// The same for bytes.
+    #[doc(hidden)]
+    pub fixed_bytes: bool,
+    /// The disk space that history may use, if the leader's disk is short of space.
+    #[doc(hidden)]
+    pub space_bytes: Option<u64>,
 }

@@ -1,29 +1,29 @@
-//! What transactions may take, and what they did.
+//! Limits and results of transactions.
 
 use serde::{Deserialize, Serialize};
 
 use super::{Key, Record, Revision};
 
-/// Most operations that a node may be configured to take in one list of a transaction. What each of them
-/// wrote is kept for a retry, so they bound the sessions.
+/// The upper bound of `limits.max_txn_ops`, the number of operations in one list of a transaction. The result of each
+/// write is kept for retries, so this also bounds the size of a session.
 pub const MAX_TXN_OPS: usize = 1_024;
 
-/// What the reads of one transaction may take together: keys, values and [`ITEM_OVERHEAD_BYTES`] each. It is
-/// read while the transaction is applied, on every node, and held until the reply is sent.
+/// The maximum total size of a transaction's reads: keys, values and [`ITEM_OVERHEAD_BYTES`] per record. Every node
+/// executes the reads during apply, and the result is held until the response is sent.
 pub const MAX_TXN_RESULT_BYTES: usize = 1024 * 1024;
 
-/// What a record counts beside its key and value.
+/// The size charged for each record in addition to its key and value.
 pub const ITEM_OVERHEAD_BYTES: usize = 64;
 
-/// What an operation of a transaction did.
+/// The result of one operation of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TxnResult {
-    /// `revision` is that of the transaction.
+    /// The result of a put. Its revision is that of the transaction.
     Put {
         create_revision: Revision,
         version: u64,
     },
-    /// Of a get: its record, or nothing. `has_more`: not all that was there is in it, because of a limit.
+    /// The result of a read; a get has one record or none. `has_more` is set if a limit truncated the result.
     Found {
         items: Vec<(Key, Record)>,
         has_more: bool,
@@ -31,6 +31,7 @@ pub enum TxnResult {
     Deleted {
         count: u64,
     },
-    /// A read, when the transaction is answered again from what is kept of it.
+    /// The result of a read when a retry is served from the session, which discarded the read results because of their
+    /// size.
     Forgotten,
 }

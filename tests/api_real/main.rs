@@ -1,33 +1,32 @@
-//! docs/API.md, line by line, on real processes: once on a single node, once on a follower of three.
+//! Checks docs/API.md row by row against real processes: once on a single node, and once on a follower in a cluster of
+//! three.
 //!
-//! Every row of the page's tables has a [`Case`] that quotes how the row begins and shows that it holds, or a word
-//! about where else that is shown (`ELSEWHERE`). A row that is added without either fails here. The cases share a
-//! cluster and go one after the other; each has keys of its own. What they get is held against `/openapi.json` of the
-//! node that is asked, as in `tests/http_contract`, whose client they use: it sends exactly the bytes it is given.
+//! Every table row of that page must have either a [`Case`], which quotes the start of the row and verifies it, or an
+//! entry in `COVERED_ELSEWHERE` that names the test that verifies it. The cases share a cluster and run sequentially,
+//! each with its own keys. They use the client of `tests/http_contract`, which sends exactly the bytes it is given and
+//! validates the responses against the OpenAPI document. The node under test must serve the same document at
+//! `/openapi.json`.
 //!
 //! ```text
-//! place.rs     the node that is asked, its cluster, and requests to it
-//! keys.rs      one key: values, conditions, retries, reads of all kinds
-//! ranges.rs    pages, lines, counts, deletes; the past
+//! fixture.rs   the node under test, its cluster, and request helpers
+//! keys.rs      single keys: values, conditions, retries, read options
+//! ranges.rs    pagination, streams, counts, deletes, history
 //! txn.rs       transactions
-//! leases.rs    keys that end, leases
-//! watch.rs     streams of changes
-//! members.rs   the cluster's documents and changes; backups, compactions, probes
-//! errors.rs    every code that a node in good health answers
-//! logs.rs      the log, and what it tells
-//! quorum.rs    what a follower answers that has lost the others
+//! leases.rs    TTLs and leases
+//! watch.rs     watches
+//! members.rs   cluster status and membership changes; backups, compaction, probes
+//! errors.rs    every error code that a healthy node returns
+//! logs.rs      log output
+//! quorum.rs    responses of a follower that has lost its quorum
 //! ```
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "a test is its own outermost layer: it opens sockets"
-)]
+#![allow(clippy::disallowed_methods, reason = "these tests open real sockets")]
 
 #[path = "../http_contract/client.rs"]
 #[allow(dead_code, reason = "pipelines are tested elsewhere")]
 mod client;
 #[path = "../cluster/cluster.rs"]
-#[allow(dead_code, reason = "these tests need a few of its questions")]
+#[allow(dead_code, reason = "these tests use only a few of its helpers")]
 mod cluster;
 #[path = "../http_contract/document.rs"]
 mod document;
@@ -35,15 +34,15 @@ mod document;
 #[allow(dead_code, reason = "these tests neither kill nor wipe most nodes")]
 mod harness;
 #[path = "../cluster/http.rs"]
-#[allow(dead_code, reason = "requests of these tests go byte for byte")]
+#[allow(dead_code, reason = "these tests send raw requests instead")]
 mod http;
 
 mod errors;
+mod fixture;
 mod keys;
 mod leases;
 mod logs;
 mod members;
-mod place;
 mod quorum;
 mod ranges;
 mod txn;
@@ -51,36 +50,38 @@ mod watch;
 
 use futures_util::future::LocalBoxFuture;
 
-use place::Place;
+use fixture::Fixture;
 
 const API: &str = include_str!("../../docs/API.md");
 const OPERATIONS: &str = include_str!("../../docs/OPERATIONS.md");
 
-/// What has to have a case: the page behind its overview, and what another page says of the log.
-fn page() -> String {
-    let (_, api) = API.split_once("\n## ").expect("an overview and its end");
+/// Returns the text that the cases must cover: the API page after its overview, and the logging section of the
+/// operations page.
+fn documentation() -> String {
+    let (_, api) = API.split_once("\n## ").expect("a section after the overview");
     let (_, rest) = OPERATIONS.split_once("\n### The log\n").expect("a section on the log");
-    let (log, _) = rest.split_once("\n## ").expect("its end");
+    let (log, _) = rest.split_once("\n## ").expect("the end of the section");
     [api, log].concat()
 }
 
-/// A row of the page, and what shows that it holds.
+/// A table row or sentence of the documentation, and the check that verifies it.
 pub struct Case {
-    /// How the row begins, or the words of a paragraph.
-    line: &'static str,
-    check: fn(&Place) -> LocalBoxFuture<'_, ()>,
+    /// The start of the row, or a quotation from a paragraph.
+    quote: &'static str,
+    check: fn(&Fixture) -> LocalBoxFuture<'_, ()>,
 }
 
-/// Cases in the order in which they are tried.
+/// Declares a module's `CASES` as `"quotation" => check` pairs, in the order in which they run.
 #[macro_export]
 macro_rules! cases {
-    ($($line:literal => $check:ident,)*) => {
+    ($($quote:literal => $check:ident,)*) => {
         pub const CASES: &[$crate::Case] =
-            &[$($crate::Case { line: $line, check: |at| Box::pin($check(at)) }),*];
+            &[$($crate::Case { quote: $quote, check: |at| Box::pin($check(at)) }),*];
     };
 }
 
-/// All cases. Those of the past come before those that push it out.
+/// Returns all cases except `quorum::CASES`, which need a cluster without a quorum. Cases that read history run before
+/// those that cause it to be trimmed.
 fn cases() -> impl Iterator<Item = &'static Case> {
     let groups = [
         keys::CASES,
@@ -95,51 +96,66 @@ fn cases() -> impl Iterator<Item = &'static Case> {
     groups.into_iter().flatten()
 }
 
-/// Rows that a node in good health cannot show, or not in a moment; and what shows them.
-const ELSEWHERE: &[(&str, &str)] = &[
-    ("| `revision=`, a cursor, `Last-Event-ID`", "tests/cluster/backup.rs: a restored cluster"),
-    ("| an `ETag`, `mod_revision` or", "tests/cluster/backup.rs: a restored cluster"),
-    ("| a fencing token |", "tests/cluster/backup.rs: a restored cluster"),
+/// Rows that cannot be verified quickly on a healthy node, each with the test that covers it.
+const COVERED_ELSEWHERE: &[(&str, &str)] = &[
+    (
+        "| `revision=`, a cursor, `Last-Event-ID`",
+        "tests/cluster/backup.rs: backup_under_load_restores_as_new_cluster",
+    ),
+    (
+        "| an `ETag`, `mod_revision` or",
+        "tests/cluster/backup.rs: backup_under_load_restores_as_new_cluster",
+    ),
+    ("| a fencing token |", "tests/cluster/backup.rs: backup_under_load_restores_as_new_cluster"),
     ("| `slow_watcher` |", "tests/http_contract/watch.rs, tests/cluster/watch.rs"),
-    ("| `not_ready` |", "tests/cluster/watch.rs: a node that closes"),
-    ("| `overloaded` |", "tests/http_contract/watch.rs: bytes of bodies in a stream"),
-    ("| `storage_failed` |", "crates/sim/tests/simulation/damage.rs: a damaged page"),
+    ("| `not_ready` |", "tests/cluster/watch.rs: shutdown_closes_watches_immediately"),
+    (
+        "| `overloaded` |",
+        "tests/http_contract/watch.rs: unshared_batches_count_against_byte_budget",
+    ),
+    (
+        "| `storage_failed` |",
+        "crates/sim/tests/simulation/corruption.rs: single_node_reports_corruption_and_serves_intact_data",
+    ),
     ("| 429 | `slow_watcher` |", "tests/http_contract/watch.rs, tests/cluster/watch.rs"),
     (
         "| 500 | `storage_failed`, `internal` |",
-        "crates/sim/tests/simulation/damage.rs; a defect has no test",
+        "crates/sim/tests/simulation/corruption.rs; a defect has no test",
     ),
-    ("| `POST /login`, also with", "tests/http_contract/gate.rs, tests/cluster/users.rs"),
-    ("| `GET /whoami` |", "tests/http_contract/gate.rs, tests/cluster/users.rs"),
-    ("| `GET /access` |", "tests/http_contract/gate.rs"),
+    ("| `POST /login`, also with", "tests/http_contract/authorization.rs, tests/cluster/users.rs"),
+    ("| `GET /whoami` |", "tests/http_contract/authorization.rs, tests/cluster/users.rs"),
+    ("| `GET /access` |", "tests/http_contract/authorization.rs"),
     ("| `POST /access` with one change |", "tests/cluster/users.rs"),
-    ("| 401 | `unauthorized` |", "tests/http_contract/gate.rs, tests/cluster/users.rs"),
-    ("| 403 | `forbidden` |", "tests/http_contract/gate.rs, tests/cluster/users.rs"),
-    ("| 403 | `read_only` |", "tests/cluster/kvs.rs: a node that is configured so"),
-    ("| 507 | `storage_full` |", "tests/cluster/full_disk.rs: a disk without room"),
+    ("| 401 | `unauthorized` |", "tests/http_contract/authorization.rs, tests/cluster/users.rs"),
+    ("| 403 | `forbidden` |", "tests/http_contract/authorization.rs, tests/cluster/users.rs"),
+    ("| 403 | `read_only` |", "tests/cluster/kvs/requests.rs"),
+    (
+        "| 507 | `storage_full` |",
+        "tests/cluster/full_disk.rs: full_disk_refuses_puts_allows_reads_and_deletes_and_recovers",
+    ),
 ];
 
 #[test]
-fn every_row_of_the_page_has_a_case() {
-    let page = page();
-    let rows: Vec<&str> = page
+fn every_documented_row_has_a_case() {
+    let documentation = documentation();
+    let rows: Vec<&str> = documentation
         .lines()
-        .filter(|line| line.starts_with("| ") && !HEADINGS.iter().any(|it| line.starts_with(it)))
+        .filter(|line| line.starts_with("| ") && !HEADER_ROWS.iter().any(|it| line.starts_with(it)))
         .collect();
     assert!(rows.len() > 80, "only {} rows were found", rows.len());
-    let known = || {
-        let elsewhere = ELSEWHERE.iter().map(|(line, _)| *line);
-        cases().chain(quorum::CASES).map(|case| case.line).chain(elsewhere)
+    let covered = || {
+        let elsewhere = COVERED_ELSEWHERE.iter().map(|(line, _)| *line);
+        cases().chain(quorum::CASES).map(|case| case.quote).chain(elsewhere)
     };
-    let without: Vec<&&str> =
-        rows.iter().filter(|row| !known().any(|line| row.starts_with(line))).collect();
-    assert!(without.is_empty(), "no case is about {without:#?}");
-    let stale: Vec<&str> = known().filter(|line| !page.contains(line)).collect();
-    assert!(stale.is_empty(), "the page does not say {stale:#?} any more");
+    let uncovered: Vec<&&str> =
+        rows.iter().filter(|row| !covered().any(|line| row.starts_with(line))).collect();
+    assert!(uncovered.is_empty(), "no case covers {uncovered:#?}");
+    let stale: Vec<&str> = covered().filter(|line| !documentation.contains(line)).collect();
+    assert!(stale.is_empty(), "the documentation no longer contains {stale:#?}");
 }
 
-/// How the first rows of tables begin.
-const HEADINGS: &[&str] = &[
+/// The beginnings of the tables' header rows.
+const HEADER_ROWS: &[&str] = &[
     "| Request |",
     "| Parameter |",
     "| Header |",
@@ -151,25 +167,25 @@ const HEADINGS: &[&str] = &[
     "| Remembered | Then |",
 ];
 
-async fn try_all(place: &Place, cases: impl Iterator<Item = &'static Case>) {
-    let document = place.get("/openapi.json").await.json();
-    assert!(document == *document::DOCUMENT, "the node serves another document");
+async fn run_cases(fixture: &Fixture, cases: impl Iterator<Item = &'static Case>) {
+    let document = fixture.get("/openapi.json").await.json();
+    assert!(document == *document::DOCUMENT, "the node serves a different OpenAPI document");
     for case in cases {
-        // The last one told is the one that failed.
-        println!("{}: {}", place.name(), case.line);
-        (case.check)(place).await;
+        // On a failure, the last line printed identifies the case.
+        println!("{}: {}", fixture.name(), case.quote);
+        (case.check)(fixture).await;
     }
 }
 
 #[tokio::test]
-async fn one_node_keeps_every_line() {
-    try_all(&Place::alone().await, cases()).await;
+async fn single_node_matches_documentation() {
+    run_cases(&Fixture::single_node().await, cases()).await;
 }
 
 #[tokio::test]
-async fn a_follower_keeps_every_line() {
-    let mut place = Place::follower().await;
-    try_all(&place, cases()).await;
-    place.lose_the_quorum().await;
-    try_all(&place, quorum::CASES.iter()).await;
+async fn follower_matches_documentation() {
+    let mut fixture = Fixture::follower().await;
+    run_cases(&fixture, cases()).await;
+    fixture.lose_quorum().await;
+    run_cases(&fixture, quorum::CASES.iter()).await;
 }

@@ -1,40 +1,41 @@
-//! What a follower answers that has lost the others: one is dead, and the leader stands still.
+//! Responses of a follower that has lost its quorum: the other follower is dead and the leader hangs.
 
 use serde_json::json;
 
 use crate::cases;
+use crate::fixture::Fixture;
 use crate::harness::until;
-use crate::place::Place;
 
+// Each case pairs a quotation from the documentation, usually the start of a table row, with the check for it.
 cases! {
-    "| 504 | `timeout` |" => a_write_without_an_answer_may_have_happened,
-    "| 503 | `no_leader`, `not_ready`, `too_stale` |" => nothing_is_promised_without_a_leader,
+    "| 504 | `timeout` |" => timed_out_write_has_unknown_outcome,
+    "| 503 | `no_leader`, `not_ready`, `too_stale` |" => leaderless_node_serves_only_stale_reads,
 }
 
-async fn a_write_without_an_answer_may_have_happened(at: &Place) {
-    // It is in the hands of a leader that does not answer.
-    let put = at.ask("PUT", "/kv/lost", &["Idempotency-Key: lost:1"], Some(b"v")).await;
-    let problem = put.is_problem(504, "timeout");
+async fn timed_out_write_has_unknown_outcome(fixture: &Fixture) {
+    // The write is forwarded to a leader that never responds.
+    let put = fixture.send("PUT", "/kv/lost", &["Idempotency-Key: lost:1"], Some(b"v")).await;
+    let problem = put.assert_problem(504, "timeout");
     assert_eq!((&problem["applied"], &problem["retryable"]), (&json!("unknown"), &json!(true)));
 }
 
-async fn nothing_is_promised_without_a_leader(at: &Place) {
-    let refused = until("the loss to be noticed", async || {
-        let reply = at.put("/kv/lost", "v").await;
+async fn leaderless_node_serves_only_stale_reads(fixture: &Fixture) {
+    let refused = until("the follower to notice the loss of its leader", async || {
+        let reply = fixture.put("/kv/lost", "v").await;
         (reply.status == 503).then_some(reply)
     })
     .await;
-    assert_eq!(refused.is_problem(503, "no_leader")["applied"], "no");
-    let ready = at.get_until(503, "/readyz").await;
-    assert!(ready.is_problem(503, "not_ready")["reasons"].is_array());
-    let stale = at.get("/kv/get?stale=true&max_stale=1ms").await;
-    assert!(stale.is_problem(503, "too_stale")["age_ms"].as_u64() > Some(1));
-    assert_eq!(at.get("/kv/get?stale=true").await.status, 200);
-    assert_eq!(at.get("/backup?stale=true").await.status, 200);
-    assert_eq!(at.get("/livez").await.status, 200);
-    assert_eq!(at.get_json("/status").await["leader"], "");
-    until("the metrics to say so", async || {
-        let metrics = at.get("/metrics").await;
+    assert_eq!(refused.assert_problem(503, "no_leader")["applied"], "no");
+    let ready = fixture.get_until(503, "/readyz").await;
+    assert!(ready.assert_problem(503, "not_ready")["reasons"].is_array());
+    let stale = fixture.get("/kv/get?stale=true&max_stale=1ms").await;
+    assert!(stale.assert_problem(503, "too_stale")["age_ms"].as_u64() > Some(1));
+    assert_eq!(fixture.get("/kv/get?stale=true").await.status, 200);
+    assert_eq!(fixture.get("/backup?stale=true").await.status, 200);
+    assert_eq!(fixture.get("/livez").await.status, 200);
+    assert_eq!(fixture.get_json("/status").await["leader"], "");
+    until("the metrics to report no leader", async || {
+        let metrics = fixture.get("/metrics").await;
         metrics.text().contains("\nconuredb_raft_has_leader 0\n").then_some(())
     })
     .await;

@@ -1,180 +1,185 @@
-//! Ranges of keys: pages, lines, counts, deletes; and what they were.
+//! Key ranges: pagination, NDJSON streams, counts, deletes and history.
 
 use serde_json::{Value, json};
 
 use crate::cases;
-use crate::place::{MAX_SCAN_RESULTS, Place, revision};
+use crate::fixture::{Fixture, MAX_SCAN_RESULTS, revision};
 
+// Each case pairs a quotation from the documentation, usually the start of a table row, with the check for it.
 cases! {
-    "| `prefix=P` |" => a_prefix_names_a_range,
-    "| `start=A`, `end=B` |" => bounds_name_a_range,
-    "| `limit=N` |" => a_page_has_so_many_entries,
-    "| `reverse=true` |" => the_last_key_comes_first,
-    "| `keys_only=true` |" => values_are_left_out,
-    "| `count_only=true` |" => keys_are_counted,
-    "| `delimiter=/` |" => keys_become_directories,
-    "| `cursor=C` |" => a_cursor_goes_on_at_the_same_revision,
-    "With `Accept: application/x-ndjson` a range comes whole" => lines_have_no_bound,
-    "`DELETE /kv` with `prefix`, `start`, `end` removes a range" => a_range_is_removed_at_once,
-    "| `GET /kv/K?revision=N` |" => a_key_as_it_was,
-    "| `GET /kv?prefix=P&revision=N` |" => a_range_as_it_was,
-    "| `revision=N` |" => a_revision_is_exact_when_stale_too,
-    "| `GET /kv?key=K&history=true` |" => what_became_of_a_key,
+    "| `prefix=P` |" => prefix_selects_range,
+    "| `start=A`, `end=B` |" => start_and_end_select_range,
+    "| `limit=N` |" => limit_bounds_page_size,
+    "| `reverse=true` |" => reverse_returns_descending_order,
+    "| `keys_only=true` |" => keys_only_omits_values,
+    "| `count_only=true` |" => count_only_returns_count,
+    "| `delimiter=/` |" => delimiter_groups_common_prefixes,
+    "| `cursor=C` |" => cursor_continues_at_same_revision,
+    "With `Accept: application/x-ndjson`, the whole range is streamed" => ndjson_streams_whole_range,
+    "`DELETE /kv` with `prefix`, `start`, `end` removes a range" => delete_removes_range,
+    "| `GET /kv/K?revision=N` |" => key_is_read_at_past_revision,
+    "| `GET /kv?prefix=P&revision=N` |" => range_is_read_at_past_revision,
+    "| `revision=N` |" => stale_read_honours_revision,
+    "| `GET /kv?key=K&history=true` |" => history_lists_changes_of_key,
 }
 
-/// The keys of a page, without what all of them begin with.
+/// Returns the keys of a page with `prefix` stripped.
 fn keys<'a>(page: &'a Value, prefix: &str) -> Vec<&'a str> {
     let items = page["items"].as_array().expect("items").iter();
-    items
-        .map(|item| item["key"].as_str().expect("a key").strip_prefix(prefix).expect("it"))
-        .collect()
+    items.map(|item| item["key"].as_str().unwrap().strip_prefix(prefix).unwrap()).collect()
 }
 
-/// Stores these keys below a prefix, each with itself as its value.
-async fn store(at: &Place, prefix: &str, keys: &[&str]) {
+/// Stores `keys` under `prefix`, each with itself as its value.
+async fn store(fixture: &Fixture, prefix: &str, keys: &[&str]) {
     for key in keys {
-        at.stored(&format!("{prefix}{key}"), key).await;
+        fixture.store(&format!("{prefix}{key}"), key).await;
     }
 }
 
-async fn a_prefix_names_a_range(at: &Place) {
-    store(at, "prefix/", &["b", "a", "c/d"]).await;
-    let reply = at.get("/kv?prefix=prefix/").await;
+async fn prefix_selects_range(fixture: &Fixture) {
+    store(fixture, "prefix/", &["b", "a", "c/d"]).await;
+    let reply = fixture.get("/kv?prefix=prefix/").await;
     let page = reply.json();
     assert_eq!(keys(&page, "prefix/"), ["a", "b", "c/d"]);
     assert_eq!((&page["items"][1]["value"], &page["next"]), (&json!("b"), &Value::Null));
     assert_eq!(page["revision"], revision(&reply));
-    let all = at.get_json("/kv?prefix=").await;
+    let all = fixture.get_json("/kv?prefix=").await;
     assert!(all["items"].as_array().is_some_and(|items| items.len() > 3), "all keys");
 }
 
-async fn bounds_name_a_range(at: &Place) {
-    store(at, "bounds/", &["a", "b", "c", "d"]).await;
-    let page = at.get_json("/kv?start=bounds/b&end=bounds/d").await;
+async fn start_and_end_select_range(fixture: &Fixture) {
+    store(fixture, "bounds/", &["a", "b", "c", "d"]).await;
+    let page = fixture.get_json("/kv?start=bounds/b&end=bounds/d").await;
     assert_eq!(keys(&page, "bounds/"), ["b", "c"]);
     assert_eq!(
-        keys(&at.get_json("/kv?prefix=bounds/&start=bounds/c").await, "bounds/"),
+        keys(&fixture.get_json("/kv?prefix=bounds/&start=bounds/c").await, "bounds/"),
         ["c", "d"]
     );
-    assert_eq!(keys(&at.get_json("/kv?prefix=bounds/&end=bounds/b").await, "bounds/"), ["a"]);
+    assert_eq!(keys(&fixture.get_json("/kv?prefix=bounds/&end=bounds/b").await, "bounds/"), ["a"]);
 }
 
-async fn a_page_has_so_many_entries(at: &Place) {
+async fn limit_bounds_page_size(fixture: &Fixture) {
     let puts: Vec<Value> = (0..MAX_SCAN_RESULTS + 10)
         .map(|n| json!({ "op": "put", "key": format!("limit/{n:03}"), "value": "" }))
         .collect();
-    at.post("/txn", &json!({ "success": puts }).to_string()).await;
-    assert_eq!(keys(&at.get_json("/kv?prefix=limit/&limit=2").await, "limit/"), ["000", "001"]);
-    let most = at.get_json("/kv?prefix=limit/&limit=100000").await;
-    assert_eq!(keys(&most, "limit/").len(), MAX_SCAN_RESULTS, "limits.max_scan_results");
-    at.get("/kv?prefix=limit/&limit=0").await.is_problem(400, "bad_parameter");
+    fixture.post("/txn", &json!({ "success": puts }).to_string()).await;
+    assert_eq!(
+        keys(&fixture.get_json("/kv?prefix=limit/&limit=2").await, "limit/"),
+        ["000", "001"]
+    );
+    let capped = fixture.get_json("/kv?prefix=limit/&limit=100000").await;
+    assert_eq!(keys(&capped, "limit/").len(), MAX_SCAN_RESULTS, "limits.max_scan_results");
+    fixture.get("/kv?prefix=limit/&limit=0").await.assert_problem(400, "bad_parameter");
 }
 
-async fn the_last_key_comes_first(at: &Place) {
-    store(at, "reverse/", &["a", "b", "c"]).await;
-    let page = at.get_json("/kv?prefix=reverse/&reverse=true&limit=2").await;
+async fn reverse_returns_descending_order(fixture: &Fixture) {
+    store(fixture, "reverse/", &["a", "b", "c"]).await;
+    let page = fixture.get_json("/kv?prefix=reverse/&reverse=true&limit=2").await;
     assert_eq!(keys(&page, "reverse/"), ["c", "b"]);
 }
 
-async fn values_are_left_out(at: &Place) {
-    store(at, "bare/", &["a"]).await;
-    let page = at.get_json("/kv?prefix=bare/&keys_only=true").await;
+async fn keys_only_omits_values(fixture: &Fixture) {
+    store(fixture, "bare/", &["a"]).await;
+    let page = fixture.get_json("/kv?prefix=bare/&keys_only=true").await;
     assert_eq!(
         (&page["items"][0]["version"], &page["items"][0]["value"]),
         (&json!(1), &Value::Null)
     );
 }
 
-async fn keys_are_counted(at: &Place) {
-    store(at, "count/", &["a", "b", "c"]).await;
-    let count = at.get_json("/kv?prefix=count/&count_only=true").await;
+async fn count_only_returns_count(fixture: &Fixture) {
+    store(fixture, "count/", &["a", "b", "c"]).await;
+    let count = fixture.get_json("/kv?prefix=count/&count_only=true").await;
     assert_eq!((&count["count"], &count["items"]), (&json!(3), &json!([])));
 }
 
-async fn keys_become_directories(at: &Place) {
-    store(at, "dir/", &["a", "b/1", "b/2", "c/1"]).await;
-    let page = at.get_json("/kv?prefix=dir/&delimiter=/").await;
+async fn delimiter_groups_common_prefixes(fixture: &Fixture) {
+    store(fixture, "dir/", &["a", "b/1", "b/2", "c/1"]).await;
+    let page = fixture.get_json("/kv?prefix=dir/&delimiter=/").await;
     assert_eq!(keys(&page, "dir/"), ["a"]);
     assert_eq!(page["common_prefixes"], json!([{ "prefix": "dir/b/" }, { "prefix": "dir/c/" }]));
 }
 
-async fn a_cursor_goes_on_at_the_same_revision(at: &Place) {
-    store(at, "cursor/", &["a", "b", "c"]).await;
-    let first = at.get_json("/kv?prefix=cursor/&limit=2").await;
-    at.delete("/kv/cursor/c").await;
-    let next = first["next"].as_str().expect("a cursor");
-    let rest = at.get_json(&format!("/kv?cursor={next}")).await;
+async fn cursor_continues_at_same_revision(fixture: &Fixture) {
+    store(fixture, "cursor/", &["a", "b", "c"]).await;
+    let first = fixture.get_json("/kv?prefix=cursor/&limit=2").await;
+    fixture.delete("/kv/cursor/c").await;
+    let next = first["next"].as_str().unwrap();
+    let rest = fixture.get_json(&format!("/kv?cursor={next}")).await;
     assert_eq!((keys(&rest, "cursor/"), &rest["next"]), (vec!["c"], &Value::Null));
     assert_eq!(rest["revision"], first["revision"]);
-    let other = at.get(&format!("/kv?prefix=other&cursor={next}")).await;
-    other.is_problem(400, "bad_parameter");
+    let other = fixture.get(&format!("/kv?prefix=other&cursor={next}")).await;
+    other.assert_problem(400, "bad_parameter");
 }
 
-async fn lines_have_no_bound(at: &Place) {
+async fn ndjson_streams_whole_range(fixture: &Fixture) {
     let ndjson = ["Accept: application/x-ndjson"];
-    let reply = at.ask("GET", "/kv?prefix=limit/", &ndjson, None).await;
+    let reply = fixture.send("GET", "/kv?prefix=limit/", &ndjson, None).await;
     assert_eq!(reply.header("content-type"), Some("application/x-ndjson"));
     assert_eq!(reply.text().lines().count(), MAX_SCAN_RESULTS + 10);
     assert!(revision(&reply) > 0);
-    let limited = at.ask("GET", "/kv?prefix=limit/&limit=3", &ndjson, None).await;
+    let limited = fixture.send("GET", "/kv?prefix=limit/&limit=3", &ndjson, None).await;
     assert_eq!(limited.text().lines().count(), 3);
 }
 
-async fn a_range_is_removed_at_once(at: &Place) {
-    store(at, "gone/", &["a", "b", "c"]).await;
-    let reply = at.delete("/kv?prefix=gone/&end=gone/c").await;
+async fn delete_removes_range(fixture: &Fixture) {
+    store(fixture, "gone/", &["a", "b", "c"]).await;
+    let reply = fixture.delete("/kv?prefix=gone/&end=gone/c").await;
     assert_eq!(reply.json(), json!({ "deleted": 2, "revision": revision(&reply) }));
     assert_eq!(reply.header("x-conure-deleted"), Some("2"));
-    assert_eq!(keys(&at.get_json("/kv?prefix=gone/").await, "gone/"), ["c"]);
+    assert_eq!(keys(&fixture.get_json("/kv?prefix=gone/").await, "gone/"), ["c"]);
 }
 
-async fn a_key_as_it_was(at: &Place) {
-    let first = at.stored("past", "v1").await;
-    let second = at.stored("past", "v2").await;
-    let reply = at.get(&format!("/kv/past?revision={first}")).await;
+async fn key_is_read_at_past_revision(fixture: &Fixture) {
+    let first = fixture.store("past", "v1").await;
+    let second = fixture.store("past", "v2").await;
+    let reply = fixture.get(&format!("/kv/past?revision={first}")).await;
     assert_eq!((reply.text(), revision(&reply)), ("v1", first));
-    let reply = at.get(&format!("/kv?key=past&revision={second}")).await;
+    let reply = fixture.get(&format!("/kv?key=past&revision={second}")).await;
     assert_eq!((reply.text(), revision(&reply)), ("v2", second));
-    let before = at.get(&format!("/kv/past?revision={}", first - 1)).await;
-    before.is_problem(404, "key_not_found");
+    let before = fixture.get(&format!("/kv/past?revision={}", first - 1)).await;
+    before.assert_problem(404, "key_not_found");
 }
 
-async fn a_range_as_it_was(at: &Place) {
-    store(at, "pasts/", &["a", "b"]).await;
-    let then = at.stored("pasts/c", "c").await;
-    at.delete("/kv?prefix=pasts/").await;
-    let page = at.get_json(&format!("/kv?prefix=pasts/&revision={then}&limit=2")).await;
+async fn range_is_read_at_past_revision(fixture: &Fixture) {
+    store(fixture, "pasts/", &["a", "b"]).await;
+    let past_revision = fixture.store("pasts/c", "c").await;
+    fixture.delete("/kv?prefix=pasts/").await;
+    let page =
+        fixture.get_json(&format!("/kv?prefix=pasts/&revision={past_revision}&limit=2")).await;
     assert_eq!(keys(&page, "pasts/"), ["a", "b"]);
-    let next = page["next"].as_str().expect("a cursor");
-    let rest = at.get_json(&format!("/kv?cursor={next}")).await;
-    assert_eq!((keys(&rest, "pasts/"), &rest["revision"]), (vec!["c"], &json!(then)));
-    let count = at.get_json(&format!("/kv?prefix=pasts/&revision={then}&count_only=true")).await;
+    let next = page["next"].as_str().unwrap();
+    let rest = fixture.get_json(&format!("/kv?cursor={next}")).await;
+    assert_eq!((keys(&rest, "pasts/"), &rest["revision"]), (vec!["c"], &json!(past_revision)));
+    let count = fixture
+        .get_json(&format!("/kv?prefix=pasts/&revision={past_revision}&count_only=true"))
+        .await;
     assert_eq!(count["count"], 3);
 }
 
-async fn a_revision_is_exact_when_stale_too(at: &Place) {
-    let first = at.stored("exact", "v1").await;
-    at.stored("exact", "v2").await;
+async fn stale_read_honours_revision(fixture: &Fixture) {
+    let first = fixture.store("exact", "v1").await;
+    fixture.store("exact", "v2").await;
     let target = format!("/kv/exact?revision={first}&stale=true");
-    assert_eq!(at.get_until(200, &target).await.text(), "v1");
+    assert_eq!(fixture.get_until(200, &target).await.text(), "v1");
 }
 
-async fn what_became_of_a_key(at: &Place) {
-    let first = at.stored("history", "v1").await;
-    let second = at.stored("history", "v2").await;
-    let third = revision(&at.delete("/kv/history").await);
-    let history = at.get_json("/kv?key=history&history=true&limit=2").await;
+async fn history_lists_changes_of_key(fixture: &Fixture) {
+    let first = fixture.store("history", "v1").await;
+    let second = fixture.store("history", "v2").await;
+    let third = revision(&fixture.delete("/kv/history").await);
+    let history = fixture.get_json("/kv?key=history&history=true&limit=2").await;
     let kinds = |history: &Value| -> Vec<(String, u64)> {
         let items = history["items"].as_array().expect("items").iter();
-        let kind = |item: &Value| item["kind"].as_str().expect("a kind").to_owned();
-        items.map(|item| (kind(item), item["revision"].as_u64().expect("a revision"))).collect()
+        let kind = |item: &Value| item["kind"].as_str().unwrap().to_owned();
+        items.map(|item| (kind(item), item["revision"].as_u64().unwrap())).collect()
     };
     assert_eq!(kinds(&history), [("delete".to_owned(), third), ("put".to_owned(), second)]);
     let next = history["next"].as_u64().expect("more");
-    let rest = at.get_json(&format!("/kv?key=history&history=true&revision={next}")).await;
+    let rest = fixture.get_json(&format!("/kv?key=history&history=true&revision={next}")).await;
     assert_eq!(kinds(&rest), [("put".to_owned(), first)]);
     assert_eq!((&rest["items"][0]["value"], &rest["next"]), (&json!("v1"), &Value::Null));
     assert_eq!((&rest["trimmed"], &rest["oldest_revision"]), (&json!(false), &json!(0)));
-    let none = at.get_json("/kv?key=history/none&history=true").await;
+    let none = fixture.get_json("/kv?key=history/none&history=true").await;
     assert_eq!(none["items"], json!([]));
 }

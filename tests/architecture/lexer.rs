@@ -1,22 +1,22 @@
-//! Rust's words and marks, with comments and literals left out: in `"// crate::http"` nothing is named.
+//! A minimal Rust lexer. It skips comments and literals, so `"// crate::http"` does not count as an import.
 
 /// A word (identifier, keyword or number), the path separator, or any other single character.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Token<'a> {
     Word(&'a str),
     Separator,
-    Mark(char),
+    Punct(char),
 }
 
-/// A token and its line, from 1.
+/// A token and its 1-based line number.
 #[derive(Clone, Copy, Debug)]
-pub struct Spot<'a> {
+pub struct LocatedToken<'a> {
     pub token: Token<'a>,
     pub line: usize,
 }
 
-pub fn tokens(text: &str) -> Vec<Spot<'_>> {
-    let mut spots = Vec::new();
+pub fn tokens(text: &str) -> Vec<LocatedToken<'_>> {
+    let mut located = Vec::new();
     let (mut rest, mut line) = (text, 1);
     while let Some(first) = rest.chars().next() {
         let mut found = None;
@@ -31,14 +31,14 @@ pub fn tokens(text: &str) -> Vec<Spot<'_>> {
             found = Some(Token::Separator);
             2
         } else {
-            found = (!first.is_whitespace()).then_some(Token::Mark(first));
+            found = (!first.is_whitespace()).then_some(Token::Punct(first));
             first.len_utf8()
         };
-        spots.extend(found.map(|token| Spot { token, line }));
+        located.extend(found.map(|token| LocatedToken { token, line }));
         line += rest[..len].matches('\n').count();
         rest = &rest[len..];
     }
-    spots
+    located
 }
 
 fn is_word(char: char) -> bool {
@@ -49,7 +49,7 @@ fn word_len(text: &str) -> usize {
     text.find(|char| !is_word(char)).unwrap_or(text.len())
 }
 
-/// The length of the comment that `text` starts with. Block comments nest.
+/// Returns the length of the comment at the start of `text`. Block comments nest.
 fn comment_len(text: &str) -> Option<usize> {
     if text.starts_with("//") {
         return Some(text.find('\n').unwrap_or(text.len()));
@@ -67,7 +67,7 @@ fn comment_len(text: &str) -> Option<usize> {
     Some(at)
 }
 
-/// The length of the string, character or lifetime that `text` starts with, its prefix included.
+/// Returns the length of the string, character or lifetime at the start of `text`, including its prefix.
 fn literal_len(text: &str) -> Option<usize> {
     let prefix = ["br", "cr", "b", "c", "r", ""]
         .into_iter()
@@ -109,7 +109,7 @@ fn raw_string_len(text: &str) -> usize {
     text[start..].find(&end).map_or(text.len(), |at| start + at + end.len())
 }
 
-/// A character such as `'x'` or `'\''`, or else a lifetime such as `'static`.
+/// Returns the length of a character literal such as `'x'` or `'\''`, or of a lifetime such as `'static`.
 fn quote_len(text: &str) -> usize {
     let inside = &text[1..];
     let Some(first) = inside.chars().next() else { return 1 };
@@ -124,7 +124,7 @@ fn quote_len(text: &str) -> usize {
 }
 
 #[test]
-fn comments_and_literals_are_left_out() {
+fn comments_and_literals_are_skipped() {
     let text = r##"
         // one
         /* two /* deep */ still two */
@@ -133,7 +133,7 @@ fn comments_and_literals_are_left_out() {
     "##;
     let words: Vec<&str> = tokens(text)
         .iter()
-        .filter_map(|spot| match spot.token {
+        .filter_map(|located_token| match located_token.token {
             Token::Word(word) => Some(word),
             _ => None,
         })
@@ -145,9 +145,10 @@ fn comments_and_literals_are_left_out() {
 }
 
 #[test]
-fn tokens_know_their_lines() {
-    let spots = tokens("a\n\"x\ny\" ::b\n/*\n*/ c");
-    let lines: Vec<_> = spots.iter().map(|spot| (spot.token, spot.line)).collect();
+fn tokens_have_line_numbers() {
+    let located = tokens("a\n\"x\ny\" ::b\n/*\n*/ c");
+    let lines: Vec<_> =
+        located.iter().map(|located_token| (located_token.token, located_token.line)).collect();
     let word = |name| Token::Word(name);
     assert_eq!(lines, [(word("a"), 1), (Token::Separator, 3), (word("b"), 3), (word("c"), 5)]);
 }

@@ -1,4 +1,4 @@
-"""What else people do with clusters, and what happens to these."""
+"""Further operations and failure scenarios for clusters installed with the charts."""
 
 import functools
 import itertools
@@ -16,27 +16,27 @@ from conftest import GAP_S, NAME, Release, until
 @pytest.mark.parametrize("order", list(itertools.permutations(range(3))))
 def test_pods_may_start_in_any_order(release: Release, order: tuple[int, ...]) -> None:
     names = [f"{release.namespace}/{NAME}-{pod}" for pod in order]
-    release.agent.held.update(names)
+    release.agent.blocked.update(names)
     release.run("helm install mydb conuredb-ha")
     for pod, name in zip(order, names, strict=True):
-        release.agent.held.discard(name)
+        release.agent.blocked.discard(name)
         until(f"start of {name}", functools.partial(release.log, pod))
     release.await_voters(3)
     assert len({release.cluster_id(pod) for pod in order}) == 1
 
 
-def test_nothing_is_founded_while_a_founder_is_missing(release: Release) -> None:
+def test_bootstrap_waits_for_all_initial_members(release: Release) -> None:
     missing = f"{release.namespace}/{NAME}-2"
-    release.agent.held.add(missing)
+    release.agent.blocked.add(missing)
     release.run("helm install mydb conuredb-ha")
-    until("word of pod 2", lambda: re.search(rf"belongs to no cluster yet: .*{NAME}-2", release.log(0)))
+    until("log line about pod 2", lambda: re.search(rf"not in a cluster yet: .*{NAME}-2", release.log(0)))
     assert release.ready() == 0
     assert not release.voters()
-    release.agent.held.discard(missing)
+    release.agent.blocked.discard(missing)
     release.await_voters(3)
 
 
-def test_five_at_once_are_one_cluster(release: Release) -> None:
+def test_five_pods_started_together_form_one_cluster(release: Release) -> None:
     release.run("helm install mydb conuredb-ha --set voters.replicas=5 --wait")
     release.await_voters(5)
     assert len({release.cluster_id(pod) for pod in range(5)}) == 1
@@ -54,14 +54,14 @@ def test_five_at_once_are_one_cluster(release: Release) -> None:
         ),
     ],
 )
-def test_the_commands_of_the_first_conuredb_install_the_same(release: Release, command: str, count: int) -> None:
+def test_install_commands_of_the_original_conuredb_work(release: Release, command: str, count: int) -> None:
     release.run(command)
     until("first pod", functools.partial(release.log, 0))
     release.await_voters(count)
     release.run("helm test mydb")
 
 
-def test_an_update_and_its_rollback_take_one_node_at_a_time(release: Release) -> None:
+def test_update_and_rollback_replace_one_node_at_a_time(release: Release) -> None:
     release.run("helm install mydb conuredb-ha --wait")
     release.await_voters(3)
     writer = release.write()
@@ -77,7 +77,7 @@ def test_an_update_and_its_rollback_take_one_node_at_a_time(release: Release) ->
     release.check(writer, GAP_S)
 
 
-def test_an_image_that_does_not_start_costs_one_node_until_the_rollback(release: Release) -> None:
+def test_broken_image_affects_one_node_until_rollback(release: Release) -> None:
     release.run("helm install mydb conuredb-ha --wait")
     release.await_voters(3)
     writer = release.write()
@@ -88,7 +88,7 @@ def test_an_image_that_does_not_start_costs_one_node_until_the_rollback(release:
     release.check(writer, GAP_S)
 
 
-def test_the_first_pod_that_lost_its_volume_joins_again(release: Release) -> None:
+def test_first_pod_rejoins_after_losing_its_volume(release: Release) -> None:
     release.run("helm install mydb conuredb-ha --wait")
     release.await_voters(3)
     cluster = release.cluster_id()
@@ -98,17 +98,18 @@ def test_the_first_pod_that_lost_its_volume_joins_again(release: Release) -> Non
     release.await_voters(3)
     assert release.cluster_id() == cluster
 
-    # Alone it founds nothing.
-    held = [release.stop_pod(pod) for pod in [1, 2]]
+    # While its peers are down, the pod must not bootstrap a new cluster.
+    blocked = [release.stop_pod(pod) for pod in [1, 2]]
     release.run(lose)
-    until("word of the others", lambda: re.search(rf"no cluster yet: .*{NAME}-1.*{NAME}-2", release.log(0)))
-    release.agent.held.difference_update(held)
+    waiting = rf"not in a cluster yet: .*{NAME}-1.*{NAME}-2"
+    until("log line about the other pods", lambda: re.search(waiting, release.log(0)))
+    release.agent.blocked.difference_update(blocked)
     release.await_voters(3)
     assert release.cluster_id() == cluster
     release.check(writer, longest_gap_s=120)
 
 
-def test_a_host_that_is_gone_for_good_costs_no_data(release: Release) -> None:
+def test_permanent_host_failure_loses_no_data(release: Release) -> None:
     release.run("helm install mydb conuredb-ha --wait")
     release.await_voters(3)
     writer = release.write()
@@ -117,19 +118,19 @@ def test_a_host_that_is_gone_for_good_costs_no_data(release: Release) -> None:
     release.run(f"kubectl delete node {host}")
     elsewhere = f"kubectl get pod {NAME}-1 --ignore-not-found -o jsonpath={{.spec.nodeName}}"
     try:
-        until("pod on another host", lambda: release.run(elsewhere) not in ("", host), limit_s=120)
+        until("pod on another host", lambda: release.run(elsewhere) not in ("", host), timeout_s=120)
     finally:
         release.agent.register(host)
     release.await_voters(3, pod=1)
     release.check(writer, GAP_S)
 
 
-def test_drains_take_one_node_at_a_time(release: Release) -> None:
+def test_drains_evict_one_node_at_a_time(release: Release) -> None:
     release.run("helm install mydb conuredb-ha --wait")
     release.await_voters(3)
     writer = release.write()
     hosts = release.run("kubectl get pods -o jsonpath={.items[*].spec.nodeName}").split()
-    assert len(set(hosts)) == 3, "each is on a host of its own"
+    assert len(set(hosts)) == 3, "each pod must be on its own host"
     try:
         release.run(f"kubectl drain {hosts[0]} {hosts[1]} --force --ignore-daemonsets --delete-emptydir-data")
         release.await_voters(3)
@@ -139,7 +140,7 @@ def test_drains_take_one_node_at_a_time(release: Release) -> None:
     release.check(writer, GAP_S)
 
 
-def test_a_cluster_that_was_stopped_starts_with_its_data(release: Release) -> None:
+def test_stopped_cluster_restarts_with_its_data(release: Release) -> None:
     release.run("helm install mydb conuredb-ha --wait")
     release.await_voters(3)
     cluster = release.cluster_id()
@@ -147,8 +148,8 @@ def test_a_cluster_that_was_stopped_starts_with_its_data(release: Release) -> No
     release.run("kubectl delete pod --all")
     release.await_voters(3)
     release.run(f"kubectl scale statefulset {NAME} --replicas=0")
-    until("end of all pods", lambda: not release.run("kubectl get pods -o name"))
-    # There is nobody to ask before this update, and nothing to lose.
+    until("deletion of all pods", lambda: not release.run("kubectl get pods -o name"))
+    # No node is reachable for the pre-update check, and there is no quorum to lose.
     release.run("helm upgrade mydb conuredb-ha --wait")
     release.await_voters(3)
     assert release.cluster_id() == cluster
@@ -156,7 +157,7 @@ def test_a_cluster_that_was_stopped_starts_with_its_data(release: Release) -> No
 
 
 @pytest.mark.parametrize("chart", ["conuredb-single", "conuredb-ha"])
-def test_what_was_uninstalled_is_installed_again_with_its_data(release: Release, chart: str) -> None:
+def test_reinstall_recovers_the_data(release: Release, chart: str) -> None:
     count = 1 if chart == "conuredb-single" else 3
     release.run(f"helm install mydb {chart} --wait")
     release.await_voters(count)
@@ -164,7 +165,7 @@ def test_what_was_uninstalled_is_installed_again_with_its_data(release: Release,
     release.run("helm test mydb")
     assert "OK" in release.shell(0, "put kept 'what was written'")
     release.run("helm uninstall mydb --wait")
-    until("end of all pods", lambda: not release.run(f"kubectl get pod {NAME}-0 --ignore-not-found -o name"))
+    until("deletion of all pods", lambda: not release.run(f"kubectl get pod {NAME}-0 --ignore-not-found -o name"))
     release.run(f"helm install mydb {chart} --wait")
     release.await_voters(count)
     assert release.cluster_id() == cluster
@@ -176,7 +177,7 @@ def test_what_was_uninstalled_is_installed_again_with_its_data(release: Release,
     assert not release.run("kubectl get pvc,secret -o name")
 
 
-def test_tls_comes_without_a_stop_and_is_renewed_without_a_restart(release: Release, tmp_path: Path) -> None:
+def test_tls_is_enabled_without_downtime_and_renewed_without_restart(release: Release, tmp_path: Path) -> None:
     hosts = f"'*.{NAME}-peers.{release.namespace}.svc' {NAME}.{release.namespace}.svc"
     certify = f"$CONURE_PROGRAMS/conure-db cert node mydb {hosts} --shared --dir {tmp_path}"
     secret = f"kubectl create secret generic mydb-tls --from-file={tmp_path}/mydb --dry-run=client -o yaml"
@@ -190,7 +191,7 @@ def test_tls_comes_without_a_stop_and_is_renewed_without_a_restart(release: Rele
     release.run("helm upgrade mydb conuredb-ha --set tls.existingSecret=mydb-tls,tls.mixed=true --wait")
     release.check(writer, GAP_S)
     trusted = ssl.create_default_context(cafile=tmp_path / "ca.crt")
-    # The writer goes to pods by their addresses.
+    # The writer connects to pods by IP address.
     trusted.check_hostname = False
     writer = release.write(trusted)
     release.run("helm upgrade mydb conuredb-ha --set tls.existingSecret=mydb-tls --wait")
@@ -208,32 +209,32 @@ def test_tls_comes_without_a_stop_and_is_renewed_without_a_restart(release: Rele
     release.check(writer, GAP_S)
 
 
-def test_everybody_signs_in_from_the_first_second(release: Release) -> None:
+def test_admin_token_requires_authentication_from_the_start(release: Release) -> None:
     release.run("kubectl create secret generic admin --from-literal=token=a-long-random-text-of-the-admin")
     auth = "--set auth.adminTokenSecret=admin"
     release.run(f"helm install mydb conuredb-ha {auth} --wait")
     release.run("helm test mydb")
-    assert not release.shell(0, "get greeting"), "nobody has signed in"
-    signed_in = "--token-file /etc/conuredb/admin/token"
-    assert "OK" in release.shell(0, f"{signed_in} put greeting hello")
+    assert not release.shell(0, "get greeting"), "an unauthenticated read must fail"
+    credentials = "--token-file /etc/conuredb/admin/token"
+    assert "OK" in release.shell(0, f"{credentials} put greeting hello")
     release.run(f"helm upgrade mydb conuredb-ha {auth} --set voters.replicas=5 --wait")
-    assert release.shell(0, f"{signed_in} members").count(NAME) >= 5
+    assert release.shell(0, f"{credentials} members").count(NAME) >= 5
 
 
-def test_a_cluster_that_is_open_is_closed_by_an_update(release: Release) -> None:
+def test_upgrade_enables_authentication(release: Release) -> None:
     release.run("helm install mydb conuredb-ha --wait")
     release.await_voters(3)
     release.run("kubectl create secret generic admin --from-literal=token=a-long-random-text-of-the-admin")
     release.run("helm upgrade mydb conuredb-ha --set auth.adminTokenSecret=admin --wait")
     release.run("helm test mydb")
-    assert not release.shell(0, "get greeting"), "nobody has signed in"
+    assert not release.shell(0, "get greeting"), "an unauthenticated read must fail"
 
 
-def test_volumes_grow_by_the_commands_that_the_refusal_prints(release: Release) -> None:
+def test_printed_commands_expand_the_volumes(release: Release) -> None:
     release.run("helm install mydb conuredb-ha --wait")
     release.await_voters(3)
     writer = release.write()
-    assert "no volume can be made smaller" in release.refused("helm upgrade mydb conuredb-ha --set voters.pvc.size=9Gi")
+    assert "volumes cannot be shrunk" in release.refused("helm upgrade mydb conuredb-ha --set voters.pvc.size=9Gi")
     upgrade = "helm upgrade mydb conuredb-ha --set voters.pvc.size=20Gi --wait"
     commands = re.findall(r"^ +(kubectl .+)$", release.refused(upgrade), re.MULTILINE)
     assert len(commands) == 4
@@ -245,7 +246,7 @@ def test_volumes_grow_by_the_commands_that_the_refusal_prints(release: Release) 
     release.check(writer, GAP_S)
 
 
-def test_backups_are_made_and_restored(release: Release) -> None:
+def test_backup_and_restore(release: Release) -> None:
     release.run("helm install mydb conuredb-ha --set backup.schedule='0 3 * * *' --set backup.keep=2 --wait")
     release.await_voters(3)
     assert "OK" in release.shell(0, "put kept before")
@@ -261,7 +262,7 @@ def test_backups_are_made_and_restored(release: Release) -> None:
     restore = f"kubectl create job --from=cronjob/{NAME}-restore"
     release.run(f"{restore} too-early")
     release.run("kubectl wait --for=condition=failed --timeout=60s job/too-early")
-    assert "A node runs" in release.run("kubectl logs job/too-early")
+    assert "A node is still running" in release.run("kubectl logs job/too-early")
     release.run(f"kubectl scale statefulset {NAME} --replicas=0")
     release.run("kubectl wait --for=delete pod -l app.kubernetes.io/component=node --timeout=60s")
     release.run(f"kubectl delete pvc data-{NAME}-1 data-{NAME}-2")
@@ -273,7 +274,7 @@ def test_backups_are_made_and_restored(release: Release) -> None:
     assert release.shell(2, "get kept") == "before"
 
 
-def test_a_single_node_becomes_a_cluster_without_a_stop(release: Release) -> None:
+def test_single_node_migrates_to_a_cluster_without_downtime(release: Release) -> None:
     release.run("helm install old conuredb-single --wait")
     secret = "--set clusterSecret.existingSecret=old-conuredb-cluster-secret"
     release.run(f"helm install mydb conuredb-ha {secret} --set joinExisting={{http://old-conuredb:8081}} --wait")

@@ -1,4 +1,4 @@
-"""What the charts make of values: rendered by Helm, held against the schemas of Kubernetes and what the README says.
+"""Renders the charts with Helm and checks the manifests against the Kubernetes schemas and the README.
 
     pytest tests/charts/templates.py
 
@@ -19,9 +19,9 @@ import yaml
 ROOT = Path(__file__).parents[2]
 HA, SINGLE = "conuredb-ha", "conuredb-single"
 OLDEST, NEWEST = "1.27", kubernetes_validate.latest_version()
-# Kinds of operators, which the schemas of Kubernetes do not have.
-OF_OPERATORS = {"Certificate", "PrometheusRule", "ServiceMonitor"}
-EVERYTHING = [
+# Custom resources, which the Kubernetes schemas do not cover.
+CUSTOM_RESOURCES = {"Certificate", "PrometheusRule", "ServiceMonitor"}
+ALL_FEATURES = [
     "--set=backup.schedule=0 3 * * *",
     "--set=networkPolicy.enabled=true",
     "--set=networkPolicy.clients[0].podSelector.matchLabels.app=shop",
@@ -29,8 +29,9 @@ EVERYTHING = [
     "--set=prometheusRule.enabled=true",
     "--set=tls.issuerRef.name=my-ca",
     "--set=auth.adminTokenSecret=admin",
+    "--set=etcd.enabled=true",
 ]
-# Values files of the first ConureDB, whose users have them.
+# Values files for the original ConureDB's charts, which must keep working.
 PRODUCTION = """
 voters:
   replicas: 5
@@ -71,7 +72,7 @@ def one(manifests: list[Manifest], kind: str, name: str = "mydb-conuredb") -> Ma
 
 
 def pods(manifests: list[Manifest]) -> Iterator[Manifest]:
-    """The specifications of all pods, with those that a Job or a CronJob makes."""
+    """Yields the spec of every pod, including the pod templates of Jobs and CronJobs."""
     for manifest in manifests:
         match manifest:
             case {"kind": "Pod", "spec": spec}:
@@ -93,7 +94,7 @@ def script(spec: Manifest) -> str:
 
 
 @pytest.mark.parametrize("chart", [HA, SINGLE])
-def test_helm_finds_nothing_to_say(chart: str) -> None:
+def test_helm_lint_passes(chart: str) -> None:
     done = helm("lint", "--strict", chart)
     assert done.returncode == 0, done.stdout
 
@@ -103,18 +104,18 @@ def test_helm_finds_nothing_to_say(chart: str) -> None:
     ("chart", "flags", "values"),
     [
         (HA, [], ""),
-        (HA, EVERYTHING, ""),
+        (HA, ALL_FEATURES, ""),
         (HA, [], PRODUCTION),
         (HA, ["--set=voters.replicas=3", "--set=voters.pvc.size=20Gi"], ""),
         (SINGLE, [], ""),
-        (SINGLE, EVERYTHING, ""),
+        (SINGLE, ALL_FEATURES, ""),
         (SINGLE, [], SMALL),
         (SINGLE, ["--set=image.tag=v1.0.0", "--set=pvc.size=5Gi"], ""),
     ],
 )
-def test_kubernetes_takes_what_is_rendered(version: str, chart: str, flags: list[str], values: str) -> None:
+def test_manifests_match_the_kubernetes_schemas(version: str, chart: str, flags: list[str], values: str) -> None:
     manifests = render(chart, *flags, values=values)
-    checked = [manifest for manifest in manifests if manifest["kind"] not in OF_OPERATORS]
+    checked = [manifest for manifest in manifests if manifest["kind"] not in CUSTOM_RESOURCES]
     assert len(checked) >= 5
     for manifest in checked:
         kubernetes_validate.validate(manifest, version, strict=True)
@@ -131,17 +132,18 @@ def test_kubernetes_takes_what_is_rendered(version: str, chart: str, flags: list
         (HA, "config.node_id=mine", "config.node_id: the chart sets it"),
         (HA, "config.cluster=a:1", "config.cluster: the chart sets it"),
         (HA, "config.membership.rejoin=false", "config.membership.rejoin: the chart sets it"),
+        (HA, "etcd.enabled=true,config.etcd_addr=none", "config.etcd_addr: etcd.enabled sets it"),
         (SINGLE, "single.replicas=2", "single/replicas"),
         (SINGLE, "voters.replicas=3", "voters"),
     ],
 )
-def test_a_value_without_sense_is_refused(chart: str, flag: str, reason: str) -> None:
+def test_invalid_value_is_rejected(chart: str, flag: str, reason: str) -> None:
     done = helm("template", "mydb", chart, f"--set={flag}")
     assert done.returncode != 0
     assert reason in done.stderr.replace(".", "/") or reason in done.stderr, done.stderr
 
 
-def test_both_charts_read_what_they_share_in_the_same_way() -> None:
+def test_shared_values_and_schemas_are_equal_in_both_charts() -> None:
     own = {"voters", "joinExisting", "update", "spread", "bootstrap", "arbiter", "join", "scaling"}
     own |= {"single", "pvc", "resources", "pdb"}
 
@@ -154,7 +156,7 @@ def test_both_charts_read_what_they_share_in_the_same_way() -> None:
 
 
 @pytest.mark.parametrize("chart", [HA, SINGLE])
-def test_the_image_is_that_of_this_release(chart: str) -> None:
+def test_image_tag_is_the_crate_version(chart: str) -> None:
     version = re.search(r'^version = "(.+)"', (ROOT / "Cargo.toml").read_text(), re.MULTILINE)
     assert version
     [node] = one(render(chart), "StatefulSet")["spec"]["template"]["spec"]["containers"]
@@ -162,15 +164,15 @@ def test_the_image_is_that_of_this_release(chart: str) -> None:
 
 
 @pytest.mark.parametrize("chart", [HA, SINGLE])
-def test_nodes_get_only_settings_that_there_are(chart: str) -> None:
+def test_nodes_get_only_documented_settings(chart: str) -> None:
     known = set(re.findall(r"`(CONURE_\w+)`", (ROOT / "docs/CONFIGURATION.md").read_text()))
-    for flags in [[], EVERYTHING]:
+    for flags in [[], ALL_FEATURES]:
         given = set(environment(render(chart, *flags)))
         assert "CONURE_NODE_ID" in given
         assert given <= known
 
 
-def test_settings_may_stand_flat_or_in_sections() -> None:
+def test_config_accepts_dotted_and_nested_keys() -> None:
     values = """
     config:
       log_format: json
@@ -187,25 +189,25 @@ def test_settings_may_stand_flat_or_in_sections() -> None:
     assert given["CONURE_LIMITS__MAX_VALUE_BYTES"] == "1MiB"
 
 
-def test_growing_restarts_no_pod() -> None:
+def test_scaling_up_restarts_no_pod() -> None:
     few, many = (one(render(HA, f"--set=voters.replicas={count}"), "StatefulSet") for count in [3, 7])
     assert (few["spec"]["replicas"], many["spec"]["replicas"]) == (3, 7)
     assert few["spec"]["template"] == many["spec"]["template"]
 
 
-def test_the_first_three_found_the_cluster_and_a_single_node_its_own() -> None:
+def test_initial_members_are_the_first_three_pods_or_the_single_node() -> None:
     names = [f"mydb-conuredb-{pod}.mydb-conuredb-peers.shop.svc:7001" for pod in range(3)]
     assert environment(render(HA))["CONURE_CLUSTER"].split(",") == names
     assert environment(render(SINGLE))["CONURE_CLUSTER"].split(",") == names[:1]
 
 
-def test_nodes_that_join_another_cluster_found_none() -> None:
+def test_join_existing_disables_bootstrap() -> None:
     given = environment(render(HA, "--set=joinExisting={http://old:8081,http://older:8081}"))
     assert given["CONURE_SEEDS"] == "http://old:8081,http://older:8081"
     assert "CONURE_CLUSTER" not in given
 
 
-def test_members_that_go_leave_first_and_pods_are_judged_in_the_order_of_an_update() -> None:
+def test_update_hook_removes_members_and_checks_quorum_in_rollout_order() -> None:
     job = one(render(HA), "Job", "mydb-conuredb-update")
     assert job["metadata"]["annotations"]["helm.sh/hook"] == "pre-upgrade,pre-rollback"
     commands = script(job["spec"]["template"]["spec"])
@@ -216,7 +218,7 @@ def test_members_that_go_leave_first_and_pods_are_judged_in_the_order_of_an_upda
 
 @pytest.mark.parametrize("chart", [HA, SINGLE])
 def test_pods_pass_the_restricted_standard(chart: str) -> None:
-    specs = list(pods(render(chart, *EVERYTHING)))
+    specs = list(pods(render(chart, *ALL_FEATURES)))
     assert len(specs) == (5 if chart == HA else 4)
     for spec in specs:
         assert spec["automountServiceAccountToken"] is False
@@ -229,8 +231,8 @@ def test_pods_pass_the_restricted_standard(chart: str) -> None:
             assert context["capabilities"] == {"drop": ["ALL"]}
 
 
-def test_only_nodes_get_requests_of_clients() -> None:
-    manifests = render(HA, *EVERYTHING)
+def test_service_selects_only_nodes() -> None:
+    manifests = render(HA, *ALL_FEATURES)
     selector = one(manifests, "Service")["spec"]["selector"].items()
     assert selector <= one(manifests, "StatefulSet")["spec"]["template"]["metadata"]["labels"].items()
     job, test = one(manifests, "Job", "mydb-conuredb-update"), one(manifests, "Pod", "mydb-conuredb-test")
@@ -238,14 +240,14 @@ def test_only_nodes_get_requests_of_clients() -> None:
         assert not selector <= tool["metadata"]["labels"].items()
 
 
-def test_the_alerts_are_those_of_the_project_and_mean_this_release_alone() -> None:
-    rule = one(render(HA, *EVERYTHING), "PrometheusRule")
+def test_alerts_match_alerts_yml_and_select_only_this_release() -> None:
+    rule = one(render(HA, *ALL_FEATURES), "PrometheusRule")
     original = (ROOT / "deploy/prometheus/alerts.yml").read_text()
     assert rule["spec"] == yaml.safe_load(original.replace('job="conuredb"', 'job="mydb-conuredb-peers"'))
     assert 'job="mydb-conuredb-peers"' in json.dumps(rule["spec"]).replace("\\", "")
 
 
-def test_with_tls_the_plain_port_is_for_the_pod_itself() -> None:
+def test_tls_restricts_the_plain_port_to_loopback() -> None:
     manifests = render(HA, "--set=tls.existingSecret=mine")
     given = environment(manifests)
     assert (given["CONURE_HTTPS_ADDR"], given["CONURE_HTTP_ADDR"]) == (":8443", "127.0.0.1:8081")
@@ -256,7 +258,7 @@ def test_with_tls_the_plain_port_is_for_the_pod_itself() -> None:
     assert {"name": "tls", "mountPath": given["CONURE_TLS_DIR"], "readOnly": True} in node["volumeMounts"]
 
 
-def test_while_a_cluster_changes_over_to_tls_all_are_reached_without_it() -> None:
+def test_mixed_tls_keeps_plain_http_reachable() -> None:
     manifests = render(HA, "--set=tls.existingSecret=mine,tls.mixed=true")
     assert environment(manifests)["CONURE_HTTP_ADDR"] == ":8081"
     assert [port["port"] for port in one(manifests, "Service")["spec"]["ports"]] == [8081, 8443]
@@ -264,17 +266,61 @@ def test_while_a_cluster_changes_over_to_tls_all_are_reached_without_it() -> Non
     assert tool["env"] == [{"name": "CONURE_SERVER", "value": "http://mydb-conuredb.shop.svc:8081"}]
 
 
-def test_names_may_be_those_of_the_first_conuredb() -> None:
+def test_name_and_port_can_match_the_original_conuredb() -> None:
     manifests = render(HA, "--set=fullnameOverride=conure", "--set=service.httpPort=9081")
     [port] = one(manifests, "Service", "conure")["spec"]["ports"]
     assert port["port"] == 9081
     assert environment(manifests, "conure")["CONURE_HTTP_ADDR"] == ":9081"
 
 
-def test_a_network_policy_lets_clients_in_and_nobody_else_to_the_nodes_port() -> None:
-    raft, http = one(render(HA, *EVERYTHING), "NetworkPolicy")["spec"]["ingress"]
+def test_network_policy_admits_clients_and_restricts_the_raft_port() -> None:
+    raft, http = one(render(HA, *ALL_FEATURES), "NetworkPolicy")["spec"]["ingress"]
     assert raft["ports"] == [{"port": "raft"}]
     assert [list(each) for each in raft["from"]] == [["podSelector"]]
     assert {"podSelector": {"matchLabels": {"app": "shop"}}} in http["from"]
     _, open_to_all = one(render(HA, "--set=networkPolicy.enabled=true"), "NetworkPolicy")["spec"]["ingress"]
     assert "from" not in open_to_all
+
+
+def etcd_ports(manifests: list[Manifest]) -> list[int]:
+    """Returns the port named etcd of the container, the client Service and the headless Service."""
+    [node] = one(manifests, "StatefulSet")["spec"]["template"]["spec"]["containers"]
+    found = [port["containerPort"] for port in node["ports"] if port["name"] == "etcd"]
+    for name in ["mydb-conuredb", "mydb-conuredb-peers"]:
+        found += [port["port"] for port in one(manifests, "Service", name)["spec"]["ports"] if port["name"] == "etcd"]
+    return found
+
+
+@pytest.mark.parametrize("chart", [HA, SINGLE])
+@pytest.mark.parametrize("flag", ["etcd.enabled=false", "config.etcd_addr=none", "config.etcd_addr=127.0.0.1:2379"])
+def test_etcd_api_is_closed_unless_enabled(chart: str, flag: str) -> None:
+    assert "etcd" not in json.dumps(render(chart, "--set=networkPolicy.enabled=true")).lower()
+    manifests = render(chart, "--set=networkPolicy.enabled=true", f"--set={flag}")
+    assert etcd_ports(manifests) == []
+    assert "etcd" not in json.dumps(one(manifests, "NetworkPolicy"))
+
+
+@pytest.mark.parametrize("chart", [HA, SINGLE])
+@pytest.mark.parametrize(
+    ("flag", "scheme", "port"),
+    [
+        ("etcd.enabled=true", "http", 2379),
+        ("etcd.enabled=true,service.etcdPort=4001", "http", 4001),
+        ("config.etcd_addr=:2479", "http", 2479),
+        ("etcd.enabled=true,tls.existingSecret=mine", "https", 2379),
+        ("etcd.enabled=true,tls.existingSecret=mine,tls.mixed=true", "https", 2379),
+    ],
+)
+def test_etcd_api_is_exposed_and_advertised(chart: str, flag: str, scheme: str, port: int) -> None:
+    manifests = render(chart, "--set=networkPolicy.enabled=true", f"--set={flag}")
+    assert etcd_ports(manifests) == [port] * 3
+    given = environment(manifests)
+    assert given["CONURE_ETCD_ADDR"] == f":{port}"
+    assert given["CONURE_ETCD_ADVERTISE_URL"] == f"{scheme}://$(CONURE_NODE_ID).mydb-conuredb-peers.shop.svc:{port}"
+    _, clients = one(manifests, "NetworkPolicy")["spec"]["ingress"]
+    assert {"port": "etcd"} in clients["ports"]
+
+
+def test_etcd_api_may_advertise_another_url() -> None:
+    given = environment(render(SINGLE, "--set=etcd.enabled=true,config.etcd_advertise_url=http://db.example:2379"))
+    assert given["CONURE_ETCD_ADVERTISE_URL"] == "http://db.example:2379"

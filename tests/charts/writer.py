@@ -1,4 +1,4 @@
-"""A client that writes one key after the other through the Service, and remembers what was acknowledged."""
+"""A client that writes keys sequentially through the Service and records the acknowledged ones."""
 
 import http.client
 import ssl
@@ -10,38 +10,38 @@ from lightkube import Client
 from kube.names import addresses
 
 PREFIX = "written/"
-# More than a node waits for the outcome of a write, so that it can say what became of it.
-ANSWER_LIMIT_S = 7.0
-# A few dozen writes a second show each gap, and leave the machine to the cluster.
-PAUSE_S = 0.02
+# Longer than the node's write timeout, so that the node can report the outcome.
+RESPONSE_TIMEOUT_S = 7.0
+# A few dozen writes per second reveal every gap and leave the CPU to the cluster.
+WRITE_INTERVAL_S = 0.02
 
 
 class Writer(threading.Thread):
     def __init__(self, client: Client, service: str, namespace: str, tls: ssl.SSLContext | None = None) -> None:
         super().__init__(daemon=True)
         self.acknowledged: list[str] = []
-        # The most seconds from one acknowledgement to the next, and when they ended.
+        # The longest interval between two acknowledgements, in seconds, and the time at which it ended.
         self.longest_gap = (0.0, "")
-        # When what went wrong, with which pod.
+        # One line per failed write: time, key, pod address and error.
         self.failures: list[str] = []
         self._tls = tls
         self._client, self._service, self._namespace = client, service, namespace
-        self._is_over = threading.Event()
+        self._stopped = threading.Event()
 
     def run(self) -> None:
         connection: http.client.HTTPConnection | None = None
         number, last = 0, time.monotonic()
-        while not self._is_over.wait(PAUSE_S):
+        while not self._stopped.wait(WRITE_INTERVAL_S):
             key = f"{PREFIX}{number:08}"
             try:
                 connection = connection or self._connect(number)
                 connection.request("PUT", f"/kv/{key}", body=b"x")
-                answer = connection.getresponse()
-                reason = answer.read().decode()
-                if answer.status != 200:
-                    raise OSError(answer.status, reason)
+                response = connection.getresponse()
+                reason = response.read().decode()
+                if response.status != 200:
+                    raise OSError(response.status, reason)
             except (OSError, http.client.HTTPException) as error:
-                to = connection.host if connection else "nobody"
+                to = connection.host if connection else "no pod"
                 self.failures.append(f"{time.strftime('%H:%M:%S')} {key} to {to}: {error!r}")
                 connection = None
             else:
@@ -51,7 +51,7 @@ class Writer(threading.Thread):
         self._note_gap(last)
 
     def stop(self) -> None:
-        self._is_over.set()
+        self._stopped.set()
         self.join()
 
     def _note_gap(self, since: float) -> float:
@@ -65,5 +65,5 @@ class Writer(threading.Thread):
             raise OSError("no pod is ready")
         address = ready[number % len(ready)]
         if self._tls:
-            return http.client.HTTPSConnection(address, 8443, timeout=ANSWER_LIMIT_S, context=self._tls)
-        return http.client.HTTPConnection(address, 8081, timeout=ANSWER_LIMIT_S)
+            return http.client.HTTPSConnection(address, 8443, timeout=RESPONSE_TIMEOUT_S, context=self._tls)
+        return http.client.HTTPConnection(address, 8081, timeout=RESPONSE_TIMEOUT_S)

@@ -1,6 +1,7 @@
-//! The client against servers that fail in every way it has to live with.
+//! Tests of the client library against scripted servers, covering every failure that the client must tolerate.
 
 mod backup;
+mod outcomes;
 #[path = "../scripted/mod.rs"]
 mod scripted;
 mod streams;
@@ -10,10 +11,11 @@ use std::time::Duration;
 
 use conuredb::client::{Applied, Client, ClientError, ClientOptions, Join, ReadOptions, Scan};
 use conuredb::types::{AskedBy, Condition};
-use scripted::{Answer, Request, Server, nobody, store};
+use scripted::{Request, Response, Server, dead_url, store};
 use serde_json::json;
 
-/// Fresh names for each client; the tests of one process share no server.
+/// Returns a client with a fixed seed. All such clients generate the same idempotency keys, which is harmless because
+/// tests share no servers.
 fn client(servers: &[&str]) -> Client {
     client_with(servers, |_| {})
 }
@@ -25,27 +27,27 @@ fn client_with(servers: &[&str], change: impl FnOnce(&mut ClientOptions)) -> Cli
     Client::new(servers.iter().map(|server| server.to_string()).collect(), options).unwrap()
 }
 
-/// A script that gives `answers` one after the other, and after them what `store` says.
-fn first(answers: Vec<Answer>) -> impl FnMut(&Request) -> Answer + Send + 'static {
-    let (mut answers, mut store) = (answers.into_iter(), store(100));
+/// Returns a script that sends `responses` in order, and then behaves like `store`.
+fn respond_first(responses: Vec<Response>) -> impl FnMut(&Request) -> Response + Send + 'static {
+    let (mut responses, mut store) = (responses.into_iter(), store(100));
     move |request| match request.target.as_str() {
         "/raft/config" => store(request),
-        _ => answers.next().unwrap_or_else(|| store(request)),
+        _ => responses.next().unwrap_or_else(|| store(request)),
     }
 }
 
-/// A script that always says `answer`.
-fn always(answer: Answer) -> impl FnMut(&Request) -> Answer + Send + 'static {
-    move |_| answer.clone()
+/// Returns a script that always responds with `response`.
+fn always(response: Response) -> impl FnMut(&Request) -> Response + Send + 'static {
+    move |_| response.clone()
 }
 
-fn names(requests: &[Request]) -> Vec<String> {
-    let name = |request: &Request| request.header("idempotency-key").unwrap_or("none").to_owned();
-    requests.iter().map(name).collect()
+fn idempotency_keys(requests: &[Request]) -> Vec<String> {
+    let key = |request: &Request| request.header("idempotency-key").unwrap_or("none").to_owned();
+    requests.iter().map(key).collect()
 }
 
 #[tokio::test]
-async fn any_bytes_go_in_and_come_back() {
+async fn arbitrary_bytes_round_trip() {
     let server = Server::start(store(100)).await;
     let client = client(&[&server.url]);
     let all: Vec<u8> = (0..=255).collect();
@@ -57,7 +59,7 @@ async fn any_bytes_go_in_and_come_back() {
         assert_eq!((&item.key[..], item.value), (key, Some(all.clone().into())));
     }
     client.put(b"empty", "", Condition::None).await.unwrap();
-    assert_eq!(server.seen().last().unwrap().header("content-length"), Some("0"));
+    assert_eq!(server.requests().last().unwrap().header("content-length"), Some("0"));
     assert_eq!(client.get(b"empty", ReadOptions::default()).await.unwrap().unwrap().bytes.len(), 0);
     assert_eq!(client.get(b"none", ReadOptions::default()).await.unwrap(), None);
     assert!(client.delete(b"plain", Condition::None).await.unwrap().existed);
@@ -78,7 +80,7 @@ async fn conditions_and_read_options_are_sent() {
     let read =
         ReadOptions { max_stale: Some(Duration::from_millis(500)), ..ReadOptions::default() };
     client.get(b"k", read).await.unwrap();
-    assert_eq!(server.seen().last().unwrap().target, "/kv?key=k&stale=true&max_stale=500ms");
+    assert_eq!(server.requests().last().unwrap().target, "/kv?key=k&stale=true&max_stale=500ms");
 }
 
 #[tokio::test]
@@ -103,27 +105,27 @@ async fn pages_follow_the_cursor() {
 }
 
 #[tokio::test]
-async fn a_retried_write_keeps_its_name_and_the_next_has_another() {
-    let troubles = vec![
-        Answer::Break,
-        Answer::problem(504, "timeout", "unknown"),
-        Answer::problem(503, "no_leader", "no"),
-        Answer::problem(429, "overloaded", "no"),
-        Answer::Say { status: 502, headers: Vec::new(), body: b"<html>".to_vec() },
+async fn retry_reuses_idempotency_key_and_next_write_does_not() {
+    let failures = vec![
+        Response::Disconnect,
+        Response::problem(504, "timeout", "unknown"),
+        Response::problem(503, "no_leader", "no"),
+        Response::problem(429, "overloaded", "no"),
+        Response::Reply { status: 502, headers: Vec::new(), body: b"<html>".to_vec() },
     ];
-    let server = Server::start(first(troubles)).await;
+    let server = Server::start(respond_first(failures)).await;
     let client = client(&[&server.url]);
     client.put(b"k", "v", Condition::None).await.unwrap();
     client.put(b"k", "w", Condition::None).await.unwrap();
-    let names = names(&server.seen());
-    let (once, again) = (format!("{:032x}-1:1", 7), format!("{:032x}-1:2", 7));
-    assert_eq!(names[..6], vec![once; 6]);
-    assert_eq!(names[6..], [again]);
-    assert!(server.seen().iter().take(6).all(|request| request.body == b"v"));
+    let keys = idempotency_keys(&server.requests());
+    let (first_key, second_key) = (format!("{:032x}-1:1", 7), format!("{:032x}-1:2", 7));
+    assert_eq!(keys[..6], vec![first_key; 6]);
+    assert_eq!(keys[6..], [second_key]);
+    assert!(server.requests().iter().take(6).all(|request| request.body == b"v"));
 }
 
 #[tokio::test]
-async fn parallel_writes_have_sessions_of_their_own() {
+async fn parallel_writes_use_distinct_idempotency_keys() {
     let server = Server::start(store(100)).await;
     let client = client(&[&server.url]);
     let writes = (0..8u8).map(|n| {
@@ -133,71 +135,71 @@ async fn parallel_writes_have_sessions_of_their_own() {
     for write in writes.collect::<Vec<_>>() {
         write.await.unwrap().unwrap();
     }
-    let names = names(&server.seen());
-    assert_eq!(names.iter().collect::<BTreeSet<_>>().len(), 8, "{names:?}");
+    let keys = idempotency_keys(&server.requests());
+    assert_eq!(keys.iter().collect::<BTreeSet<_>>().len(), 8, "{keys:?}");
 }
 
 #[tokio::test]
-async fn a_dead_server_is_left_for_a_live_one_and_not_asked_again() {
-    let (dead, live) = (nobody().await, Server::start(store(100)).await);
+async fn client_fails_over_from_dead_server_and_stays() {
+    let (dead, live) = (dead_url().await, Server::start(store(100)).await);
     let client = client(&[&dead, &live.url]);
-    // "No such key" is an answer as good as any.
+    // "No such key" counts as a successful response from the server.
     assert_eq!(client.get(b"k", ReadOptions::default()).await.unwrap(), None);
     assert_eq!(client.current_server(), live.url);
     assert_eq!(client.servers(), [dead, live.url.clone()]);
 }
 
 #[tokio::test]
-async fn a_silent_server_is_left_after_an_attempts_time() {
-    let silent = Server::start(always(Answer::Silence)).await;
+async fn client_fails_over_after_attempt_timeout() {
+    let unresponsive = Server::start(always(Response::Hang)).await;
     let live = Server::start(store(100)).await;
-    let client = client_with(&[&silent.url, &live.url], |options| {
+    let client = client_with(&[&unresponsive.url, &live.url], |options| {
         options.attempt_timeout = Duration::from_secs(1);
     });
     client.put(b"k", "v", Condition::None).await.unwrap();
-    assert_eq!(names(&silent.seen()), names(&live.seen()));
+    assert_eq!(idempotency_keys(&unresponsive.requests()), idempotency_keys(&live.requests()));
 }
 
 #[tokio::test]
-async fn members_become_servers_and_outlive_the_one_given() {
+async fn discovered_members_serve_after_seed_stops() {
     let live = Server::start(store(100)).await;
     let members = json!({ "leader": "", "servers": [{ "id": "node2", "http_address": live.url }] });
-    let given = Server::start(always(Answer::json(members))).await;
-    let client = client(&[&given.url]);
+    let seed = Server::start(always(Response::json(members))).await;
+    let client = client(&[&seed.url]);
     client.status().await.unwrap();
-    // The members are asked for in the background.
+    // The member list is fetched in the background.
     while client.servers().len() < 2 {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    given.stop().await;
+    seed.stop().await;
     client.put(b"k", "v", Condition::None).await.unwrap();
     assert_eq!(client.current_server(), live.url);
 }
 
 #[tokio::test]
-async fn a_redirect_takes_method_body_and_name_along() {
+async fn redirect_preserves_method_body_and_idempotency_key() {
     let leader = Server::start(store(100)).await;
     let leader_url = leader.url.clone();
     let follower = Server::start(move |request: &Request| {
         let location = format!("{leader_url}{}", request.target);
-        Answer::problem(307, "not_leader", "no").with("Location", location)
+        Response::problem(307, "not_leader", "no").with_header("Location", location)
     })
     .await;
     let client = client(&[&follower.url]);
     client.put(b"k ", "v", Condition::None).await.unwrap();
-    let (asked, served) = (follower.seen(), leader.seen());
+    let (redirected, served) = (follower.requests(), leader.requests());
     assert_eq!(served[0].method, "PUT");
     assert_eq!(served[0].body, b"v");
-    assert_eq!(served[0].target, asked[0].target);
-    assert_eq!(names(&served), names(&asked));
+    assert_eq!(served[0].target, redirected[0].target);
+    assert_eq!(idempotency_keys(&served), idempotency_keys(&redirected));
 }
 
 #[tokio::test]
-async fn redirects_in_a_circle_end() {
+async fn redirect_loop_terminates() {
     let server = Server::start(|request: &Request| {
         let host = request.header("host").unwrap();
-        Answer::problem(307, "not_leader", "no")
-            .with("Location", format!("http://{host}{}", request.target))
+        Response::problem(307, "not_leader", "no")
+            .with_header("Location", format!("http://{host}{}", request.target))
     })
     .await;
     let client =
@@ -205,80 +207,80 @@ async fn redirects_in_a_circle_end() {
     let error = client.put(b"k", "v", Condition::None).await.unwrap_err();
     assert!(error.is_code("not_leader"), "{error}");
     assert_eq!(error.applied(), Applied::No);
-    assert!(server.seen().len() < 50, "{}", server.seen().len());
+    assert!(server.requests().len() < 50, "{}", server.requests().len());
 }
 
 #[tokio::test]
-async fn an_unknown_outcome_stays_unknown_whatever_later_attempts_are_told() {
-    let refuses = Answer::problem(503, "no_leader", "no");
-    for trouble in [Answer::problem(504, "timeout", "unknown"), Answer::Break] {
-        let mut troubles = Some(trouble).into_iter();
-        let refuses = refuses.clone();
+async fn unknown_outcome_survives_later_refusals() {
+    let refusal = Response::problem(503, "no_leader", "no");
+    for failure in [Response::problem(504, "timeout", "unknown"), Response::Disconnect] {
+        let mut failures = Some(failure).into_iter();
+        let refusal = refusal.clone();
         let server =
-            Server::start(move |_: &Request| troubles.next().unwrap_or_else(|| refuses.clone()))
+            Server::start(move |_: &Request| failures.next().unwrap_or_else(|| refusal.clone()))
                 .await;
         let client =
             client_with(&[&server.url], |options| options.timeout = Duration::from_secs(1));
         let error = client.put(b"k", "v", Condition::None).await.unwrap_err();
         assert!(error.is_code("no_leader"), "{error}");
         assert_eq!(error.applied(), Applied::Unknown);
-        assert!(error.to_string().contains("may have been applied or not"), "{error}");
+        assert!(error.to_string().contains("may or may not have been applied"), "{error}");
     }
-    let server = Server::start(always(refuses)).await;
+    let server = Server::start(always(refusal)).await;
     let client = client_with(&[&server.url], |options| options.timeout = Duration::from_secs(1));
     let error = client.put(b"k", "v", Condition::None).await.unwrap_err();
     assert_eq!(error.applied(), Applied::No);
-    assert!(server.seen().len() > 1);
+    assert!(server.requests().len() > 1);
 }
 
 #[tokio::test]
-async fn a_condition_that_a_retry_finds_unmet_was_never_met() {
-    let troubles = vec![
-        Answer::problem(504, "timeout", "unknown"),
-        Answer::problem(412, "condition_failed", "no"),
+async fn retry_that_gets_412_reports_not_applied() {
+    let failures = vec![
+        Response::problem(504, "timeout", "unknown"),
+        Response::problem(412, "condition_failed", "no"),
     ];
-    let server = Server::start(first(troubles)).await;
+    let server = Server::start(respond_first(failures)).await;
     let error = client(&[&server.url]).put(b"k", "v", Condition::Absent).await.unwrap_err();
     assert!(error.is_code("condition_failed"), "{error}");
     assert_eq!(error.applied(), Applied::No);
 }
 
 #[tokio::test]
-async fn a_wish_to_wait_is_granted_within_the_time_there_is() {
-    let busy = || Answer::problem(429, "overloaded", "no");
-    let server = Server::start(first(vec![busy().with("Retry-After", 1)])).await;
+async fn retry_after_is_honoured_within_timeout() {
+    let busy = || Response::problem(429, "overloaded", "no");
+    let server = Server::start(respond_first(vec![busy().with_header("Retry-After", 1)])).await;
     let before = tokio::time::Instant::now();
     client(&[&server.url]).put(b"k", "v", Condition::None).await.unwrap();
     assert!(before.elapsed() >= Duration::from_secs(1));
 
-    let server = Server::start(first(vec![busy().with("Retry-After", 60)])).await;
+    let server = Server::start(respond_first(vec![busy().with_header("Retry-After", 60)])).await;
     let error = client(&[&server.url]).put(b"k", "v", Condition::None).await.unwrap_err();
     assert!(error.is_code("overloaded"), "{error}");
-    assert_eq!(server.seen().len(), 1);
+    assert_eq!(server.requests().len(), 1);
 }
 
 #[tokio::test]
-async fn what_is_refused_for_good_is_asked_once() {
+async fn permanent_errors_are_not_retried() {
     for (status, code) in [
         (400, "bad_parameter"),
         (413, "value_too_large"),
         (409, "superseded"),
         (507, "storage_full"),
     ] {
-        let server = Server::start(always(Answer::problem(status, code, "no"))).await;
+        let server = Server::start(always(Response::problem(status, code, "no"))).await;
         let error = client(&[&server.url]).put(b"k", "v", Condition::None).await.unwrap_err();
         assert!(error.is_code(code), "{error}");
         assert_eq!(
             error.to_string(),
-            format!("scripted {code} ({status} {code} of {})", server.url)
+            format!("scripted {code} ({status} {code} from {})", server.url)
         );
-        assert_eq!(server.seen().len(), 1);
+        assert_eq!(server.requests().len(), 1);
     }
 }
 
 #[tokio::test]
-async fn when_nobody_answers_the_error_names_all_that_were_tried() {
-    let (a, b) = (nobody().await, nobody().await);
+async fn unreachable_error_lists_all_servers_tried() {
+    let (a, b) = (dead_url().await, dead_url().await);
     let client = client_with(&[&a, &b], |options| options.timeout = Duration::from_secs(1));
     let error = client.get(b"k", ReadOptions::default()).await.unwrap_err();
     assert!(
@@ -290,28 +292,29 @@ async fn when_nobody_answers_the_error_names_all_that_were_tried() {
 }
 
 #[tokio::test]
-async fn when_the_time_is_over_the_error_says_what_went_wrong_before() {
-    let mut answers = [Answer::Break].into_iter();
-    let server = Server::start(move |_| answers.next().unwrap_or(Answer::Silence)).await;
+async fn timeout_error_includes_previous_failure() {
+    let mut responses = [Response::Disconnect].into_iter();
+    let server = Server::start(move |_| responses.next().unwrap_or(Response::Hang)).await;
     let client = client_with(&[&server.url], |options| options.timeout = Duration::from_secs(1));
     let error = client.get(b"k", ReadOptions::default()).await.unwrap_err();
-    assert_eq!(server.seen().len(), 2);
+    assert_eq!(server.requests().len(), 2);
     assert!(error.to_string().contains("closed"), "{error}");
 }
 
 #[tokio::test]
-async fn where_nobody_listens_the_search_ends_early() {
-    let nobody = nobody().await;
-    let client = client_with(&[&nobody], |options| options.patience = Duration::from_millis(100));
+async fn refused_connections_fail_before_timeout() {
+    let dead = dead_url().await;
+    // `patience` is how long the client keeps retrying while no server accepts a connection.
+    let client = client_with(&[&dead], |options| options.patience = Duration::from_millis(100));
     let before = tokio::time::Instant::now();
     client.put(b"k", "v", Condition::None).await.unwrap_err();
     assert!(before.elapsed() < Duration::from_secs(20), "{:?}", before.elapsed());
 }
 
 #[tokio::test]
-async fn replies_have_a_bound_with_and_without_a_length() {
-    for answer in [Answer::ok(vec![0; 1001]), Answer::Endless] {
-        let server = Server::start(always(answer)).await;
+async fn response_size_is_limited_with_and_without_content_length() {
+    for response in [Response::ok(vec![0; 1001]), Response::Endless] {
+        let server = Server::start(always(response)).await;
         let client = client_with(&[&server.url], |options| options.max_reply_bytes = 1000);
         let error = client.get(b"k", ReadOptions::default()).await.unwrap_err();
         assert!(matches!(error, ClientError::ReplyTooLong { limit_bytes: 1000, .. }), "{error:?}");
@@ -319,43 +322,44 @@ async fn replies_have_a_bound_with_and_without_a_length() {
 }
 
 #[tokio::test]
-async fn a_reply_of_something_else_is_told_apart() {
-    let server = Server::start(always(Answer::ok("<html>"))).await;
+async fn response_from_foreign_server_is_detected() {
+    let server = Server::start(always(Response::ok("<html>"))).await;
     let client = client(&[&server.url]);
     let error = client.status().await.unwrap_err();
-    assert!(error.to_string().contains("does not answer like a ConureDB node"), "{error}");
+    assert!(error.to_string().contains("is this a ConureDB node?"), "{error}");
     assert_eq!(error.applied(), Applied::No);
     let error = client.put(b"k", "v", Condition::None).await.unwrap_err();
     assert_eq!(error.applied(), Applied::Unknown);
 }
 
 #[tokio::test]
-async fn a_join_is_repeated_when_its_outcome_is_unknown_and_a_removal_is_not() {
+async fn unknown_outcome_retries_join_but_not_remove() {
     let join = Join { id: "node2".to_owned(), raft_addr: "h:7002".to_owned(), ..Join::default() };
-    let server = Server::start(first(vec![Answer::Break])).await;
+    let server = Server::start(respond_first(vec![Response::Disconnect])).await;
     client(&[&server.url]).join(&join).await.unwrap();
-    assert_eq!(server.seen().len(), 2);
-    assert_eq!(server.seen()[0].body, br#"{"ID":"node2","RaftAddr":"h:7002"}"#);
-    let by_itself = Join { asked_by: AskedBy::Node, ..join };
-    let server_of_node = Server::start(first(vec![])).await;
-    client(&[&server_of_node.url]).join(&by_itself).await.unwrap();
+    assert_eq!(server.requests().len(), 2);
+    assert_eq!(server.requests()[0].body, br#"{"ID":"node2","RaftAddr":"h:7002"}"#);
+    let self_join = Join { asked_by: AskedBy::Node, ..join };
+    let server_of_node = Server::start(respond_first(vec![])).await;
+    client(&[&server_of_node.url]).join(&self_join).await.unwrap();
     let body = br#"{"AskedBy":"node","ID":"node2","RaftAddr":"h:7002"}"#;
-    assert_eq!(server_of_node.seen()[0].body, body);
+    assert_eq!(server_of_node.requests()[0].body, body);
 
-    let server = Server::start(first(vec![Answer::Break])).await;
+    let server = Server::start(respond_first(vec![Response::Disconnect])).await;
     let error = client(&[&server.url]).remove("node2").await.unwrap_err();
     assert_eq!(error.applied(), Applied::Unknown);
-    assert_eq!(server.seen().len(), 1);
+    assert_eq!(server.requests().len(), 1);
 
-    let server = Server::start(first(vec![Answer::problem(503, "no_leader", "no")])).await;
+    let server =
+        Server::start(respond_first(vec![Response::problem(503, "no_leader", "no")])).await;
     let error = client(&[&server.url]).remove("node2").await.unwrap_err();
     assert!(error.is_code("unknown_node"), "{error}");
 }
 
 #[tokio::test]
-async fn readiness_is_that_of_the_server_asked() {
-    let server = Server::start(always(Answer::problem(503, "not_ready", "no"))).await;
-    let ready = client(&[&server.url, &nobody().await]).ready().await.unwrap();
+async fn readiness_check_does_not_fail_over() {
+    let server = Server::start(always(Response::problem(503, "not_ready", "no"))).await;
+    let ready = client(&[&server.url, &dead_url().await]).ready().await.unwrap();
     assert!(!ready.ready && ready.reasons.contains("scripted not_ready"), "{ready:?}");
-    assert_eq!(server.seen().len(), 1);
+    assert_eq!(server.requests().len(), 1);
 }

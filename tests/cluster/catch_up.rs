@@ -1,12 +1,13 @@
-//! A node that joins while clients write more than the log keeps: one snapshot, and the log behind it.
+//! Catch-up under load: a node joins while clients write more entries than the log normally retains. It must need only
+//! one snapshot, followed by the log entries after that snapshot.
 
 use conuredb::types::Condition;
 use futures_util::future::join_all;
 
-use crate::cluster::{CALM, Cluster};
+use crate::cluster::{Cluster, RELAXED_TIMEOUTS};
 use crate::harness::{Node, until};
 
-/// The log is cut after little, and a snapshot takes seconds.
+/// Flags that purge the log early and make a snapshot transfer take seconds.
 const FLAGS: &[&str] = &[
     "--set=raft.checkpoint_log_bytes=1MiB",
     "--set=raft.keep_log_entries=0",
@@ -18,55 +19,60 @@ const FLAGS: &[&str] = &[
 
 const VALUE_BYTES: usize = 16 * 1024;
 
-/// 4 MiB: eight seconds of the pace above.
-const VALUES_BEFORE: usize = 256;
+/// The number of values written before the node joins. They add up to 4 MiB, so the snapshot transfer takes eight
+/// seconds at the rate that `FLAGS` sets.
+const INITIAL_VALUES: usize = 256;
 
-/// 20 MiB: several times the data, and more than is kept for who catches up with less of them.
-const WRITES_MEANWHILE: usize = 1_280;
+/// The number of writes that start once the snapshot transfer has begun. They add up to 20 MiB of log, which is several
+/// times the size of the data, and more than the leader would retain for a catching-up follower if the store were
+/// smaller.
+const CONCURRENT_WRITES: usize = 1_280;
 
-/// Keys that these overwrite, and writes at a time.
-const KEYS_MEANWHILE: usize = 64;
+/// The number of keys that those writes overwrite, which is also their concurrency.
+const CONCURRENT_KEYS: usize = 64;
 
 #[tokio::test]
 #[cfg_attr(
     feature = "rocksdb",
-    ignore = "as much log is kept as the state is long, which is compressed"
+    ignore = "the retained log is as large as the state, which RocksDB compresses"
 )]
-async fn a_node_that_joins_under_load_needs_one_snapshot() {
+async fn node_joining_under_load_needs_one_snapshot() {
     let mut cluster = Cluster::start(1, FLAGS).await;
     let client = cluster.client(0);
     let put = async |prefix: &str, number: usize| {
         let (key, value) = (format!("{prefix}/{number}"), vec![number as u8; VALUE_BYTES]);
-        client.put(key.as_bytes(), value, Condition::None).await.expect("a write");
+        client.put(key.as_bytes(), value, Condition::None).await.unwrap();
     };
-    for number in 0..VALUES_BEFORE {
+    for number in 0..INITIAL_VALUES {
         put("before", number).await;
     }
     let leader = &cluster.nodes[0];
-    until("the log is cut", async || (leader.first_log_index().await > Some(8)).then_some(()))
-        .await;
+    until("the log to be purged", async || {
+        (leader.first_log_index().await > Some(8)).then_some(())
+    })
+    .await;
     let seeds = format!("--seeds={}", leader.url());
-    let flags = [CALM, FLAGS, &["--bootstrap=false", &seeds]].concat();
-    let newcomer = Node::start("node2", &flags).await;
-    until("a snapshot is on its way", async || {
+    let flags = [RELAXED_TIMEOUTS, FLAGS, &["--bootstrap=false", &seeds]].concat();
+    let new_node = Node::start("node2", &flags).await;
+    until("a snapshot transfer to start", async || {
         (leader.metric("conuredb_snapshot_sent_bytes_total").await? > 0.0).then_some(())
     })
     .await;
-    for _ in 0..WRITES_MEANWHILE / KEYS_MEANWHILE {
-        join_all((0..KEYS_MEANWHILE).map(|number| put("meanwhile", number))).await;
+    for _ in 0..CONCURRENT_WRITES / CONCURRENT_KEYS {
+        join_all((0..CONCURRENT_KEYS).map(|number| put("meanwhile", number))).await;
     }
-    newcomer.wait_for_voters(2).await;
-    newcomer.wait_until_ready().await;
+    new_node.wait_for_voters(2).await;
+    new_node.wait_until_ready().await;
 
-    let sent = leader.metric("conuredb_snapshot_send_duration_seconds_count").await;
-    assert_eq!(sent, Some(1.0), "snapshots of one join");
-    assert_eq!(newcomer.records("before%2F").await.len(), VALUES_BEFORE);
-    assert_eq!(newcomer.records("meanwhile%2F").await.len(), KEYS_MEANWHILE);
+    let snapshots_sent = leader.metric("conuredb_snapshot_send_duration_seconds_count").await;
+    assert_eq!(snapshots_sent, Some(1.0), "a join must need exactly one snapshot");
+    assert_eq!(new_node.records("before%2F").await.len(), INITIAL_VALUES);
+    assert_eq!(new_node.records("meanwhile%2F").await.len(), CONCURRENT_KEYS);
 
-    // What was kept for it goes when it has caught up.
-    until("the log is cut again", async || {
+    // The log retained for the new node is purged once it has caught up.
+    until("the log to be purged again", async || {
         (leader.metric("conuredb_log_bytes").await? < 5.0 * 1024.0 * 1024.0).then_some(())
     })
     .await;
-    cluster.nodes.push(newcomer);
+    cluster.nodes.push(new_node);
 }

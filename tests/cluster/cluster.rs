@@ -1,4 +1,4 @@
-//! Several processes as one cluster, and what they all know.
+//! A cluster of node processes, and queries of its state.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -6,10 +6,10 @@ use std::time::Instant;
 use conuredb::client::{Client, ClientOptions, Members, Page, Status};
 use serde::de::DeserializeOwned;
 
-use crate::harness::{LOOK_EVERY, Node, PATIENCE, until};
+use crate::harness::{DEFAULT_TIMEOUT, Node, POLL_INTERVAL, until};
 
-/// Elections that a busy machine does not start by itself; they still end within a second or two.
-pub const CALM: &[&str] = &[
+/// Election timeouts that a busy machine does not trigger by accident. An election still completes in a second or two.
+pub const RELAXED_TIMEOUTS: &[&str] = &[
     "--set=raft.heartbeat_interval=200ms",
     "--set=raft.election_timeout_min=800ms",
     "--set=raft.election_timeout_max=1600ms",
@@ -20,20 +20,21 @@ pub struct Cluster {
     pub nodes: Vec<Node>,
 }
 
-/// A record as every node must hold it.
+/// The parts of a record that these tests compare between nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Stored {
+pub struct StoredRecord {
     pub value: Vec<u8>,
     pub version: u64,
 }
 
 impl Cluster {
-    /// The first node founds the cluster, the others join by its address.
+    /// Starts a cluster with `RELAXED_TIMEOUTS` election timeouts. The first node bootstraps it, and the others use that node as
+    /// their seed.
     pub async fn start(count: usize, flags: &[&str]) -> Cluster {
-        Cluster::start_with(count, &[CALM, flags].concat()).await
+        Cluster::start_with(count, &[RELAXED_TIMEOUTS, flags].concat()).await
     }
 
-    /// The same with elections as these flags say.
+    /// Starts a cluster like `start`, but with only the given flags.
     pub async fn start_with(count: usize, flags: &[&str]) -> Cluster {
         let first = Node::start("node1", flags).await;
         let seeds = format!("--seeds={}", first.url());
@@ -50,7 +51,7 @@ impl Cluster {
         cluster
     }
 
-    /// Which node leads, as a running one knows.
+    /// Waits until a running node reports that it is the leader, and returns its index.
     pub async fn leader(&self) -> usize {
         until("a leader", async || {
             for (number, node) in self.nodes.iter().enumerate() {
@@ -63,12 +64,12 @@ impl Cluster {
         .await
     }
 
-    /// The number of a node that follows.
+    /// Returns the index of a follower.
     pub async fn follower(&self) -> usize {
         (self.leader().await + 1) % self.nodes.len()
     }
 
-    /// A client that begins at node `first` and knows all.
+    /// Returns a client that knows all nodes and tries node `first` first.
     pub fn client(&self, first: usize) -> Client {
         let count = self.nodes.len();
         let servers = (0..count).map(|n| self.nodes[(first + n) % count].url()).collect();
@@ -82,34 +83,35 @@ impl Cluster {
     }
 }
 
-/// A client that outlasts restarts.
+/// Returns a client whose timeouts are long enough to outlast restarts.
 pub fn client(servers: Vec<String>) -> Client {
     let options = ClientOptions {
-        timeout: PATIENCE,
-        patience: PATIENCE,
+        timeout: DEFAULT_TIMEOUT,
+        // The time to keep retrying while no server accepts a connection.
+        patience: DEFAULT_TIMEOUT,
         ..ClientOptions::new(rand::random())
     };
-    Client::new(servers, options).expect("good addresses")
+    Client::new(servers, options).expect("valid addresses")
 }
 
 impl Node {
-    /// A document of this node, `None` while it gives none.
-    async fn document<T: DeserializeOwned>(&self, target: &str) -> Option<T> {
+    /// Fetches a JSON document from this node, or returns `None` if it is unavailable.
+    async fn fetch_json<T: DeserializeOwned>(&self, target: &str) -> Option<T> {
         let reply = self.try_get(target).await.ok().filter(|reply| reply.status == 200)?;
         serde_json::from_slice(&reply.body).ok()
     }
 
     pub async fn status(&self) -> Option<Status> {
-        self.document("/status").await
+        self.fetch_json("/status").await
     }
 
     pub async fn members(&self) -> Option<Members> {
-        self.document("/raft/config").await
+        self.fetch_json("/raft/config").await
     }
 
-    /// Waits until this node counts as many voters, and a leader among the members.
+    /// Waits until this node reports exactly `count` members, all voters, and a leader.
     pub async fn wait_for_voters(&self, count: usize) -> Members {
-        until(&format!("{} to know {count} voters", self.name), async || {
+        until(&format!("{} to report {count} voters", self.name), async || {
             let members = self.members().await?;
             let voters = members.servers.iter().filter(|member| member.suffrage == "voter").count();
             (voters == count && members.servers.len() == count && !members.leader.is_empty())
@@ -118,25 +120,28 @@ impl Node {
         .await
     }
 
-    /// Waits for `/readyz`; a failure tells what it said last, and what Raft counts.
+    /// Waits for `/readyz` to succeed. A failure reports the last response and the Raft statistics.
     pub async fn wait_until_ready(&self) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + DEFAULT_TIMEOUT;
         loop {
-            let said = match self.try_get("/readyz").await {
+            let last_response = match self.try_get("/readyz").await {
                 Ok(reply) if reply.status == 200 => return,
                 Ok(reply) => reply.text(),
                 Err(error) => error.to_string(),
             };
             if Instant::now() > deadline {
                 let stats = self.try_get("/raft/stats").await.map(|reply| reply.text());
-                panic!("{} is not ready after {PATIENCE:?}: {said}\n{stats:?}", self.name);
+                panic!(
+                    "{} is not ready after {DEFAULT_TIMEOUT:?}: {last_response}\n{stats:?}",
+                    self.name
+                );
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// All records below a prefix, read linearizably from this very node.
-    pub async fn records(&self, prefix: &str) -> BTreeMap<Vec<u8>, Stored> {
+    /// Returns all records under `prefix`, read linearizably from this node.
+    pub async fn records(&self, prefix: &str) -> BTreeMap<Vec<u8>, StoredRecord> {
         let mut records = BTreeMap::new();
         let mut cursor = String::new();
         loop {
@@ -146,12 +151,12 @@ impl Node {
             })
             .await;
             assert_eq!(reply.header("x-conure-served-by"), self.name);
-            let page: Page = serde_json::from_slice(&reply.body).expect("a page");
+            let page: Page = serde_json::from_slice(&reply.body).unwrap();
             for item in page.items {
-                let value = item.value.expect("a value").into();
-                let stored = Stored { value, version: item.version };
-                let twice = records.insert(item.key.to_vec(), stored);
-                assert_eq!(twice, None, "a scan lists a key once");
+                let value = item.value.unwrap().into();
+                let stored = StoredRecord { value, version: item.version };
+                let duplicate = records.insert(item.key.to_vec(), stored);
+                assert_eq!(duplicate, None, "the scan returned a key twice");
             }
             match page.next {
                 Some(next) => cursor = format!("&cursor={next}"),

@@ -1,8 +1,8 @@
-//! A disk without room. The data directory lies on a file system of a few MiB that fills up; puts are refused while reads and
-//! deletes go on, and without a restart all writes are taken once it has room again.
+//! Behaviour on a full disk. The data directory is on a small file system that fills up. Puts are then refused while
+//! reads and deletes continue, and all writes are accepted again, without a restart, once there is free space.
 //!
-//! Needs root, to mount a file system. Where that is not allowed the test fails and says so; run the others with `cargo test
-//! --test cluster -- --skip full_disk`.
+//! Mounting the file system requires root. Without that permission the test fails with an explanation; run the other
+//! tests with `cargo test --test cluster -- --skip full_disk`.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -10,73 +10,73 @@ use std::process::Command;
 use serde_json::json;
 use tempfile::TempDir;
 
-use crate::cluster::CALM;
+use crate::cluster::RELAXED_TIMEOUTS;
 use crate::harness::{Node, until};
 
-/// Room for the log's segments and a few checkpoints.
-const SMALL: &str = "size=72m";
-const LARGE: &str = "size=512m";
+/// Enough space for the log segments and a few checkpoints.
+const SMALL_SIZE: &str = "size=72m";
+const LARGE_SIZE: &str = "size=512m";
 
-/// A file system in memory, of a size that can be changed.
+/// A resizable in-memory file system.
 struct SmallDisk {
-    place: TempDir,
+    mount_point: TempDir,
 }
 
 impl SmallDisk {
     fn mount() -> SmallDisk {
-        let disk = SmallDisk { place: tempfile::tempdir().expect("a directory") };
-        disk.call("mount", &["-t", "tmpfs", "-o", SMALL, "conuredb-test"]);
+        let disk = SmallDisk { mount_point: tempfile::tempdir().unwrap() };
+        disk.run_on_mount_point("mount", &["-t", "tmpfs", "-o", SMALL_SIZE, "conuredb-test"]);
         disk
     }
 
-    fn give_room(&self) {
-        self.call("mount", &["-o", &format!("remount,{LARGE}")]);
+    fn grow(&self) {
+        self.run_on_mount_point("mount", &["-o", &format!("remount,{LARGE_SIZE}")]);
     }
 
     fn path(&self) -> PathBuf {
-        self.place.path().to_owned()
+        self.mount_point.path().to_owned()
     }
 
-    fn call(&self, program: &str, arguments: &[&str]) {
-        let done = Command::new(program).args(arguments).arg(self.place.path()).output();
-        let done = done.unwrap_or_else(|error| panic!("{program}: {error}"));
-        let said = String::from_utf8_lossy(&done.stderr);
-        assert!(done.status.success(), "this test needs the right to mount a tmpfs: {said}");
+    fn run_on_mount_point(&self, program: &str, arguments: &[&str]) {
+        let output = Command::new(program).args(arguments).arg(self.mount_point.path()).output();
+        let output = output.unwrap_or_else(|error| panic!("{program}: {error}"));
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "this test needs permission to mount a tmpfs: {stderr}");
     }
 }
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // Lazily: the node may be on its way out.
-        let _ = Command::new("umount").arg("-l").arg(self.place.path()).status();
+        // Unmount lazily, because the node may still be exiting.
+        let _ = Command::new("umount").arg("-l").arg(self.mount_point.path()).status();
     }
 }
 
-/// Writes until the node refuses; how many were acknowledged.
+/// Writes until the node refuses, and returns the number of acknowledged writes.
 async fn fill(node: &Node) -> usize {
     for number in 0..10_000 {
-        // Every key is new: nothing is given back by overwriting.
+        // Every key is new, so no space is freed by overwriting.
         let reply = node.put(&format!("/kv/fill-{number}"), value(number)).await;
         if reply.status != 200 {
-            let problem = reply.is_problem(507, "storage_full", "deletes go on").json();
+            let problem = reply.assert_problem(507, "storage_full", "deletes still work").json();
             assert_eq!((&problem["applied"], &problem["retryable"]), (&json!("no"), &json!(true)));
             assert_eq!(reply.header("retry-after"), "1");
             return number;
         }
     }
-    panic!("the disk does not fill up");
+    panic!("the disk never filled up");
 }
 
-async fn check_all_there(node: &Node, numbers: std::ops::Range<usize>) {
+async fn assert_all_readable(node: &Node, numbers: std::ops::Range<usize>) {
     for number in numbers {
         let reply = node.get(&format!("/kv/fill-{number}")).await;
         assert_eq!(reply.status, 200, "write {number} is lost");
-        assert!(reply.body == value(number), "write {number} came back changed");
+        assert!(reply.body == value(number), "write {number} has the wrong value");
     }
 }
 
-async fn says_full(node: &Node, full: f64) -> bool {
-    node.metric("conuredb_storage_full").await == Some(full)
+async fn full_gauge_equals(node: &Node, expected: f64) -> bool {
+    node.metric("conuredb_storage_full").await == Some(expected)
 }
 
 fn value(number: usize) -> Vec<u8> {
@@ -84,44 +84,45 @@ fn value(number: usize) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn a_full_disk_refuses_puts_serves_reads_and_deletes_and_clears_by_itself() {
+#[ignore = "needs root"]
+async fn full_disk_refuses_puts_allows_reads_and_deletes_and_recovers() {
     let disk = SmallDisk::mount();
-    let flags = [CALM, &["--set=storage.log_segment_bytes=12MiB"]].concat();
+    let flags = [RELAXED_TIMEOUTS, &["--set=storage.log_segment_bytes=12MiB"]].concat();
     let mut node = Node::start_at("node1", &flags, &disk.path().join("data")).await;
     node.wait_until_ready().await;
-    assert!(says_full(&node, 0.0).await);
+    assert!(full_gauge_equals(&node, 0.0).await);
     let acknowledged = fill(&node).await;
-    println!("{acknowledged} writes found room");
-    assert!(acknowledged > 10, "only {acknowledged} writes found room");
-    assert!(says_full(&node, 1.0).await);
-    let words = node.log_lines("the disk is full");
-    let words = words.first().expect("a reason in the log");
+    println!("{acknowledged} writes succeeded");
+    assert!(acknowledged > 10, "only {acknowledged} writes succeeded");
+    assert!(full_gauge_equals(&node, 1.0).await);
+    let log_lines = node.log_lines("the disk is full");
+    let log_line = log_lines.first().expect("a reason in the log");
     let directory = node.data_dir().display().to_string();
-    for says in [directory.as_str(), "storage_full", "free space"] {
-        assert!(words.contains(says), "{says:?} is not in {words:?}");
+    for expected in [directory.as_str(), "storage_full", "free disk space"] {
+        assert!(log_line.contains(expected), "{expected:?} is not in {log_line:?}");
     }
 
-    check_all_there(&node, 0..acknowledged).await;
+    assert_all_readable(&node, 0..acknowledged).await;
     for number in 0..5 {
-        node.delete(&format!("/kv/fill-{number}")).await.is_ok();
+        node.delete(&format!("/kv/fill-{number}")).await.assert_ok();
         assert_eq!(node.get(&format!("/kv/fill-{number}")).await.status, 404);
     }
-    node.put("/kv/fill-0", "v").await.is_problem(507, "storage_full", "");
+    node.put("/kv/fill-0", "v").await.assert_problem(507, "storage_full", "");
 
-    disk.give_room();
-    until("puts to be taken again", async || {
+    disk.grow();
+    until("puts to be accepted again", async || {
         (node.put("/kv/after", "v").await.status == 200).then_some(())
     })
     .await;
-    assert!(says_full(&node, 0.0).await);
-    assert_eq!(node.log_lines("the disk has room again").len(), 1);
+    assert!(full_gauge_equals(&node, 0.0).await);
+    assert_eq!(node.log_lines("disk space is available again").len(), 1);
     assert!(node.is_running());
-    check_all_there(&node, 5..acknowledged).await;
+    assert_all_readable(&node, 5..acknowledged).await;
 
     node.kill();
     node.restart().await;
     node.wait_until_ready().await;
-    check_all_there(&node, 5..acknowledged).await;
+    assert_all_readable(&node, 5..acknowledged).await;
     assert_eq!(node.get("/kv/fill-0").await.status, 404);
     assert_eq!(node.get("/kv/after").await.text(), "v");
 }

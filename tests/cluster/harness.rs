@@ -1,5 +1,5 @@
-//! Nodes and programs for tests: what goes wrong with a process is a failure of the test, told with the node's log.
-//! The processes themselves are `conure_harness`, which `conure-soak` has in common with these tests.
+//! Test wrappers for nodes and other processes. Any process error fails the test and prints the node's log. Process
+//! management itself is in `conure_harness`, which `conure-soak` also uses.
 
 use std::fs::{self, File, Permissions};
 use std::ops::{Deref, DerefMut};
@@ -11,9 +11,9 @@ use std::time::Instant;
 use conure_harness::{NodeProcess, ProcessError, node};
 use rustix::process::Signal;
 
-pub use conure_harness::{LOOK_EVERY, PATIENCE};
+pub use conure_harness::{DEFAULT_TIMEOUT, POLL_INTERVAL};
 
-/// A node. Dropped, it is killed and its directory removed.
+/// A node process. Dropping it kills the process and removes its directory.
 pub struct Node {
     process: NodeProcess,
     pub http: reqwest::Client,
@@ -34,73 +34,74 @@ impl DerefMut for Node {
 }
 
 impl Node {
-    /// Starts a node with these flags beside its name, directory and addresses, and waits until it answers.
+    /// Starts a node with `flags` in addition to its name, directory and addresses, and waits until it responds.
     pub async fn start(name: &str, flags: &[&str]) -> Node {
-        Node::start_process(made(name, flags)).await
+        Node::start_process(new_process(name, flags)).await
     }
 
-    /// Starts a node that may have so many files open, and connections among them.
-    pub async fn start_with_files(name: &str, flags: &[&str], most: u32) -> Node {
-        let home = tempfile::tempdir().expect("a temporary directory");
-        let program = home.path().join("limited");
+    /// Starts a node limited to `max_fds` file descriptors, including sockets.
+    pub async fn start_with_fd_limit(name: &str, flags: &[&str], max_fds: u32) -> Node {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let program = temp_dir.path().join("limited");
         let node = env!("CARGO_BIN_EXE_conure-db");
-        let script = format!("#!/bin/sh\nulimit -n {most}\nexec '{node}' \"$@\"\n");
-        fs::write(&program, script).expect("a script");
-        fs::set_permissions(&program, Permissions::from_mode(0o700)).expect("a program");
+        let script = format!("#!/bin/sh\nulimit -n {max_fds}\nexec '{node}' \"$@\"\n");
+        fs::write(&program, script).unwrap();
+        fs::set_permissions(&program, Permissions::from_mode(0o700))
+            .expect("the script is made executable");
         Node::start_program(&program, name, flags).await
     }
 
-    /// Starts a node whose data directory is elsewhere.
+    /// Starts a node on the given data directory.
     pub async fn start_at(name: &str, flags: &[&str], data_dir: &Path) -> Node {
-        Node::start_process(made(name, flags).with_data_dir(data_dir)).await
+        Node::start_process(new_process(name, flags).with_data_dir(data_dir)).await
     }
 
-    /// Starts a node of another program than this release's.
+    /// Starts a node from another binary than the one under test.
     pub async fn start_program(program: &Path, name: &str, flags: &[&str]) -> Node {
-        Node::start_process(must(NodeProcess::new(program, name, flags))).await
+        Node::start_process(or_panic(NodeProcess::new(program, name, flags))).await
     }
 
     async fn start_process(process: NodeProcess) -> Node {
-        // A connection kept from before a restart would fail the first request after it.
+        // Disable pooling: a connection from before a restart would fail the first request after it.
         let http = conure_harness::http().pool_max_idle_per_host(0);
-        let http = http.timeout(PATIENCE).build().expect("an HTTP client");
+        let http = http.timeout(DEFAULT_TIMEOUT).build().unwrap();
         let mut node = Node { process, http };
-        must(node.process.start().await);
+        or_panic(node.process.start().await);
         node
     }
 
-    /// Starts the node again, on its directory and its addresses.
+    /// Restarts the node with the same directory and addresses.
     pub async fn restart(&mut self) {
-        must(self.process.restart().await);
+        or_panic(self.process.restart().await);
     }
 
     pub fn signal(&self, signal: Signal) {
-        must(self.process.signal(signal));
+        or_panic(self.process.signal(signal));
     }
 
-    /// SIGKILL: no last words, no last writes.
+    /// Sends SIGKILL, so the node logs and writes nothing more.
     pub fn kill(&mut self) {
-        must(self.process.kill());
+        or_panic(self.process.kill());
     }
 
-    /// SIGTERM, and how it ended.
+    /// Sends SIGTERM and returns the exit status.
     pub async fn terminate(&mut self) -> ExitStatus {
-        must(self.process.terminate().await)
+        or_panic(self.process.terminate().await)
     }
 
-    /// Waits until the process ends by itself.
-    pub async fn ended(&mut self) -> ExitStatus {
-        must(self.process.ended().await)
+    /// Waits until the process exits by itself.
+    pub async fn wait_for_exit(&mut self) -> ExitStatus {
+        or_panic(self.process.wait_for_exit().await)
     }
 
-    /// The memory of the process that is in RAM.
+    /// Returns the resident memory of the process.
     pub fn resident_bytes(&self) -> u64 {
-        must(self.process.resident_bytes())
+        or_panic(self.process.resident_bytes())
     }
 
-    /// Forgets everything the stopped node had on its disk.
+    /// Deletes all data of the stopped node.
     pub fn wipe(&self) {
-        must(self.process.wipe());
+        or_panic(self.process.wipe());
     }
 }
 
@@ -108,63 +109,59 @@ impl Drop for Node {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let (name, address) = (&self.name, self.raft_addr());
-            eprintln!("──── log of {name} ({address}):\n{}\n", self.last_words());
+            eprintln!("──── log of {name} ({address}):\n{}\n", self.log_tail());
         }
     }
 }
 
-fn made(name: &str, flags: &[&str]) -> NodeProcess {
-    must(NodeProcess::new(Path::new(env!("CARGO_BIN_EXE_conure-db")), name, flags))
+fn new_process(name: &str, flags: &[&str]) -> NodeProcess {
+    or_panic(NodeProcess::new(Path::new(env!("CARGO_BIN_EXE_conure-db")), name, flags))
 }
 
 #[track_caller]
-fn must<T>(done: Result<T, ProcessError>) -> T {
-    done.unwrap_or_else(|error| panic!("{error}"))
+fn or_panic<T>(result: Result<T, ProcessError>) -> T {
+    result.unwrap_or_else(|error| panic!("{error}"))
 }
 
-/// The binary, untouched by settings in this environment.
+/// Returns a `conure-db` command that inherits no settings from the environment.
 pub fn conure_db() -> Command {
-    node::program(Path::new(env!("CARGO_BIN_EXE_conure-db")))
+    node::clean_command(Path::new(env!("CARGO_BIN_EXE_conure-db")))
 }
 
-/// `conuresh` against this node.
+/// Returns a `conuresh` command that connects to `node`.
 pub fn conuresh(node: &Node, arguments: &[&str]) -> Command {
     conuresh_at(&node.url(), arguments)
 }
 
-/// `conuresh` against what is at this address.
+/// Returns a `conuresh` command that connects to `url`.
 pub fn conuresh_at(url: &str, arguments: &[&str]) -> Command {
-    let mut command = node::program(Path::new(env!("CARGO_BIN_EXE_conuresh")));
+    let mut command = node::clean_command(Path::new(env!("CARGO_BIN_EXE_conuresh")));
     command.args(["--server", url]).args(arguments);
     command
 }
 
-/// Runs a command that ends by itself; kills it when it does not.
+/// Runs a command to completion, and kills it if it does not exit in time.
 pub async fn run(mut command: Command) -> Output {
-    let home = tempfile::tempdir().expect("a temporary directory");
-    let (out, err) = (home.path().join("out"), home.path().join("err"));
-    command.stdout(File::create(&out).expect("a file")).stderr(File::create(&err).expect("a file"));
-    let mut child = command.spawn().expect("the binary runs");
-    let deadline = Instant::now() + PATIENCE;
+    let temp_dir = tempfile::tempdir().unwrap();
+    let (out, err) = (temp_dir.path().join("out"), temp_dir.path().join("err"));
+    command.stdout(File::create(&out).unwrap()).stderr(File::create(&err).unwrap());
+    let mut child = command.spawn().unwrap();
+    let deadline = Instant::now() + DEFAULT_TIMEOUT;
     let status = loop {
-        if let Some(status) = child.try_wait().expect("a child of ours") {
+        if let Some(status) = child.try_wait().unwrap() {
             break status;
         }
         if Instant::now() > deadline {
             let _ = child.kill();
-            let said = fs::read_to_string(&err).unwrap_or_default();
-            panic!("{command:?} does not end:\n{said}");
+            let stderr = fs::read_to_string(&err).unwrap_or_default();
+            panic!("timed out waiting for {command:?} to exit:\n{stderr}");
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     };
-    Output {
-        status,
-        stdout: fs::read(out).expect("its output"),
-        stderr: fs::read(err).expect("its errors"),
-    }
+    Output { status, stdout: fs::read(out).unwrap(), stderr: fs::read(err).unwrap() }
 }
 
-/// Waits until `look` gives something.
-pub async fn until<T>(what: &str, look: impl AsyncFnMut() -> Option<T>) -> T {
-    must(conure_harness::until(what, PATIENCE, look).await)
+/// Polls `probe` until it returns `Some`. Panics after `DEFAULT_TIMEOUT`, with `description` in the message.
+pub async fn until<T>(description: &str, probe: impl AsyncFnMut() -> Option<T>) -> T {
+    or_panic(conure_harness::until(description, DEFAULT_TIMEOUT, probe).await)
 }

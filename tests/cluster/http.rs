@@ -1,11 +1,11 @@
-//! Requests to one node, and what their answers must be.
+//! HTTP requests to one node, and assertions on the responses.
 
 use reqwest::{Method, header::HeaderMap};
 use serde_json::Value;
 
 use crate::harness::{Node, until};
 
-/// An answer, read to its end.
+/// A fully read response.
 #[derive(Debug)]
 pub struct Reply {
     pub status: u16,
@@ -27,7 +27,7 @@ impl Reply {
         self.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or("")
     }
 
-    /// The code of a problem document, empty for anything else.
+    /// Returns the code of a problem document, or an empty string for any other response.
     pub fn code(&self) -> String {
         match self.header("content-type") {
             "application/problem+json" => {
@@ -37,25 +37,25 @@ impl Reply {
         }
     }
 
-    /// Requires what the original answers to a change: 200 and `OK`.
+    /// Asserts the plain response to a successful write: status 200 and the body `OK`.
     #[track_caller]
-    pub fn is_ok(&self) -> &Reply {
+    pub fn assert_ok(&self) -> &Reply {
         assert_eq!((self.status, self.text().as_str()), (200, "OK\n"));
         self
     }
 
-    /// Requires a problem of this status and code, whose words contain `says`.
+    /// Asserts a problem document with this status and code, whose detail contains `expected`.
     #[track_caller]
-    pub fn is_problem(&self, status: u16, code: &str, says: &str) -> &Reply {
+    pub fn assert_problem(&self, status: u16, code: &str, expected: &str) -> &Reply {
         assert_eq!((self.status, self.code().as_str()), (status, code), "{}", self.text());
         let detail = self.json()["detail"].as_str().unwrap_or_default().to_owned();
-        assert!(detail.contains(says), "{detail:?} does not say {says:?}");
+        assert!(detail.contains(expected), "{detail:?} does not contain {expected:?}");
         self
     }
 }
 
 impl Node {
-    /// Sends a request; an error is one of the connection, not of the answer.
+    /// Sends a request. Only transport failures are errors; any HTTP status is a `Reply`.
     pub async fn request(
         &self,
         method: Method,
@@ -64,7 +64,7 @@ impl Node {
         body: impl Into<reqwest::Body>,
     ) -> reqwest::Result<Reply> {
         let body = body.into();
-        // As curl does; the library says nothing of an empty body, and a PUT without one is refused.
+        // Send the length as curl does: reqwest omits it for an empty body, and a PUT without a length is refused.
         let is_empty = body.as_bytes().is_some_and(<[u8]>::is_empty) && method == Method::PUT;
         let mut request = self.http.request(method, self.url() + target).body(body);
         if is_empty {
@@ -83,10 +83,10 @@ impl Node {
     }
 
     pub async fn get(&self, target: &str) -> Reply {
-        self.answered(self.try_get(target).await)
+        self.expect_reply(self.try_get(target).await)
     }
 
-    /// Asks until the answer has this status: on a busy machine a leader may be lost for a moment.
+    /// Polls until the response has `status`. On a busy machine the cluster may briefly have no leader.
     pub async fn get_until(&self, status: u16, target: &str) -> Reply {
         until(&format!("{status} for {target}"), async || {
             self.try_get(target).await.ok().filter(|reply| reply.status == status)
@@ -103,31 +103,31 @@ impl Node {
     }
 
     pub async fn put(&self, target: &str, body: impl Into<reqwest::Body>) -> Reply {
-        self.answered(self.try_put(target, body).await)
+        self.expect_reply(self.try_put(target, body).await)
     }
 
     pub async fn delete(&self, target: &str) -> Reply {
-        self.answered(self.request(Method::DELETE, target, &[], "").await)
+        self.expect_reply(self.request(Method::DELETE, target, &[], "").await)
     }
 
     pub async fn post(&self, target: &str, body: &str) -> Reply {
         let json = [("content-type", "application/json")];
-        self.answered(self.request(Method::POST, target, &json, body.to_owned()).await)
+        self.expect_reply(self.request(Method::POST, target, &json, body.to_owned()).await)
     }
 
-    /// The value of a metric without labels; `None` where there is none, or no answer.
+    /// Returns the value of an unlabelled metric, or `None` if it is missing or the request fails.
     pub async fn metric(&self, name: &str) -> Option<f64> {
         let text = self.try_get("/metrics").await.ok()?.text();
         let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))?;
         value.parse().ok()
     }
 
-    /// The first entry that the node's log still has.
+    /// Returns the index of the oldest entry in the node's log.
     pub async fn first_log_index(&self) -> Option<u64> {
         self.get("/raft/stats").await.json()["first_log_index"].as_u64()
     }
 
-    /// `POST /join` as the original is told: the other node's name and raft address, no more.
+    /// Sends `POST /join` for `other` with only the required fields: its name and its Raft address.
     pub async fn join(&self, other: &Node) -> Reply {
         let (id, address) = (&other.name, other.raft_addr());
         self.post("/join", &format!(r#"{{"ID":"{id}","RaftAddr":"{address}"}}"#)).await
@@ -142,7 +142,7 @@ impl Node {
     }
 
     #[track_caller]
-    fn answered(&self, reply: reqwest::Result<Reply>) -> Reply {
-        reply.unwrap_or_else(|error| panic!("{} gives no answer: {error:?}", self.name))
+    fn expect_reply(&self, reply: reqwest::Result<Reply>) -> Reply {
+        reply.unwrap_or_else(|error| panic!("request to {} failed: {error:?}", self.name))
     }
 }

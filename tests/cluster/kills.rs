@@ -1,37 +1,37 @@
-//! kill -9 under load: what was acknowledged is read back from every node, and nothing is there twice.
+//! `kill -9` under load: every acknowledged write can be read from every node, and none is applied twice.
 
 use crate::cluster::Cluster;
 use crate::load::Load;
 
 const CLIENTS: usize = 8;
 
-/// Writes between two kills: every client is in the middle of something.
-const BETWEEN: usize = 200;
+/// The number of writes between two kills: enough for every client to have a request in flight.
+const WRITES_BETWEEN_KILLS: usize = 200;
 
 #[tokio::test]
-async fn acknowledged_writes_survive_kill_of_the_leader_five_times() {
+async fn acknowledged_writes_survive_repeated_kills_of_the_leader() {
     let mut cluster = Cluster::start(3, &[]).await;
     let load = Load::start(&cluster, CLIENTS);
-    for _ in 0..5 {
-        load.progress(BETWEEN).await;
+    for _ in 0..conure_harness::test_size(2, 5) {
+        load.wait_for_writes(WRITES_BETWEEN_KILLS).await;
         let leader = cluster.leader().await;
         cluster.nodes[leader].kill();
-        // The other two go on without it.
-        load.progress(BETWEEN).await;
+        // The other two nodes continue without it.
+        load.wait_for_writes(WRITES_BETWEEN_KILLS).await;
         cluster.nodes[leader].restart().await;
         cluster.nodes[leader].wait_until_ready().await;
     }
-    load.progress(BETWEEN).await;
-    load.stop().await.holds_on(&cluster).await;
+    load.wait_for_writes(WRITES_BETWEEN_KILLS).await;
+    load.stop().await.verify(&cluster).await;
 }
 
 #[tokio::test]
 async fn acknowledged_writes_survive_kill_of_all_nodes_at_once() {
-    // Checkpoints while it happens, so that a node comes back from one and the log behind it.
+    // Checkpoint often, so that a node recovers from a checkpoint plus the log after it.
     let mut cluster = Cluster::start(3, &["--set=raft.checkpoint_log_bytes=1MiB"]).await;
     let load = Load::start(&cluster, CLIENTS);
-    for _ in 0..2 {
-        load.progress(5 * BETWEEN).await;
+    for _ in 0..conure_harness::test_size(1, 2) {
+        load.wait_for_writes(5 * WRITES_BETWEEN_KILLS).await;
         for node in &mut cluster.nodes {
             node.kill();
         }
@@ -40,6 +40,6 @@ async fn acknowledged_writes_survive_kill_of_all_nodes_at_once() {
         }
         cluster.wait_until_ready().await;
     }
-    load.progress(BETWEEN).await;
-    load.stop().await.holds_on(&cluster).await;
+    load.wait_for_writes(WRITES_BETWEEN_KILLS).await;
+    load.stop().await.verify(&cluster).await;
 }

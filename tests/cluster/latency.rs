@@ -1,7 +1,7 @@
-//! A measurement, printed: what a client of one node waits for a durable write, one after the other.
+//! Prints the latency of sequential durable writes to a single node.
 //!
-//! Numbers of a debug build on a shared machine mean little (`cargo test --release --test cluster latency --
-//! --nocapture` shows better ones), so only the answers are checked.
+//! Timings of a debug build on a shared machine mean little, so only the responses are checked. For better numbers, run
+//! `cargo test --release --test cluster latency -- --nocapture`.
 
 use std::time::{Duration, Instant};
 
@@ -10,28 +10,28 @@ use crate::harness::Node;
 const WRITES: usize = 1_000;
 
 #[tokio::test]
-async fn a_thousand_durable_puts_on_one_connection_are_all_there() {
+async fn sequential_durable_puts_are_all_stored() {
     let node = Node::start("node1", &[]).await;
     node.wait_until_ready().await;
-    let http = conure_harness::http().tcp_nodelay(true).build().expect("a client");
-    let begun = Instant::now();
-    let mut times: Vec<Duration> = Vec::with_capacity(WRITES);
+    let http = conure_harness::http().tcp_nodelay(true).build().unwrap();
+    let start = Instant::now();
+    let mut latencies: Vec<Duration> = Vec::with_capacity(WRITES);
     for number in 0..WRITES {
-        let sent = Instant::now();
+        let request_start = Instant::now();
         let put = http.put(format!("{}/kv/key-{number:04}", node.url())).body(number.to_string());
-        let reply = put.send().await.expect("an answer");
+        let reply = put.send().await.unwrap();
         assert_eq!(reply.status(), 200);
-        // Read to its end, so that the connection is used again.
-        assert_eq!(reply.text().await.expect("a body"), "OK\n");
-        times.push(sent.elapsed());
+        // Read the whole body, so that the connection is reused.
+        assert_eq!(reply.text().await.unwrap(), "OK\n");
+        latencies.push(request_start.elapsed());
     }
-    let all = begun.elapsed();
-    times.sort_unstable();
+    let total = start.elapsed();
+    latencies.sort_unstable();
     println!(
-        "{WRITES} durable writes, one after the other: {all:?}; median {:?}, 99th of 100 {:?}, longest {:?}",
-        times[WRITES / 2],
-        times[WRITES * 99 / 100],
-        times[WRITES - 1]
+        "{WRITES} sequential durable writes: {total:?}; median {:?}, p99 {:?}, max {:?}",
+        latencies[WRITES / 2],
+        latencies[WRITES * 99 / 100],
+        latencies[WRITES - 1]
     );
     let records = node.records("key-").await;
     assert_eq!(records.len(), WRITES);

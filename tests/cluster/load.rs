@@ -1,9 +1,9 @@
-//! Concurrent clients that write unique keys and remember what was acknowledged.
+//! A load generator: concurrent clients that write unique keys and record the outcomes.
 //!
-//! Two kinds, since they promise different things. A persistent one uses the project's client: retries carry
-//! the write's name, so each write comes to be exactly once. A plain one is `curl`: one attempt, no name. What it
-//! has no answer for may be there or not; what was refused with `applied: no` is not; whatever is there was
-//! written once.
+//! There are two kinds of client, with different guarantees. A retrying client uses this project's client library: its
+//! retries carry an idempotency key, so each write is applied exactly once. A plain client behaves like `curl`: one
+//! attempt and no idempotency key. A plain write may or may not be applied if it got no response, and is not applied if
+//! it was refused with `applied: no`. It is never applied twice.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,15 +17,15 @@ use tokio::task::JoinSet;
 use crate::cluster::Cluster;
 use crate::harness::until;
 
-/// How long a plain client waits for its answer: above the node's own limit for a write.
+/// The timeout of a plain client: longer than the node's own write timeout.
 const PLAIN_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// Pause after a failed attempt: a dead node refuses at once, and would be asked without end.
-const BREATH: Duration = Duration::from_millis(20);
+/// The backoff after a failed attempt. A dead node refuses immediately, so the client would otherwise spin.
+const RETRY_BACKOFF: Duration = Duration::from_millis(20);
 
-/// Clients at work.
+/// A set of running clients.
 pub struct Load {
-    clients: JoinSet<Vec<(String, Fate)>>,
+    clients: JoinSet<Vec<(String, WriteResult)>>,
     shared: Arc<Shared>,
 }
 
@@ -35,53 +35,60 @@ struct Shared {
     acknowledged: AtomicUsize,
 }
 
-/// What a client knows of one write.
+/// The outcome of one write, as its client sees it.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Fate {
+enum WriteResult {
     Acknowledged,
-    /// Surely not applied: the answer says so, or nobody took the connection.
+    /// Definitely not applied: the response states this, or the connection was never established.
     Refused,
-    InDoubt,
+    Unknown,
 }
 
-/// What became of all writes.
+/// The keys of all writes, grouped by outcome.
 #[derive(Default)]
 pub struct Outcome {
     pub acknowledged: BTreeSet<String>,
     pub refused: BTreeSet<String>,
-    pub in_doubt: BTreeSet<String>,
+    pub unknown: BTreeSet<String>,
 }
 
-/// The value of a key: different for each, so that a mix-up shows.
-pub fn value_of(key: &str) -> String {
+/// Returns the value for `key`. Values are unique, so that a mix-up is detected.
+pub fn value_for(key: &str) -> String {
     format!("value of {key}")
 }
 
 impl Load {
-    /// Starts `count` clients, every second one plain, spread over the nodes.
+    /// Starts `count` clients, spread over the nodes. Even-numbered clients are retrying clients, and the others are
+    /// plain.
     pub fn start(cluster: &Cluster, count: usize) -> Load {
         let mut load = Load { clients: JoinSet::new(), shared: Arc::default() };
         for number in 0..count {
             let shared = load.shared.clone();
             if number % 2 == 0 {
                 let client = cluster.client(number);
-                load.clients.spawn(work(shared, number, async move |key: String| {
-                    match client.put(key.as_bytes(), value_of(&key), Condition::None).await {
-                        Ok(_) => Fate::Acknowledged,
-                        Err(error) if error.applied() == Applied::No => Fate::Refused,
-                        Err(_) => Fate::InDoubt,
-                    }
-                }));
+                load.clients.spawn(run_client(
+                    shared,
+                    number,
+                    async move |key: String| match client
+                        .put(key.as_bytes(), value_for(&key), Condition::None)
+                        .await
+                    {
+                        Ok(_) => WriteResult::Acknowledged,
+                        Err(error) if error.applied() == Applied::No => WriteResult::Refused,
+                        Err(_) => WriteResult::Unknown,
+                    },
+                ));
             } else {
                 let urls: Vec<String> = cluster.nodes.iter().map(|node| node.url()).collect();
                 let http = conure_harness::http().timeout(PLAIN_TIMEOUT).build();
-                let http = http.expect("an HTTP client");
-                let mut at = number;
-                load.clients.spawn(work(shared, number, async move |key: String| {
-                    let request = http.put(format!("{}/kv/{key}", urls[at % urls.len()]));
-                    let fate = plain_fate(request.body(value_of(&key)).send().await).await;
-                    at += usize::from(fate != Fate::Acknowledged);
-                    fate
+                let http = http.unwrap();
+                let mut url_index = number;
+                load.clients.spawn(run_client(shared, number, async move |key: String| {
+                    let request = http.put(format!("{}/kv/{key}", urls[url_index % urls.len()]));
+                    let result =
+                        classify_response(request.body(value_for(&key)).send().await).await;
+                    url_index += usize::from(result != WriteResult::Acknowledged);
+                    result
                 }));
             }
         }
@@ -92,23 +99,23 @@ impl Load {
         self.shared.acknowledged.load(Ordering::SeqCst)
     }
 
-    /// Waits until so many more writes were acknowledged.
-    pub async fn progress(&self, more: usize) {
+    /// Waits until `more` further writes have been acknowledged.
+    pub async fn wait_for_writes(&self, more: usize) {
         let goal = self.acknowledged() + more;
         until(&format!("{more} more writes"), async || (self.acknowledged() >= goal).then_some(()))
             .await;
     }
 
-    /// Lets every client finish its write.
+    /// Stops the clients after their current writes, and returns the outcomes.
     pub async fn stop(mut self) -> Outcome {
         self.shared.stop.store(true, Ordering::SeqCst);
         let mut outcome = Outcome::default();
         while let Some(writes) = self.clients.join_next().await {
-            for (key, fate) in writes.expect("a client without a panic") {
-                match fate {
-                    Fate::Acknowledged => outcome.acknowledged.insert(key),
-                    Fate::Refused => outcome.refused.insert(key),
-                    Fate::InDoubt => outcome.in_doubt.insert(key),
+            for (key, result) in writes.expect("the client does not panic") {
+                match result {
+                    WriteResult::Acknowledged => outcome.acknowledged.insert(key),
+                    WriteResult::Refused => outcome.refused.insert(key),
+                    WriteResult::Unknown => outcome.unknown.insert(key),
                 };
             }
         }
@@ -116,42 +123,42 @@ impl Load {
     }
 }
 
-async fn work(
+async fn run_client(
     shared: Arc<Shared>,
     client: usize,
-    mut put: impl AsyncFnMut(String) -> Fate,
-) -> Vec<(String, Fate)> {
+    mut put: impl AsyncFnMut(String) -> WriteResult,
+) -> Vec<(String, WriteResult)> {
     let mut writes = Vec::new();
     while !shared.stop.load(Ordering::SeqCst) {
         let key = format!("load-{client}-{}", writes.len());
-        let fate = put(key.clone()).await;
-        writes.push((key, fate));
-        match fate {
-            Fate::Acknowledged => drop(shared.acknowledged.fetch_add(1, Ordering::SeqCst)),
-            Fate::Refused | Fate::InDoubt => tokio::time::sleep(BREATH).await,
+        let result = put(key.clone()).await;
+        writes.push((key, result));
+        match result {
+            WriteResult::Acknowledged => drop(shared.acknowledged.fetch_add(1, Ordering::SeqCst)),
+            WriteResult::Refused | WriteResult::Unknown => tokio::time::sleep(RETRY_BACKOFF).await,
         }
     }
     writes
 }
 
-/// What one bare request tells.
-async fn plain_fate(answer: reqwest::Result<reqwest::Response>) -> Fate {
-    let response = match answer {
-        Ok(response) if response.status() == 200 => return Fate::Acknowledged,
+/// Classifies the result of a single attempt.
+async fn classify_response(result: reqwest::Result<reqwest::Response>) -> WriteResult {
+    let response = match result {
+        Ok(response) if response.status() == 200 => return WriteResult::Acknowledged,
         Ok(response) => response,
-        Err(error) if error.is_connect() => return Fate::Refused,
-        Err(_) => return Fate::InDoubt,
+        Err(error) if error.is_connect() => return WriteResult::Refused,
+        Err(_) => return WriteResult::Unknown,
     };
     match response.json::<serde_json::Value>().await {
-        Ok(problem) if problem["applied"] == "no" => Fate::Refused,
-        Ok(_) | Err(_) => Fate::InDoubt,
+        Ok(problem) if problem["applied"] == "no" => WriteResult::Refused,
+        Ok(_) | Err(_) => WriteResult::Unknown,
     }
 }
 
 impl Outcome {
-    /// Reads everything from every node: what was acknowledged is there, nothing was written twice or made up, and all
-    /// nodes agree.
-    pub async fn holds_on(&self, cluster: &Cluster) {
+    /// Reads all keys from every node and checks that no acknowledged write is lost, that no write was applied twice,
+    /// that no key exists whose write was refused or never sent, and that all nodes agree.
+    pub async fn verify(&self, cluster: &Cluster) {
         let mut first = None;
         for node in &cluster.nodes {
             let records = node.records("load-").await;
@@ -160,20 +167,24 @@ impl Outcome {
             }
             for (key, stored) in &records {
                 let key = String::from_utf8_lossy(key).into_owned();
-                assert!(!self.refused.contains(&key), "{}: {key} was refused", node.name);
-                let known = self.acknowledged.contains(&key) || self.in_doubt.contains(&key);
-                assert!(known, "{}: nobody wrote {key}", node.name);
-                assert_eq!(stored.value, value_of(&key).as_bytes(), "{}: {key}", node.name);
+                assert!(
+                    !self.refused.contains(&key),
+                    "{}: {key} exists although its write was refused",
+                    node.name
+                );
+                let known = self.acknowledged.contains(&key) || self.unknown.contains(&key);
+                assert!(known, "{}: {key} exists but was never written", node.name);
+                assert_eq!(stored.value, value_for(&key).as_bytes(), "{}: {key}", node.name);
                 assert_eq!(stored.version, 1, "{}: {key} was written twice", node.name);
             }
             let first = first.get_or_insert_with(|| records.clone());
             assert!(*first == records, "{} differs from {}", node.name, cluster.nodes[0].name);
         }
         println!(
-            "{} writes acknowledged, {} refused, {} in doubt",
+            "{} writes acknowledged, {} refused, {} with unknown outcome",
             self.acknowledged.len(),
             self.refused.len(),
-            self.in_doubt.len()
+            self.unknown.len()
         );
     }
 }

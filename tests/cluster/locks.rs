@@ -1,4 +1,4 @@
-//! Locks and elections, through real processes: one holder at a time, whoever is killed, and tokens that grow.
+//! Locks and elections in real processes: mutual exclusion and increasing fencing tokens, whichever process is killed.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -12,61 +12,61 @@ use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 use crate::cluster::Cluster;
-use crate::harness::{Node, PATIENCE, conuresh, run, until};
+use crate::harness::{DEFAULT_TIMEOUT, Node, conuresh, run, until};
 
-/// Longer than any standstill of a busy machine: nobody is to lose what he holds.
-const LONG: Duration = Duration::from_secs(300);
+/// A TTL longer than any stall of a busy machine, so that no holder loses its lock by accident.
+const LONG_TTL: Duration = Duration::from_secs(300);
 
-/// The shell with a program under it, whose standard input stays open until this is dropped.
+/// A running `conuresh` process. Its standard input stays open until this value is dropped.
 struct Shell {
     process: Child,
-    out: TempDir,
+    output_dir: TempDir,
 }
 
 impl Shell {
     fn start(node: &Node, arguments: &[&str]) -> Shell {
-        let out = tempfile::tempdir().expect("a temporary directory");
-        let file = |name| File::create(out.path().join(name)).expect("a file");
+        let output_dir = tempfile::tempdir().unwrap();
+        let file = |name| File::create(output_dir.path().join(name)).unwrap();
         let mut command = conuresh(node, arguments);
         command.stdin(Stdio::piped()).stdout(file("out")).stderr(file("err"));
-        // Programs are found by it.
+        // `conuresh` needs `PATH` to find the program that it runs under the lock.
         command.env("PATH", std::env::var_os("PATH").unwrap_or_default());
-        Shell { process: command.spawn().expect("the binary runs"), out }
+        Shell { process: command.spawn().unwrap(), output_dir }
     }
 
-    fn said(&self, name: &str) -> String {
-        fs::read_to_string(self.out.path().join(name)).expect("a file")
+    fn read_output(&self, name: &str) -> String {
+        fs::read_to_string(self.output_dir.path().join(name)).unwrap()
     }
 
-    async fn says(&self, what: &str) -> String {
-        until(&format!("the shell to say {what:?}"), async || {
-            let said = self.said("out");
-            said.contains(what).then_some(said)
+    async fn wait_for_output(&self, expected: &str) -> String {
+        until(&format!("the shell to print {expected:?}"), async || {
+            let output = self.read_output("out");
+            output.contains(expected).then_some(output)
         })
         .await
     }
 
     fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.process), signal).expect("a process of our own");
+        kill_process(Pid::from_child(&self.process), signal).expect("the signal is sent");
     }
 
-    async fn ended(&mut self) -> ExitStatus {
+    async fn wait_for_exit(&mut self) -> ExitStatus {
         let process = &mut self.process;
-        until("the shell to end", async || process.try_wait().expect("a child of ours")).await
+        until("the shell to exit", async || process.try_wait().unwrap()).await
     }
 }
 
 impl Drop for Shell {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The process may already have exited.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
 }
 
-/// Waits until so many stand in the queue of a lock or an election; their keys, by place.
-async fn queue(client: &Client, prefix: &str, count: usize) -> Vec<String> {
-    until(&format!("{count} in {prefix}"), async || {
+/// Waits until the queue of a lock or an election has `count` entries, and returns their keys in queue order.
+async fn wait_for_queue(client: &Client, prefix: &str, count: usize) -> Vec<String> {
+    until(&format!("{count} entries in {prefix}"), async || {
         let scan = Scan { prefix: prefix.to_owned().into(), ..Scan::default() };
         let mut items = client.scan(&scan).await.ok()?.items;
         items.sort_by_key(|item| item.create_revision);
@@ -77,52 +77,52 @@ async fn queue(client: &Client, prefix: &str, count: usize) -> Vec<String> {
 }
 
 fn lease_of(key: &str) -> LeaseId {
-    key.rsplit('/').next().expect("a name").parse().expect("a lease")
+    key.rsplit('/').next().unwrap().parse().unwrap()
 }
 
-/// Takes the lock, and adds one to a counter by reading and writing it: lost if two do so at once. Says whether it was
-/// written.
-async fn count_up(client: &Client, tokens: &Mutex<Vec<Revision>>) -> Result<bool, RecipeError> {
-    let lock: Lock = client.lock(b"counter", LONG).await?;
-    tokens.lock().expect("no panic while it is held").push(lock.fencing_token());
-    let value = client.get(b"count", ReadOptions::default()).await?.expect("it was put").bytes;
-    let count: u64 = String::from_utf8_lossy(&value).parse().expect("a number");
+/// Acquires the lock and increments a counter with a read and a write, which would lose updates without mutual
+/// exclusion. Returns whether the write was applied.
+async fn increment(client: &Client, tokens: &Mutex<Vec<Revision>>) -> Result<bool, RecipeError> {
+    let lock: Lock = client.lock(b"counter", LONG_TTL).await?;
+    tokens.lock().expect("the mutex is not poisoned").push(lock.fencing_token());
+    let value = client.get(b"count", ReadOptions::default()).await?.expect("the key exists").bytes;
+    let count: u64 = String::from_utf8_lossy(&value).parse().unwrap();
     let (key, value) = (Key::new("count")?, (count + 1).to_string().into());
     let put = TxnOp::Put { key, value, lifetime: Lifetime::Unbounded };
-    let txn = Txn::new(vec![lock.guard()], vec![put], vec![]).expect("it writes one key");
-    let done = client.txn(&txn).await?;
+    let txn = Txn::new(vec![lock.guard()], vec![put], vec![]).unwrap();
+    let result = client.txn(&txn).await?;
     lock.release().await?;
-    Ok(done.succeeded)
+    Ok(result.succeeded)
 }
 
 #[tokio::test]
-async fn a_lock_is_exclusive_and_its_tokens_grow_over_kills_of_the_leader() {
+async fn lock_is_exclusive_and_tokens_increase_across_leader_kills() {
     const HOLDERS: usize = 5;
-    const TIMES: usize = 6;
+    const ROUNDS: usize = 6;
     let mut cluster = Cluster::start(3, &[]).await;
     let client = cluster.client(0);
-    client.put(b"count", "0", Condition::None).await.expect("a write");
+    client.put(b"count", "0", Condition::None).await.unwrap();
     let tokens = Arc::new(Mutex::new(Vec::new()));
     let mut holders = tokio::task::JoinSet::new();
     for holder in 0..HOLDERS {
         let (client, tokens) = (cluster.client(holder % 3), tokens.clone());
         holders.spawn(async move {
             let mut written = 0;
-            for _ in 0..TIMES {
-                match count_up(&client, &tokens).await {
-                    Ok(done) => written += u64::from(done),
-                    // A machine that stood still for so long lost it, and knows.
-                    Err(RecipeError::Lost(why)) => eprintln!("holder {holder}: {why}"),
+            for _ in 0..ROUNDS {
+                match increment(&client, &tokens).await {
+                    Ok(succeeded) => written += u64::from(succeeded),
+                    // A holder that stalled for the whole TTL has lost the lock, and detects that.
+                    Err(RecipeError::Lost(reason)) => eprintln!("holder {holder}: {reason}"),
                     Err(error) => panic!("holder {holder}: {error}"),
                 }
             }
             written
         });
     }
-    for taken in [HOLDERS, 3 * HOLDERS] {
-        until("the lock to go round", async || {
-            let count = tokens.lock().expect("no panic while it is held").len();
-            (count >= taken || count == HOLDERS * TIMES).then_some(())
+    for acquisitions in [HOLDERS, 3 * HOLDERS] {
+        until("more lock acquisitions", async || {
+            let count = tokens.lock().expect("the mutex is not poisoned").len();
+            (count >= acquisitions || count == HOLDERS * ROUNDS).then_some(())
         })
         .await;
         let leader = cluster.leader().await;
@@ -132,210 +132,233 @@ async fn a_lock_is_exclusive_and_its_tokens_grow_over_kills_of_the_leader() {
     }
     let mut written = 0;
     while let Some(holder) = holders.join_next().await {
-        written += holder.expect("no holder fails");
+        written += holder.unwrap();
     }
-    let value = client.get(b"count", ReadOptions::default()).await.expect("a read");
-    let value = value.expect("it was put").bytes;
-    assert_eq!(String::from_utf8_lossy(&value), written.to_string(), "every count is there");
-    let tokens = tokens.lock().expect("nobody holds it").clone();
+    let value = client.get(b"count", ReadOptions::default()).await.unwrap();
+    let value = value.expect("the key exists").bytes;
+    assert_eq!(String::from_utf8_lossy(&value), written.to_string(), "an increment was lost");
+    let tokens = tokens.lock().expect("the mutex is not poisoned").clone();
     assert!(tokens.is_sorted_by(|a, b| a < b), "{tokens:?}");
     assert!(written > 0 && tokens.len() >= written as usize);
 }
 
 #[tokio::test]
-async fn the_lock_of_a_killed_holder_is_free_when_its_lease_is_over() {
+async fn killed_holder_loses_lock_when_lease_expires() {
     const TTL: Duration = Duration::from_secs(15);
     let cluster = Cluster::start(1, &[]).await;
     let (node, client) = (&cluster.nodes[0], cluster.client(0));
     let holder = Shell::start(node, &["lock", "--ttl", "15s", "job", "cat"]);
-    let held = queue(&client, "lock/job/", 1).await.remove(0);
-    let item = client.get_item(held.as_bytes(), ReadOptions::default()).await.expect("a read");
-    let token = item.expect("it is held").create_revision;
+    let lock_key = wait_for_queue(&client, "lock/job/", 1).await.remove(0);
+    let item = client.get_item(lock_key.as_bytes(), ReadOptions::default()).await.unwrap();
+    let token = item.expect("the lock is held").create_revision;
     holder.signal(Signal::KILL);
-    let killed = Instant::now();
-    let next = client.lock(b"job", LONG).await.expect("it gets free");
-    assert!(killed.elapsed() < TTL + PATIENCE);
+    let killed_at = Instant::now();
+    let next = client.lock(b"job", LONG_TTL).await.expect("the lock is acquired");
+    assert!(killed_at.elapsed() < TTL + DEFAULT_TIMEOUT);
     assert!(next.fencing_token() > token);
-    assert_eq!(client.lease(lease_of(&held), None).await.expect("an answer"), None);
+    assert_eq!(client.lease(lease_of(&lock_key), None).await.unwrap(), None);
 }
 
 #[tokio::test]
-async fn a_program_runs_under_a_lock_and_the_shell_ends_as_it_did() {
+async fn shell_runs_program_under_lock_and_returns_its_exit_code() {
     let cluster = Cluster::start(1, &[]).await;
     let (node, client) = (&cluster.nodes[0], cluster.client(0));
     let script = "echo $CONURE_LOCK_KEY $CONURE_FENCING_TOKEN; exit 3";
     let mut command = conuresh(node, &["lock", "--ttl", "5m", "job", "/bin/sh", "-c", script]);
     command.env("PATH", "/bin:/usr/bin");
-    let ran = run(command).await;
-    assert_eq!(ran.status.code(), Some(3), "{ran:?}");
-    let said = String::from_utf8_lossy(&ran.stdout).into_owned();
-    let (key, token) = said.trim_end().split_once(' ').expect("a key and a token");
-    assert!(key.starts_with("lock/job/"), "{said}");
-    assert!(ran.stderr.is_empty(), "{ran:?}");
-    // It was released, and not left to its lease.
-    queue(&client, "lock/job/", 0).await;
-    let next = client.lock(b"job", LONG).await.expect("it is free");
-    assert!(next.fencing_token() > token.parse().expect("a number"));
+    let output = run(command).await;
+    assert_eq!(output.status.code(), Some(3), "{output:?}");
+    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+    let (key, token) = stdout.trim_end().split_once(' ').expect("a key and a token");
+    assert!(key.starts_with("lock/job/"), "{stdout}");
+    assert!(output.stderr.is_empty(), "{output:?}");
+    // The lock was released explicitly, not left to expire with its lease.
+    wait_for_queue(&client, "lock/job/", 0).await;
+    let next = client.lock(b"job", LONG_TTL).await.expect("the lock is acquired");
+    assert!(next.fencing_token() > token.parse().unwrap());
 
-    // One that waits says nothing and can be told to go; the queue closes behind it.
-    let mut waiting = Shell::start(node, &["lock", "--ttl", "5m", "job", "/bin/echo", "never"]);
-    queue(&client, "lock/job/", 2).await;
-    waiting.signal(Signal::TERM);
-    assert!(!waiting.ended().await.success());
-    queue(&client, "lock/job/", 1).await;
-    assert_eq!(waiting.said("out"), "");
-    next.release().await.expect("it was held");
+    // A waiter prints nothing, and leaves the queue when it is terminated.
+    let mut waiter = Shell::start(node, &["lock", "--ttl", "5m", "job", "/bin/echo", "never"]);
+    wait_for_queue(&client, "lock/job/", 2).await;
+    waiter.signal(Signal::TERM);
+    assert!(!waiter.wait_for_exit().await.success());
+    wait_for_queue(&client, "lock/job/", 1).await;
+    assert_eq!(waiter.read_output("out"), "");
+    next.release().await.expect("the lock is released");
 
     let mut piped = Shell::start(node, &[]);
-    let mut input = piped.process.stdin.take().expect("a pipe");
-    input.write_all(b"lock job /bin/echo never\n").expect("it reads");
+    let mut input = piped.process.stdin.take().unwrap();
+    input.write_all(b"lock job /bin/echo never\n").expect("the shell reads its input");
     drop(input);
-    assert_eq!(piped.ended().await.code(), Some(2), "a pipe ends by the signals that a lock takes");
+    assert_eq!(
+        piped.wait_for_exit().await.code(),
+        Some(2),
+        "`lock` must be refused when commands come from a pipe"
+    );
 
     let missing = run(conuresh(node, &["lock", "job", "/no/such/program"])).await;
     assert_eq!(missing.status.code(), Some(127), "{missing:?}");
-    queue(&client, "lock/job/", 0).await;
+    wait_for_queue(&client, "lock/job/", 0).await;
 }
 
 #[tokio::test]
-async fn a_signal_reaches_the_program_and_a_lost_lock_stops_it() {
+async fn signal_is_forwarded_and_lost_lock_stops_program() {
     let cluster = Cluster::start(1, &[]).await;
     let (node, client) = (&cluster.nodes[0], cluster.client(0));
-    let mut told = Shell::start(node, &["lock", "--ttl", "5m", "job", "cat"]);
-    let first = queue(&client, "lock/job/", 1).await.remove(0);
-    told.signal(Signal::TERM);
-    // Who was told before the program was there has left the queue; else it ended as the program did.
-    let code = told.ended().await.code();
-    assert!(matches!(code, Some(143 | 1)), "{code:?}: {}", told.said("err"));
-    queue(&client, "lock/job/", 0).await;
+    let mut signaled = Shell::start(node, &["lock", "--ttl", "5m", "job", "cat"]);
+    let first = wait_for_queue(&client, "lock/job/", 1).await.remove(0);
+    signaled.signal(Signal::TERM);
+    // If the signal arrived before `cat` started, `conuresh` leaves the queue and exits with 1. Otherwise it forwards
+    // the signal, and exits with 143 because SIGTERM killed `cat`.
+    let code = signaled.wait_for_exit().await.code();
+    assert!(matches!(code, Some(143 | 1)), "{code:?}: {}", signaled.read_output("err"));
+    wait_for_queue(&client, "lock/job/", 0).await;
 
     let mut lost = Shell::start(node, &["lock", "--ttl", "15s", "job", "cat"]);
-    let second = queue(&client, "lock/job/", 1).await.remove(0);
+    let second = wait_for_queue(&client, "lock/job/", 1).await.remove(0);
     assert_ne!(first, second);
-    client.lease_revoke(lease_of(&second)).await.expect("it is held");
-    assert_eq!(lost.ended().await.code(), Some(7), "{}", lost.said("err"));
-    assert!(lost.said("err").contains("lease has ended"), "{}", lost.said("err"));
+    client.lease_revoke(lease_of(&second)).await.expect("the lock is held");
+    assert_eq!(lost.wait_for_exit().await.code(), Some(7), "{}", lost.read_output("err"));
+    assert!(
+        lost.read_output("err").contains("lease has expired or was revoked"),
+        "{}",
+        lost.read_output("err")
+    );
 }
 
-/// Scripts whose work is a process of its own, which notes that it is there. The second passes over what would end it.
-const WORK: &str = "(while :; do echo at work; sleep 0.02; done) & wait";
-const STUBBORN: &str =
+/// Scripts that start a background process, which prints for as long as it is alive. The second script ignores
+/// termination signals.
+const WORKER_SCRIPT: &str = "(while :; do echo at work; sleep 0.02; done) & wait";
+const SIGNAL_IGNORING_SCRIPT: &str =
     "trap '' TERM HUP INT QUIT; (while :; do echo at work; sleep 0.02; done) & wait";
 
 #[tokio::test]
-async fn nothing_that_a_script_started_works_on_when_the_lock_is_free() {
+async fn no_child_process_outlives_the_lock() {
     let cluster = Cluster::start(1, &[]).await;
     let (node, client) = (&cluster.nodes[0], cluster.client(0));
     for (script, signal) in [
-        (WORK, Some(Signal::TERM)),
-        (WORK, Some(Signal::QUIT)),
-        (WORK, Some(Signal::KILL)),
-        (STUBBORN, Some(Signal::KILL)),
-        (WORK, None),
-        (STUBBORN, None),
+        (WORKER_SCRIPT, Some(Signal::TERM)),
+        (WORKER_SCRIPT, Some(Signal::QUIT)),
+        (WORKER_SCRIPT, Some(Signal::KILL)),
+        (SIGNAL_IGNORING_SCRIPT, Some(Signal::KILL)),
+        (WORKER_SCRIPT, None),
+        (SIGNAL_IGNORING_SCRIPT, None),
     ] {
         let mut shell = Shell::start(node, &["lock", "--ttl", "3s", "job", "sh", "-c", script]);
-        let held = queue(&client, "lock/job/", 1).await.remove(0);
-        shell.says("at work").await;
+        let lock_key = wait_for_queue(&client, "lock/job/", 1).await.remove(0);
+        shell.wait_for_output("at work").await;
         match signal {
             Some(signal) => shell.signal(signal),
-            None => drop(client.lease_revoke(lease_of(&held)).await.expect("it is held")),
+            None => drop(client.lease_revoke(lease_of(&lock_key)).await.expect("the lock is held")),
         }
-        shell.ended().await;
-        // Of a shell that was killed the lease tells.
-        queue(&client, "lock/job/", 0).await;
-        let said = shell.said("out").len();
+        shell.wait_for_exit().await;
+        // If `conuresh` was killed, the lock is freed when its lease expires.
+        wait_for_queue(&client, "lock/job/", 0).await;
+        let output_len = shell.read_output("out").len();
         tokio::time::sleep(Duration::from_millis(200)).await;
-        assert_eq!(shell.said("out").len(), said, "{script:?} works on after {signal:?}");
+        assert_eq!(
+            shell.read_output("out").len(),
+            output_len,
+            "{script:?} is still running after {signal:?}"
+        );
     }
 }
 
 #[tokio::test]
-async fn who_gives_up_leaves_no_place_in_the_queue() {
+async fn canceled_waiter_leaves_no_queue_entry() {
     let cluster = Cluster::start(1, &[]).await;
     let (client, other) = (cluster.client(0), cluster.client(0));
     for _ in 0..10 {
-        // In the moment in which its place is there, which it may not know yet.
-        let give_up = async { drop(queue(&other, "lock/job/", 1).await) };
-        let held = client.lock_unless(b"job", LONG, give_up).await.expect("the server answers");
-        if let Some(lock) = held {
-            lock.release().await.expect("it was held");
+        // Cancel as soon as the queue entry exists in the store, possibly before `client` has learned that it was
+        // created.
+        let cancel = async { drop(wait_for_queue(&other, "lock/job/", 1).await) };
+        let acquired = client.lock_with_cancel(b"job", LONG_TTL, cancel).await.unwrap();
+        if let Some(lock) = acquired {
+            lock.release().await.expect("the lock is released");
         }
-        let leases = client.leases(None).await.expect("the server answers").items;
+        let leases = client.leases(None).await.unwrap().items;
         assert!(leases.is_empty(), "{leases:?}");
     }
 }
 
 #[tokio::test]
-async fn a_lock_is_held_until_what_a_script_left_running_has_ended() {
+async fn lock_is_held_until_background_children_exit() {
     let cluster = Cluster::start(1, &[]).await;
     let (node, client) = (&cluster.nodes[0], cluster.client(0));
-    let pipe = tempfile::tempdir().expect("a temporary directory");
+    let pipe = tempfile::tempdir().unwrap();
     let pipe = pipe.path().join("pipe");
-    let made = std::process::Command::new("mkfifo").arg(&pipe).status().expect("mkfifo runs");
-    assert!(made.success());
+    let mkfifo_status =
+        std::process::Command::new("mkfifo").arg(&pipe).status().expect("mkfifo runs");
+    assert!(mkfifo_status.success());
     let script = format!("cat '{}' & echo left", pipe.display());
     let mut shell = Shell::start(node, &["lock", "--ttl", "5m", "job", "sh", "-c", &script]);
-    shell.says("left").await;
-    until("the shell to say what it waits for", async || {
-        shell.said("err").contains("the program has ended; the lock is held").then_some(())
+    shell.wait_for_output("left").await;
+    until("the shell to report that it is waiting", async || {
+        shell.read_output("err").contains("the program has exited; holding the lock").then_some(())
     })
     .await;
-    queue(&client, "lock/job/", 1).await;
-    fs::write(&pipe, "done\n").expect("it is read");
-    assert!(shell.ended().await.success(), "{}", shell.said("err"));
-    assert_eq!(shell.said("out"), "left\ndone\n");
-    queue(&client, "lock/job/", 0).await;
+    wait_for_queue(&client, "lock/job/", 1).await;
+    fs::write(&pipe, "done\n").expect("the pipe has a reader");
+    assert!(shell.wait_for_exit().await.success(), "{}", shell.read_output("err"));
+    assert_eq!(shell.read_output("out"), "left\ndone\n");
+    wait_for_queue(&client, "lock/job/", 0).await;
 }
 
 #[tokio::test]
-async fn elections_hand_over_and_observers_are_told() {
+async fn election_hands_over_and_notifies_observers() {
     let mut cluster = Cluster::start(3, &[]).await;
     let client = cluster.client(0);
     let mut observer = client.observe(b"boss");
-    assert_eq!(observer.next().await.expect("an answer"), None);
-    let first = client.campaign(b"boss", "first", LONG).await.expect("nobody else is there");
-    let told = observer.next().await.expect("an answer").expect("a leader");
-    assert_eq!((&told.value[..], told.fencing_token), (&b"first"[..], first.fencing_token()));
-    assert_eq!(&told.key[..], first.key().as_bytes());
-    // Another election, whose name begins alike.
-    let other = client.campaign(b"boss/of", "other", LONG).await.expect("an election of its own");
+    assert_eq!(observer.next().await.unwrap(), None);
+    let first =
+        client.campaign(b"boss", "first", LONG_TTL).await.expect("the only candidate is elected");
+    let observed = observer.next().await.unwrap().unwrap();
+    assert_eq!(
+        (&observed.value[..], observed.fencing_token),
+        (&b"first"[..], first.fencing_token())
+    );
+    assert_eq!(&observed.key[..], first.key().as_bytes());
+    // A separate election whose name has the same prefix.
+    let other = client.campaign(b"boss/of", "other", LONG_TTL).await.unwrap();
 
     let node = &cluster.nodes[0];
     let mut second = Shell::start(node, &["elect", "boss", "second", "--ttl", "5m"]);
-    queue(&client, "election/boss/", 3).await;
+    wait_for_queue(&client, "election/boss/", 3).await;
     let rival = cluster.client(1);
-    let third = tokio::spawn(async move { rival.campaign(b"boss", "third", LONG).await });
-    queue(&client, "election/boss/", 4).await;
-    first.proclaim("first, still").await.expect("it leads");
-    let told = observer.next().await.expect("an answer").expect("a leader");
-    assert_eq!(&told.value[..], b"first, still");
-    assert_eq!(second.said("out"), "", "it was not elected");
+    let third = tokio::spawn(async move { rival.campaign(b"boss", "third", LONG_TTL).await });
+    wait_for_queue(&client, "election/boss/", 4).await;
+    first.proclaim("first, still").await.expect("the caller is the leader");
+    let observed = observer.next().await.unwrap().unwrap();
+    assert_eq!(&observed.value[..], b"first, still");
+    assert_eq!(second.read_output("out"), "", "the second candidate must not be elected yet");
 
-    first.resign().await.expect("it led");
-    let said = second.says("\n").await;
-    let told = observer.next().await.expect("an answer").expect("a leader");
-    assert_eq!(&told.value[..], b"second");
-    let expected =
-        format!("elected\t{}\t{}\n", told.fencing_token, String::from_utf8_lossy(&told.key));
-    assert_eq!(said, expected);
+    first.resign().await.unwrap();
+    let output = second.wait_for_output("\n").await;
+    let observed = observer.next().await.unwrap().unwrap();
+    assert_eq!(&observed.value[..], b"second");
+    let expected = format!(
+        "elected\t{}\t{}\n",
+        observed.fencing_token,
+        String::from_utf8_lossy(&observed.key)
+    );
+    assert_eq!(output, expected);
 
-    // A leader of the cluster that dies changes nothing about who leads here.
+    // The death of the Raft leader does not affect the leader of this election.
     let leader = cluster.leader().await;
     if leader != 0 {
         cluster.nodes[leader].kill();
     }
-    let mut observing = Shell::start(&cluster.nodes[0], &["elect", "--observe", "boss"]);
-    observing.says("second\n").await;
+    let mut shell_observer = Shell::start(&cluster.nodes[0], &["elect", "--observe", "boss"]);
+    shell_observer.wait_for_output("second\n").await;
     second.signal(Signal::INT);
-    assert!(second.ended().await.success(), "{}", second.said("err"));
-    let third = third.await.expect("no panic").expect("it is elected");
-    assert!(third.fencing_token() > told.fencing_token);
-    observing.says("third\n").await;
-    assert_eq!(client.leader(b"boss").await.expect("an answer").expect("a leader").value, "third");
+    assert!(second.wait_for_exit().await.success(), "{}", second.read_output("err"));
+    let third = third.await.unwrap().expect("the third candidate is elected");
+    assert!(third.fencing_token() > observed.fencing_token);
+    shell_observer.wait_for_output("third\n").await;
+    assert_eq!(client.leader(b"boss").await.unwrap().unwrap().value, "third");
     drop(third);
-    observing.says("nobody\n").await;
-    observing.signal(Signal::TERM);
-    observing.ended().await;
-    other.resign().await.expect("it led all the time");
+    shell_observer.wait_for_output("nobody\n").await;
+    shell_observer.signal(Signal::TERM);
+    shell_observer.wait_for_exit().await;
+    other.resign().await.unwrap();
 }

@@ -1,50 +1,51 @@
-//! Clusters of real processes: the binaries as they are shipped, on real disks and sockets, killed by real signals.
+//! Cluster tests with real processes: the shipped binaries on real disks and sockets, killed by real signals.
 //!
-//! What the simulation proves for thousands of schedules is shown here once for the whole: flags, files,
-//! signals, TCP, HTTP. A test says one promise in its name and waits for conditions with generous
-//! deadlines; none depends on how long something takes. When one fails, the logs of its nodes follow.
+//! The simulation checks thousands of schedules; these tests check the same guarantees once end to end, including
+//! flags, files, signals, TCP and HTTP. Each test names one guarantee and polls for conditions with generous timeouts,
+//! so none depends on how long a step takes. A failing test prints the logs of its nodes.
 //!
 //! ```text
-//! harness.rs      one process: start, wait, kill, stop, start again
-//! cluster.rs      several of them as one cluster
-//! http.rs         requests to a node, and what they must answer
-//! promql.rs       reads expressions of alerts and panels
-//! load.rs         concurrent clients that remember what was acknowledged
+//! harness.rs      one process: start, wait, kill, stop, restart
+//! cluster.rs      several processes as one cluster
+//! http.rs         requests to a node, and assertions on the responses
+//! promql.rs       a parser for the expressions of alerts and panels
+//! load.rs         concurrent clients that record acknowledged writes
 //!
-//! original.rs     the sequences of the original program, to the letter
-//! metastore.rs    the commands of metaStore
-//! kvs.rs          the commands of KVS
+//! original.rs     the exact command sequences of the original program, whose flags and API ConureDB keeps
+//! metastore.rs    metaStore compatibility
+//! kvs.rs          KVS compatibility
 //! kills.rs        kill -9 under load
-//! damage.rs       files that forget, under load
-//! real_input.rs   a text and this repository through REST and the shell, restarts and snapshots
-//! catch_up.rs     a node that joins while more is written than the log keeps
-//! odd_bytes.rs    odd keys and values at their limits, through leader and follower
-//! past.rs         earlier revisions, told alike by all nodes
-//! strangers.rs    who talks to the raft port and should not
-//! tls.rs          certificates, and secrets that are replaced
-//! users.rs        who may do what, at every node
-//! founding.rs     clusters that begin by a list, and founders that lost their disk
-//! lifecycle.rs    signals, restart, locks, settings, crowds
-//! membership.rs   removed, wiped, foreign nodes
-//! leadership.rs   transfer, and a node cut off from its leader
-//! txn.rs          transactions through followers, and retried
-//! expiry.rs       keys that expire, over restarts and changes of the leader
-//! leases.rs       keys that end together, likewise
-//! clocks.rs       wall clocks that are set, under both
-//! locks.rs        locks and elections, whose holders are killed
-//! stream.rs       a range as one stream, over a restart
-//! examples.rs     the examples, against a node
-//! full_disk.rs    a disk without room (needs root)
-//! watch.rs        watches, through kills, resumptions and a thousand at a time
-//! backup.rs       a backup under writes, checked, restored, started; damaged ones refused
-//! bulk.rs         exports and imports of the shell
-//! recover.rs      a cluster made of a survivor of a lost quorum
-//! upkeep.rs       how long the past is kept, and compactions
-//! logs.rs         ids of requests in the logs, slow requests, levels that change
-//! observe.rs      dashboard and alerts against the metrics of a real cluster
-//! latency.rs      a measurement, printed
+//! corruption.rs   data corruption under load
+//! real_input.rs   a large text and this repository's files, read back via REST, the shell, restarts and snapshots
+//! catch_up.rs     a node that joins while more is written than the log retains
+//! edge_cases.rs   unusual keys and values at their limits, through leader and follower
+//! limits.rs       nodes with different limits
+//! history.rs      history, identical on all nodes
+//! raft_port.rs    invalid and unauthenticated connections to the Raft port
+//! tls.rs          certificates and secret rotation
+//! users.rs        authentication and authorization on every node
+//! bootstrap.rs    bootstrap from a member list, and a bootstrap node that lost its disk
+//! lifecycle.rs    signals, restarts, directory locks, configuration, connection floods
+//! membership.rs   removed, wiped and foreign nodes
+//! leadership.rs   leadership transfer, and a node partitioned from its leader
+//! txn.rs          transactions through followers, and their retries
+//! expiry.rs       TTL expiry across restarts and leader changes
+//! leases.rs       leases across restarts and leader changes
+//! clocks.rs       wall clock jumps with TTLs and leases
+//! locks.rs        locks and elections whose holders are killed
+//! stream.rs       a streamed range across a restart
+//! examples.rs     the examples, run against a node
+//! full_disk.rs    a full disk (needs root)
+//! watch.rs        watches: kills, resumption, and a thousand watchers at once
+//! backup.rs       backup under load, check and restore; corrupt backups
+//! bulk.rs         export and import in the shell
+//! recover.rs      recovery from a survivor after the loss of the quorum
+//! retention.rs    history retention and compaction
+//! logs.rs         request IDs in the logs, slow requests, log level changes
+//! monitoring.rs   the dashboard and alerts, checked against the metrics of a real cluster
+//! latency.rs      a printed latency measurement
 //! ```
-#![allow(clippy::disallowed_methods)] // real clocks, files and sockets are the point
+#![allow(clippy::disallowed_methods)] // these tests need real clocks, files and sockets
 
 mod cluster;
 mod harness;
@@ -53,14 +54,16 @@ mod load;
 mod promql;
 
 mod backup;
+mod bootstrap;
 mod bulk;
 mod catch_up;
 mod clocks;
-mod damage;
+mod corruption;
+mod edge_cases;
 mod examples;
 mod expiry;
-mod founding;
 mod full_disk;
+mod history;
 mod kills;
 mod kvs;
 mod latency;
@@ -72,16 +75,14 @@ mod locks;
 mod logs;
 mod membership;
 mod metastore;
-mod observe;
-mod odd_bytes;
+mod monitoring;
 mod original;
-mod past;
+mod raft_port;
 mod real_input;
 mod recover;
-mod strangers;
+mod retention;
 mod stream;
 mod tls;
 mod txn;
-mod upkeep;
 mod users;
 mod watch;

@@ -1,115 +1,117 @@
-//! Nodes that leave, come back, come back empty, or belong to somebody else.
+//! Membership changes: nodes that leave, rejoin, return with an empty disk, or belong to another cluster.
 
-use crate::cluster::{CALM, Cluster};
+use crate::cluster::{Cluster, RELAXED_TIMEOUTS};
 use crate::harness::{Node, until};
 use crate::load::Load;
 use conuredb::client::Member;
 
 #[tokio::test]
-async fn a_removed_node_refuses_with_a_reason_answers_stale_reads_and_can_come_back() {
+async fn removed_node_serves_only_stale_reads_and_can_rejoin() {
     let mut cluster = Cluster::start(3, &[]).await;
     let leader = cluster.leader().await;
-    let (out, other) = ((leader + 1) % 3, (leader + 2) % 3);
-    cluster.nodes[leader].put("/kv/k", "before").await.is_ok();
-    // It has to have the value before it is cut off for good.
-    assert_eq!(cluster.nodes[out].get("/kv/k").await.text(), "before");
+    let (removed_index, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    cluster.nodes[leader].put("/kv/k", "before").await.assert_ok();
+    // The node must have the value before it is removed.
+    assert_eq!(cluster.nodes[removed_index].get("/kv/k").await.text(), "before");
 
-    let name = cluster.nodes[out].name.clone();
-    // Any member takes the request.
-    cluster.nodes[other].remove(&name).await.is_ok();
-    let removed = &cluster.nodes[out];
-    until("the removed node to know", async || {
+    let name = cluster.nodes[removed_index].name.clone();
+    // Any member accepts the request.
+    cluster.nodes[other].remove(&name).await.assert_ok();
+    let removed = &cluster.nodes[removed_index];
+    until("the node to report its removal", async || {
         let reply = removed.get("/readyz").await;
         (reply.status == 503 && reply.text().contains("removed")).then_some(())
     })
     .await;
-    removed.put("/kv/k", "after").await.is_problem(503, "not_ready", "removed");
-    removed.get("/kv/k").await.is_problem(503, "not_ready", "removed");
+    removed.put("/kv/k", "after").await.assert_problem(503, "not_ready", "removed");
+    removed.get("/kv/k").await.assert_problem(503, "not_ready", "removed");
     assert_eq!(removed.get("/kv/k?stale=true").await.text(), "before");
     assert_eq!(removed.get("/livez").await.status, 200);
-    // An empty list would take from clients all that they know, and have scripts believe that nobody is left.
-    removed.get("/raft/config").await.is_problem(503, "not_ready", "removed");
+    // The request fails instead of returning an empty member list. An empty list would make clients forget all known
+    // servers, and make scripts conclude that no member is left.
+    removed.get("/raft/config").await.assert_problem(503, "not_ready", "removed");
 
-    // It also knows after a restart, and the others do well without it.
-    cluster.nodes[out].kill();
-    cluster.nodes[leader].put("/kv/k", "meanwhile").await.is_ok();
-    cluster.nodes[out].restart().await;
-    until("the removed node to know again", async || {
-        let reply = cluster.nodes[out].put("/kv/k", "after").await;
+    // The node remembers its removal across a restart, and the others continue without it.
+    cluster.nodes[removed_index].kill();
+    cluster.nodes[leader].put("/kv/k", "meanwhile").await.assert_ok();
+    cluster.nodes[removed_index].restart().await;
+    until("the restarted node to report its removal", async || {
+        let reply = cluster.nodes[removed_index].put("/kv/k", "after").await;
         (reply.status == 503 && reply.text().contains("removed")).then_some(())
     })
     .await;
     assert_eq!(cluster.nodes[other].get("/kv/k").await.text(), "meanwhile");
 
-    cluster.nodes[leader].join(&cluster.nodes[out]).await.is_ok();
+    cluster.nodes[leader].join(&cluster.nodes[removed_index]).await.assert_ok();
     for node in &cluster.nodes {
         node.wait_for_voters(3).await;
         node.wait_until_ready().await;
     }
-    assert_eq!(cluster.nodes[out].get("/kv/k").await.text(), "meanwhile");
-    cluster.nodes[out].put("/kv/k", "again").await.is_ok();
+    assert_eq!(cluster.nodes[removed_index].get("/kv/k").await.text(), "meanwhile");
+    cluster.nodes[removed_index].put("/kv/k", "again").await.assert_ok();
 }
 
 #[tokio::test]
-async fn a_removal_under_load_loses_nothing_and_leaves_a_cluster_of_two() {
+async fn removing_leader_under_load_loses_nothing() {
     let mut cluster = Cluster::start(3, &[]).await;
     let load = Load::start(&cluster, 4);
-    load.progress(100).await;
-    // The leader removes itself: it hands over first.
+    load.wait_for_writes(100).await;
+    // When the leader removes itself, it transfers leadership first.
     let leader = cluster.leader().await;
     let name = cluster.nodes[leader].name.clone();
-    cluster.nodes[leader].remove(&name).await.is_ok();
-    load.progress(100).await;
-    let written = load.stop().await;
+    cluster.nodes[leader].remove(&name).await.assert_ok();
+    load.wait_for_writes(100).await;
+    let outcome = load.stop().await;
     drop(cluster.nodes.remove(leader));
     for node in &cluster.nodes {
         node.wait_for_voters(2).await;
     }
-    written.holds_on(&cluster).await;
+    outcome.verify(&cluster).await;
 }
 
 #[tokio::test]
 async fn the_last_voter_cannot_be_removed() {
-    let node = Node::start("node1", CALM).await;
+    let node = Node::start("node1", RELAXED_TIMEOUTS).await;
     node.wait_until_ready().await;
-    node.remove("node1").await.is_problem(409, "refused", "last voter");
-    node.put("/kv/k", "v").await.is_ok();
+    node.remove("node1").await.assert_problem(409, "refused", "last voter");
+    node.put("/kv/k", "v").await.assert_ok();
 }
 
 #[tokio::test]
-async fn a_node_whose_disk_was_wiped_comes_back_under_its_name() {
+async fn wiped_node_rejoins_under_same_name() {
     let mut cluster = Cluster::start(3, &[]).await;
     let load = Load::start(&cluster, 4);
-    load.progress(200).await;
-    // Not the first, which would found a cluster of its own; and not the leader, to make it one failure.
+    load.wait_for_writes(200).await;
+    // Wipe the third node. The first node would bootstrap a new cluster if it were wiped. If the third node is the
+    // leader, move the leadership first, so that the test does not include a failover as well.
     if cluster.leader().await == 2 {
-        cluster.nodes[0].transfer("node1").await.is_ok();
+        cluster.nodes[0].transfer("node1").await.assert_ok();
     }
     cluster.nodes[2].kill();
     cluster.nodes[2].wipe();
-    load.progress(200).await;
+    load.wait_for_writes(200).await;
     cluster.nodes[2].restart().await;
     cluster.nodes[2].wait_for_voters(3).await;
     cluster.wait_until_ready().await;
-    load.progress(100).await;
-    let written = load.stop().await;
-    written.holds_on(&cluster).await;
-    // As a full member: the cluster can lose another one.
+    load.wait_for_writes(100).await;
+    let outcome = load.stop().await;
+    outcome.verify(&cluster).await;
+    // The wiped node is a voter again, so the cluster tolerates the loss of another node.
     let leader = cluster.leader().await;
     cluster.nodes[if leader == 2 { 0 } else { leader }].kill();
-    cluster.nodes[2].put("/kv/one-more", "v").await.is_ok();
+    cluster.nodes[2].put("/kv/one-more", "v").await.assert_ok();
 }
 
 #[tokio::test]
-async fn a_node_with_data_of_its_own_cluster_refuses_to_join_another() {
-    let first = Node::start("node1", CALM).await;
-    let other = Node::start("node2", CALM).await;
+async fn node_with_data_refuses_to_join_another_cluster() {
+    let first = Node::start("node1", RELAXED_TIMEOUTS).await;
+    let other = Node::start("node2", RELAXED_TIMEOUTS).await;
     for node in [&first, &other] {
         node.wait_until_ready().await;
     }
-    other.put("/kv/precious", "data").await.is_ok();
+    other.put("/kv/precious", "data").await.assert_ok();
     let refused = first.join(&other).await;
-    let refused = refused.is_problem(409, "node_conflict", "data up to revision 2");
+    let refused = refused.assert_problem(409, "node_conflict", "data up to revision 2");
     assert!(refused.text().contains("move its data directory away"), "{}", refused.text());
     assert_eq!(other.get("/kv/precious").await.text(), "data");
     first.wait_for_voters(1).await;
@@ -117,23 +119,23 @@ async fn a_node_with_data_of_its_own_cluster_refuses_to_join_another() {
 }
 
 #[tokio::test]
-async fn a_wrong_name_and_a_taken_address_are_conflicts() {
+async fn join_with_address_of_another_member_is_a_conflict() {
     let cluster = Cluster::start(3, &[]).await;
     let address = cluster.nodes[1].raft_addr();
     let body = format!(r#"{{"ID":"node9","RaftAddr":"{address}"}}"#);
     let refused = cluster.nodes[0].post("/join", &body).await;
-    refused.is_problem(409, "node_conflict", "node2");
+    refused.assert_problem(409, "node_conflict", "node2");
     for node in &cluster.nodes {
         node.wait_for_voters(3).await;
     }
 }
 
-/// A node named `reader` that follows without a vote.
-async fn nonvoter(member: &Node) -> Node {
-    let reader = Node::start("reader", &[CALM, &["--bootstrap=false"]].concat()).await;
+/// Starts a node named `reader` and joins it as a nonvoter.
+async fn add_nonvoter(member: &Node) -> Node {
+    let reader = Node::start("reader", &[RELAXED_TIMEOUTS, &["--bootstrap=false"]].concat()).await;
     let address = reader.raft_addr();
     let body = format!(r#"{{"ID":"reader","RaftAddr":"{address}","Suffrage":"nonvoter"}}"#);
-    member.post("/join", &body).await.is_ok();
+    member.post("/join", &body).await.assert_ok();
     reader.wait_until_ready().await;
     reader
 }
@@ -141,39 +143,39 @@ async fn nonvoter(member: &Node) -> Node {
 #[tokio::test]
 async fn a_nonvoter_follows_and_never_votes() {
     let cluster = Cluster::start(1, &[]).await;
-    let reader = nonvoter(&cluster.nodes[0]).await;
-    cluster.nodes[0].put("/kv/k", "v").await.is_ok();
+    let reader = add_nonvoter(&cluster.nodes[0]).await;
+    cluster.nodes[0].put("/kv/k", "v").await.assert_ok();
     assert_eq!(reader.get("/kv/k").await.text(), "v");
-    reader.put("/kv/k", "w").await.is_ok();
+    reader.put("/kv/k", "w").await.assert_ok();
     let members = cluster.nodes[0].members().await.expect("members");
     let suffrage: Vec<_> = members.servers.iter().map(|member| &member.suffrage[..]).collect();
     assert!(suffrage.contains(&"nonvoter") && suffrage.len() == 2, "{suffrage:?}");
-    cluster.nodes[0].transfer("reader").await.is_problem(409, "refused", "learner");
+    cluster.nodes[0].transfer("reader").await.assert_problem(409, "refused", "learner");
 }
 
 #[tokio::test]
-async fn a_member_whose_addresses_changed_says_so_and_stays_what_it_is() {
+async fn member_announces_new_address_and_keeps_suffrage() {
     let mut cluster = Cluster::start(3, &[]).await;
-    cluster.nodes.push(nonvoter(&cluster.nodes[0]).await);
+    cluster.nodes.push(add_nonvoter(&cluster.nodes[0]).await);
 
     let leader = cluster.leader().await;
     for moved in [(leader + 1) % 3, leader, 3] {
         let node = &mut cluster.nodes[moved];
         node.kill();
-        node.move_away().expect("free ports");
+        node.choose_new_ports().expect("free ports");
         node.restart().await;
         let (node, other) = (&cluster.nodes[moved], &cluster.nodes[(moved + 1) % 3]);
         node.wait_until_ready().await;
-        node.put("/kv/k", node.raft_addr()).await.is_ok();
+        node.put("/kv/k", node.raft_addr()).await.assert_ok();
         assert_eq!(other.get("/kv/k").await.text(), node.raft_addr());
-        let known = until_known_where_it_is(node, other).await;
-        assert_eq!(known.suffrage == "voter", moved < 3, "{}", known.suffrage);
+        let member = wait_for_new_address(node, other).await;
+        assert_eq!(member.suffrage == "voter", moved < 3, "{}", member.suffrage);
     }
 }
 
-/// Waits until another member has the address of a node in the membership.
-async fn until_known_where_it_is(node: &Node, other: &Node) -> Member {
-    until("its new address to be known", async || {
+/// Waits until the member list of `other` has the current address of `node`.
+async fn wait_for_new_address(node: &Node, other: &Node) -> Member {
+    until("the member list to have the new address", async || {
         let members = other.members().await?.servers;
         members
             .into_iter()
@@ -183,44 +185,44 @@ async fn until_known_where_it_is(node: &Node, other: &Node) -> Member {
 }
 
 #[tokio::test]
-async fn two_members_that_change_places_are_found() {
+async fn members_that_swap_addresses_rejoin() {
     let mut cluster = Cluster::start(3, &[]).await;
     let leader = cluster.leader().await;
     cluster.nodes.rotate_left(leader);
     let [_, one, two] = &mut cluster.nodes[..] else { panic!("three nodes") };
     one.kill();
     two.kill();
-    one.swap_places(two);
+    one.swap_ports(two);
     one.restart().await;
     two.restart().await;
     for node in &cluster.nodes {
         node.wait_until_ready().await;
-        node.put("/kv/k", node.raft_addr()).await.is_ok();
+        node.put("/kv/k", node.raft_addr()).await.assert_ok();
         assert_eq!(cluster.nodes[0].get("/kv/k").await.text(), node.raft_addr());
     }
     for node in &cluster.nodes {
-        until_known_where_it_is(node, &cluster.nodes[0]).await;
+        wait_for_new_address(node, &cluster.nodes[0]).await;
     }
 }
 
 #[tokio::test]
-async fn a_majority_that_moved_is_found_by_a_leader_that_is_ahead() {
+async fn leader_with_longer_log_finds_majority_at_new_addresses() {
     let mut cluster = Cluster::start(3, &[]).await;
     let leader = cluster.leader().await;
     cluster.nodes.rotate_left(leader);
-    cluster.nodes[0].put("/kv/k", "first").await.is_ok();
+    cluster.nodes[0].put("/kv/k", "first").await.assert_ok();
     cluster.nodes[1].kill();
     cluster.nodes[2].kill();
-    // In the leader's log, and in no other: neither of the two can be elected.
+    // This entry is only in the leader's log, so neither of the other two nodes can be elected.
     assert_eq!(cluster.nodes[0].put("/kv/k", "second").await.status, 504);
     for node in &mut cluster.nodes[1..] {
-        node.move_away().expect("free ports");
+        node.choose_new_ports().expect("free ports");
         node.restart().await;
     }
     for node in &cluster.nodes {
-        until_known_where_it_is(node, &cluster.nodes[0]).await;
-        // A read that came before the quorum may be answered as of then.
-        until("what the leader had in its log", async || {
+        wait_for_new_address(node, &cluster.nodes[0]).await;
+        // A read that arrived before the quorum was restored may return the state as of its arrival.
+        until("the leader's pending entry to be applied", async || {
             (node.get("/kv/k").await.text() == "second").then_some(())
         })
         .await;

@@ -1,5 +1,5 @@
-//! Reads the part of PromQL that our alerts and panels are written in, and refuses the rest: what is misspelt there
-//! would be noticed on the night it is needed.
+//! A parser for the subset of PromQL that our alerts and panels use. It rejects everything else, because a typo in an
+//! alert would otherwise be noticed only during an incident.
 //!
 //! ```text
 //! expression  term { operator term }
@@ -9,8 +9,8 @@
 
 use std::collections::BTreeSet;
 
-/// A metric that an expression asks for, and the labels that it must have: those of its matchers, and those by
-/// which it is grouped.
+/// A metric that an expression selects, and the labels that it must have: those in its matchers and those by which it
+/// is grouped.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Selector {
     pub metric: String,
@@ -19,50 +19,54 @@ pub struct Selector {
 
 const AGGREGATIONS: [&str; 4] = ["avg", "max", "min", "sum"];
 
-/// Functions of a range of samples.
-const OF_RANGES: [&str; 5] = ["delta", "increase", "predict_linear", "rate", "resets"];
+/// Functions that take a range vector.
+const RANGE_FUNCTIONS: [&str; 5] = ["delta", "increase", "predict_linear", "rate", "resets"];
 
-/// Functions of values.
-const OF_VALUES: [&str; 3] = ["abs", "histogram_quantile", "time"];
+/// Functions that take no range vector.
+const INSTANT_FUNCTIONS: [&str; 3] = ["abs", "histogram_quantile", "time"];
 
 const OPERATORS: [&str; 13] =
     ["==", "!=", ">=", "<=", ">", "<", "+", "-", "*", "/", "and", "or", "unless"];
 
-/// The selectors of an expression, or why it is none.
+/// Returns the selectors of an expression, or a parse error.
 pub fn selectors(expression: &str) -> Result<Vec<Selector>, String> {
-    let mut reader =
-        Reader { rest: expression.trim(), grouped: Vec::new(), found: Vec::new(), in_range: false };
-    reader.expression()?;
-    match reader.rest {
-        "" => Ok(reader.found),
-        rest => Err(format!("{rest:?} is left over")),
+    let mut parser = Parser {
+        rest: expression.trim(),
+        group_labels: Vec::new(),
+        found: Vec::new(),
+        in_range_function: false,
+    };
+    parser.expression()?;
+    match parser.rest {
+        "" => Ok(parser.found),
+        rest => Err(format!("unexpected trailing input {rest:?}")),
     }
 }
 
-struct Reader<'a> {
+struct Parser<'a> {
     rest: &'a str,
-    /// The labels of the groupings around this place.
-    grouped: Vec<String>,
+    /// The labels of the enclosing `by` clauses.
+    group_labels: Vec<String>,
     found: Vec<Selector>,
-    /// Whether a function of a range is asked here.
-    in_range: bool,
+    /// Whether the parser is inside a function that takes a range vector.
+    in_range_function: bool,
 }
 
-impl<'a> Reader<'a> {
-    fn takes(&mut self, text: &str) -> bool {
-        let taken = self.rest.strip_prefix(text).map(str::trim_start);
-        self.rest = taken.unwrap_or(self.rest);
-        taken.is_some()
+impl<'a> Parser<'a> {
+    fn consume(&mut self, text: &str) -> bool {
+        let remainder = self.rest.strip_prefix(text).map(str::trim_start);
+        self.rest = remainder.unwrap_or(self.rest);
+        remainder.is_some()
     }
 
     fn expect(&mut self, text: &str) -> Result<(), String> {
-        match self.takes(text) {
+        match self.consume(text) {
             true => Ok(()),
             false => Err(format!("{text:?} is missing before {:?}", self.rest)),
         }
     }
 
-    /// The longest beginning of these characters.
+    /// Consumes the longest prefix whose characters satisfy `is_part`.
     fn word(&mut self, is_part: impl Fn(char) -> bool) -> &'a str {
         let end = self.rest.find(|char| !is_part(char)).unwrap_or(self.rest.len());
         let (word, rest) = self.rest.split_at(end);
@@ -75,7 +79,7 @@ impl<'a> Reader<'a> {
         match self.word(|char| char.is_ascii_alphanumeric() || char == '_' || char == ':') {
             "" => Err(format!("a name is missing before {before:?}")),
             name if name.starts_with(|char: char| char.is_ascii_digit()) => {
-                Err(format!("{name:?} is no name"))
+                Err(format!("invalid name {name:?}"))
             }
             name => Ok(name),
         }
@@ -84,39 +88,42 @@ impl<'a> Reader<'a> {
     fn expression(&mut self) -> Result<(), String> {
         loop {
             self.term()?;
-            if !OPERATORS.into_iter().any(|operator| self.takes(operator)) {
+            if !OPERATORS.into_iter().any(|operator| self.consume(operator)) {
                 return Ok(());
             }
         }
     }
 
     fn term(&mut self) -> Result<(), String> {
-        if self.takes("(") {
+        if self.consume("(") {
             self.expression()?;
             return self.expect(")");
         }
         if self.rest.starts_with(|char: char| char.is_ascii_digit()) {
             let number = self.word(|char| char.is_ascii_digit() || char == '.');
-            return number.parse::<f64>().map(drop).map_err(|_| format!("{number:?} is no number"));
+            return number
+                .parse::<f64>()
+                .map(drop)
+                .map_err(|_| format!("invalid number {number:?}"));
         }
         let name = self.name()?;
         if AGGREGATIONS.contains(&name) {
             return self.aggregation();
         }
-        match self.takes("(") {
+        match self.consume("(") {
             true => self.arguments(name),
             false => self.selector(name),
         }
     }
 
     fn aggregation(&mut self) -> Result<(), String> {
-        let outer = self.grouped.len();
-        if self.takes("by") {
+        let outer = self.group_labels.len();
+        if self.consume("by") {
             self.expect("(")?;
             loop {
                 let label = self.name()?.to_owned();
-                self.grouped.push(label);
-                if !self.takes(",") {
+                self.group_labels.push(label);
+                if !self.consume(",") {
                     break;
                 }
             }
@@ -124,51 +131,52 @@ impl<'a> Reader<'a> {
         }
         self.expect("(")?;
         self.expression()?;
-        self.grouped.truncate(outer);
+        self.group_labels.truncate(outer);
         self.expect(")")
     }
 
     fn arguments(&mut self, function: &str) -> Result<(), String> {
-        let is_of_range = OF_RANGES.contains(&function);
-        if !is_of_range && !OF_VALUES.contains(&function) {
-            return Err(format!("{function} is no function that is known here"));
+        let takes_range = RANGE_FUNCTIONS.contains(&function);
+        if !takes_range && !INSTANT_FUNCTIONS.contains(&function) {
+            return Err(format!("unknown function {function}"));
         }
-        if self.takes(")") {
+        if self.consume(")") {
             return Ok(());
         }
         loop {
-            let outer = std::mem::replace(&mut self.in_range, is_of_range);
+            let outer = std::mem::replace(&mut self.in_range_function, takes_range);
             self.expression()?;
-            self.in_range = outer;
-            if !self.takes(",") {
+            self.in_range_function = outer;
+            if !self.consume(",") {
                 return self.expect(")");
             }
         }
     }
 
     fn selector(&mut self, metric: &str) -> Result<(), String> {
-        let mut labels: BTreeSet<String> = self.grouped.iter().cloned().collect();
-        if self.takes("{") {
-            while !self.takes("}") {
+        let mut labels: BTreeSet<String> = self.group_labels.iter().cloned().collect();
+        if self.consume("{") {
+            while !self.consume("}") {
                 labels.insert(self.name()?.to_owned());
-                if !["=~", "!~", "!=", "="].into_iter().any(|operator| self.takes(operator)) {
+                if !["=~", "!~", "!=", "="].into_iter().any(|operator| self.consume(operator)) {
                     return Err(format!("a matcher is missing before {:?}", self.rest));
                 }
                 self.expect("\"")?;
                 let (_, rest) = self.rest.split_once('"').ok_or("a quote is not closed")?;
                 self.rest = rest.trim_start();
-                self.takes(",");
+                self.consume(",");
             }
         }
-        let has_range = self.takes("[");
+        let has_range = self.consume("[");
         if has_range {
             let range = self.word(|char| char.is_ascii_alphanumeric());
-            humantime::parse_duration(range).map_err(|why| format!("[{range}]: {why}"))?;
+            humantime::parse_duration(range).map_err(|reason| format!("[{range}]: {reason}"))?;
             self.expect("]")?;
         }
-        if has_range != self.in_range {
-            let wants = if self.in_range { "a range, such as [5m]" } else { "no range" };
-            return Err(format!("{metric} takes {wants} here"));
+        if has_range != self.in_range_function {
+            let expected =
+                if self.in_range_function { "a range, such as [5m]" } else { "no range" };
+            return Err(format!("{metric} takes {expected} here"));
         }
         self.found.push(Selector { metric: metric.to_owned(), labels });
         Ok(())
@@ -176,24 +184,25 @@ impl<'a> Reader<'a> {
 }
 
 #[test]
-fn what_is_no_expression_is_refused() {
-    let read = |expression| {
+fn parser_accepts_valid_and_rejects_invalid_expressions() {
+    let parse = |expression| {
         selectors(expression).map(|found| {
-            let spelt = |it: Selector| {
-                let labels: Vec<String> = it.labels.into_iter().collect();
-                format!("{}({})", it.metric, labels.join(" "))
+            let format_selector = |selector: Selector| {
+                let labels: Vec<String> = selector.labels.into_iter().collect();
+                format!("{}({})", selector.metric, labels.join(" "))
             };
-            found.into_iter().map(spelt).collect::<Vec<_>>()
+            found.into_iter().map(format_selector).collect::<Vec<_>>()
         })
     };
-    let is = |found: &[&str]| Ok(found.iter().map(|it| it.to_string()).collect());
-    assert_eq!(read("a == 0"), is(&["a()"]));
+    let parsed_as =
+        |found: &[&str]| Ok(found.iter().map(|selector| selector.to_string()).collect());
+    assert_eq!(parse("a == 0"), parsed_as(&["a()"]));
     assert_eq!(
-        read("sum by (x, le) (rate(a_bucket{b=\"c\"}[5m])) / a > 1.5"),
-        is(&["a_bucket(b le x)", "a()"])
+        parse("sum by (x, le) (rate(a_bucket{b=\"c\"}[5m])) / a > 1.5"),
+        parsed_as(&["a_bucket(b le x)", "a()"])
     );
-    assert_eq!(read("predict_linear(a[6h], 24 * 3600) < 0 and a < 9"), is(&["a()", "a()"]));
-    for wrong in [
+    assert_eq!(parse("predict_linear(a[6h], 24 * 3600) < 0 and a < 9"), parsed_as(&["a()", "a()"]));
+    for invalid in [
         "",
         "a ==",
         "sum(a",
@@ -209,6 +218,6 @@ fn what_is_no_expression_is_refused() {
         "1..2",
         "increase(a[1h]))",
     ] {
-        assert!(selectors(wrong).is_err(), "{wrong} was read");
+        assert!(selectors(invalid).is_err(), "invalid expression {invalid} was accepted");
     }
 }

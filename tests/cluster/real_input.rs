@@ -1,5 +1,5 @@
-//! Real input: the words of a large text, the text itself, and the files of this repository go in and come back byte
-//! for byte: through REST, through the shell, after a restart, and from a node that joined by snapshot.
+//! Round trips of real data: the words of a large text, the text itself and the files of this repository. They must
+//! come back byte for byte through REST, through the shell, after a restart, and from a node that joined by snapshot.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -10,25 +10,26 @@ use std::sync::Arc;
 use conuredb::types::Condition;
 use tokio::task::JoinSet;
 
-use crate::cluster::{CALM, Cluster, Stored, client};
+use crate::cluster::{Cluster, RELAXED_TIMEOUTS, StoredRecord, client};
 use crate::harness::{Node, conuresh, run, until};
 
-/// A word list as many systems have one.
+/// The word list that many systems provide.
 const WORD_LIST: &str = "/usr/share/dict/words";
 
-/// Lines of the list that is made where there is none.
+/// The number of lines to generate if the system has no word list.
 const LINES: usize = 100_000;
 
-/// Lines that become keys; all of them are in the text that becomes one value.
+/// The number of lines that become keys. The whole text is also stored as one value.
 const WORDS: usize = 20_000;
 
-/// Clients that load at the same time.
+/// The number of concurrent clients.
 const LOADERS: usize = 64;
 
-/// Checkpoints and purges after little, so that a newcomer needs a snapshot. The nodes still hold 1,000 entries.
-const EAGER: &[&str] = &["--set=raft.checkpoint_log_bytes=1MiB", "--set=raft.keep_log_entries=0"];
+/// Flags that checkpoint and purge early, so that a new node needs a snapshot.
+const EARLY_PURGE_FLAGS: &[&str] =
+    &["--set=raft.checkpoint_log_bytes=1MiB", "--set=raft.keep_log_entries=0"];
 
-/// The system's word list, or one of the same size: numbers spelled by syllables, in an order far from sorted.
+/// Returns the system's word list, or generates one of similar size: numbers encoded as syllables, in shuffled order.
 fn text() -> Vec<u8> {
     if let Ok(text) = fs::read(WORD_LIST)
         && text.len() < 8 * 1024 * 1024
@@ -41,29 +42,29 @@ fn text() -> Vec<u8> {
     ];
     let mut text = String::new();
     for number in 0..LINES {
-        // Coprime to the count of lines: each number comes once.
+        // The factor is coprime to the number of lines, so each number occurs once.
         let mut rest = number * 7_919 % LINES + LINES;
         while rest > 0 {
             text += SYLLABLES[rest % SYLLABLES.len()];
             rest /= SYLLABLES.len();
         }
-        writeln!(text).expect("text grows");
+        writeln!(text).expect("writing to a String succeeds");
     }
     text.into_bytes()
 }
 
-/// The files of this repository: paths below its root, and their bytes.
+/// Returns the contents of this repository's files, keyed by relative path.
 fn repository() -> BTreeMap<Vec<u8>, Vec<u8>> {
     fn walk(directory: &Path, root: &Path, files: &mut BTreeMap<Vec<u8>, Vec<u8>>) {
-        for entry in fs::read_dir(directory).expect("a readable directory") {
-            let entry = entry.expect("an entry");
-            let (path, kind) = (entry.path(), entry.file_type().expect("its kind"));
+        for entry in fs::read_dir(directory).unwrap() {
+            let entry = entry.unwrap();
+            let (path, kind) = (entry.path(), entry.file_type().unwrap());
             if kind.is_dir() && entry.file_name() != "target" && entry.file_name() != ".git" {
                 walk(&path, root, files);
             } else if kind.is_file() {
                 let name = path.strip_prefix(root).expect("below the root");
                 let key = [b"repo/", name.as_os_str().as_encoded_bytes()].concat();
-                files.insert(key, fs::read(&path).expect("a readable file"));
+                files.insert(key, fs::read(&path).unwrap());
             }
         }
     }
@@ -74,7 +75,7 @@ fn repository() -> BTreeMap<Vec<u8>, Vec<u8>> {
     files
 }
 
-/// Everything that goes in.
+/// Returns all keys and values to store.
 fn input() -> BTreeMap<Vec<u8>, Vec<u8>> {
     let text = text();
     let words: BTreeSet<&[u8]> =
@@ -87,14 +88,14 @@ fn input() -> BTreeMap<Vec<u8>, Vec<u8>> {
     input
 }
 
-/// Puts everything, by many clients at once that begin at different nodes.
+/// Stores the input through concurrent clients that start at different nodes.
 async fn load(cluster: &Cluster, input: &Arc<BTreeMap<Vec<u8>, Vec<u8>>>) {
     let mut loaders = JoinSet::new();
     for number in 0..LOADERS {
         let (client, input) = (cluster.client(number), input.clone());
         loaders.spawn(async move {
             for (key, value) in input.iter().skip(number).step_by(LOADERS) {
-                client.put(key, value.clone(), Condition::None).await.expect("a write");
+                client.put(key, value.clone(), Condition::None).await.unwrap();
             }
         });
     }
@@ -102,43 +103,44 @@ async fn load(cluster: &Cluster, input: &Arc<BTreeMap<Vec<u8>, Vec<u8>>>) {
 }
 
 /// Reads everything back from one node.
-async fn is_all_there(node: &Node, input: &BTreeMap<Vec<u8>, Vec<u8>>) {
+async fn assert_all_stored(node: &Node, input: &BTreeMap<Vec<u8>, Vec<u8>>) {
     let mut records = node.records("word%2F").await;
     records.extend(node.records("repo%2F").await);
-    // The text alone is as long as all the rest: as bytes, and not inside JSON.
+    // The text is as large as all the rest, so fetch it as raw bytes instead of JSON.
     let text = node.get("/kv/text").await;
     assert_eq!(text.status, 200, "{}", text.text());
-    records.insert(b"text".to_vec(), Stored { value: text.body, version: 1 });
-    assert_eq!(records.len(), input.len(), "{} has not all keys", node.name);
+    records.insert(b"text".to_vec(), StoredRecord { value: text.body, version: 1 });
+    assert_eq!(records.len(), input.len(), "{} has the wrong number of keys", node.name);
     for (key, value) in input {
         let key_text = String::from_utf8_lossy(key);
-        assert!(records[key].value == *value, "{}: {key_text} came back changed", node.name);
+        assert!(records[key].value == *value, "{}: {key_text} has the wrong value", node.name);
         assert_eq!(records[key].version, 1, "{}: {key_text}", node.name);
     }
 }
 
 #[tokio::test]
-async fn a_text_and_this_repository_come_back_byte_for_byte() {
+async fn text_and_repository_round_trip_byte_for_byte() {
     let input = Arc::new(input());
-    let mut cluster = Cluster::start(3, EAGER).await;
+    let mut cluster = Cluster::start(3, EARLY_PURGE_FLAGS).await;
     load(&cluster, &input).await;
     for node in &cluster.nodes {
-        is_all_there(node, &input).await;
+        assert_all_stored(node, &input).await;
     }
 
-    // A fourth, which no log reaches back for any more.
+    // Add a fourth node after the start of the log has been purged.
     let seeds = format!("--seeds={}", cluster.nodes[1].url());
-    until("the leader cuts its log", async || {
-        (cluster.nodes[0].first_log_index().await > Some(0)).then_some(()) // the newcomer has nothing
+    until("the leader to purge its log", async || {
+        (cluster.nodes[0].first_log_index().await > Some(0)).then_some(()) // the new node's log is empty
     })
     .await;
-    let newcomer = Node::start("node4", &[CALM, EAGER, &[&seeds[..]]].concat()).await;
-    newcomer.wait_for_voters(4).await;
-    newcomer.wait_until_ready().await;
-    is_all_there(&newcomer, &input).await;
-    cluster.nodes.push(newcomer);
+    let new_node =
+        Node::start("node4", &[RELAXED_TIMEOUTS, EARLY_PURGE_FLAGS, &[&seeds[..]]].concat()).await;
+    new_node.wait_for_voters(4).await;
+    new_node.wait_until_ready().await;
+    assert_all_stored(&new_node, &input).await;
+    cluster.nodes.push(new_node);
 
-    // Half of them end in order, half are killed.
+    // Stop half of the nodes gracefully and kill the others.
     for (number, node) in cluster.nodes.iter_mut().enumerate() {
         match number % 2 {
             0 => assert_eq!(node.terminate().await.code(), Some(0)),
@@ -150,78 +152,83 @@ async fn a_text_and_this_repository_come_back_byte_for_byte() {
     }
     cluster.wait_until_ready().await;
     for node in &cluster.nodes {
-        is_all_there(node, &input).await;
+        assert_all_stored(node, &input).await;
     }
 }
 
 #[tokio::test]
 async fn the_shell_puts_and_gets_the_files_of_this_repository() {
-    let node = Node::start("node1", CALM).await;
+    let node = Node::start("node1", RELAXED_TIMEOUTS).await;
     node.wait_until_ready().await;
     let files = repository();
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let home = tempfile::tempdir().expect("a directory");
+    let temp_dir = tempfile::tempdir().unwrap();
 
-    // All of them by one shell that reads commands, as a script would have it.
-    let script = home.path().join("commands");
-    let mut commands = String::new();
-    for key in files.keys() {
-        let key = String::from_utf8(key.clone()).expect("paths here are UTF-8");
-        let path = root.join(key.strip_prefix("repo/").expect("their prefix"));
-        writeln!(commands, "put {key} --file {}", path.display()).expect("text grows");
+    // Store all files through shells that read their commands from standard input, as in a script. Each shell stores
+    // only 200 files, so that it finishes within the timeout of `run`.
+    let script = temp_dir.path().join("commands");
+    for keys in files.keys().collect::<Vec<_>>().chunks(200) {
+        let mut commands = String::new();
+        for key in keys {
+            let key = std::str::from_utf8(key).expect("paths here are UTF-8");
+            let path = root.join(key.strip_prefix("repo/").unwrap());
+            writeln!(commands, "put {key} --file {}", path.display())
+                .expect("writing to a String succeeds");
+        }
+        fs::write(&script, commands).unwrap();
+        let mut puts = conuresh(&node, &["--exit-on-error"]);
+        puts.stdin(fs::File::open(&script).unwrap());
+        let output = run(puts).await;
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     }
-    fs::write(&script, commands).expect("a script");
-    let mut puts = conuresh(&node, &["--exit-on-error"]);
-    puts.stdin(fs::File::open(&script).expect("the script"));
-    let done = run(puts).await;
-    assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
     let records = node.records("repo%2F").await;
     assert_eq!(records.len(), files.len());
     for (key, bytes) in &files {
         assert!(records[key].value == *bytes, "{}", String::from_utf8_lossy(key));
     }
 
-    // Some come back through it, and one that is no text.
+    // Read some files back through the shell, plus one binary value.
     for key in files.keys().step_by(files.len() / 8) {
-        let got = run(conuresh(&node, &["get", std::str::from_utf8(key).expect("UTF-8")])).await;
-        assert!(got.status.success() && got.stdout == files[key]);
+        let output = run(conuresh(&node, &["get", std::str::from_utf8(key).expect("UTF-8")])).await;
+        assert!(output.status.success() && output.stdout == files[key]);
     }
     let binary: Vec<u8> = (0..=255).cycle().take(1_000_000).collect();
-    let (there, back) = (home.path().join("there"), home.path().join("back"));
-    fs::write(&there, &binary).expect("a file");
-    let (there, back) = (there.display().to_string(), back.display().to_string());
-    assert!(run(conuresh(&node, &["put", "binary", "--file", &there])).await.status.success());
-    assert!(run(conuresh(&node, &["get", "binary", "--out", &back])).await.status.success());
-    assert!(fs::read(&back).expect("the file") == binary);
+    let (input_path, output_path) = (temp_dir.path().join("there"), temp_dir.path().join("back"));
+    fs::write(&input_path, &binary).unwrap();
+    let (input_path, output_path) =
+        (input_path.display().to_string(), output_path.display().to_string());
+    assert!(run(conuresh(&node, &["put", "binary", "--file", &input_path])).await.status.success());
+    assert!(run(conuresh(&node, &["get", "binary", "--out", &output_path])).await.status.success());
+    assert!(fs::read(&output_path).unwrap() == binary);
     assert_eq!(run(conuresh(&node, &["get", "no-such-key"])).await.status.code(), Some(4));
     let members = run(conuresh(&node, &["members"])).await;
     assert!(String::from_utf8_lossy(&members.stdout).contains(&node.raft_addr()));
 }
 
 #[tokio::test]
-async fn a_node_that_missed_more_than_the_log_keeps_catches_up_by_snapshot() {
-    let mut cluster = Cluster::start(3, EAGER).await;
-    let behind = cluster.follower().await;
-    cluster.nodes[behind].kill();
+async fn node_behind_purged_log_catches_up_by_snapshot() {
+    let mut cluster = Cluster::start(3, EARLY_PURGE_FLAGS).await;
+    let lagging = cluster.follower().await;
+    cluster.nodes[lagging].kill();
     let urls =
         cluster.nodes.iter().filter(|node| node.is_running()).map(|node| node.url()).collect();
     let client = client(urls);
-    let last = cluster.nodes[behind].log().len();
-    // Several checkpoints' worth, in values of a size that leaves pages of every kind.
+    let log_offset = cluster.nodes[lagging].log().len();
+    // Write enough for several checkpoints, with value sizes that produce every kind of page.
     for number in 0..600u32 {
         let value = vec![number as u8; 10_000 + number as usize];
-        client.put(&number.to_be_bytes(), value, Condition::None).await.expect("a write");
+        client.put(&number.to_be_bytes(), value, Condition::None).await.unwrap();
     }
-    until("a checkpoint and the log cut behind it", async || {
+    until("a checkpoint and a log purge", async || {
         let leader = &cluster.nodes[cluster.leader().await];
         let stats = leader.get("/raft/stats").await.json();
         (stats["last_snapshot_index"].as_u64()? > 300).then_some(())
     })
     .await;
-    cluster.nodes[behind].restart().await;
-    cluster.nodes[behind].wait_until_ready().await;
-    let records = cluster.nodes[behind].records("").await;
-    assert_eq!(records.len(), 600, "{}", &cluster.nodes[behind].log()[last..]);
+    cluster.nodes[lagging].restart().await;
+    cluster.nodes[lagging].wait_until_ready().await;
+    let records = cluster.nodes[lagging].records("").await;
+    assert_eq!(records.len(), 600, "{}", &cluster.nodes[lagging].log()[log_offset..]);
     for number in 0..600u32 {
         let stored = &records[&number.to_be_bytes()[..]];
         assert!(stored.value == vec![number as u8; 10_000 + number as usize], "{number}");

@@ -1,4 +1,4 @@
-//! A quorum that is lost for good: what a survivor holds becomes a cluster of its own.
+//! Recovery from permanent quorum loss: the data of a surviving node becomes a new cluster.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -6,38 +6,38 @@ use std::process::Output;
 
 use conuredb::types::Condition;
 
-use crate::cluster::{CALM, Cluster};
+use crate::cluster::{Cluster, RELAXED_TIMEOUTS};
 use crate::harness::{Node, conure_db, run, until};
 
 async fn recover(arguments: &[&str]) -> (Option<i32>, String) {
     let mut command = conure_db();
     command.arg("recover").args(arguments);
     let Output { status, stdout, stderr } = run(command).await;
-    (status.code(), String::from_utf8([stdout, stderr].concat()).expect("text"))
+    (status.code(), String::from_utf8([stdout, stderr].concat()).expect("valid UTF-8"))
 }
 
 #[tokio::test]
-async fn a_survivor_becomes_a_cluster_of_its_own_with_all_that_it_had_received() {
+async fn survivor_becomes_new_cluster_with_all_received_writes() {
     let mut cluster = Cluster::start(3, &[]).await;
     let client = cluster.client(0);
-    let mut last = 0;
+    let mut last_revision = 0;
     for number in 0..300 {
         let (key, value) = (format!("k{number:03}"), format!("value {number}"));
-        last = client.put(key.as_bytes(), value, Condition::None).await.expect("a put").revision;
+        last_revision = client.put(key.as_bytes(), value, Condition::None).await.unwrap().revision;
     }
     let follower = cluster.follower().await;
-    until("the follower to have applied it", async || {
-        (cluster.nodes[follower].status().await?.revision == last).then_some(())
+    until("the follower to apply the writes", async || {
+        (cluster.nodes[follower].status().await?.revision == last_revision).then_some(())
     })
     .await;
-    let there = cluster.nodes[follower].records("").await;
-    let old = cluster.nodes[follower].status().await.expect("a status").cluster_id;
+    let expected_records = cluster.nodes[follower].records("").await;
+    let old_cluster_id = cluster.nodes[follower].status().await.unwrap().cluster_id;
 
-    let home = tempfile::tempdir().expect("a temporary directory");
-    let (from, into) = (cluster.nodes[follower].data_dir().to_owned(), home.path().join("new"));
-    let (from, into) = (from.to_str().expect("text"), into.to_str().expect("text"));
-    let (code, said) = recover(&["--data-dir", from, "--into", into, "--quorum-is-lost"]).await;
-    assert_eq!(code, Some(2), "a node runs there: {said}");
+    let temp_dir = tempfile::tempdir().unwrap();
+    let (from, into) = (cluster.nodes[follower].data_dir().to_owned(), temp_dir.path().join("new"));
+    let (from, into) = (from.to_str().expect("valid UTF-8"), into.to_str().expect("valid UTF-8"));
+    let (code, output) = recover(&["--data-dir", from, "--into", into, "--quorum-is-lost"]).await;
+    assert_eq!(code, Some(2), "the directory of a running node must be refused: {output}");
 
     for node in &mut cluster.nodes {
         node.kill();
@@ -45,42 +45,48 @@ async fn a_survivor_becomes_a_cluster_of_its_own_with_all_that_it_had_received()
     let files = || -> BTreeMap<_, _> {
         let (mut files, mut folders) = (BTreeMap::new(), vec![PathBuf::from(from)]);
         while let Some(folder) = folders.pop() {
-            for entry in std::fs::read_dir(folder).expect("a directory") {
-                let path = entry.expect("an entry").path();
+            for entry in std::fs::read_dir(folder).unwrap() {
+                let path = entry.unwrap().path();
                 match path.is_dir() {
                     true => folders.push(path),
-                    false => drop(files.insert(path.clone(), std::fs::read(path).expect("a file"))),
+                    false => drop(files.insert(path.clone(), std::fs::read(path).unwrap())),
                 }
             }
         }
         files
     };
     let before = files();
-    let (code, said) = recover(&["--data-dir", from, "--into", into]).await;
-    assert_eq!(code, Some(1), "{said}");
-    assert!(said.contains("nothing was done: say --quorum-is-lost"), "{said}");
-    assert!(said.contains("node1 (voter), node2 (voter), node3 (voter)"), "{said}");
+    let (code, output) = recover(&["--data-dir", from, "--into", into]).await;
+    assert_eq!(code, Some(1), "{output}");
+    assert!(output.contains("nothing was written; pass --quorum-is-lost"), "{output}");
+    assert!(output.contains("node1 (voter), node2 (voter), node3 (voter)"), "{output}");
     assert!(!std::path::Path::new(into).exists());
 
     let arguments = ["--data-dir", from, "--into", into, "--quorum-is-lost"];
-    let (code, said) = recover(&arguments).await;
-    assert_eq!(code, Some(0), "{said}");
-    assert!(said.contains(&format!("recovered revision {last} into")), "{said}");
-    assert!(said.contains("MISSING   what the old cluster acknowledged after entry"), "{said}");
-    let (code, said) = recover(&arguments).await;
-    assert_eq!((code, said.contains("is not empty")), (Some(2), true), "{said}");
-    assert!(files() == before, "the survivor's directory stays as it is");
+    let (code, output) = recover(&arguments).await;
+    assert_eq!(code, Some(0), "{output}");
+    assert!(output.contains(&format!("recovered revision {last_revision} into")), "{output}");
+    assert!(
+        output.contains("MISSING   any writes that the old cluster acknowledged after entry"),
+        "{output}"
+    );
+    let (code, output) = recover(&arguments).await;
+    assert_eq!((code, output.contains("is not empty")), (Some(2), true), "{output}");
+    assert!(files() == before, "the survivor's directory must not change");
 
     let name = cluster.nodes[follower].name.clone();
-    let recovered = Node::start_at(&name, CALM, into.as_ref()).await;
+    let recovered = Node::start_at(&name, RELAXED_TIMEOUTS, into.as_ref()).await;
     recovered.wait_until_ready().await;
-    let status = recovered.status().await.expect("a status");
-    assert!(status.revision > 1_000_000 * last, "what was remembered means nothing here");
-    assert_ne!(status.cluster_id, old);
-    assert!(recovered.records("").await == there);
-    recovered.put("/kv/new", "write").await.is_ok();
+    let status = recovered.status().await.unwrap();
+    assert!(
+        status.revision > 1_000_000 * last_revision,
+        "the revision must jump far beyond those of the old cluster"
+    );
+    assert_ne!(status.cluster_id, old_cluster_id);
+    assert!(recovered.records("").await == expected_records);
+    recovered.put("/kv/new", "write").await.assert_ok();
 
-    // What is left of the old cluster has no quorum, and the new one is none of its members.
+    // The rest of the old cluster has no quorum, and the recovered node is not one of its members.
     let other = (follower + 1) % 3;
     cluster.nodes[other].restart().await;
     let reply = cluster.nodes[other].get("/kv/k000").await;

@@ -1,9 +1,9 @@
-//! Transactions, through real processes: from followers, by many clients at once, through the shell.
+//! Transactions in real processes: through followers, from concurrent clients, and through the shell.
 
 use std::io::Write;
 use std::process::Stdio;
 
-use conuredb::client::TxnAnswer;
+use conuredb::client::TxnOpResult;
 use conuredb::types::{Compare, Condition, Key, Lifetime, Operand, Relation, Txn, TxnOp};
 use reqwest::Method;
 use serde_json::json;
@@ -11,20 +11,20 @@ use serde_json::json;
 use crate::cluster::Cluster;
 use crate::harness::{conuresh, run};
 
-/// Clients that count together, and how far each counts.
-const COUNTERS: usize = 6;
-const COUNT_TO: u64 = 15;
+/// The number of concurrent clients, and the number of increments by each.
+const CLIENTS: usize = 6;
+const INCREMENTS_PER_CLIENT: u64 = 15;
 
 fn key(text: &str) -> Key {
-    Key::new(text.as_bytes().to_vec()).expect("a short key")
+    Key::new(text.as_bytes().to_vec()).unwrap()
 }
 
 #[tokio::test]
-async fn a_transaction_through_a_follower_is_one_revision_on_every_node() {
+async fn txn_through_follower_has_one_revision_on_every_node() {
     let cluster = Cluster::start(3, &[]).await;
     let follower = &cluster.nodes[cluster.follower().await];
-    follower.put("/kv/a", "1").await.is_ok();
-    follower.put("/kv/tmp/1", "x").await.is_ok();
+    follower.put("/kv/a", "1").await.assert_ok();
+    follower.put("/kv/tmp/1", "x").await.assert_ok();
     let body = json!({
         "compare": [{ "key": "a", "value": "1" }],
         "success": [
@@ -39,7 +39,7 @@ async fn a_transaction_through_a_follower_is_one_revision_on_every_node() {
     let post = async |node: usize| {
         let node = &cluster.nodes[node];
         let reply = node.request(Method::POST, "/txn", &headers, body.to_string()).await;
-        let reply = reply.expect("an answer");
+        let reply = reply.unwrap();
         assert_eq!(reply.status, 200, "{}", reply.text());
         reply.json()
     };
@@ -59,23 +59,27 @@ async fn a_transaction_through_a_follower_is_one_revision_on_every_node() {
     let value = Operand::Value(b"\x00\xff"[..].into());
     let compare = vec![Compare { key: key("b"), is: Relation::Equal, to: value }];
     let get = vec![TxnOp::Get { key: key("b") }];
-    let txn = Txn::new(compare, get, vec![]).expect("a transaction");
-    let compared = cluster.client(0).txn(&txn).await.expect("an answer");
-    assert_eq!((compared.succeeded, compared.revision), (true, 4), "reads take no revision");
-    let [TxnAnswer::Get { item: Some(item), .. }] = &compared.results[..] else {
-        panic!("{compared:?}")
+    let txn = Txn::new(compare, get, vec![]).unwrap();
+    let result = cluster.client(0).txn(&txn).await.unwrap();
+    assert_eq!(
+        (result.succeeded, result.revision),
+        (true, 4),
+        "a read-only transaction must not increment the revision"
+    );
+    let [TxnOpResult::Get { item: Some(item), .. }] = &result.results[..] else {
+        panic!("{result:?}")
     };
     assert_eq!(item.value.as_deref(), Some(&b"\x00\xff"[..]));
 }
 
-/// Compare and swap loses no count, whoever counts where.
+/// Compare-and-swap loses no increment, whichever node each client uses.
 #[tokio::test]
-async fn counters_that_swap_lose_nothing() {
+async fn concurrent_cas_loses_no_increment() {
     let cluster = Cluster::start(3, &[]).await;
-    cluster.client(0).put(b"count", "0", Condition::None).await.expect("a write");
+    cluster.client(0).put(b"count", "0", Condition::None).await.unwrap();
     let count = async |client: conuredb::client::Client| {
         let mut value = 0_u64;
-        for _ in 0..COUNT_TO {
+        for _ in 0..INCREMENTS_PER_CLIENT {
             loop {
                 let compare = Compare {
                     key: key("count"),
@@ -89,37 +93,37 @@ async fn counters_that_swap_lose_nothing() {
                     lifetime: Lifetime::Unbounded,
                 }];
                 let get = vec![TxnOp::Get { key: key("count") }];
-                let txn = Txn::new(vec![compare], put, get).expect("a transaction");
-                let done = client.txn(&txn).await.expect("an answer");
-                if done.succeeded {
+                let txn = Txn::new(vec![compare], put, get).unwrap();
+                let result = client.txn(&txn).await.unwrap();
+                if result.succeeded {
                     value += 1;
                     break;
                 }
-                let [TxnAnswer::Get { item: Some(item), .. }] = &done.results[..] else {
-                    panic!("{done:?}")
+                let [TxnOpResult::Get { item: Some(item), .. }] = &result.results[..] else {
+                    panic!("{result:?}")
                 };
-                let text = String::from_utf8(item.value.clone().expect("a value").into());
+                let text = String::from_utf8(item.value.clone().unwrap().into());
                 value = text.expect("digits").parse().expect("digits");
             }
         }
     };
-    let counters = (0..COUNTERS).map(|n| count(cluster.client(n % 3)));
+    let counters = (0..CLIENTS).map(|n| count(cluster.client(n % 3)));
     futures_util::future::join_all(counters).await;
     for node in &cluster.nodes {
-        let total = COUNTERS as u64 * COUNT_TO;
+        let total = CLIENTS as u64 * INCREMENTS_PER_CLIENT;
         assert_eq!(node.get("/kv/count").await.text(), total.to_string());
     }
 }
 
 #[tokio::test]
-async fn the_shell_takes_a_transaction_in_several_lines() {
+async fn shell_accepts_multiline_txn() {
     let cluster = Cluster::start(1, &[]).await;
     let node = &cluster.nodes[0];
     let lines = "put a 1\ntxn\n  if a value = 1\n  if b absent\n  then put b \"two words\"\n  then get a\n  \
                  then delete none\n  else get b\ncommit\nget b\ncas a 1 2\ncas a 1 3\n";
-    let mut script = tempfile::tempfile().expect("a file");
-    script.write_all(lines.as_bytes()).expect("a file takes it");
-    std::io::Seek::rewind(&mut script).expect("a file goes back");
+    let mut script = tempfile::tempfile().unwrap();
+    script.write_all(lines.as_bytes()).expect("the script is written");
+    std::io::Seek::rewind(&mut script).expect("the script is rewound");
     let mut command = conuresh(node, &[]);
     command.stdin(Stdio::from(script));
     let output = run(command).await;
@@ -129,7 +133,8 @@ async fn the_shell_takes_a_transaction_in_several_lines() {
     );
     assert_eq!(
         String::from_utf8_lossy(&output.stderr),
-        "error: line 12: the value of a is 2\nhint: repeat `cas` with that value, or overwrite it with `put`\n"
+        "error: line 12: comparison failed: the current value of a is 2\n\
+         hint: retry `cas` with the current value, or overwrite it with `put`\n"
     );
     assert_eq!(output.status.code(), Some(5));
     let one_line = ["txn", "if", "a", "version", ">", "5", "then", "get", "b", "else", "get", "a"];

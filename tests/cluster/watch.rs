@@ -1,4 +1,5 @@
-//! Watches of real clusters: what was acknowledged is told once and in order, whatever happens to connections and nodes.
+//! Watches on real clusters: every acknowledged write is delivered once and in order, despite connection and node
+//! failures.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -11,152 +12,160 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::cluster::{Cluster, client};
-use crate::harness::{Node, PATIENCE, until};
-use crate::load::{Load, value_of};
+use crate::harness::{DEFAULT_TIMEOUT, Node, until};
+use crate::load::{Load, value_for};
 
 /// The last key that a test writes.
-const LAST: &[u8] = b"~last";
+const LAST_KEY: &[u8] = b"~last";
 
-async fn next(watcher: &mut Watcher) -> Event {
-    let event = timeout(PATIENCE, watcher.next()).await.expect("an event in time");
-    event.expect("no end").expect("no error")
+async fn next_event(watcher: &mut Watcher) -> Event {
+    let event = timeout(DEFAULT_TIMEOUT, watcher.next()).await.unwrap();
+    event.unwrap().unwrap()
 }
 
-/// All events up to that of the last key.
-async fn told(mut watcher: Watcher) -> Vec<Event> {
-    let mut told = Vec::new();
+/// Collects all events that precede the event for `LAST_KEY`.
+async fn collect_events(mut watcher: Watcher) -> Vec<Event> {
+    let mut events = Vec::new();
     loop {
-        let event = next(&mut watcher).await;
-        if event.item.key == LAST {
-            return told;
+        let event = next_event(&mut watcher).await;
+        if event.item.key == LAST_KEY {
+            return events;
         }
-        told.push(event);
+        events.push(event);
     }
 }
 
-/// Each write is a revision of its own here, so revisions only rise; what was acknowledged was told.
-fn check(told: &[Event], acknowledged: &BTreeSet<String>) {
-    assert!(told.is_sorted_by(|a, b| a.item.mod_revision < b.item.mod_revision), "order");
+/// Checks that every acknowledged write was delivered once. Each write has its own revision here, so revisions must
+/// strictly increase.
+fn assert_delivered_once(events: &[Event], acknowledged: &BTreeSet<String>) {
+    assert!(
+        events.is_sorted_by(|a, b| a.item.mod_revision < b.item.mod_revision),
+        "events are out of order"
+    );
     let mut keys = BTreeMap::new();
-    for event in told {
+    for event in events {
         let key = String::from_utf8(event.item.key.to_vec()).expect("a key of the load");
-        assert_eq!(event.item.value.as_deref(), Some(value_of(&key).as_bytes()));
-        assert_eq!(keys.insert(key, ()), None, "{event:?} was told twice");
+        assert_eq!(event.item.value.as_deref(), Some(value_for(&key).as_bytes()));
+        assert_eq!(keys.insert(key, ()), None, "{event:?} was delivered twice");
     }
     let missed = acknowledged.iter().filter(|key| !keys.contains_key(*key)).count();
-    assert_eq!(missed, 0, "of {} acknowledged writes", acknowledged.len());
+    assert_eq!(missed, 0, "events missing for {} acknowledged writes", acknowledged.len());
 }
 
-fn everything() -> Watch {
-    Watch { from: Some(1), ..Watch::of(Keys::Prefix("".into())) }
+fn watch_all() -> Watch {
+    Watch { from: Some(1), ..Watch::new(Keys::Prefix("".into())) }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_watch_outlives_the_node_that_served_it_and_misses_nothing() {
+async fn watch_survives_node_kills_without_missing_events() {
     let mut cluster = Cluster::start(3, &[]).await;
     let load = Load::start(&cluster, 4);
     let mut watchers = JoinSet::new();
     for number in 0..3 {
-        watchers.spawn(told(cluster.client(number).watch(everything())));
+        watchers.spawn(collect_events(cluster.client(number).watch(watch_all())));
     }
     for victim in [cluster.leader().await, 0, 1] {
-        load.progress(100).await;
+        load.wait_for_writes(100).await;
         cluster.nodes[victim].kill();
-        load.progress(50).await;
+        load.wait_for_writes(50).await;
         cluster.nodes[victim].restart().await;
         cluster.wait_until_ready().await;
     }
-    load.progress(100).await;
+    load.wait_for_writes(100).await;
     let outcome = load.stop().await;
-    cluster.client(0).put(LAST, "end", Condition::None).await.expect("a write");
-    while let Some(told) = watchers.join_next().await {
-        check(&told.expect("no panic"), &outcome.acknowledged);
+    cluster.client(0).put(LAST_KEY, "end", Condition::None).await.unwrap();
+    while let Some(events) = watchers.join_next().await {
+        assert_delivered_once(&events.unwrap(), &outcome.acknowledged);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn watches_that_break_off_at_any_point_resume_without_gap_or_repetition() {
+async fn interrupted_watches_resume_without_gaps_or_duplicates() {
     let cluster = Cluster::start(3, &[]).await;
     let load = Load::start(&cluster, 4);
     let mut watchers = JoinSet::new();
     for number in 0..8 {
         let clients: Vec<Client> = (0..3).map(|first| cluster.client(first)).collect();
         watchers.spawn(async move {
-            let (mut all, mut watch) = (Vec::new(), everything());
-            for lap in number.. {
-                let mut watcher = clients[lap % 3].watch(watch.clone());
-                // A client that was not told of anything yet begins again where it was.
-                for _ in 0..(lap * 37) % 90 + 1 {
-                    let event = next(&mut watcher).await;
-                    if event.item.key == LAST {
+            let (mut all, mut watch) = (Vec::new(), watch_all());
+            for attempt in number.. {
+                let mut watcher = clients[attempt % 3].watch(watch.clone());
+                // A client that has received no event yet resumes from its previous position.
+                for _ in 0..(attempt * 37) % 90 + 1 {
+                    let event = next_event(&mut watcher).await;
+                    if event.item.key == LAST_KEY {
                         return all;
                     }
                     all.push(event);
                 }
                 watch.from = watcher.position();
             }
-            unreachable!("it ends with the last key")
+            unreachable!("the loop returns at the last key")
         });
     }
-    load.progress(600).await;
+    load.wait_for_writes(600).await;
     let outcome = load.stop().await;
-    cluster.client(0).put(LAST, "end", Condition::None).await.expect("a write");
-    while let Some(told) = watchers.join_next().await {
-        check(&told.expect("no panic"), &outcome.acknowledged);
+    cluster.client(0).put(LAST_KEY, "end", Condition::None).await.unwrap();
+    while let Some(events) = watchers.join_next().await {
+        assert_delivered_once(&events.unwrap(), &outcome.acknowledged);
     }
 }
 
-/// A connection that asks for a watch of all keys and then reads nothing.
-async fn deaf(node: &Node) -> TcpStream {
-    let mut stream = TcpStream::connect(node.http_addr()).await.expect("a connection");
+/// Opens a connection that watches all keys and then never reads.
+async fn open_stalled_watch(node: &Node) -> TcpStream {
+    let mut stream = TcpStream::connect(node.http_addr()).await.unwrap();
     let request = "GET /watch?prefix= HTTP/1.1\r\nHost: test\r\n\r\n";
-    stream.write_all(request.as_bytes()).await.expect("a request");
+    stream.write_all(request.as_bytes()).await.unwrap();
     stream
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_deaf_watcher_is_cut_while_others_go_on() {
+async fn stalled_watcher_is_disconnected_and_others_continue() {
     let node = Node::start("node1", &[]).await;
     node.wait_until_ready().await;
     let client = client(vec![node.url()]);
-    let mut deaf = deaf(&node).await;
-    client.put(b"k", "first", Condition::None).await.expect("a write");
-    let mut watcher = client.watch(everything());
-    next(&mut watcher).await;
-    until("both to be watching", async || {
+    let mut stalled = open_stalled_watch(&node).await;
+    client.put(b"k", "first", Condition::None).await.unwrap();
+    let mut watcher = client.watch(watch_all());
+    next_event(&mut watcher).await;
+    until("both watchers to register", async || {
         (node.metric("conuredb_watchers").await? == 2.0).then_some(())
     })
     .await;
-    let mut told = 0;
-    // What the sockets' buffers hold, and then what may wait.
-    until("the deaf one to be cut", async || {
+    let mut delivered = 0;
+    // Fill the socket buffers, and then the watcher's queue.
+    until("the stalled watcher to be disconnected", async || {
         for _ in 0..16 {
             let value = vec![b'v'; 256 * 1024];
-            client.put(b"k", value, Condition::None).await.expect("a write");
-            next(&mut watcher).await;
-            told += 1;
+            client.put(b"k", value, Condition::None).await.unwrap();
+            next_event(&mut watcher).await;
+            delivered += 1;
         }
         (node.metric("conuredb_watchers_cut_total").await? == 1.0).then_some(())
     })
     .await;
-    let last = client.put(b"k", "last", Condition::None).await.expect("a write");
-    assert_eq!(next(&mut watcher).await.item.mod_revision, last.revision);
+    let last = client.put(b"k", "last", Condition::None).await.unwrap();
+    assert_eq!(next_event(&mut watcher).await.item.mod_revision, last.revision);
 
-    // Whoever reads on after all finds the reason at the end.
+    // If the client resumes reading, the stream ends with the reason for the disconnect.
     let mut stream = Vec::new();
-    let read = timeout(PATIENCE, async {
+    let read = timeout(DEFAULT_TIMEOUT, async {
         while !stream.ends_with(b"0\r\n\r\n") {
-            assert_ne!(deaf.read_buf(&mut stream).await.expect("bytes"), 0, "cut without a word");
+            assert_ne!(
+                stalled.read_buf(&mut stream).await.expect("bytes"),
+                0,
+                "the connection closed without an error event"
+            );
         }
     });
-    read.await.expect("the stream ends");
+    read.await.unwrap();
     let tail = String::from_utf8_lossy(&stream[stream.len() - 1_000..]).into_owned();
     assert!(tail.contains("event: error") && tail.contains("\"code\":\"slow_watcher\""), "{tail}");
-    println!("cut after {told} values of 256 KiB");
+    println!("disconnected after {delivered} values of 256 KiB");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_thousand_watchers_are_told_and_writes_go_on() {
+async fn thousand_watchers_receive_all_events() {
     const WATCHERS: usize = 1_000;
     const WRITES: u64 = 500;
     let cluster = Cluster::start(3, &[]).await;
@@ -164,17 +173,17 @@ async fn a_thousand_watchers_are_told_and_writes_go_on() {
     let reader = client(vec![follower.url()]);
     let mut watchers = JoinSet::new();
     for number in 0..WATCHERS {
-        // Prefixes within prefixes: "", "7", "73", "731".
-        let name = key_of(number as u64 % WRITES);
+        // Nested prefixes: "", "7", "73", "731".
+        let name = key_for(number as u64 % WRITES);
         let prefix = name[..number % 4].to_owned();
-        let watch = Watch { from: Some(1), ..Watch::of(Keys::Prefix(prefix.clone().into())) };
+        let watch = Watch { from: Some(1), ..Watch::new(Keys::Prefix(prefix.clone().into())) };
         let mut watcher = reader.watch(watch);
         watchers.spawn(async move {
-            let expected = (0..WRITES).filter(|n| key_of(*n).starts_with(&prefix)).count();
+            let expected = (0..WRITES).filter(|n| key_for(*n).starts_with(&prefix)).count();
             let mut last = 0;
             for _ in 0..expected {
-                // Without a limit of its own: all are waited for together, once everything is written.
-                let event = watcher.next().await.expect("no end").expect("no error");
+                // No timeout here: all watchers are awaited together once everything is written.
+                let event = watcher.next().await.unwrap().unwrap();
                 assert!(
                     event.item.mod_revision > last && event.item.key.starts_with(prefix.as_bytes())
                 );
@@ -182,47 +191,50 @@ async fn a_thousand_watchers_are_told_and_writes_go_on() {
             }
         });
     }
-    until("all to be watching", async || {
+    until("all watchers to register", async || {
         (follower.metric("conuredb_watchers").await? >= WATCHERS as f64).then_some(())
     })
     .await;
-    let began = Instant::now();
+    let start = Instant::now();
     let writer = cluster.client(0);
     for n in 0..WRITES {
-        writer.put(key_of(n).as_bytes(), "v", Condition::None).await.expect("a write");
+        writer.put(key_for(n).as_bytes(), "v", Condition::None).await.unwrap();
     }
-    let written = began.elapsed();
-    timeout(PATIENCE, async {
-        while let Some(told) = watchers.join_next().await {
-            told.expect("no panic");
+    let write_time = start.elapsed();
+    timeout(DEFAULT_TIMEOUT, async {
+        while let Some(result) = watchers.join_next().await {
+            result.unwrap();
         }
     })
     .await
-    .expect("all were told in time");
+    .expect("all events are delivered before the timeout");
     assert_eq!(follower.metric("conuredb_watchers_cut_total").await, Some(0.0));
     println!(
-        "{WRITES} writes in {written:?}, told to {WATCHERS} watchers in {:?}",
-        began.elapsed()
+        "{WRITES} writes in {write_time:?}, delivered to {WATCHERS} watchers in {:?}",
+        start.elapsed()
     );
 }
 
-fn key_of(n: u64) -> String {
+fn key_for(n: u64) -> String {
     format!("{:03}/{n}", n * 37 % 1_000)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stopping_node_ends_its_watches_at_once() {
+async fn shutdown_closes_watches_immediately() {
     let mut node = Node::start("node1", &["--set=timeouts.shutdown=60s"]).await;
     node.wait_until_ready().await;
-    let mut stream = deaf(&node).await;
-    let mut said = Vec::new();
-    while !said.windows(4).any(|bytes| bytes == b"id: ") {
-        stream.read_buf(&mut said).await.expect("bytes");
+    let mut stream = open_stalled_watch(&node).await;
+    let mut received = Vec::new();
+    while !received.windows(4).any(|bytes| bytes == b"id: ") {
+        stream.read_buf(&mut received).await.expect("bytes");
     }
-    let began = Instant::now();
+    let start = Instant::now();
     node.terminate().await;
-    assert!(began.elapsed() < Duration::from_secs(30), "it waited for the watch");
-    stream.read_to_end(&mut said).await.expect("the rest");
-    let said = String::from_utf8_lossy(&said).into_owned();
-    assert!(said.contains("event: error") && said.contains("\"code\":\"not_ready\""), "{said}");
+    assert!(start.elapsed() < Duration::from_secs(30), "the shutdown waited for the watch");
+    stream.read_to_end(&mut received).await.unwrap();
+    let received = String::from_utf8_lossy(&received).into_owned();
+    assert!(
+        received.contains("event: error") && received.contains("\"code\":\"not_ready\""),
+        "{received}"
+    );
 }

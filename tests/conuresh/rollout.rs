@@ -1,30 +1,30 @@
-//! Commands for whoever changes the nodes of a cluster one after the other.
+//! Shell commands for rolling changes to the nodes of a cluster.
 
 use serde_json::json;
 
-use super::scripted::{Answer, Request};
+use super::scripted::{Request, Response};
 use super::{Shell, text};
 
-/// Three voters, `db-0` to `db-2`, of which this server is all that answer. `db-0` does not if it is down.
+/// Returns a shell whose scripted server plays three voters, `db-0` to `db-2`. `db-0` is unreachable if `is_down`.
 fn cluster(is_down: bool) -> Shell {
     let mut members = vec!["db-0", "db-1", "db-2"];
-    Shell::against(move |request: &Request| match (&request.method[..], &request.target[..]) {
+    Shell::with_script(move |request: &Request| match (&request.method[..], &request.target[..]) {
         ("GET", "/raft/config") => {
-            let here = format!("http://{}", request.header("host").expect("a client says it"));
+            let own_url = format!("http://{}", request.header("host").unwrap());
             let server = |id: &&str| {
-                let http_address = if is_down && *id == "db-0" { "" } else { &here };
+                let http_address = if is_down && *id == "db-0" { "" } else { &own_url };
                 json!({ "id": id, "address": id, "suffrage": "voter", "http_address": http_address })
             };
             let servers: Vec<_> = members.iter().map(server).collect();
-            Answer::json(json!({ "leader": "db-1", "servers": servers }))
+            Response::json(json!({ "leader": "db-1", "servers": servers }))
         }
-        ("GET", "/readyz") => Answer::ok("ready\n"),
+        ("GET", "/readyz") => Response::ok("ready\n"),
         ("POST", "/remove") => {
             let body = String::from_utf8_lossy(&request.body).into_owned();
             members.retain(|id| !body.contains(id));
-            Answer::ok("OK\n")
+            Response::ok("OK\n")
         }
-        _ => Answer::problem(404, "not_found", "no"),
+        _ => Response::problem(404, "not_found", "no"),
     })
 }
 
@@ -35,23 +35,24 @@ fn members_are_removed_by_pattern_the_leader_last() {
     let shell = cluster(false);
     let output = shell.run(&["remove", "--match", "db-?", "--except", "db-0"]);
     assert_eq!(text(&output.stdout), "OK removed db-2\nOK removed db-1\n", "{output:?}");
-    // What is done may be asked for again.
+    // Repeating the command succeeds.
     let output = shell.run(&["remove", "--match", "db-?", "--except", "db-0"]);
     assert_eq!((text(&output.stdout), output.status.code()), ("OK no member matches\n", Some(0)));
 }
 
 #[test]
-fn restarts_are_refused_that_would_stop_the_cluster() {
+fn restart_order_that_loses_quorum_is_refused() {
+    // `spare` checks that the cluster keeps its quorum if the nodes are restarted in this order.
     let order = ["--timeout", "300ms", "spare", "--order", "db-2,db-1,db-0"];
     let output = cluster(false).run(&order);
     assert_eq!(output.status.code(), Some(0), "{output:?}");
 
     let output = cluster(true).run(&order);
     assert_eq!(output.status.code(), Some(1), "{output:?}");
-    let says = "without db-2 there would be no quorum: db-0 is not ready";
-    assert!(text(&output.stderr).contains(says), "{output:?}");
+    let expected = "restarting db-2 would lose the quorum: db-0 is not ready";
+    assert!(text(&output.stderr).contains(expected), "{output:?}");
 
     let output = cluster(true).run(&["spare", "--order", "db-0,db-2,db-1,db-3"]);
     assert_eq!(output.status.code(), Some(0), "{output:?}");
-    assert!(text(&output.stderr).contains("db-3 is no voter"), "{output:?}");
+    assert!(text(&output.stderr).contains("db-3 is not a voter"), "{output:?}");
 }

@@ -1,10 +1,10 @@
-//! `conure-db demo`, and the prompt, as people meet them: commands from a pipe, HTTP from outside, a real terminal.
+//! End-to-end tests of `conure-db demo` and the interactive shell: through a pipe, over HTTP and in a real terminal.
 //!
 //! ```text
-//! terminal.rs    a terminal (tmux) that a program runs in: keys, and what the screen shows
-//! prompt.rs      the shell at that terminal
+//! terminal.rs    runs a program in tmux, sends keys and reads the screen
+//! prompt.rs      the interactive shell in that terminal
 //! ```
-#![allow(clippy::disallowed_methods)] // real clocks, files and processes are the point
+#![allow(clippy::disallowed_methods)] // these tests need real clocks, files and processes
 
 mod prompt;
 mod terminal;
@@ -16,28 +16,28 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-/// How long anything may take on a busy machine before a test gives up.
-pub const PATIENCE: Duration = Duration::from_secs(120);
+/// The timeout for any wait, generous enough for a busy machine.
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A demo's place for temporary data, which has to be empty after it.
-pub struct Place(TempDir);
+/// The directory in which a demo creates its temporary files. Without `--keep`, it must be empty after the demo exits.
+pub struct DemoDir(TempDir);
 
-impl Place {
-    pub fn empty() -> Place {
-        Place(tempfile::tempdir().expect("a temporary directory"))
+impl DemoDir {
+    pub fn empty() -> DemoDir {
+        DemoDir(tempfile::tempdir().unwrap())
     }
 
     pub fn path(&self) -> &str {
-        self.0.path().to_str().expect("a path of text")
+        self.0.path().to_str().unwrap()
     }
 
-    fn left_behind(&self) -> Vec<String> {
-        let entries = std::fs::read_dir(self.0.path()).expect("the directory");
-        entries.map(|entry| entry.expect("an entry").path().display().to_string()).collect()
+    fn entries(&self) -> Vec<String> {
+        let entries = std::fs::read_dir(self.0.path()).unwrap();
+        entries.map(|entry| entry.unwrap().path().display().to_string()).collect()
     }
 
     pub fn assert_empty(&self) {
-        assert_eq!(self.left_behind(), Vec::<String>::new(), "left behind");
+        assert_eq!(self.entries(), Vec::<String>::new(), "files were left behind");
     }
 
     fn demo(&self, arguments: &[&str]) -> Command {
@@ -48,12 +48,12 @@ impl Place {
     }
 
     /// Runs a demo with these commands on its standard input.
-    fn feed(&self, arguments: &[&str], commands: &str) -> Output {
-        let mut child = self.demo(arguments).spawn().expect("the binary runs");
-        let mut stdin = child.stdin.take().expect("its input");
-        stdin.write_all(commands.as_bytes()).expect("it reads");
+    fn run_with_input(&self, arguments: &[&str], commands: &str) -> Output {
+        let mut child = self.demo(arguments).spawn().expect("the binary should start");
+        let mut stdin = child.stdin.take().unwrap();
+        stdin.write_all(commands.as_bytes()).expect("the demo should read its input");
         drop(stdin);
-        child.wait_with_output().expect("it ends")
+        child.wait_with_output().expect("the demo should exit")
     }
 }
 
@@ -61,29 +61,29 @@ fn text(bytes: &[u8]) -> &str {
     std::str::from_utf8(bytes).expect("text")
 }
 
-/// Ends with its test.
-struct Running(Child);
+/// A demo process that is stopped when its test finishes.
+struct DemoProcess(Child);
 
-impl Running {
+impl DemoProcess {
     fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.0), signal).expect("a signal to a process of our own");
+        kill_process(Pid::from_child(&self.0), signal).expect("the signal should be delivered");
     }
 
-    /// The exit status, once it has ended by itself.
-    fn ended(&mut self) -> Option<i32> {
-        let deadline = Instant::now() + PATIENCE;
+    /// Waits for the process to exit and returns its exit code.
+    fn wait_for_exit(&mut self) -> Option<i32> {
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
-            if let Some(status) = self.0.try_wait().expect("a child of ours") {
+            if let Some(status) = self.0.try_wait().expect("the child process should be waitable") {
                 return status.code();
             }
-            assert!(Instant::now() < deadline, "it does not end");
+            assert!(Instant::now() < deadline, "timed out waiting for the demo to exit");
             std::thread::sleep(Duration::from_millis(20));
         }
     }
 
-    /// The URLs that the demo tells, in the order of its nodes.
+    /// Returns the URLs that the demo prints, in node order.
     fn urls(&mut self) -> Vec<String> {
-        let mut lines = BufReader::new(self.0.stdout.take().expect("its output")).lines();
+        let mut lines = BufReader::new(self.0.stdout.take().unwrap()).lines();
         let mut urls = Vec::new();
         for line in lines.by_ref() {
             let line = line.expect("text");
@@ -94,11 +94,11 @@ impl Running {
                 line.split_whitespace().find(|word| word.starts_with("http://")).map(str::to_owned),
             );
         }
-        panic!("the demo ended before it told its addresses");
+        panic!("the demo exited before it printed its addresses");
     }
 }
 
-impl Drop for Running {
+impl Drop for DemoProcess {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -106,53 +106,56 @@ impl Drop for Running {
 }
 
 #[test]
-fn what_was_acknowledged_survives_the_death_of_one_node_after_the_other() {
-    let place = Place::empty();
+fn acknowledged_writes_survive_successive_node_kills() {
+    let dir = DemoDir::empty();
     let commands = "put color blue\nkill 1\nget color\nput color green\nstart 1\nkill node2\nget color\n\
                     kill 2\nkill 4\nstart 3\nnodes -o json\n";
-    let output = place.feed(&[], commands);
+    let output = dir.run_with_input(&[], commands);
     let (stdout, stderr) = (text(&output.stdout), text(&output.stderr));
     let lines: Vec<&str> = stdout.lines().collect();
     assert_eq!(
         lines[..7],
         [
             "OK revision 2",
-            "node1 is killed; 2 of 3 nodes go on. `start 1` brings it back",
+            "killed node1; 2 of 3 nodes are still running. Restart it with `start 1`",
             "blue",
             "OK revision 3",
-            "node1 runs again, on what it had, and fetches what it missed",
-            "node2 is killed; 2 of 3 nodes go on. `start node2` brings it back",
+            "restarted node1 with its existing data; it is catching up",
+            "killed node2; 2 of 3 nodes are still running. Restart it with `start node2`",
             "green",
         ],
         "{stdout}{stderr}"
     );
     let nodes: serde_json::Value = serde_json::from_str(lines[7]).expect("JSON");
-    let runs = |number: usize| nodes[number]["runs"].as_bool();
-    assert_eq!([runs(0), runs(1), runs(2)], [Some(true), Some(false), Some(true)]);
-    for said in [
-        "error: line 8: node2 does not run; `start 2` starts it",
-        "error: line 9: there is no node \"4\"; `nodes` lists those of this demo",
-        "error: line 10: node3 runs already",
+    let is_running = |number: usize| nodes[number]["runs"].as_bool();
+    assert_eq!(
+        [is_running(0), is_running(1), is_running(2)],
+        [Some(true), Some(false), Some(true)]
+    );
+    for expected in [
+        "error: line 8: node2 is not running; start it with `start 2`",
+        "error: line 9: node \"4\" not found; `nodes` lists the nodes of this demo",
+        "error: line 10: node3 is already running",
     ] {
-        assert!(stderr.contains(said), "{said}: {stderr}");
+        assert!(stderr.contains(expected), "{expected}: {stderr}");
     }
     assert_eq!(output.status.code(), Some(1));
-    place.assert_empty();
+    dir.assert_empty();
 }
 
 #[test]
-fn a_node_that_is_cut_off_serves_no_old_value_and_comes_back() {
-    let place = Place::empty();
+fn partitioned_node_serves_no_stale_value_and_recovers() {
+    let dir = DemoDir::empty();
     let commands =
         "put a 1\npartition 1\nput a 2\nget a\nnodes -o json\nheal\nput a 3\nget a\nnodes\n";
-    let output = place.feed(&[], commands);
+    let output = dir.run_with_input(&[], commands);
     let stdout = text(&output.stdout);
     let lines: Vec<&str> = stdout.lines().collect();
     assert_eq!(
         lines[..4],
         [
             "OK revision 2",
-            "node1 and node2, node3 cannot reach each other; `heal` mends it",
+            "partitioned node1 from node2, node3; undo it with `heal`",
             "OK revision 3",
             "2"
         ],
@@ -161,81 +164,82 @@ fn a_node_that_is_cut_off_serves_no_old_value_and_comes_back() {
     let nodes: serde_json::Value = serde_json::from_str(lines[4]).expect("JSON");
     assert_eq!(nodes[0]["cut_from"], serde_json::json!(["node2", "node3"]));
     assert_eq!(nodes[2]["cut_from"], serde_json::json!(["node1"]));
-    // Without a majority node1 does not lead, whatever it did before.
+    // Without a majority, node1 cannot be leader, even if it was before.
     assert_ne!(nodes[0]["role"], "leader");
-    assert_eq!(lines[5..8], ["all nodes reach each other", "OK revision 4", "3"], "{output:?}");
+    assert_eq!(lines[5..8], ["removed all partitions", "OK revision 4", "3"], "{output:?}");
     assert!(lines[8].starts_with("NODE "), "{stdout}");
     assert_eq!(output.status.code(), Some(0), "{output:?}");
-    place.assert_empty();
+    dir.assert_empty();
 }
 
 #[test]
-fn it_works_with_tls_and_users() {
-    let place = Place::empty();
+fn demo_works_with_tls_and_users() {
+    let dir = DemoDir::empty();
     let commands = "user add ada --admin\nput a 1\nkill 1\nput a 2\nstart 1\npartition 2\nput a 3\n\
                     heal\nget a\nwhoami\nnodes\n";
-    let output = place.feed(&["--tls"], commands);
+    let output = dir.run_with_input(&["--tls"], commands);
     assert!(output.status.success(), "{output:?}");
-    let (_, nodes) =
-        text(&output.stdout).split_once("\n3\nada: admin\n").expect("what ada has put");
+    let (_, nodes) = text(&output.stdout)
+        .split_once("\n3\nada: admin\n")
+        .expect("the value that ada wrote, followed by her identity");
     assert!(nodes.contains("leader") && nodes.matches("https://").count() == 3, "{nodes}");
-    place.assert_empty();
+    dir.assert_empty();
 }
 
 #[test]
-fn without_a_shell_it_serves_until_ctrl_c_and_leaves_nothing() {
-    let place = Place::empty();
-    let mut demo = Running(place.demo(&["--no-shell"]).spawn().expect("the binary runs"));
+fn no_shell_serves_until_ctrl_c_and_cleans_up() {
+    let dir = DemoDir::empty();
+    let mut demo = DemoProcess(dir.demo(&["--no-shell"]).spawn().expect("the binary should start"));
     let urls = demo.urls();
     assert_eq!(urls.len(), 3);
-    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async {
-        let http = conure_harness::http().timeout(PATIENCE).build().expect("a client");
+        let http = conure_harness::http().timeout(WAIT_TIMEOUT).build().unwrap();
         let put = http.put(format!("{}/kv/greeting", urls[0])).body("hello").send().await;
-        assert_eq!(put.expect("an answer").status(), 200);
-        let got = http.get(format!("{}/kv/greeting", urls[2])).send().await.expect("an answer");
-        assert_eq!(got.text().await.expect("a body"), "hello");
+        assert_eq!(put.unwrap().status(), 200);
+        let get = http.get(format!("{}/kv/greeting", urls[2])).send().await.unwrap();
+        assert_eq!(get.text().await.unwrap(), "hello");
     });
     demo.signal(Signal::INT);
-    assert_eq!(demo.ended(), Some(130));
-    place.assert_empty();
+    assert_eq!(demo.wait_for_exit(), Some(130));
+    dir.assert_empty();
 }
 
 #[test]
-fn kept_data_is_that_of_nodes_that_were_closed() {
-    let place = Place::empty();
-    let mut demo = Running(
-        place.demo(&["--no-shell", "--keep", "--nodes=1"]).spawn().expect("the binary runs"),
+fn keep_leaves_data_of_cleanly_stopped_nodes() {
+    let dir = DemoDir::empty();
+    let mut demo = DemoProcess(
+        dir.demo(&["--no-shell", "--keep", "--nodes=1"]).spawn().expect("the binary should start"),
     );
     assert_eq!(demo.urls().len(), 1);
     demo.signal(Signal::TERM);
-    assert_eq!(demo.ended(), Some(143));
-    let kept = place.left_behind().pop().expect("a directory");
-    let data = format!("{kept}/node1");
+    assert_eq!(demo.wait_for_exit(), Some(143));
+    let kept_dir = dir.entries().pop().unwrap();
+    let data = format!("{kept_dir}/node1");
     let check =
         Command::new(env!("CARGO_BIN_EXE_conure-db")).args(["check", "--data-dir", &data]).output();
-    let check = check.expect("the binary runs");
+    let check = check.expect("the binary should start");
     assert_eq!(check.status.code(), Some(0), "{}", text(&check.stdout));
-    let log = std::fs::read_to_string(format!("{kept}/log")).expect("a log");
-    assert!(log.contains(" node1 conuredb::"), "a line of the log names its node: {log}");
+    let log = std::fs::read_to_string(format!("{kept_dir}/log")).unwrap();
+    assert!(log.contains(" node1 conuredb::"), "log lines should name their node: {log}");
 }
 
 #[test]
-fn a_killed_node_writes_nothing_more_and_a_closed_one_its_state() {
+fn clean_shutdown_checkpoints_and_kill_does_not() {
     let revision_in_store = |commands: &str| {
-        let place = Place::empty();
-        let output = place.feed(&["--keep", "--nodes=1"], commands);
+        let dir = DemoDir::empty();
+        let output = dir.run_with_input(&["--keep", "--nodes=1"], commands);
         assert_eq!(output.status.code(), Some(0), "{output:?}");
-        let data = format!("{}/node1", place.left_behind().pop().expect("a directory"));
+        let data = format!("{}/node1", dir.entries().pop().unwrap());
         let check = Command::new(env!("CARGO_BIN_EXE_conure-db"))
             .args(["check", "--json", "--data-dir", &data])
             .output()
-            .expect("the binary runs");
+            .expect("the binary should start");
         assert_eq!(check.status.code(), Some(0), "{check:?}");
-        let found: serde_json::Value = serde_json::from_slice(&check.stdout).expect("JSON");
-        found["store"]["revision"].as_u64()
+        let report: serde_json::Value = serde_json::from_slice(&check.stdout).expect("JSON");
+        report["store"]["revision"].as_u64()
     };
     assert_eq!(revision_in_store("put a 1\n"), Some(2));
-    // What was acknowledged is in the log alone, where the next start finds it.
+    // The acknowledged write is only in the Raft log, from which the next start replays it.
     assert!(revision_in_store("put a 1\nkill 1\n") < Some(2));
 }

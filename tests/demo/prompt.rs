@@ -1,23 +1,23 @@
-//! The shell at a terminal: prompt, completion, colours, questions, `top`, and what Ctrl-C ends.
+//! The interactive shell: prompt, completion, colours, confirmations, `top` and Ctrl-C.
 
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::terminal::Terminal;
-use crate::{PATIENCE, Place};
+use crate::{DemoDir, WAIT_TIMEOUT};
 
 const CONURE_DB: &str = env!("CARGO_BIN_EXE_conure-db");
 const CONURESH: &str = env!("CARGO_BIN_EXE_conuresh");
 
-/// Whether the last line is a prompt that waits, of a node that knows a leader.
-fn waits(screen: &str) -> bool {
+/// Returns whether the last line is an idle prompt of a node that knows a leader.
+fn is_at_prompt(screen: &str) -> bool {
     let last = last_line(screen);
-    last.ends_with("leader>") && !is_lost(screen) || last.contains(" follower of ")
+    last.ends_with("leader>") && !is_disconnected(screen) || last.contains(" follower of ")
 }
 
-/// Whether the prompt is one of nobody, or of a node without a leader: it looks again with the next line.
-fn is_lost(screen: &str) -> bool {
+/// Returns whether the prompt shows no server or no leader. The shell refreshes that status with the next prompt.
+fn is_disconnected(screen: &str) -> bool {
     let last = last_line(screen);
     last.ends_with("no server>") || last.ends_with("no leader>")
 }
@@ -26,11 +26,12 @@ fn last_line(screen: &str) -> &str {
     screen.lines().last().unwrap_or_default().trim_end()
 }
 
-/// Waits for a prompt. On a busy machine one may show that nobody answered in time; Enter makes the next.
-fn at_prompt(terminal: &Terminal) -> String {
+/// Waits for a prompt. On a busy machine the prompt may show that no server responded in time; Enter refreshes it.
+fn wait_for_prompt(terminal: &Terminal) -> String {
     loop {
-        let screen = terminal.until("a prompt", |screen| waits(screen) || is_lost(screen));
-        if waits(&screen) {
+        let screen =
+            terminal.until("a prompt", |screen| is_at_prompt(screen) || is_disconnected(screen));
+        if is_at_prompt(&screen) {
             return screen;
         }
         terminal.press(&["Enter"]);
@@ -38,151 +39,157 @@ fn at_prompt(terminal: &Terminal) -> String {
     }
 }
 
-/// Presses Tab until the line is completed to `line`: a server that is slow to answer has offered nothing.
-fn completes(terminal: &Terminal, line: &str) {
+/// Presses Tab until the input is completed to `line`. One press may not suffice, because the shell offers no
+/// completions if the server responds too slowly.
+fn complete_to(terminal: &Terminal, line: &str) {
     let mut tries = 0;
-    while !terminal.comes_to_show(line) {
-        assert!(tries < 30, "{line} is not offered on\n{}", terminal.screen());
+    while !terminal.shows_soon(line) {
+        assert!(tries < 30, "no completion to {line} on\n{}", terminal.screen());
         tries += 1;
-        // Escape closes the menu of nothing.
+        // Escape closes the empty completion menu.
         terminal.press(&["Escape"]);
         terminal.press(&["Tab"]);
     }
 }
 
-fn demo(place: &Place) -> Terminal {
-    let terminal = Terminal::run(&[CONURE_DB, "demo"], &[("TMPDIR", place.path())]);
-    at_prompt(&terminal);
+fn demo(dir: &DemoDir) -> Terminal {
+    let terminal = Terminal::run(&[CONURE_DB, "demo"], &[("TMPDIR", dir.path())]);
+    wait_for_prompt(&terminal);
     terminal
 }
 
-/// The URL of a node, as the demo told it.
+/// Returns the URL that the demo printed for `node`.
 fn url_of(terminal: &Terminal, node: &str) -> String {
     let screen = terminal.screen();
-    let line = screen.lines().find(|line| line.starts_with(node)).expect("the demo's addresses");
-    line.split_whitespace().nth(1).expect("a URL").to_owned()
+    let line = screen.lines().find(|line| line.starts_with(node)).unwrap();
+    line.split_whitespace().nth(1).unwrap().to_owned()
 }
 
-/// Sixty lines come at once, all but the first while commands run, as when they are pasted or typed by somebody who does not
-/// wait. None may be lost. A program under a lock has the terminal as it was, and what follows it goes to the prompt again.
+/// Sends sixty lines at once, as when they are pasted or typed ahead, so all but the first arrive while a command is
+/// running. No line may be lost. Then checks that a program run by `lock` gets the terminal in its normal (cooked)
+/// mode, and that input goes to the prompt again after the program has exited.
 #[test]
-fn what_is_typed_while_a_command_runs_is_done_next() {
-    let place = Place::empty();
-    let terminal = demo(&place);
+#[ignore = "needs tmux"]
+fn input_typed_during_a_command_runs_next() {
+    let dir = DemoDir::empty();
+    let terminal = demo(&dir);
     let lines: String = (1..=60).map(|nth| format!("put many/{nth} value{nth}\r")).collect();
-    terminal.types(&lines);
-    terminal.shows("OK revision 61");
-    let screen = at_prompt(&terminal);
+    terminal.type_text(&lines);
+    terminal.wait_for_text("OK revision 61");
+    let screen = wait_for_prompt(&terminal);
     for revision in 2..=61 {
         assert!(screen.contains(&format!("OK revision {revision}\n")), "{revision} on\n{screen}");
     }
     terminal.enter("get many/37");
-    terminal.shows("value37");
+    terminal.wait_for_text("value37");
 
-    at_prompt(&terminal);
+    wait_for_prompt(&terminal);
     terminal.enter("lock seat -- sh -c 'read line; echo heard $line; stty -a'");
-    terminal.until("the lock", |screen| screen.contains("sh -c") && !waits(screen));
+    terminal.until("the lock", |screen| screen.contains("sh -c") && !is_at_prompt(screen));
     terminal.enter("a line");
-    terminal.shows("heard a line");
-    let screen = terminal.until("its modes", |now| now.contains("echoke") && waits(now));
+    terminal.wait_for_text("heard a line");
+    let screen =
+        terminal.until("the terminal modes", |now| now.contains("echoke") && is_at_prompt(now));
     let modes: Vec<&str> = screen.split_whitespace().collect();
     assert!(["icrnl", "icanon", "echo"].iter().all(|mode| modes.contains(mode)), "{screen}");
-    terminal.types("put last 1\rget last\r");
-    terminal.until("the last two", |screen| screen.contains("> get last\n1"));
+    terminal.type_text("put last 1\rget last\r");
+    terminal.until("the last two commands", |screen| screen.contains("> get last\n1"));
     terminal.press(&["C-d"]);
-    assert_eq!(terminal.ended(), 0);
+    assert_eq!(terminal.wait_for_exit(), 0);
 }
 
-/// A block that is pasted into a shell and begins with the program: all of it is there before the first prompt, and so is the
-/// answer to a question.
+/// Simulates pasting a block of lines whose first line starts the program: all input, including the reply to a
+/// confirmation, arrives before the first prompt.
 #[test]
-fn lines_that_come_before_the_first_prompt_are_all_done() {
-    let place = Place::empty();
-    let start = tempfile::tempdir().expect("a temporary directory");
+#[ignore = "needs tmux"]
+fn input_typed_before_first_prompt_is_executed() {
+    let dir = DemoDir::empty();
+    let start = tempfile::tempdir().unwrap();
     let start = start.path().join("start");
-    let begins = "until [ -e \"$START\" ]; do sleep 0.02; done; exec \"$@\"";
-    let variables = [("TMPDIR", place.path()), ("START", start.to_str().expect("text"))];
-    let terminal = Terminal::run(&["sh", "-c", begins, "sh", CONURE_DB, "demo"], &variables);
-    terminal.types("put a 1\rput b \"two\rlines\"\rdelete --prefix ''\ryes\rput c 3\rget ");
-    terminal.shows("put c 3\nget");
-    std::fs::write(&start, "").expect("a file");
+    let wrapper = "until [ -e \"$START\" ]; do sleep 0.02; done; exec \"$@\"";
+    let variables = [("TMPDIR", dir.path()), ("START", start.to_str().expect("text"))];
+    let terminal = Terminal::run(&["sh", "-c", wrapper, "sh", CONURE_DB, "demo"], &variables);
+    terminal.type_text("put a 1\rput b \"two\rlines\"\rdelete --prefix ''\ryes\rput c 3\rget ");
+    terminal.wait_for_text("put c 3\nget");
+    std::fs::write(&start, "").unwrap();
     terminal.until("the unfinished line", |screen| last_line(screen).contains("> get"));
-    terminal.types("c\r");
-    terminal.shows("get c\n3\n");
-    let screen = at_prompt(&terminal);
-    for said in ["OK revision 2\n", "OK revision 3\n", "OK deleted 2\n", "OK revision 5\n"] {
-        assert!(screen.contains(said), "{said} on\n{screen}");
+    terminal.type_text("c\r");
+    terminal.wait_for_text("get c\n3\n");
+    let screen = wait_for_prompt(&terminal);
+    for expected in ["OK revision 2\n", "OK revision 3\n", "OK deleted 2\n", "OK revision 5\n"] {
+        assert!(screen.contains(expected), "{expected} on\n{screen}");
     }
     terminal.press(&["C-d"]);
-    assert_eq!(terminal.ended(), 0);
+    assert_eq!(terminal.wait_for_exit(), 0);
 }
 
 #[test]
-fn the_prompt_edits_completes_asks_and_follows_a_failover() {
-    let place = Place::empty();
-    let terminal = demo(&place);
+#[ignore = "needs tmux"]
+fn prompt_edits_completes_confirms_and_follows_failover() {
+    let dir = DemoDir::empty();
+    let terminal = demo(&dir);
 
-    // A quote goes on in the next line.
+    // A quoted string continues on the next line.
     terminal.enter("put greeting/1 \"hello");
     terminal.enter("world\"");
-    terminal.shows("OK revision 2");
+    terminal.wait_for_text("OK revision 2");
 
-    // Keys are completed from the server: there is one that begins so.
-    at_prompt(&terminal);
-    terminal.types("get gre");
+    // Keys are completed from the server, which has one key with this prefix.
+    wait_for_prompt(&terminal);
+    terminal.type_text("get gre");
     terminal.press(&["Tab"]);
-    completes(&terminal, "get greeting/1");
+    complete_to(&terminal, "get greeting/1");
     terminal.press(&["Enter"]);
-    terminal.shows("hello\nworld");
+    terminal.wait_for_text("hello\nworld");
 
-    // A transaction goes on until it is committed.
-    at_prompt(&terminal);
+    // A transaction continues until it is committed.
+    wait_for_prompt(&terminal);
     terminal.enter("txn");
     terminal.enter("if seat absent");
     terminal.enter("then put seat me");
     terminal.enter("commit");
-    terminal.shows("OK then, revision 3");
+    terminal.wait_for_text("SUCCESS, revision 3");
 
-    // Columns for a person.
-    at_prompt(&terminal);
+    // A terminal gets aligned columns.
+    wait_for_prompt(&terminal);
     terminal.enter("scan");
-    terminal.shows("KEY         VALUE\ngreeting/1  hello\\nworld\nseat        me");
+    terminal.wait_for_text("KEY         VALUE\ngreeting/1  hello\\nworld\nseat        me");
 
-    // Everything at once is asked for, and Ctrl-C means no.
-    at_prompt(&terminal);
+    // Deleting all keys needs confirmation, and Ctrl-C declines.
+    wait_for_prompt(&terminal);
     terminal.enter("delete --prefix ''");
-    terminal.shows("Type yes to go on:");
+    terminal.wait_for_text("Type yes to continue:");
     terminal.press(&["C-c"]);
-    terminal.shows("nothing was removed");
-    at_prompt(&terminal);
+    terminal.wait_for_text("no keys were deleted");
+    wait_for_prompt(&terminal);
     terminal.enter("delete --prefix ''");
-    terminal.until("the question again", |screen| {
-        screen.matches("Type yes to go on:").count() == 2 && !waits(screen)
+    terminal.until("the second confirmation prompt", |screen| {
+        screen.matches("Type yes to continue:").count() == 2 && !is_at_prompt(screen)
     });
     terminal.enter("yes");
-    terminal.shows("OK deleted 2");
+    terminal.wait_for_text("OK deleted 2");
 
-    // A watch ends by Ctrl-C, and the prompt is there again.
-    at_prompt(&terminal);
+    // Ctrl-C stops a watch and returns to the prompt.
+    wait_for_prompt(&terminal);
     terminal.enter("watch --prefix '' --from 1");
     terminal.until("the last event", |screen| {
         let last = screen.lines().last().unwrap_or_default();
         last.split_whitespace().eq(["4", "delete", "seat"])
     });
     terminal.press(&["C-c"]);
-    at_prompt(&terminal);
+    wait_for_prompt(&terminal);
 
-    // Errors say what to do next.
+    // Errors include a hint.
     terminal.enter("get nothing");
-    terminal.shows("hint: `scan` lists the keys that there are");
+    terminal.wait_for_text("hint: `scan` lists all keys");
 
-    // All members, live; the dead one stays in the table.
-    at_prompt(&terminal);
+    // `top` shows all members live, and keeps a dead one in the table.
+    wait_for_prompt(&terminal);
     terminal.enter("kill 1");
-    terminal.shows("node1 is killed; 2 of 3 nodes go on");
-    // The client goes on at another node, which learns that node1 does not lead any more.
+    terminal.wait_for_text("killed node1; 2 of 3 nodes are still running");
+    // The client fails over to another node, which learns that node1 is no longer the leader.
     loop {
-        let screen = at_prompt(&terminal);
+        let screen = wait_for_prompt(&terminal);
         let last = last_line(&screen);
         if !last.starts_with("node1") && !last.ends_with("of node1>") {
             break;
@@ -191,66 +198,71 @@ fn the_prompt_edits_completes_asks_and_follows_a_failover() {
     }
     terminal.enter("top");
     terminal.until("the members", |screen| {
-        screen.contains("READ/S") && screen.contains("not reachable") && screen.contains("q leaves")
+        screen.contains("READ/S")
+            && screen.contains("not reachable")
+            && screen.contains("Press q to quit")
     });
     terminal.press(&["q"]);
-    at_prompt(&terminal);
+    wait_for_prompt(&terminal);
 
     terminal.enter("exit");
-    assert_eq!(terminal.ended(), 0);
-    place.assert_empty();
+    assert_eq!(terminal.wait_for_exit(), 0);
+    dir.assert_empty();
 }
 
 #[test]
-fn a_signal_at_the_prompt_leaves_nothing_behind() {
-    let place = Place::empty();
-    let terminal = demo(&place);
-    terminal.types("put half a com");
-    let pid = Pid::from_raw(terminal.pid()).expect("a process");
-    kill_process(pid, Signal::TERM).expect("a signal to a process of our own");
-    assert_eq!(terminal.ended(), 143);
-    place.assert_empty();
+#[ignore = "needs tmux"]
+fn signal_at_prompt_cleans_up() {
+    let dir = DemoDir::empty();
+    let terminal = demo(&dir);
+    terminal.type_text("put half a com");
+    let pid = Pid::from_raw(terminal.pid()).unwrap();
+    kill_process(pid, Signal::TERM).expect("the signal should be delivered");
+    assert_eq!(terminal.wait_for_exit(), 143);
+    dir.assert_empty();
 }
 
-/// Whether a process has not ended: one that nobody waited for has.
+/// Returns whether a process is running. A zombie counts as exited.
 fn is_running(pid: Pid) -> bool {
     let status = std::fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_pid()));
     status.is_ok_and(|status| !status.rsplit(") ").next().is_some_and(|rest| rest.starts_with('Z')))
 }
 
 #[test]
-fn a_terminal_that_is_closed_takes_the_demo_along() {
-    let place = Place::empty();
-    let keeping = Terminal::run(&[CONURE_DB, "demo", "--keep"], &[("TMPDIR", place.path())]);
-    at_prompt(&keeping);
-    let pid = Pid::from_raw(keeping.pid()).expect("a process");
-    drop(keeping);
-    // It has nobody to tell where the data is, and ends all the same.
-    let deadline = Instant::now() + PATIENCE;
+#[ignore = "needs tmux"]
+fn closing_terminal_stops_demo() {
+    let dir = DemoDir::empty();
+    let terminal = Terminal::run(&[CONURE_DB, "demo", "--keep"], &[("TMPDIR", dir.path())]);
+    wait_for_prompt(&terminal);
+    let pid = Pid::from_raw(terminal.pid()).unwrap();
+    drop(terminal);
+    // The demo can no longer print where its data is, but must still exit.
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while is_running(pid) {
-        assert!(Instant::now() < deadline, "the demo outlives its terminal");
+        assert!(Instant::now() < deadline, "the demo is still running after its terminal closed");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
 
 #[test]
-fn colours_are_for_those_who_want_them() {
-    let place = Place::empty();
-    let demo = demo(&place);
+#[ignore = "needs tmux"]
+fn prompt_is_coloured_unless_no_color_is_set() {
+    let dir = DemoDir::empty();
+    let demo = demo(&dir);
     let url = url_of(&demo, "node2");
     let shell = |variables: &[(&str, &str)]| {
         let terminal = Terminal::run(&[CONURESH, "--server", &url], variables);
-        at_prompt(&terminal);
+        wait_for_prompt(&terminal);
         // A known command, an unknown option, a quoted word.
-        terminal.types("put --nonsense \"k v\" ");
-        terminal.shows("put --nonsense \"k v\"");
+        terminal.type_text("put --nonsense \"k v\" ");
+        terminal.wait_for_text("put --nonsense \"k v\"");
         terminal
     };
     let (green, red, yellow) = ("\x1b[32mput", "\x1b[31m--nonsense", "\x1b[33m\"k v\"");
-    let colored = shell(&[]).colored();
-    for painted in [green, red, yellow] {
-        assert!(colored.contains(painted), "{painted:?}: {colored:?}");
+    let colored = shell(&[]).colored_screen();
+    for sequence in [green, red, yellow] {
+        assert!(colored.contains(sequence), "{sequence:?}: {colored:?}");
     }
-    let plain = shell(&[("NO_COLOR", "1")]).colored();
+    let plain = shell(&[("NO_COLOR", "1")]).colored_screen();
     assert!(!plain.contains("\x1b[3"), "{plain:?}");
 }

@@ -1,9 +1,9 @@
-//! A client of gRPC on one connection.
+//! A gRPC client on a single connection.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use conure_harness::PATIENCE;
+use conure_harness::DEFAULT_TIMEOUT;
 use conuredb::etcd::proto::*;
 use futures_util::stream;
 use http::uri::PathAndQuery;
@@ -12,6 +12,7 @@ use hyper::body::Incoming;
 use hyper::client::conn::http2::{SendRequest, handshake};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -39,64 +40,84 @@ impl Service<Request<Body>> for Connection {
     }
 }
 
-/// Clones share a connection.
+/// A gRPC client. Clones share the connection.
 #[derive(Clone)]
 pub struct Client {
     grpc: Grpc<Connection>,
-    /// Sent with each call.
+    /// Metadata sent with each call.
     pub metadata: Vec<(&'static str, String)>,
 }
 
 impl Client {
     pub async fn connect(address: &str) -> Client {
-        Client::connected(address).await.0
+        Client::connect_with_task(address).await.0
     }
 
-    /// With what resolves when the connection has ended, and says how.
-    pub async fn connected(address: &str) -> (Client, JoinHandle<hyper::Result<()>>) {
-        let stream = TcpStream::connect(address).await.expect("a server");
-        Client::on(address, stream).await.expect("HTTP/2")
+    /// Connects, and also returns a task that resolves to the connection's result when it closes.
+    pub async fn connect_with_task(address: &str) -> (Client, JoinHandle<hyper::Result<()>>) {
+        let stream = TcpStream::connect(address).await.unwrap();
+        Client::from_tcp(address, stream).await.expect("HTTP/2")
     }
 
-    /// `None` where nobody listens.
+    /// Connects, or returns `None` if the server is unreachable.
     pub async fn try_connect(address: &str) -> Option<Client> {
         let stream = TcpStream::connect(address).await.ok()?;
-        Some(Client::on(address, stream).await.ok()?.0)
+        Some(Client::from_tcp(address, stream).await.ok()?.0)
     }
 
-    async fn on(
+    async fn from_tcp(
         address: &str,
         stream: TcpStream,
     ) -> hyper::Result<(Client, JoinHandle<hyper::Result<()>>)> {
-        stream.set_nodelay(true).expect("a socket");
-        let connected = handshake(TokioExecutor::new(), TokioIo::new(stream)).await;
-        let (requests, connection) = connected?;
-        let origin: Uri = format!("http://{address}").parse().expect("an address");
+        stream.set_nodelay(true).unwrap();
+        Client::from_stream(address, stream).await
+    }
+
+    /// Runs HTTP/2 over any stream, such as a TLS stream.
+    pub async fn from_stream(
+        address: &str,
+        stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    ) -> hyper::Result<(Client, JoinHandle<hyper::Result<()>>)> {
+        let handshake_result = handshake(TokioExecutor::new(), TokioIo::new(stream)).await;
+        let (requests, connection) = handshake_result?;
+        let origin: Uri = format!("http://{address}").parse().unwrap();
         let grpc = Grpc::with_origin(Connection(requests), origin);
         let grpc = grpc.max_decoding_message_size(usize::MAX);
         Ok((Client { grpc, metadata: Vec::new() }, tokio::spawn(connection)))
     }
 
-    pub async fn ask<Q, A>(&mut self, path: &'static str, message: Q) -> Result<A, Status>
-    where
-        Q: Message + Default + 'static,
-        A: Message + Default + 'static,
-    {
-        self.call(path, message).await.map(tonic::Response::into_inner)
+    /// Returns whether the connection accepts new calls, which it does not after GOAWAY.
+    pub async fn is_open(&mut self) -> bool {
+        let request = tonic::Request::new(HealthCheckRequest::default());
+        let path = PathAndQuery::from_static("/grpc.health.v1.Health/Check");
+        let codec = ProstCodec::<_, HealthCheckResponse>::default();
+        self.grpc.ready().await.is_ok() && self.grpc.unary(request, path, codec).await.is_ok()
     }
 
-    /// The same, with the metadata of the answer.
-    pub async fn call<Q, A>(
+    pub async fn unary<Req, Resp>(
         &mut self,
         path: &'static str,
-        message: Q,
-    ) -> Result<tonic::Response<A>, Status>
+        message: Req,
+    ) -> Result<Resp, Status>
     where
-        Q: Message + Default + 'static,
-        A: Message + Default + 'static,
+        Req: Message + Default + 'static,
+        Resp: Message + Default + 'static,
     {
-        self.grpc.ready().await.expect("an open connection");
-        let codec = ProstCodec::<Q, A>::default();
+        self.unary_with_metadata(path, message).await.map(tonic::Response::into_inner)
+    }
+
+    /// Makes a unary call and returns the response with its metadata.
+    pub async fn unary_with_metadata<Req, Resp>(
+        &mut self,
+        path: &'static str,
+        message: Req,
+    ) -> Result<tonic::Response<Resp>, Status>
+    where
+        Req: Message + Default + 'static,
+        Resp: Message + Default + 'static,
+    {
+        self.grpc.ready().await.unwrap();
+        let codec = ProstCodec::<Req, Resp>::default();
         let request = self.request(message);
         self.grpc.unary(request, PathAndQuery::from_static(path), codec).await
     }
@@ -109,95 +130,100 @@ impl Client {
         request
     }
 
-    /// Begins a conversation. Servers may say nothing at all before they are asked something.
-    pub async fn converse<Q, A>(
+    /// Opens a bidirectional stream and sends `first`. A server may send nothing, not even headers, before the first
+    /// request.
+    pub async fn open_stream<Req, Resp>(
         &mut self,
         path: &'static str,
-        first: Q,
-    ) -> Result<Conversation<Q, A>, Status>
+        first: Req,
+    ) -> Result<BidiStream<Req, Resp>, Status>
     where
-        Q: Message + Default + 'static,
-        A: Message + Default + 'static,
+        Req: Message + Default + 'static,
+        Resp: Message + Default + 'static,
     {
-        self.grpc.ready().await.expect("an open connection");
-        let codec = ProstCodec::<Q, A>::default();
-        let (asking, mut asked) = mpsc::unbounded_channel();
-        let _ = asking.send(first);
-        let request = self.request(stream::poll_fn(move |cx| asked.poll_recv(cx)));
-        let answer = self.grpc.streaming(request, PathAndQuery::from_static(path), codec).await;
-        Ok(Conversation { asking: Some(asking), answers: answer?.into_inner() })
+        self.grpc.ready().await.unwrap();
+        let codec = ProstCodec::<Req, Resp>::default();
+        let (requests, mut receiver) = mpsc::unbounded_channel();
+        let _ = requests.send(first);
+        let request = self.request(stream::poll_fn(move |cx| receiver.poll_recv(cx)));
+        let response = self.grpc.streaming(request, PathAndQuery::from_static(path), codec).await;
+        Ok(BidiStream { requests: Some(requests), responses: response?.into_inner() })
     }
 
     pub async fn try_range(&mut self, request: RangeRequest) -> Result<RangeResponse, Status> {
-        self.ask("/etcdserverpb.KV/Range", request).await
+        self.unary("/etcdserverpb.KV/Range", request).await
     }
 
     pub async fn try_put(&mut self, request: PutRequest) -> Result<PutResponse, Status> {
-        self.ask("/etcdserverpb.KV/Put", request).await
+        self.unary("/etcdserverpb.KV/Put", request).await
     }
 
     pub async fn try_delete(
         &mut self,
         request: DeleteRangeRequest,
     ) -> Result<DeleteRangeResponse, Status> {
-        self.ask("/etcdserverpb.KV/DeleteRange", request).await
+        self.unary("/etcdserverpb.KV/DeleteRange", request).await
     }
 
     pub async fn try_txn(&mut self, request: TxnRequest) -> Result<TxnResponse, Status> {
-        self.ask("/etcdserverpb.KV/Txn", request).await
+        self.unary("/etcdserverpb.KV/Txn", request).await
     }
 
     pub async fn range(&mut self, request: RangeRequest) -> RangeResponse {
-        self.try_range(request).await.expect("a range")
+        self.try_range(request).await.unwrap()
     }
 
     pub async fn put(&mut self, request: PutRequest) -> PutResponse {
-        self.try_put(request).await.expect("a put")
+        self.try_put(request).await.unwrap()
     }
 
     pub async fn delete(&mut self, request: DeleteRangeRequest) -> DeleteRangeResponse {
-        self.try_delete(request).await.expect("a delete")
+        self.try_delete(request).await.unwrap()
     }
 
     pub async fn txn(&mut self, request: TxnRequest) -> TxnResponse {
-        self.try_txn(request).await.expect("a transaction")
+        self.try_txn(request).await.unwrap()
     }
 
-    /// The record of a key, if there is one.
+    /// Returns the record of `key`, if it exists.
     pub async fn get(&mut self, key: &'static str) -> Option<KeyValue> {
         self.range(get(key)).await.kvs.pop()
     }
 }
 
-/// A call in which messages go both ways.
-pub struct Conversation<Q, A> {
-    asking: Option<mpsc::UnboundedSender<Q>>,
-    answers: Streaming<A>,
+/// A bidirectional stream.
+pub struct BidiStream<Req, Resp> {
+    requests: Option<mpsc::UnboundedSender<Req>>,
+    responses: Streaming<Resp>,
 }
 
-impl<Q, A> Conversation<Q, A> {
-    pub fn ask(&self, message: Q) {
-        let asking = self.asking.as_ref().expect("it has not ended this half");
-        asking.send(message).expect("an open connection");
+impl<Req, Resp> BidiStream<Req, Resp> {
+    pub fn send(&self, message: Req) {
+        let requests = self.requests.as_ref().expect("the stream is not half-closed");
+        requests.send(message).unwrap();
     }
 
-    /// Ends this side's half, and goes on listening.
-    pub fn ask_no_more(&mut self) {
-        self.asking = None;
+    /// Half-closes the stream. Responses can still be received.
+    pub fn half_close(&mut self) {
+        self.requests = None;
     }
 
-    /// What the server says next, or why it says nothing more.
-    pub async fn try_next(&mut self) -> Result<A, Status> {
-        self.next_or_end().await.map(|answer| answer.expect("no end without a reason"))
+    /// Returns the next response, or the error that terminated the stream.
+    pub async fn try_next(&mut self) -> Result<Resp, Status> {
+        self.next_or_end()
+            .await
+            .map(|response| response.expect("the stream is open or has an error status"))
     }
 
-    /// The same where the server may end it, and all is well.
-    pub async fn next_or_end(&mut self) -> Result<Option<A>, Status> {
-        timeout(PATIENCE, self.answers.message()).await.expect("an answer in time")
+    /// Returns the next response like `try_next`, or `None` if the server closed the stream with an OK status.
+    pub async fn next_or_end(&mut self) -> Result<Option<Resp>, Status> {
+        timeout(DEFAULT_TIMEOUT, self.responses.message())
+            .await
+            .expect("a response before the timeout")
     }
 
-    pub async fn next(&mut self) -> A {
-        self.try_next().await.expect("an answer")
+    pub async fn next(&mut self) -> Resp {
+        self.try_next().await.unwrap()
     }
 }
 
@@ -214,11 +240,11 @@ pub fn delete(key: &'static str) -> DeleteRangeRequest {
 }
 
 pub fn revision(header: &Option<ResponseHeader>) -> i64 {
-    header.as_ref().expect("a header").revision
+    header.as_ref().unwrap().revision
 }
 
-/// What clients compare of an error.
-pub fn told<T: std::fmt::Debug>(answer: Result<T, Status>) -> (Code, String) {
-    let status = answer.expect_err("an error");
+/// Returns the code and message of an error, which is what clients compare.
+pub fn code_and_message<T: std::fmt::Debug>(result: Result<T, Status>) -> (Code, String) {
+    let status = result.expect_err("an error");
     (status.code(), status.message().to_owned())
 }

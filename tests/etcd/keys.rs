@@ -6,7 +6,7 @@ use crate::client::{delete, get, put, revision};
 use crate::server::Server;
 
 #[tokio::test]
-async fn a_key_has_the_revisions_of_its_writes_as_etcd() {
+async fn key_tracks_revisions_as_etcd() {
     let server = Server::start().await;
     let mut client = server.client().await;
     let created = client.put(put("k/a", "1")).await;
@@ -24,7 +24,7 @@ async fn a_key_has_the_revisions_of_its_writes_as_etcd() {
     };
     assert_eq!((found.kvs, found.count, found.more), (vec![expected], 1, false));
 
-    // A read of the past tells of the present in its header.
+    // The header of a historical read has the current revision.
     let past = client.range(RangeRequest { revision: created, ..get("k/a") }).await;
     assert_eq!(past.kvs[0].value, "1");
     assert!(revision(&past.header) >= changed);
@@ -32,18 +32,22 @@ async fn a_key_has_the_revisions_of_its_writes_as_etcd() {
     let deleted = client.delete(delete("k/a")).await;
     assert_eq!((deleted.deleted, deleted.prev_kvs.len()), (1, 0));
     assert!(revision(&deleted.header) > changed);
-    let nothing = client.delete(delete("k/a")).await;
-    assert_eq!(nothing.deleted, 0);
-    assert_eq!(revision(&nothing.header), revision(&deleted.header), "the present revision");
+    let no_op = client.delete(delete("k/a")).await;
+    assert_eq!(no_op.deleted, 0);
+    assert_eq!(
+        revision(&no_op.header),
+        revision(&deleted.header),
+        "a no-op delete reports the current revision"
+    );
     assert_eq!(client.get("k/a").await, None);
 
-    let again = client.put(put("k/a", "3")).await;
-    let fresh = client.get("k/a").await.expect("it is there");
-    assert_eq!((fresh.version, fresh.create_revision), (1, revision(&again.header)));
+    let recreated = client.put(put("k/a", "3")).await;
+    let fresh = client.get("k/a").await.expect("the key exists");
+    assert_eq!((fresh.version, fresh.create_revision), (1, revision(&recreated.header)));
 }
 
 #[tokio::test]
-async fn a_write_tells_what_it_replaced_as_etcd() {
+async fn write_returns_prev_kv_as_etcd() {
     let server = Server::start().await;
     let mut client = server.client().await;
     let with_previous = |request| PutRequest { prev_kv: true, ..request };
@@ -60,17 +64,17 @@ async fn a_write_tells_what_it_replaced_as_etcd() {
 }
 
 #[tokio::test]
-async fn a_put_keeps_what_it_is_told_to_keep_as_etcd() {
+async fn put_honors_ignore_flags_as_etcd() {
     let server = Server::start().await;
     let mut client = server.client().await;
     client.put(put("i/a", "kept")).await;
     let request = PutRequest { ignore_value: true, prev_kv: true, ..put("i/a", "") };
     let touched = client.put(request).await;
-    let found = client.get("i/a").await.expect("it is there");
+    let found = client.get("i/a").await.expect("the key exists");
     assert_eq!((&found.value[..], found.version), (&b"kept"[..], 2));
     assert_eq!(found.mod_revision, revision(&touched.header));
-    assert_eq!(touched.prev_kv.expect("it was there").version, 1);
+    assert_eq!(touched.prev_kv.unwrap().version, 1);
     client.put(PutRequest { ignore_lease: true, ..put("i/a", "new") }).await;
-    let found = client.get("i/a").await.expect("it is there");
+    let found = client.get("i/a").await.expect("the key exists");
     assert_eq!((&found.value[..], found.version, found.lease), (&b"new"[..], 3, 0));
 }

@@ -1,58 +1,84 @@
-//! etcd's API as its clients see it: real nodes, a client of gRPC that knows the messages alone, and the real `etcdctl`.
+//! Black-box tests of the etcd API. They run real nodes, and use the real `etcdctl` and a gRPC client that shares only
+//! the protobuf messages with the server.
 //!
-//! What holds of any server that speaks this API can be asked of etcd, too. With `CONURE_TEST_ETCD=HOST:PORT` the one that runs
-//! there answers in place of a node, which shows that the tests say what etcd does:
+//! Tests whose names end in `as_etcd` apply to any server of this API. With `CONURE_TEST_ETCD=HOST:PORT` they run
+//! against that etcd instead of a node, which verifies that they describe etcd's behaviour:
 //!
 //! ```console
 //! $ etcd --data-dir /tmp/etcd &
-//! $ CONURE_TEST_ETCD=127.0.0.1:2379 cargo test --test etcd -- --test-threads=1 as_etcd
+//! $ CONURE_TEST_ETCD=127.0.0.1:2379 cargo test --test etcd -- --include-ignored --test-threads=1 as_etcd
 //! ```
 //!
 //! ```text
-//! server     what answers           client     how it is asked
-//! keys       puts, reads, deletes   ranges     what a range may ask for
-//! errors     codes and texts        etcdctl    the commands of Debian's package etcd-client
-//! compact    the end of the past, and hashes of the records
-//! lease      leases                 turns      locks and elections
-//! node       what a node has beside etcd: the HTTP API, users, members, its listener
-//! members    three nodes: where they are, who leads, alarms
-//! json       the same calls over HTTP
-//! txn        transactions              users      signing in by a name
-//! watch      changes as they come      compare    random requests, to a node and to a real etcd
-//! tls        the same encrypted         people     users that other tests need
-//! snapshot   the store as a file       moved      a node that begins with such a file
-//! accounts   users and roles           probes     whether a node lives
-//! young      nodes that have just come into a cluster
-//! range_stream  ranges whose answers come in parts      pages   lists that come in pages
-//! fake       a node behind the gateway, which tells how much was read
+//! server        the server under test: a node or an external etcd
+//! client        a gRPC client
+//! frames        an HTTP/2 client that works frame by frame, and the tests that need it
+//! test_users    creates users and roles for other tests
+//! fake          a fake node behind an in-process server; it records the requests that it receives
+//!
+//! compare       sends the same random requests to a node and a real etcd
+//! keys          puts, reads and deletes of single keys
+//! ranges        range options
+//! range_stream  streamed ranges
+//! pages         paginated lists
+//! txn           transactions
+//! watch         watches
+//! lease         leases
+//! concurrency   locks and elections
+//! keep_alive    leases and locks under faults
+//! compact       history compaction and hashes
+//! errors        error codes and texts
+//! limits        limits on sizes and memory
+//! json          the JSON gateway
+//! etcdctl       the real `etcdctl`, from Debian's package etcd-client
+//! users         password logins and permissions
+//! accounts      user and role management
+//! logins        logins and tokens: bursts, expiry, revocation
+//! restart       authentication at a node that has not replayed its log yet
+//! tls           calls over TLS
+//! certificates  client certificates on all ports
+//! probes        health probes
+//! snapshot      export of the store as an etcd database file
+//! migration     import of an etcd database file
+//! members       membership, leadership and alarms
+//! new_nodes     nodes that have just joined a cluster
+//! outcomes      whether a member reports the outcome of a write correctly
+//! node          features beyond etcd: the HTTP API, users, members, the listener
 //! ```
-#![allow(clippy::disallowed_methods)] // this machine's files, processes and sockets are the point
+#![allow(clippy::disallowed_methods)] // these tests need real files, processes and sockets
 
 mod accounts;
+mod certificates;
 mod client;
 mod compact;
 mod compare;
+mod concurrency;
 mod errors;
 mod etcdctl;
 #[path = "../http_contract/fake/mod.rs"]
-#[allow(dead_code, reason = "these tests need a few of its switches")]
+#[allow(dead_code, reason = "these tests use only part of the fake")]
 mod fake;
+mod frames;
 mod json;
+mod keep_alive;
 mod keys;
 mod lease;
+mod limits;
+mod logins;
 mod members;
-mod moved;
+mod migration;
+mod new_nodes;
 mod node;
+mod outcomes;
 mod pages;
-mod people;
 mod probes;
 mod range_stream;
 mod ranges;
+mod restart;
 mod server;
 mod snapshot;
+mod test_users;
 mod tls;
-mod turns;
 mod txn;
 mod users;
 mod watch;
-mod young;

@@ -1,40 +1,53 @@
-//! What probes ask of a node over HTTP: whether it is healthy, lives, and is ready.
+//! The HTTP probes for health, liveness and readiness.
 
+use bytes::Bytes;
 use conuredb::etcd::proto::*;
+use http_body_util::Empty;
+use hyper::client::conn::http2::handshake;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use tokio::net::TcpStream;
 
-use crate::node::{client_of, started};
+use crate::node::{grpc_client, start_node};
 
 #[tokio::test]
-async fn probes_are_told_what_is_wrong_and_may_exclude_it() {
-    let node = started("node1", &[]).await;
-    let address = node.etcd_addr().expect("it serves etcd's API");
-    let http = conure_harness::http().build().expect("a client");
-    let ask = async |path: &str| {
-        let reply = http.get(format!("http://{address}{path}")).send().await.expect("a reply");
-        (reply.status().as_u16(), reply.text().await.expect("text"))
+async fn probes_report_failed_checks_and_honor_exclude() {
+    let node = start_node("node1", &[]).await;
+    let address = node.etcd_addr().unwrap();
+    let http = conure_harness::http().build().unwrap();
+    let probe = async |path: &str| {
+        let reply = http.get(format!("http://{address}{path}")).send().await.unwrap();
+        (reply.status().as_u16(), reply.text().await.expect("valid UTF-8"))
     };
     let ok = (200, "ok\n".to_owned());
     for path in ["/livez", "/readyz", "/livez/serializable_read", "/readyz/data_corruption"] {
-        assert_eq!(ask(path).await, ok, "{path}");
+        assert_eq!(probe(path).await, ok, "{path}");
     }
     let all = "[+]serializable_read ok\nok\n".to_owned();
-    assert_eq!(ask("/livez?verbose").await, (200, all));
-    assert_eq!(ask("/livez/data_corruption").await.0, 404);
+    assert_eq!(probe("/livez?verbose").await, (200, all));
+    assert_eq!(probe("/livez/data_corruption").await.0, 404);
 
     let (activate, corrupt) = (1, 2);
     let request = AlarmRequest { action: activate, member_id: 0, alarm: corrupt };
-    let _: AlarmResponse = client_of(&node)
-        .await
-        .ask("/etcdserverpb.Maintenance/Alarm", request)
-        .await
-        .expect("an alarm");
-    let (status, why) = ask("/readyz").await;
+    let _: AlarmResponse =
+        grpc_client(&node).await.unary("/etcdserverpb.Maintenance/Alarm", request).await.unwrap();
+    let (status, body) = probe("/readyz").await;
     assert_eq!(status, 503);
-    assert!(why.contains("[-]data_corruption failed: alarm activated: CORRUPT\n"), "{why}");
-    assert!(why.contains("[+]linearizable_read ok\n"), "{why}");
-    assert_eq!(ask("/readyz?exclude=data_corruption").await, ok);
-    assert_eq!(ask("/livez").await, ok);
-    assert_eq!(ask("/health").await.0, 503);
-    assert_eq!(ask("/health?exclude=NOSPACE").await.0, 503);
-    assert_eq!(ask("/health?exclude=NOSPACE&exclude=CORRUPT").await.0, 200);
+    assert!(body.contains("[-]data_corruption failed: alarm activated: CORRUPT\n"), "{body}");
+    assert!(body.contains("[+]linearizable_read ok\n"), "{body}");
+    assert_eq!(status_over_http2(&address, "/readyz/data_corruption").await, 503);
+    assert_eq!(status_over_http2(&address, "/livez/serializable_read").await, 200);
+    assert_eq!(probe("/readyz?exclude=data_corruption").await, ok);
+    assert_eq!(probe("/livez").await, ok);
+    assert_eq!(probe("/health").await.0, 503);
+    assert_eq!(probe("/health?exclude=NOSPACE").await.0, 503);
+    assert_eq!(probe("/health?exclude=NOSPACE&exclude=CORRUPT").await.0, 200);
+}
+
+async fn status_over_http2(address: &str, path: &str) -> u16 {
+    let stream = TcpStream::connect(address).await.unwrap();
+    let connected = handshake(TokioExecutor::new(), TokioIo::new(stream)).await;
+    let (mut requests, connection) = connected.expect("HTTP/2");
+    tokio::spawn(connection);
+    let request = http::Request::get(format!("http://{address}{path}")).body(Empty::<Bytes>::new());
+    requests.send_request(request.unwrap()).await.unwrap().status().as_u16()
 }

@@ -1,4 +1,4 @@
-//! What a range may ask for: order, filters, limit, and what of each key.
+//! Range options: sort order, filters, limit, and which fields are returned.
 
 use conuredb::etcd::proto::*;
 
@@ -14,7 +14,7 @@ const CREATE: i32 = 2;
 const MOD: i32 = 3;
 const VALUE: i32 = 4;
 
-/// Four keys, each in another place by each of the targets:
+/// Writes four keys whose order differs for each sort target:
 ///
 /// | key | version | create | mod | value |
 /// |---|---|---|---|---|
@@ -39,27 +39,27 @@ async fn fill(client: &mut Client) -> Vec<i64> {
     revisions
 }
 
-fn all() -> RangeRequest {
+fn full_range() -> RangeRequest {
     RangeRequest { range_end: "r0".into(), ..get("r/") }
 }
 
-/// The last letters of the keys, with `+` if there are more, and the count.
-fn shown(found: &RangeResponse) -> (String, i64) {
-    let last = |kv: &KeyValue| char::from(*kv.key.last().expect("a key"));
-    let keys: String = found.kvs.iter().map(last).collect();
-    (keys + if found.more { "+" } else { "" }, found.count)
+/// Returns the last letter of each key, followed by `+` if there are more keys, and the count.
+fn summarize(response: &RangeResponse) -> (String, i64) {
+    let last = |kv: &KeyValue| char::from(*kv.key.last().unwrap());
+    let keys: String = response.kvs.iter().map(last).collect();
+    (keys + if response.more { "+" } else { "" }, response.count)
 }
 
 #[tokio::test]
-async fn a_range_is_filtered_then_sorted_then_cut_as_etcd() {
+async fn range_is_filtered_sorted_and_limited_as_etcd() {
     let server = Server::start().await;
     let mut client = server.client().await;
-    let at = fill(&mut client).await;
-    let sorted = |sort_target, sort_order| RangeRequest { sort_target, sort_order, ..all() };
+    let revisions = fill(&mut client).await;
+    let sorted = |sort_target, sort_order| RangeRequest { sort_target, sort_order, ..full_range() };
     let rows = [
-        (all(), "abcd"),
-        (RangeRequest { limit: 2, ..all() }, "ab+"),
-        (RangeRequest { limit: 4, ..all() }, "abcd"),
+        (full_range(), "abcd"),
+        (RangeRequest { limit: 2, ..full_range() }, "ab+"),
+        (RangeRequest { limit: 4, ..full_range() }, "abcd"),
         (sorted(KEY, DESCEND), "dcba"),
         (RangeRequest { limit: 1, ..sorted(KEY, DESCEND) }, "d+"),
         (sorted(CREATE, ASCEND), "bdac"),
@@ -70,29 +70,36 @@ async fn a_range_is_filtered_then_sorted_then_cut_as_etcd() {
         (RangeRequest { limit: 2, ..sorted(VALUE, DESCEND) }, "db+"),
         (RangeRequest { limit: 3, ..sorted(VERSION, ASCEND) }, "acd+"),
         (RangeRequest { keys_only: true, ..sorted(VALUE, ASCEND) }, "cabd"),
-        (RangeRequest { min_mod_revision: at[5], ..all() }, "bd"),
-        (RangeRequest { max_mod_revision: at[4], ..all() }, "ac"),
-        (RangeRequest { min_create_revision: at[1], max_create_revision: at[3], ..all() }, "ad"),
-        (RangeRequest { min_mod_revision: at[4], limit: 1, ..sorted(MOD, DESCEND) }, "b+"),
-        (RangeRequest { min_mod_revision: at[4], limit: 3, ..sorted(KEY, DESCEND) }, "dcb"),
-        (RangeRequest { serializable: true, ..all() }, "abcd"),
-        (RangeRequest { limit: -1, revision: -1, ..all() }, "abcd"),
+        (RangeRequest { min_mod_revision: revisions[5], ..full_range() }, "bd"),
+        (RangeRequest { max_mod_revision: revisions[4], ..full_range() }, "ac"),
+        (
+            RangeRequest {
+                min_create_revision: revisions[1],
+                max_create_revision: revisions[3],
+                ..full_range()
+            },
+            "ad",
+        ),
+        (RangeRequest { min_mod_revision: revisions[4], limit: 1, ..sorted(MOD, DESCEND) }, "b+"),
+        (RangeRequest { min_mod_revision: revisions[4], limit: 3, ..sorted(KEY, DESCEND) }, "dcb"),
+        (RangeRequest { serializable: true, ..full_range() }, "abcd"),
+        (RangeRequest { limit: -1, revision: -1, ..full_range() }, "abcd"),
     ];
     for (request, keys) in rows {
-        let found = client.range(request.clone()).await;
-        assert_eq!(shown(&found), (keys.to_owned(), 4), "{request:?}");
-        let is_bare = found.kvs.iter().all(|kv| kv.value.is_empty());
-        assert_eq!(is_bare, request.keys_only, "{request:?}");
+        let response = client.range(request.clone()).await;
+        assert_eq!(summarize(&response), (keys.to_owned(), 4), "{request:?}");
+        let has_no_values = response.kvs.iter().all(|kv| kv.value.is_empty());
+        assert_eq!(has_no_values, request.keys_only, "{request:?}");
     }
 
-    let past = client.range(RangeRequest { revision: at[3], ..all() }).await;
-    assert_eq!(shown(&past), ("abd".to_owned(), 3));
-    let counted = RangeRequest { count_only: true, limit: 1, ..all() };
-    assert_eq!(shown(&client.range(counted).await), (String::new(), 4));
+    let historical = client.range(RangeRequest { revision: revisions[3], ..full_range() }).await;
+    assert_eq!(summarize(&historical), ("abd".to_owned(), 3));
+    let counted = RangeRequest { count_only: true, limit: 1, ..full_range() };
+    assert_eq!(summarize(&client.range(counted).await), (String::new(), 4));
 }
 
 #[tokio::test]
-async fn an_end_says_how_far_a_range_goes_as_etcd() {
+async fn range_end_bounds_the_range_as_etcd() {
     let server = Server::start().await;
     let mut client = server.client().await;
     fill(&mut client).await;
@@ -105,10 +112,10 @@ async fn an_end_says_how_far_a_range_goes_as_etcd() {
         (between("r/d", "r/b"), "", 0),
         (between("r/b", "r/b"), "", 0),
     ] {
-        assert_eq!(shown(&client.range(request).await), (keys.to_owned(), count));
+        assert_eq!(summarize(&client.range(request).await), (keys.to_owned(), count));
     }
     let rest = client.range(between("r/b", "\0")).await;
-    assert!(shown(&rest).0.starts_with("bcd"));
+    assert!(summarize(&rest).0.starts_with("bcd"));
     let everything = client.range(between("\0", "\0")).await;
     assert!(everything.count >= 4);
 }

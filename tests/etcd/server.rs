@@ -1,4 +1,4 @@
-//! What answers: a node of its own for each test, or an etcd that runs already.
+//! The server under test: a new node for each test, or an external etcd.
 
 use std::path::Path;
 
@@ -11,11 +11,11 @@ pub enum Server {
     Etcd(String),
 }
 
-/// A node that serves etcd's API.
+/// Prepares a node that serves the etcd API.
 pub fn node(name: &str, flags: &[&str]) -> NodeProcess {
     let program = Path::new(env!("CARGO_BIN_EXE_conure-db"));
     let node = NodeProcess::new(program, name, flags).and_then(NodeProcess::with_etcd);
-    node.expect("a directory and ports")
+    node.unwrap()
 }
 
 impl Server {
@@ -30,7 +30,7 @@ impl Server {
 
     pub fn address(&self) -> String {
         match self {
-            Server::Node(node) => node.etcd_addr().expect("it serves etcd's API"),
+            Server::Node(node) => node.etcd_addr().unwrap(),
             Server::Etcd(address) => address.clone(),
         }
     }

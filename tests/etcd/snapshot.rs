@@ -1,4 +1,4 @@
-//! `Snapshot`: the store as a file of etcd. What a real etcd makes of it is in `compare::snapshot`.
+//! `Snapshot`: the store as an etcd database file. `compare::snapshot` restores it with a real etcd.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -8,116 +8,117 @@ use serde_json::Value;
 use sha2::{Digest, Sha256};
 use tonic::Code;
 
-use crate::client::{Client, Conversation, delete, put, revision, told};
+use crate::client::{BidiStream, Client, code_and_message, delete, put, revision};
 use crate::etcdctl::{Etcdctl, text};
 use crate::json::Gateway;
-use crate::node::{client_of, started};
-use crate::people::Ada;
+use crate::node::{grpc_client, start_node};
+use crate::test_users::Admin;
 
-type Saving = Conversation<SnapshotRequest, SnapshotResponse>;
+type SnapshotStream = BidiStream<SnapshotRequest, SnapshotResponse>;
 
 const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
 
 #[tokio::test]
+#[ignore = "needs etcdctl"]
 async fn etcdctl_saves_a_snapshot_and_restores_it() {
-    let node = started("node1", &[]).await;
-    let ctl = Etcdctl { endpoint: node.etcd_addr().expect("it serves etcd's API") };
-    let home = tempfile::tempdir().expect("a directory");
-    let (file, data) = (home.path().join("snapshot"), home.path().join("data"));
-    let mut client = client_of(&node).await;
+    let node = start_node("node1", &[]).await;
+    let ctl = Etcdctl { endpoint: node.etcd_addr().unwrap() };
+    let temp_dir = tempfile::tempdir().unwrap();
+    let (file, data) = (temp_dir.path().join("snapshot"), temp_dir.path().join("data"));
+    let mut client = grpc_client(&node).await;
     client.put(put("a", "1")).await;
     let last = revision(&client.put(put("b", "2")).await.header);
     client.put(put("c", "3")).await;
     client.delete(delete("c")).await;
 
-    let done = |line: String| {
+    let run_ok = |line: String| {
         let ctl = &ctl;
         async move {
             let output = ctl.run(&line).await;
             assert!(output.status.success(), "{line}: {}", text(&output.stderr));
         }
     };
-    done(format!("snapshot save {}", file.display())).await;
+    run_ok(format!("snapshot save {}", file.display())).await;
     let status = ctl.json(&format!("snapshot status {}", file.display())).await;
-    // It tells the revision of the last key that there is.
+    // `snapshot status` reports the revision of the most recently written key that exists.
     assert_eq!(status["revision"], last, "{status}");
-    done(format!("snapshot restore {} --data-dir {}", file.display(), data.display())).await;
+    run_ok(format!("snapshot restore {} --data-dir {}", file.display(), data.display())).await;
     assert!(data.join("member/snap/db").is_file());
 }
 
-/// The messages of a whole snapshot.
-async fn pieces(client: &mut Client) -> Vec<SnapshotResponse> {
-    let saving = client.converse(SNAPSHOT, SnapshotRequest {}).await;
-    let (mut saving, mut pieces): (Saving, _) = (saving.expect("a stream"), Vec::new());
+/// Collects all messages of a snapshot.
+async fn collect_chunks(client: &mut Client) -> Vec<SnapshotResponse> {
+    let stream = client.open_stream(SNAPSHOT, SnapshotRequest {}).await;
+    let (mut stream, mut chunks): (SnapshotStream, _) = (stream.unwrap(), Vec::new());
     loop {
-        pieces.push(saving.next().await);
-        // The last piece of the file and its sum have nothing behind them.
-        if pieces.iter().rev().take(2).all(|piece| piece.remaining_bytes == 0) {
-            return pieces;
+        chunks.push(stream.next().await);
+        // Both the last chunk of the file and the checksum report no remaining bytes.
+        if chunks.iter().rev().take(2).all(|chunk| chunk.remaining_bytes == 0) {
+            return chunks;
         }
     }
 }
 
 #[tokio::test]
-async fn a_snapshot_says_what_is_left_and_ends_with_its_sum_by_grpc_and_as_json() {
-    let node = started("node1", &[]).await;
-    let mut client = client_of(&node).await;
+async fn snapshot_reports_remaining_bytes_and_ends_with_checksum() {
+    let node = start_node("node1", &[]).await;
+    let mut client = grpc_client(&node).await;
     let value = vec![7; 300_000].into();
     client.put(PutRequest { value, ..put("long", "") }).await;
-    let mut pieces = pieces(&mut client).await;
-    let sum = pieces.pop().expect("a sum").blob;
-    let mut left: usize = pieces.iter().map(|piece| piece.blob.len()).sum();
-    assert_eq!(left % 4_096, 0);
-    for piece in &pieces {
-        left -= piece.blob.len();
-        assert!(piece.remaining_bytes == left as u64 && piece.blob.len() <= 32 * 1024);
+    let mut chunks = collect_chunks(&mut client).await;
+    let checksum = chunks.pop().unwrap().blob;
+    let mut remaining: usize = chunks.iter().map(|chunk| chunk.blob.len()).sum();
+    assert_eq!(remaining % 4_096, 0);
+    for chunk in &chunks {
+        remaining -= chunk.blob.len();
+        assert!(chunk.remaining_bytes == remaining as u64 && chunk.blob.len() <= 32 * 1024);
     }
-    let whole = pieces.iter().flat_map(|piece| piece.blob.to_vec());
-    let whole: Vec<u8> = whole.collect();
-    assert_eq!(sum, Sha256::digest(&whole).to_vec());
+    let file_bytes = chunks.iter().flat_map(|chunk| chunk.blob.to_vec());
+    let file_bytes: Vec<u8> = file_bytes.collect();
+    assert_eq!(checksum, Sha256::digest(&file_bytes).to_vec());
 
-    let gateway = Gateway::of(&node.etcd_addr().expect("it serves etcd's API"));
-    let (status, lines) = gateway.text("/v3/maintenance/snapshot", "{}").await;
+    let gateway = Gateway::new(&node.etcd_addr().unwrap());
+    let (status, lines) = gateway.post_text("/v3/maintenance/snapshot", "{}").await;
     assert_eq!(status, 200, "{lines}");
     let blob = |line: &str| {
         let line: Value = serde_json::from_str(line).expect("JSON");
-        BASE64_STANDARD.decode(line["result"]["blob"].as_str().expect("a blob")).expect("base64")
+        BASE64_STANDARD.decode(line["result"]["blob"].as_str().unwrap()).expect("base64")
     };
-    let same: Vec<u8> = lines.lines().flat_map(blob).collect();
-    let (same, sum) = same.split_at(same.len() - sum.len());
-    assert_eq!(sum, &Sha256::digest(same)[..]);
-    // A node has entries of its own, and the file says how many there were.
-    assert_eq!(same.len(), whole.len());
+    let json_bytes: Vec<u8> = lines.lines().flat_map(blob).collect();
+    let (json_bytes, checksum) = json_bytes.split_at(json_bytes.len() - checksum.len());
+    assert_eq!(checksum, &Sha256::digest(json_bytes)[..]);
+    // Compare only the length: the file records the log index, which the node's own entries may have advanced.
+    assert_eq!(json_bytes.len(), file_bytes.len());
 }
 
 #[tokio::test]
-async fn a_snapshot_needs_the_right_to_back_up() {
-    let node = started("node1", &[]).await;
-    let ada = Ada::on(&node).await;
+async fn snapshot_requires_backup_permission() {
+    let node = start_node("node1", &[]).await;
+    let ada = Admin::create(&node).await;
     ada.set_role("keeper", Role { backup: true, ..Role::default() }).await;
     ada.set_role("watchman", Role { monitor: true, ..Role::default() }).await;
-    let mut client = client_of(&node).await;
-    client.metadata = vec![("token", ada.add("bob", &["watchman"]).await)];
-    let refused = client.converse::<_, SnapshotResponse>(SNAPSHOT, SnapshotRequest {}).await;
-    assert_eq!(told(refused.map(drop)).0, Code::PermissionDenied);
-    let token = ada.add("eve", &["keeper"]).await;
+    let mut client = grpc_client(&node).await;
+    client.metadata = vec![("token", ada.add_user("bob", &["watchman"]).await)];
+    let refused = client.open_stream::<_, SnapshotResponse>(SNAPSHOT, SnapshotRequest {}).await;
+    assert_eq!(code_and_message(refused.map(drop)).0, Code::PermissionDenied);
+    let token = ada.add_user("eve", &["keeper"]).await;
     client.metadata = vec![("token", token.clone())];
-    assert!(pieces(&mut client).await.len() > 1);
+    assert!(collect_chunks(&mut client).await.len() > 1);
 
-    // More than is on its way to one who does not read.
-    let mut writer = client_of(&node).await;
-    writer.metadata = vec![("token", ada.add("joe", &["admin"]).await)];
+    // Write more than can be buffered for a client that does not read.
+    let mut writer = grpc_client(&node).await;
+    writer.metadata = vec![("token", ada.add_user("joe", &["admin"]).await)];
     for key in ["a", "b", "c", "d", "e", "f", "g", "h"] {
         writer.put(PutRequest { value: vec![7; 1_000_000].into(), ..put(key, "") }).await;
     }
-    let saving = client.converse(SNAPSHOT, SnapshotRequest {}).await;
-    let mut saving: Saving = saving.expect("a stream");
-    saving.next().await;
-    ada.end(&token).await;
-    let end = loop {
-        if let Err(end) = saving.try_next().await {
-            break end;
+    let stream = client.open_stream(SNAPSHOT, SnapshotRequest {}).await;
+    let mut stream: SnapshotStream = stream.unwrap();
+    stream.next().await;
+    ada.revoke_token(&token).await;
+    let error = loop {
+        if let Err(error) = stream.try_next().await {
+            break error;
         }
     };
-    assert_eq!(end.code(), Code::PermissionDenied, "{end}");
+    assert_eq!(error.code(), Code::PermissionDenied, "{error}");
 }

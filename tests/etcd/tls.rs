@@ -1,42 +1,43 @@
-//! Encrypted calls, and certificates that sign in.
+//! Calls over TLS, and authentication by client certificate.
 
 use std::path::Path;
 
 use conure_harness::{free_port, node};
 
 use crate::etcdctl::Etcdctl;
-use crate::node::started;
-use crate::people::Ada;
+use crate::node::start_node;
+use crate::test_users::Admin;
 
 #[tokio::test]
-async fn with_certificates_calls_are_encrypted_and_one_signs_in_by_them() {
-    let home = tempfile::tempdir().expect("a directory");
-    for words in [&["ca"][..], &["node", "node1"], &["user", "ada"]] {
-        let mut command = node::program(Path::new(env!("CARGO_BIN_EXE_conure-db")));
-        let done = command.arg("cert").args(words).current_dir(home.path()).output();
-        assert!(done.expect("a program").status.success(), "{words:?}");
+#[ignore = "needs etcdctl"]
+async fn tls_encrypts_calls_and_certificates_authenticate() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    for arguments in [&["ca"][..], &["node", "node1"], &["user", "ada"]] {
+        let mut command = node::clean_command(Path::new(env!("CARGO_BIN_EXE_conure-db")));
+        let output = command.arg("cert").args(arguments).current_dir(temp_dir.path()).output();
+        assert!(output.unwrap().status.success(), "{arguments:?}");
     }
-    let certs = home.path().join("certs");
+    let certs = temp_dir.path().join("certs");
     let flags = [
         format!("--tls-dir={}", certs.join("node1").display()),
-        format!("--https-addr=localhost:{}", free_port().expect("a free port")),
+        format!("--https-addr=localhost:{}", free_port().unwrap()),
     ];
-    let node = started("node1", &flags.each_ref().map(|flag| &**flag)).await;
-    let plain = Etcdctl { endpoint: node.etcd_addr().expect("it serves etcd's API") };
-    let port = plain.endpoint.rsplit(':').next().expect("a port");
+    let node = start_node("node1", &flags.each_ref().map(|flag| &**flag)).await;
+    let plain = Etcdctl { endpoint: node.etcd_addr().unwrap() };
+    let port = plain.endpoint.rsplit(':').next().unwrap();
     let ctl = Etcdctl { endpoint: format!("https://localhost:{port}") };
-    let trust = format!("--cacert={}", certs.join("ca.crt").display());
-    ctl.says(&format!("put a 1 {trust}"), "OK\n").await;
-    // An older client says the whole URL in the request.
-    let done = format!("Finished defragmenting etcd member[{}]\n", ctl.endpoint);
-    ctl.says(&format!("defrag {trust}"), &done).await;
-    // This machine need not encrypt what it says to itself.
-    plain.says("get a", "a\n1\n").await;
+    let ca_flag = format!("--cacert={}", certs.join("ca.crt").display());
+    ctl.assert_output(&format!("put a 1 {ca_flag}"), "OK\n").await;
+    // For this call, an older `etcdctl` sends the whole URL in the request.
+    let expected = format!("Finished defragmenting etcd member[{}]\n", ctl.endpoint);
+    ctl.assert_output(&format!("defrag {ca_flag}"), &expected).await;
+    // Loopback connections need not be encrypted.
+    plain.assert_output("get a", "a\n1\n").await;
 
-    Ada::on(&node).await;
-    ctl.fails(&format!("get a {trust}"), "etcdserver: user name is empty").await;
-    let own = certs.join("ada");
-    let (cert, key) = (own.join("tls.crt"), own.join("tls.key"));
-    let signed = format!("{trust} --cert={} --key={}", cert.display(), key.display());
-    ctl.says(&format!("get a {signed}"), "a\n1\n").await;
+    Admin::create(&node).await;
+    ctl.assert_fails(&format!("get a {ca_flag}"), "etcdserver: user name is empty").await;
+    let ada_dir = certs.join("ada");
+    let (cert, key) = (ada_dir.join("tls.crt"), ada_dir.join("tls.key"));
+    let client_cert_flags = format!("{ca_flag} --cert={} --key={}", cert.display(), key.display());
+    ctl.assert_output(&format!("get a {client_cert_flags}"), "a\n1\n").await;
 }

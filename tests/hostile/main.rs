@@ -1,24 +1,25 @@
-//! Hostile input against real nodes: a clear refusal, flat memory, and other clients unharmed.
+//! Hostile input against real nodes: it must be refused clearly, with bounded memory, and without harm to other
+//! clients.
 //!
-//! What a single request may hold is in `tests/http_contract` (limits, errors, wire); what a single stranger says to the
-//! Raft port in `tests/cluster/strangers.rs`. Here they come in numbers, and a bystander reads and writes all the
-//! while: none of its requests may fail. Memory is what the node's process has in RAM, held against a bound that
-//! says what each connection or body may cost.
+//! `tests/http_contract` (`limits`, `errors`) covers single requests, and `tests/cluster/raft_port.rs` covers single
+//! invalid connections to the Raft port. Here they arrive in large numbers while a well-behaved client, the bystander,
+//! reads and writes continuously. None of its requests may fail. Memory is the resident size of the node's process,
+//! checked against a budget per connection or body.
 //!
 //! ```text
-//! bystander.rs   the client that is not to notice
-//! bodies.rs      a gibibyte, heads without end, slow ones, pipelines
-//! sockets.rs     ten thousand idle connections, and ones that are half open
+//! bystander.rs   the client that must be unaffected
+//! bodies.rs      1 GiB bodies, endless headers, slow clients, pipelining
+//! sockets.rs     ten thousand idle connections, and half-open ones
 //! targets.rs     absurd limits, cursors, keys and parameters
-//! peers.rs       the Raft port: truncated, replayed and wrong frames, and floods
+//! peers.rs       the Raft port: truncated, replayed and invalid frames, and floods
 //! ```
-#![allow(clippy::disallowed_methods)] // real clocks, files and sockets are the point
+#![allow(clippy::disallowed_methods)] // these tests need real clocks, files and sockets
 
 #[path = "../cluster/harness.rs"]
-#[allow(dead_code, reason = "this suite needs a part of it")]
+#[allow(dead_code, reason = "this suite uses only part of the module")]
 mod harness;
 #[path = "../cluster/http.rs"]
-#[allow(dead_code, reason = "this suite needs a part of it")]
+#[allow(dead_code, reason = "this suite uses only part of the module")]
 mod http;
 
 mod bodies;
@@ -30,19 +31,19 @@ mod targets;
 const KIB: u64 = 1024;
 const MIB: u64 = 1024 * KIB;
 
-/// The most memory that the node's process ever had in RAM.
-fn peak(node: &harness::Node) -> u64 {
-    node.peak_resident_bytes().expect("a running node")
+/// Returns the peak resident memory of the node's process.
+fn peak_memory(node: &harness::Node) -> u64 {
+    node.peak_resident_bytes().unwrap()
 }
 
-/// A node alone, ready to serve.
-async fn started(flags: &[&str]) -> harness::Node {
+/// Starts a single node and waits until it is ready.
+async fn start_node(flags: &[&str]) -> harness::Node {
     let node = harness::Node::start("node1", flags).await;
-    is_ready(&node).await;
+    wait_until_ready(&node).await;
     node
 }
 
-async fn is_ready(node: &harness::Node) {
+async fn wait_until_ready(node: &harness::Node) {
     harness::until("the node to be ready", async || {
         let ready = node.try_get("/readyz").await.is_ok_and(|reply| reply.status == 200);
         ready.then_some(())
@@ -50,28 +51,28 @@ async fn is_ready(node: &harness::Node) {
     .await;
 }
 
-/// Bytes sent as they are to a node's HTTP port or Raft port, and what it says until it closes; `None` when it does
-/// not close in time.
+/// Sends raw bytes to a node's HTTP or Raft port, and returns all that the node sends before it closes the connection.
+/// Returns `None` if the node does not close it in time.
 async fn exchange(address: &str, bytes: &[u8]) -> Option<Vec<u8>> {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    let stream = tokio::net::TcpStream::connect(address).await.expect("a connection");
-    let (mut from, mut to) = stream.into_split();
-    let said = async {
-        let mut said = Vec::new();
-        // A reset after the reply is an end, too.
-        let _ = from.read_to_end(&mut said).await;
-        said
+    let stream = tokio::net::TcpStream::connect(address).await.unwrap();
+    let (mut reader, mut writer) = stream.into_split();
+    let receive = async {
+        let mut received = Vec::new();
+        // A reset after the response also counts as a close.
+        let _ = reader.read_to_end(&mut received).await;
+        received
     };
     let send = async {
-        // The node may close before it has read all.
-        let _ = to.write_all(bytes).await;
-        // Half open until it does.
+        // The node may close the connection before it has read everything.
+        let _ = writer.write_all(bytes).await;
+        // Keep this side open until the node closes.
         std::future::pending::<()>().await;
     };
-    tokio::time::timeout(harness::PATIENCE, async {
+    tokio::time::timeout(harness::DEFAULT_TIMEOUT, async {
         tokio::select! {
-            said = said => said,
-            () = send => unreachable!("it waits for ever"),
+            received = receive => received,
+            () = send => unreachable!("this future never completes"),
         }
     })
     .await

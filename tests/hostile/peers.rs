@@ -1,5 +1,6 @@
-//! The Raft port: frames that are cut, damaged, replayed or of another version, and more strangers than there are
-//! places. Nobody among them knows the secret.
+//! Hostile input on the Raft port: truncated, corrupt and replayed frames, other protocol versions, and more
+//! unauthenticated connections than the node allows in the handshake at once. None of the senders knows the cluster
+//! secret.
 
 use std::time::Duration;
 
@@ -14,15 +15,15 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
 use crate::bystander::Bystander;
-use crate::harness::{Node, PATIENCE, until};
-use crate::{MIB, exchange, is_ready, peak, started};
+use crate::harness::{DEFAULT_TIMEOUT, Node, until};
+use crate::{MIB, exchange, peak_memory, start_node, wait_until_ready};
 
 const SECRET: &str = "--cluster-secret=open sesame";
 
-/// How soon a stranger who was let go comes again.
-const RETURN_AFTER: Duration = Duration::from_secs(3);
+/// The delay before a disconnected flooding client reconnects.
+const RECONNECT_DELAY: Duration = Duration::from_secs(3);
 
-/// What a stranger may say first. The fields are those of the first message, in its order.
+/// A copy of the first handshake message, with its fields in wire order.
 #[derive(Serialize)]
 struct Hello {
     magic: [u8; 8],
@@ -32,9 +33,9 @@ struct Hello {
     nonce: u128,
 }
 
-/// What it is told; the variants stand in for those of the same place.
+/// A copy of the handshake response. The variants match the real ones by position.
 #[derive(Serialize, Deserialize)]
-enum Answer {
+enum HandshakeResponse {
     _Welcome { _version: u16, _card: PeerInfo, _nonce: u128, _proof: [u8; 32] },
     _Accepted,
     Reject(Reject),
@@ -58,65 +59,75 @@ async fn hello(version: u16) -> Vec<u8> {
         info: info(),
         nonce: 7,
     };
-    let payload = Bytes::from(codec::encode(&hello).expect("it fits"));
+    let payload = Bytes::from(codec::encode(&hello).expect("the message should encode"));
     let mut bytes = Vec::new();
     frame::write(&mut bytes, &Frame { kind: Kind::Handshake, number: 0, payload })
         .await
-        .expect("memory");
+        .expect("writing to a Vec should succeed");
     bytes
 }
 
-async fn alone() -> Node {
-    started(&[SECRET]).await
+async fn start_single_node() -> Node {
+    start_node(&[SECRET]).await
 }
 
 #[tokio::test]
-async fn truncated_and_damaged_frames_are_refused_and_harm_nobody() {
-    let node = alone().await;
-    let bystander = Bystander::of(&node);
-    bystander.is_served(5).await;
+async fn truncated_and_corrupt_frames_are_rejected_without_harm() {
+    let node = start_single_node().await;
+    let bystander = Bystander::start(&node);
+    bystander.wait_until_served(5).await;
     let before = node.resident_bytes();
-    let whole = hello(NEWEST_LEVEL).await;
+    let valid_hello = hello(NEWEST_LEVEL).await;
     let mut callers = JoinSet::new();
-    for cut in 0..whole.len() {
-        let (address, bytes) = (node.raft_addr(), whole[..cut].to_vec());
+    for truncated_len in 0..valid_hello.len() {
+        let (address, bytes) = (node.raft_addr(), valid_hello[..truncated_len].to_vec());
         callers.spawn(async move {
-            let mut stream = TcpStream::connect(address).await.expect("a connection");
-            stream.write_all(&bytes).await.expect("a part");
-            stream.shutdown().await.expect("an end");
-            let closed = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut Vec::new())).await;
-            assert!(closed.is_ok(), "cut at {}: it is kept", bytes.len());
+            let mut stream = TcpStream::connect(address).await.unwrap();
+            stream.write_all(&bytes).await.expect("the partial frame should be sent");
+            stream.shutdown().await.expect("the half-close should succeed");
+            let closed =
+                tokio::time::timeout(DEFAULT_TIMEOUT, stream.read_to_end(&mut Vec::new())).await;
+            assert!(
+                closed.is_ok(),
+                "the connection stayed open after a frame truncated at byte {}",
+                bytes.len()
+            );
         });
     }
-    for at in 0..whole.len() {
-        let (address, mut bytes) = (node.raft_addr(), whole.clone());
+    for at in 0..valid_hello.len() {
+        let (address, mut bytes) = (node.raft_addr(), valid_hello.clone());
         bytes[at] ^= 0x55;
         callers.spawn(async move {
-            assert!(exchange(&address, &bytes).await.is_some(), "byte {at} damaged: it is kept");
+            assert!(
+                exchange(&address, &bytes).await.is_some(),
+                "the connection stayed open after corruption of byte {at}"
+            );
         });
     }
-    while let Some(done) = callers.join_next().await {
-        done.expect("it is let go");
+    while let Some(result) = callers.join_next().await {
+        result.expect("the node should close the connection");
     }
-    let grown = peak(&node).saturating_sub(before);
-    assert!(grown < 32 * MIB, "they took {} MiB", grown / MIB);
-    bystander.ends_unharmed().await;
+    let growth = peak_memory(&node).saturating_sub(before);
+    assert!(growth < 32 * MIB, "memory grew by {} MiB", growth / MIB);
+    bystander.assert_unaffected().await;
 }
 
 #[tokio::test]
-async fn a_hello_of_another_version_is_refused_by_number() {
-    let node = alone().await;
+async fn hello_with_unsupported_version_is_rejected() {
+    let node = start_single_node().await;
     for version in [0, FIRST_LEVEL - 1, NEWEST_LEVEL + 1, u16::MAX] {
-        let said = exchange(&node.raft_addr(), &hello(version).await).await.expect("it is let go");
-        let answer =
-            frame::read(&mut &said[..], frame::MAX_HANDSHAKE_BYTES).await.expect("a frame");
-        let Answer::Reject(reject) = codec::decode(&answer.payload).expect("an answer") else {
-            panic!("version {version} was welcome");
+        let received = exchange(&node.raft_addr(), &hello(version).await)
+            .await
+            .expect("the node should close the connection");
+        let response = frame::read(&mut &received[..], frame::MAX_HANDSHAKE_BYTES).await.unwrap();
+        let HandshakeResponse::Reject(reject) = codec::decode(&response.payload).unwrap() else {
+            panic!("version {version} was accepted");
         };
         let ours = NEWEST_LEVEL;
+        // A rejection names the versions from the point of view of the caller, so `theirs` is the node's version.
         assert_eq!(reject, Reject::Version { theirs: ours, ours: version });
-        // The stranger hears it first.
-        let refusal = format!("it speaks protocol version {version}, we speak {ours}");
+        // The caller receives the rejection before the node logs it.
+        let refusal = format!("the peer uses version {version} and this node version {ours}");
         until("the refusal in the log", async || {
             (node.log_lines(&refusal).len() == 1).then_some(())
         })
@@ -124,82 +135,94 @@ async fn a_hello_of_another_version_is_refused_by_number() {
     }
 }
 
-/// Answers like a node of the next version: it says which it speaks to whoever begins with another.
-async fn of_the_next_version() -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    let address = listener.local_addr().expect("an address").to_string();
+/// Starts a fake node of the next protocol version, which rejects any other version and reports its own. Returns its
+/// address.
+async fn start_newer_node() -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
     tokio::spawn(async move {
         loop {
-            let (mut stream, _) = listener.accept().await.expect("a caller");
+            let (mut stream, _) = listener.accept().await.unwrap();
             let hello = frame::read(&mut stream, frame::MAX_HANDSHAKE_BYTES).await;
-            assert_eq!(hello.expect("a first word").kind, Kind::Handshake);
+            assert_eq!(hello.unwrap().kind, Kind::Handshake);
             let ours = NEWEST_LEVEL;
-            let answer = Answer::Reject(Reject::Version { theirs: ours + 1, ours });
-            let payload = Bytes::from(codec::encode(&answer).expect("it fits"));
+            let response = HandshakeResponse::Reject(Reject::Version { theirs: ours + 1, ours });
+            let payload = Bytes::from(codec::encode(&response).expect("the message should encode"));
             let refusal = Frame { kind: Kind::Handshake, number: 0, payload };
-            frame::write(&mut stream, &refusal).await.expect("it is heard");
+            frame::write(&mut stream, &refusal).await.expect("the rejection should be sent");
         }
     });
     address
 }
 
 #[tokio::test]
-async fn whoever_has_a_node_of_the_next_version_join_is_told_what_to_do() {
-    let node = alone().await;
-    let address = of_the_next_version().await;
+async fn joining_a_newer_node_fails_with_remedy() {
+    let node = start_single_node().await;
+    let address = start_newer_node().await;
     let join = serde_json::json!({ "ID": "next", "RaftAddr": address });
-    let http = conure_harness::http().build().expect("an HTTP client");
-    let asked = http.post(format!("{}/join", node.url())).body(join.to_string());
-    let reply = asked.send().await.expect("an answer");
-    let (status, said) = (reply.status(), reply.text().await.expect("a reason"));
+    let http = conure_harness::http().build().unwrap();
+    let request = http.post(format!("{}/join", node.url())).body(join.to_string());
+    let reply = request.send().await.unwrap();
+    let (status, body) = (reply.status(), reply.text().await.unwrap());
     let (ours, theirs) = (NEWEST_LEVEL, NEWEST_LEVEL + 1);
-    let why = format!("it speaks protocol version {theirs}, we speak {ours}: run the same release");
-    assert!(!status.is_success() && said.contains(&why), "{status}: {said}");
-    let bystander = Bystander::of(&node);
-    bystander.ends_unharmed().await;
+    let expected = format!(
+        "the peer uses version {theirs} and this node version {ours}; run the same release"
+    );
+    assert!(!status.is_success() && body.contains(&expected), "{status}: {body}");
+    let bystander = Bystander::start(&node);
+    bystander.assert_unaffected().await;
 }
 
-/// Introduces itself with the secret, and keeps what it said.
-async fn overheard(node: &Node) -> Vec<u8> {
-    let (mut near, far) = tokio::io::duplex(64 * 1024);
-    let stream = TcpStream::connect(node.raft_addr()).await.expect("a connection");
+/// Performs a handshake with the secret, and returns the bytes that the caller sent.
+async fn record_handshake(node: &Node) -> Vec<u8> {
+    let (mut caller_end, relay_end) = tokio::io::duplex(64 * 1024);
+    let stream = TcpStream::connect(node.raft_addr()).await.unwrap();
     let (mut from_node, mut to_node) = stream.into_split();
-    let (mut from_caller, mut to_caller) = tokio::io::split(far);
-    let hear = async {
-        let (mut heard, mut chunk) = (Vec::new(), [0; 4096]);
+    let (mut from_caller, mut to_caller) = tokio::io::split(relay_end);
+    let record = async {
+        let (mut recorded, mut chunk) = (Vec::new(), [0; 4096]);
         while let Ok(len @ 1..) = from_caller.read(&mut chunk).await {
-            heard.extend_from_slice(&chunk[..len]);
-            to_node.write_all(&chunk[..len]).await.expect("the node reads");
+            recorded.extend_from_slice(&chunk[..len]);
+            to_node.write_all(&chunk[..len]).await.unwrap();
         }
-        heard
+        recorded
     };
-    let answer = async {
+    let relay_responses = async {
         let _ = tokio::io::copy(&mut from_node, &mut to_caller).await;
         std::future::pending::<()>().await;
     };
     let call = async move {
         let secret = Secret::new("open sesame");
-        let met =
-            handshake::call(&mut near, NEWEST_LEVEL, info(), Purpose::Introduction, &secret, 7)
-                .await;
-        met.expect("the secret is right").name
+        let peer = handshake::call(
+            &mut caller_end,
+            NEWEST_LEVEL,
+            info(),
+            Purpose::Introduction,
+            &secret,
+            7,
+        )
+        .await;
+        peer.expect("the handshake should succeed").name
     };
-    let talk = async { tokio::join!(call, hear) };
-    let (name, heard) = tokio::select! {
-        told = talk => told,
-        () = answer => unreachable!("it waits for ever"),
+    let handshake_and_record = async { tokio::join!(call, record) };
+    let (name, recorded) = tokio::select! {
+        result = handshake_and_record => result,
+        () = relay_responses => unreachable!("this future never completes"),
     };
     assert_eq!(name, node.name);
-    heard
+    recorded
 }
 
 #[tokio::test]
-async fn a_replayed_handshake_proves_nothing() {
-    let node = alone().await;
-    let heard = overheard(&node).await;
-    assert!(node.log_lines("refused").is_empty(), "the first was good");
+async fn replayed_handshake_is_rejected() {
+    let node = start_single_node().await;
+    let recorded = record_handshake(&node).await;
+    assert!(node.log_lines("refused").is_empty(), "the original handshake should be accepted");
     for _ in 0..20 {
-        assert!(exchange(&node.raft_addr(), &heard).await.is_some(), "a replay is kept");
+        assert!(
+            exchange(&node.raft_addr(), &recorded).await.is_some(),
+            "the connection stayed open after a replay"
+        );
     }
     let refusals = until("the refusals in the log", async || {
         let lines = node.log_lines("the cluster secrets differ");
@@ -210,59 +233,63 @@ async fn a_replayed_handshake_proves_nothing() {
 }
 
 #[tokio::test]
-async fn a_flood_of_strangers_keeps_neither_clients_nor_peers_out() {
-    /// More than a node has places for.
-    const STRANGERS: usize = 300;
+async fn unauthenticated_flood_blocks_neither_clients_nor_peers() {
+    /// More than the number of concurrent handshakes that a node allows.
+    const FLOOD_CONNECTIONS: usize = 300;
     let flags =
         [SECRET, "--set=raft.election_timeout_min=800ms", "--set=raft.election_timeout_max=1600ms"];
-    let leader = started(&flags).await;
+    let leader = start_node(&flags).await;
     let seeds = format!("--seeds={}", leader.url());
     let flags = [&flags[..], &["--bootstrap=false", &seeds]].concat();
     let mut follower = Node::start("node2", &flags).await;
-    // With a third one a majority is there while the second is away.
+    // The third node preserves the majority while the second is down.
     let third = Node::start("node3", &flags).await;
     for node in [&follower, &third] {
-        is_voter(node).await;
+        wait_until_voter(node).await;
     }
-    let bystander = Bystander::of(&leader);
-    bystander.is_served(5).await;
+    let bystander = Bystander::start(&leader);
+    bystander.wait_until_served(5).await;
     let before = leader.resident_bytes();
     let mut flood = JoinSet::new();
     let hello = hello(NEWEST_LEVEL).await;
-    for number in 0..STRANGERS {
+    for number in 0..FLOOD_CONNECTIONS {
         let (address, hello) = (leader.raft_addr(), hello.clone());
         flood.spawn(async move {
             loop {
                 let Ok(mut stream) = TcpStream::connect(&address).await else { continue };
-                // Silent, or welcome and then silent.
+                // Half of the callers send nothing, and the others stall after their hello.
                 if number % 2 == 0 {
                     let _ = stream.write_all(&hello).await;
                 }
                 let _ = stream.read_to_end(&mut Vec::new()).await;
-                tokio::time::sleep(RETURN_AFTER).await;
+                tokio::time::sleep(RECONNECT_DELAY).await;
             }
         });
     }
-    until("strangers to be let go", async || {
-        (!leader.log_lines("that prove no secret").is_empty()).then_some(())
+    until("unauthenticated connections to be dropped", async || {
+        (!leader.log_lines("unauthenticated peer connections").is_empty()).then_some(())
     })
     .await;
-    bystander.is_served(20).await;
-    // It connects anew, in the middle of it, and the leader to it.
+    bystander.wait_until_served(20).await;
+    // During the flood, the follower and the leader must reconnect to each other.
     follower.kill();
     follower.restart().await;
-    is_ready(&follower).await;
+    wait_until_ready(&follower).await;
     let through_follower = follower.put("/kv/flooded", "v").await;
     assert_eq!(through_follower.status, 200, "{}", through_follower.text());
-    let grown = leader.resident_bytes().saturating_sub(before);
-    assert!(grown < 64 * MIB, "{STRANGERS} strangers took {} MiB", grown / MIB);
+    let growth = leader.resident_bytes().saturating_sub(before);
+    assert!(
+        growth < 64 * MIB,
+        "{FLOOD_CONNECTIONS} unauthenticated connections used {} MiB",
+        growth / MIB
+    );
     flood.shutdown().await;
-    bystander.ends_unharmed().await;
+    bystander.assert_unaffected().await;
 }
 
-/// Waits until a node is one of three voters, and ready.
-async fn is_voter(node: &Node) {
-    is_ready(node).await;
+/// Waits until a node is ready and one of three voters.
+async fn wait_until_voter(node: &Node) {
+    wait_until_ready(node).await;
     until("three voters", async || {
         let config = node.try_get("/raft/config").await.ok()?.text();
         (config.matches("\"voter\"").count() == 3).then_some(())

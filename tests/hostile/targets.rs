@@ -1,11 +1,11 @@
-//! Requests whose form is good and whose content is absurd. Each has an answer that says what is wrong, none is a
-//! failure of the server, and none costs more than it should.
+//! Well-formed requests with absurd content. Each must get a response that explains the problem, cause no server error,
+//! and use bounded resources.
 
 use crate::bystander::Bystander;
 use crate::harness::Node;
-use crate::{MIB, exchange, peak, started};
+use crate::{MIB, exchange, peak_memory, start_node};
 
-/// What must be answered 400: with the code and the name of what is wrong.
+/// Requests that must get 400, each with the name of the parameter that the error must mention.
 const REFUSED: &[(&str, &str)] = &[
     ("/kv?prefix=&limit=-1", "limit"),
     ("/kv?prefix=&limit=18446744073709551616", "limit"),
@@ -27,8 +27,8 @@ const REFUSED: &[(&str, &str)] = &[
     ("/kv?key=%zz", "key"),
 ];
 
-/// What is absurd and still has an answer.
-const ANSWERED: &[(&str, u16)] = &[
+/// Absurd requests that are still served, with their expected status.
+const SERVED: &[(&str, u16)] = &[
     ("/kv?prefix=&limit=18446744073709551615", 200),
     ("/kv?prefix=%ff%ff%ff&start=%00&end=%00", 200),
     ("/kv/k?stale=true&max_stale=1000000h", 404),
@@ -45,25 +45,25 @@ const ANSWERED: &[(&str, u16)] = &[
 
 async fn get(node: &Node, target: &str) -> (u16, String) {
     let request = format!("GET {target} HTTP/1.1\r\nHost: t\r\nConnection: close\r\n\r\n");
-    let said = exchange(&node.http_addr(), request.as_bytes()).await.expect("an answer");
-    let said = String::from_utf8_lossy(&said).into_owned();
-    let status = said.split(' ').nth(1).and_then(|status| status.parse().ok());
-    (status.unwrap_or_else(|| panic!("{target}: {said:?}")), said)
+    let response = exchange(&node.http_addr(), request.as_bytes()).await.unwrap();
+    let response = String::from_utf8_lossy(&response).into_owned();
+    let status = response.split(' ').nth(1).and_then(|status| status.parse().ok());
+    (status.unwrap_or_else(|| panic!("{target}: {response:?}")), response)
 }
 
 #[tokio::test]
-async fn absurd_limits_cursors_and_keys_are_refused_by_name_or_answered() {
-    let node = started(&[]).await;
-    let bystander = Bystander::of(&node);
-    bystander.is_served(5).await;
+async fn absurd_parameters_are_rejected_by_name_or_served() {
+    let node = start_node(&[]).await;
+    let bystander = Bystander::start(&node);
+    bystander.wait_until_served(5).await;
     let before = node.resident_bytes();
     for (target, name) in REFUSED {
-        let (status, said) = get(&node, target).await;
-        assert!(status == 400 && said.contains(name), "{target}: {said}");
+        let (status, response) = get(&node, target).await;
+        assert!(status == 400 && response.contains(name), "{target}: {response}");
     }
-    for (target, expected) in ANSWERED {
-        let (status, said) = get(&node, target).await;
-        assert_eq!(status, *expected, "{target}: {said}");
+    for (target, expected) in SERVED {
+        let (status, response) = get(&node, target).await;
+        assert_eq!(status, *expected, "{target}: {response}");
     }
     let long = [
         format!("/kv?cursor={}", "A".repeat(60_000)),
@@ -73,11 +73,11 @@ async fn absurd_limits_cursors_and_keys_are_refused_by_name_or_answered() {
     ];
     for target in &long {
         for _ in 0..50 {
-            let (status, said) = get(&node, target).await;
-            assert!((400..500).contains(&status), "{}…: {said}", &target[..20]);
+            let (status, response) = get(&node, target).await;
+            assert!((400..500).contains(&status), "{}…: {response}", &target[..20]);
         }
     }
-    let grown = peak(&node).saturating_sub(before);
-    assert!(grown < 32 * MIB, "they took {} MiB", grown / MIB);
-    bystander.ends_unharmed().await;
+    let growth = peak_memory(&node).saturating_sub(before);
+    assert!(growth < 32 * MIB, "memory grew by {} MiB", growth / MIB);
+    bystander.assert_unaffected().await;
 }

@@ -1,4 +1,4 @@
-//! A client that sends exactly the bytes it is given, and holds what comes back against the document.
+//! A raw HTTP client that sends exactly the bytes it is given, and validates responses against the OpenAPI document.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -8,7 +8,7 @@ use tokio::net::TcpStream;
 
 use crate::document;
 
-/// The bytes of a request.
+/// Encodes a request.
 pub fn request(method: &str, target: &str, headers: &[&str], body: Option<&[u8]>) -> Vec<u8> {
     let mut bytes = format!("{method} {target} HTTP/1.1\r\nHost: test\r\n").into_bytes();
     for header in headers {
@@ -22,45 +22,45 @@ pub fn request(method: &str, target: &str, headers: &[&str], body: Option<&[u8]>
     bytes
 }
 
-/// What was asked on a connection and not answered yet.
+/// The requests on a connection that are still awaiting a response.
 #[derive(Default)]
-struct Sent {
-    /// What of it was not read yet.
+struct RequestTracker {
+    /// Sent bytes that have not been parsed yet.
     bytes: Vec<u8>,
-    /// Bytes of a body that are still to come.
+    /// The number of body bytes still to be sent.
     body_bytes: usize,
     requests: VecDeque<(String, String)>,
-    /// Nothing is known of what follows: it was no HTTP, or a body in chunks.
-    is_lost: bool,
+    /// Whether request tracking has stopped, after invalid HTTP or a chunked body.
+    is_disabled: bool,
 }
 
-impl Sent {
-    fn note(&mut self, bytes: &[u8]) {
+impl RequestTracker {
+    fn record(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
-        while !self.is_lost {
+        while !self.is_disabled {
             let body_bytes = self.body_bytes.min(self.bytes.len());
             self.bytes.drain(..body_bytes);
             self.body_bytes -= body_bytes;
             let end = self.bytes.windows(4).position(|window| window == b"\r\n\r\n");
             let Some(end) = end.filter(|_| self.body_bytes == 0) else { return };
-            let head: Vec<u8> = self.bytes.drain(..end + 4).collect();
-            self.head(&String::from_utf8_lossy(&head));
+            let header_bytes: Vec<u8> = self.bytes.drain(..end + 4).collect();
+            self.parse_headers(&String::from_utf8_lossy(&header_bytes));
         }
     }
 
-    fn head(&mut self, head: &str) {
-        let mut lines = head.lines();
+    fn parse_headers(&mut self, text: &str) {
+        let mut lines = text.lines();
         let mut words = lines.next().unwrap_or_default().split(' ').map(str::to_owned);
         let (Some(method), Some(target), Some(_)) = (words.next(), words.next(), words.next())
         else {
-            self.is_lost = true;
+            self.is_disabled = true;
             return;
         };
         self.requests.push_back((method, target));
         for (name, value) in lines.filter_map(|line| line.split_once(": ")) {
             match (name.to_ascii_lowercase().as_str(), value.parse()) {
                 ("content-length", Ok(len_bytes)) => self.body_bytes = len_bytes,
-                ("content-length" | "transfer-encoding", _) => self.is_lost = true,
+                ("content-length" | "transfer-encoding", _) => self.is_disabled = true,
                 _ => {}
             }
         }
@@ -70,32 +70,33 @@ impl Sent {
 /// One connection.
 pub struct Client {
     pub stream: BufReader<TcpStream>,
-    /// What of a stream of events came that was not asked for yet.
+    /// Bytes of an event stream that were received but not yet consumed.
     pending: Vec<u8>,
-    sent: Sent,
-    /// The path whose answer comes as a stream.
-    stream_of: String,
+    tracker: RequestTracker,
+    /// The path of the request whose response is being streamed.
+    stream_path: String,
 }
 
 impl Client {
-    /// A connection whose replies are held against the document.
-    pub async fn to(address: SocketAddr) -> Client {
+    /// Opens a connection whose responses are validated against the OpenAPI document.
+    pub async fn connect(address: SocketAddr) -> Client {
         Client {
             stream: BufReader::new(TcpStream::connect(address).await.unwrap()),
             pending: Vec::new(),
-            sent: Sent::default(),
-            stream_of: String::new(),
+            tracker: RequestTracker::default(),
+            stream_path: String::new(),
         }
     }
 
+    /// Opens a connection whose responses are not validated.
     pub async fn unchecked(address: SocketAddr) -> Client {
-        let mut client = Client::to(address).await;
-        client.sent.is_lost = true;
+        let mut client = Client::connect(address).await;
+        client.tracker.is_disabled = true;
         client
     }
 
     pub async fn send(&mut self, bytes: &[u8]) {
-        self.sent.note(bytes);
+        self.tracker.record(bytes);
         self.stream.write_all(bytes).await.unwrap();
     }
 
@@ -125,16 +126,17 @@ impl Client {
             self.stream.read_exact(&mut reply.body).await.unwrap();
         }
         if reply.status != 100
-            && let Some((method, target)) = self.sent.requests.pop_front()
+            && let Some((method, target)) = self.tracker.requests.pop_front()
         {
             document::check(&method, &target, &reply);
-            self.stream_of = target.split('?').next().unwrap_or_default().to_owned();
+            self.stream_path = target.split('?').next().unwrap_or_default().to_owned();
         }
         reply
     }
 
-    /// The next block of a stream of events: its lines, up to the empty one; `None` at the end of the stream.
-    pub async fn block(&mut self) -> Option<Vec<String>> {
+    /// Returns the lines of the next block of an event stream, up to the empty line, or `None` at the end of the
+    /// stream.
+    pub async fn next_block(&mut self) -> Option<Vec<String>> {
         while !self.pending.windows(2).any(|pair| pair == b"\n\n") {
             let mut size = String::new();
             self.stream.read_line(&mut size).await.unwrap();
@@ -152,33 +154,33 @@ impl Client {
         let lines: Vec<String> = block.trim_end().lines().map(str::to_owned).collect();
         for data in lines.iter().filter_map(|line| line.strip_prefix("data: ")) {
             let data = serde_json::from_str(data).expect("JSON");
-            document::check_item(&self.stream_of, "text/event-stream", &data);
+            document::check_item(&self.stream_path, "text/event-stream", &data);
         }
         Some(lines)
     }
 
-    /// A reply in chunks, whose end must be there.
+    /// Reads a chunked response, which must be complete.
     pub async fn chunked_reply(&mut self) -> Reply {
-        let reply = self.whole_reply("GET").await;
+        let reply = self.full_reply("GET").await;
         assert_eq!(reply.header("transfer-encoding"), Some("chunked"), "{reply:?}");
         reply
     }
 
-    /// A reply with all of its body, however that comes.
-    pub async fn whole_reply(&mut self, method: &str) -> Reply {
+    /// Reads a response and its whole body, chunked or not.
+    pub async fn full_reply(&mut self, method: &str) -> Reply {
         let reply = self.reply_to(method).await;
         match reply.header("transfer-encoding") {
-            Some(_) if method != "HEAD" => self.rest_of(reply).await,
+            Some(_) if method != "HEAD" => self.read_chunks(reply).await,
             _ => reply,
         }
     }
 
     /// Reads the chunks of a reply.
-    async fn rest_of(&mut self, mut reply: Reply) -> Reply {
+    async fn read_chunks(&mut self, mut reply: Reply) -> Reply {
         loop {
             let mut size = String::new();
             self.stream.read_line(&mut size).await.unwrap();
-            let size = usize::from_str_radix(size.trim_end(), 16).expect("a chunk begins");
+            let size = usize::from_str_radix(size.trim_end(), 16).unwrap();
             let mut chunk = vec![0; size + 2];
             self.stream.read_exact(&mut chunk).await.unwrap();
             chunk.truncate(size);
@@ -191,21 +193,21 @@ impl Client {
         if media_type == "application/x-ndjson" {
             for line in reply.text().lines() {
                 let line = serde_json::from_str(line).expect("JSON");
-                document::check_item(&self.stream_of, media_type, &line);
+                document::check_item(&self.stream_path, media_type, &line);
             }
         }
         reply
     }
 
-    /// Whether the server has nothing more to say and closed the connection.
+    /// Returns whether the server has closed the connection without sending more data.
     pub async fn is_closed(&mut self) -> bool {
         let mut rest = Vec::new();
-        // A reset is an end as well.
+        // A reset also counts as a close.
         self.stream.read_to_end(&mut rest).await.is_err() || rest.is_empty()
     }
 }
 
-/// A reply, as it came.
+/// A response as received.
 #[derive(Debug)]
 pub struct Reply {
     pub status: u16,
@@ -215,9 +217,9 @@ pub struct Reply {
 
 impl Reply {
     pub fn header(&self, name: &str) -> Option<&str> {
-        let mut found = self.headers.iter().filter(|(have, _)| have == name);
+        let mut found = self.headers.iter().filter(|(header_name, _)| header_name == name);
         let (_, value) = found.next()?;
-        assert!(found.next().is_none(), "{name} is there twice");
+        assert!(found.next().is_none(), "duplicate header {name}");
         Some(value)
     }
 
@@ -226,12 +228,12 @@ impl Reply {
     }
 
     pub fn json(&self) -> serde_json::Value {
-        serde_json::from_slice(&self.body).expect("a JSON body")
+        serde_json::from_slice(&self.body).unwrap()
     }
 
-    /// Checks a problem document: status and code agree, and all it must have is there.
+    /// Asserts that this is a problem document with `status`, `code` and all required fields, and returns it.
     #[track_caller]
-    pub fn is_problem(&self, status: u16, code: &str) -> serde_json::Value {
+    pub fn assert_problem(&self, status: u16, code: &str) -> serde_json::Value {
         assert_eq!(self.status, status, "{self:?}");
         assert_eq!(self.header("content-type"), Some("application/problem+json"));
         assert!(self.header("x-conure-served-by").is_some(), "{self:?}");

@@ -1,13 +1,13 @@
-//! The cluster's documents, to the letter, and the requests that change it.
+//! The exact format of the cluster status documents, and the requests that change the cluster.
 
 use conuredb::actors::messages::RequestError;
 use conuredb::types::AskedBy;
 use serde_json::json;
 
-use crate::wire::Server;
+use crate::server::Server;
 
 #[actix_web::test]
-async fn status_config_and_stats_have_the_shapes_of_the_contract() {
+async fn status_config_and_stats_match_contract() {
     let server = Server::start();
     assert_eq!(
         server.get("/status").await.json(),
@@ -21,7 +21,7 @@ async fn status_config_and_stats_have_the_shapes_of_the_contract() {
             "protocol_level": 7, "open": false,
         })
     );
-    let server_of = |id, port: u16, suffrage| {
+    let member_json = |id, port: u16, suffrage| {
         let http = format!("http://127.0.0.1:{}", port + 1000);
         json!({ "id": id, "address": format!("127.0.0.1:{port}"), "suffrage": suffrage, "http_address": http })
     };
@@ -30,9 +30,9 @@ async fn status_config_and_stats_have_the_shapes_of_the_contract() {
         json!({
             "leader": "127.0.0.1:7001",
             "servers": [
-                server_of("node1", 7001, "voter"),
-                server_of("node2", 7002, "voter"),
-                server_of("node3", 7003, "nonvoter"),
+                member_json("node1", 7001, "voter"),
+                member_json("node2", 7002, "voter"),
+                member_json("node3", 7003, "nonvoter"),
             ],
         })
     );
@@ -60,7 +60,7 @@ async fn status_config_and_stats_have_the_shapes_of_the_contract() {
 }
 
 #[actix_web::test]
-async fn probes_tell_alive_from_ready() {
+async fn probes_distinguish_liveness_from_readiness() {
     let server = Server::start();
     assert_eq!(server.get("/livez").await.text(), "OK\n");
     assert_eq!(server.get("/readyz").await.text(), "OK\n");
@@ -71,14 +71,14 @@ async fn probes_tell_alive_from_ready() {
     );
     server.fake.status.lock().unwrap().not_ready =
         vec!["no leader is known".to_owned(), "3 entries behind".to_owned()];
-    let not_ready = server.get("/readyz").await.is_problem(503, "not_ready");
+    let not_ready = server.get("/readyz").await.assert_problem(503, "not_ready");
     assert_eq!(not_ready["reasons"], json!(["no leader is known", "3 entries behind"]));
     assert_eq!(server.get("/livez").await.status, 200);
     assert_eq!(server.get("/health").await.status, 200);
 }
 
 #[actix_web::test]
-async fn metrics_count_what_was_asked() {
+async fn metrics_count_requests() {
     let server = Server::start();
     server.put("/kv/secret-key", b"v").await;
     server.get("/kv/secret-none").await;
@@ -93,13 +93,13 @@ async fn metrics_count_what_was_asked() {
         "conuredb_http_requests_total{route=\"kv\",method=\"GET\",status=\"404\"} 1",
         "conuredb_http_in_flight 1",
     ] {
-        assert!(text.lines().any(|have| have == line), "{line} is missing from\n{text}");
+        assert!(text.lines().any(|actual| actual == line), "{line} is missing from\n{text}");
     }
-    assert!(!text.contains("secret"), "no key becomes a label");
+    assert!(!text.contains("secret"), "keys must not appear in labels");
 }
 
 #[actix_web::test]
-async fn join_takes_the_original_fields_and_tells_what_is_wrong_with_others() {
+async fn join_accepts_original_fields_and_rejects_invalid_bodies() {
     let server = Server::start();
     let post = |body: &'static str| server.request("POST", "/join", &[], Some(body.as_bytes()));
     for body in [
@@ -136,23 +136,26 @@ async fn join_takes_the_original_fields_and_tells_what_is_wrong_with_others() {
         (r#"{"ID":"n","ID":"m","RaftAddr":"h:1"}"#, "duplicate"),
         (r#"{"ID":"n","RaftAddr":"h:1"} x"#, "trailing"),
         (r#"{"ID":7,"RaftAddr":"h:1"}"#, "string"),
-        (r#"{"ID":"","RaftAddr":"h:1"}"#, "ID takes"),
+        (r#"{"ID":"","RaftAddr":"h:1"}"#, "ID must be 1 to"),
         (r#"{"ID":"n","RaftAddr":"h"}"#, "host:port"),
         (r#"{"ID":"n","RaftAddr":"h:1","HttpAddr":"ftp://h:1"}"#, "HttpAddr"),
         (r#"{"ID":"n","RaftAddr":"h:1","Suffrage":"king"}"#, "nonvoter"),
         (r#"{"ID":"n","RaftAddr":"h:1","AskedBy":"me"}"#, "operator"),
     ] {
-        let problem = post(body).await.is_problem(400, "bad_body");
+        let problem = post(body).await.assert_problem(400, "bad_body");
         assert!(problem["detail"].as_str().unwrap().contains(hint), "{body}: {problem}");
     }
     let binary = server.request("POST", "/join", &[], Some(b"\xff\xfe\x00")).await;
-    binary.is_problem(400, "bad_body");
+    binary.assert_problem(400, "bad_body");
     let deep = "[".repeat(60_000);
-    server.request("POST", "/join", &[], Some(deep.as_bytes())).await.is_problem(400, "bad_body");
+    server
+        .request("POST", "/join", &[], Some(deep.as_bytes()))
+        .await
+        .assert_problem(400, "bad_body");
     let long = vec![b' '; 65_537];
-    server.request("POST", "/join", &[], Some(&long)).await.is_problem(413, "value_too_large");
+    server.request("POST", "/join", &[], Some(&long)).await.assert_problem(413, "value_too_large");
     let query = server.request("POST", "/join?ID=n", &[], Some(b"{}")).await;
-    query.is_problem(400, "bad_parameter");
+    query.assert_problem(400, "bad_parameter");
     assert_eq!(server.fake.joins.lock().unwrap().len(), 4);
 }
 
@@ -165,30 +168,30 @@ async fn remove_and_transfer_name_a_member() {
     for target in ["/remove", "/transfer"] {
         let reply = post(target, r#"{"ID":"node2"}"#).await;
         assert_eq!((reply.status, reply.text()), (200, "OK\n"));
-        post(target, r#"{"ID":""}"#).await.is_problem(400, "bad_body");
-        post(target, r#"{"id":"node2"}"#).await.is_problem(400, "bad_body");
+        post(target, r#"{"ID":""}"#).await.assert_problem(400, "bad_body");
+        post(target, r#"{"id":"node2"}"#).await.assert_problem(400, "bad_body");
     }
-    let unknown = post("/remove", r#"{"ID":"node9"}"#).await.is_problem(404, "unknown_node");
+    let unknown = post("/remove", r#"{"ID":"node9"}"#).await.assert_problem(404, "unknown_node");
     assert!(unknown["detail"].as_str().unwrap().contains("node1, node2"));
     server.fake.fail_with(RequestError::NodeConflict { detail: "node2 holds data".to_owned() });
     let join = post("/join", r#"{"ID":"node2","RaftAddr":"h:1"}"#).await;
-    join.is_problem(409, "node_conflict");
+    join.assert_problem(409, "node_conflict");
 }
 
 #[actix_web::test]
-async fn a_compaction_is_begun_on_the_node_that_is_asked_and_seen_in_its_status() {
+async fn compaction_starts_locally_and_shows_in_status() {
     let server = Server::start();
     let sizes = json!({ "db_bytes": 4096, "db_bytes_live": 2048, "db_bytes_free": 1024 });
-    for begun in [true, false] {
+    for started in [true, false] {
         let reply = server.call("POST", "/compact").await;
         let mut expected = sizes.clone();
-        expected["begun"] = begun.into();
+        expected["begun"] = started.into();
         expected["node_id"] = "node1".into();
         assert_eq!((reply.status, reply.json()), (202, expected));
     }
     assert_eq!(server.get("/status").await.json()["compacting"], true);
-    server.get("/compact").await.is_problem(405, "method_not_allowed");
-    server.call("POST", "/compact?all=true").await.is_problem(400, "bad_parameter");
-    server.fake.fail_with(RequestError::NotReady { reason: "this node is closing".into() });
-    server.call("POST", "/compact").await.is_problem(503, "not_ready");
+    server.get("/compact").await.assert_problem(405, "method_not_allowed");
+    server.call("POST", "/compact?all=true").await.assert_problem(400, "bad_parameter");
+    server.fake.fail_with(RequestError::NotReady { reason: "this node is shutting down".into() });
+    server.call("POST", "/compact").await.assert_problem(503, "not_ready");
 }

@@ -1,6 +1,6 @@
-//! Every reply that these tests get is held against `/openapi.json`: its status, its headers, its media type and the
-//! schema of its body. So the document cannot promise less, or other things, than what is answered. That it does not
-//! promise more is told by the module `promises`.
+//! Validation of responses against `/openapi.json`: status, headers, media type and body schema. Every response in
+//! these tests is validated, so the server cannot return anything undocumented. The module `openapi_coverage` checks
+//! the converse: that everything documented is implemented.
 
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock, Mutex};
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::client::Reply;
 
-/// Headers that belong to the protocol and not to the contract.
+/// Headers that belong to HTTP itself rather than to the API contract.
 const PROTOCOL_HEADERS: [&str; 6] =
     ["allow", "connection", "content-length", "content-type", "date", "transfer-encoding"];
 
@@ -19,33 +19,33 @@ pub static DOCUMENT: LazyLock<Value> =
 
 static VALIDATORS: LazyLock<Mutex<HashMap<String, Arc<Validator>>>> = LazyLock::new(Mutex::default);
 
-/// The operation that a request asks for: its methods, and its own part of the document if it has one.
+/// Looks up a request in the document. Returns the path item and the operation, each if it exists.
 pub fn operation(method: &str, path: &str) -> (Option<&'static Value>, Option<&'static Value>) {
     let paths = DOCUMENT["paths"].as_object().expect("paths");
-    // The one that says most of the path.
-    let around = || {
-        let fits = paths.iter().filter(|(template, _)| {
+    // Choose the most specific matching path template.
+    let match_template = || {
+        let candidates = paths.iter().filter(|(template, _)| {
             let Some((before, rest)) = template.split_once('{') else { return false };
             let after = rest.split_once('}').map_or("", |(_, after)| after);
             path.strip_prefix(before).is_some_and(|rest| rest.ends_with(after))
         });
-        fits.max_by_key(|(template, _)| template.len())
+        candidates.max_by_key(|(template, _)| template.len())
     };
-    let resource = paths.get_key_value(path).or_else(around).map(|(_, resource)| resource);
+    let resource = paths.get_key_value(path).or_else(match_template).map(|(_, resource)| resource);
     (resource, resource.and_then(|resource| resource.get(method.to_lowercase())))
 }
 
-/// Checks a reply, but for the body of a stream.
+/// Validates a response, except for the body of a stream.
 #[track_caller]
 pub fn check(method: &str, target: &str, reply: &Reply) {
     if reply.header("x-conure-served-by").is_none() {
-        let is_bare = matches!(reply.status, 400 | 408 | 431) && reply.body.is_empty();
-        assert!(is_bare, "only the parser's refusals say nothing of who answers: {reply:?}");
+        let is_parser_error = matches!(reply.status, 400 | 408 | 431) && reply.body.is_empty();
+        assert!(is_parser_error, "only HTTP parser errors may omit x-conure-served-by: {reply:?}");
         return;
     }
-    // A target may name the host, too.
+    // The target may be an absolute URL.
     let target = match target.strip_prefix("http://") {
-        Some(rest) => rest.find('/').map_or("/", |at| &rest[at..]),
+        Some(rest) => rest.find('/').map_or("/", |offset| &rest[offset..]),
         None => target,
     };
     let path = target.split_once('?').map_or(target, |(path, _)| path);
@@ -54,39 +54,39 @@ pub fn check(method: &str, target: &str, reply: &Reply) {
         let expected = match resource {
             None => (404, "not_found"),
             Some(resource) => {
-                assert_eq!(reply.header("allow").map(methods), Some(documented(resource)));
+                assert_eq!(reply.header("allow").map(methods), Some(documented_methods(resource)));
                 (405, "method_not_allowed")
             }
         };
-        // The head is looked at first.
+        // The header size is checked before routing.
         if reply.status != 431 {
             assert_eq!(reply.status, expected.0, "{method} {target} is not documented: {reply:?}");
         }
         if method != "HEAD" {
             let problem = reply.json();
             assert!(reply.status == 431 || problem["code"] == expected.1, "{problem}");
-            conforms(&json!({ "$ref": "#/components/schemas/Problem" }), &problem, target);
+            assert_conforms(&json!({ "$ref": "#/components/schemas/Problem" }), &problem, target);
         }
         return;
     };
     let response = operation["responses"].get(reply.status.to_string());
     let response = response.unwrap_or_else(|| {
-        let (status, said) = (reply.status, String::from_utf8_lossy(&reply.body));
-        panic!("{method} {target}: {status} is not documented: {said}")
+        let (status, body) = (reply.status, String::from_utf8_lossy(&reply.body));
+        panic!("{method} {target}: {status} is not documented: {body}")
     });
     check_headers(method, target, response, reply);
     check_body(method, target, response, reply);
 }
 
-/// What `Allow` lists.
+/// Returns the sorted methods of an `Allow` header.
 fn methods(allow: &str) -> Vec<String> {
     let mut methods: Vec<String> = allow.split(", ").map(str::to_owned).collect();
     methods.sort();
     methods
 }
 
-fn documented(resource: &Value) -> Vec<String> {
-    let names = resource.as_object().expect("a resource").keys();
+fn documented_methods(resource: &Value) -> Vec<String> {
+    let names = resource.as_object().unwrap().keys();
     let mut methods: Vec<String> =
         names.filter(|name| *name != "parameters").map(|name| name.to_uppercase()).collect();
     methods.sort();
@@ -105,7 +105,7 @@ fn check_headers(method: &str, target: &str, response: &Value, reply: &Reply) {
             true => text.parse::<u64>().map_or(json!(text), |number| json!(number)),
             false => json!(text),
         };
-        conforms(&header["schema"], &value, &format!("{method} {target}: {name}"));
+        assert_conforms(&header["schema"], &value, &format!("{method} {target}: {name}"));
     }
     for (name, value) in &reply.headers {
         let is_known = PROTOCOL_HEADERS.contains(&name.as_str())
@@ -123,7 +123,7 @@ fn check_body(method: &str, target: &str, response: &Value, reply: &Reply) {
         assert!(reply.body.is_empty(), "{method} {target}: no body is documented: {reply:?}");
         return;
     };
-    let media_type = reply.header("content-type").expect("a media type");
+    let media_type = reply.header("content-type").unwrap();
     let media = content.get(media_type).unwrap_or_else(|| {
         panic!("{method} {target}: {} {media_type} is not documented", reply.status)
     });
@@ -134,29 +134,29 @@ fn check_body(method: &str, target: &str, response: &Value, reply: &Reply) {
         true => reply.json(),
         false => json!(reply.text()),
     };
-    conforms(&media["schema"], &body, &format!("{method} {target}"));
+    assert_conforms(&media["schema"], &body, &format!("{method} {target}"));
 }
 
-/// Checks a line of a stream, or the data of an event.
+/// Validates a line of a stream, or the data of an event.
 #[track_caller]
 pub fn check_item(path: &str, media_type: &str, item: &Value) {
     let (_, operation) = operation("GET", path);
-    let content = &operation.expect("a stream is of a resource")["responses"]["200"]["content"];
+    let content = &operation.unwrap()["responses"]["200"]["content"];
     let schema = &content[media_type]["x-item-schema"];
-    assert!(!schema.is_null(), "{media_type} of {path} is no documented stream");
-    conforms(schema, item, path);
+    assert!(!schema.is_null(), "{media_type} of {path} is not a documented stream");
+    assert_conforms(schema, item, path);
 }
 
 #[track_caller]
-fn conforms(schema: &Value, value: &Value, what: &str) {
+fn assert_conforms(schema: &Value, value: &Value, context: &str) {
     let mut validators = VALIDATORS.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
     let validator = validators.entry(schema.to_string()).or_insert_with(|| {
-        let mut whole = schema.clone();
-        whole["components"] = DOCUMENT["components"].clone();
-        Arc::new(jsonschema::draft202012::new(&whole).expect("a schema"))
+        let mut full_schema = schema.clone();
+        full_schema["components"] = DOCUMENT["components"].clone();
+        Arc::new(jsonschema::draft202012::new(&full_schema).unwrap())
     });
     let validator = validator.clone();
     drop(validators);
     let errors: Vec<String> = validator.iter_errors(value).map(|error| error.to_string()).collect();
-    assert!(errors.is_empty(), "{what}: {value} is not as documented: {errors:#?}");
+    assert!(errors.is_empty(), "{context}: {value} is not as documented: {errors:#?}");
 }

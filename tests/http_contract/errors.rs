@@ -1,18 +1,19 @@
-//! Every refusal, as clients see it.
+//! Every error response, as clients see it.
 
 use conuredb::actors::messages::RequestError;
 use conuredb::http::{FollowerMode, HttpOptions};
 use serde_json::json;
 
-use crate::wire::{Server, request};
+use crate::server::{Server, request};
 
 fn text(text: &str) -> String {
     text.to_owned()
 }
 
 #[actix_web::test]
-async fn every_error_of_the_node_has_its_status_and_code() {
-    // Some of these no node says to some of these requests.
+async fn every_node_error_maps_to_status_and_code() {
+    // Do not validate the responses against the OpenAPI document: the loop includes combinations of error and request
+    // that a real node never produces.
     let server = Server::unchecked();
     for (error, status, code, retryable, applied) in [
         (RequestError::NoLeader { reason: text("r") }, 503, "no_leader", true, "no"),
@@ -35,16 +36,17 @@ async fn every_error_of_the_node_has_its_status_and_code() {
         server.fake.fail_with(error.clone());
         for method in ["PUT", "DELETE", "GET"] {
             let body = (method == "PUT").then_some(&b"v"[..]);
-            let problem = server.request(method, "/kv/k", &[], body).await.is_problem(status, code);
+            let problem =
+                server.request(method, "/kv/k", &[], body).await.assert_problem(status, code);
             assert_eq!(problem["detail"], error.to_string());
             assert_eq!(
                 (&problem["retryable"], &problem["applied"]),
                 (&json!(retryable), &json!(applied))
             );
         }
-        server.get("/kv?prefix=k").await.is_problem(status, code);
+        server.get("/kv?prefix=k").await.assert_problem(status, code);
         let join = r#"{"ID":"n","RaftAddr":"h:1"}"#.as_bytes();
-        server.request("POST", "/join", &[], Some(join)).await.is_problem(status, code);
+        server.request("POST", "/join", &[], Some(join)).await.assert_problem(status, code);
     }
 }
 
@@ -54,12 +56,12 @@ async fn an_unknown_outcome_may_be_retried_with_an_idempotency_key() {
     server.fake.fail_with(RequestError::OutcomeUnknown { reason: text("the leader changed") });
     let header = ["Idempotency-Key: c:1"];
     let problem =
-        server.request("PUT", "/kv/k", &header, Some(b"v")).await.is_problem(504, "timeout");
+        server.request("PUT", "/kv/k", &header, Some(b"v")).await.assert_problem(504, "timeout");
     assert_eq!((&problem["retryable"], &problem["applied"]), (&json!(true), &json!("unknown")));
 }
 
 #[actix_web::test]
-async fn a_redirect_leads_to_the_same_target_on_the_leader() {
+async fn redirect_keeps_target_and_points_to_leader() {
     let server = Server::start();
     let forwards = |server: &Server| server.fake.writes.lock().unwrap().last().unwrap().forward;
     server.put("/kv/k", b"v").await;
@@ -78,7 +80,7 @@ async fn a_redirect_leads_to_the_same_target_on_the_leader() {
         let reply = server.call(method, target).await;
         let location = format!("http://10.0.0.2:8081{target}");
         assert_eq!(reply.header("location"), Some(location.as_str()));
-        let problem = reply.is_problem(307, "not_leader");
+        let problem = reply.assert_problem(307, "not_leader");
         assert_eq!(
             (&problem["leader"], &problem["applied"]),
             (&json!("10.0.0.2:7001"), &json!("no"))
@@ -89,25 +91,25 @@ async fn a_redirect_leads_to_the_same_target_on_the_leader() {
     assert!(!server.fake.reads.lock().unwrap().last().unwrap().forward);
 
     let options = HttpOptions { follower_mode: FollowerMode::Redirect, ..HttpOptions::default() };
-    let server = Server::with(options);
+    let server = Server::with_options(options);
     server.fake.fail_with(RequestError::NotLeader {
         leader_name: text("node2"),
         leader_raft: text("10.0.0.2:7001"),
         leader_http: String::new(),
     });
-    // Without an address there is nowhere to lead to.
-    let problem = server.put("/kv/k", b"v").await.is_problem(503, "no_leader");
+    // Without the leader's HTTP address, no redirect is possible.
+    let problem = server.put("/kv/k", b"v").await.assert_problem(503, "no_leader");
     assert_eq!(problem["leader"], "10.0.0.2:7001");
     assert!(!forwards(&server));
 }
 
 #[actix_web::test]
-async fn unknown_paths_and_methods_are_told_apart() {
+async fn unknown_path_is_404_and_unknown_method_is_405() {
     let server = Server::start();
     for path in
         ["/", "/kvx", "/status/", "/unknown", "/watch/", "/openapi", "/backup/", "//kv", "*"]
     {
-        server.get(path).await.is_problem(404, "not_found");
+        server.get(path).await.assert_problem(404, "not_found");
     }
     for (method, path, allow) in [
         ("POST", "/kv/k", "GET, HEAD, PUT, DELETE"),
@@ -121,12 +123,12 @@ async fn unknown_paths_and_methods_are_told_apart() {
     ] {
         let reply = server.call(method, path).await;
         assert_eq!(reply.header("allow"), Some(allow), "{method} {path}");
-        reply.is_problem(405, "method_not_allowed");
+        reply.assert_problem(405, "method_not_allowed");
     }
 }
 
 #[actix_web::test]
-async fn parameters_are_refused_by_name() {
+async fn invalid_parameter_is_named_in_error() {
     let server = Server::start();
     for (method, target, name) in [
         ("GET", "/kv?kye=a", "kye"),
@@ -144,28 +146,28 @@ async fn parameters_are_refused_by_name() {
         ("DELETE", "/kv?key=a&stale=true", "stale"),
         ("GET", "/readyz?verbos", "verbos"),
     ] {
-        let problem = server.call(method, target).await.is_problem(400, "bad_parameter");
+        let problem = server.call(method, target).await.assert_problem(400, "bad_parameter");
         assert!(problem["detail"].as_str().unwrap().starts_with(&format!("{name}: ")), "{problem}");
     }
     for target in ["/kv/%", "/kv/a%2"] {
-        server.get(target).await.is_problem(400, "bad_parameter");
+        server.get(target).await.assert_problem(400, "bad_parameter");
     }
     for target in ["/kv/", "/kv?key=", "/kv?key", "/kv"] {
         for method in ["GET", "PUT", "DELETE"] {
-            server.call(method, target).await.is_problem(400, "missing_key");
+            server.call(method, target).await.assert_problem(400, "missing_key");
         }
     }
     assert!(server.fake.writes.lock().unwrap().is_empty(), "nothing was proposed");
 }
 
 #[actix_web::test]
-async fn a_connection_goes_on_after_an_error_and_answers_in_order() {
+async fn connection_survives_errors_and_pipelines_in_order() {
     let server = Server::start();
     let mut client = server.connect().await;
     client.send(&request("GET", "/kv/none", &[], None)).await;
-    client.reply().await.is_problem(404, "key_not_found");
+    client.reply().await.assert_problem(404, "key_not_found");
     client.send(&request("PUT", "/kv?kye=a", &[], Some(b"a body that is not wanted"))).await;
-    client.reply().await.is_problem(400, "bad_parameter");
+    client.reply().await.assert_problem(400, "bad_parameter");
     let mut pipeline = Vec::new();
     for n in 0..20 {
         pipeline.extend(request("PUT", &format!("/kv/{n}"), &[], Some(format!("{n}").as_bytes())));
@@ -178,21 +180,21 @@ async fn a_connection_goes_on_after_an_error_and_answers_in_order() {
     }
 }
 
-/// The connection may lead through one address of many nodes: the next one can reach another.
+/// Several nodes may be behind one address, so closing the connection lets the client reconnect to another node.
 #[actix_web::test]
-async fn a_node_that_cannot_serve_says_so_and_hangs_up() {
+async fn stopped_node_returns_503_and_closes_connection() {
     let server = Server::start();
     let mut client = server.connect().await;
     server.fake.stop().await;
     client.send(&request("GET", "/kv/k", &[], None)).await;
     let reply = client.reply().await;
     let is_closing = reply.header("connection") == Some("close");
-    reply.is_problem(503, "not_ready");
+    reply.assert_problem(503, "not_ready");
     assert!(is_closing && client.is_closed().await);
 }
 
 #[actix_web::test]
-async fn bytes_that_are_no_http_are_answered_and_cut() {
+async fn malformed_http_gets_400_and_connection_closes() {
     let server = Server::start();
     for garbage in [
         &b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03"[..],
@@ -210,6 +212,6 @@ async fn bytes_that_are_no_http_are_answered_and_cut() {
     }
     let mut client = server.connect().await;
     client.send(b"PUT /kv/k HTTP/1.1\r\nHost: t\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n").await;
-    client.reply().await.is_problem(400, "bad_body");
+    client.reply().await.assert_problem(400, "bad_body");
     assert!(server.fake.writes.lock().unwrap().is_empty());
 }

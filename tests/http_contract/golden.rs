@@ -1,6 +1,6 @@
-//! An example of each document, to the letter. `golden.txt` is a conversation with one server: after `# Name` come
-//! requests, each with its reply below it. The types of [`conuredb::api`] are used by both sides, so a field that gets another
-//! name there would go unseen without this.
+//! Golden tests with an exact example of each JSON document of the API. `golden.txt` is a transcript of requests to one
+//! server: each `# Name` line names a type of document and is followed by requests, each with its response below it.
+//! Client and server share the types of [`conuredb::api`], so without these tests a renamed field would go unnoticed.
 
 use conuredb::api::{cluster::*, item::*, lease::*, problem::*, txn::*, write::*};
 use conuredb::client::txn_document;
@@ -12,17 +12,17 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::document;
-use crate::wire::Server;
+use crate::server::Server;
 
-const CONVERSATION: &str = include_str!("golden.txt");
+const TRANSCRIPT: &str = include_str!("golden.txt");
 
-/// Each reply is held against its schema as well, as all replies of these tests are.
+/// As everywhere in these tests, each response is also validated against its schema.
 #[actix_web::test]
-async fn replies_keep_their_fields_and_the_order_of_these() {
+async fn replies_keep_their_fields_and_field_order() {
     let server = Server::start();
-    let mut said = String::new();
-    for line in CONVERSATION.lines().filter(|line| !line.starts_with('{')) {
-        said.extend([line, "\n"]);
+    let mut actual = String::new();
+    for line in TRANSCRIPT.lines().filter(|line| !line.starts_with('{')) {
+        actual.extend([line, "\n"]);
         if line.starts_with('#') {
             continue;
         }
@@ -31,54 +31,54 @@ async fn replies_keep_their_fields_and_the_order_of_these() {
         let headers = ["Accept: application/json", "X-Request-Id: golden"];
         let body = words.next().map(str::as_bytes);
         let reply = server.request(method, target, &headers, body).await;
-        said.push_str(&reply.text().replace(env!("CARGO_PKG_VERSION"), "0.0.0"));
+        actual.push_str(&reply.text().replace(env!("CARGO_PKG_VERSION"), "0.0.0"));
     }
-    assert_eq!(said, CONVERSATION);
+    assert_eq!(actual, TRANSCRIPT);
 }
 
-/// A document, read and written by a type.
-fn again<T: DeserializeOwned + Serialize>(document: &Value) -> Value {
-    let read: T = serde_json::from_value(document.clone()).expect("a document of its type");
-    json!(read)
+/// Round-trips a document through the type `T`.
+fn round_trip<T: DeserializeOwned + Serialize>(document: &Value) -> Value {
+    let parsed: T = serde_json::from_value(document.clone()).expect("a document of its type");
+    json!(parsed)
 }
 
-/// The same for the documents of a list, around which stand `next` and `revision`.
-fn each<T: DeserializeOwned + Serialize>(document: &Value, list: &str) -> Value {
+/// Round-trips each item of a list, and leaves the surrounding `next` and `revision` unchanged.
+fn round_trip_items<T: DeserializeOwned + Serialize>(document: &Value, list: &str) -> Value {
     let mut document = document.clone();
-    document[list] = document[list].as_array().expect("a list").iter().map(again::<T>).collect();
+    document[list] = document[list].as_array().unwrap().iter().map(round_trip::<T>).collect();
     document
 }
 
 #[test]
-fn what_a_type_reads_of_a_document_it_writes_again() {
+fn documents_round_trip_through_their_types() {
     let mut name = "";
-    for line in CONVERSATION.lines() {
+    for line in TRANSCRIPT.lines() {
         if let Some(next) = line.strip_prefix("# ") {
             name = next;
         }
         let Ok(document) = serde_json::from_str::<Value>(line) else { continue };
-        let again = match name {
-            "Written" => again::<Written>(&document),
-            "DeletedRange" => again::<DeletedRange>(&document),
-            "Granted" => again::<Granted>(&document),
-            "Status" => again::<Status>(&document),
-            "Members" => again::<Members>(&document),
-            "RaftStats" => again::<RaftStats>(&document),
-            "Health" => again::<Health>(&document),
-            "Compacting" => again::<Compacting>(&document),
-            "Problem" => again::<ProblemDocument>(&document),
-            "Item" => again::<Item>(&document),
-            "Page" => again::<Page>(&document),
-            "TxnDone" => again::<TxnDone>(&document),
-            "LeaseKeys" => each::<Entry<'_>>(&document, "items"),
-            "CommonPrefixes" => each::<Entry<'_>>(&document, "common_prefixes"),
-            "History" => each::<Entry<'_>>(&document, "items"),
-            "LeasePage" => each::<Lease>(&document, "items"),
-            // Nothing in Rust reads them.
+        let actual = match name {
+            "Written" => round_trip::<Written>(&document),
+            "DeletedRange" => round_trip::<DeletedRange>(&document),
+            "Granted" => round_trip::<Granted>(&document),
+            "Status" => round_trip::<Status>(&document),
+            "Members" => round_trip::<Members>(&document),
+            "RaftStats" => round_trip::<RaftStats>(&document),
+            "Health" => round_trip::<Health>(&document),
+            "Compacting" => round_trip::<Compacting>(&document),
+            "Problem" => round_trip::<ProblemDocument>(&document),
+            "Item" => round_trip::<Item>(&document),
+            "Page" => round_trip::<Page>(&document),
+            "TxnDone" => round_trip::<TxnDone>(&document),
+            "LeaseKeys" => round_trip_items::<Entry<'_>>(&document, "items"),
+            "CommonPrefixes" => round_trip_items::<Entry<'_>>(&document, "common_prefixes"),
+            "History" => round_trip_items::<Entry<'_>>(&document, "items"),
+            "LeasePage" => round_trip_items::<Lease>(&document, "items"),
+            // No Rust code parses these documents.
             "Count" | "Ready" | "LogLevel" => continue,
-            _ => panic!("{name} has no type here"),
+            _ => panic!("no type is registered for {name}"),
         };
-        assert_eq!(again, document, "{name}");
+        assert_eq!(actual, document, "{name}");
     }
 }
 
@@ -92,26 +92,26 @@ fn an_event_keeps_its_fields() {
         },
     });
     document::check_item("/watch", "text/event-stream", &event);
-    assert_eq!(again::<Entry<'_>>(&event), event);
+    assert_eq!(round_trip::<Entry<'_>>(&event), event);
 }
 
 #[test]
-fn a_request_is_read_as_it_was_written() {
+fn requests_round_trip_through_their_types() {
     for join in [
         json!({ "ID": "node2", "RaftAddr": "h:1" }),
         json!({ "ID": "n", "RaftAddr": "h:1", "HttpAddr": "h:2", "Suffrage": "nonvoter", "AskedBy": "node" }),
     ] {
-        assert_eq!(again::<Join>(&join), join);
+        assert_eq!(round_trip::<Join>(&join), join);
     }
-    assert_eq!(again::<MemberName>(&json!({ "ID": "n" })), json!({ "ID": "n" }));
+    assert_eq!(round_trip::<MemberName>(&json!({ "ID": "n" })), json!({ "ID": "n" }));
 }
 
 #[actix_web::test]
-async fn a_transaction_of_the_client_arrives_as_it_was_meant() {
-    let key = |key: &'static [u8]| Key::new(key).expect("a key");
+async fn client_txn_arrives_unchanged() {
+    let key = |key: &'static [u8]| Key::new(key).unwrap();
     let compare = |name, to| Compare { key: key(name), is: Relation::Equal, to };
     let put = |name, lifetime| TxnOp::Put { key: key(name), value: "v".into(), lifetime };
-    let lease = Lifetime::Lease(LeaseId::new(0xa0).expect("not 0"));
+    let lease = Lifetime::Lease(LeaseId::new(0xa0).unwrap());
     let (all, some) = (KeyRange::prefix(""), KeyRange::prefix(&b"\xfe"[..]));
     let txn = Txn::new(
         vec![
@@ -129,7 +129,7 @@ async fn a_transaction_of_the_client_arrives_as_it_was_meant() {
             TxnOp::Delete { range: some },
         ],
     );
-    let txn = txn.expect("a transaction");
+    let txn = txn.unwrap();
     let document = txn_document(&txn);
     let expected = json!({
         "compare": [
@@ -155,6 +155,6 @@ async fn a_transaction_of_the_client_arrives_as_it_was_meant() {
     let server = Server::start();
     let body = document.to_string();
     server.request("POST", "/txn", &[], Some(body.as_bytes())).await;
-    let sent = server.fake.writes.lock().unwrap().last().expect("a write").operation.clone();
+    let sent = server.fake.writes.lock().unwrap().last().unwrap().operation.clone();
     assert_eq!(sent, Operation::Txn(txn));
 }

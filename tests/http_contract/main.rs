@@ -1,32 +1,45 @@
-//! The HTTP contract, line by line, on a real socket: what clients send is written by hand, byte for
-//! byte, and the node behind the gateway is a fake that can be told to fail or to wait.
+//! Tests of the HTTP contract on a real socket. Requests are written byte for byte, and the node behind the HTTP server
+//! is a fake that can fail or block on demand.
 //!
-//! `kv` and `scan` tell what keys and ranges do, `past` what they were, `txn` several at once, `leases` what
-//! ends together, `watch` how changes are streamed, `cluster` the documents and changes of the cluster,
-//! `backup` how all of the store leaves, `observe` the ids of requests and what is logged, `errors` what every refusal
-//! looks like, `gate` who may ask for what, `limits` what happens at each bound. Every reply is held against `/openapi.json` (`document`), and
-//! whatever that promises is provoked (`promises`).
+//! ```text
+//! server            the server under test
+//! fake              the fake node behind it
+//! client            a client that sends exactly the bytes it is given
+//! document          validates every response against `/openapi.json`
+//!
+//! openapi_coverage  provokes every response that `/openapi.json` documents
+//! golden            compares responses with a recorded transcript
+//! kv                single keys
+//! scan              key ranges
+//! history           reads at earlier revisions
+//! txn               transactions
+//! leases            leases
+//! watch             watches
+//! cluster           cluster status and membership changes
+//! backup            backups
+//! logging           request IDs and logging
+//! errors            error responses
+//! authorization     permissions
+//! limits            the behaviour at each limit
+//! ```
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "a test is its own outermost layer: it opens sockets"
-)]
+#![allow(clippy::disallowed_methods, reason = "these tests need real sockets")]
 
+mod authorization;
 mod backup;
 mod client;
 mod cluster;
 mod document;
 mod errors;
 mod fake;
-mod gate;
 mod golden;
+mod history;
 mod kv;
 mod leases;
 mod limits;
-mod observe;
-mod past;
-mod promises;
+mod logging;
+mod openapi_coverage;
 mod scan;
+mod server;
 mod txn;
 mod watch;
-mod wire;

@@ -1,4 +1,4 @@
-//! Ranges: pages, their bounds and directions, cursors that stay at one revision, common prefixes.
+//! Range scans: pages, bounds, direction, cursors fixed at one revision, and common prefixes.
 
 use std::sync::atomic::Ordering;
 
@@ -6,10 +6,10 @@ use conuredb::config::Limits;
 use conuredb::http::HttpOptions;
 use serde_json::{Value, json};
 
-use crate::wire::{Reply, Server};
+use crate::server::{Reply, Server};
 
-async fn with_keys(options: HttpOptions, keys: &[&str]) -> Server {
-    let server = Server::with(options);
+async fn server_with_keys(options: HttpOptions, keys: &[&str]) -> Server {
+    let server = Server::with_options(options);
     for key in keys {
         server.put(&format!("/kv/{key}"), format!("value of {key}").as_bytes()).await;
     }
@@ -35,8 +35,8 @@ fn prefixes(page: &Value) -> Vec<&str> {
 }
 
 #[actix_web::test]
-async fn a_range_is_named_by_prefix_start_and_end_together() {
-    let server = with_keys(HttpOptions::default(), &["a", "b1", "b2", "b3", "c"]).await;
+async fn range_combines_prefix_start_and_end() {
+    let server = server_with_keys(HttpOptions::default(), &["a", "b1", "b2", "b3", "c"]).await;
     for (query, expected) in [
         ("prefix=", "a b1 b2 b3 c"),
         ("prefix=b", "b1 b2 b3"),
@@ -75,15 +75,17 @@ async fn a_range_is_named_by_prefix_start_and_end_together() {
 }
 
 #[actix_web::test]
-async fn pages_join_without_gap_or_repeat_at_one_revision() {
+async fn pages_have_no_gaps_or_duplicates_at_one_revision() {
     let names: Vec<String> = (0..25).map(|n| format!("k{n:02}")).collect();
-    let server =
-        with_keys(HttpOptions::default(), &names.iter().map(String::as_str).collect::<Vec<_>>())
-            .await;
+    let server = server_with_keys(
+        HttpOptions::default(),
+        &names.iter().map(String::as_str).collect::<Vec<_>>(),
+    )
+    .await;
     let mut reversed = names.clone();
     reversed.reverse();
     for (direction, expected) in [("false", &names), ("true", &reversed)] {
-        // The store moves on before every page; the scan does not see it.
+        // The store changes before every page, and the scan must not see the changes.
         let first = format!("/kv?prefix=k&limit=7&reverse={direction}");
         let (mut target, mut seen, mut revision) = (first.clone(), Vec::new(), None);
         loop {
@@ -94,7 +96,7 @@ async fn pages_join_without_gap_or_repeat_at_one_revision() {
             let page = page.json();
             assert_eq!(*revision.get_or_insert(page["revision"].clone()), page["revision"]);
             let Some(next) = page["next"].as_str() else { break };
-            // A cursor goes alone or beside the parameters it began with.
+            // A cursor is accepted alone or together with the original parameters.
             target = match seen.len() {
                 7 => format!("/kv?cursor={next}&limit=7"),
                 _ => format!("{first}&cursor={next}"),
@@ -105,71 +107,76 @@ async fn pages_join_without_gap_or_repeat_at_one_revision() {
 }
 
 #[actix_web::test]
-async fn a_cursor_goes_on_at_any_node_while_its_revision_is_kept() {
-    let server = with_keys(HttpOptions::default(), &["a", "b", "c"]).await;
+async fn cursor_works_on_any_node_while_revision_is_retained() {
+    let server = server_with_keys(HttpOptions::default(), &["a", "b", "c"]).await;
     let page = server.get("/kv?prefix=&limit=2").await.json();
     let target = format!("/kv?cursor={}", page["next"].as_str().unwrap());
-    // Another server over the same store has no pin, but the past.
-    let other = Server::over(server.fake.clone(), HttpOptions::default());
+    // Another server on the same store has not pinned the revision, but can read it from the history.
+    let other = Server::with_fake(server.fake.clone(), HttpOptions::default());
     server.put("/kv/d", b"").await;
     assert_eq!(keys(&other.get(&target).await), ["c"]);
     *server.fake.oldest.lock().unwrap() = 5;
-    let gone = other.get(&target).await.is_problem(410, "revision_trimmed");
-    assert_eq!((&gone["oldest_revision"], &gone["retryable"]), (&json!(5), &json!(false)));
-    assert!(gone["detail"].as_str().unwrap().contains("start the scan anew"));
-    assert_eq!(keys(&server.get(&target).await), ["c"], "the pin is still here");
+    let problem = other.get(&target).await.assert_problem(410, "revision_trimmed");
+    assert_eq!((&problem["oldest_revision"], &problem["retryable"]), (&json!(5), &json!(false)));
+    assert!(problem["detail"].as_str().unwrap().contains("restart the scan"));
+    assert_eq!(
+        keys(&server.get(&target).await),
+        ["c"],
+        "the first server still has the revision pinned"
+    );
 }
 
 #[actix_web::test]
-async fn the_pin_idle_longest_makes_room_for_another_scan() {
+async fn least_recently_used_pin_is_evicted() {
     let options = HttpOptions {
         limits: Limits { max_pinned_scans: 1, ..Limits::default() },
         ..HttpOptions::default()
     };
-    let server = with_keys(options, &["a", "b"]).await;
+    let server = server_with_keys(options, &["a", "b"]).await;
     let first = server.get("/kv?prefix=&limit=1").await.json();
     server.put("/kv/c", b"").await;
     let second = server.get("/kv?prefix=&limit=1").await.json();
     server.put("/kv/d", b"").await;
     *server.fake.oldest.lock().unwrap() = 5;
     let target = |page: &Value| format!("/kv?cursor={}", page["next"].as_str().unwrap());
-    server.get(&target(&first)).await.is_problem(410, "revision_trimmed");
+    server.get(&target(&first)).await.assert_problem(410, "revision_trimmed");
     assert_eq!(keys(&server.get(&target(&second)).await), ["b", "c"]);
 }
 
 #[actix_web::test]
-async fn a_pin_answers_for_no_store_but_its_own() {
+async fn pin_is_ignored_after_store_generation_changes() {
     let server = Server::start();
     let first = "/kv?prefix=&limit=1";
     server.fake.fill(2, 1);
     assert!(server.get(first).await.json()["next"].is_string(), "a state is pinned");
-    // Another store, at the same revision.
-    server.fake.life.fetch_add(1, Ordering::Relaxed);
+    // Replace the store with a different one at the same revision.
+    server.fake.generation.fetch_add(1, Ordering::Relaxed);
     server.fake.fill(3, 1);
-    let page = Server::over(server.fake.clone(), HttpOptions::default()).get(first).await.json();
+    let page =
+        Server::with_fake(server.fake.clone(), HttpOptions::default()).get(first).await.json();
     let rest = server.get(&format!("/kv?cursor={}", page["next"].as_str().unwrap())).await;
     assert_eq!(keys(&rest), ["key00000001", "key00000002"]);
 }
 
 #[actix_web::test]
 async fn garbage_and_foreign_cursors_are_refused() {
-    let server = with_keys(HttpOptions::default(), &["a", "b"]).await;
+    let server = server_with_keys(HttpOptions::default(), &["a", "b"]).await;
     let page = server.get("/kv?prefix=&limit=1").await.json();
     let next = page["next"].as_str().unwrap();
-    let cut = &next[..next.len() - 1];
-    for cursor in ["", "x", "%00%ff", cut, &format!("{next}A"), &"A".repeat(20_000)] {
-        server.get(&format!("/kv?cursor={cursor}")).await.is_problem(400, "bad_parameter");
+    let truncated = &next[..next.len() - 1];
+    for cursor in ["", "x", "%00%ff", truncated, &format!("{next}A"), &"A".repeat(20_000)] {
+        server.get(&format!("/kv?cursor={cursor}")).await.assert_problem(400, "bad_parameter");
     }
     let target = format!("/kv?stale=maybe&cursor={next}");
-    server.get(&target).await.is_problem(400, "bad_parameter");
+    server.get(&target).await.assert_problem(400, "bad_parameter");
     let target = format!("/kv?prefix=b&cursor={next}");
-    server.get(&target).await.is_problem(400, "bad_parameter");
+    server.get(&target).await.assert_problem(400, "bad_parameter");
 }
 
 #[actix_web::test]
-async fn a_delimiter_shows_a_level_like_a_directory() {
+async fn delimiter_groups_keys_like_directories() {
     let names = ["a", "d/1", "d/2", "d/e/3", "e", "f//x", "f/y", "g"];
-    let server = with_keys(HttpOptions::default(), &names).await;
+    let server = server_with_keys(HttpOptions::default(), &names).await;
     let top = server.get("/kv?prefix=&delimiter=/").await;
     assert_eq!(keys(&top), ["a", "e", "g"]);
     assert_eq!(prefixes(&top.json()), ["d/", "f/"]);
@@ -191,14 +198,14 @@ async fn a_delimiter_shows_a_level_like_a_directory() {
         }
         assert_eq!(seen.join(" "), expected);
     }
-    server.get("/kv?prefix=&delimiter=").await.is_problem(400, "bad_parameter");
+    server.get("/kv?prefix=&delimiter=").await.assert_problem(400, "bad_parameter");
     let long = "x".repeat(256);
-    server.get(&format!("/kv?prefix=&delimiter={long}")).await.is_problem(400, "bad_parameter");
+    server.get(&format!("/kv?prefix=&delimiter={long}")).await.assert_problem(400, "bad_parameter");
 }
 
 #[actix_web::test]
-async fn prefixes_of_the_highest_bytes_end_the_walk() {
-    let server = with_keys(HttpOptions::default(), &["%ff%ff%ff", "%ff%ff", "%fe"]).await;
+async fn delimiter_scan_terminates_on_0xff_prefix() {
+    let server = server_with_keys(HttpOptions::default(), &["%ff%ff%ff", "%ff%ff", "%fe"]).await;
     let page = server.get("/kv?prefix=&delimiter=%ff").await.json();
     assert_eq!(page["items"].as_array().unwrap().len(), 1);
     assert_eq!(page["common_prefixes"], json!([{ "prefix_base64": "/w==" }]));
@@ -211,7 +218,7 @@ async fn a_page_is_bounded_in_items_and_in_bytes() {
         limits: Limits { max_scan_results: 3, ..Limits::default() },
         ..HttpOptions::default()
     };
-    let server = with_keys(options, &["a", "b", "c", "d"]).await;
+    let server = server_with_keys(options, &["a", "b", "c", "d"]).await;
     assert_eq!(keys(&server.get("/kv?prefix=&limit=1000000").await).len(), 3);
 
     let server = Server::start();
@@ -227,12 +234,12 @@ async fn a_page_is_bounded_in_items_and_in_bytes() {
 }
 
 #[actix_web::test]
-async fn a_large_page_gives_way_and_arrives_whole() {
+async fn large_page_arrives_complete() {
     let names: Vec<String> = (0..1_000).map(|n| format!("{n:04}")).collect();
     let server = Server::start();
     let mut client = server.connect().await;
     for name in &names {
-        client.send(&crate::wire::request("PUT", &format!("/kv/{name}"), &[], Some(b"v"))).await;
+        client.send(&crate::server::request("PUT", &format!("/kv/{name}"), &[], Some(b"v"))).await;
         assert_eq!(client.reply().await.status, 200);
     }
     assert_eq!(keys(&server.get("/kv?prefix=&limit=10000").await), names);
@@ -241,7 +248,7 @@ async fn a_large_page_gives_way_and_arrives_whole() {
 
 #[actix_web::test]
 async fn a_range_is_deleted_in_one_write() {
-    let server = with_keys(HttpOptions::default(), &["a1", "a2", "a3", "b"]).await;
+    let server = server_with_keys(HttpOptions::default(), &["a1", "a2", "a3", "b"]).await;
     let delete = server.call("DELETE", "/kv?prefix=a&start=a2").await;
     assert_eq!(delete.json(), json!({ "deleted": 2, "revision": 6 }));
     assert_eq!(delete.header("x-conure-deleted"), Some("2"));
@@ -254,7 +261,7 @@ async fn a_range_is_deleted_in_one_write() {
 }
 
 #[actix_web::test]
-async fn what_makes_no_sense_for_a_range_is_refused() {
+async fn invalid_range_parameters_are_refused() {
     let server = Server::start();
     for (method, query, code) in [
         ("GET", "", "missing_key"),
@@ -274,19 +281,19 @@ async fn what_makes_no_sense_for_a_range_is_refused() {
         ("GET", "prefix=a&stale=maybe", "bad_parameter"),
         ("PUT", "prefix=a&value=b", "bad_parameter"),
     ] {
-        server.call(method, &format!("/kv?{query}")).await.is_problem(400, code);
+        server.call(method, &format!("/kv?{query}")).await.assert_problem(400, code);
     }
     let condition = ["If-Match: \"1\""];
     let delete = server.request("DELETE", "/kv?prefix=a", &condition, None).await;
-    delete.is_problem(400, "bad_parameter");
+    delete.assert_problem(400, "bad_parameter");
     let long = format!("/kv?prefix={}", "p".repeat(4_098));
-    server.get(&long).await.is_problem(400, "key_too_long");
+    server.get(&long).await.assert_problem(400, "key_too_long");
 }
 
-async fn lines(server: &Server, query: &str) -> (Reply, Vec<Value>) {
+async fn get_ndjson(server: &Server, query: &str) -> (Reply, Vec<Value>) {
     let mut client = server.connect().await;
     let accept = ["Accept: application/x-ndjson", "Connection: close"];
-    client.send(&crate::wire::request("GET", &format!("/kv?{query}"), &accept, None)).await;
+    client.send(&crate::server::request("GET", &format!("/kv?{query}"), &accept, None)).await;
     let reply = client.chunked_reply().await;
     assert_eq!(reply.header("content-type"), Some("application/x-ndjson"), "{reply:?}");
     let lines = reply.text().lines().map(|line| serde_json::from_str(line).unwrap()).collect();
@@ -294,34 +301,35 @@ async fn lines(server: &Server, query: &str) -> (Reply, Vec<Value>) {
 }
 
 #[actix_web::test]
-async fn a_range_comes_as_lines_without_a_cap() {
+async fn ndjson_range_ignores_page_limit() {
     let names: Vec<String> = (0..500).map(|n| format!("k/{n:04}")).collect();
     let options = HttpOptions {
         limits: Limits { max_scan_results: 3, ..Limits::default() },
         ..HttpOptions::default()
     };
-    let server = with_keys(options, &names.iter().map(String::as_str).collect::<Vec<_>>()).await;
-    let names_of = |lines: &[Value]| -> Vec<String> {
+    let server =
+        server_with_keys(options, &names.iter().map(String::as_str).collect::<Vec<_>>()).await;
+    let key_names = |lines: &[Value]| -> Vec<String> {
         lines.iter().map(|line| line["key"].as_str().unwrap().to_owned()).collect()
     };
-    let (reply, all) = lines(&server, "prefix=k/").await;
-    assert_eq!(names_of(&all), names);
+    let (reply, all) = get_ndjson(&server, "prefix=k/").await;
+    assert_eq!(key_names(&all), names);
     assert_eq!(all[7]["value"], "value of k/0007");
     assert_eq!(
         (reply.header("x-conure-revision"), reply.header("vary")),
         (Some("501"), Some("accept"))
     );
-    let (_, some) = lines(&server, "prefix=k/&reverse=true&limit=200&keys_only=true").await;
-    assert_eq!(names_of(&some), names.iter().rev().take(200).cloned().collect::<Vec<_>>());
+    let (_, some) = get_ndjson(&server, "prefix=k/&reverse=true&limit=200&keys_only=true").await;
+    assert_eq!(key_names(&some), names.iter().rev().take(200).cloned().collect::<Vec<_>>());
     assert_eq!(some[0].get("value"), None);
-    let (_, past) = lines(&server, "prefix=k/&revision=3").await;
-    assert_eq!(names_of(&past), names[..2]);
-    assert_eq!(lines(&server, "prefix=&delimiter=/").await.1, [json!({ "prefix": "k/" })]);
-    assert_eq!(lines(&server, "prefix=none").await.1, Vec::<Value>::new());
+    let (_, past) = get_ndjson(&server, "prefix=k/&revision=3").await;
+    assert_eq!(key_names(&past), names[..2]);
+    assert_eq!(get_ndjson(&server, "prefix=&delimiter=/").await.1, [json!({ "prefix": "k/" })]);
+    assert_eq!(get_ndjson(&server, "prefix=none").await.1, Vec::<Value>::new());
     let page = server.get("/kv?prefix=k/&limit=3").await.json();
     let cursor = page["next"].as_str().unwrap();
-    assert_eq!(names_of(&lines(&server, &format!("cursor={cursor}")).await.1), names[3..]);
+    assert_eq!(key_names(&get_ndjson(&server, &format!("cursor={cursor}")).await.1), names[3..]);
     let refused = ["Accept: application/x-ndjson"];
     let refused = server.request("GET", "/kv?prefix=k/&limit=0", &refused, None).await;
-    refused.is_problem(400, "bad_parameter");
+    refused.assert_problem(400, "bad_parameter");
 }

@@ -1,4 +1,4 @@
-//! `GET /watch`: what is asked for, how events are spelt on the wire, how a stream ends.
+//! `GET /watch`: parameters, the wire format of events, and stream termination.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,22 +7,22 @@ use bytes::Bytes;
 use conuredb::actors::messages::{Batch, ChangeKind, Event, RequestError, Watch};
 use conuredb::config::Limits;
 use conuredb::http::HttpOptions;
-use conuredb::types::{End, Key, KeyRange, Record, Revision};
+use conuredb::types::{Expiry, Key, KeyRange, Record, Revision};
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt;
 use tokio::time::{sleep, timeout};
 
-use crate::fake::Feeder;
-use crate::wire::{Client, Server, request};
+use crate::fake::BatchSender;
+use crate::server::{Client, Server, request};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn record(revision: Revision, value: &[u8]) -> Record {
     Record {
         create_revision: 2,
         mod_revision: revision,
         version: 2,
-        end: End::Never,
+        end: Expiry::Never,
         value: Bytes::copy_from_slice(value),
     }
 }
@@ -34,26 +34,31 @@ fn event(revision: Revision, key: &[u8], value: Option<&[u8]>, before: Option<&[
     Event::new(revision, kind, key, value.map(record_of), before.map(|value| record(2, value)))
 }
 
-fn batch(events: Vec<Event>, through: Revision, with_previous: bool) -> Arc<Batch> {
-    Arc::new(Batch::new(events.into_iter().map(Arc::new).collect(), through, with_previous, false))
+fn batch(events: Vec<Event>, complete_revision: Revision, with_previous: bool) -> Arc<Batch> {
+    Arc::new(Batch::new(
+        events.into_iter().map(Arc::new).collect(),
+        complete_revision,
+        with_previous,
+        false,
+    ))
 }
 
 impl Server {
-    /// Opens a stream, and takes its head and its first block.
+    /// Opens a stream, and reads its headers and its first block.
     async fn watch(&self, target: &str, headers: &[&str]) -> (Client, Vec<String>) {
         let mut client = self.connect().await;
         client.send(&request("GET", target, headers, None)).await;
-        let head = client.reply().await;
-        assert_eq!(head.status, 200, "{head:?}");
-        assert_eq!(head.header("content-type"), Some("text/event-stream"));
-        assert_eq!(head.header("cache-control"), Some("private, no-cache"));
-        assert_eq!(head.header("x-conure-served-by"), Some("node1"));
-        let first = client.block().await.expect("a first block");
+        let reply = client.reply().await;
+        assert_eq!(reply.status, 200, "{reply:?}");
+        assert_eq!(reply.header("content-type"), Some("text/event-stream"));
+        assert_eq!(reply.header("cache-control"), Some("private, no-cache"));
+        assert_eq!(reply.header("x-conure-served-by"), Some("node1"));
+        let first = client.next_block().await.unwrap();
         (client, first)
     }
 
-    fn last_watch(&self) -> (Watch, Feeder) {
-        self.fake.watches.lock().unwrap().last().expect("a watch").clone()
+    fn last_watch(&self) -> (Watch, BatchSender) {
+        self.fake.watches.lock().unwrap().last().unwrap().clone()
     }
 }
 
@@ -63,69 +68,71 @@ fn data(block: &[String]) -> Value {
 }
 
 #[actix_web::test]
-async fn events_are_streamed_with_ids_where_a_watch_can_be_resumed() {
+async fn events_carry_resumable_ids() {
     let server = Server::start();
     server.put("/kv/a", b"1").await;
     let (mut client, first) = server.watch("/watch?prefix=a", &[]).await;
     assert_eq!(first, ["retry: 1000", "id: 2"]);
-    let (_, feeder) = server.last_watch();
+    let (_, sender) = server.last_watch();
     let events = vec![
         event(3, b"a", Some(b"two\nlines"), None),
         event(4, b"a\xff", Some(b"\x00\xff"), None),
         event(4, b"ab", None, None),
     ];
-    feeder.send(Ok(batch(events, 4, false))).unwrap();
-    let block = client.block().await.unwrap();
+    sender.send(Ok(batch(events, 4, false))).unwrap();
+    let block = client.next_block().await.unwrap();
     assert_eq!((&block[0][..], &block[2][..]), ("event: put", "id: 3"));
     assert_eq!(
         data(&block),
         json!({ "key": "a", "value": "two\nlines", "mod_revision": 3, "create_revision": 2, "version": 2 })
     );
-    let block = client.block().await.unwrap();
-    assert_eq!(block.len(), 2, "revision 4 is not whole yet: {block:?}");
+    let block = client.next_block().await.unwrap();
+    assert_eq!(block.len(), 2, "revision 4 is incomplete, so it must have no ID: {block:?}");
     assert_eq!(
         (&data(&block)["key_base64"], &data(&block)["value_base64"]),
         (&json!("Yf8="), &json!("AP8="))
     );
-    let block = client.block().await.unwrap();
+    let block = client.next_block().await.unwrap();
     assert_eq!((&block[0][..], &block[2][..]), ("event: delete", "id: 4"));
     assert_eq!(data(&block), json!({ "key": "ab", "mod_revision": 4 }));
 
-    feeder.send(Ok(batch(Vec::new(), 9, false))).unwrap();
-    assert_eq!(client.block().await.unwrap(), [": heartbeat", "id: 9"]);
-    // The second half of a revision comes later.
-    feeder.send(Ok(batch(vec![event(10, b"a", Some(b""), None)], 9, false))).unwrap();
-    assert_eq!(client.block().await.unwrap().len(), 2);
-    feeder.send(Ok(batch(vec![event(10, b"b", Some(b""), None)], 10, false))).unwrap();
-    assert_eq!(client.block().await.unwrap()[2], "id: 10");
+    sender.send(Ok(batch(Vec::new(), 9, false))).unwrap();
+    assert_eq!(client.next_block().await.unwrap(), [": heartbeat", "id: 9"]);
+    // A revision that is split over two batches gets its ID with the second batch.
+    sender.send(Ok(batch(vec![event(10, b"a", Some(b""), None)], 9, false))).unwrap();
+    assert_eq!(client.next_block().await.unwrap().len(), 2);
+    sender.send(Ok(batch(vec![event(10, b"b", Some(b""), None)], 10, false))).unwrap();
+    assert_eq!(client.next_block().await.unwrap()[2], "id: 10");
 }
 
 #[actix_web::test]
-async fn a_client_that_closes_its_side_has_left() {
+async fn half_close_cancels_watch() {
     let server = Server::start();
     let (mut client, _) = server.watch("/watch?prefix=a", &[]).await;
-    let (_, feeder) = server.last_watch();
+    let (_, sender) = server.last_watch();
     client.stream.shutdown().await.unwrap();
-    timeout(PATIENCE, feeder.closed()).await.expect("its place is free before anything is sent");
+    timeout(TEST_TIMEOUT, sender.closed())
+        .await
+        .expect("the watch is dropped before any event is sent");
     assert!(client.is_closed().await);
 }
 
 #[actix_web::test]
-async fn the_value_before_comes_when_asked_for() {
+async fn previous_value_is_sent_on_request() {
     let server = Server::start();
     let (mut client, _) = server.watch("/watch?key=a&prev=true", &[]).await;
-    let (watch, feeder) = server.last_watch();
+    let (watch, sender) = server.last_watch();
     assert!(watch.previous);
     let events = vec![event(3, b"a", Some(b"new"), Some(b"old")), event(4, b"a", Some(b"x"), None)];
-    feeder.send(Ok(batch(events, 4, true))).unwrap();
-    let told = data(&client.block().await.unwrap());
+    sender.send(Ok(batch(events, 4, true))).unwrap();
+    let payload = data(&client.next_block().await.unwrap());
     let old = json!({ "value": "old", "mod_revision": 2, "create_revision": 2, "version": 2 });
-    assert_eq!((&told["value"], &told["previous"]), (&json!("new"), &old));
-    assert_eq!(data(&client.block().await.unwrap())["previous"], Value::Null);
+    assert_eq!((&payload["value"], &payload["previous"]), (&json!("new"), &old));
+    assert_eq!(data(&client.next_block().await.unwrap())["previous"], Value::Null);
 }
 
 #[actix_web::test]
-async fn what_is_asked_for_reaches_the_node() {
+async fn watch_parameters_reach_node() {
     let server = Server::start();
     let range = |start: &[u8], end: &[u8]| KeyRange {
         start: Bytes::copy_from_slice(start),
@@ -138,7 +145,7 @@ async fn what_is_asked_for_reaches_the_node() {
         ("/watch?start=b&end=d&from_revision=7", &[], range(b"b", b"d"), Some(7)),
         ("/watch?prefix=a&start=ab", &[], range(b"ab", b"b"), None),
         ("/watch?prefix=a", &["Last-Event-ID: 41"], range(b"a", b"b"), Some(42)),
-        // A browser that connects again repeats the URL.
+        // A browser that reconnects repeats the original URL.
         ("/watch?prefix=a&from_revision=7", &["Last-Event-ID: 41"], range(b"a", b"b"), Some(42)),
         ("/watch?prefix=a", &["Last-Event-ID:"], range(b"a", b"b"), None),
     ];
@@ -151,7 +158,7 @@ async fn what_is_asked_for_reaches_the_node() {
 }
 
 #[actix_web::test]
-async fn what_makes_no_watch_is_refused_before_the_stream() {
+async fn invalid_watch_is_refused_before_streaming() {
     let server = Server::start();
     for (target, code) in [
         ("/watch", "missing_key"),
@@ -163,26 +170,26 @@ async fn what_makes_no_watch_is_refused_before_the_stream() {
         ("/watch?key=a&prev=maybe", "bad_parameter"),
         ("/watch?key=a&stale=true", "bad_parameter"),
     ] {
-        server.get(target).await.is_problem(400, code);
+        server.get(target).await.assert_problem(400, code);
     }
     for last in ["x", "-1", "18446744073709551615"] {
         let header = format!("Last-Event-ID: {last}");
         let reply = server.request("GET", "/watch?key=a", &[&header], None).await;
-        reply.is_problem(400, "bad_parameter");
+        reply.assert_problem(400, "bad_parameter");
     }
     let refused = server.call("POST", "/watch?key=a").await;
-    refused.is_problem(405, "method_not_allowed");
+    refused.assert_problem(405, "method_not_allowed");
     server.fake.fail_with(RequestError::RevisionTrimmed { oldest: 8, revision: 12 });
     let problem =
-        server.get("/watch?key=a&from_revision=3").await.is_problem(410, "revision_trimmed");
+        server.get("/watch?key=a&from_revision=3").await.assert_problem(410, "revision_trimmed");
     assert_eq!((&problem["oldest_revision"], &problem["revision"]), (&json!(8), &json!(12)));
-    let head = server.call("HEAD", "/watch?key=a").await;
-    assert_eq!((head.status, head.header("content-type")), (200, Some("text/event-stream")));
+    let reply = server.call("HEAD", "/watch?key=a").await;
+    assert_eq!((reply.status, reply.header("content-type")), (200, Some("text/event-stream")));
     assert_eq!(server.fake.watches.lock().unwrap().len(), 0);
 }
 
 #[actix_web::test]
-async fn a_stream_that_cannot_go_on_says_why_and_where_to_resume() {
+async fn failed_stream_reports_reason_and_resume_revision() {
     let server = Server::start();
     for (reason, code, retryable) in [
         (RequestError::SlowWatcher, "slow_watcher", true),
@@ -191,85 +198,86 @@ async fn a_stream_that_cannot_go_on_says_why_and_where_to_resume() {
         (RequestError::Storage { detail: "page 7".into() }, "storage_failed", false),
     ] {
         let (mut client, _) = server.watch("/watch?prefix=", &[]).await;
-        let (_, feeder) = server.last_watch();
-        feeder.send(Ok(batch(vec![event(5, b"a", Some(b"1"), None)], 5, false))).unwrap();
-        feeder.send(Err(reason)).unwrap();
-        assert_eq!(client.block().await.unwrap()[2], "id: 5");
-        let block = client.block().await.unwrap();
+        let (_, sender) = server.last_watch();
+        sender.send(Ok(batch(vec![event(5, b"a", Some(b"1"), None)], 5, false))).unwrap();
+        sender.send(Err(reason)).unwrap();
+        assert_eq!(client.next_block().await.unwrap()[2], "id: 5");
+        let block = client.next_block().await.unwrap();
         assert_eq!(block[0], "event: error");
         let problem = data(&block);
         assert_eq!((&problem["code"], &problem["retryable"]), (&json!(code), &json!(retryable)));
         assert_eq!(problem["resume_from"], 6);
-        assert_eq!(client.block().await, None, "the stream ends");
+        assert_eq!(client.next_block().await, None, "the stream ends");
     }
 }
 
 #[actix_web::test]
-async fn watches_beyond_the_limit_are_refused_and_take_no_place_of_reads() {
+async fn watch_limit_is_separate_from_read_limit() {
     let options = HttpOptions {
         limits: Limits { max_watchers: 2, max_inflight_reads: 1, ..Limits::default() },
         ..HttpOptions::default()
     };
-    let server = Server::with(options);
+    let server = Server::with_options(options);
     let first = server.watch("/watch?prefix=", &[]).await;
     let _second = server.watch("/watch?prefix=", &[]).await;
-    server.get("/watch?prefix=").await.is_problem(429, "overloaded");
+    server.get("/watch?prefix=").await.assert_problem(429, "overloaded");
     assert_eq!(server.put("/kv/a", b"1").await.status, 200);
     assert_eq!(server.get("/kv/a").await.status, 200);
-    let (_, feeder) = server.fake.watches.lock().unwrap()[0].clone();
+    let (_, sender) = server.fake.watches.lock().unwrap()[0].clone();
     drop(first);
-    // The connection is known to be gone when something is written to it.
+    // The server detects the closed connection only when it writes to it.
     let wait = async {
         while server.get("/watch?prefix=nobody").await.status == 429 {
-            let _ = feeder.send(Ok(batch(Vec::new(), 1, false)));
+            let _ = sender.send(Ok(batch(Vec::new(), 1, false)));
             sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(PATIENCE, wait).await.expect("the place is given back");
+    timeout(TEST_TIMEOUT, wait).await.expect("the permit is released");
 }
 
 #[actix_web::test]
-async fn a_client_that_reads_nothing_is_cut_and_gives_its_place_back() {
+async fn stalled_client_is_disconnected_and_releases_permit() {
     let options = HttpOptions {
         limits: Limits { max_watchers: 1, ..Limits::default() },
         stall_timeout: Duration::from_secs(1),
         ..HttpOptions::default()
     };
-    let server = Server::with(options);
-    let stuck = server.watch("/watch?prefix=", &[]).await;
-    let (_, feeder) = server.last_watch();
-    // More than the buffers of both ends hold.
+    let server = Server::with_options(options);
+    let stalled = server.watch("/watch?prefix=", &[]).await;
+    let (_, sender) = server.last_watch();
+    // More than the socket buffers of both ends hold.
     for revision in 1..=64 {
         let value = vec![b'v'; 1 << 20];
-        feeder
+        sender
             .send(Ok(batch(vec![event(revision, b"a", Some(&value), None)], revision, false)))
             .unwrap();
     }
     let wait = async {
-        while !feeder.is_closed() {
+        while !sender.is_closed() {
             sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(PATIENCE, wait).await.expect("the connection is cut");
+    timeout(TEST_TIMEOUT, wait).await.expect("the connection is closed");
     let _next = server.watch("/watch?prefix=", &[]).await;
-    drop(stuck);
+    drop(stalled);
 }
 
 #[actix_web::test]
-async fn pieces_of_one_watcher_alone_are_within_the_byte_budget() {
+async fn unshared_batches_count_against_byte_budget() {
     let options = HttpOptions { max_body_bytes_in_flight: 1 << 20, ..HttpOptions::default() };
-    let server = Server::with(options);
+    let server = Server::with_options(options);
     let (mut client, _) = server.watch("/watch?prefix=", &[]).await;
-    let (_, feeder) = server.last_watch();
-    let own = |revision, len| {
+    let (_, sender) = server.last_watch();
+    let unshared_batch = |revision, len| {
         let large = event(revision, b"a", Some(&vec![b'v'; len]), None);
+        // The last argument marks the batch as read for a single watcher, outside the node's shared memory budget.
         Arc::new(Batch::new(vec![Arc::new(large)], revision, false, true))
     };
-    feeder.send(Ok(own(1, 100_000))).unwrap();
-    feeder.send(Ok(own(2, 2 << 20))).unwrap();
-    assert_eq!(client.block().await.unwrap()[2], "id: 1");
-    let problem = data(&client.block().await.unwrap());
+    sender.send(Ok(unshared_batch(1, 100_000))).unwrap();
+    sender.send(Ok(unshared_batch(2, 2 << 20))).unwrap();
+    assert_eq!(client.next_block().await.unwrap()[2], "id: 1");
+    let problem = data(&client.next_block().await.unwrap());
     assert_eq!((&problem["code"], &problem["resume_from"]), (&json!("overloaded"), &json!(2)));
-    assert_eq!(client.block().await, None);
+    assert_eq!(client.next_block().await, None);
     assert_eq!(server.metrics.http_body_bytes.get(), 0);
 }

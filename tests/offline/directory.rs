@@ -1,7 +1,7 @@
-//! A data directory with something of everything in it, to be damaged.
+//! A fixture data directory that contains every kind of structure, for tests to corrupt.
 //!
-//! Three levels of tree, a value in pages of its own, free pages, four segments of log. Made once; every test
-//! gets a copy.
+//! It has a three-level tree, a value in overflow pages, free pages and four log segments. It is built once, and every
+//! test gets a copy.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -22,42 +22,43 @@ use conuredb::types::{ClusterId, Condition, Key, KeyRange, Lifetime, LogId, Oper
 use serde_json::Value;
 use tempfile::TempDir;
 
-pub const PAGE: usize = 4_096;
-pub const STORE: &str = "conure.db";
+pub const PAGE_BYTES: usize = 4_096;
+pub const STORE_FILE: &str = "conure.db";
 
-/// Keys beside the one of the large value.
+/// The number of keys with small values. `BIG_KEY` is not included.
 pub const KEYS: u64 = 12_000;
-/// Keys that were deleted, of which the records keep tombstones.
+/// The number of deleted keys, which remain as tombstones.
 pub const DELETED: u64 = 500;
-/// Entries of the tree of records: those above, a large one, and the tombstones.
+/// The number of entries in the records tree: the keys, the large value and the tombstones.
 pub const RECORDS: u64 = KEYS + 1 + DELETED;
 const BIG_KEY: &str = "big";
 
-/// The files of the directory as it was made.
+/// The original contents of the directory's files.
 static FILES: LazyLock<BTreeMap<String, Vec<u8>>> = LazyLock::new(|| {
-    let home = tempfile::tempdir().expect("a temporary directory");
-    let disk: Arc<dyn Disk> = Arc::new(FileDisk::open(home.path()).expect("a directory"));
+    let home = tempfile::tempdir().unwrap();
+    let disk: Arc<dyn Disk> = Arc::new(FileDisk::open(home.path()).unwrap());
     let identity = Identity {
         name: "node1".into(),
         node_id: 0xabcd,
         cluster_id: ClusterId(7),
+        // The node that bootstrapped the cluster.
         standing: Standing::Founder,
         is_eventual: false,
     };
-    identity.store(&disk).expect("an identity");
+    identity.store(&disk).unwrap();
     fill_store(&disk);
     fill_log(&disk);
     drop(disk);
-    let entries = fs::read_dir(home.path()).expect("a directory");
+    let entries = fs::read_dir(home.path()).unwrap();
     let file = |path: PathBuf| {
-        let name = path.file_name().and_then(|name| name.to_str()).expect("a name").to_owned();
-        (name, fs::read(path).expect("a file"))
+        let name = path.file_name().and_then(|name| name.to_str()).unwrap().to_owned();
+        (name, fs::read(path).unwrap())
     };
-    entries.map(|entry| file(entry.expect("an entry").path())).collect()
+    entries.map(|entry| file(entry.unwrap().path())).collect()
 });
 
 fn fill_store(disk: &Arc<dyn Disk>) {
-    let mut kv = Kv::open(disk.clone(), StoreOptions::default()).expect("a store");
+    let mut kv = Kv::open(disk.clone(), StoreOptions::default()).unwrap();
     let mut index = 0;
     let mut apply = |kv: &mut Kv, operations: Vec<Operation>| {
         let entries = operations.into_iter().map(|operation| {
@@ -66,18 +67,18 @@ fn fill_store(disk: &Arc<dyn Disk>) {
             Entry { id: LogId { term: 1, index }, payload: Payload::Command(command) }
         });
         kv.apply(entries.collect()).expect("entries are applied");
-        let checkpoint = kv.begin_checkpoint().expect("a checkpoint").expect("something changed");
-        kv.finish_checkpoint(checkpoint.write()).expect("it is durable");
+        let checkpoint = kv.begin_checkpoint().unwrap().expect("something changed");
+        kv.finish_checkpoint(checkpoint.write()).expect("the write should succeed");
     };
     let put = |key: &str, value: Vec<u8>| Operation::Put {
-        key: Key::new(key.to_owned()).expect("a key"),
+        key: Key::new(key.to_owned()).unwrap(),
         value: value.into(),
         condition: Condition::None,
         lifetime: Lifetime::Unbounded,
     };
     let keys = (0..KEYS).map(|number| put(&format!("key-{number:05}"), vec![b'v'; 100]));
-    let passing = (0..DELETED).map(|number| put(&format!("zzz-{number:05}"), vec![b'z'; 100]));
-    apply(&mut kv, keys.chain(passing).collect());
+    let temporary = (0..DELETED).map(|number| put(&format!("zzz-{number:05}"), vec![b'z'; 100]));
+    apply(&mut kv, keys.chain(temporary).collect());
     apply(&mut kv, vec![put(BIG_KEY, vec![b'b'; 50_000])]);
     apply(&mut kv, vec![Operation::DeleteRange { range: KeyRange::prefix("zzz") }]);
 }
@@ -87,18 +88,19 @@ fn log_options() -> LogOptions {
 }
 
 fn fill_log(disk: &Arc<dyn Disk>) {
-    let (log, mut writer, _) = Log::open(disk.clone(), log_options()).expect("a log");
-    log.save_vote(Bytes::from_static(b"vote")).expect("a vote");
+    let (log, mut writer, _) = Log::open(disk.clone(), log_options()).unwrap();
+    log.save_vote(Bytes::from_static(b"vote")).unwrap();
     for first in (1..=1_500).step_by(50) {
         let entry = |index| LogEntry { id: LogId { term: 1, index }, payload: vec![7; 100].into() };
         log.append((first..first + 50).map(entry).collect()).expect("entries");
-        writer.flush().expect("they are durable");
+        writer.flush().expect("the flush should succeed");
     }
-    writer.maintain().expect("a mark");
-    // A flush that nothing after it proves to have ended.
+    writer.maintain().expect("log maintenance should succeed");
+    // Append two more entries in a final flush. No later record proves that this flush completed, so corruption in
+    // these entries counts as a torn tail.
     let entry = |index| LogEntry { id: LogId { term: 1, index }, payload: vec![8; 100].into() };
     log.append(vec![entry(1_501), entry(1_502)]).expect("entries");
-    writer.flush().expect("they are durable");
+    writer.flush().expect("the flush should succeed");
 }
 
 /// A copy of the directory, removed when dropped.
@@ -108,9 +110,9 @@ pub struct Directory {
 
 impl Directory {
     pub fn new() -> Directory {
-        let home = tempfile::tempdir().expect("a temporary directory");
+        let home = tempfile::tempdir().unwrap();
         for (name, content) in FILES.iter() {
-            fs::write(home.path().join(name), content).expect("a copy");
+            fs::write(home.path().join(name), content).unwrap();
         }
         Directory { home }
     }
@@ -124,14 +126,14 @@ impl Directory {
     }
 
     pub fn read(&self, name: &str) -> Vec<u8> {
-        fs::read(self.file(name)).expect("a file")
+        fs::read(self.file(name)).unwrap()
     }
 
-    /// Changes a file's bytes.
+    /// Modifies the bytes of a file.
     pub fn change(&self, name: &str, change: impl FnOnce(&mut Vec<u8>)) {
         let mut bytes = self.read(name);
         change(&mut bytes);
-        fs::write(self.file(name), bytes).expect("a file");
+        fs::write(self.file(name), bytes).unwrap();
     }
 
     pub fn flip(&self, name: &str, offset: usize) {
@@ -139,87 +141,91 @@ impl Directory {
     }
 
     pub fn flip_page(&self, number: u64) {
-        self.flip(STORE, number as usize * PAGE + 2_000);
+        self.flip(STORE_FILE, number as usize * PAGE_BYTES + 2_000);
     }
 
     /// Purges the log up to this entry, as a node does.
     pub fn purge_log(&self, index: u64) {
-        let disk = Arc::new(FileDisk::open(self.path()).expect("a directory"));
-        let (log, mut writer, _) = Log::open(disk, log_options()).expect("a log");
+        let disk = Arc::new(FileDisk::open(self.path()).unwrap());
+        let (log, mut writer, _) = Log::open(disk, log_options()).unwrap();
         log.purge(LogId { term: 1, index }).expect("entries");
-        writer.flush().expect("it is durable");
+        writer.flush().expect("the write should succeed");
     }
 
-    /// Names, contents and times of change of all files.
+    /// Returns the name, contents and modification time of every file.
     pub fn state(&self) -> BTreeMap<String, (Vec<u8>, SystemTime)> {
-        let entries = fs::read_dir(self.path()).expect("a directory");
+        let entries = fs::read_dir(self.path()).unwrap();
         let file = |path: PathBuf| {
-            let changed = fs::metadata(&path).and_then(|it| it.modified()).expect("a time");
-            let name = path.file_name().and_then(|name| name.to_str()).expect("a name").to_owned();
-            (name, (fs::read(path).expect("a file"), changed))
+            let modified = fs::metadata(&path).and_then(|it| it.modified()).unwrap();
+            let name = path.file_name().and_then(|name| name.to_str()).unwrap().to_owned();
+            (name, (fs::read(path).unwrap(), modified))
         };
-        entries.map(|entry| file(entry.expect("an entry").path())).collect()
+        entries.map(|entry| file(entry.unwrap().path())).collect()
     }
 
-    /// `conure-db` with these arguments on this directory.
+    /// Runs `conure-db` with `arguments` on this directory.
     pub fn run(&self, arguments: &[&str]) -> Output {
-        let (command, rest) = arguments.split_first().expect("a subcommand");
+        let (command, rest) = arguments.split_first().unwrap();
         let mut program = Command::new(env!("CARGO_BIN_EXE_conure-db"));
         program.args([command, "--data-dir"]).arg(self.path()).args(rest);
-        program.output().expect("the program was built")
+        program.output().expect("the binary should start")
     }
 
-    /// What `check --json` says, and its exit status.
+    /// Returns the exit status and the report of `check --json`.
     pub fn check(&self) -> (i32, Value) {
         let output = self.run(&["check", "--json"]);
-        let said = text(&output);
-        let object = serde_json::from_str(said.lines().next().unwrap_or_default());
-        (output.status.code().expect("an end"), object.unwrap_or_else(|_| panic!("{said}")))
+        let printed = text(&output);
+        let object = serde_json::from_str(printed.lines().next().unwrap_or_default());
+        (output.status.code().unwrap(), object.unwrap_or_else(|_| panic!("{printed}")))
     }
 
-    /// The store as the library decodes it.
+    /// Opens the store file with the library's decoder.
     pub fn store(&self) -> StoreFile {
-        let disk = FileDisk::open_read_only(self.path()).expect("a directory");
-        StoreFile::open(&disk).expect("a store").expect("a file")
+        let disk = FileDisk::open_read_only(self.path()).unwrap();
+        StoreFile::open(&disk).unwrap().unwrap()
     }
 
-    /// The first live page whose content is one that `wanted` picks, and what it made of it.
-    pub fn find<T>(&self, wanted: impl Fn(PageRef, &Body) -> Option<T>) -> (u64, T) {
+    /// Returns the number of the first live page for which `select` returns a value, and that value.
+    pub fn find<T>(&self, select: impl Fn(PageRef, &Body) -> Option<T>) -> (u64, T) {
         let store = self.store();
-        let numbers = 2..store.len_bytes() / PAGE as u64;
+        let numbers = 2..store.len_bytes() / PAGE_BYTES as u64;
         let mut pages = numbers.filter_map(|number| {
-            let page = store.page(number).expect("it can be read").expect("it is there");
+            let page = store
+                .page(number)
+                .expect("the page should be readable")
+                .expect("the page should exist");
             let Content::Extent { reference, body: Some(body), .. } = page.content else {
                 return None;
             };
             (page.is_live == Some(true))
-                .then(|| wanted(reference, &body))
+                .then(|| select(reference, &body))
                 .flatten()
                 .map(|found| (number, found))
         });
-        pages.next().expect("there is such a page")
+        pages.next().unwrap()
     }
 
-    /// A node of this level, with its cells. Not the first, whose keys have no lower bound.
+    /// Returns the page number and keys of a B-tree node at `level`. Skips the first node, whose keys have no lower
+    /// bound.
     pub fn node(&self, level: u8) -> (u64, Vec<String>) {
         self.find(|_, body| match body {
-            Body::Node(node) if node.level == level && holds(&node.cells, "key-0") => {
-                Some(node.cells.iter().map(|cell| name(&cell.key)).collect())
+            Body::Node(node) if node.level == level && keys_have_prefix(&node.cells, "key-0") => {
+                Some(node.cells.iter().map(|cell| printable_key(&cell.key)).collect())
             }
             _ => None,
         })
     }
 }
 
-fn holds(cells: &[CellDump], prefix: &str) -> bool {
+fn keys_have_prefix(cells: &[CellDump], prefix: &str) -> bool {
     cells.iter().skip(1).all(|cell| cell.key.starts_with(prefix.as_bytes()))
 }
 
-pub fn name(key: &[u8]) -> String {
+pub fn printable_key(key: &[u8]) -> String {
     key.escape_ascii().to_string()
 }
 
-/// All that a program said.
+/// Returns the standard output and standard error of a program.
 pub fn text(output: &Output) -> String {
     [&output.stdout[..], &output.stderr[..]].map(String::from_utf8_lossy).concat()
 }

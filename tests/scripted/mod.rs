@@ -1,9 +1,9 @@
-//! An HTTP server that says what a test tells it to, and remembers what it was asked.
+//! A scripted HTTP server that records the requests it receives.
 //!
-//! It does what no proper server does: breaks connections, falls silent, answers without end. A script
-//! is a closure from request to [`Answer`]; [`store`] is a script that behaves like a small node.
+//! It can misbehave on purpose: drop connections, hang, or send an endless response. A script is a closure from a
+//! request to a [`Response`]; [`store`] is a script that behaves like a small node.
 
-#![allow(dead_code, reason = "each test binary uses its part")]
+#![allow(dead_code, reason = "each test binary uses only part of this module")]
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -25,7 +25,7 @@ impl Request {
         self.headers.get(name).map(String::as_str)
     }
 
-    /// The bytes of a query parameter.
+    /// Returns the percent-decoded value of a query parameter.
     pub fn parameter(&self, name: &str) -> Option<Vec<u8>> {
         let (_, query) = self.target.split_once('?')?;
         let value = query.split('&').find_map(|pair| pair.strip_prefix(&format!("{name}=")))?;
@@ -34,85 +34,85 @@ impl Request {
 }
 
 #[derive(Clone, Debug)]
-pub enum Answer {
-    Say {
+pub enum Response {
+    Reply {
         status: u16,
         headers: Vec<(&'static str, String)>,
         body: Vec<u8>,
     },
-    /// Says that, but breaks off behind so many bytes of the body.
-    Cut(Box<Answer>, usize),
-    /// Closes the connection without a word.
-    Break,
-    /// Says nothing and keeps the connection.
-    Silence,
-    /// A body without end and without a length.
+    /// Sends the response, but disconnects after the given number of body bytes.
+    Truncated(Box<Response>, usize),
+    /// Closes the connection without a response.
+    Disconnect,
+    /// Keeps the connection open and never responds.
+    Hang,
+    /// Sends an endless body without a declared length.
     Endless,
 }
 
-impl Answer {
-    pub fn ok(body: impl Into<Vec<u8>>) -> Answer {
-        Answer::Say { status: 200, headers: Vec::new(), body: body.into() }
+impl Response {
+    pub fn ok(body: impl Into<Vec<u8>>) -> Response {
+        Response::Reply { status: 200, headers: Vec::new(), body: body.into() }
     }
 
-    pub fn json(body: serde_json::Value) -> Answer {
-        Answer::ok(body.to_string())
+    pub fn json(body: serde_json::Value) -> Response {
+        Response::ok(body.to_string())
     }
 
-    /// A problem document.
-    pub fn problem(status: u16, code: &str, applied: &str) -> Answer {
+    /// Returns a response with a problem document.
+    pub fn problem(status: u16, code: &str, applied: &str) -> Response {
         let body = json!({ "status": status, "code": code, "detail": format!("scripted {code}"), "applied": applied });
-        Answer::Say { status, headers: Vec::new(), body: body.to_string().into() }
+        Response::Reply { status, headers: Vec::new(), body: body.to_string().into() }
     }
 
-    pub fn cut_at(self, len_bytes: usize) -> Answer {
-        Answer::Cut(Box::new(self), len_bytes)
+    pub fn truncate_at(self, len_bytes: usize) -> Response {
+        Response::Truncated(Box::new(self), len_bytes)
     }
 
-    pub fn with(mut self, name: &'static str, value: impl ToString) -> Answer {
-        if let Answer::Say { headers, .. } = &mut self {
+    pub fn with_header(mut self, name: &'static str, value: impl ToString) -> Response {
+        if let Response::Reply { headers, .. } = &mut self {
             headers.push((name, value.to_string()));
         }
         self
     }
 }
 
-/// A running server; it ends when this is dropped.
+/// A running server, which stops when dropped.
 pub struct Server {
     pub url: String,
-    seen: Arc<Mutex<Vec<Request>>>,
+    requests: Arc<Mutex<Vec<Request>>>,
     task: tokio::task::JoinHandle<()>,
 }
 
 impl Server {
-    #[allow(clippy::disallowed_methods, reason = "tests talk through real sockets")]
-    pub async fn start(script: impl FnMut(&Request) -> Answer + Send + 'static) -> Server {
+    #[allow(clippy::disallowed_methods, reason = "tests use real sockets")]
+    pub async fn start(script: impl FnMut(&Request) -> Response + Send + 'static) -> Server {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let seen = Arc::new(Mutex::new(Vec::new()));
+        let recorded = Arc::new(Mutex::new(Vec::new()));
         let script = Arc::new(Mutex::new(script));
-        let requests = seen.clone();
+        let requests = recorded.clone();
         let task = tokio::spawn(async move {
-            // The connections end with the task, as those of a killed node do.
+            // Aborting the task closes all connections, as killing a node does.
             let mut connections = tokio::task::JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
                 let (script, requests) = (script.clone(), requests.clone());
                 connections.spawn(async move {
-                    let answer = |request: &Request| {
+                    let respond = |request: &Request| {
                         requests.lock().unwrap().push(request.clone());
                         script.lock().unwrap()(request)
                     };
-                    let _ = serve(stream, answer).await;
+                    let _ = serve(stream, respond).await;
                 });
             }
         });
-        Server { url, seen, task }
+        Server { url, requests: recorded, task }
     }
 
-    /// What it was asked, but for the members, which clients ask for when they like.
-    pub fn seen(&self) -> Vec<Request> {
-        let seen = self.seen.lock().unwrap();
-        seen.iter().filter(|request| request.target != "/raft/config").cloned().collect()
+    /// Returns the recorded requests, except those for the member list, which clients may send at any time.
+    pub fn requests(&self) -> Vec<Request> {
+        let recorded = self.requests.lock().unwrap();
+        recorded.iter().filter(|request| request.target != "/raft/config").cloned().collect()
     }
 
     /// Closes the port and every connection.
@@ -128,20 +128,20 @@ impl Drop for Server {
     }
 }
 
-/// The address of a port on which nobody listens.
-#[allow(clippy::disallowed_methods, reason = "tests talk through real sockets")]
-pub async fn nobody() -> String {
+/// Returns the URL of a port that has no listener.
+#[allow(clippy::disallowed_methods, reason = "tests use real sockets")]
+pub async fn dead_url() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     format!("http://{}", listener.local_addr().unwrap())
 }
 
 async fn serve(
     mut stream: TcpStream,
-    mut answer: impl FnMut(&Request) -> Answer,
+    mut respond: impl FnMut(&Request) -> Response,
 ) -> std::io::Result<()> {
     let mut buffer = Vec::new();
     loop {
-        let head_end = loop {
+        let header_end = loop {
             if let Some(at) = buffer.windows(4).position(|bytes| bytes == b"\r\n\r\n") {
                 break at;
             }
@@ -149,8 +149,8 @@ async fn serve(
                 return Ok(());
             }
         };
-        let head = String::from_utf8_lossy(&buffer[..head_end]).into_owned();
-        let mut lines = head.split("\r\n");
+        let header = String::from_utf8_lossy(&buffer[..header_end]).into_owned();
+        let mut lines = header.split("\r\n");
         let mut first = lines.next().unwrap_or_default().split(' ').map(str::to_owned);
         let mut request = Request {
             method: first.next().unwrap_or_default(),
@@ -161,36 +161,36 @@ async fn serve(
         request.headers =
             headers.map(|(name, value)| (name.to_lowercase(), value.to_owned())).collect();
         let length = request.header("content-length").map_or(0, |length| length.parse().unwrap());
-        let end = head_end + 4 + length;
+        let end = header_end + 4 + length;
         while buffer.len() < end {
             if stream.read_buf(&mut buffer).await? == 0 {
                 return Ok(());
             }
         }
-        request.body = buffer[head_end + 4..end].to_vec();
+        request.body = buffer[header_end + 4..end].to_vec();
         buffer.drain(..end);
 
-        let (answer, cut_at) = match answer(&request) {
-            Answer::Cut(answer, len_bytes) => (*answer, Some(len_bytes)),
-            answer => (answer, None),
+        let (response, truncate_at) = match respond(&request) {
+            Response::Truncated(response, len_bytes) => (*response, Some(len_bytes)),
+            response => (response, None),
         };
-        match answer {
-            Answer::Say { status, headers, body } => {
+        match response {
+            Response::Reply { status, headers, body } => {
                 let mut reply =
                     format!("HTTP/1.1 {status} Scripted\r\nContent-Length: {}\r\n", body.len());
                 for (name, value) in headers {
                     reply.push_str(&format!("{name}: {value}\r\n"));
                 }
-                let said = &body[..cut_at.unwrap_or(body.len())];
-                stream.write_all(&[reply.as_bytes(), b"\r\n", said].concat()).await?;
-                if cut_at.is_some() {
+                let sent = &body[..truncate_at.unwrap_or(body.len())];
+                stream.write_all(&[reply.as_bytes(), b"\r\n", sent].concat()).await?;
+                if truncate_at.is_some() {
                     return Ok(());
                 }
             }
-            Answer::Cut(..) => unreachable!("an answer is cut once"),
-            Answer::Break => return Ok(()),
-            Answer::Silence => std::future::pending().await,
-            Answer::Endless => {
+            Response::Truncated(..) => unreachable!("a response cannot be truncated twice"),
+            Response::Disconnect => return Ok(()),
+            Response::Hang => std::future::pending().await,
+            Response::Endless => {
                 stream.write_all(b"HTTP/1.1 200 Scripted\r\n\r\n").await?;
                 loop {
                     stream.write_all(&[0; 64 * 1024]).await?;
@@ -200,82 +200,82 @@ async fn serve(
     }
 }
 
-/// A small node: a map of keys with revisions, scans in pages of `page_items`, one member.
-pub fn store(page_items: usize) -> impl FnMut(&Request) -> Answer + Send + 'static {
+/// Returns a script that imitates a single node: a map of keys with revisions, and scans in pages of `page_items`.
+pub fn store(page_items: usize) -> impl FnMut(&Request) -> Response + Send + 'static {
     let mut keys: BTreeMap<Vec<u8>, (Vec<u8>, u64)> = BTreeMap::new();
     let mut revision = 1u64;
     move |request| {
         let key = request.parameter("key");
         let path = request.target.split('?').next().unwrap_or_default();
         match (request.method.as_str(), path, key) {
-            (_, "/kv", Some(key)) => one(&mut keys, &mut revision, request, key),
-            ("GET", "/kv", None) => page(&keys, revision, request, page_items),
+            (_, "/kv", Some(key)) => handle_key(&mut keys, &mut revision, request, key),
+            ("GET", "/kv", None) => handle_scan(&keys, revision, request, page_items),
             ("DELETE", "/kv", None) => {
                 let prefix = request.parameter("prefix").unwrap();
                 let before = keys.len();
                 keys.retain(|key, _| !key.starts_with(&prefix));
                 revision += 1;
-                Answer::json(json!({ "deleted": before - keys.len(), "revision": revision }))
+                Response::json(json!({ "deleted": before - keys.len(), "revision": revision }))
             }
-            ("GET", "/status", _) => Answer::json(json!({
+            ("GET", "/status", _) => Response::json(json!({
                 "node_id": "node1", "role": "leader", "is_leader": true, "leader": "127.0.0.1:7001",
                 "leader_id": "node1", "leader_http": null, "term": 3, "commit_index": 9,
                 "applied_index": 9, "revision": revision, "cluster_id": "c0", "version": "0.1.0",
                 "db_bytes": 8192, "db_bytes_live": 4096, "compacting": false, "compactions": 2,
                 "oldest_revision": 0, "protocol_level": 7, "of_a_later_version": true
             })),
-            ("GET", "/raft/config", _) => Answer::json(json!({
+            ("GET", "/raft/config", _) => Response::json(json!({
                 "leader": "127.0.0.1:7001",
                 "servers": [{ "id": "node1", "address": "127.0.0.1:7001", "suffrage": "voter", "http_address": "" }]
             })),
-            ("POST", "/join" | "/transfer", _) => Answer::ok("OK\n"),
-            ("POST", "/remove", _) => Answer::problem(404, "unknown_node", "no"),
-            _ => Answer::problem(404, "not_found", "no"),
+            ("POST", "/join" | "/transfer", _) => Response::ok("OK\n"),
+            ("POST", "/remove", _) => Response::problem(404, "unknown_node", "no"),
+            _ => Response::problem(404, "not_found", "no"),
         }
     }
 }
 
 type Keys = BTreeMap<Vec<u8>, (Vec<u8>, u64)>;
 
-fn one(keys: &mut Keys, revision: &mut u64, request: &Request, key: Vec<u8>) -> Answer {
-    let present = keys.get(&key).map(|(_, revision)| *revision);
+fn handle_key(keys: &mut Keys, revision: &mut u64, request: &Request, key: Vec<u8>) -> Response {
+    let current = keys.get(&key).map(|(_, revision)| *revision);
     let matches = match (request.header("if-match"), request.header("if-none-match")) {
-        (Some(tag), _) => present.is_some_and(|revision| tag == format!("\"{revision}\"")),
-        (None, Some(_)) => request.method == "GET" || present.is_none(),
+        (Some(tag), _) => current.is_some_and(|revision| tag == format!("\"{revision}\"")),
+        (None, Some(_)) => request.method == "GET" || current.is_none(),
         (None, None) => true,
     };
     if !matches {
-        return Answer::problem(412, "condition_failed", "no");
+        return Response::problem(412, "condition_failed", "no");
     }
     match request.method.as_str() {
         "PUT" => {
             *revision += 1;
             keys.insert(key, (request.body.clone(), *revision));
-            Answer::json(
+            Response::json(
                 json!({ "revision": *revision, "create_revision": *revision, "version": 1 }),
             )
-            .with("X-Conure-Revision", *revision)
+            .with_header("X-Conure-Revision", *revision)
         }
         "DELETE" => {
             let deleted = u64::from(keys.remove(&key).is_some());
             *revision += deleted;
-            Answer::ok("OK\n")
-                .with("X-Conure-Deleted", deleted)
-                .with("X-Conure-Revision", *revision)
+            Response::ok("OK\n")
+                .with_header("X-Conure-Deleted", deleted)
+                .with_header("X-Conure-Revision", *revision)
         }
         _ => match keys.get(&key) {
-            None => Answer::problem(404, "key_not_found", "no"),
+            None => Response::problem(404, "key_not_found", "no"),
             Some((value, revision)) if request.header("accept") == Some("application/json") => {
-                Answer::json(record(&key, Some(value), *revision))
+                Response::json(record(&key, Some(value), *revision))
             }
             Some((value, revision)) => {
-                Answer::ok(value.clone()).with("ETag", format!("\"{revision}\""))
+                Response::ok(value.clone()).with_header("ETag", format!("\"{revision}\""))
             }
         },
     }
 }
 
-fn page(keys: &Keys, revision: u64, request: &Request, page_items: usize) -> Answer {
+fn handle_scan(keys: &Keys, revision: u64, request: &Request, page_items: usize) -> Response {
     let prefix = request.parameter("prefix").unwrap_or_default();
     let text = |name| request.parameter(name).map(|bytes| String::from_utf8(bytes).unwrap());
     let limit = text("limit").map_or(100, |limit| limit.parse().unwrap()).min(page_items);
@@ -298,7 +298,7 @@ fn page(keys: &Keys, revision: u64, request: &Request, page_items: usize) -> Ans
         .collect();
     let next = skip + items.len();
     let next = (next < listed.len()).then(|| next.to_string());
-    Answer::json(json!({ "items": items, "next": next, "revision": revision }))
+    Response::json(json!({ "items": items, "next": next, "revision": revision }))
 }
 
 fn record(key: &[u8], value: Option<&Vec<u8>>, revision: u64) -> serde_json::Value {

@@ -1,6 +1,6 @@
-//! What the tests of pages and of the example of a settings file both have to know.
+//! Data shared by the tests of the documentation and of the example configuration file.
 
-/// Settings that have no default: what then holds is said in words, or by an example.
+/// Settings that have no default value. They are documented in words or by an example.
 pub const WITHOUT_DEFAULT: [&str; 17] = [
     "admin_token_file",
     "bare_http_addr",

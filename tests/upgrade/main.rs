@@ -1,26 +1,29 @@
-//! From the release before to this one: what it stored opens, and a cluster is upgraded while it serves.
+//! Upgrades from released versions: the current programs must open their files, and their clusters must keep serving
+//! during a rolling upgrade.
 //!
 //! ```text
-//! stored.rs    files of released versions (tests/released), opened by the programs of now
-//! rolling.rs   three nodes of the release before, replaced one by one under writes
+//! stored.rs    files of released versions (tests/released), opened by the current programs
+//! rolling.rs   three Raft nodes of a released version, replaced one by one under writes
+//! kvs.rs       the same for the nodes of an eventually consistent (KVS) store
 //! ```
 //!
-//! The second needs the program of the release before. `tests/upgrade/before.sh` builds it from git history and says where
-//! it is; the variable `CONURE_DB_BEFORE` names it here. Without that the test says that it did nothing. The gate sets it.
-#![allow(clippy::disallowed_methods)] // real clocks, files and sockets are the point
+//! Rolling upgrades need the released programs, named by the variables `CONURE_DB_0_1` and `CONURE_DB_0_2`, and are ignored
+//! by default. `.ci/run upgrade` builds the programs from git history and runs these tests.
+#![allow(clippy::disallowed_methods)] // these tests need real clocks, files and sockets
 
 #[path = "../cluster/cluster.rs"]
-#[allow(dead_code, reason = "this suite needs a part of it")]
+#[allow(dead_code, reason = "this suite uses only part of the module")]
 mod cluster;
 #[path = "../cluster/harness.rs"]
-#[allow(dead_code, reason = "this suite needs a part of it")]
+#[allow(dead_code, reason = "this suite uses only part of the module")]
 mod harness;
 #[path = "../cluster/http.rs"]
-#[allow(dead_code, reason = "this suite needs a part of it")]
+#[allow(dead_code, reason = "this suite uses only part of the module")]
 mod http;
 #[path = "../cluster/load.rs"]
-#[allow(dead_code, reason = "this suite needs a part of it")]
+#[allow(dead_code, reason = "this suite uses only part of the module")]
 mod load;
 
+mod kvs;
 mod rolling;
 mod stored;

@@ -1,40 +1,47 @@
-//! A cluster of the release before becomes one of this, node by node, while clients write.
+//! A cluster of a released version is upgraded node by node while clients write.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use conuredb::types::{FIRST_LEVEL, NEWEST_LEVEL};
+use conuredb::types::{Level, NEWEST_LEVEL};
 
-use crate::cluster::{CALM, Cluster};
-use crate::harness::{LOOK_EVERY, Node, until};
+use crate::cluster::{Cluster, RELAXED_TIMEOUTS};
+use crate::harness::{Node, POLL_INTERVAL, until};
 use crate::load::Load;
 
 const CLIENTS: usize = 6;
 
-/// Writes between two steps: every client is in the middle of something.
-const BETWEEN: usize = 200;
+/// The number of writes between two steps: enough for every client to have a request in flight.
+const WRITES_PER_STEP: usize = 200;
 
-/// The longest election timeout of [`CALM`]: what an election may take more than another.
-const ELECTION: Duration = Duration::from_millis(1_600);
+/// The maximum election timeout of [`RELAXED_TIMEOUTS`]. It bounds how much longer one election may take than another.
+const MAX_ELECTION_TIMEOUT: Duration = Duration::from_millis(1_600);
 
-/// The program of the release before, if this run has one.
-fn before() -> Option<PathBuf> {
-    let Some(program) = std::env::var_os("CONURE_DB_BEFORE") else {
-        println!(
-            "NOT TESTED: the upgrade from the release before. Run it with\n\
-             CONURE_DB_BEFORE=$(tests/upgrade/before.sh) cargo test --test upgrade"
-        );
-        return None;
-    };
-    let program = PathBuf::from(program);
-    assert!(program.is_file(), "CONURE_DB_BEFORE: there is no {}", program.display());
-    Some(program)
+/// A released version.
+struct Release {
+    /// The environment variable that names its program.
+    variable: &'static str,
+    level: Level,
+    /// The newest version of `conure.db` that it reads.
+    store_format: u32,
 }
 
-async fn found(program: &Path) -> Cluster {
-    let first = Node::start_program(program, "node1", CALM).await;
+const RELEASE_0_1: Release = Release { variable: "CONURE_DB_0_1", level: 6, store_format: 4 };
+const RELEASE_0_2: Release = Release { variable: "CONURE_DB_0_2", level: 7, store_format: 5 };
+
+impl Release {
+    fn program(&self) -> PathBuf {
+        let program = std::env::var_os(self.variable).map(PathBuf::from);
+        program.filter(|program| program.is_file()).unwrap_or_else(|| {
+            panic!("{} does not name a released conure-db; run `.ci/run upgrade`", self.variable)
+        })
+    }
+}
+
+async fn bootstrap_cluster(program: &Path) -> Cluster {
+    let first = Node::start_program(program, "node1", RELAXED_TIMEOUTS).await;
     let seeds = format!("--seeds={}", first.url());
-    let flags = [CALM, &["--bootstrap=false", &seeds]].concat();
+    let flags = [RELAXED_TIMEOUTS, &["--bootstrap=false", &seeds]].concat();
     let mut nodes = vec![first];
     for name in ["node2", "node3"] {
         nodes.push(Node::start_program(program, name, &flags).await);
@@ -47,27 +54,27 @@ async fn found(program: &Path) -> Cluster {
     cluster
 }
 
-/// Does something to the cluster under its load; returns the longest time without an acknowledged write until the load goes
-/// on again.
+/// Runs `change` while `load` is writing, and waits for `WRITES_PER_STEP` further writes. Returns the longest gap
+/// between two acknowledged writes in that time.
 async fn longest_pause(load: &Load, change: impl Future<Output = ()>) -> Duration {
     let changed = async {
         change.await;
-        load.progress(BETWEEN).await;
+        load.wait_for_writes(WRITES_PER_STEP).await;
     };
     let mut longest = Duration::ZERO;
-    let watch = async {
-        let (mut seen, mut since) = (load.acknowledged(), Instant::now());
+    let monitor = async {
+        let (mut acknowledged, mut since) = (load.acknowledged(), Instant::now());
         loop {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             longest = longest.max(since.elapsed());
-            if load.acknowledged() != seen {
-                (seen, since) = (load.acknowledged(), Instant::now());
+            if load.acknowledged() != acknowledged {
+                (acknowledged, since) = (load.acknowledged(), Instant::now());
             }
         }
     };
     tokio::select! {
         () = changed => {}
-        () = watch => unreachable!("it watches for ever"),
+        () = monitor => unreachable!("the monitor never completes"),
     }
     longest
 }
@@ -79,9 +86,9 @@ async fn replace(node: &mut Node, program: &Path) {
     node.wait_until_ready().await;
 }
 
-async fn wait_until_all_speak_the_newest(cluster: &Cluster) {
+async fn wait_for_newest_protocol_level(cluster: &Cluster) {
     for node in &cluster.nodes {
-        until(&format!("{} to speak what all speak", node.name), async || {
+        until(&format!("{} to reach the newest protocol level", node.name), async || {
             let status = node.status().await?;
             (status.protocol_level == NEWEST_LEVEL).then_some(())
         })
@@ -90,51 +97,65 @@ async fn wait_until_all_speak_the_newest(cluster: &Cluster) {
 }
 
 #[tokio::test]
-async fn a_cluster_that_nobody_wrote_to_comes_to_revision_1_when_its_last_node_is_new() {
-    let Some(before) = before() else { return };
-    let now = Path::new(env!("CARGO_BIN_EXE_conure-db"));
-    let mut cluster = found(&before).await;
+#[ignore = "needs conure-db 0.1.0"]
+async fn empty_cluster_reaches_revision_1_after_upgrade() {
+    let old_program = RELEASE_0_1.program();
+    let new_program = Path::new(env!("CARGO_BIN_EXE_conure-db"));
+    let mut cluster = bootstrap_cluster(&old_program).await;
     for node in &mut cluster.nodes {
-        assert_eq!(node.status().await.expect("a status").revision, 0, "{}", node.name);
-        replace(node, now).await;
+        assert_eq!(node.status().await.unwrap().revision, 0, "{}", node.name);
+        replace(node, new_program).await;
     }
-    wait_until_all_speak_the_newest(&cluster).await;
+    wait_for_newest_protocol_level(&cluster).await;
     for node in &cluster.nodes {
-        assert_eq!(node.status().await.expect("a status").revision, 1, "{}", node.name);
+        assert_eq!(node.status().await.unwrap().revision, 1, "{}", node.name);
     }
     let first = cluster.nodes[0].put("/kv/first", "write").await;
     assert_eq!(first.header("x-conure-revision"), "2");
 }
 
-/// A node of the release before would serve everybody.
+/// A node of 0.1.0 does not know about users, and would serve unauthenticated clients.
 #[tokio::test]
-async fn there_are_no_users_until_the_last_node_is_new() {
+#[ignore = "needs conure-db 0.1.0"]
+async fn users_are_refused_until_all_nodes_are_upgraded() {
     const ADA: &str = r#"{"set_user":{"name":"ada","roles":["admin"],"password":"open sesame"}}"#;
-    let Some(before) = before() else { return };
-    let now = Path::new(env!("CARGO_BIN_EXE_conure-db"));
-    let mut cluster = found(&before).await;
+    let old_program = RELEASE_0_1.program();
+    let new_program = Path::new(env!("CARGO_BIN_EXE_conure-db"));
+    let mut cluster = bootstrap_cluster(&old_program).await;
     for number in [0, 1] {
-        replace(&mut cluster.nodes[number], now).await;
+        replace(&mut cluster.nodes[number], new_program).await;
     }
     let refused = cluster.nodes[0].post("/access", ADA).await;
     assert_ne!(refused.status, 200);
     cluster.nodes[2].get_until(404, "/kv/k").await;
-    replace(&mut cluster.nodes[2], now).await;
-    wait_until_all_speak_the_newest(&cluster).await;
-    cluster.nodes[0].post("/access", ADA).await.is_ok();
+    replace(&mut cluster.nodes[2], new_program).await;
+    wait_for_newest_protocol_level(&cluster).await;
+    cluster.nodes[0].post("/access", ADA).await.assert_ok();
     cluster.nodes[2].get_until(401, "/kv/k").await;
 }
 
 #[tokio::test]
-async fn a_cluster_is_upgraded_node_by_node_and_back_while_one_is_old_without_a_stop() {
-    let Some(before) = before() else { return };
-    let before = before.as_path();
-    let now = Path::new(env!("CARGO_BIN_EXE_conure-db"));
-    let mut cluster = found(before).await;
+#[ignore = "needs conure-db 0.1.0"]
+async fn rolling_upgrade_from_0_1() {
+    upgrade_under_load(&RELEASE_0_1).await;
+}
+
+#[tokio::test]
+#[ignore = "needs conure-db 0.2.0"]
+async fn rolling_upgrade_from_0_2() {
+    upgrade_under_load(&RELEASE_0_2).await;
+}
+
+/// Upgrades two nodes, rolls them back, and upgrades all three. No step may lose a write or stop the cluster.
+async fn upgrade_under_load(release: &Release) {
+    let old_program = release.program();
+    let old_program = old_program.as_path();
+    let new_program = Path::new(env!("CARGO_BIN_EXE_conure-db"));
+    let mut cluster = bootstrap_cluster(old_program).await;
     let load = Load::start(&cluster, CLIENTS);
-    load.progress(BETWEEN).await;
+    load.wait_for_writes(WRITES_PER_STEP).await;
     let leader = cluster.leader().await;
-    let ordinary = longest_pause(&load, async {
+    let failover_pause = longest_pause(&load, async {
         let leader = &mut cluster.nodes[leader];
         leader.kill();
         leader.restart().await;
@@ -142,43 +163,65 @@ async fn a_cluster_is_upgraded_node_by_node_and_back_while_one_is_old_without_a_
     })
     .await;
 
-    for (step, (number, program)) in
-        [(0, now), (1, now), (1, before), (0, before), (0, now), (1, now), (2, now)]
-            .into_iter()
-            .enumerate()
+    for (step, (number, program)) in [
+        (0, new_program),
+        (1, new_program),
+        (1, old_program),
+        (0, old_program),
+        (0, new_program),
+        (1, new_program),
+        (2, new_program),
+    ]
+    .into_iter()
+    .enumerate()
     {
         for node in &cluster.nodes {
-            // The release before does not tell.
-            let level = node.status().await.expect("a status").protocol_level;
-            assert!([0, FIRST_LEVEL].contains(&level), "step {step}: {} is at {level}", node.name);
+            // 0.1.0 does not report its protocol level.
+            let level = node.status().await.unwrap().protocol_level;
+            assert!(
+                [0, release.level].contains(&level),
+                "step {step}: {} is at protocol level {level}",
+                node.name
+            );
         }
         let pause = longest_pause(&load, replace(&mut cluster.nodes[number], program)).await;
-        println!("step {step}: {pause:?} without a write; a killed leader: {ordinary:?}");
+        println!(
+            "step {step}: writes paused for {pause:?}; after a leader kill: {failover_pause:?}"
+        );
         assert!(
-            pause <= ordinary + ELECTION,
-            "step {step}: {pause:?}, and {ordinary:?} ordinarily"
+            pause <= failover_pause + MAX_ELECTION_TIMEOUT,
+            "step {step}: writes paused for {pause:?}, but only {failover_pause:?} after a leader kill"
         );
     }
-    wait_until_all_speak_the_newest(&cluster).await;
-    load.progress(BETWEEN).await;
-    load.stop().await.holds_on(&cluster).await;
+    wait_for_newest_protocol_level(&cluster).await;
+    load.wait_for_writes(WRITES_PER_STEP).await;
+    load.stop().await.verify(&cluster).await;
 
-    // What is written now the release before refuses, and says why.
+    // The released program refuses the upgraded files, and names the reason.
     let node = &mut cluster.nodes[2];
     assert!(node.terminate().await.success());
-    node.set_program(before);
-    node.spawn().expect("it begins");
-    assert!(!node.ended().await.success());
-    let refused = node.log_lines("conure.db: format version 5, this release reads version 4");
-    assert_eq!(refused.len(), 1, "{}", node.last_words());
-    // Without them it asks to be let in, and both sides say what is wrong.
+    node.set_program(old_program);
+    node.spawn().expect("the node should start");
+    assert!(!node.wait_for_exit().await.success());
+    let readable_format = release.store_format;
+    let refused = node.log_lines(&format!(
+        "conure.db: format version 6, this release reads version {readable_format}"
+    ));
+    assert_eq!(refused.len(), 1, "{}", node.log_tail());
+    // With an empty directory, the released program requests to join, and both sides log the version mismatch.
     node.wipe();
-    node.spawn().expect("it begins");
+    node.spawn().expect("the node should start");
     let leader = cluster.leader().await;
-    until("node3 to hear that it is too old", async || {
-        let told =
-            |node: &Node| !node.log_lines("speaks protocol version 6, and this cluster").is_empty();
-        (told(&cluster.nodes[leader]) && told(&cluster.nodes[2])).then_some(())
+    let leader_text = format!("uses protocol version {}, but this cluster", release.level);
+    // Release 0.2 logs why it refuses the cluster's connections. Release 0.1 logs the leader's refusal.
+    let released_text = if release.level >= 7 {
+        format!("it speaks protocol version 8, we speak {}", release.level)
+    } else {
+        leader_text.clone()
+    };
+    until("both nodes to log the version mismatch", async || {
+        let has_logged = |node: usize, text: &str| !cluster.nodes[node].log_lines(text).is_empty();
+        (has_logged(leader, &leader_text) && has_logged(2, &released_text)).then_some(())
     })
     .await;
 }

@@ -1,105 +1,256 @@
-//! What a released version stored opens, whole: every record with its revisions, from a directory whose node was killed and
-//! from a backup.
+//! Data written by released versions is read back completely: every record with its revisions, from the directory of a
+//! killed node and from a backup. `tests/released/README.md` describes the files.
 
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Child, Command};
 use std::time::SystemTime;
 
+use conure_harness::free_port;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::harness::{Node, conure_db, conuresh, run};
+use crate::harness::{Node, conure_db, run, until};
 
-/// The releases that `tests/released` has files of.
-const RELEASES: [&str; 1] = ["60ba61c"];
+/// The subdirectories of `tests/released` that hold the files of each release.
+const RELEASE_0_1: &str = "60ba61c";
+const RELEASE_0_2: &str = "ce484c4";
 
-/// Whose files they are.
+/// The name of the Raft node that wrote the files.
 const NAME: &str = "n1";
 
-fn stored_by(release: &str, file: &str) -> PathBuf {
+/// A user's name and password.
+type Login = (&'static str, &'static str);
+
+const ROOT: Login = ("root", "root-example");
+const APP: Login = ("app", "app-example");
+
+fn release_file(release: &str, file: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released").join(release).join(file)
 }
 
-/// Runs a command that has to succeed, and returns what it printed.
-async fn done(command: Command) -> Vec<u8> {
-    let told = format!("{command:?}");
+/// Runs a command that must succeed, and returns its standard output.
+async fn output_of(command: Command) -> Vec<u8> {
+    let line = format!("{command:?}");
     let output = run(command).await;
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{told}: {}\n{said}", output.status);
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{line}: {}\n{errors}", output.status);
     output.stdout
 }
 
-async fn unzipped(release: &str, file: &str) -> Vec<u8> {
+async fn gunzip(release: &str, file: &str) -> Vec<u8> {
     let mut gzip = Command::new("gzip");
-    gzip.arg("-dc").arg(stored_by(release, file));
-    done(gzip).await
+    gzip.arg("-dc").arg(release_file(release, file));
+    output_of(gzip).await
 }
 
-/// Records, one a line, but for those whose time is up by now.
+async fn extract(release: &str, archive: &str) -> TempDir {
+    let dir = TempDir::new().unwrap();
+    let mut tar = Command::new("tar");
+    tar.arg("-xzf").arg(release_file(release, archive)).arg("-C").arg(dir.path());
+    output_of(tar).await;
+    dir
+}
+
+/// Verifies a backup and restores it into the subdirectory `restored` of a new temporary directory.
+async fn restore_backup(release: &str, file: &str) -> TempDir {
+    let dir = TempDir::new().unwrap();
+    let backup = dir.path().join("backup");
+    fs::write(&backup, gunzip(release, file).await).unwrap();
+    let mut verify = conure_db();
+    verify.arg("verify-backup").arg(&backup);
+    output_of(verify).await;
+    let mut restore = conure_db();
+    restore.current_dir(dir.path());
+    restore.args(["restore", "--from=backup", "--data-dir=restored", "--node-id", NAME]);
+    output_of(restore).await;
+    dir
+}
+
+/// Parses one record per line, and leaves out those that have expired.
 fn records(lines: &[u8]) -> Vec<Value> {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).expect("after 1970");
-    let is_due = |record: &Value| {
+    let has_expired = |record: &Value| {
         record["expires_at_ms"].as_u64().is_some_and(|ms| u128::from(ms) <= now.as_millis())
     };
     let records = lines.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
-    let records = records.map(|line| serde_json::from_slice(line).expect("a record"));
-    records.filter(|record| !is_due(record)).collect()
+    let records = records.map(|line| serde_json::from_slice(line).unwrap());
+    records
+        .filter(|record: &Value| record.get("version").is_some() && !has_expired(record))
+        .collect()
 }
 
-async fn is_sound(data_dir: &Path) {
+async fn expected_records(release: &str, file: &str, at_least: usize) -> Vec<Value> {
+    let expected = records(&gunzip(release, file).await);
+    assert!(expected.len() >= at_least, "{file} has {} records", expected.len());
+    expected
+}
+
+/// Asserts that two records are equal, except that their expiry times may differ slightly: a start of the whole cluster
+/// may postpone a deadline by half a second (docs/design/time.md, "Log clock").
+fn assert_same_record(mut found: Value, mut expected: Value) {
+    let deadlines = [&mut found, &mut expected].map(|it| it["expires_at_ms"].take().as_u64());
+    assert_eq!(found, expected);
+    match deadlines {
+        [Some(found), Some(expected)] => assert!(found.abs_diff(expected) < 2_000, "{deadlines:?}"),
+        [found, expected] => assert_eq!(found, expected),
+    }
+}
+
+async fn check_offline(data_dir: &Path) {
     let mut check = conure_db();
     check.arg("check").arg("--data-dir").arg(data_dir);
-    done(check).await;
+    output_of(check).await;
 }
 
-/// Starts a node on a directory, compares all that it holds, and checks what it leaves.
-async fn holds(data_dir: &Path, expected: &[Value]) {
-    is_sound(data_dir).await;
+/// A client of one node's HTTP API.
+struct Api {
+    url: String,
+    login: Option<Login>,
+}
+
+impl Api {
+    fn request(&self, method: reqwest::Method, target: &str) -> reqwest::RequestBuilder {
+        let http = conure_harness::http().build().unwrap();
+        let request = http.request(method, format!("{}{target}", self.url));
+        match self.login {
+            Some((user, password)) => request.basic_auth(user, Some(password)),
+            None => request,
+        }
+    }
+
+    async fn status_of(&self, target: &str) -> u16 {
+        let response = self.request(reqwest::Method::GET, target).send().await;
+        response.unwrap().status().as_u16()
+    }
+
+    /// Returns all records, as soon as the node serves them.
+    async fn records(&self) -> Vec<Value> {
+        until("a scan", async || {
+            let scan = self.request(reqwest::Method::GET, "/kv?prefix=");
+            let response = scan.header("accept", "application/x-ndjson").send().await.ok()?;
+            Some(records(&response.error_for_status().ok()?.bytes().await.ok()?))
+        })
+        .await
+    }
+
+    /// Asserts that the node has exactly these records, and that a new write gets a later revision.
+    async fn assert_has_records(&self, expected: &[Value]) {
+        let found = self.records().await;
+        assert_eq!(found.len(), expected.len());
+        for (found, expected) in found.iter().zip(expected) {
+            assert_same_record(found.clone(), expected.clone());
+        }
+        until("a write", async || {
+            let put = self.request(reqwest::Method::PUT, "/kv/upgraded").body("{}");
+            put.send().await.ok()?.error_for_status().ok()
+        })
+        .await;
+        let newest = |records: &[Value]| {
+            records.iter().filter_map(|record| record["mod_revision"].as_u64()).max()
+        };
+        assert!(
+            newest(&self.records().await) > newest(expected),
+            "a new write should get a later revision"
+        );
+    }
+}
+
+/// Starts a Raft node on a directory, compares its records, and checks its files before and after.
+async fn assert_opens(data_dir: &Path, expected: &[Value], login: Option<Login>) {
+    check_offline(data_dir).await;
     let mut node = Node::start_at(NAME, &[], data_dir).await;
-    node.wait_until_ready().await;
-    let scan = conuresh(&node, &["--output=json", "scan", "--limit=100000"]);
-    let found = records(&done(scan).await);
-    assert_eq!(found.len(), expected.len());
-    for (found, expected) in found.iter().zip(expected) {
-        assert_eq!(found, expected);
+    let api = Api { url: node.url(), login };
+    api.assert_has_records(expected).await;
+    if login.is_some() {
+        assert_users_and_lease_of_0_2(&api).await;
     }
-    let written = node.put("/kv/now", "written by this release").await;
-    assert_eq!(written.status, 200, "{}", written.text());
-    let last = expected.iter().filter_map(|record| record["mod_revision"].as_u64()).max();
-    let status = node.status().await.expect("a status");
-    assert!(Some(status.revision) > last, "revisions go on: {status:?}");
     assert!(node.terminate().await.success());
-    is_sound(data_dir).await;
+    check_offline(data_dir).await;
 }
 
-#[tokio::test]
-async fn the_directory_of_a_killed_node_of_each_release_opens_whole() {
-    for release in RELEASES {
-        let home = TempDir::new().expect("a directory");
-        let mut tar = Command::new("tar");
-        tar.arg("-xzf").arg(stored_by(release, "node-killed.tar.gz")).arg("-C").arg(home.path());
-        done(tar).await;
-        let expected = records(&unzipped(release, "node-killed.ndjson.gz").await);
-        assert!(expected.len() >= 404, "{} records", expected.len());
-        holds(&home.path().join("killed"), &expected).await;
+async fn assert_users_and_lease_of_0_2(root: &Api) {
+    assert_eq!(root.status_of("/leases/77a483ae4f92f33c").await, 200);
+    let app = Api { url: root.url.clone(), login: Some(APP) };
+    assert_eq!((app.status_of("/kv/app/1").await, app.status_of("/kv/a").await), (200, 403));
+    assert_eq!(Api { login: None, ..app }.status_of("/kv/app/1").await, 401);
+}
+
+/// A KVS or metaStore node, whose command line differs from that of a `Node`. It is killed when dropped.
+struct Process(Child);
+
+impl Process {
+    fn start(directory: &Path, arguments: &[&str]) -> Process {
+        Process(conure_db().current_dir(directory).args(arguments).spawn().unwrap())
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
     }
 }
 
 #[tokio::test]
-async fn a_backup_of_each_release_is_restored_whole() {
-    for release in RELEASES {
-        let home = TempDir::new().expect("a directory");
-        let (backup, data_dir) = (home.path().join("backup"), home.path().join("restored"));
-        std::fs::write(&backup, unzipped(release, "backup.gz").await).expect("room");
-        let mut verify = conure_db();
-        verify.arg("verify-backup").arg(&backup);
-        done(verify).await;
-        let mut restore = conure_db();
-        restore.arg("restore").arg("--from").arg(&backup).arg("--data-dir").arg(&data_dir);
-        restore.args(["--node-id", NAME]);
-        done(restore).await;
-        let expected = records(&unzipped(release, "backup.ndjson.gz").await);
-        assert!(expected.len() >= 304, "{} records", expected.len());
-        holds(&data_dir, &expected).await;
-    }
+async fn killed_node_of_0_1_opens() {
+    let dir = extract(RELEASE_0_1, "node-killed.tar.gz").await;
+    let expected = expected_records(RELEASE_0_1, "node-killed.ndjson.gz", 404).await;
+    assert_opens(&dir.path().join("killed"), &expected, None).await;
+}
+
+#[tokio::test]
+async fn backup_of_0_1_is_restored() {
+    let dir = restore_backup(RELEASE_0_1, "backup.gz").await;
+    let expected = expected_records(RELEASE_0_1, "backup.ndjson.gz", 304).await;
+    assert_opens(&dir.path().join("restored"), &expected, None).await;
+}
+
+#[tokio::test]
+async fn killed_node_of_0_2_opens() {
+    let dir = extract(RELEASE_0_2, "raft-killed.tar.gz").await;
+    let expected = expected_records(RELEASE_0_2, "raft.ndjson.gz", 143).await;
+    assert_opens(&dir.path().join("raft"), &expected, Some(ROOT)).await;
+}
+
+#[tokio::test]
+async fn backup_of_0_2_is_restored() {
+    let dir = restore_backup(RELEASE_0_2, "raft.backup.gz").await;
+    let expected = expected_records(RELEASE_0_2, "raft.ndjson.gz", 143).await;
+    assert_opens(&dir.path().join("restored"), &expected, Some(ROOT)).await;
+}
+
+#[tokio::test]
+async fn killed_kvs_node_of_0_2_opens() {
+    let dir = extract(RELEASE_0_2, "kvs-killed.tar.gz").await;
+    let expected = expected_records(RELEASE_0_2, "kvs.ndjson.gz", 77).await;
+    let port = free_port().unwrap();
+    let settings = fs::read_to_string(dir.path().join("k.yaml")).expect("its settings");
+    fs::write(dir.path().join("k.yaml"), settings.replace("8080", &port.to_string())).unwrap();
+    let data_dir = dir.path().join("kvs/k1");
+    check_offline(&data_dir).await;
+    let node = Process::start(dir.path(), &["kvs", "k.yaml"]);
+    Api { url: format!("http://127.0.0.1:{port}"), login: None }
+        .assert_has_records(&expected)
+        .await;
+    drop(node);
+    check_offline(&data_dir).await;
+}
+
+#[tokio::test]
+async fn killed_and_moved_metastore_node_of_0_2_opens() {
+    let dir = extract(RELEASE_0_2, "metastore-killed.tar.gz").await;
+    let expected = expected_records(RELEASE_0_2, "metastore.ndjson.gz", 60).await;
+    let [peer, bare, http] = [(); 3].map(|()| free_port().unwrap());
+    let data_dir = dir.path().join("metaStore-1-snap");
+    check_offline(&data_dir).await;
+    let line = format!(
+        "metastore --id 1 --cluster http://127.0.0.1:{peer} --port {bare} --http-addr 127.0.0.1:{http}"
+    );
+    let node = Process::start(dir.path(), &line.split(' ').collect::<Vec<_>>());
+    Api { url: format!("http://127.0.0.1:{http}"), login: None }
+        .assert_has_records(&expected)
+        .await;
+    drop(node);
+    check_offline(&data_dir).await;
 }

@@ -1,15 +1,15 @@
 {{- if .Values.update.check }}
 {{- $name := include "conuredb.fullname" . }}
 {{- $scheme := include "conuredb.scheme" . }}
-{{- $place := printf "%s:%s" (include "conuredb.domain" .) (include "conuredb.port" .) }}
+{{- $suffix := printf "%s:%s" (include "conuredb.domain" .) (include "conuredb.port" .) }}
 {{- $pods := list }}
 {{- $urls := list }}
 {{- range until (int .Values.voters.replicas) }}
 {{- $pods = append $pods (printf "%s-%d" $name .) }}
-{{- $urls = append $urls (printf "%s://%s-%d.%s" $scheme $name . $place) }}
+{{- $urls = append $urls (printf "%s://%s-%d.%s" $scheme $name . $suffix) }}
 {{- end }}
-# Before pods change: those that are to go leave the cluster, and no update begins that would cost it its quorum. A node
-# cannot do it when it stops, since scaling down looks like a restart to it.
+# Runs before any pod changes: removes the members whose pods will be deleted, and rejects an update that would lose
+# quorum. A node cannot remove itself when it stops, because it cannot distinguish scaling down from a restart.
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -33,17 +33,17 @@ spec:
           {{- include "conuredb.tool" . | nindent 10 }}
           command: [sh, -euc]
           args:
-            # 3: no server can be reached. A cluster that is stopped has nothing to lose.
+            # Exit status 3 means that no server is reachable. A stopped cluster has no quorum to lose.
             - |
-              ask() { conuresh "$@" || [ $? = 3 ]; }
-              # Those that stay. Behind the Service is for some seconds also one that has just left.
+              unless_stopped() { conuresh "$@" || [ $? = 3 ]; }
+              # Use the remaining pods directly: for a few seconds, the Service still routes to a removed node.
               export CONURE_SERVER={{ join "," $urls }}
               {{- if .Values.auth.adminTokenSecret }}
-              # Nodes that are still open take no token that they do not know.
+              # Nodes that do not have the admin token yet reject it as unknown.
               conuresh status >/dev/null 2>&1 || export CONURE_TOKEN=
               {{- end }}
-              ask remove --match '{{ $name }}-[0-9]*' --except {{ join "," $pods }}
-              ask --timeout 5s spare --order {{ reverse $pods | join "," }}
+              unless_stopped remove --match '{{ $name }}-[0-9]*' --except {{ join "," $pods }}
+              unless_stopped --timeout 5s spare --order {{ reverse $pods | join "," }}
           {{- with include "conuredb.toolMounts" . }}
           volumeMounts: {{ . | nindent 12 }}
           {{- end }}

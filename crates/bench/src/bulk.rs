@@ -1,6 +1,6 @@
-//! `conure-bench bulk`: how long `conuresh` takes to import, export and back up all keys of one node.
+//! `conure-bench bulk`: the time that `conuresh` takes to import, export and back up all keys of one node.
 //!
-//! What was exported has to be what was imported, line by line.
+//! The export must match the import line by line.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Write};
@@ -14,19 +14,19 @@ use tokio::time::Instant;
 use crate::cluster::args::{RunArgs, System, Via};
 use crate::cluster::error::ClusterError;
 use crate::cluster::keys::Keys;
-use crate::cluster::{conure, directory, on_one_thread};
+use crate::cluster::{conure, create_temp_dir, run_single_threaded};
 use crate::data::Rng;
 use crate::stats::median;
-use crate::table::{draw, figure};
+use crate::table::{format_number, render};
 
 const VALUE_BYTES: usize = 150;
 
 #[derive(Args)]
 pub struct BulkArgs {
-    /// Keys, each with a value of 150 bytes
+    /// Number of keys, each with a 150-byte value
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u32).range(1..=100_000_000))]
     pub keys: u32,
-    /// Exports and backups, in turns; medians are printed
+    /// Number of exports and of backups, which alternate; medians are reported
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub rounds: u32,
     #[command(flatten)]
@@ -34,15 +34,15 @@ pub struct BulkArgs {
 }
 
 pub fn run(args: &BulkArgs) -> Result<(), ClusterError> {
-    on_one_thread(measure(args))
+    run_single_threaded(measure(args))
 }
 
 async fn measure(args: &BulkArgs) -> Result<(), ClusterError> {
-    let dir = directory(&args.run)?;
+    let dir = create_temp_dir(&args.run)?;
     let nodes = conure::start(1, dir.path(), Via::Http, &[]).await?;
     let (node, file) = (&nodes.addresses[0], &dir.path().join("keys"));
     let remove = || std::fs::remove_file(file).map_err(ClusterError::io("remove a file"));
-    write(file, lines(args)).map_err(ClusterError::io("write the lines"))?;
+    write(file, lines(args)).map_err(ClusterError::io("write the import file"))?;
     let imports = vec![shell(node, "import", file).await?];
     let (mut exports, mut backups) = (Vec::new(), Vec::new());
     for _ in 0..args.rounds {
@@ -52,21 +52,21 @@ async fn measure(args: &BulkArgs) -> Result<(), ClusterError> {
         remove()?;
         backups.push(shell(node, "backup", file).await?);
     }
-    let mut rows = vec![vec!["work".into(), "unit".into(), "conure".into()]];
+    let mut rows = vec![vec!["workload".into(), "unit".into(), "conure".into()]];
     let mut document = Map::new();
-    for (work, times) in [("import", imports), ("export", exports), ("backup", backups)] {
+    for (workload, times) in [("import", imports), ("export", exports), ("backup", backups)] {
         let seconds = median(&times).unwrap_or_default();
-        rows.push(vec![work.into(), "s".into(), figure(seconds)]);
-        document.insert(format!("{work}_s"), seconds.into());
+        rows.push(vec![workload.into(), "s".into(), format_number(seconds)]);
+        document.insert(format!("{workload}_s"), seconds.into());
     }
-    println!("{}", draw(&rows));
+    println!("{}", render(&rows));
     if args.run.json {
         println!("{}", Value::Object(document));
     }
     Ok(())
 }
 
-/// All keys in their order, as an export has them.
+/// Generates the lines for all keys, in the order and format of an export.
 fn lines(args: &BulkArgs) -> impl Iterator<Item = String> {
     let mut rng = Rng::new(args.run.seed, 0);
     (0..args.keys as usize).map(move |number| {
@@ -87,26 +87,28 @@ fn compare(file: &Path, lines: impl Iterator<Item = String>) -> Result<(), Clust
         let found = exported.next().transpose().map_err(ClusterError::io("read the export"))?;
         if found != line {
             let (system, key) = (System::Conure, Keys::name(number));
-            let what = format!("the export has {}", found.as_deref().unwrap_or("ended before it"));
-            return Err(ClusterError::WrongBytes { system, key, what });
+            let reason =
+                format!("the export contains {}", found.as_deref().unwrap_or("no further lines"));
+            return Err(ClusterError::WrongData { system, key, reason });
         }
     }
     Ok(())
 }
 
-/// Runs a command of the shell, and returns the seconds that it took.
-async fn shell(node: &str, work: &str, file: &Path) -> Result<f64, ClusterError> {
+/// Runs a `conuresh` command and returns its duration in seconds.
+async fn shell(node: &str, workload: &str, file: &Path) -> Result<f64, ClusterError> {
     let mut command = Command::new(conure::program()?.with_file_name("conuresh"));
     command.env_clear().kill_on_drop(true).arg(format!("--server=http://{node}"));
-    let begun = Instant::now();
-    let done = command.arg(work).arg(file).output().await;
-    let done = done.map_err(ClusterError::io("run the conuresh beside conure-bench"))?;
-    match done.status.success() {
-        true => Ok(begun.elapsed().as_secs_f64()),
-        false => Err(ClusterError::Ended {
-            node: format!("conuresh {work}"),
-            status: done.status.to_string(),
-            said: String::from_utf8_lossy(&done.stderr).into_owned(),
+    let started = Instant::now();
+    let output = command.arg(workload).arg(file).output().await;
+    let output =
+        output.map_err(ClusterError::io("run conuresh from the directory of conure-bench"))?;
+    match output.status.success() {
+        true => Ok(started.elapsed().as_secs_f64()),
+        false => Err(ClusterError::Exited {
+            node: format!("conuresh {workload}"),
+            status: output.status.to_string(),
+            output: String::from_utf8_lossy(&output.stderr).into_owned(),
         }),
     }
 }
@@ -116,11 +118,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_export_with_another_line_or_another_length_is_wrong() {
-        let file = tempfile::NamedTempFile::new().expect("a file");
+    fn compare_rejects_different_line_or_length() {
+        let file = tempfile::NamedTempFile::new().unwrap();
         let lines = |text: &'static str| text.chars().map(String::from);
-        write(file.path(), lines("ab")).expect("room for it");
-        let fits = ["ab", "a", "abc", "ac"].map(|text| compare(file.path(), lines(text)).is_ok());
-        assert_eq!(fits, [true, false, false, false]);
+        write(file.path(), lines("ab")).expect("the file should be written");
+        let matches =
+            ["ab", "a", "abc", "ac"].map(|text| compare(file.path(), lines(text)).is_ok());
+        assert_eq!(matches, [true, false, false, false]);
     }
 }

@@ -8,13 +8,13 @@ use crate::beside::args::BesideArgs;
 use crate::bulk::BulkArgs;
 use crate::cluster::args::ClusterArgs;
 use crate::cluster::floor::FloorArgs;
-use crate::engines::Kind;
+use crate::engines::EngineKind;
 use crate::kubernetes::args::KubernetesArgs;
 use crate::kvs::KvsArgs;
 use crate::rights::RightsArgs;
-use crate::storage::works::Work;
+use crate::storage::workloads::Workload;
 
-/// Measures ConureDB. docs/BENCHMARKS.md tells what each figure means.
+/// Benchmarks for ConureDB. crates/bench/README.md describes the flags and the method.
 #[derive(Parser)]
 #[command(version)]
 pub struct Cli {
@@ -24,30 +24,30 @@ pub struct Cli {
 
 #[derive(Subcommand)]
 pub enum Command {
-    /// The storage engine, beside others on the same keys
+    /// Compare the storage engine with other engines on the same keys
     Storage(StorageArgs),
-    /// A whole cluster under closed-loop clients, beside another one
+    /// Measure a cluster under closed-loop clients, optionally against another system
     Cluster(ClusterArgs),
-    /// What else a cluster does while clients write, and what that costs them
+    /// Measure background workloads and their effect on writing clients
     Beside(BesideArgs),
-    /// What Kubernetes asks of its store: conditional updates, watches and lists, through etcd's API
+    /// Run a Kubernetes workload through the etcd API: conditional updates, watches and lists
     Kubernetes(KubernetesArgs),
-    /// How soon nodes that take writes alone agree, and what that costs
+    /// Measure the convergence time and overhead of an eventually consistent store
     Kvs(KvsArgs),
-    /// How long conuresh takes to import, export and back up all keys
+    /// Measure the time that conuresh takes to import, export and back up all keys
     Bulk(BulkArgs),
-    /// How long it takes to judge a request
+    /// Measure the time to authenticate and authorize a request
     Rights(RightsArgs),
-    /// Loads an engine, says so, and waits to be killed: a part of `storage`
+    /// Load an engine, report completion, and wait to be killed (used by `storage`)
     #[command(hide = true)]
     Fill(FillArgs),
-    /// Opens an engine and prints how long that took: a part of `storage`
+    /// Open an engine and print the elapsed time (used by `storage`)
     #[command(hide = true)]
     TimedOpen(OpenArgs),
-    /// Uses an engine and prints its peak of memory over its cache: a part of `storage`
+    /// Exercise an engine and print its peak memory divided by its cache size (used by `storage`)
     #[command(hide = true)]
     Peak(EngineArgs),
-    /// Runs a node that only passes puts on and flushes them: a part of `cluster`
+    /// Run a node that only forwards and fsyncs puts (used by `cluster`)
     #[command(hide = true)]
     Floor(FloorArgs),
 }
@@ -56,44 +56,43 @@ pub enum Command {
 pub struct StorageArgs {
     #[command(flatten)]
     pub data: DataArgs,
-    /// Engines to compare with; all but btreemap need the cargo feature bench-peers
+    /// Engines to compare with; all except btreemap require the cargo feature bench-peers
     #[arg(long, value_delimiter = ',', value_name = "ENGINE")]
-    pub peers: Vec<Kind>,
-    /// Only these works; all of them by default
-    #[arg(long, value_delimiter = ',', value_name = "WORK")]
-    pub works: Vec<Work>,
-    /// How often each work runs on each engine; medians are printed
+    pub peers: Vec<EngineKind>,
+    /// Workloads to run [default: all]
+    #[arg(long, value_delimiter = ',', value_name = "WORKLOAD")]
+    pub works: Vec<Workload>,
+    /// Number of runs of each workload on each engine; medians are reported
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub rounds: u32,
-    /// Read every byte of a value that is found, and not one alone
+    /// Read every byte of each value instead of only one
     #[arg(long)]
     pub read_whole: bool,
-    /// Where the files go, in a directory that is removed at the end; by default among the system's
-    /// temporary files
+    /// Parent of the run's temporary directory, which is removed at the end [default: the system's temporary directory]
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
-    /// Ends the output with one line of JSON
+    /// Also print the results as a final line of JSON
     #[arg(long)]
     pub json: bool,
 }
 
-/// What makes the keys, the values and the memory to hold them. The processes of one run share it.
+/// The options for the generated data and the cache size, shared by all processes of a run.
 #[derive(Args, Clone)]
 pub struct DataArgs {
-    /// Number of keys, as loaded
+    /// Number of keys to load
     #[arg(long, default_value_t = 1_000_000,
           value_parser = clap::value_parser!(u32).range(1_000..=100_000_000))]
     pub keys: u32,
-    /// Length of every value
+    /// Size of each value in bytes
     #[arg(long, default_value_t = 150, value_parser = clap::value_parser!(u32).range(1..=8_388_608))]
     pub value_bytes: u32,
-    /// What the keys look like
+    /// Format of the generated keys
     #[arg(long, value_enum, default_value_t = KeyShape::Random)]
     pub key_shape: KeyShape,
-    /// Memory for an engine's cache; LMDB maps its file instead
+    /// Cache size of each engine in MiB; LMDB maps its file instead
     #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u32).range(1..=1_048_576))]
     pub cache_mib: u32,
-    /// From which keys, values and the order of operations follow
+    /// Random seed for the keys, the values and the order of operations
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
 }
@@ -102,17 +101,17 @@ pub struct DataArgs {
 pub enum KeyShape {
     /// 24 random bytes
     Random,
-    /// Paths of 60 to 100 bytes with much in common
+    /// Paths of 60 to 100 bytes with long common prefixes
     Path,
 }
 
-/// One engine in one directory, for a process of the run.
+/// The engine and directory that a child process operates on.
 #[derive(Args)]
 pub struct EngineArgs {
     #[command(flatten)]
     pub data: DataArgs,
     #[arg(long)]
-    pub engine: Kind,
+    pub engine: EngineKind,
     #[arg(long)]
     pub dir: PathBuf,
 }
@@ -121,7 +120,7 @@ pub struct EngineArgs {
 pub struct FillArgs {
     #[command(flatten)]
     pub on: EngineArgs,
-    /// Bytes of keys and values in durable commits after the load
+    /// Bytes of keys and values to commit durably after the load
     #[arg(long)]
     pub commit_bytes: u64,
 }
@@ -130,13 +129,13 @@ pub struct FillArgs {
 pub struct OpenArgs {
     #[command(flatten)]
     pub on: EngineArgs,
-    /// Replay the log too, where the engine has one of its own
+    /// Also replay the log, if the engine has a separate one
     #[arg(long)]
     pub replay: bool,
 }
 
 impl DataArgs {
-    /// The same as arguments, for a process of this run.
+    /// Formats these options as arguments for a child process.
     pub fn to_arguments(&self) -> Vec<String> {
         let shape = match self.key_shape {
             KeyShape::Random => "random",
@@ -161,17 +160,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_of_the_run_gets_the_same_data() {
-        let given = ["--keys=2000", "--value-bytes=16", "--key-shape=path", "--cache-mib=9"];
-        let own = ["conure-bench", "storage", "--seed=7"];
-        let Command::Storage(args) = Cli::parse_from(own.iter().chain(&given)).command else {
-            panic!("storage was asked for");
+    fn child_process_gets_the_same_data_options() {
+        let data_flags = ["--keys=2000", "--value-bytes=16", "--key-shape=path", "--cache-mib=9"];
+        let command = ["conure-bench", "storage", "--seed=7"];
+        let Command::Storage(args) = Cli::parse_from(command.iter().chain(&data_flags)).command
+        else {
+            panic!("expected the storage subcommand");
         };
-        assert_eq!(args.data.to_arguments(), [&given[..], &["--seed=7"]].concat());
+        assert_eq!(args.data.to_arguments(), [&data_flags[..], &["--seed=7"]].concat());
     }
 
     #[test]
-    fn the_command_line_is_consistent() {
+    fn command_line_is_consistent() {
         Cli::command().debug_assert();
     }
 }

@@ -1,8 +1,8 @@
-//! Keys and values, all from one seed: every engine gets the same, and so does every process of a run.
+//! Keys and values generated from one seed, identical for every engine and every process of a run.
 //!
-//! A value is a slice of one pool of random bytes, chosen by its key's number and its *generation* (0 as
-//! loaded, then counted up by each overwrite). So it costs nothing to make and a comparison to check, and
-//! does not compress within a page.
+//! A value is a slice of a pool of random bytes, selected by its key's number and its *generation* (0 as loaded,
+//! incremented by each overwrite). A value therefore costs nothing to generate and one comparison to verify, and does
+//! not compress within a page.
 
 use std::hint::black_box;
 
@@ -11,18 +11,18 @@ use bytes::{Bytes, BytesMut};
 use crate::cli::{DataArgs, KeyShape};
 use crate::engines::Pair;
 
-/// Length of a key of random bytes.
+/// The length of a random key.
 const RANDOM_KEY_BYTES: usize = 24;
 
-/// The pool has at least this many bytes, and several values' worth when they are large.
+/// The minimum size of the pool. With large values it is several times the value size.
 const POOL_BYTES: usize = 4 << 20;
 
-/// SplitMix64: fast enough not to be seen in what is measured, and the same everywhere.
+/// SplitMix64: portable, and fast enough not to affect measurements.
 #[derive(Clone)]
 pub struct Rng(u64);
 
 impl Rng {
-    /// One of several sequences of a seed.
+    /// Creates the generator for one of the independent sequences of `seed`.
     pub fn new(seed: u64, sequence: u64) -> Rng {
         Rng(mix(seed ^ mix(sequence)))
     }
@@ -32,13 +32,13 @@ impl Rng {
         mix(self.0)
     }
 
-    /// Evenly from `0..bound`, as far as a multiplication can (the error is below `bound / 2^64`).
+    /// Returns a nearly uniform number in `0..bound`. The bias is below `bound / 2^64`.
     pub fn below(&mut self, bound: usize) -> usize {
         ((u128::from(self.next()) * bound as u128) >> 64) as usize
     }
 }
 
-/// A permutation of the numbers of 64 bits.
+/// Mixes the bits of `z`. This is a bijection on 64-bit integers.
 fn mix(mut z: u64) -> u64 {
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -54,10 +54,10 @@ pub struct Values {
 
 impl Values {
     pub fn new(value_bytes: usize, seed: u64) -> Values {
-        Values::drawn_by(Rng::new(seed, 0), value_bytes, seed)
+        Values::from_rng(Rng::new(seed, 0), value_bytes, seed)
     }
 
-    fn drawn_by(mut rng: Rng, value_bytes: usize, seed: u64) -> Values {
+    fn from_rng(mut rng: Rng, value_bytes: usize, seed: u64) -> Values {
         let mut pool = BytesMut::new();
         while pool.len() < POOL_BYTES.max(4 * value_bytes) {
             pool.extend_from_slice(&rng.next().to_le_bytes());
@@ -65,14 +65,14 @@ impl Values {
         Values { pool: pool.freeze(), value_bytes, seed }
     }
 
-    /// The value of this key in its `generation`.
+    /// Returns the value of key `number` in `generation`.
     pub fn value(&self, number: usize, generation: u32) -> Bytes {
-        let drawn = mix(self.seed ^ mix((number as u64) << 32 | u64::from(generation)));
-        self.slice_of_pool(drawn, self.value_bytes)
+        let hash = mix(self.seed ^ mix((number as u64) << 32 | u64::from(generation)));
+        self.slice_of_pool(hash, self.value_bytes)
     }
 
-    fn slice_of_pool(&self, drawn: u64, len: usize) -> Bytes {
-        let start = (drawn % (self.pool.len() - len) as u64) as usize;
+    fn slice_of_pool(&self, hash: u64, len: usize) -> Bytes {
+        let start = (hash % (self.pool.len() - len) as u64) as usize;
         self.pool.slice(start..start + len)
     }
 }
@@ -80,7 +80,7 @@ impl Values {
 /// The keys by number, and the values.
 pub struct Data {
     keys: Bytes,
-    /// Where each key ends in `keys`.
+    /// The end offset of each key in `keys`.
     ends: Vec<usize>,
     values: Values,
     pub seed: u64,
@@ -103,7 +103,7 @@ impl Data {
             }
             ends.push(keys.len());
         }
-        let values = Values::drawn_by(rng, args.value_bytes as usize, args.seed);
+        let values = Values::from_rng(rng, args.value_bytes as usize, args.seed);
         Data { keys: keys.freeze(), ends, values, seed: args.seed, read_whole: false }
     }
 
@@ -115,7 +115,7 @@ impl Data {
         self.values.value_bytes
     }
 
-    /// Reads of a value that was found what the run is to read of each.
+    /// Touches a value as the run requires: one byte, or all of it with `read_whole`.
     pub fn read(&self, value: &[u8]) {
         black_box(value.get(value.len() / 2));
         if self.read_whole {
@@ -137,12 +137,12 @@ impl Data {
         self.keys.slice(self.key_range(number))
     }
 
-    /// The value of this key in its `generation`.
+    /// Returns the value of key `number` in `generation`.
     pub fn value(&self, number: usize, generation: u32) -> Bytes {
         self.values.value(number, generation)
     }
 
-    /// Bytes that are no value, of a length below that of the pool.
+    /// Returns `len` random bytes. `len` must be less than the size of the pool.
     pub fn random_bytes(&self, number: usize, len: usize) -> Bytes {
         self.values.slice_of_pool(mix(number as u64), len)
     }
@@ -151,20 +151,20 @@ impl Data {
         Pair { key: self.key_bytes(number), value: self.value(number, generation) }
     }
 
-    /// The numbers of all keys in the order of their bytes.
+    /// Returns all key numbers, sorted by key.
     pub fn sorted(&self) -> Vec<u32> {
         let mut numbers: Vec<u32> = (0..self.len() as u32).collect();
         numbers.sort_unstable_by(|&a, &b| self.key(a as usize).cmp(self.key(b as usize)));
         numbers
     }
 
-    /// Bytes of these keys and their values.
+    /// Returns the total size of these keys and their values.
     pub fn payload_bytes(&self, numbers: impl Iterator<Item = usize>) -> u64 {
         numbers.map(|number| (self.key_range(number).len() + self.value_bytes()) as u64).sum()
     }
 }
 
-/// A path as applications make them: few beginnings, and a name that is unique because `number` is.
+/// Generates a path-like key as applications use them: few distinct prefixes, and a name that `number` makes unique.
 fn path(number: u64, rng: &mut Rng) -> String {
     const KINDS: [&str; 4] = ["invoices", "attachments", "audit-records", "preferences"];
     const LEAVES: [&str; 3] = ["meta.json", "content.json", "versions/0001/content.json"];
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_unique_and_as_long_as_promised() {
+    fn keys_are_unique_and_have_documented_lengths() {
         for (shape, lengths) in [(KeyShape::Random, 24..=24), (KeyShape::Path, 60..=100)] {
             let data = data(shape);
             let keys: HashSet<&[u8]> = (0..data.len()).map(|number| data.key(number)).collect();
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_seed_gives_the_same_again_and_generations_differ() {
+    fn same_seed_gives_same_data_and_generations_differ() {
         let (a, b) = (data(KeyShape::Path), data(KeyShape::Path));
         for number in [0, 7, 4_999] {
             assert_eq!((a.key(number), a.value(number, 2)), (b.key(number), b.value(number, 2)));

@@ -1,4 +1,4 @@
-//! What a disk holds and gets: sizes and copies of directories, and bytes written by this process.
+//! Disk utilities: directory sizes, directory copies, and the bytes written by this process.
 
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
@@ -6,10 +6,10 @@ use std::path::Path;
 
 use crate::error::BenchError;
 
-/// Unit of `st_blocks`, whatever the file system's own is.
+/// The unit of `st_blocks`, regardless of the file system's block size.
 const STAT_BLOCK_BYTES: u64 = 512;
 
-/// Bytes allocated to the files under `dir`: reserved space counts, holes do not.
+/// Returns the bytes allocated to the files under `dir`. Preallocated space counts; holes do not.
 pub fn allocated_bytes(dir: &Path) -> Result<u64, BenchError> {
     let failed = || BenchError::io("list", dir);
     let mut total = 0;
@@ -24,7 +24,8 @@ pub fn allocated_bytes(dir: &Path) -> Result<u64, BenchError> {
     Ok(total)
 }
 
-/// Copies what is in a directory into another, durably: else blocks are allocated later, and look like growth.
+/// Copies the contents of a directory and syncs them. Without the sync, the file system could allocate the blocks of
+/// the copy later, which would be measured as file growth.
 pub fn copy_dir(from: &Path, to: &Path) -> Result<(), BenchError> {
     let failed = || BenchError::io("copy", from);
     for entry in fs::read_dir(from).map_err(failed())? {
@@ -41,15 +42,16 @@ pub fn copy_dir(from: &Path, to: &Path) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// Bytes that this process has given to the system to write so far. None of the engines writes through a
-/// map, and with a sync after each commit what is given is what reaches the disk, but for its rounding up
-/// to whole blocks. The count `write_bytes` beside it is no use: where the page cache has large folios, it
-/// takes a write of 4 KiB for one of the whole folio.
+/// Returns the bytes that this process has passed to write calls so far (`wchar`).
+///
+/// No engine writes through a memory map, so with a sync after each commit this equals the bytes that reach the disk,
+/// apart from rounding up to whole blocks. The `write_bytes` counter is unusable: with large folios in the page cache,
+/// it counts a 4 KiB write as a whole folio.
 pub fn written_bytes() -> Result<u64, BenchError> {
     let path = Path::new("/proc/self/io");
     let text = fs::read_to_string(path).map_err(BenchError::io("read", path))?;
     let line = text.lines().find_map(|line| line.strip_prefix("wchar: "));
     let parsed = line.and_then(|bytes| bytes.parse().ok());
-    let missing = || std::io::Error::other("it has no line `wchar`");
-    parsed.ok_or_else(missing).map_err(BenchError::io("understand", path))
+    let missing = || std::io::Error::other("missing `wchar` line");
+    parsed.ok_or_else(missing).map_err(BenchError::io("parse", path))
 }

@@ -1,11 +1,11 @@
-//! The results in one line, for programs:
+//! The results as one line of JSON:
 //! `{"results":[{"engine":…,"work":…,"value":…,"unit":…}],"ratios":{"<work>":{"<peer>":…}}}`.
 
 use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use crate::engines::Kind;
+use crate::engines::EngineKind;
 use crate::results::Results;
 
 #[derive(Serialize)]
@@ -22,25 +22,26 @@ struct Row {
     unit: &'static str,
 }
 
-/// The line, without its end.
+/// Formats the results, without a newline.
 pub fn line(results: &Results) -> String {
     let mut report = Report { results: Vec::new(), ratios: BTreeMap::new() };
-    for work in results.works() {
+    for workload in results.workloads() {
         let mut ratios = BTreeMap::new();
         for engine in results.engines() {
-            if let Some(value) = results.median(work, engine) {
-                let (engine, work, unit) = (engine.name(), work.name(), work.unit());
-                report.results.push(Row { engine, work, value, unit });
+            if let Some(value) = results.median(workload, engine) {
+                let (engine, workload, unit) = (engine.name(), workload.name(), workload.unit());
+                report.results.push(Row { engine, work: workload, value, unit });
             }
-            if engine != Kind::Conure
-                && let Some(ratio) = results.ratio(work, engine)
+            if engine != EngineKind::Conure
+                && let Some(ratio) = results.ratio(workload, engine)
             {
                 ratios.insert(engine.name(), ratio);
             }
         }
         if !ratios.is_empty() {
-            report.ratios.insert(work.name(), ratios);
+            report.ratios.insert(workload.name(), ratios);
         }
     }
-    serde_json::to_string(&report).expect("text and finite numbers")
+    serde_json::to_string(&report)
+        .expect("the report should contain only strings and finite numbers")
 }

@@ -1,27 +1,37 @@
-//! `conure-bench`: the project's own measurements, each repeatable with one command.
+//! `conure-bench`: ConureDB's benchmarks, each reproducible with one command.
 //!
-//! `conure-bench storage` compares the storage engine with others on the same keys, in the same process,
-//! in turns; `conure-bench cluster` does so with clusters of real processes, and `conure-bench beside` with what
-//! such a cluster does besides. docs/BENCHMARKS.md says what each
-//! figure means. In the order to read:
+//! `conure-bench storage` compares the storage engine with others, alternating on the same keys in one process.
+//! `conure-bench cluster` compares clusters of real processes, and `conure-bench beside` measures background workloads
+//! on such a cluster. crates/bench/README.md describes the flags and the method, and docs/BENCHMARKS.md has the results.
+//! Suggested reading order:
 //!
 //! ```text
-//! cli         the command line                  data      keys and values, from a seed
-//! engines     what is measured, behind traits   storage   the works, and the rounds they run in
-//! cluster     whole clusters under clients      beside    what else they do meanwhile
-//! kubernetes  what API servers ask of a store   kvs       nodes that take writes alone
-//! bulk        import, export and backup         rights    judging a request
-//! results     figures, medians and ratios       table     for people
-//! json        for programs                      stats     median, percentile
-//! files       directory sizes, bytes written    memory    of a process
-//! error       what ends a run
+//! cli         the command line
+//! data        keys and values, generated from a seed
+//! engines     the storage engines, behind common traits
+//! storage     benchmark of the storage engines
+//! cluster     benchmark of whole clusters under load
+//! beside      benchmark of how background workloads slow down clients
+//! kubernetes  benchmark with the workload of Kubernetes API servers
+//! kvs         benchmark of the convergence of eventually consistent nodes
+//! bulk        benchmark of import, export and backup
+//! rights      benchmark of the authentication and authorization of a request
+//! results     the measurements of `storage`, with their medians and ratios
+//! table       table output
+//! json        JSON output
+//! stats       median and percentiles
+//! files       directory sizes and bytes written
+//! memory      the memory use of this process
+//! error       errors that abort a run
 //! ```
 //!
-//! Exit status: 0 when all works were done, 1 when an engine or a cluster failed or gave a
-//! wrong byte, 2 when wrongly used or when something is not installed or not built in.
-#![allow(clippy::disallowed_methods)] // a binary is the outermost layer
+//! Exit status: 0 if all workloads completed, 1 if an engine or cluster failed or returned wrong data, 2 for a usage
+//! error or if something is not installed or not built in.
+// Only library code must be deterministic; a binary may use the OS directly.
+#![allow(clippy::disallowed_methods)]
 
-// A closed pipe must not end this program before it has stopped its nodes.
+// Unlike the standard macros, these do not panic on a closed pipe, which would terminate this process before it has
+// stopped its nodes.
 #[macro_use(eprintln, println)]
 extern crate anstream;
 
@@ -52,14 +62,15 @@ use cli::{Cli, Command};
 use cluster::error::ClusterError;
 use error::BenchError;
 
-/// That of `conure-db`: engines are measured with what a node has, and clients take less of the nodes' processors.
+/// The same allocator as in `conure-db`, so that the engines are measured as they run in a node. It also makes the load
+/// generator use less CPU, which leaves more for the nodes.
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;
 
 fn main() -> ExitCode {
     heap::begin_with_small_pages(1);
     heap::keep_freed_memory();
-    let done = match Cli::parse().command {
+    let result = match Cli::parse().command {
         Command::Storage(args) => storage::run(&args),
         Command::Cluster(args) => cluster::run(&args).map_err(BenchError::Cluster),
         Command::Beside(args) => beside::run(&args).map_err(BenchError::Cluster),
@@ -74,13 +85,13 @@ fn main() -> ExitCode {
         Command::TimedOpen(args) => storage::reopen::print_open_ms(&args),
         Command::Peak(args) => storage::peak::print_peak(&args),
         Command::Floor(args) => cluster::floor::serve(&args)
-            .map_err(|error| BenchError::Cluster(ClusterError::io("serve as a floor")(error))),
+            .map_err(|error| BenchError::Cluster(ClusterError::io("run a floor node")(error))),
     };
-    match done {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("conure-bench: {error}");
-            ExitCode::from(if error.is_misuse() { 2 } else { 1 })
+            ExitCode::from(if error.is_usage_error() { 2 } else { 1 })
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Memory of this process, as the system counts it.
+//! The memory use of this process, as the kernel reports it.
 
 use std::fs;
 use std::io;
@@ -6,18 +6,18 @@ use std::path::Path;
 
 use crate::error::BenchError;
 
-/// What is resident now.
+/// Returns the current resident set size.
 pub fn resident_bytes() -> Result<u64, BenchError> {
     status_bytes("VmRSS:")
 }
 
-/// The most that was resident, since [`forget_peak`].
+/// Returns the peak resident set size since [`reset_peak`].
 pub fn peak_bytes() -> Result<u64, BenchError> {
     status_bytes("VmHWM:")
 }
 
-/// Lets the peak begin anew at what is resident now.
-pub fn forget_peak() -> Result<(), BenchError> {
+/// Resets the peak to the current resident set size.
+pub fn reset_peak() -> Result<(), BenchError> {
     let path = Path::new("/proc/self/clear_refs");
     fs::write(path, "5").map_err(BenchError::io("write to", path))
 }
@@ -26,11 +26,11 @@ fn status_bytes(name: &str) -> Result<u64, BenchError> {
     let path = Path::new("/proc/self/status");
     let text = fs::read_to_string(path).map_err(BenchError::io("read", path))?;
     parse(&text, name)
-        .ok_or_else(|| io::Error::other(format!("it has no line `{name}` in kB")))
-        .map_err(BenchError::io("understand", path))
+        .ok_or_else(|| io::Error::other(format!("missing `{name}` line with a value in kB")))
+        .map_err(BenchError::io("parse", path))
 }
 
-/// A line of a process's `status`, in bytes.
+/// Parses the field `name` of a process's `status` file, in bytes.
 pub fn parse(text: &str, name: &str) -> Option<u64> {
     let line = text.lines().find_map(|line| line.strip_prefix(name))?;
     let kib: u64 = line.trim().strip_suffix(" kB")?.parse().ok()?;
@@ -43,24 +43,28 @@ mod tests {
 
     const LARGE_BYTES: usize = 64 << 20;
 
-    /// On a stack, which goes back to the system with its thread. The allocator keeps what is freed for a while.
-    fn take_and_give_back() {
+    /// Uses and releases memory on a thread's stack, which is unmapped when the thread exits. The allocator would
+    /// retain freed heap memory for a while.
+    fn allocate_and_release() {
         let thread = std::thread::Builder::new().stack_size(4 * LARGE_BYTES);
         let fill = || std::hint::black_box(&mut [1_u8; LARGE_BYTES])[0];
         thread.spawn(fill).unwrap().join().unwrap();
     }
 
     #[test]
-    fn the_peak_is_of_what_came_after_it_was_forgotten() {
+    fn peak_covers_only_the_time_since_reset() {
         assert_eq!(parse("VmHWM:\t  12 kB\nVmRSS:\t   7 kB\n", "VmRSS:"), Some(7 * 1024));
         assert_eq!(parse("VmHWM:\t  12 kB\n", "VmRSS:"), None);
 
-        take_and_give_back();
+        allocate_and_release();
         let before = peak_bytes().unwrap();
-        forget_peak().unwrap();
+        reset_peak().unwrap();
         let after = peak_bytes().unwrap();
-        assert!(before >= after + LARGE_BYTES as u64 / 2, "{before} and then {after}");
-        take_and_give_back();
+        assert!(
+            before >= after + LARGE_BYTES as u64 / 2,
+            "peak before the reset: {before}, after: {after}"
+        );
+        allocate_and_release();
         assert!(peak_bytes().unwrap() >= after + LARGE_BYTES as u64 / 2);
     }
 }

@@ -1,67 +1,78 @@
-//! Figures as they come, and what is printed of them: medians over rounds.
+//! The measurements of a run and their medians over rounds.
 //!
-//! A ratio is the median of the ratios of each round, not the ratio of the medians: what disturbs the
-//! machine in a round disturbs all engines of that round.
+//! A ratio is the median of the per-round ratios, not the ratio of the medians, because noise on the machine during a
+//! round affects all engines of that round.
 
-use crate::engines::Kind;
+use crate::engines::EngineKind;
 use crate::stats::median;
-use crate::storage::works::{Better, Work};
+use crate::storage::workloads::{Better, Workload};
 
-/// Below this a figure is taken for this in ratios, so that a growth of nothing has one.
-const LEAST: f64 = 0.1;
+/// Measurements are clamped to this minimum in ratios, to avoid dividing by zero, as when a file does not grow in the
+/// `growth_*` workloads.
+const MIN_RATIO_OPERAND: f64 = 0.1;
 
-/// All figures of a run.
+/// All measurements of a run.
 pub struct Results {
-    figures: Vec<Figure>,
+    samples: Vec<Sample>,
 }
 
-struct Figure {
-    engine: Kind,
-    work: Work,
+struct Sample {
+    engine: EngineKind,
+    workload: Workload,
     round: u32,
     value: f64,
 }
 
 impl Results {
     pub fn new() -> Results {
-        Results { figures: Vec::new() }
+        Results { samples: Vec::new() }
     }
 
-    /// Takes a figure down and tells of it on standard error.
-    pub fn record(&mut self, round: u32, work: Work, engine: Kind, value: f64) {
-        let text = crate::table::figure(value);
-        eprintln!("round {}: {:<20} {engine:<9} {text} {}", round + 1, work.name(), work.unit());
-        self.figures.push(Figure { engine, work, round, value });
+    /// Records a measurement and prints it to standard error.
+    pub fn record(&mut self, round: u32, workload: Workload, engine: EngineKind, value: f64) {
+        let text = crate::table::format_number(value);
+        eprintln!(
+            "round {}: {:<20} {engine:<9} {text} {}",
+            round + 1,
+            workload.name(),
+            workload.unit()
+        );
+        self.samples.push(Sample { engine, workload, round, value });
     }
 
-    fn values(&self, work: Work, engine: Kind) -> impl Iterator<Item = &Figure> {
-        self.figures.iter().filter(move |figure| figure.work == work && figure.engine == engine)
+    fn values(&self, workload: Workload, engine: EngineKind) -> impl Iterator<Item = &Sample> {
+        self.samples
+            .iter()
+            .filter(move |sample| sample.workload == workload && sample.engine == engine)
     }
 
-    /// The works that have figures, in the order of the list of works.
-    pub fn works(&self) -> impl Iterator<Item = Work> {
-        Work::ALL.into_iter().filter(|work| self.figures.iter().any(|it| it.work == *work))
+    /// Returns the workloads that have measurements, in the order of `Workload::ALL`.
+    pub fn workloads(&self) -> impl Iterator<Item = Workload> {
+        Workload::ALL
+            .into_iter()
+            .filter(|workload| self.samples.iter().any(|it| it.workload == *workload))
     }
 
-    /// The engines that have figures, the project's first.
-    pub fn engines(&self) -> impl Iterator<Item = Kind> {
-        Kind::ALL.into_iter().filter(|kind| self.figures.iter().any(|it| it.engine == *kind))
+    /// Returns the engines that have measurements, ConureDB first.
+    pub fn engines(&self) -> impl Iterator<Item = EngineKind> {
+        EngineKind::ALL.into_iter().filter(|kind| self.samples.iter().any(|it| it.engine == *kind))
     }
 
-    pub fn median(&self, work: Work, engine: Kind) -> Option<f64> {
-        median(&self.values(work, engine).map(|figure| figure.value).collect::<Vec<_>>())
+    pub fn median(&self, workload: Workload, engine: EngineKind) -> Option<f64> {
+        median(&self.values(workload, engine).map(|sample| sample.value).collect::<Vec<_>>())
     }
 
-    /// How much better the project's engine is than `peer`: above 1 it is, whatever the unit.
-    pub fn ratio(&self, work: Work, peer: Kind) -> Option<f64> {
-        let own = self.values(work, Kind::Conure);
-        let pairs = own.filter_map(|own| {
-            let other = self.values(work, peer).find(|other| other.round == own.round)?;
-            Some((own.value.max(LEAST), other.value.max(LEAST)))
+    /// Returns the ratio between ConureDB and the engine `peer`. Above 1 means that ConureDB is better, whatever the
+    /// unit.
+    pub fn ratio(&self, workload: Workload, peer: EngineKind) -> Option<f64> {
+        let ours = self.values(workload, EngineKind::Conure);
+        let pairs = ours.filter_map(|ours| {
+            let theirs = self.values(workload, peer).find(|theirs| theirs.round == ours.round)?;
+            Some((ours.value.max(MIN_RATIO_OPERAND), theirs.value.max(MIN_RATIO_OPERAND)))
         });
-        let ratios = pairs.map(|(own, other)| match work.better() {
-            Better::More => own / other,
-            Better::Less => other / own,
+        let ratios = pairs.map(|(ours, theirs)| match workload.better() {
+            Better::Higher => ours / theirs,
+            Better::Lower => theirs / ours,
         });
         median(&ratios.collect::<Vec<_>>())
     }
@@ -72,22 +83,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ratio_above_one_is_better_for_the_project_whatever_the_unit() {
+    fn ratio_above_one_favours_conuredb_in_every_unit() {
         let mut results = Results::new();
-        for (round, work, own, other) in [
-            (0, Work::Get1t, 300.0, 100.0),
-            (1, Work::Get1t, 30.0, 15.0),
-            (2, Work::Get1t, 500.0, 100.0),
-            (0, Work::WriteAmp, 5.0, 50.0),
-            (0, Work::GrowthChurn, 0.0, 10.0),
+        for (round, workload, ours, theirs) in [
+            (0, Workload::Get1t, 300.0, 100.0),
+            (1, Workload::Get1t, 30.0, 15.0),
+            (2, Workload::Get1t, 500.0, 100.0),
+            (0, Workload::WriteAmp, 5.0, 50.0),
+            (0, Workload::GrowthChurn, 0.0, 10.0),
         ] {
-            results.record(round, work, Kind::Conure, own);
-            results.record(round, work, Kind::Btreemap, other);
+            results.record(round, workload, EngineKind::Conure, ours);
+            results.record(round, workload, EngineKind::Btreemap, theirs);
         }
-        assert_eq!(results.ratio(Work::Get1t, Kind::Btreemap), Some(3.0));
-        assert_eq!(results.median(Work::Get1t, Kind::Conure), Some(300.0));
-        assert_eq!(results.ratio(Work::WriteAmp, Kind::Btreemap), Some(10.0));
-        assert_eq!(results.ratio(Work::GrowthChurn, Kind::Btreemap), Some(100.0));
-        assert_eq!(results.ratio(Work::Get1t, Kind::Raw), None);
+        assert_eq!(results.ratio(Workload::Get1t, EngineKind::Btreemap), Some(3.0));
+        assert_eq!(results.median(Workload::Get1t, EngineKind::Conure), Some(300.0));
+        assert_eq!(results.ratio(Workload::WriteAmp, EngineKind::Btreemap), Some(10.0));
+        assert_eq!(results.ratio(Workload::GrowthChurn, EngineKind::Btreemap), Some(100.0));
+        assert_eq!(results.ratio(Workload::Get1t, EngineKind::Raw), None);
     }
 }

@@ -1,6 +1,7 @@
-//! `conure-bench rights`: how long a node takes to judge a request, from its token to the verdict.
+//! `conure-bench rights`: the time to authenticate a request by its token and authorize it.
 //!
-//! There are as many users as there may be, each with a token and one role. The key lies below the role's last prefix.
+//! The access rules have the maximum number of users, each with a token and one role. Each request is for a key under
+//! the last prefix of the user's role.
 
 use std::hint::black_box;
 use std::sync::Arc;
@@ -8,31 +9,31 @@ use std::time::Instant;
 
 use clap::Args;
 use conuredb::api::access::Role;
-use conuredb::frontend::May;
+use conuredb::frontend::Permissions;
 use conuredb::types::{
     Access, Condition, Key, KeyRange, Lifetime, MAX_ROLES, MAX_USERS, Operation, Token, User,
     hash_of,
 };
 
 use crate::stats::median;
-use crate::table::{draw, figure};
+use crate::table::{format_number, render};
 
-/// Prefixes of each role.
+/// The number of prefixes per role.
 const PREFIXES: usize = 8;
 
-/// Users who ask, in turns.
+/// The number of users that send requests, in rotation.
 const CALLERS: usize = 64;
 
 const ROUNDS: usize = 5;
 
 #[derive(Args)]
 pub struct RightsArgs {
-    /// Requests of each kind in a round
+    /// Number of requests of each kind per round
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u32).range(1..))]
     pub requests: u32,
 }
 
-/// A user, and what it asks for.
+/// A user's token and requests.
 struct Caller {
     token: String,
     key: Key,
@@ -42,44 +43,48 @@ struct Caller {
 
 impl Caller {
     fn new(number: usize) -> Caller {
-        let below = prefix(number, PREFIXES - 1);
-        let key = Key::new(format!("{below}key")).expect("a short key");
+        let last_prefix = prefix(number, PREFIXES - 1);
+        let key = Key::new(format!("{last_prefix}key"))
+            .expect("the generated key is neither empty nor too long");
         let (condition, lifetime) = (Condition::None, Lifetime::Unbounded);
         let put = Operation::Put { key: key.clone(), value: "value".into(), condition, lifetime };
-        Caller { token: token(number), key, range: KeyRange::prefix(below), put }
+        Caller { token: token(number), key, range: KeyRange::prefix(last_prefix), put }
     }
 }
 
-/// Whether a request of a caller is allowed.
-type Judge = fn(&May, &Caller) -> bool;
+/// A check of whether one of a caller's requests is allowed.
+type Authorize = fn(&Permissions, &Caller) -> bool;
 
-const REQUESTS: [(&str, Judge); 3] = [
-    ("get", |may, caller| may.read_key(&caller.key).is_ok()),
-    ("range", |may, caller| may.read(&caller.range).is_ok()),
-    ("put", |may, caller| may.check(&caller.put).is_ok()),
+const REQUESTS: [(&str, Authorize); 3] = [
+    ("get", |permissions, caller| permissions.read_key(&caller.key).is_ok()),
+    ("range", |permissions, caller| permissions.read(&caller.range).is_ok()),
+    ("put", |permissions, caller| permissions.check(&caller.put).is_ok()),
 ];
 
 pub fn run(args: &RightsArgs) {
-    let access = Arc::new(access());
+    let access = Arc::new(build_access_rules());
     let callers: Vec<Caller> = (0..CALLERS).map(Caller::new).collect();
-    let mut rows = vec![["request", "unit", "judged in"].map(String::from).to_vec()];
-    for (name, judge) in REQUESTS {
+    let mut rows = vec![["request", "unit", "auth time"].map(String::from).to_vec()];
+    for (name, authorize) in REQUESTS {
         let round = |_| {
-            let begun = Instant::now();
+            let started = Instant::now();
             for caller in callers.iter().cycle().take(args.requests as usize) {
                 let token = black_box(caller.token.as_bytes());
-                let may = May::of_token(&access, token, begun.into(), || 0);
-                assert!(may.is_some_and(|may| judge(&may, caller)), "a {name} was refused");
+                let permissions = Permissions::of_token(&access, token, started.into(), || 0);
+                assert!(
+                    permissions.is_some_and(|permissions| authorize(&permissions, caller)),
+                    "a {name} request was denied"
+                );
             }
-            begun.elapsed().as_secs_f64() * 1e6 / f64::from(args.requests)
+            started.elapsed().as_secs_f64() * 1e6 / f64::from(args.requests)
         };
         let us = median(&(0..ROUNDS).map(round).collect::<Vec<_>>()).unwrap_or_default();
-        rows.push(vec![name.into(), "us".into(), figure(us)]);
+        rows.push(vec![name.into(), "us".into(), format_number(us)]);
     }
-    println!("{}", draw(&rows));
+    println!("{}", render(&rows));
 }
 
-/// As long as those that a node draws.
+/// Returns a token of the same length as those that a node generates.
 fn token(user: usize) -> String {
     format!("conure_{user:043}")
 }
@@ -88,7 +93,7 @@ fn prefix(role: usize, number: usize) -> String {
     format!("team/{role}/service/{number}/")
 }
 
-fn access() -> Access {
+fn build_access_rules() -> Access {
     let mut access = Access::default();
     for role in 0..MAX_ROLES {
         let read: Vec<String> = (0..PREFIXES).map(|number| prefix(role, number)).collect();

@@ -1,4 +1,4 @@
-//! Median, how sure it is, and percentile.
+//! The median, its confidence interval, and percentiles.
 
 fn sorted(values: &[f64]) -> Vec<f64> {
     let mut sorted = values.to_vec();
@@ -6,7 +6,7 @@ fn sorted(values: &[f64]) -> Vec<f64> {
     sorted
 }
 
-/// The middle of the values; of an even number of them the mean of the two in the middle.
+/// Returns the median. For an even count it is the mean of the two middle values.
 pub fn median(values: &[f64]) -> Option<f64> {
     let sorted = sorted(values);
     let middle = sorted.len() / 2;
@@ -17,9 +17,9 @@ pub fn median(values: &[f64]) -> Option<f64> {
     }
 }
 
-/// Between which of the values the true median lies, 95 times in 100. Fewer than eight values do not tell.
+/// Returns the 95 % confidence interval of the median, or `None` for fewer than eight values.
 ///
-/// Each value is below it as often as a coin shows heads, so their number deviates from the half by `√n / 2`.
+/// The number of values below the true median is binomial with p = 1/2, so its standard deviation is `√n / 2`.
 pub fn median_interval(values: &[f64]) -> Option<(f64, f64)> {
     let sorted = sorted(values);
     let count = sorted.len() as f64;
@@ -28,7 +28,7 @@ pub fn median_interval(values: &[f64]) -> Option<(f64, f64)> {
     Some((low, sorted[sorted.len() - rank]))
 }
 
-/// The smallest value that at least `percent` of them do not exceed (nearest rank).
+/// Returns the smallest value that at least `percent` of the values do not exceed (nearest rank).
 pub fn percentile(values: &[f64], percent: f64) -> Option<f64> {
     let sorted = sorted(values);
     let rank = (percent / 100.0 * sorted.len() as f64).ceil() as usize;
@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_median_of_100_lies_between_the_40th_and_the_61st() {
+    fn median_interval_of_100_values_spans_ranks_40_to_61() {
         let values: Vec<f64> = (1..=100).rev().map(f64::from).collect();
         assert_eq!(median_interval(&values), Some((40.0, 61.0)));
         assert_eq!(median_interval(&values[..8]), Some((93.0, 100.0)));
@@ -48,7 +48,7 @@ mod tests {
     }
 
     #[test]
-    fn the_middle_and_the_99th_of_100() {
+    fn median_and_percentiles_of_100_values() {
         let values: Vec<f64> = (1..=100).rev().map(f64::from).collect();
         assert_eq!(median(&values), Some(50.5));
         assert_eq!(median(&values[..3]), Some(99.0));

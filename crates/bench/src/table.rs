@@ -1,10 +1,10 @@
-//! The results as a table, for people: works as rows, engines and then ratios as columns.
+//! The results as a table, with workloads as rows, and engines followed by ratios as columns.
 
-use crate::engines::Kind;
+use crate::engines::EngineKind;
 use crate::results::Results;
 
-/// A number with three digits that mean something, and commas between thousands.
-pub fn figure(value: f64) -> String {
+/// Formats a number with about three significant digits and thousands separators.
+pub fn format_number(value: f64) -> String {
     let decimals = match value.abs() {
         a if a >= 100.0 => 0,
         a if a >= 10.0 => 1,
@@ -12,7 +12,7 @@ pub fn figure(value: f64) -> String {
         _ => 3,
     };
     let text = format!("{value:.decimals$}");
-    let (whole, rest) = text.split_at(text.find('.').unwrap_or(text.len()));
+    let (whole, fraction) = text.split_at(text.find('.').unwrap_or(text.len()));
     let mut grouped = String::new();
     for (index, digit) in whole.chars().enumerate() {
         if index > 0 && (whole.len() - index).is_multiple_of(3) && !grouped.ends_with('-') {
@@ -20,28 +20,29 @@ pub fn figure(value: f64) -> String {
         }
         grouped.push(digit);
     }
-    grouped + rest
+    grouped + fraction
 }
 
-/// The whole table, in Markdown, so that it can be pasted into a page.
+/// Formats the results as a Markdown table, which can be pasted into the docs.
 pub fn table(results: &Results) -> String {
-    let engines: Vec<Kind> = results.engines().collect();
-    let peers = || engines.iter().filter(|kind| **kind != Kind::Conure);
-    let mut rows = vec![vec!["work".to_owned(), "unit".to_owned()]];
+    let engines: Vec<EngineKind> = results.engines().collect();
+    let peers = || engines.iter().filter(|kind| **kind != EngineKind::Conure);
+    let mut rows = vec![vec!["workload".to_owned(), "unit".to_owned()]];
     rows[0].extend(engines.iter().map(|kind| kind.name().to_owned()));
     rows[0].extend(peers().map(|kind| format!("× {kind}")));
-    for work in results.works() {
-        let mut row = vec![work.name().to_owned(), work.unit().to_owned()];
-        let cell = |value: Option<f64>| value.map_or(String::new(), figure);
-        row.extend(engines.iter().map(|kind| cell(results.median(work, *kind))));
-        row.extend(peers().map(|kind| cell(results.ratio(work, *kind))));
+    for workload in results.workloads() {
+        let mut row = vec![workload.name().to_owned(), workload.unit().to_owned()];
+        let cell = |value: Option<f64>| value.map_or(String::new(), format_number);
+        row.extend(engines.iter().map(|kind| cell(results.median(workload, *kind))));
+        row.extend(peers().map(|kind| cell(results.ratio(workload, *kind))));
         rows.push(row);
     }
-    draw(&rows)
+    render(&rows)
 }
 
-/// Rows as a table in Markdown: the first is the head, the first two columns are words, the rest numbers.
-pub fn draw(rows: &[Vec<String>]) -> String {
+/// Formats rows as a Markdown table. The first row is the header. The first two columns are text, and the rest are
+/// right-aligned numbers.
+pub fn render(rows: &[Vec<String>]) -> String {
     let width = |cell: &String| cell.chars().count();
     let widths: Vec<usize> = (0..rows[0].len())
         .map(|column| rows.iter().map(|row| width(&row[column])).max().unwrap_or(0).max(2))
@@ -69,10 +70,10 @@ pub fn draw(rows: &[Vec<String>]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::works::Work;
+    use crate::storage::workloads::Workload;
 
     #[test]
-    fn figures_have_three_digits_that_mean_something() {
+    fn numbers_have_three_significant_digits() {
         for (value, text) in [
             (1_234_567.8, "1,234,568"),
             (123.4, "123"),
@@ -82,18 +83,18 @@ mod tests {
             (0.0, "0.00"),
             (-123.0, "-123"),
         ] {
-            assert_eq!(figure(value), text);
+            assert_eq!(format_number(value), text);
         }
     }
 
     #[test]
-    fn the_columns_stand_below_each_other() {
+    fn columns_are_aligned() {
         let mut results = Results::new();
-        results.record(0, Work::Get1t, Kind::Conure, 1_500.0);
-        results.record(0, Work::Get1t, Kind::Btreemap, 1_000.0);
-        results.record(0, Work::LogAppend1, Kind::Conure, 80.0);
+        results.record(0, Workload::Get1t, EngineKind::Conure, 1_500.0);
+        results.record(0, Workload::Get1t, EngineKind::Btreemap, 1_000.0);
+        results.record(0, Workload::LogAppend1, EngineKind::Conure, 80.0);
         let expected = "\
-| work        | unit  | conure | btreemap | × btreemap |
+| workload    | unit  | conure | btreemap | × btreemap |
 |-------------|-------|-------:|---------:|-----------:|
 | get_1t      | ops/s |  1,500 |    1,000 |       1.50 |
 | log_append1 | us    |   80.0 |          |            |

@@ -1,5 +1,5 @@
-//! `conure-bench` as programs use it: through the real binary, with few keys.
-#![allow(clippy::disallowed_methods)] // real processes and their files are the point
+//! End-to-end tests of the `conure-bench` binary, with few keys.
+#![allow(clippy::disallowed_methods)] // these tests need real processes and files
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -10,8 +10,8 @@ use std::process::{Command, Output, Stdio};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-/// The names that the form promises, and that it has beside them.
-const WORKS: [&str; 25] = [
+/// The names of all workloads that the JSON output must contain.
+const WORKLOADS: [&str; 25] = [
     "get_1t",
     "get_2t",
     "snapget_1t",
@@ -42,7 +42,7 @@ const WORKS: [&str; 25] = [
 fn bench(arguments: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_conure-bench"));
     command.args(["storage", "--keys=2000", "--rounds=1"]).args(arguments);
-    command.output().expect("the program was built")
+    command.output().expect("the binary should start")
 }
 
 fn text(bytes: &[u8]) -> &str {
@@ -50,32 +50,33 @@ fn text(bytes: &[u8]) -> &str {
 }
 
 #[test]
-fn the_last_line_has_every_work_in_the_promised_form() {
+#[ignore = "long: runs every storage workload"]
+fn json_line_has_every_workload_in_the_documented_format() {
     let dir = tempfile::tempdir().unwrap();
     let output = bench(&["--peers=btreemap", "--json", "--dir", dir.path().to_str().unwrap()]);
     assert!(output.status.success(), "{}", text(&output.stderr));
-    let last = text(&output.stdout).lines().last().expect("a last line");
-    let report: BTreeMap<String, Value> = serde_json::from_str(last).expect("an object");
+    let last = text(&output.stdout).lines().last().unwrap();
+    let report: BTreeMap<String, Value> = serde_json::from_str(last).unwrap();
     assert_eq!(report.keys().collect::<Vec<_>>(), ["ratios", "results"]);
 
-    let mut own = BTreeSet::new();
-    for row in report["results"].as_array().expect("an array") {
-        let row = row.as_object().expect("an object");
+    let mut measured = BTreeSet::new();
+    for row in report["results"].as_array().unwrap() {
+        let row = row.as_object().unwrap();
         let fields: BTreeSet<&str> = row.keys().map(String::as_str).collect();
         assert_eq!(fields, BTreeSet::from(["engine", "unit", "value", "work"]));
-        let value = row["value"].as_f64().expect("a number");
+        let value = row["value"].as_f64().unwrap();
         assert!(value >= 0.0, "{row:?}");
         assert!(row["unit"].as_str().is_some_and(|unit| !unit.is_empty()), "{row:?}");
         if row["engine"] == "conure" {
-            own.insert(row["work"].as_str().expect("a name"));
+            measured.insert(row["work"].as_str().unwrap());
         }
     }
-    assert_eq!(own, BTreeSet::from(WORKS));
+    assert_eq!(measured, BTreeSet::from(WORKLOADS));
 
-    for (work, peers) in report["ratios"].as_object().expect("an object") {
-        assert!(WORKS.contains(&work.as_str()), "{work}");
-        for (peer, ratio) in peers.as_object().expect("an object") {
-            assert!(ratio.as_f64().is_some_and(|ratio| ratio > 0.0), "{work} {peer} {ratio}");
+    for (workload, peers) in report["ratios"].as_object().unwrap() {
+        assert!(WORKLOADS.contains(&workload.as_str()), "{workload}");
+        for (peer, ratio) in peers.as_object().unwrap() {
+            assert!(ratio.as_f64().is_some_and(|ratio| ratio > 0.0), "{workload} {peer} {ratio}");
         }
     }
     assert!(report["ratios"]["get_1t"]["btreemap"].is_number());
@@ -84,20 +85,20 @@ fn the_last_line_has_every_work_in_the_promised_form() {
 }
 
 #[test]
-fn only_the_works_asked_for_are_done_and_a_table_shows_them() {
+fn table_shows_only_selected_workloads() {
     let output = bench(&["--works", "fullscan,load_random", "--key-shape", "path"]);
     assert!(output.status.success(), "{}", text(&output.stderr));
     let rows: Vec<&str> = text(&output.stdout)
         .lines()
         .filter_map(|row| row.split_whitespace().nth(1))
-        .filter(|cell| WORKS.contains(cell))
+        .filter(|cell| WORKLOADS.contains(cell))
         .collect();
     assert_eq!(rows, ["fullscan", "load_random"]);
 }
 
 #[cfg(not(feature = "bench-peers"))]
 #[test]
-fn a_peer_that_is_not_built_in_is_refused_with_the_remedy() {
+fn engine_missing_from_build_is_refused_with_remedy() {
     let output = bench(&["--peers", "lmdb,redb,fjall"]);
     assert_eq!(output.status.code(), Some(2));
     assert!(text(&output.stderr).contains("--features bench-peers"), "{}", text(&output.stderr));
@@ -110,24 +111,25 @@ fn cluster(dir: &Path, arguments: &[&str]) -> Command {
     command
 }
 
-/// Processes that were started with something below this directory.
+/// Counts the processes whose command line mentions `dir`.
 fn processes_in(dir: &Path) -> usize {
     let dir = dir.to_str().expect("text").as_bytes();
-    let processes = fs::read_dir("/proc").expect("a list of processes");
+    let processes = fs::read_dir("/proc").unwrap();
     let lines = processes.filter_map(|entry| fs::read(entry.ok()?.path().join("cmdline")).ok());
     lines.filter(|line| line.windows(dir.len()).any(|part| part == dir)).count()
 }
 
 #[test]
-fn a_cluster_is_started_measured_verified_and_removed() {
-    for op in ["put", "get", "get-stale", "mixed", "scan"] {
+fn cluster_is_started_measured_verified_and_removed() {
+    let all = ["put", "get", "get-stale", "mixed", "scan"];
+    for op in all.into_iter().take(conure_harness::test_size(1, all.len())) {
         let dir = tempfile::tempdir().unwrap();
         let load = ["--op", op, "--ops=500", "--keys=200", "--clients=8"];
         let arguments = [&load[..], &["--spread=all", "--dist=zipf", "--json"]].concat();
-        let output = cluster(dir.path(), &arguments).output().expect("the program was built");
+        let output = cluster(dir.path(), &arguments).output().expect("the binary should start");
         assert!(output.status.success(), "{op}: {}", text(&output.stderr));
-        let last = text(&output.stdout).lines().last().expect("a last line");
-        let report: BTreeMap<String, Value> = serde_json::from_str(last).expect("an object");
+        let last = text(&output.stdout).lines().last().unwrap();
+        let report: BTreeMap<String, Value> = serde_json::from_str(last).unwrap();
         assert_eq!(report.keys().collect::<Vec<_>>(), ["ratios", "results"]);
         assert_eq!(report["ratios"], serde_json::json!({}), "nothing to compare with");
         let row = &report["results"][0];
@@ -142,7 +144,8 @@ fn a_cluster_is_started_measured_verified_and_removed() {
 }
 
 #[test]
-fn guarded_clusters_take_turns_with_a_plain_one() {
+#[ignore = "long: starts 24 nodes"]
+fn secured_clusters_alternate_with_a_plain_one() {
     for peer in ["tls", "users", "guessed", "twin"] {
         let dir = tempfile::tempdir().unwrap();
         let mut command = Command::new(env!("CARGO_BIN_EXE_conure-bench"));
@@ -155,51 +158,53 @@ fn guarded_clusters_take_turns_with_a_plain_one() {
             "--clients=4",
         ]);
         let output = command.args(["--vs", peer, "--json", "--dir"]).arg(dir.path()).output();
-        let output = output.expect("the program was built");
+        let output = output.expect("the binary should start");
         assert!(output.status.success(), "{peer}: {}", text(&output.stderr));
         let rounds = text(&output.stderr).lines().filter_map(|line| line.strip_prefix("round "));
         let order: Vec<&str> = rounds.filter_map(|line| line.split_whitespace().nth(1)).collect();
         assert_eq!(order, ["conure", peer, peer, "conure", "conure", peer]);
-        let last = text(&output.stdout).lines().last().expect("a last line");
-        let report: Value = serde_json::from_str(last).expect("an object");
+        let last = text(&output.stdout).lines().last().unwrap();
+        let report: Value = serde_json::from_str(last).unwrap();
         assert!(report["ratios"]["throughput"].as_f64().is_some_and(|ratio| ratio > 0.0), "{last}");
         assert_eq!(processes_in(dir.path()), 0, "{peer}: nodes are left behind");
     }
 }
 
 #[test]
-fn a_floor_of_three_nodes_takes_puts_and_gives_their_values_back() {
+#[ignore = "long: starts four clusters"]
+fn floor_cluster_stores_and_returns_values() {
     let dir = tempfile::tempdir().unwrap();
     let mut command = Command::new(env!("CARGO_BIN_EXE_conure-bench"));
     command.args(["cluster", "--vs=floor", "--clients=1", "--rounds=2", "--ops=50", "--keys=20"]);
     let output = command.args(["--json", "--dir"]).arg(dir.path()).output();
-    let output = output.expect("the program was built");
+    let output = output.expect("the binary should start");
     assert!(output.status.success(), "{}", text(&output.stderr));
-    let last = text(&output.stdout).lines().last().expect("a last line");
-    let report: Value = serde_json::from_str(last).expect("an object");
+    let last = text(&output.stdout).lines().last().unwrap();
+    let report: Value = serde_json::from_str(last).unwrap();
     assert!(report["ratios"]["throughput"].as_f64().is_some_and(|ratio| ratio > 0.0), "{last}");
     assert_eq!(processes_in(dir.path()), 0, "nodes are left behind");
 }
 
 #[test]
-fn works_run_beside_the_clients_and_are_checked() {
+#[ignore = "long: runs five workloads on a cluster"]
+fn background_workloads_run_and_are_verified() {
     let dir = tempfile::tempdir().unwrap();
     let mut command = Command::new(env!("CARGO_BIN_EXE_conure-bench"));
     command.args(["beside", "--rounds=1", "--keys=1000", "--seconds=1", "--clients=4"]);
     command.args(["--watchers=50", "--json", "--dir"]).arg(dir.path());
-    let output = command.output().expect("the program was built");
+    let output = command.output().expect("the binary should start");
     assert!(output.status.success(), "{}", text(&output.stderr));
-    let last = text(&output.stdout).lines().last().expect("a last line");
-    let report: Value = serde_json::from_str(last).expect("an object");
+    let last = text(&output.stdout).lines().last().unwrap();
+    let report: Value = serde_json::from_str(last).unwrap();
     let rows = report["results"].as_array().expect("rows");
-    let works: Vec<&str> = rows.iter().filter_map(|row| row["work"].as_str()).collect();
-    assert_eq!(works, ["stream", "backup", "watch", "compact", "join"]);
+    let workloads: Vec<&str> = rows.iter().filter_map(|row| row["work"].as_str()).collect();
+    assert_eq!(workloads, ["stream", "backup", "watch", "compact", "join"]);
     for row in rows {
         for field in ["puts_per_s_alone", "puts_per_s", "throughput_ratio", "p99_ratio"] {
             assert!(row[field].as_f64().is_some_and(|value| value > 0.0), "{field}: {row}");
         }
-        // What was deleted is in the history yet, of so small a store: there is nothing to give back.
-        let rate = row["work_per_s"].as_f64().expect("a rate");
+        // In such a small store the deleted keys are still in the history, so compaction reclaims nothing.
+        let rate = row["work_per_s"].as_f64().unwrap();
         assert!(rate > 0.0 || row["work"] == "compact", "{row}");
     }
     assert_eq!(processes_in(dir.path()), 0, "nodes are left behind");
@@ -209,14 +214,14 @@ fn works_run_beside_the_clients_and_are_checked() {
 fn ctrl_c_leaves_neither_nodes_nor_files() {
     let dir = tempfile::tempdir().unwrap();
     let mut command = cluster(dir.path(), &["--op=get", "--keys=20000", "--seconds=600"]);
-    let mut child = command.stderr(Stdio::piped()).spawn().expect("the program was built");
-    // Kept until the end: a program whose words nobody takes any more does not end by the signal.
-    let mut said = BufReader::new(child.stderr.take().expect("a pipe")).lines();
-    let loading = said.by_ref().map_while(Result::ok).find(|line| line.contains("loading"));
-    assert!(loading.is_some(), "it ended before it did anything");
-    assert!(processes_in(dir.path()) >= 3, "the nodes run");
-    kill_process(Pid::from_child(&child), Signal::INT).expect("a signal to a child of ours");
-    assert_eq!(child.wait().expect("a child of ours").code(), Some(1));
+    let mut child = command.stderr(Stdio::piped()).spawn().expect("the binary should start");
+    // Keep the pipe open until the end: if it were closed, the process might exit for a reason other than the signal.
+    let mut stderr = BufReader::new(child.stderr.take().unwrap()).lines();
+    let loading = stderr.by_ref().map_while(Result::ok).find(|line| line.contains("loading"));
+    assert!(loading.is_some(), "the benchmark exited before it loaded any keys");
+    assert!(processes_in(dir.path()) >= 3, "the nodes should be running");
+    kill_process(Pid::from_child(&child), Signal::INT).expect("the signal should be delivered");
+    assert_eq!(child.wait().expect("the child process should be waitable").code(), Some(1));
     assert_eq!(dir.path().read_dir().unwrap().count(), 0, "files are left behind");
     assert_eq!(processes_in(dir.path()), 0, "nodes are left behind");
 }
@@ -226,21 +231,36 @@ fn more_clients_than_keys_are_refused() {
     let dir = tempfile::tempdir().unwrap();
     let output = cluster(dir.path(), &["--clients=300", "--keys=200"])
         .output()
-        .expect("the program was built");
+        .expect("the binary should start");
     assert_eq!(output.status.code(), Some(2));
     assert!(text(&output.stderr).contains("--keys"), "{}", text(&output.stderr));
 }
 
 #[test]
-fn a_cluster_is_asked_through_the_api_of_etcd() {
+#[ignore = "long: starts three clusters"]
+fn cluster_is_measured_through_etcd_api() {
     for op in ["put", "get", "txn"] {
         let dir = tempfile::tempdir().unwrap();
         let load = ["--via=grpc", "--op", op, "--ops=300", "--keys=200", "--clients=20"];
-        let output = cluster(dir.path(), &load).output().expect("the program was built");
+        let output = cluster(dir.path(), &load).output().expect("the binary should start");
         assert!(output.status.success(), "{op}: {}", text(&output.stderr));
         assert!(text(&output.stdout).contains("throughput"), "{op}: {}", text(&output.stdout));
         assert_eq!(processes_in(dir.path()), 0, "{op}: nodes are left behind");
     }
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn etcd_comparison_reports_etcd_version() {
+    let dir = tempfile::tempdir().unwrap();
+    let load = ["--vs=etcd", "--op=mixed", "--ops=300", "--keys=200", "--clients=20", "--json"];
+    let output = cluster(dir.path(), &load).output().expect("the binary should start");
+    assert!(output.status.success(), "{}", text(&output.stderr));
+    let stdout = text(&output.stdout);
+    let report: Value = serde_json::from_str(stdout.lines().last().unwrap()).unwrap();
+    let version = report["etcd_version"].as_str().unwrap();
+    assert!(version.starts_with("3.") && stdout.contains(&format!("etcd {version}\n")), "{stdout}");
+    assert_eq!(report["results"][1]["system"], "etcd");
 }
 
 #[test]
@@ -250,10 +270,10 @@ fn objects_are_updated_watched_and_listed_as_kubernetes_does() {
     command.args(["kubernetes", "--objects=1200", "--object-bytes=2000", "--kinds=2"]);
     command.args(["--clients=8", "--rounds=2", "--seconds=1", "--page-every=20", "--watches=2"]);
     let output = command.args(["--json", "--dir"]).arg(dir.path()).output();
-    let output = output.expect("the program was built");
+    let output = output.expect("the binary should start");
     assert!(output.status.success(), "{}", text(&output.stderr));
-    let last = text(&output.stdout).lines().last().expect("a last line");
-    let report: Value = serde_json::from_str(last).expect("an object");
+    let last = text(&output.stdout).lines().last().unwrap();
+    let report: Value = serde_json::from_str(last).unwrap();
     for field in ["throughput_per_s", "cpu_us_per_op", "page_p50_us"] {
         let row = &report["results"][0];
         assert!(row[field].as_f64().is_some_and(|value| value > 0.0), "{field}: {row}");
@@ -265,43 +285,43 @@ fn objects_are_updated_watched_and_listed_as_kubernetes_does() {
 fn all_keys_are_imported_exported_and_backed_up() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_conure-bench"));
     let output = command.args(["bulk", "--keys=1000", "--rounds=2", "--json"]).output();
-    let output = output.expect("the program was built");
+    let output = output.expect("the binary should start");
     assert!(output.status.success(), "{}", text(&output.stderr));
-    let last = text(&output.stdout).lines().last().expect("a last line");
-    let report: Value = serde_json::from_str(last).expect("an object");
+    let last = text(&output.stdout).lines().last().unwrap();
+    let report: Value = serde_json::from_str(last).unwrap();
     for field in ["import_s", "export_s", "backup_s"] {
         assert!(report[field].as_f64().is_some_and(|value| value > 0.0), "{field}: {report}");
     }
 }
 
 #[test]
-fn each_kind_of_request_is_judged() {
+fn rights_reports_each_request_kind() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_conure-bench"));
     let output = command.args(["rights", "--requests=100"]).output();
-    let output = output.expect("the program was built");
+    let output = output.expect("the binary should start");
     assert!(output.status.success(), "{}", text(&output.stderr));
     let rows = text(&output.stdout).lines().filter(|row| row.contains("| us "));
     assert_eq!(rows.count(), 3, "{}", text(&output.stdout));
 }
 
 #[test]
-fn what_cannot_be_measured_is_refused_with_the_reason() {
+fn invalid_runs_fail_with_a_reason() {
     let dir = tempfile::tempdir().unwrap();
-    // Held by nobody who listens.
+    // A port on which nothing listens.
     let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let nobody = format!("--target=http://{free}");
-    for (arguments, code, why) in [
+    let dead_target = format!("--target=http://{free}");
+    for (arguments, code, reason) in [
         (&["--vs=etcd"][..], 2, "install it"),
         (&["--target=etcd"], 2, "install it"),
-        (&["--via=grpc", "--vs=tls"], 2, "--via grpc goes with --vs etcd"),
-        (&["--vs=floor", "--op=get"], 2, "--vs floor goes with --op put --clients 1"),
-        (&["--vs=tls", "--twin=conure-db"], 2, "--twin goes with --vs twin"),
-        (&["--via=grpc", &nobody], 1, "refused"),
+        (&["--via=grpc", "--vs=tls"], 2, "--via grpc supports only --vs etcd"),
+        (&["--vs=floor", "--op=get"], 2, "--vs floor requires --op put --clients 1"),
+        (&["--vs=tls", "--twin=conure-db"], 2, "--twin requires --vs twin"),
+        (&["--via=grpc", &dead_target], 1, "refused"),
     ] {
         let mut command = cluster(dir.path(), arguments);
-        let output = command.env("PATH", "").output().expect("the program was built");
-        let said = text(&output.stderr);
-        assert_eq!(output.status.code(), Some(code), "{arguments:?}: {said}");
-        assert!(said.contains(why), "{arguments:?}: {said}");
+        let output = command.env("PATH", "").output().expect("the binary should start");
+        let stderr = text(&output.stderr);
+        assert_eq!(output.status.code(), Some(code), "{arguments:?}: {stderr}");
+        assert!(stderr.contains(reason), "{arguments:?}: {stderr}");
     }
 }

@@ -1,4 +1,4 @@
-//! A lock, and what makes it safe: writes under its guard, and a token for everything else.
+//! A distributed lock, used safely: a guard for writes to the same store, a fencing token for everything else.
 //!
 //! ```console
 //! $ cargo run -p conure-client --example lock -- http://127.0.0.1:8081
@@ -12,7 +12,7 @@ use conure_client::{Client, ClientOptions, RecipeError};
 const TTL: Duration = Duration::from_secs(10);
 
 #[tokio::main]
-#[allow(clippy::disallowed_methods, reason = "a program is where randomness begins")]
+#[allow(clippy::disallowed_methods, reason = "an application supplies its own randomness")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let server = std::env::args().nth(1).unwrap_or("http://127.0.0.1:8081".to_owned());
     let client = Client::new(vec![server], ClientOptions::new(rand::random()))?;
@@ -23,30 +23,32 @@ pub async fn run(client: &Client) -> Result<(), RecipeError> {
     let lock = client.lock(b"example", TTL).await?;
     println!("held with token {}", lock.fencing_token());
 
-    // Work, and stop when the lock is lost.
+    // Do the work, but stop as soon as the lock is lost.
     tokio::select! {
         done = work(client, &lock) => done?,
-        why = lock.lost() => return Err(why.into()),
+        reason = lock.lost() => return Err(reason.into()),
     }
     lock.release().await?;
 
-    // The next holder has a greater token, whoever it is.
+    // Every later holder gets a greater fencing token.
     let lock = client.lock(b"example", TTL).await?;
     println!("held again with token {}", lock.fencing_token());
     lock.release().await
 }
 
 async fn work(client: &Client, lock: &conure_client::Lock) -> Result<(), RecipeError> {
-    // In the same store the guard does it: the put happens while the lock is held, or not at all.
+    // Within the same store, the guard ensures that the put is applied only while the lock is held.
     let put = TxnOp::Put {
         key: Key::new("example/report")?,
         value: "done".into(),
         lifetime: Lifetime::Unbounded,
     };
-    let txn = Txn::new(vec![lock.guard()], vec![put], Vec::new()).expect("it writes one key");
+    let txn = Txn::new(vec![lock.guard()], vec![put], Vec::new())
+        .expect("a single put is a valid transaction");
     let done = client.txn(&txn).await?;
     println!("written under the lock: {}", done.succeeded);
-    // Elsewhere, send lock.fencing_token() along, and have the other side refuse a lower one than it has seen.
+    // For other systems, send `lock.fencing_token()` with each request and have them reject a token lower than the
+    // highest they have seen.
     client.delete_prefix(b"example/report").await?;
     Ok(())
 }

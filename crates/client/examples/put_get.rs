@@ -1,4 +1,4 @@
-//! Values in, values out: conditions, times to live, and a range as a stream.
+//! Basic reads and writes: conditional puts, TTLs and a streamed range.
 //!
 //! ```console
 //! $ conure-db &
@@ -11,10 +11,10 @@ use conure_client::types::Condition;
 use conure_client::{Client, ClientError, ClientOptions, ReadOptions, Scan};
 
 #[tokio::main]
-#[allow(clippy::disallowed_methods, reason = "a program is where randomness begins")]
+#[allow(clippy::disallowed_methods, reason = "an application supplies its own randomness")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let server = std::env::args().nth(1).unwrap_or("http://127.0.0.1:8081".to_owned());
-    // The seed names this client's writes, so that one that is sent again is known as such.
+    // The seed is part of every idempotency key, which lets the server recognize a retried write.
     let client = Client::new(vec![server], ClientOptions::new(rand::random()))?;
     Ok(run(&client).await?)
 }
@@ -23,30 +23,30 @@ pub async fn run(client: &Client) -> Result<(), ClientError> {
     let written = client.put(b"example/greeting", "hello", Condition::None).await?;
     println!("put at revision {}", written.revision);
 
-    // Somebody else may have written meanwhile: then this would be refused, and say so.
+    // Compare-and-swap: the put fails with `condition_failed` if the key has been written since.
     let condition = Condition::ModRevision(written.revision);
     client.put(b"example/greeting", "hello again", condition).await?;
     let refused = client.put(b"example/greeting", "too late", condition).await;
     match refused {
         Err(error) if error.is_code("condition_failed") => println!("refused: {error}"),
-        other => println!("this is a surprise: {other:?}"),
+        other => println!("unexpected result: {other:?}"),
     }
 
     let value = client.get(b"example/greeting", ReadOptions::default()).await?;
-    println!("it is {:?}", value.map(|value| value.bytes));
+    println!("value: {:?}", value.map(|value| value.bytes));
 
     let ttl = Duration::from_secs(60);
-    client.put_for(b"example/session", "me", ttl, Condition::None).await?;
+    client.put_with_ttl(b"example/session", "me", ttl, Condition::None).await?;
     for number in 0..10 {
         client.put(format!("example/n/{number}").as_bytes(), "x", Condition::None).await?;
     }
 
-    // However many there are, few of them are in memory at a time.
+    // The stream holds only a few records in memory, regardless of the size of the range.
     let mut records = client.stream(Scan { prefix: "example/".into(), ..Scan::default() });
     while let Some(item) = records.next().await? {
         println!("{}", String::from_utf8_lossy(&item.key));
     }
     let deleted = client.delete_prefix(b"example/").await?;
-    println!("{} keys deleted at once", deleted.deleted);
+    println!("deleted {} keys atomically", deleted.deleted);
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Several keys at once: money is moved from one account to another, or not at all.
+//! A multi-key transaction: an atomic transfer between two accounts.
 //!
 //! ```console
 //! $ cargo run -p conure-client --example txn -- http://127.0.0.1:8081
@@ -10,7 +10,7 @@ use conure_client::types::{
 use conure_client::{Client, ClientError, ClientOptions, ReadOptions};
 
 #[tokio::main]
-#[allow(clippy::disallowed_methods, reason = "a program is where randomness begins")]
+#[allow(clippy::disallowed_methods, reason = "an application supplies its own randomness")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let server = std::env::args().nth(1).unwrap_or("http://127.0.0.1:8081".to_owned());
     let client = Client::new(vec![server], ClientOptions::new(rand::random()))?;
@@ -31,17 +31,17 @@ pub async fn run(client: &Client) -> Result<(), ClientError> {
 
 async fn balance(client: &Client, name: &str) -> Result<(i64, Revision), ClientError> {
     let value = client.get(name.as_bytes(), ReadOptions::default()).await?;
-    let value = value.expect("it was put before");
+    let value = value.expect("the account exists");
     let amount = std::str::from_utf8(&value.bytes).ok().and_then(|text| text.parse().ok());
     Ok((amount.expect("accounts hold numbers"), value.mod_revision))
 }
 
 async fn transfer(client: &Client, from: &str, to: &str, amount: i64) -> Result<(), ClientError> {
-    let key = |name: &str| Key::new(name.to_owned()).expect("a short name");
+    let key = |name: &str| Key::new(name.to_owned()).expect("the account name is a valid key");
     loop {
-        let (has, its_revision) = balance(client, from).await?;
-        let (had, other_revision) = balance(client, to).await?;
-        let as_it_was = |name, revision| Compare {
+        let (from_balance, from_revision) = balance(client, from).await?;
+        let (to_balance, to_revision) = balance(client, to).await?;
+        let unchanged = |name, revision| Compare {
             key: key(name),
             is: Relation::Equal,
             to: Operand::ModRevision(revision),
@@ -52,13 +52,13 @@ async fn transfer(client: &Client, from: &str, to: &str, amount: i64) -> Result<
             lifetime: Lifetime::Unbounded,
         };
         let txn = Txn::new(
-            vec![as_it_was(from, its_revision), as_it_was(to, other_revision)],
-            vec![put(from, has - amount), put(to, had + amount)],
+            vec![unchanged(from, from_revision), unchanged(to, to_revision)],
+            vec![put(from, from_balance - amount), put(to, to_balance + amount)],
             Vec::new(),
         );
         if client.txn(&txn.expect("no key is put twice")).await?.succeeded {
             return Ok(());
         }
-        // Somebody was faster: look again.
+        // A concurrent write changed one of the accounts: read both again and retry.
     }
 }

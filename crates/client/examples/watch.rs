@@ -1,4 +1,4 @@
-//! Changes as they come: read a state, and watch from behind it, without a gap.
+//! Watching for changes: read a range, then watch from the next revision so that no change is missed.
 //!
 //! ```console
 //! $ cargo run -p conure-client --example watch -- http://127.0.0.1:8081
@@ -8,7 +8,7 @@ use conure_client::types::Condition;
 use conure_client::{Client, ClientError, ClientOptions, Keys, Scan, Watch};
 
 #[tokio::main]
-#[allow(clippy::disallowed_methods, reason = "a program is where randomness begins")]
+#[allow(clippy::disallowed_methods, reason = "an application supplies its own randomness")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let server = std::env::args().nth(1).unwrap_or("http://127.0.0.1:8081".to_owned());
     let client = Client::new(vec![server], ClientOptions::new(rand::random()))?;
@@ -21,7 +21,7 @@ pub async fn run(client: &Client) -> Result<(), ClientError> {
     println!("{} keys at revision {}", page.items.len(), page.revision);
 
     let keys = Keys::Prefix("watched/".into());
-    let watch = Watch { from: Some(page.revision + 1), previous: true, ..Watch::of(keys) };
+    let watch = Watch { from: Some(page.revision + 1), previous: true, ..Watch::new(keys) };
     let mut watcher = client.watch(watch);
 
     client.put(b"watched/a", "2", Condition::None).await?;

@@ -1,4 +1,4 @@
-//! Signing in, and who may do what.
+//! Authentication, and management of users, roles and tokens.
 
 use std::time::Duration;
 
@@ -14,16 +14,19 @@ use super::call::{Call, Retry};
 use super::error::ClientError;
 use crate::api::access::{Access, Change, LoggedIn, Login, WhoAmI};
 
-/// By what a client signs in, if not by its certificate ([`super::Tls`]).
+/// Credentials for the `Authorization` header. For client certificates, see [`super::Tls`].
 #[derive(Clone, PartialEq, Eq)]
 pub enum Credentials {
-    /// Of [`Client::login`].
+    /// A bearer token from [`Client::login`].
     Token(String),
+    /// A user name and password, sent with HTTP Basic authentication.
     Password {
+        /// The user name.
         user: String,
+        /// The password.
         password: String,
     },
-    /// The value of the header `Authorization`.
+    /// The literal value of the `Authorization` header.
     Header(String),
 }
 
@@ -46,18 +49,52 @@ impl Credentials {
 }
 
 impl Client {
-    /// The same client, of somebody who signs in. Only servers get to see it that were given, or that the cluster tells of.
-    pub fn signed_in(self, by: &Credentials) -> Client {
-        Client { authorization: Some(by.header().into()), ..self }
+    /// Returns this client with the given credentials attached to its requests.
+    ///
+    /// Credentials are sent only to the configured servers and to those discovered through them.
+    pub fn with_credentials(self, credentials: &Credentials) -> Client {
+        Client { authorization: Some(credentials.header().into()), ..self }
     }
 
-    /// The same client, of nobody.
-    pub fn signed_out(self) -> Client {
+    #[doc(hidden)]
+    pub fn signed_in(self, credentials: &Credentials) -> Client {
+        self.with_credentials(credentials)
+    }
+
+    /// Returns this client without an `Authorization` header. A TLS client certificate is not affected.
+    pub fn without_credentials(self) -> Client {
         Client { authorization: None, ..self }
     }
 
-    /// A token for whoever asks, or for another user. It lasts as long as told, 12 hours unless it is, and for good when that is
-    /// zero.
+    #[doc(hidden)]
+    pub fn signed_out(self) -> Client {
+        self.without_credentials()
+    }
+
+    /// Issues a token for the caller, or for `user`. Only an admin may request a token for another user.
+    ///
+    /// The token expires after `ttl`, which defaults to 12 hours. With a zero `ttl` it never expires. The request is
+    /// not retried once its outcome is unknown.
+    ///
+    /// # Errors
+    ///
+    /// Refused with `unauthorized` if the credentials are invalid, and with `forbidden` if the caller may not request a
+    /// token for `user`. Also fails with the [common errors](ClientError#common-errors).
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use conure_client::Credentials;
+    ///
+    /// # async fn example(client: conure_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// // Exchange a password for a token, and use the token from then on.
+    /// let password = Credentials::Password { user: "ada".to_owned(), password: "secret".to_owned() };
+    /// let login = client.clone().with_credentials(&password).login(None, None).await?;
+    /// let client = client.with_credentials(&Credentials::Token(login.token));
+    /// println!("logged in as {:?}", client.who_am_i().await?.user);
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn login(
         &self,
         user: Option<&str>,
@@ -65,26 +102,44 @@ impl Client {
     ) -> Result<LoggedIn, ClientError> {
         let ttl = ttl.map(|ttl| format!("{}ms", ttl.as_millis()));
         let login = Login { user: user.map(str::to_owned), ttl };
-        self.post_document("/login", json!(login), Retry::Unapplied).await?.json()
+        self.post_document("/login", json!(login), Retry::IfNotApplied).await?.json()
     }
 
+    /// Returns the user and roles that this client is authenticated as.
+    ///
+    /// # Errors
+    ///
+    /// Refused with `unauthorized` if the credentials are invalid. Also fails with the [common
+    /// errors](ClientError#common-errors).
     pub async fn who_am_i(&self) -> Result<WhoAmI, ClientError> {
         self.call(&Call::get("/whoami")).await?.json()
     }
 
-    /// Users, roles and tokens.
+    /// Lists all users, roles and tokens.
+    ///
+    /// # Errors
+    ///
+    /// Fails with the [common errors](ClientError#common-errors).
     pub async fn access(&self) -> Result<Access, ClientError> {
         self.call(&Call::get("/access")).await?.json()
     }
 
-    /// Each change has the same effect once and twice, but that what is gone cannot be removed again.
+    /// Changes a user, role or token.
+    ///
+    /// The `Set…` changes are idempotent and are retried even if their outcome is unknown. Removals are not, because a
+    /// repeated removal would fail.
+    ///
+    /// # Errors
+    ///
+    /// Refused with `forbidden` if the caller may not make the change, and with `refused` if no admin would remain.
+    /// Also fails with the [common errors](ClientError#common-errors).
     pub async fn change_access(&self, change: &Change) -> Result<(), ClientError> {
         let retry = match change {
             Change::SetUser { .. } | Change::SetRate { .. } | Change::SetRole { .. } => {
                 Retry::Always
             }
             Change::RemoveUser { .. } | Change::RemoveRole { .. } | Change::RemoveToken { .. } => {
-                Retry::Unapplied
+                Retry::IfNotApplied
             }
         };
         self.post_document("/access", json!(change), retry).await.map(drop)

@@ -1,7 +1,7 @@
-//! The two kinds of address that people write: `host:port`, and the HTTP base of a node.
+//! Address parsing: `host:port`, and the base URL of a node's HTTP API.
 //!
-//! Names are kept as text and never resolved here: in a container the peers' names appear after this
-//! process did, and an address may move while the name stays. Each connection resolves them anew.
+//! Host names are kept as text and never resolved here. In a container, a peer's name may become resolvable only after
+//! this process has started, and its IP address may change. Each connection resolves the name again.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,44 +9,64 @@ use std::str::FromStr;
 const HTTPS: &str = "https://";
 
 /// `host:port`. An empty host, as in `:8081`, means every interface of the machine.
+///
+/// # Examples
+///
+/// ```
+/// use conure_client::addr::HostPort;
+///
+/// let addr: HostPort = "[::1]:7001".parse()?;
+/// assert_eq!((addr.host.as_str(), addr.port), ("::1", 7001));
+/// assert!(addr.is_loopback());
+/// # Ok::<(), conure_client::addr::AddrError>(())
+/// ```
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct HostPort {
-    /// A DNS name or an IP address, an IPv6 one without its brackets.
+    /// A DNS name or an IP address. IPv6 addresses are stored without brackets.
     pub host: String,
+    /// The TCP port. Parsing rejects 0.
     pub port: u16,
 }
 
-/// Why text is no address.
+/// An error from parsing an address.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AddrError {
-    #[error("it has no port")]
+    /// The address has no port.
+    #[error("missing port")]
     NoPort,
-    #[error("its port {0:?} is not a number from 1 to 65535")]
+    /// The port is not a number from 1 to 65535.
+    #[error("invalid port {0:?}: expected a number from 1 to 65535")]
     BadPort(String),
-    #[error("{0:?} is not a host name or an IP address (an IPv6 address stands in [brackets])")]
+    /// The host is neither a valid name nor an IP address.
+    #[error("invalid host name or IP address {0:?} (enclose an IPv6 address in [brackets])")]
     BadHost(String),
-    #[error("it has no host")]
+    /// An HTTP address has no host.
+    #[error("missing host")]
     NoHost,
-    #[error("the scheme {0:?} is not supported, only http and https are")]
+    /// The scheme is neither `http` nor `https`.
+    #[error("unsupported scheme {0:?}: expected http or https")]
     BadScheme(String),
-    #[error("it goes on after the port with {0:?}")]
+    /// An HTTP address has a path, query or fragment.
+    #[error("unexpected {0:?} after the port")]
     Trailing(String),
 }
 
 impl HostPort {
-    /// Whether it stands for every interface: nothing that another machine could connect to.
+    /// Returns whether the host is a wildcard (all interfaces), which another machine cannot connect to.
     pub fn is_wildcard(&self) -> bool {
         matches!(self.host.as_str(), "" | "0.0.0.0" | "::")
     }
 
-    /// Whether only this machine reaches what listens there.
+    /// Returns whether the host is `localhost` or a loopback address.
     pub fn is_loopback(&self) -> bool {
         let ip = self.host.parse::<std::net::IpAddr>();
         self.host == "localhost" || ip.is_ok_and(|ip| ip.to_canonical().is_loopback())
     }
 
-    /// What to listen on, the first that works. An empty host asks for both IP families: on Linux
-    /// `[::]` takes IPv4 connections too, and fails where IPv6 is turned off.
+    /// Returns the addresses to bind, in order of preference. The caller uses the first that succeeds.
+    ///
+    /// An empty host means both IP families: on Linux `[::]` also accepts IPv4 connections, but binding it fails if
+    /// IPv6 is disabled.
     pub fn listen_on(&self) -> Vec<String> {
         match self.host.as_str() {
             "" => vec![format!("[::]:{}", self.port), format!("0.0.0.0:{}", self.port)],
@@ -83,8 +103,8 @@ impl FromStr for HostPort {
         if !text.starts_with('[') && !host.bytes().all(name_byte) {
             return Err(AddrError::BadHost(host.to_owned()));
         }
-        // Port 0 would let the system choose: other nodes remember an address, so it has to stay.
-        // The digits are checked apart because `u16::from_str` takes "+1".
+        // Port 0 would select an ephemeral port, but other nodes store this address, so it must be stable. The digits
+        // are checked separately because `u16::from_str` accepts "+1".
         match port.parse::<u16>() {
             Ok(number) if number > 0 && port.bytes().all(|byte| byte.is_ascii_digit()) => {
                 Ok(HostPort { host: host.to_owned(), port: number })
@@ -94,17 +114,29 @@ impl FromStr for HostPort {
     }
 }
 
-/// Where a node's HTTP API is reached: written `http://host:port`, `https://host:port` or `host:port`, which is the first.
+/// The address of a node's HTTP API: `http://host:port`, `https://host:port`, or `host:port` for plain HTTP.
+///
+/// # Examples
+///
+/// ```
+/// use conure_client::addr::HttpAddr;
+///
+/// let addr: HttpAddr = "node1:8081".parse()?;
+/// assert_eq!(addr.to_string(), "http://node1:8081");
+/// # Ok::<(), conure_client::addr::AddrError>(())
+/// ```
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct HttpAddr {
+    /// Whether the scheme is `https`.
     pub is_https: bool,
+    /// The host and port.
     pub at: HostPort,
 }
 
 impl HttpAddr {
-    /// Whether a URL is one of HTTPS.
+    /// Returns whether `url` has the `https` scheme.
     pub fn is_https(url: &str) -> bool {
-        url.trim_start().get(..HTTPS.len()).is_some_and(|it| it.eq_ignore_ascii_case(HTTPS))
+        url.trim_start().get(..HTTPS.len()).is_some_and(|scheme| scheme.eq_ignore_ascii_case(HTTPS))
     }
 }
 
@@ -141,14 +173,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_are_shown_as_they_were_written() {
+    fn addresses_round_trip_through_display() {
         for text in ["127.0.0.1:7001", "node-1.example:1", ":8081", "[::1]:65535", "conure_1:80"] {
             assert_eq!(text.parse::<HostPort>().map(|addr| addr.to_string()), Ok(text.to_owned()));
         }
     }
 
     #[test]
-    fn every_wildcard_is_known_as_one() {
+    fn wildcard_addresses_are_detected() {
         for text in [":1", "0.0.0.0:1", "[::]:1"] {
             assert!(text.parse::<HostPort>().unwrap().is_wildcard(), "{text}");
         }
@@ -156,27 +188,27 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_address_says_why() {
-        let why = |text: &str| text.parse::<HostPort>().unwrap_err();
-        assert_eq!(why("node1"), AddrError::NoPort);
-        assert_eq!(why("[::1]"), AddrError::NoPort);
+    fn invalid_address_reports_the_reason() {
+        let parse_error = |text: &str| text.parse::<HostPort>().unwrap_err();
+        assert_eq!(parse_error("node1"), AddrError::NoPort);
+        assert_eq!(parse_error("[::1]"), AddrError::NoPort);
         for port in ["", "0", "65536", "+1", "http"] {
-            assert_eq!(why(&format!("node1:{port}")), AddrError::BadPort(port.to_owned()));
+            assert_eq!(parse_error(&format!("node1:{port}")), AddrError::BadPort(port.to_owned()));
         }
-        assert_eq!(why("::1:7001"), AddrError::BadHost("::1".to_owned()));
-        assert_eq!(why("a b:7001"), AddrError::BadHost("a b".to_owned()));
-        assert_eq!(why("[node1]:7001"), AddrError::BadHost("node1".to_owned()));
+        assert_eq!(parse_error("::1:7001"), AddrError::BadHost("::1".to_owned()));
+        assert_eq!(parse_error("a b:7001"), AddrError::BadHost("a b".to_owned()));
+        assert_eq!(parse_error("[node1]:7001"), AddrError::BadHost("node1".to_owned()));
     }
 
     #[test]
-    fn http_addresses_take_a_url_or_a_host_and_port() {
-        let show = |text: &str| text.parse::<HttpAddr>().map(|addr| addr.to_string());
-        assert_eq!(show("node1:8081"), Ok("http://node1:8081".to_owned()));
-        assert_eq!(show("HTTP://[::1]:8081/"), Ok("http://[::1]:8081".to_owned()));
-        assert_eq!(show("HTTPS://node1:8443/"), Ok("https://node1:8443".to_owned()));
-        assert_eq!(show("ftp://node1:8081"), Err(AddrError::BadScheme("ftp".to_owned())));
-        assert_eq!(show("http://node1:8081/kv"), Err(AddrError::Trailing("/kv".to_owned())));
-        assert_eq!(show("http://node1"), Err(AddrError::NoPort));
-        assert_eq!(show(":8081"), Err(AddrError::NoHost));
+    fn http_address_accepts_url_or_host_and_port() {
+        let normalize = |text: &str| text.parse::<HttpAddr>().map(|addr| addr.to_string());
+        assert_eq!(normalize("node1:8081"), Ok("http://node1:8081".to_owned()));
+        assert_eq!(normalize("HTTP://[::1]:8081/"), Ok("http://[::1]:8081".to_owned()));
+        assert_eq!(normalize("HTTPS://node1:8443/"), Ok("https://node1:8443".to_owned()));
+        assert_eq!(normalize("ftp://node1:8081"), Err(AddrError::BadScheme("ftp".to_owned())));
+        assert_eq!(normalize("http://node1:8081/kv"), Err(AddrError::Trailing("/kv".to_owned())));
+        assert_eq!(normalize("http://node1"), Err(AddrError::NoPort));
+        assert_eq!(normalize(":8081"), Err(AddrError::NoHost));
     }
 }

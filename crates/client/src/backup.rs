@@ -1,8 +1,8 @@
-//! A backup of the whole store, as it comes: what `conure-db verify-backup` checks and `conure-db restore` restores.
+//! Streaming download of a backup, in the format of `conure-db verify-backup` and `conure-db restore`.
 //!
-//! It comes from one server, which reads it from one state; when the connection breaks there is nothing to go on with,
-//! and another backup is of another state. So nothing is tried again once the first byte has come: the error
-//! is the caller's, who throws away what it has. That the answer is whole is known by its end, as HTTP tells it.
+//! One server streams the backup from one snapshot. A broken download cannot be resumed, because a new request would
+//! read a different snapshot. Nothing is therefore retried once the response has started: the caller gets the error and
+//! must discard the partial data. HTTP's message framing shows whether the response is complete.
 
 use bytes::Bytes;
 use futures_util::{Stream, stream};
@@ -12,53 +12,80 @@ use tokio::time::timeout;
 use super::call::{Call, Failure, Reply};
 use super::error::{Applied, ClientError};
 use super::kv::{ReadOptions, Target};
-use super::{Client, LONGEST_SILENCE};
+use super::{Client, STREAM_IDLE_TIMEOUT};
 use crate::types::Revision;
 
-/// A backup that is being received; see [`Client::backup`].
+/// A backup download in progress, returned by [`Client::backup`].
 pub struct Backup {
-    /// What it is of.
+    /// The revision of the store in the backup.
     pub revision: Revision,
-    /// The last log entry whose effect it holds.
+    /// The index of the last log entry that the backup includes.
     pub applied_index: u64,
+    /// The id of the cluster that the backup was taken from. Empty if the server did not report it.
     pub cluster_id: String,
     server: String,
     response: reqwest::Response,
 }
 
-/// Why a backup was not written.
+/// An error from downloading or writing a backup.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
+    /// The download failed.
     #[error(transparent)]
     Client(#[from] ClientError),
-    #[error("cannot write the backup: {0}")]
+    /// Writing to the output failed.
+    #[error("failed to write the backup: {0}")]
     Write(#[source] std::io::Error),
 }
 
 impl Client {
-    /// Takes a backup: of all that was acknowledged before, or of what a server has (`read.stale`).
+    /// Starts downloading a backup of the whole store.
+    ///
+    /// The backup includes every write acknowledged before the call. With `read.stale` it contains the server's local
+    /// state instead. The request is retried until a server starts to respond, and not after that.
+    ///
+    /// # Errors
+    ///
+    /// Refused with `forbidden` if the user lacks the `backup` permission. Also fails with the [common
+    /// errors](ClientError#common-errors).
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use conure_client::ReadOptions;
+    ///
+    /// # async fn example(client: conure_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// let backup = client.backup(ReadOptions::default()).await?;
+    /// let revision = backup.revision;
+    /// // Any `AsyncWrite` will do, such as a file.
+    /// let mut out: Vec<u8> = Vec::new();
+    /// let len_bytes = backup.write_to(&mut out).await?;
+    /// println!("downloaded {len_bytes} bytes at revision {revision}");
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn backup(&self, read: ReadOptions) -> Result<Backup, ClientError> {
-        let call = &Call::get(Target::at("/backup").and_read(read));
+        let call = &Call::get(Target::at("/backup").read_params(read));
         let attempt = |server: String, _| async move {
-            let response = self.head_of(&server, call).await?;
-            Backup::of(server, response).map_err(Failure::settled)
+            let response = self.open_response(&server, call).await?;
+            Backup::from_response(server, response).map_err(Failure::permanent)
         };
-        self.call_by(call, attempt).await
+        self.call_with_retries(call, attempt).await
     }
 }
 
 impl Backup {
-    fn of(server: String, response: reqwest::Response) -> Result<Backup, ClientError> {
-        let head = Reply {
+    fn from_response(server: String, response: reqwest::Response) -> Result<Backup, ClientError> {
+        let reply = Reply {
             server: server.clone(),
             headers: response.headers().clone(),
             body: Bytes::new(),
-            silence: Applied::No,
+            applied_if_invalid: Applied::No,
         };
         let number = |name: &str| {
-            head.number(name)?.ok_or_else(|| head.bad(format!("it has no header {name}")))
+            reply.number(name)?.ok_or_else(|| reply.invalid(format!("missing {name} header")))
         };
-        let cluster_id = head.headers.get("x-conure-cluster-id").and_then(|id| id.to_str().ok());
+        let cluster_id = reply.headers.get("x-conure-cluster-id").and_then(|id| id.to_str().ok());
         Ok(Backup {
             revision: number("x-conure-revision")?,
             applied_index: number("x-conure-applied-index")?,
@@ -68,17 +95,22 @@ impl Backup {
         })
     }
 
-    /// The bytes that come next; `None` behind the last, when the backup is whole.
+    /// Returns the next chunk, or `None` once the backup is complete.
+    ///
+    /// # Errors
+    ///
+    /// `Lost` if the connection breaks, `Silent` if no data arrives for 40 s. The download cannot be resumed: discard
+    /// the partial data.
     pub async fn chunk(&mut self) -> Result<Option<Bytes>, ClientError> {
         let server = self.server.clone();
-        match timeout(LONGEST_SILENCE, self.response.chunk()).await {
+        match timeout(STREAM_IDLE_TIMEOUT, self.response.chunk()).await {
             Ok(Ok(chunk)) => Ok(chunk),
             Ok(Err(source)) => Err(ClientError::Lost { server, source, applied: Applied::No }),
-            Err(_) => Err(ClientError::Silent { server, after: LONGEST_SILENCE }),
+            Err(_) => Err(ClientError::Silent { server, after: STREAM_IDLE_TIMEOUT }),
         }
     }
 
-    /// The bytes as a stream, which ends after the first error.
+    /// Converts the download into a stream of chunks, which ends after the first error.
     pub fn into_stream(self) -> impl Stream<Item = Result<Bytes, ClientError>> {
         stream::unfold(Some(self), async |backup| {
             let mut backup = backup?;
@@ -89,7 +121,12 @@ impl Backup {
         })
     }
 
-    /// Writes all of it, a chunk in memory at a time; says how many bytes.
+    /// Writes the rest of the backup to `out`, one chunk at a time, and flushes it. Returns the number of bytes
+    /// written.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the download or a write to `out` fails. The output is then incomplete and must be discarded.
     pub async fn write_to(
         mut self,
         out: &mut (impl AsyncWrite + Unpin),

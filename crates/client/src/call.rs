@@ -1,7 +1,7 @@
-//! A request before it has a server, and what can come back.
+//! Requests, responses and the classification of failures.
 //!
-//! Here stands what one exchange means: which answers are good, which refusals are for the moment, and
-//! what is known of a request that got no answer. What is done about it is `transport`'s.
+//! This module interprets a single HTTP exchange: which responses are successful, which errors are transient, and
+//! whether a request without a response may have been applied. `transport` decides whether to retry.
 
 use std::time::Duration;
 
@@ -14,22 +14,22 @@ use super::error::{Applied, ClientError, Problem};
 use super::servers::base_url;
 use crate::types::LeaseId;
 
-/// Longest refusal that is read; a problem document has some hundred bytes.
+/// The maximum size of an error response body. A problem document has a few hundred bytes.
 pub const MAX_PROBLEM_BYTES: usize = 64 * 1024;
 
-/// When to try again.
+/// The retry policy of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Retry {
-    /// Also when an earlier attempt may have been applied: reads, writes that carry a name, and what
-    /// has the same effect once and twice.
+    /// Retry even if an earlier attempt may have been applied. For reads, writes with an idempotency key, and other
+    /// idempotent requests.
     Always,
-    /// Only while nothing can have been applied.
-    Unapplied,
-    /// The first answer counts, whatever it is.
+    /// Retry only if no attempt can have been applied.
+    IfNotApplied,
+    /// Never retry.
     Never,
 }
 
-/// A request, without the server it goes to.
+/// A request that can be sent to any server.
 #[derive(Debug)]
 pub struct Call {
     pub method: Method,
@@ -38,7 +38,7 @@ pub struct Call {
     pub headers: Vec<(HeaderName, String)>,
     pub body: Bytes,
     pub retry: Retry,
-    /// How long one attempt may take, when that is less than the client's own.
+    /// A timeout per attempt that overrides the client's default.
     pub attempt_timeout: Option<Duration>,
 }
 
@@ -59,8 +59,8 @@ impl Call {
         self
     }
 
-    /// What is known after an attempt that got no whole answer.
-    pub fn after_silence(&self) -> Applied {
+    /// Returns whether the request may have been applied by an attempt that got no complete response.
+    pub fn applied_without_response(&self) -> Applied {
         match self.method {
             Method::GET => Applied::No,
             _ => Applied::Unknown,
@@ -68,82 +68,90 @@ impl Call {
     }
 }
 
-/// A 2xx answer.
+/// A 2xx response.
 #[derive(Debug)]
 pub struct Reply {
     pub server: String,
     pub headers: HeaderMap,
     pub body: Bytes,
-    /// What to say of the request should this reply turn out to be unreadable.
-    pub silence: Applied,
+    /// The outcome to report if this response cannot be parsed.
+    pub applied_if_invalid: Applied,
 }
 
 impl Reply {
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, ClientError> {
-        serde_json::from_slice(&self.body).map_err(|why| self.bad(format!("its JSON: {why}")))
+        serde_json::from_slice(&self.body)
+            .map_err(|error| self.invalid(format!("invalid JSON: {error}")))
     }
 
-    /// A header that holds a number, if there is one.
+    /// Parses a numeric header. Returns `None` if it is absent.
     pub fn number(&self, name: &str) -> Result<Option<u64>, ClientError> {
         let Some(value) = self.headers.get(name) else { return Ok(None) };
         let number = value.to_str().ok().and_then(|text| text.parse().ok());
-        number.map(Some).ok_or_else(|| self.bad(format!("its header {name}: {value:?}")))
+        number.map(Some).ok_or_else(|| self.invalid(format!("invalid {name} header {value:?}")))
     }
 
-    /// The revision that the entity tag names.
+    /// Parses the revision in the `ETag` header.
     pub fn etag(&self) -> Result<u64, ClientError> {
         let tag = self.headers.get(ETAG).and_then(|tag| tag.to_str().ok());
         let digits = tag.and_then(|tag| tag.strip_prefix('"')?.strip_suffix('"'));
         let revision = digits.and_then(|digits| digits.parse().ok());
-        revision.ok_or_else(|| self.bad(format!("its entity tag: {tag:?}")))
+        revision.ok_or_else(|| match tag {
+            Some(tag) => self.invalid(format!("invalid ETag header {tag:?}")),
+            None => self.invalid("no ETag header".to_owned()),
+        })
     }
 
-    /// How long the value that was read has still to live.
+    /// Parses the remaining TTL of the key that was read.
     pub fn ttl(&self) -> Result<Option<Duration>, ClientError> {
         let Some(ttl) = self.headers.get("x-conure-ttl") else { return Ok(None) };
         let parsed = ttl.to_str().ok().and_then(|text| humantime::parse_duration(text).ok());
-        parsed.map(Some).ok_or_else(|| self.bad(format!("its time to live: {ttl:?}")))
+        parsed.map(Some).ok_or_else(|| self.invalid(format!("invalid TTL header {ttl:?}")))
     }
 
-    /// The lease that the value that was read ends with.
+    /// Parses the lease that the key is attached to.
     pub fn lease(&self) -> Result<Option<LeaseId>, ClientError> {
         let Some(lease) = self.headers.get("x-conure-lease") else { return Ok(None) };
         let parsed = lease.to_str().ok().and_then(|text| text.parse().ok());
-        parsed.map(Some).ok_or_else(|| self.bad(format!("its lease: {lease:?}")))
+        parsed.map(Some).ok_or_else(|| self.invalid(format!("invalid lease header {lease:?}")))
     }
 
-    pub fn bad(&self, what: String) -> ClientError {
-        ClientError::BadReply { server: self.server.clone(), what, applied: self.silence }
+    pub fn invalid(&self, problem: String) -> ClientError {
+        ClientError::BadReply {
+            server: self.server.clone(),
+            what: problem,
+            applied: self.applied_if_invalid,
+        }
     }
 }
 
-/// How an attempt failed.
+/// A failed attempt.
 pub struct Failure {
     pub error: ClientError,
     pub retry_after: Option<Duration>,
-    /// The server a redirect names.
+    /// The target server of a redirect.
     pub redirect: Option<String>,
-    /// Whether another server, or a later time, may do better.
-    pub passing: bool,
+    /// Whether the failure is transient, so that another server or a later attempt may succeed.
+    pub is_transient: bool,
 }
 
 impl Failure {
-    pub fn settled(error: ClientError) -> Failure {
-        Failure { error, retry_after: None, redirect: None, passing: false }
+    pub fn permanent(error: ClientError) -> Failure {
+        Failure { error, retry_after: None, redirect: None, is_transient: false }
     }
 
-    pub fn passing(error: ClientError) -> Failure {
-        Failure { passing: true, ..Failure::settled(error) }
+    pub fn transient(error: ClientError) -> Failure {
+        Failure { is_transient: true, ..Failure::permanent(error) }
     }
 
-    /// Whether it is the answer of a server that works: "no such key", say.
-    pub fn is_answer(&self) -> bool {
-        !self.passing && self.error.problem().is_some()
+    /// Returns whether this is a definitive response from a healthy server, such as "key not found".
+    pub fn is_definitive(&self) -> bool {
+        !self.is_transient && self.error.problem().is_some()
     }
 }
 
-/// The body, or `None` when it is longer than `limit_bytes`; then the rest stays unread.
-pub async fn read(
+/// Reads the body. Returns `None`, without reading the rest, if it exceeds `limit_bytes`.
+pub async fn read_body(
     mut response: reqwest::Response,
     limit_bytes: usize,
 ) -> Result<Option<Bytes>, reqwest::Error> {
@@ -160,8 +168,8 @@ pub async fn read(
     Ok(Some(body.freeze()))
 }
 
-/// What an answer that is not 2xx means for the request.
-pub fn refusal(
+/// Classifies a non-2xx response.
+pub fn classify_error_response(
     server: &str,
     call: &Call,
     status: StatusCode,
@@ -169,26 +177,26 @@ pub fn refusal(
     body: &[u8],
 ) -> Failure {
     let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
-    let mut problem: Problem = serde_json::from_slice(body).unwrap_or_else(|_| Problem {
-        title: format!(
-            "no problem document: {}",
-            String::from_utf8_lossy(&body[..body.len().min(200)])
-        ),
-        ..Problem::default()
+    let parsed = serde_json::from_slice::<Problem>(body).ok();
+    let parsed =
+        parsed.filter(|it| [&it.code, &it.title, &it.detail].iter().any(|it| !it.is_empty()));
+    let mut problem = parsed.unwrap_or_else(|| {
+        let start = String::from_utf8_lossy(&body[..body.len().min(200)]);
+        Problem { title: format!("unexpected response {:?}", start.trim()), ..Problem::default() }
     });
     problem.status = status.as_u16();
     problem.server = server.to_owned();
-    // Without a word about it (from a proxy, say), an error of a server leaves the outcome open, but
-    // for the two that are answers before anything is proposed.
+    // If the response has no `applied` field (from a proxy, for example), a 5xx status leaves the outcome unknown. The
+    // exceptions are 503 and 507, which are returned before anything is proposed.
     let refused_early = matches!(status.as_u16(), 503 | 507) || !status.is_server_error();
-    let unsaid = if refused_early { Applied::No } else { call.after_silence() };
-    let applied = problem.applied.unwrap_or(unsaid);
+    let inferred = if refused_early { Applied::No } else { call.applied_without_response() };
+    let applied = problem.applied.unwrap_or(inferred);
     let redirect = text(LOCATION)
         .filter(|_| status == StatusCode::TEMPORARY_REDIRECT)
         .and_then(|location| location.strip_suffix(call.target.as_str()))
         .and_then(|base| base_url(base).ok());
-    let passing = redirect.is_some() || matches!(status.as_u16(), 408 | 429 | 502 | 503 | 504);
+    let is_transient = redirect.is_some() || matches!(status.as_u16(), 408 | 429 | 502 | 503 | 504);
     let retry_after = text(RETRY_AFTER).and_then(|text| text.parse().ok()).map(Duration::from_secs);
     let error = ClientError::Refused { problem: Box::new(problem), applied };
-    Failure { error, retry_after, redirect, passing }
+    Failure { error, retry_after, redirect, is_transient }
 }

@@ -1,8 +1,8 @@
-//! Elections: one process of many leads, and all know which.
+//! Leader election among client processes.
 //!
-//! Candidates queue as for a lock; the first leads and says so by its value. Observers are told who leads. As with a
-//! lock, a leader that was paused may not know that another leads: what leaders do carries the fencing token
-//! (docs/RECIPES.md).
+//! Candidates queue as they do for a lock. The first in the queue is the leader and publishes a value, which observers
+//! can follow. As with a lock, a leader that was paused may not know that it has been replaced, so its actions must
+//! carry the fencing token (docs/RECIPES.md).
 
 use std::time::Duration;
 
@@ -11,128 +11,186 @@ use bytes::Bytes;
 use super::Client;
 use super::error::ClientError;
 use super::keeper::LeaseLost;
-use super::queue::{self, QueuePlace, RecipeError};
+use super::queue::{self, RecipeError, Waiter};
 use super::watch::{Keys, Watch, Watcher};
 use crate::api::item::Item;
 use crate::types::{Compare, Key, Revision};
 
-/// What the keys of elections begin with, before the name and a slash.
+/// The prefix of all election keys. It is followed by the election's name and a slash.
 pub const ELECTION_PREFIX: &str = "election/";
 
-/// The leadership of an election; given up when it is dropped, as far as the servers can be told.
-pub struct Leadership(QueuePlace);
+/// The leadership of an election. Dropping it resigns on a best-effort basis; if that fails, the lease expires.
+pub struct Leadership(Waiter);
 
-/// Who leads.
+/// The leader of an election.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leader {
+    /// The key that represents the leadership.
     pub key: Bytes,
-    /// What it said of itself.
+    /// The value that the leader published.
     pub value: Bytes,
+    /// The fencing token, which is greater than that of every previous leader.
     pub fencing_token: Revision,
 }
 
-/// Tells who leads, as that changes; see [`Client::observe`].
+/// A subscription to the leader changes of an election, returned by [`Client::observe`].
 pub struct Observer {
     client: Client,
     prefix: Bytes,
     watcher: Option<Watcher>,
-    /// What was told last, if anything was.
-    told: Option<Option<Leader>>,
+    /// The last result of `next`, if there has been one.
+    last_reported: Option<Option<Leader>>,
 }
 
-fn prefix_of(name: &[u8]) -> Bytes {
+fn election_prefix(name: &[u8]) -> Bytes {
     [ELECTION_PREFIX.as_bytes(), name, b"/"].concat().into()
 }
 
-fn leader_of(item: Item) -> Leader {
+fn to_leader(item: Item) -> Leader {
     let Item { key, value, create_revision, .. } = item;
     Leader { key, value: value.unwrap_or_default(), fencing_token: create_revision }
 }
 
 impl Client {
-    /// Waits to be elected in the election `name`, as one that says `value` of itself. See [`Client::lock`] for `ttl`.
+    /// Enters the election `name` and waits until this candidate is the leader. `value` is published to observers.
+    ///
+    /// Candidates are elected in order of arrival. See [`Client::lock`] for `ttl`.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`Client::lock`].
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use std::time::Duration;
+    ///
+    /// # async fn run_scheduler(_fencing_token: u64) {}
+    /// # async fn example(client: conure_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// let leadership = client.campaign(b"scheduler", "10.0.0.7:80", Duration::from_secs(10)).await?;
+    /// tokio::select! {
+    ///     () = run_scheduler(leadership.fencing_token()) => {}
+    ///     reason = leadership.lost() => return Err(reason.into()),
+    /// }
+    /// leadership.resign().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn campaign(
         &self,
         name: &[u8],
         value: impl Into<Bytes>,
         ttl: Duration,
     ) -> Result<Leadership, RecipeError> {
-        let elected = self.campaign_unless(name, value, ttl, std::future::pending()).await?;
-        Ok(elected.expect("who never gives up is elected"))
+        let elected = self.campaign_with_cancel(name, value, ttl, std::future::pending()).await?;
+        Ok(elected.expect("a campaign without cancellation ends only with leadership"))
     }
 
-    /// The same, but stands down when `give_up` comes first; then there is no leadership.
+    /// Like `campaign`, but withdraws and returns `None` if `cancel` completes first.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`Client::lock`].
+    pub async fn campaign_with_cancel(
+        &self,
+        name: &[u8],
+        value: impl Into<Bytes>,
+        ttl: Duration,
+        cancel: impl Future<Output = ()>,
+    ) -> Result<Option<Leadership>, RecipeError> {
+        let joining = Waiter::join(self, election_prefix(name), value.into(), ttl);
+        Ok(Waiter::wait_for_head(joining, cancel).await?.map(Leadership))
+    }
+
+    #[doc(hidden)]
     pub async fn campaign_unless(
         &self,
         name: &[u8],
         value: impl Into<Bytes>,
         ttl: Duration,
-        give_up: impl Future<Output = ()>,
+        cancel: impl Future<Output = ()>,
     ) -> Result<Option<Leadership>, RecipeError> {
-        let joining = QueuePlace::join(self, prefix_of(name), value.into(), ttl);
-        Ok(QueuePlace::come_first(joining, give_up).await?.map(Leadership))
+        self.campaign_with_cancel(name, value, ttl, cancel).await
     }
 
-    /// Who leads in the election `name`, if somebody does.
+    /// Returns the current leader of the election `name`, or `None` if there is no candidate.
+    ///
+    /// # Errors
+    ///
+    /// Fails with the [common errors](ClientError#common-errors).
     pub async fn leader(&self, name: &[u8]) -> Result<Option<Leader>, ClientError> {
-        let (first, _) = queue::first(self, &prefix_of(name)).await?;
-        Ok(first.map(leader_of))
+        let (first, _) = queue::first(self, &election_prefix(name)).await?;
+        Ok(first.map(to_leader))
     }
 
-    /// Follows who leads in the election `name`.
+    /// Creates an observer of the election `name`. No request is sent until its `next` is called.
     pub fn observe(&self, name: &[u8]) -> Observer {
-        let (client, prefix) = (self.clone(), prefix_of(name));
-        Observer { client, prefix, watcher: None, told: None }
+        let (client, prefix) = (self.clone(), election_prefix(name));
+        Observer { client, prefix, watcher: None, last_reported: None }
     }
 }
 
 impl Leadership {
-    /// The key by which it is held.
+    /// Returns the key that represents this leadership.
     pub fn key(&self) -> &Key {
         self.0.key()
     }
 
-    /// Greater than that of every leader before.
+    /// Returns the fencing token, which is greater than that of every previous leader.
     pub fn fencing_token(&self) -> Revision {
         self.0.token()
     }
 
-    /// Whether it surely is held at this moment, by this machine's clock.
+    /// Returns whether the lease behind the leadership is still valid according to the local clock.
     pub fn is_held(&self) -> bool {
         self.0.keeper().is_held()
     }
 
-    /// Waits until it is, or may be, lost; then stop leading at once.
+    /// Waits until the leadership is or may be lost. The caller must then stop acting as leader immediately.
     pub async fn lost(&self) -> LeaseLost {
         self.0.keeper().lost().await
     }
 
-    /// A comparison that holds as long as the leadership does.
+    /// Returns a transaction comparison that is true only while this leadership is held.
     pub fn guard(&self) -> Compare {
         self.0.guard()
     }
 
-    /// Says something else of itself, without another election.
+    /// Replaces the published value without a new election.
+    ///
+    /// # Errors
+    ///
+    /// `Lost` if the leadership has been lost, `Client` if the request fails.
     pub async fn proclaim(&self, value: impl Into<Bytes>) -> Result<(), RecipeError> {
         self.0.put(value.into()).await
     }
 
-    /// Makes room for the next candidate. An error says that it had been lost before, or that it may be held until its
-    /// lease ends.
+    /// Resigns, so that the next candidate becomes the leader.
+    ///
+    /// # Errors
+    ///
+    /// `Lost` if the leadership had already been lost. `Client` if the request fails; the leadership may then be held
+    /// until its lease expires.
     pub async fn resign(self) -> Result<(), RecipeError> {
         self.0.leave().await
     }
 }
 
 impl Observer {
-    /// Who leads now, the first time; after that waits until that is somebody else, or nobody, or says something else.
-    /// Who led for a moment only may be passed over.
+    /// Returns the leader, or `None` if there is no candidate.
+    ///
+    /// The first call returns the current state. Later calls wait until the leader or its value changes. Short-lived
+    /// leaders may be skipped.
+    ///
+    /// # Errors
+    ///
+    /// Fails with the [common errors](ClientError#common-errors).
     pub async fn next(&mut self) -> Result<Option<Leader>, ClientError> {
         loop {
             if let Some(watcher) = &mut self.watcher {
                 match watcher.next().await {
                     Some(Ok(_)) => {}
-                    // It is looked at anew, and watched from there.
+                    // Read the queue again and restart the watch from that revision.
                     Some(Err(error)) if error.is_code("revision_trimmed") => self.watcher = None,
                     Some(Err(error)) => return Err(error),
                     None => self.watcher = None,
@@ -141,12 +199,12 @@ impl Observer {
             let (first, revision) = queue::first(&self.client, &self.prefix).await?;
             if self.watcher.is_none() {
                 let keys = Keys::Prefix(self.prefix.clone());
-                let watch = Watch { from: Some(revision + 1), ..Watch::of(keys) };
+                let watch = Watch { from: Some(revision + 1), ..Watch::new(keys) };
                 self.watcher = Some(self.client.watch(watch));
             }
-            let leader = first.map(leader_of);
-            if self.told.as_ref() != Some(&leader) {
-                self.told = Some(leader.clone());
+            let leader = first.map(to_leader);
+            if self.last_reported.as_ref() != Some(&leader) {
+                self.last_reported = Some(leader.clone());
                 return Ok(leader);
             }
         }

@@ -1,56 +1,132 @@
-//! What a caller learns when an operation did not work.
+//! Client errors.
 //!
-//! The one question that matters after a failed write is whether it happened: [`ClientError::applied`].
-//! A single attempt with an unknown outcome makes that of the whole operation unknown, whatever the
-//! attempts after it were told.
+//! After a failed write, [`ClientError::applied`] reports whether it may have taken effect. One attempt with an unknown
+//! outcome makes the outcome of the whole operation unknown, even if later attempts were refused.
 
 use std::error::Error;
 use std::time::Duration;
 
 pub use crate::api::problem::{Applied, Problem};
 
+/// An error from creating a client or from an operation.
+///
+/// # Common errors
+///
+/// Any request can fail in the following ways. Operations that retry report a transient failure only when no time is
+/// left for another attempt.
+///
+/// * [`Unreachable`](Self::Unreachable), [`Lost`](Self::Lost) or [`Silent`](Self::Silent): no server responded.
+/// * [`Refused`](Self::Refused): a server returned an error, such as `unauthorized`, `forbidden`, `no_leader` or
+///   `overloaded`. Test for a code with [`is_code`](Self::is_code). docs/API.md lists all codes.
+/// * [`ReplyTooLong`](Self::ReplyTooLong) or [`BadReply`](Self::BadReply): the response cannot be used.
+///
+/// After a failed write, [`applied`](Self::applied) reports whether it may have taken effect.
+///
+/// # Examples
+///
+/// ```no_run
+/// use conure_client::Applied;
+/// use conure_client::types::Condition;
+///
+/// # async fn example(client: conure_client::Client) {
+/// match client.put(b"owner", "ada", Condition::Absent).await {
+///     Ok(written) => println!("created at revision {}", written.revision),
+///     Err(error) if error.is_code("condition_failed") => println!("the key already exists"),
+///     Err(error) if error.applied() == Applied::Unknown => println!("outcome unknown: {error}"),
+///     Err(error) => println!("not written: {error}"),
+/// }
+/// # }
+/// ```
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
-    #[error("no server is named; give one, such as http://127.0.0.1:8081")]
+    /// The list of servers is empty.
+    #[error("no server specified; provide an address such as http://127.0.0.1:8081")]
     NoServers,
 
-    #[error("{server:?} is no server: {why}; write it as http://host:port")]
-    BadServer { server: String, why: String },
+    /// A server address is invalid, or needs TLS while the `tls` feature is disabled.
+    #[error("invalid server address {server:?}: {why}; expected http://host:port")]
+    BadServer {
+        /// The address that was rejected.
+        server: String,
+        /// The reason why it cannot be used.
+        why: String,
+    },
 
-    #[error("cannot set up HTTP: {}", root_cause(.0))]
+    /// The HTTP client could not be built, for example because a certificate is invalid.
+    #[error("failed to create the HTTP client: {}", root_cause(.0))]
     Setup(#[source] reqwest::Error),
 
-    /// A server answered, and refused.
-    #[error("{}{}", .problem, doubt(*.applied))]
-    Refused { problem: Box<Problem>, applied: Applied },
+    /// A server returned an error response.
+    #[error("{}{}", .problem, unknown_outcome_note(*.applied))]
+    Refused {
+        /// The error response.
+        problem: Box<Problem>,
+        /// Whether the operation may have taken effect.
+        applied: Applied,
+    },
 
-    /// No server took a connection, or the last one tried did not.
+    /// No server accepted a connection, or the last one tried did not.
     #[error(
         "no server can be reached, tried {}: {}{}",
-        .tried.join(", "), unreachable(.source), doubt(*.applied)
+        .tried.join(", "), describe_connect_error(.source), unknown_outcome_note(*.applied)
     )]
-    Unreachable { tried: Vec<String>, source: reqwest::Error, applied: Applied },
+    Unreachable {
+        /// The servers that were tried in the last round of attempts.
+        tried: Vec<String>,
+        /// The connection error.
+        source: reqwest::Error,
+        /// Whether an earlier attempt may have taken effect.
+        applied: Applied,
+    },
 
-    /// A server took the request and gave no whole answer.
-    #[error("{server} gave no answer: {}{}", root_cause(.source), doubt(*.applied))]
-    Lost { server: String, source: reqwest::Error, applied: Applied },
+    /// The connection was lost or timed out: the request was sent, but no complete response arrived.
+    #[error("no response from {server}: {}{}", root_cause(.source), unknown_outcome_note(*.applied))]
+    Lost {
+        /// The server that the request was sent to.
+        server: String,
+        /// The transport error or timeout.
+        source: reqwest::Error,
+        /// Whether the operation may have taken effect.
+        applied: Applied,
+    },
 
-    /// A server took a request that changes nothing, and fell silent.
-    #[error("{server} said nothing for {}", humantime::format_duration(*.after))]
-    Silent { server: String, after: Duration },
+    /// A read-only request timed out because the server stopped sending data.
+    #[error("timed out: {server} sent no data for {}", humantime::format_duration(*.after))]
+    Silent {
+        /// The server that stopped responding.
+        server: String,
+        /// The time that the client waited.
+        after: Duration,
+    },
 
+    /// The response body exceeds [`ClientOptions::max_reply_bytes`](crate::ClientOptions::max_reply_bytes).
     #[error(
-        "the reply of {server} is longer than {limit_bytes} bytes; ask for less: fewer keys, or keys only{}",
-        doubt(*.applied)
+        "the response from {server} exceeds {limit_bytes} bytes; request fewer keys, or keys only{}",
+        unknown_outcome_note(*.applied)
     )]
-    ReplyTooLong { server: String, limit_bytes: usize, applied: Applied },
+    ReplyTooLong {
+        /// The server that sent the response.
+        server: String,
+        /// The limit that was exceeded.
+        limit_bytes: usize,
+        /// Whether the operation may have taken effect.
+        applied: Applied,
+    },
 
-    /// An answer that is not what a node of this version sends.
-    #[error("{server} does not answer like a ConureDB node: {what}; is it one?{}", doubt(*.applied))]
-    BadReply { server: String, what: String, applied: Applied },
+    /// The response is not one that a node of this version would send.
+    #[error("unexpected response from {server}: {what}; is this a ConureDB node?{}", unknown_outcome_note(*.applied))]
+    BadReply {
+        /// The server that sent the response.
+        server: String,
+        /// A description of what is wrong with the response.
+        what: String,
+        /// Whether the operation may have taken effect.
+        applied: Applied,
+    },
 }
 
 impl ClientError {
+    /// Returns whether the failed operation may have taken effect, considering all its attempts.
     pub fn applied(&self) -> Applied {
         match self {
             Self::NoServers | Self::BadServer { .. } | Self::Setup(_) | Self::Silent { .. } => {
@@ -64,7 +140,7 @@ impl ClientError {
         }
     }
 
-    /// The server's refusal, when that is what it was.
+    /// Returns the server's error response, if there was one.
     pub fn problem(&self) -> Option<&Problem> {
         match self {
             Self::Refused { problem, .. } => Some(problem),
@@ -72,59 +148,46 @@ impl ClientError {
         }
     }
 
-    /// Whether a server refused with this code.
+    /// Returns whether a server responded with this error code, such as `condition_failed`.
     pub fn is_code(&self, code: &str) -> bool {
         self.problem().is_some_and(|problem| problem.code == code)
     }
 }
 
-impl std::fmt::Display for Problem {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let said = if self.detail.is_empty() { &self.title } else { &self.detail };
-        match self.code.is_empty() {
-            true => write!(f, "{said} (status {} of {}", self.status, self.server)?,
-            false => write!(f, "{said} ({} {} of {}", self.status, self.code, self.server)?,
-        }
-        // Whoever looks into it needs the logs; what a client did wrong is in none.
-        match &self.request_id {
-            Some(id) if self.status >= 500 => write!(f, ", request {id})"),
-            _ => write!(f, ")"),
-        }
-    }
-}
-
-fn doubt(applied: Applied) -> &'static str {
+fn unknown_outcome_note(applied: Applied) -> &'static str {
     match applied {
         Applied::No => "",
-        Applied::Unknown => "; it may have been applied or not: read before writing again",
+        Applied::Unknown => {
+            "; the write may or may not have been applied: read before writing again"
+        }
     }
 }
 
-/// Why there is no connection, and what to do about it.
-fn unreachable(error: &reqwest::Error) -> String {
-    let cause = said(error);
-    if let Some(explained) = explained(&cause) {
-        return explained;
+/// Describes why a connection failed and suggests a remedy.
+fn describe_connect_error(error: &reqwest::Error) -> String {
+    let cause = innermost_cause(error);
+    if let Some(explanation) = explain(&cause) {
+        return explanation;
     }
     match cause.strip_prefix("invalid peer certificate: ") {
         Some("UnknownIssuer") => {
-            "its certificate is signed by nobody who is trusted; name the file of its CA (conuresh --ca ca.crt)"
+            "the server's certificate is signed by an unknown CA; specify the CA certificate (conuresh --ca ca.crt)"
                 .to_owned()
         }
         Some(_) => {
-            format!("{cause}; ask it by a name that is in its certificate, or have that renewed")
+            format!("{cause}; connect with a host name that the certificate lists, or renew the certificate")
         }
         None => format!("{cause}; is a node running there?"),
     }
 }
 
 fn root_cause(error: &reqwest::Error) -> String {
-    let cause = said(error);
-    explained(&cause).unwrap_or(cause)
+    let cause = innermost_cause(error);
+    explain(&cause).unwrap_or(cause)
 }
 
-/// The innermost cause: "Connection refused" and not "error sending request for url …".
-fn said(error: &reqwest::Error) -> String {
+/// Returns the innermost cause: "Connection refused" rather than "error sending request for url …".
+fn innermost_cause(error: &reqwest::Error) -> String {
     if error.is_timeout() {
         return "timed out".to_owned();
     }
@@ -135,22 +198,24 @@ fn said(error: &reqwest::Error) -> String {
     cause.to_string()
 }
 
-/// What the libraries below say in their own words, as what is wrong and what to look at.
-fn explained(cause: &str) -> Option<String> {
+/// Translates known HTTP and TLS library errors into a diagnosis and a hint.
+fn explain(cause: &str) -> Option<String> {
     if let Some(alert) = cause.strip_prefix("received fatal alert: ") {
         return Some(format!(
-            "it ends TLS with {alert}, as for a client's certificate that has ended, was revoked or is signed by another CA; \
-             the node's log says why"
+            "the server sent the TLS alert {alert}; the client certificate may be expired, revoked or signed \
+             by another CA; see the node's log for the reason"
         ));
     }
-    let explained = match cause {
-        // The first byte of a record of TLS is no letter.
-        "invalid HTTP version parsed" => "it does not speak HTTP there: is it https://?",
+    let explanation = match cause {
+        // The first byte of a TLS record is not a letter, so it cannot be parsed as HTTP.
+        "invalid HTTP version parsed" => "the server did not respond with plain HTTP; try https://",
         "received corrupt message of type InvalidContentType" => {
-            "it does not speak TLS there: is it http://?"
+            "the server did not respond with TLS; try http://"
         }
-        "keys may not be consistent: KeyMismatch" => "the key is not that of the certificate",
+        "keys may not be consistent: KeyMismatch" => {
+            "the private key does not match the certificate"
+        }
         _ => return None,
     };
-    Some(explained.to_owned())
+    Some(explanation.to_owned())
 }

@@ -1,9 +1,9 @@
-//! Reads a stream of server-sent events, in the part of the format that the server writes: `event`, `data` of one
-//! line, `id`, and comments.
+//! A parser for the subset of server-sent events that the server writes: `event`, single-line `data`, `id` and
+//! comments.
 
 use super::lines::{LineReader, LineTooLong};
 
-/// A block of the stream, up to its empty line.
+/// One block of the stream, terminated by an empty line.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Block {
     pub event: String,
@@ -11,7 +11,7 @@ pub struct Block {
     pub id: String,
 }
 
-/// Takes bytes as they come and gives whole blocks.
+/// An incremental parser that turns chunks of bytes into blocks.
 pub struct EventReader {
     lines: LineReader,
     block: Block,
@@ -26,19 +26,19 @@ impl EventReader {
         self.lines.push(bytes);
     }
 
-    /// The next block that is there as a whole.
+    /// Returns the next complete block, if one is buffered.
     pub fn next_block(&mut self) -> Result<Option<Block>, LineTooLong> {
         while let Some(line) = self.lines.next_line()? {
             if line.is_empty() {
                 return Ok(Some(std::mem::take(&mut self.block)));
             }
-            self.take_line(&String::from_utf8_lossy(&line));
+            self.parse_line(&String::from_utf8_lossy(&line));
         }
         Ok(None)
     }
 
-    /// A line without a colon is a field without a value; one that begins with a colon is a comment.
-    fn take_line(&mut self, line: &str) {
+    /// Parses one line. A line without a colon is a field with an empty value; a leading colon marks a comment.
+    fn parse_line(&mut self, line: &str) {
         let (name, value) = line.split_once(':').unwrap_or((line, ""));
         let value = value.strip_prefix(' ').unwrap_or(value);
         let field = match name {
@@ -59,28 +59,29 @@ mod tests {
         "retry: 9\nid: 4\n\nevent: put\ndata: {\"a\": 1}\nid: 5\n\n: heartbeat\n\n";
 
     #[test]
-    fn blocks_are_the_same_wherever_the_stream_is_cut() {
+    fn blocks_do_not_depend_on_chunk_boundaries() {
         let block = |event: &str, data: &str, id: &str| Block {
             event: event.to_owned(),
             data: data.to_owned(),
             id: id.to_owned(),
         };
         let expected = [block("", "", "4"), block("put", "{\"a\": 1}", "5"), block("", "", "")];
-        for cut in 1..STREAM.len() {
+        for chunk_len in 1..STREAM.len() {
             let mut reader = EventReader::new(64);
             let mut found = Vec::new();
-            for piece in STREAM.as_bytes().chunks(cut) {
-                reader.push(piece);
-                while let Some(block) = reader.next_block().expect("short lines") {
+            for chunk in STREAM.as_bytes().chunks(chunk_len) {
+                reader.push(chunk);
+                while let Some(block) = reader.next_block().expect("the lines are within the limit")
+                {
                     found.push(block);
                 }
             }
-            assert_eq!(found, expected, "in pieces of {cut}");
+            assert_eq!(found, expected, "in chunks of {chunk_len}");
         }
     }
 
     #[test]
-    fn a_line_without_an_end_is_given_up() {
+    fn overlong_line_is_rejected() {
         let mut reader = EventReader::new(8);
         reader.push(b"data: 34");
         assert_eq!(reader.next_block(), Ok(None));

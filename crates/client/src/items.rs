@@ -1,4 +1,4 @@
-//! All items of a range, however many: page after page, at one revision.
+//! Paginated iteration over a range of any size, at a single revision.
 
 use std::collections::VecDeque;
 
@@ -8,7 +8,7 @@ use super::kv::Scan;
 use crate::api::item::Item;
 use crate::types::Revision;
 
-/// Walks a range; see [`Client::items`].
+/// An iterator over the items of a range, returned by [`Client::items`].
 pub struct Items {
     client: Client,
     scan: Scan,
@@ -18,7 +18,23 @@ pub struct Items {
 }
 
 impl Client {
-    /// The items of a range, asked for in pages as they are taken. `scan.limit` is that of a page.
+    /// Iterates over a range, fetching pages on demand. All pages are read at the same revision.
+    ///
+    /// `scan.limit` is the page size, not the total.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use conure_client::Scan;
+    ///
+    /// # async fn example(client: conure_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// let mut items = client.items(Scan { prefix: "user/".into(), ..Scan::default() });
+    /// while let Some(item) = items.next().await? {
+    ///     println!("{:?} = {:?}", item.key, item.value);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn items(&self, scan: Scan) -> Items {
         let (client, page) = (self.clone(), VecDeque::new());
         Items { client, scan, page, revision: None, is_done: false }
@@ -26,20 +42,24 @@ impl Client {
 }
 
 impl Items {
-    /// The revision that all items are of, once the first page came.
+    /// Returns the revision at which the range is read, or `None` before the first page has arrived.
     pub fn revision(&self) -> Option<Revision> {
         self.revision
     }
 
-    /// The next item; `None` at the end of the range, and after an error.
+    /// Returns the next item, or `None` at the end of the range and after an error.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a page cannot be fetched; with `revision_trimmed` if the scan's revision is no longer retained.
     pub async fn next(&mut self) -> Result<Option<Item>, ClientError> {
         while self.page.is_empty() && !self.is_done {
-            self.is_done = true; // unless there is more
+            self.is_done = true; // stays set if the request fails
             let page = self.client.scan(&self.scan).await?;
             self.is_done = page.next.is_none();
             self.scan.cursor = page.next;
             self.revision = Some(page.revision);
-            self.scan.read.revision = None; // the cursor has it
+            self.scan.read.revision = None; // the cursor encodes the revision
             self.page = page.items.into();
         }
         Ok(self.page.pop_front())

@@ -1,12 +1,11 @@
-//! Keeps a lease alive, and knows until when it surely is.
+//! Background keepalives for a lease, with a conservative local deadline.
 //!
-//! A keepalive goes out when a third of the time to live is over, and again and again until one is answered. By this
-//! machine's clock the lease surely lasts for its time to live from when the last keepalive that was answered was
-//! *sent*: the servers counted from later. Less a tenth of it, that is the deadline by which a holder is told: clocks
-//! may run at other speeds, and the holder needs time to stop.
+//! A keepalive is sent after a third of the TTL and retried until it succeeds. The lease is valid for at least its TTL
+//! from the time the last successful keepalive was *sent*, because the servers start counting later. The holder is
+//! notified a tenth of the TTL before this deadline, to allow for clock drift and to give the holder time to stop.
 //!
-//! What this cannot know: a server whose clock is set forward ends leases earlier, and a process that is
-//! paused learns late that time has passed. Against these there are fencing tokens (docs/RECIPES.md).
+//! Two failures cannot be detected here: a server whose clock jumps forward expires leases early, and a paused process
+//! notices the expiry late. Fencing tokens protect against both (docs/RECIPES.md).
 
 use std::time::Duration;
 
@@ -20,27 +19,29 @@ use super::error::ClientError;
 use crate::api::write::DeletedRange;
 use crate::types::LeaseId;
 
-/// How many times a lease is kept alive within its time to live.
-const KEEPALIVES: u32 = 3;
+/// The number of keepalives per TTL.
+const KEEPALIVES_PER_TTL: u32 = 3;
 
-/// The part of the time to live before its end in which the lease counts as lost.
-const MARGIN: u32 = 10;
+/// The lease is considered lost `ttl / MARGIN_DIVISOR` before it expires.
+const MARGIN_DIVISOR: u32 = 10;
 
-/// The part of the time to live that one attempt of a keepalive may take: then another server is asked.
-const ATTEMPT: u32 = 6;
+/// One keepalive attempt may take `ttl / ATTEMPT_DIVISOR` before the next server is tried.
+const ATTEMPT_DIVISOR: u32 = 6;
 
-/// The least that an attempt is given.
-const SHORTEST_ATTEMPT: Duration = Duration::from_millis(250);
+/// The lower limit of the timeout of one keepalive attempt.
+const MIN_ATTEMPT_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// How long to wait after a keepalive that the servers refused.
-const PAUSE: Duration = Duration::from_millis(100);
+/// The minimum interval between keepalives after a failure.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Why a lease is held no longer.
+/// The reason why a lease is no longer held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LeaseLost {
-    #[error("the lease has ended: it was revoked, or not kept alive in time")]
+    /// The lease is known to have expired or been revoked.
+    #[error("the lease has expired or was revoked")]
     Ended,
-    #[error("no server kept the lease alive in time: it may have ended")]
+    /// No keepalive succeeded in time, so the lease must be treated as expired.
+    #[error("the lease may have expired: no server confirmed a keepalive in time")]
     Unconfirmed,
 }
 
@@ -50,75 +51,109 @@ enum LeaseState {
     Lost(LeaseLost),
 }
 
-/// Holds a lease; see [`Client::keep_lease`]. Dropped, it lets the lease go: at once if the servers can be told, else
-/// when its time is up.
+/// A lease that is kept alive in the background, returned by [`Client::keep_lease`].
+///
+/// Dropping it revokes the lease on a best-effort basis. If that fails, the lease expires after its TTL.
 pub struct LeaseKeeper {
     client: Client,
     id: LeaseId,
     ttl: Duration,
-    standing: watch::Receiver<LeaseState>,
+    state: watch::Receiver<LeaseState>,
     task: AbortHandle,
     is_revoked: bool,
 }
 
 impl Client {
-    /// Grants a lease and keeps it alive in the background.
+    /// Grants a lease and spawns a task that sends a keepalive every third of `ttl`.
+    ///
+    /// Failed keepalives are retried until the lease is considered lost, which the keeper's `lost` reports.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`Client::lease_grant`].
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use std::time::Duration;
+    ///
+    /// use conure_client::types::Condition;
+    ///
+    /// # async fn example(client: conure_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// // Register a service instance. The key is deleted if this process stops sending keepalives.
+    /// let keeper = client.keep_lease(Duration::from_secs(10)).await?;
+    /// client.put_with_lease(b"services/api/1", "10.0.0.7:80", keeper.id(), Condition::None).await?;
+    /// let reason = keeper.lost().await;
+    /// println!("no longer registered: {reason}");
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn keep_lease(&self, ttl: Duration) -> Result<LeaseKeeper, ClientError> {
         let sent = Instant::now();
         let id = self.lease_grant(ttl).await?;
-        let until = sent + certain(ttl);
-        let (standing, seen) = watch::channel(LeaseState::Held { until });
+        let until = sent + safe_ttl(ttl);
+        let (state, receiver) = watch::channel(LeaseState::Held { until });
         let client = self.clone();
-        let attempt = Some((ttl / ATTEMPT).max(SHORTEST_ATTEMPT));
+        let attempt_timeout = Some((ttl / ATTEMPT_DIVISOR).max(MIN_ATTEMPT_TIMEOUT));
         let keepalive = move || {
             let client = client.clone();
-            async move { client.keep_alive_within(id, attempt).await }
+            async move { client.keep_alive_with_timeout(id, attempt_timeout).await }
         };
-        let task = tokio::spawn(keep(keepalive, ttl, sent, standing)).abort_handle();
+        let task = tokio::spawn(send_keepalives(keepalive, ttl, sent, state)).abort_handle();
         let client = self.clone();
-        Ok(LeaseKeeper { client, id, ttl, standing: seen, task, is_revoked: false })
+        Ok(LeaseKeeper { client, id, ttl, state: receiver, task, is_revoked: false })
     }
 }
 
 impl LeaseKeeper {
+    /// Returns the id of the lease.
     pub fn id(&self) -> LeaseId {
         self.id
     }
 
+    /// Returns the TTL that the lease was granted with.
     pub fn ttl(&self) -> Duration {
         self.ttl
     }
 
-    /// Until when the lease surely lasts, by this machine's clock, unless it was revoked; it may already be over.
+    /// Returns the local time until which the lease is valid unless revoked, or `None` if it is known to be lost.
+    ///
+    /// The returned time may already have passed.
     pub fn held_until(&self) -> Option<Instant> {
-        match *self.standing.borrow() {
+        match *self.state.borrow() {
             LeaseState::Held { until } => Some(until),
             LeaseState::Lost(_) => None,
         }
     }
 
-    /// Whether the lease surely lasts at this moment.
+    /// Returns whether the lease is still valid according to the local clock.
     pub fn is_held(&self) -> bool {
         self.held_until().is_some_and(|until| Instant::now() < until)
     }
 
-    /// Waits until the lease is, or may be, lost: a tenth of its time to live before its deadline at the latest.
+    /// Waits until the lease is or may be lost. If keepalives stop succeeding, this returns at least a tenth of the TTL
+    /// before the lease expires.
     pub async fn lost(&self) -> LeaseLost {
-        let mut standing = self.standing.clone();
+        let mut state = self.state.clone();
         loop {
-            let until = match *standing.borrow_and_update() {
-                LeaseState::Lost(why) => return why,
+            let until = match *state.borrow_and_update() {
+                LeaseState::Lost(reason) => return reason,
                 LeaseState::Held { until } => until,
             };
-            // The task says so too; a busy runtime may come to this one first.
-            match timeout_at(until, standing.changed()).await {
+            // The keepalive task reports this timeout too, but a busy runtime may poll this future first.
+            match timeout_at(until, state.changed()).await {
                 Ok(Ok(())) => {}
                 Ok(Err(_)) | Err(_) => return LeaseLost::Unconfirmed,
             }
         }
     }
 
-    /// Ends the lease and deletes its keys; says how many.
+    /// Stops the keepalives, revokes the lease and deletes its keys. Returns the number of deleted keys and the
+    /// revision.
+    ///
+    /// # Errors
+    ///
+    /// Refused with `lease_not_found` if the lease has already expired or been revoked.
     pub async fn revoke(mut self) -> Result<DeletedRange, ClientError> {
         self.task.abort();
         let revoked = self.client.lease_revoke(self.id).await;
@@ -130,52 +165,54 @@ impl LeaseKeeper {
 impl Drop for LeaseKeeper {
     fn drop(&mut self) {
         self.task.abort();
-        let has_ended = matches!(*self.standing.borrow(), LeaseState::Lost(LeaseLost::Ended));
+        let has_ended = matches!(*self.state.borrow(), LeaseState::Lost(LeaseLost::Ended));
         if self.is_revoked || has_ended {
             return;
         }
         if let Ok(runtime) = Handle::try_current() {
             let (client, id) = (self.client.clone(), self.id);
-            // Nobody is left to hear how it went; the lease ends by itself in any case.
+            // There is no caller to report a failure to, and the lease expires in any case.
             runtime.spawn(async move { drop(client.lease_revoke(id).await) });
         }
     }
 }
 
-/// For how long after a keepalive was sent the lease surely lasts.
-fn certain(ttl: Duration) -> Duration {
-    ttl - ttl / MARGIN
+/// Returns how long the lease is considered valid after a successful keepalive was sent.
+fn safe_ttl(ttl: Duration) -> Duration {
+    ttl - ttl / MARGIN_DIVISOR
 }
 
-/// Keeps a lease alive that was last confirmed by what was sent at `confirmed`.
-async fn keep<F: Future<Output = Result<(), ClientError>>>(
+/// Sends keepalives until the lease is lost. `last_confirmed_at` is the send time of the last successful grant or keepalive.
+async fn send_keepalives<F: Future<Output = Result<(), ClientError>>>(
     keepalive: impl Fn() -> F,
     ttl: Duration,
-    mut confirmed: Instant,
-    standing: watch::Sender<LeaseState>,
+    mut last_confirmed_at: Instant,
+    state: watch::Sender<LeaseState>,
 ) {
     loop {
-        let until = confirmed + certain(ttl);
-        sleep_until(confirmed + ttl / KEEPALIVES).await;
-        let kept = loop {
+        let until = last_confirmed_at + safe_ttl(ttl);
+        sleep_until(last_confirmed_at + ttl / KEEPALIVES_PER_TTL).await;
+        let renewal = loop {
             let sent = Instant::now();
             match timeout_at(until, keepalive()).await {
                 Ok(Ok(())) => break Ok(sent),
                 Ok(Err(error)) if error.is_code("lease_not_found") => break Err(LeaseLost::Ended),
-                Ok(Err(_)) if sent + PAUSE < until => sleep_until(sent + PAUSE).await,
+                Ok(Err(_)) if sent + RETRY_INTERVAL < until => {
+                    sleep_until(sent + RETRY_INTERVAL).await
+                }
                 Ok(Err(_)) | Err(_) => {
                     sleep_until(until).await;
                     break Err(LeaseLost::Unconfirmed);
                 }
             }
         };
-        match kept {
+        match renewal {
             Ok(sent) => {
-                confirmed = sent;
-                standing.send_replace(LeaseState::Held { until: sent + certain(ttl) });
+                last_confirmed_at = sent;
+                state.send_replace(LeaseState::Held { until: sent + safe_ttl(ttl) });
             }
-            Err(why) => {
-                standing.send_replace(LeaseState::Lost(why));
+            Err(reason) => {
+                state.send_replace(LeaseState::Lost(reason));
                 return;
             }
         }
@@ -199,79 +236,86 @@ mod tests {
         ClientError::Refused { problem, applied: Applied::No }
     }
 
-    /// Keeps a lease by answers, each after a time, and then by silence. Says how it ended, after how long, and when
-    /// keepalives were sent.
-    async fn kept_by(
-        answers: Vec<(Duration, Result<(), ClientError>)>,
+    /// Runs `send_keepalives` against scripted responses, each with a delay; further keepalives hang. Returns why and when the
+    /// lease was lost, and when the keepalives were sent.
+    async fn run_with_responses(
+        responses: Vec<(Duration, Result<(), ClientError>)>,
     ) -> (LeaseLost, Duration, Vec<Duration>) {
-        let began = Instant::now();
-        let (answers, sent) = (RefCell::new(answers.into_iter()), RefCell::new(Vec::new()));
-        let (standing, seen) = watch::channel(LeaseState::Held { until: began + certain(TTL) });
+        let started = Instant::now();
+        let (responses, sent) = (RefCell::new(responses.into_iter()), RefCell::new(Vec::new()));
+        let (state, receiver) = watch::channel(LeaseState::Held { until: started + safe_ttl(TTL) });
         let keepalive = || {
-            sent.borrow_mut().push(began.elapsed());
-            let answer = answers.borrow_mut().next();
+            sent.borrow_mut().push(started.elapsed());
+            let response = responses.borrow_mut().next();
             async move {
-                match answer {
+                match response {
                     None => pending().await,
-                    Some((after, answer)) => {
+                    Some((after, response)) => {
                         sleep(after).await;
-                        answer
+                        response
                     }
                 }
             }
         };
-        keep(keepalive, TTL, began, standing).await;
-        let LeaseState::Lost(why) = *seen.borrow() else {
-            panic!("it ends when the lease is lost")
+        send_keepalives(keepalive, TTL, started, state).await;
+        let LeaseState::Lost(reason) = *receiver.borrow() else {
+            panic!("the task returns only when the lease is lost")
         };
-        (why, began.elapsed(), sent.into_inner())
+        (reason, started.elapsed(), sent.into_inner())
     }
 
-    const NONE: Duration = Duration::ZERO;
+    const NO_DELAY: Duration = Duration::ZERO;
     const SECOND: Duration = Duration::from_secs(1);
 
     #[tokio::test(start_paused = true)]
-    async fn three_times_in_its_time_it_is_kept_and_then_lost_before_it_ends() {
-        let (why, after, sent) = kept_by(vec![(NONE, Ok(())), (NONE, Ok(()))]).await;
-        assert_eq!(why, LeaseLost::Unconfirmed);
+    async fn lease_is_renewed_three_times_per_ttl_and_lost_before_expiry() {
+        let (reason, after, sent) =
+            run_with_responses(vec![(NO_DELAY, Ok(())), (NO_DELAY, Ok(()))]).await;
+        assert_eq!(reason, LeaseLost::Unconfirmed);
         assert_eq!(sent, [10, 20, 30].map(Duration::from_secs));
-        // Last confirmed after 20 s, a tenth of 30 s before it may end.
+        // Last confirmed at 20 s, and lost a tenth of the 30 s TTL before it can expire.
         assert_eq!(after, Duration::from_secs(20 + 27));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_late_answer_counts_from_when_it_was_asked_for() {
-        let (_, after, _) = kept_by(vec![(9 * SECOND, Ok(()))]).await;
+    async fn slow_keepalive_counts_from_its_send_time() {
+        let (_, after, _) = run_with_responses(vec![(9 * SECOND, Ok(()))]).await;
         assert_eq!(after, Duration::from_secs(10 + 27));
-        let (_, after, sent) = kept_by(vec![(18 * SECOND, Ok(()))]).await;
-        assert_eq!(after, Duration::from_secs(27), "and comes in vain when it is too late");
+        let (_, after, sent) = run_with_responses(vec![(18 * SECOND, Ok(()))]).await;
+        assert_eq!(
+            after,
+            Duration::from_secs(27),
+            "a response after the deadline must not extend the lease"
+        );
         assert_eq!(sent.len(), 1);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_refusal_is_tried_again_and_an_ended_lease_is_not() {
-        let refused = |count| (0..count).map(|_| (NONE, Err(refusal("no_leader"))));
-        let answers = refused(50).chain([(NONE, Ok(()))]).collect();
-        let (_, after, _) = kept_by(answers).await;
+    async fn keepalive_is_retried_unless_the_lease_is_gone() {
+        let refused = |count| (0..count).map(|_| (NO_DELAY, Err(refusal("no_leader"))));
+        let responses = refused(50).chain([(NO_DELAY, Ok(()))]).collect();
+        let (_, after, _) = run_with_responses(responses).await;
         assert_eq!(after, Duration::from_secs(10 + 5 + 27));
-        let (why, after, _) = kept_by(refused(10_000).collect()).await;
-        assert_eq!((why, after), (LeaseLost::Unconfirmed, Duration::from_secs(27)));
-        let (why, after, _) = kept_by(vec![(NONE, Err(refusal("lease_not_found")))]).await;
-        assert_eq!((why, after), (LeaseLost::Ended, Duration::from_secs(10)));
+        let (reason, after, _) = run_with_responses(refused(10_000).collect()).await;
+        assert_eq!((reason, after), (LeaseLost::Unconfirmed, Duration::from_secs(27)));
+        let (reason, after, _) =
+            run_with_responses(vec![(NO_DELAY, Err(refusal("lease_not_found")))]).await;
+        assert_eq!((reason, after), (LeaseLost::Ended, Duration::from_secs(10)));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_holder_is_told_in_time_though_the_task_is_not() {
+    async fn holder_detects_expiry_without_the_keepalive_task() {
         let until = Instant::now() + SECOND;
-        let (sender, standing) = watch::channel(LeaseState::Held { until });
+        let (sender, state) = watch::channel(LeaseState::Held { until });
         let options = super::super::ClientOptions::new(1);
-        let client = Client::new(vec!["127.0.0.1:1".to_owned()], options).expect("an address");
-        let id = LeaseId::new(1).expect("not 0");
+        let client =
+            Client::new(vec!["127.0.0.1:1".to_owned()], options).expect("the address is valid");
+        let id = LeaseId::new(1).expect("the id is not 0");
         let task = tokio::spawn(pending::<()>()).abort_handle();
-        let keeper = LeaseKeeper { client, id, ttl: TTL, standing, task, is_revoked: true };
+        let keeper = LeaseKeeper { client, id, ttl: TTL, state, task, is_revoked: true };
         assert!(keeper.is_held());
         advance(SECOND).await;
-        assert!(!keeper.is_held(), "the clock alone says so");
+        assert!(!keeper.is_held(), "the local clock alone must expire the lease");
         assert_eq!(keeper.lost().await, LeaseLost::Unconfirmed);
         sender.send_replace(LeaseState::Lost(LeaseLost::Ended));
         assert_eq!((keeper.lost().await, keeper.held_until()), (LeaseLost::Ended, None));

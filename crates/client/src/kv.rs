@@ -1,8 +1,8 @@
-//! What the store does for a client: put, get, delete, scan.
+//! Key-value operations: put, get, delete and scan.
 //!
-//! Keys and values are bytes throughout. A key goes into the query percent-encoded, every byte of it
-//! that is not a letter, a digit or one of `-._~`; a value is the body as it is. Where the server
-//! answers in JSON, bytes that are no UTF-8 come in base64 under `key_base64` and `value_base64`.
+//! Keys and values are arbitrary bytes. A key is sent in the query string, with every byte other than letters, digits
+//! and `-._~` percent-encoded. A value is sent as the raw request body. In JSON responses, bytes that are not UTF-8 are
+//! base64-encoded in `key_base64` and `value_base64`.
 
 use std::time::Duration;
 
@@ -23,69 +23,113 @@ const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 /// All but the unreserved characters of RFC 3986.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
-/// How a read may be answered.
+/// Consistency options for a read. The default is a linearizable read of the current revision.
+///
+/// # Examples
+///
+/// ```
+/// use std::time::Duration;
+///
+/// use conure_client::ReadOptions;
+///
+/// // Accept local data from a server that had contact with a leader in the last 500 ms.
+/// let recent = ReadOptions { max_stale: Some(Duration::from_millis(500)), ..ReadOptions::default() };
+/// // Read the store as it was at revision 42.
+/// let historical = ReadOptions { revision: Some(42), ..ReadOptions::default() };
+/// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReadOptions {
-    /// From the server's own state, which may be behind.
+    /// Read the server's local state, which may lag behind the leader.
     pub stale: bool,
-    /// Refuse a server that has not heard from a leader for longer; implies `stale`.
+    /// Fail if the server has had no contact with a leader for longer than this. Implies `stale`.
     pub max_stale: Option<Duration>,
-    /// As it was right after this revision, if the servers keep it.
+    /// Read the state as of this revision, which must still be retained.
     pub revision: Option<Revision>,
 }
 
 /// A value that was read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Value {
+    /// The content of the value.
     pub bytes: Bytes,
     /// The revision that wrote it.
     pub mod_revision: Revision,
-    /// For a stale read: how long ago the server had heard from a leader.
+    /// For a stale read, the milliseconds since the server's last contact with a leader.
     pub stale_ms: Option<u64>,
-    /// How long it has still to live, if it expires by itself.
+    /// The remaining TTL, if the key has its own.
     pub ttl: Option<Duration>,
-    /// The lease that it ends with.
+    /// The lease that the key is attached to.
     pub lease: Option<LeaseId>,
 }
 
-/// What a delete of one key did.
+/// The result of deleting one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Deleted {
-    /// Whether there was something to delete.
+    /// Whether the key existed.
     pub existed: bool,
+    /// The store's revision after the delete, if the server reported it.
     pub revision: Option<Revision>,
 }
 
-/// Which keys a scan lists.
+/// The range and options of a scan.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Scan {
+    /// The prefix of the keys to read. An empty prefix matches every key.
     pub prefix: Bytes,
-    /// The first key; inside the prefix.
+    /// The inclusive lower bound within the prefix.
     pub start: Option<Bytes>,
-    /// The first key not listed.
+    /// The exclusive upper bound.
     pub end: Option<Bytes>,
-    /// Most items in the page; the server may send fewer.
+    /// The maximum number of items in the page. The server may return fewer.
     pub limit: Option<usize>,
+    /// Whether to read in descending key order.
     pub reverse: bool,
+    /// Whether to omit the values.
     pub keys_only: bool,
-    /// [`Page::next`] of the page before this.
+    /// The [`Page::next`] of the previous page.
     pub cursor: Option<String>,
+    /// The consistency and revision of the read.
     pub read: ReadOptions,
 }
 
 impl Client {
-    /// Stores `value` under `key`, if `condition` holds.
+    /// Stores `value` under `key` if `condition` is met.
+    ///
+    /// The write carries an idempotency key. Transient failures are retried until the client's timeout, and the write
+    /// is applied at most once.
+    ///
+    /// # Errors
+    ///
+    /// Refused with `condition_failed` if `condition` is not met. After any error, `ClientError::applied` reports
+    /// whether the write may have taken effect.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use conure_client::types::Condition;
+    ///
+    /// # async fn example(client: conure_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// // Create the key, then update it only if no other client has written it since.
+    /// let created = client.put(b"counter", "1", Condition::Absent).await?;
+    /// client.put(b"counter", "2", Condition::ModRevision(created.revision)).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn put(
         &self,
         key: &[u8],
         value: impl Into<Bytes>,
         condition: Condition,
     ) -> Result<Written, ClientError> {
-        self.put_to(of_key(key), value.into(), condition).await
+        self.send_put(key_target(key), value.into(), condition).await
     }
 
-    /// Stores `value` under `key` for a time, if `condition` holds; then the key expires.
-    pub async fn put_for(
+    /// Stores `value` under `key` if `condition` is met. The key expires after `ttl`.
+    ///
+    /// # Errors
+    ///
+    /// Retries and errors are the same as for [`Client::put`].
+    pub async fn put_with_ttl(
         &self,
         key: &[u8],
         value: impl Into<Bytes>,
@@ -93,10 +137,25 @@ impl Client {
         condition: Condition,
     ) -> Result<Written, ClientError> {
         let ttl = format!("{}ms", ttl.as_millis());
-        self.put_to(of_key(key).and("ttl", ttl.as_bytes()), value.into(), condition).await
+        self.send_put(key_target(key).param("ttl", ttl.as_bytes()), value.into(), condition).await
     }
 
-    /// Stores `value` under `key` for as long as `lease` lasts, if `condition` holds.
+    #[doc(hidden)]
+    pub async fn put_for(
+        &self,
+        key: &[u8],
+        value: impl Into<Bytes>,
+        ttl: Duration,
+        condition: Condition,
+    ) -> Result<Written, ClientError> {
+        self.put_with_ttl(key, value, ttl, condition).await
+    }
+
+    /// Stores `value` under `key` if `condition` is met. The key is deleted when `lease` expires or is revoked.
+    ///
+    /// # Errors
+    ///
+    /// Refused with `lease_not_found` if the lease does not exist. Retries and other errors are the same as for `put`.
     pub async fn put_with_lease(
         &self,
         key: &[u8],
@@ -104,23 +163,47 @@ impl Client {
         lease: LeaseId,
         condition: Condition,
     ) -> Result<Written, ClientError> {
-        let target = of_key(key).and("lease", lease.to_string().as_bytes());
-        self.put_to(target, value.into(), condition).await
+        let target = key_target(key).param("lease", lease.to_string().as_bytes());
+        self.send_put(target, value.into(), condition).await
     }
 
-    async fn put_to(
+    async fn send_put(
         &self,
         target: Target,
         body: Bytes,
         condition: Condition,
     ) -> Result<Written, ClientError> {
-        let call = conditional(Call { body, ..write(Method::PUT, target) }, condition);
+        let call = conditional(Call { body, ..write_call(Method::PUT, target) }, condition);
         self.write(call.header(ACCEPT, "application/json")).await?.json()
     }
 
-    /// The value of `key`, `None` when there is none.
+    /// Returns the value of `key`, or `None` if the key does not exist.
+    ///
+    /// The read is linearizable unless `read` specifies otherwise. Transient failures are retried until the client's
+    /// timeout.
+    ///
+    /// # Errors
+    ///
+    /// Refused with `revision_trimmed` or `revision_in_future` if `read.revision` is not available, and with
+    /// `too_stale` if no server satisfies `read.max_stale`.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use conure_client::ReadOptions;
+    ///
+    /// # async fn example(client: conure_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// match client.get(b"greeting", ReadOptions::default()).await? {
+    ///     Some(value) => println!("{:?}, written at revision {}", value.bytes, value.mod_revision),
+    ///     None => println!("not found"),
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn get(&self, key: &[u8], read: ReadOptions) -> Result<Option<Value>, ClientError> {
-        let Some(reply) = present(self.call(&Call::get(of_key(key).and_read(read))).await)? else {
+        let Some(reply) =
+            none_if_not_found(self.call(&Call::get(key_target(key).read_params(read))).await)?
+        else {
             return Ok(None);
         };
         Ok(Some(Value {
@@ -132,45 +215,88 @@ impl Client {
         }))
     }
 
-    /// The whole record of `key`, `None` when there is none.
+    /// Returns the value and all metadata of `key`, or `None` if the key does not exist.
+    ///
+    /// # Errors
+    ///
+    /// Consistency, retries and errors are the same as for [`Client::get`].
     pub async fn get_item(
         &self,
         key: &[u8],
         read: ReadOptions,
     ) -> Result<Option<Item>, ClientError> {
-        let call = Call::get(of_key(key).and_read(read)).header(ACCEPT, "application/json");
-        let Some(reply) = present(self.call(&call).await)? else { return Ok(None) };
+        let call = Call::get(key_target(key).read_params(read)).header(ACCEPT, "application/json");
+        let Some(reply) = none_if_not_found(self.call(&call).await)? else { return Ok(None) };
         reply.json().map(Some)
     }
 
-    /// Removes `key`, if `condition` holds.
+    /// Deletes `key` if `condition` is met. An unconditional delete of an absent key succeeds.
+    ///
+    /// # Errors
+    ///
+    /// Retries and errors are the same as for [`Client::put`].
     pub async fn delete(&self, key: &[u8], condition: Condition) -> Result<Deleted, ClientError> {
-        let reply = self.write(conditional(write(Method::DELETE, of_key(key)), condition)).await?;
+        let reply =
+            self.write(conditional(write_call(Method::DELETE, key_target(key)), condition)).await?;
         Ok(Deleted {
             existed: reply.number("x-conure-deleted")? == Some(1),
             revision: reply.number("x-conure-revision")?,
         })
     }
 
-    /// Removes every key that begins with `prefix`, all at once.
+    /// Atomically deletes all keys that start with `prefix`. An empty prefix matches every key.
+    ///
+    /// Like `put`, the write is retried and applied at most once.
+    ///
+    /// # Errors
+    ///
+    /// Fails with the [common errors](ClientError#common-errors). [`ClientError::applied`] reports whether the keys may
+    /// have been deleted.
     pub async fn delete_prefix(&self, prefix: &[u8]) -> Result<DeletedRange, ClientError> {
-        let target = Target::new().and("prefix", prefix);
-        self.write(write(Method::DELETE, target)).await?.json()
+        let target = Target::new().param("prefix", prefix);
+        self.write(write_call(Method::DELETE, target)).await?.json()
     }
 
-    /// One page of the keys that `scan` names.
+    /// Returns one page of the range that `scan` describes.
+    ///
+    /// To get the next page, set `scan.cursor` to this page's `next`. All pages are read at the revision of the first.
+    /// `items` and `stream` iterate over a whole range.
+    ///
+    /// # Errors
+    ///
+    /// Refused with `revision_trimmed` if the scan's revision is no longer retained. `ReplyTooLong` if the page exceeds
+    /// `max_reply_bytes`.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use conure_client::Scan;
+    ///
+    /// # async fn example(client: conure_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// let mut scan = Scan { prefix: "user/".into(), limit: Some(100), ..Scan::default() };
+    /// loop {
+    ///     let page = client.scan(&scan).await?;
+    ///     println!("{} keys at revision {}", page.items.len(), page.revision);
+    ///     scan.cursor = page.next;
+    ///     if scan.cursor.is_none() {
+    ///         break;
+    ///     }
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn scan(&self, scan: &Scan) -> Result<Page, ClientError> {
         self.call(&Call::get(range_target(scan))).await?.json()
     }
 
-    /// Sends a write under a name of its own.
+    /// Sends a write with a new idempotency key.
     pub(super) async fn write(&self, call: Call) -> Result<Reply, ClientError> {
-        let writer = self.shared.writers.begin();
-        self.call(&call.header(IDEMPOTENCY_KEY, writer.idempotency_key())).await
+        let session = self.shared.sessions.acquire();
+        self.call(&call.header(IDEMPOTENCY_KEY, session.idempotency_key())).await
     }
 }
 
-pub(super) fn write(method: Method, target: impl Into<String>) -> Call {
+pub(super) fn write_call(method: Method, target: impl Into<String>) -> Call {
     Call { method, retry: Retry::Always, ..Call::get(target) }
 }
 
@@ -183,16 +309,16 @@ fn conditional(call: Call, condition: Condition) -> Call {
     }
 }
 
-/// A missing key is an answer, not an error.
-fn present(answer: Result<Reply, ClientError>) -> Result<Option<Reply>, ClientError> {
-    match answer {
+/// Maps `key_not_found` to `None`.
+fn none_if_not_found(result: Result<Reply, ClientError>) -> Result<Option<Reply>, ClientError> {
+    match result {
         Ok(reply) => Ok(Some(reply)),
         Err(error) if error.is_code("key_not_found") => Ok(None),
         Err(error) => Err(error),
     }
 }
 
-/// `/kv?…` in the making.
+/// A builder for a request's path and query string.
 pub(super) struct Target(String);
 
 impl Target {
@@ -200,29 +326,29 @@ impl Target {
         Target::at("/kv")
     }
 
-    /// A resource, without parameters.
+    /// Starts with `path` and no parameters.
     pub(super) fn at(path: &str) -> Target {
         Target(path.to_owned())
     }
 
-    pub(super) fn and(mut self, name: &str, value: &[u8]) -> Target {
+    pub(super) fn param(mut self, name: &str, value: &[u8]) -> Target {
         let separator = if self.0.contains('?') { '&' } else { '?' };
         self.0.extend([separator.to_string().as_str(), name, "="]);
         self.0.extend(percent_encode(value, ENCODED));
         self
     }
 
-    pub(super) fn and_read(self, read: ReadOptions) -> Target {
+    pub(super) fn read_params(self, read: ReadOptions) -> Target {
         let target = match (read.max_stale, read.stale) {
-            (Some(most), _) => {
-                let most = format!("{}ms", most.as_millis());
-                self.and("stale", b"true").and("max_stale", most.as_bytes())
+            (Some(max_stale_time), _) => {
+                let max_stale_text = format!("{}ms", max_stale_time.as_millis());
+                self.param("stale", b"true").param("max_stale", max_stale_text.as_bytes())
             }
-            (None, true) => self.and("stale", b"true"),
+            (None, true) => self.param("stale", b"true"),
             (None, false) => self,
         };
         match read.revision {
-            Some(revision) => target.and("revision", revision.to_string().as_bytes()),
+            Some(revision) => target.param("revision", revision.to_string().as_bytes()),
             None => target,
         }
     }
@@ -234,28 +360,28 @@ impl From<Target> for String {
     }
 }
 
-/// What names a range.
+/// Builds the request target of a scan.
 pub(super) fn range_target(scan: &Scan) -> Target {
-    let mut target = Target::new().and("prefix", &scan.prefix);
+    let mut target = Target::new().param("prefix", &scan.prefix);
     for (name, bytes) in [("start", &scan.start), ("end", &scan.end)] {
         if let Some(bytes) = bytes {
-            target = target.and(name, bytes);
+            target = target.param(name, bytes);
         }
     }
     if let Some(limit) = scan.limit {
-        target = target.and("limit", limit.to_string().as_bytes());
+        target = target.param("limit", limit.to_string().as_bytes());
     }
-    for (name, on) in [("reverse", scan.reverse), ("keys_only", scan.keys_only)] {
-        if on {
-            target = target.and(name, b"true");
+    for (name, is_set) in [("reverse", scan.reverse), ("keys_only", scan.keys_only)] {
+        if is_set {
+            target = target.param(name, b"true");
         }
     }
     if let Some(cursor) = &scan.cursor {
-        target = target.and("cursor", cursor.as_bytes());
+        target = target.param("cursor", cursor.as_bytes());
     }
-    target.and_read(scan.read)
+    target.read_params(scan.read)
 }
 
-pub(super) fn of_key(key: &[u8]) -> Target {
-    Target::new().and("key", key)
+pub(super) fn key_target(key: &[u8]) -> Target {
+    Target::new().param("key", key)
 }

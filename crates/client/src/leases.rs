@@ -1,7 +1,7 @@
-//! Leases: granted, kept alive, revoked, listed.
+//! Lease operations: grant, keepalive, revoke and list.
 //!
-//! A keepalive does the same once and twice, so it is sent again without a name; a grant and a revocation are
-//! named like other writes, and have one outcome however often they are sent.
+//! A keepalive is idempotent, so it is retried without an idempotency key. Grants and revocations carry one like other
+//! writes, and are applied at most once.
 
 use std::time::Duration;
 
@@ -10,28 +10,38 @@ use reqwest::Method;
 use super::Client;
 use super::call::{Call, Retry};
 use super::error::ClientError;
-use super::kv::{Target, write};
+use super::kv::{Target, write_call};
 use crate::api::lease::{Granted, LeaseKeys, LeasePage};
 use crate::api::write::DeletedRange;
 use crate::types::LeaseId;
 
 impl Client {
-    /// Grants a lease, which ends after `ttl` (from a second up) unless it is kept alive. [`Client::keep_lease`] does
-    /// both.
+    /// Grants a lease that expires after `ttl` (at least one second) unless it is kept alive.
+    ///
+    /// [`Client::keep_lease`] grants a lease and also sends the keepalives. Retries never grant a second lease.
+    ///
+    /// # Errors
+    ///
+    /// Refused if `ttl` is out of range, and with `lease_limit` if a limit on leases is reached. Also fails with the
+    /// [common errors](ClientError#common-errors).
     pub async fn lease_grant(&self, ttl: Duration) -> Result<LeaseId, ClientError> {
         let ttl = format!("{}ms", ttl.as_millis());
-        let target = Target::at("/leases").and("ttl", ttl.as_bytes());
-        let granted: Granted = self.write(write(Method::POST, target)).await?.json()?;
+        let target = Target::at("/leases").param("ttl", ttl.as_bytes());
+        let granted: Granted = self.write(write_call(Method::POST, target)).await?.json()?;
         Ok(granted.id)
     }
 
-    /// Gives a lease its whole time again. The error `lease_not_found` says that it has ended.
+    /// Resets the remaining time of a lease to its full TTL.
+    ///
+    /// # Errors
+    ///
+    /// Refused with `lease_not_found` if the lease has expired or was revoked.
     pub async fn lease_keep_alive(&self, id: LeaseId) -> Result<(), ClientError> {
-        self.keep_alive_within(id, None).await
+        self.keep_alive_with_timeout(id, None).await
     }
 
-    /// The same, with another server being asked after `attempt_timeout`.
-    pub(super) async fn keep_alive_within(
+    /// Like `lease_keep_alive`, but fails over to the next server after `attempt_timeout`.
+    pub(super) async fn keep_alive_with_timeout(
         &self,
         id: LeaseId,
         attempt_timeout: Option<Duration>,
@@ -41,23 +51,36 @@ impl Client {
         self.call(&Call { method, retry, attempt_timeout, ..Call::get(target) }).await.map(drop)
     }
 
-    /// Ends a lease and deletes its keys.
+    /// Revokes a lease and deletes its keys.
+    ///
+    /// # Errors
+    ///
+    /// Refused with `lease_not_found` if the lease has already expired or been revoked.
     pub async fn lease_revoke(&self, id: LeaseId) -> Result<DeletedRange, ClientError> {
-        self.write(write(Method::DELETE, format!("/leases/{id}"))).await?.json()
+        self.write(write_call(Method::DELETE, format!("/leases/{id}"))).await?.json()
     }
 
-    /// A page of the leases there are; `cursor` is the `next` of the page before.
+    /// Returns one page of leases, ordered by id. `cursor` is the `next` of the previous page.
+    ///
+    /// # Errors
+    ///
+    /// Fails with the [common errors](ClientError#common-errors).
     pub async fn leases(&self, cursor: Option<&str>) -> Result<LeasePage, ClientError> {
-        self.call(&Call::get(behind(Target::at("/leases"), cursor))).await?.json()
+        self.call(&Call::get(with_cursor(Target::at("/leases"), cursor))).await?.json()
     }
 
-    /// A lease, and a page of its keys; `None` when there is no such lease.
+    /// Returns a lease and one page of its keys, or `None` if it does not exist. `cursor` is the `next` of the previous
+    /// page.
+    ///
+    /// # Errors
+    ///
+    /// Fails with the [common errors](ClientError#common-errors).
     pub async fn lease(
         &self,
         id: LeaseId,
         cursor: Option<&str>,
     ) -> Result<Option<LeaseKeys>, ClientError> {
-        let target = behind(Target::at(&format!("/leases/{id}")), cursor);
+        let target = with_cursor(Target::at(&format!("/leases/{id}")), cursor);
         match self.call(&Call::get(target)).await {
             Ok(reply) => reply.json().map(Some),
             Err(error) if error.is_code("lease_not_found") => Ok(None),
@@ -66,9 +89,9 @@ impl Client {
     }
 }
 
-fn behind(target: Target, cursor: Option<&str>) -> Target {
+fn with_cursor(target: Target, cursor: Option<&str>) -> Target {
     match cursor {
-        Some(cursor) => target.and("cursor", cursor.as_bytes()),
+        Some(cursor) => target.param("cursor", cursor.as_bytes()),
         None => target,
     }
 }

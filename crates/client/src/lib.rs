@@ -9,7 +9,7 @@
 //! let client = Client::new(servers, ClientOptions::new(rand::random()))?;
 //!
 //! let written = client.put(b"greeting", "hello", Condition::None).await?;
-//! // Refused if somebody else has written it since.
+//! // Fails if another client has written the key since.
 //! client.put(b"greeting", "hello again", Condition::ModRevision(written.revision)).await?;
 //! let value = client.get(b"greeting", ReadOptions::default()).await?;
 //! println!("{:?}", value.map(|value| value.bytes));
@@ -17,47 +17,63 @@
 //! # }
 //! ```
 //!
-//! There are ranges and streams of records, transactions, watches that outlive their connections, leases, locks and
-//! elections, too: `examples/` has programs with them. All of it runs on tokio.
+//! The client also supports range scans and streams, transactions, watches that reconnect automatically, leases, locks
+//! and leader election. See `examples/` for complete programs. It requires a tokio runtime.
 //!
-//! # What a failure means
+//! | Task | Start with |
+//! |---|---|
+//! | Read and write keys | [`Client::get`], [`Client::put`], [`Client::delete`] |
+//! | Read a range | [`Client::scan`], [`Client::items`], [`Client::stream`] |
+//! | Change several keys atomically | [`Client::txn`] |
+//! | Follow changes | [`Client::watch`], [`Client::history`] |
+//! | Expire keys | [`Client::put_with_ttl`], [`Client::keep_lease`] |
+//! | Coordinate processes | [`Client::lock`], [`Client::campaign`] |
+//! | Authenticate | [`Client::with_credentials`], [`Client::login`] |
+//! | Operate a cluster | [`Client::status`], [`Client::members`], [`Client::backup`] |
+//! | Handle failures | [`ClientError`] |
 //!
-//! Any node answers any request, so the client needs to find a live one and not the leader. It stays
-//! with a server until that fails, then goes on to the next; in the background it asks `/raft/config`
-//! for the others, so that it outlives the servers it was given.
+//! # Failover and retries
 //!
-//! A write whose connection breaks, or that ends in 504, may have been applied. It carries an
-//! `Idempotency-Key`, so sending it again is safe, and that is done until the deadline. What is still
-//! unknown then is said to be unknown: see [`Applied`].
+//! Any node can serve any request, so the client needs a live node, not the leader. It uses one server until that
+//! server fails and then moves to the next. In the background it discovers the other members through `/raft/config`, so
+//! it keeps working after the initial servers have been replaced.
 //!
-//! Servers at `https://` need the feature `tls` of this crate, and [`Tls`] where the system does not trust their certificates.
+//! Transient failures are retried with exponential backoff until `ClientOptions::timeout`. A write whose connection
+//! breaks, or that gets a 504, may have been applied. It carries an `Idempotency-Key`, so it is safe to retry too. If
+//! its outcome is still unknown at the deadline, the error reports that: see [`Applied`].
 //!
-//! # The files
+//! `https://` servers require this crate's `tls` feature. Use [`Tls`] if the system does not trust their certificates.
+//!
+//! # Source layout
 //!
 //! ```text
-//! put, get, scan …   kv.rs        what the store does, typed
-//! items, history     items.rs     all of a range, page by page
-//! stream             stream.rs    all of a range, as one stream of lines.rs
-//!                    past.rs      what became of a key
-//! txn                txn.rs       several at once
-//! lease_…            leases.rs    leases;  keeper.rs keeps one alive
-//! lock               lock.rs      who works alone
-//! campaign, observe  election.rs  who leads;  both by queue.rs
-//! status, join …     cluster.rs   what operators do
-//! login, access …    access.rs    signing in, users, roles and tokens
-//! look_at            observe.rs   what one node says of itself
-//! backup             backup.rs    all of the store, as a file
+//! put, get, scan …   kv.rs        key-value operations
+//! items              items.rs     a whole range, page by page
+//! stream             stream.rs    a whole range as one response, split by lines.rs
+//! history            history.rs   the versions of a key
+//! txn                txn.rs       transactions
+//! lease_…            leases.rs    leases; keeper.rs sends keepalives
+//! lock               lock.rs      distributed locks, built on queue.rs
+//! campaign, observe  election.rs  leader election, built on queue.rs
+//! status, join …     cluster.rs   cluster administration
+//! login, access …    access.rs    authentication, users, roles and tokens
+//! observe_node       observe.rs   status and metrics of a specific node
+//! backup             backup.rs    backup download
 //!      │
-//!   transport.rs     one operation: attempts, retries, redirects
-//!      ├── servers.rs    whom to ask: the servers given, and those the cluster tells of
-//!      ├── tls.rs        whose certificates are trusted
-//!      └── writers.rs    the name of each write, by which a retry is known as one
-//!   watch.rs         a stream of changes that outlives its connections;  events.rs reads it
-//!   call.rs          what one exchange means: requests, bounded replies, refusals
-//!   error.rs         what a caller learns when it does not work
+//!   transport.rs     the retry loop: failover, backoff, redirects
+//!      ├── servers.rs    configured and discovered servers
+//!      ├── tls.rs        trusted CAs and the client certificate
+//!      └── sessions.rs   idempotency keys
+//!   watch.rs         resumable watches; events.rs parses the event stream
+//!   call.rs          requests, size-limited responses, classification of failures
+//!   error.rs         error types
 //!
-//!   types · addr · api    what a server knows, too: it has these modules from here, and they import nothing of the rest
+//!   addr.rs          addresses, shared with the server; it imports no other module of this crate
 //! ```
+//!
+//! [`types`] and [`api`] are defined in the crate `conure-types`, which the server and its storage engine also use.
+
+#![warn(missing_docs)]
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,13 +82,13 @@ use reqwest::redirect::Policy;
 
 mod access;
 pub mod addr;
-pub mod api;
 mod backup;
 mod call;
 mod cluster;
 mod election;
 mod error;
 mod events;
+mod history;
 mod items;
 mod keeper;
 mod kv;
@@ -80,16 +96,17 @@ mod leases;
 mod lines;
 mod lock;
 mod observe;
-mod past;
 mod queue;
 mod servers;
+mod sessions;
 mod stream;
 mod tls;
 mod transport;
 mod txn;
-pub mod types;
 mod watch;
-mod writers;
+
+#[doc(inline)]
+pub use conure_types::{api, types};
 
 pub use access::Credentials;
 pub use backup::{Backup, BackupError};
@@ -109,43 +126,61 @@ pub use tls::crypto;
 pub use txn::txn_document;
 pub use watch::{Event, EventKind, Keys, Watch, Watcher};
 
+#[doc(hidden)]
+pub use self::TxnOpResult as TxnAnswer;
 pub use api::cluster::{Compacting, Health, Join, Member, Members, Peer, Stats, Status};
 pub use api::item::{BadItem, History, Item, Page, Version, VersionKind};
 pub use api::lease::{LeaseInfo, LeaseKeys, LeasePage};
-pub use api::txn::{TxnAnswer, TxnDone};
+pub use api::txn::{TxnDone, TxnOpResult};
 pub use api::write::{DeletedRange, Written};
 
-/// Longest reply that is read, by default. It holds a value of the greatest length a server can be set
-/// to (64 MiB) in base64, and pages of scans; a longer page is refused, and asked for in smaller ones.
+/// The default limit on the size of a response. It fits the largest value that a server can be configured to accept (64
+/// MiB) in base64. A larger scan page is rejected and must be requested in smaller pages.
 const MAX_REPLY_BYTES: usize = 96 * 1024 * 1024;
 
-/// A server that falls silent in the middle of a stream is given up after this: watches have a heartbeat every 15 s,
-/// and the next bytes of a backup need no more than a disk.
-const LONGEST_SILENCE: Duration = Duration::from_secs(40);
+/// The idle timeout of a watch or backup stream. Watches get a heartbeat every 15 s, and a backup waits only for the
+/// server's disk.
+const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Long enough for several elections (of about 600 ms each), or for one slow write.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// How a client behaves.
+/// Client settings.
+///
+/// # Examples
+///
+/// ```
+/// use std::time::Duration;
+///
+/// use conure_client::ClientOptions;
+///
+/// let options = ClientOptions { timeout: Duration::from_secs(30), ..ClientOptions::new(rand::random()) };
+/// assert_eq!(options.connect_timeout, Duration::from_secs(1));
+/// ```
 #[derive(Clone, Debug)]
 pub struct ClientOptions {
-    /// Names this client's writes and draws its pauses. Random, and never the same for two clients: the
-    /// second would be answered with the outcomes of the first.
+    /// The seed for idempotency keys and backoff jitter. It must be random and unique to each client: a second client
+    /// with the same seed would receive the results of the first one's writes.
     pub seed: u128,
-    /// How long one operation may take with all its retries.
+    /// The timeout of one operation, including all retries. Defaults to 15 s.
     pub timeout: Duration,
-    /// How long one attempt of it may take. Above the server's own `timeouts.write` (5 s), so that a
-    /// slow write ends in the server's 504 and not in a broken connection.
+    /// The timeout of one attempt. The default of 7 s exceeds the server's `timeouts.write` (5 s), so that a slow write
+    /// gets the server's 504 instead of a closed connection.
     pub attempt_timeout: Duration,
+    /// The timeout for establishing a connection. Defaults to 1 s.
     pub connect_timeout: Duration,
-    /// How long to go on while no server takes a connection and nothing is in doubt: `timeout` for a
-    /// program that outlasts a restart, less for a person who forgot to start a node.
+    /// The connection retry timeout: how long to keep retrying while no server accepts a connection and no attempt can
+    /// have been applied. Use the value of `timeout` (the default) to survive a node restart, or less to fail fast in
+    /// an interactive tool.
     pub patience: Duration,
+    /// The maximum size of a response body. Defaults to 96 MiB.
     pub max_reply_bytes: usize,
+    /// The certificates for `https://` servers.
     pub tls: Tls,
 }
 
 impl ClientOptions {
+    /// Returns the default options. `seed` must be random and unique to the client.
     pub fn new(seed: u128) -> ClientOptions {
         ClientOptions {
             seed,
@@ -159,29 +194,64 @@ impl ClientOptions {
     }
 }
 
-/// A client of one cluster. Cheap to clone; clones share connections and what they learn.
+/// A client of one cluster. It is cheap to clone, and clones share connections and discovered servers.
+///
+/// # Examples
+///
+/// ```
+/// use conure_client::{Client, ClientOptions};
+///
+/// let servers = vec!["node1:8081".to_owned(), "http://node2:8081".to_owned()];
+/// let client = Client::new(servers, ClientOptions::new(rand::random()))?;
+/// assert_eq!(client.servers(), ["http://node1:8081", "http://node2:8081"]);
+/// # Ok::<(), conure_client::ClientError>(())
+/// ```
 #[derive(Clone)]
 pub struct Client {
     shared: Arc<Shared>,
     is_eventual: bool,
-    /// The header by which it signs in.
+    /// The value of the `Authorization` header.
     authorization: Option<Arc<str>>,
 }
 
 struct Shared {
     http: reqwest::Client,
     servers: servers::Servers,
-    writers: writers::Writers,
-    pauses: transport::Pauses,
+    sessions: sessions::SessionPool,
+    backoff: transport::Backoff,
     options: ClientOptions,
 }
 
 impl Client {
-    /// A client that starts with `servers`, each an `http://host:port`, `https://host:port` or `host:port`. Connects to
-    /// none of them yet.
+    /// Creates a client with an initial list of servers, each `http://host:port`, `https://host:port` or `host:port`.
+    ///
+    /// No connection is opened until the first request.
+    ///
+    /// # Errors
+    ///
+    /// `NoServers` if the list is empty. `BadServer` if an address is invalid, or if TLS is needed and the `tls`
+    /// feature is disabled. `Setup` if the HTTP client cannot be built, for example because a certificate is invalid.
     pub fn new(servers: Vec<String>, options: ClientOptions) -> Result<Client, ClientError> {
+        Client::with_resolved_hosts(servers, options, &[])
+    }
+
+    /// Creates a client that connects to the given socket address for each of these host names, like curl's
+    /// `--resolve`. TLS and the `Host` header still use the name.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`Client::new`].
+    pub fn with_resolved_hosts(
+        servers: Vec<String>,
+        options: ClientOptions,
+        hosts: &[(&str, std::net::SocketAddr)],
+    ) -> Result<Client, ClientError> {
         let servers = servers::Servers::new(&servers, &options.tls)?;
-        let http = tls::builder(&options.tls, &servers)?
+        let mut builder = tls::builder(&options.tls, &servers)?;
+        for (host, address) in hosts {
+            builder = builder.resolve(&host.to_ascii_lowercase(), *address);
+        }
+        let http = builder
             // Redirects are followed by `transport`, which keeps method, body and headers.
             .redirect(Policy::none())
             .no_proxy()
@@ -195,29 +265,30 @@ impl Client {
             shared: Arc::new(Shared {
                 http,
                 servers,
-                writers: writers::Writers::new(options.seed),
-                pauses: transport::Pauses::new(options.seed),
+                sessions: sessions::SessionPool::new(options.seed),
+                backoff: transport::Backoff::new(options.seed),
                 options,
             }),
         })
     }
 
-    /// The same for the eventually consistent store that the servers have beside the cluster's (`eventual: true`).
+    /// Returns this client, directed at the eventually consistent store that the servers run in addition to the Raft
+    /// store (`eventual: true`).
     pub fn eventual(self) -> Client {
         Client { is_eventual: true, ..self }
     }
 
-    /// How long one operation may take with all its retries.
+    /// Returns the timeout of one operation, including all retries.
     pub fn timeout(&self) -> Duration {
         self.shared.options.timeout
     }
 
-    /// The servers this client knows: the ones it was given first, then those it learned.
+    /// Returns the known servers: first the configured ones, then those discovered.
     pub fn servers(&self) -> Vec<String> {
         self.shared.servers.all()
     }
 
-    /// The server the next request goes to.
+    /// Returns the server that the next request will be sent to.
     pub fn current_server(&self) -> String {
         self.shared.servers.current()
     }

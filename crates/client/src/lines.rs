@@ -1,15 +1,15 @@
-//! Cuts a stream into lines as they come.
+//! Incremental splitting of a byte stream into lines.
 
 use bytes::{Buf, Bytes, BytesMut};
 
-/// A line is longer than the reader takes.
+/// A line exceeds the reader's limit.
 #[derive(Debug, PartialEq, Eq)]
 pub struct LineTooLong;
 
-/// Takes bytes as they come and gives whole lines.
+/// A buffer that accepts chunks of bytes and yields complete lines.
 pub struct LineReader {
     buffer: BytesMut,
-    /// So much of the buffer is known to hold no end of a line.
+    /// The length of the buffer prefix that is known to contain no newline.
     searched: usize,
     limit_bytes: usize,
 }
@@ -23,11 +23,11 @@ impl LineReader {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// The next line that is there as a whole, without its end.
+    /// Returns the next complete line without its newline, if one is buffered.
     pub fn next_line(&mut self) -> Result<Option<Bytes>, LineTooLong> {
         let end = memchr::memchr(b'\n', &self.buffer[self.searched..]);
-        if let Some(at) = end {
-            let line = self.buffer.split_to(self.searched + at);
+        if let Some(offset) = end {
+            let line = self.buffer.split_to(self.searched + offset);
             self.buffer.advance(1);
             self.searched = 0;
             return Ok(Some(line.freeze()));
@@ -39,8 +39,8 @@ impl LineReader {
         }
     }
 
-    /// Whether there is the beginning of a line.
-    pub fn is_in_line(&self) -> bool {
+    /// Returns whether a partial line is buffered.
+    pub fn has_partial_line(&self) -> bool {
         !self.buffer.is_empty()
     }
 }

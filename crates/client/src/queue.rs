@@ -1,11 +1,10 @@
-//! A queue of those who want the same, in the order in which they came: what locks and elections are made of.
+//! The FIFO wait queue behind locks and elections, following the recipe of etcd's `concurrency` package.
 //!
-//! Each who waits has a key of its own below the queue's prefix, `<prefix><lease id>`, which ends with its lease. The
-//! `create_revision` of that key is its place: the lowest is first, and comes to be first by the end of the keys
-//! before it alone. So it is the fencing token, too: of two that were ever first, the later has the greater.
-//! (This is the recipe of etcd's `concurrency` package.)
+//! Each waiter creates the key `<prefix><lease id>`, attached to its lease. The key's `create_revision` is the waiter's
+//! position in the queue: the lowest is the head, and a waiter reaches the head only when all earlier keys are gone.
+//! Each head thus has a greater position than the previous one, so the position also serves as the fencing token.
 //!
-//! One that waits watches the key right before its own, so that an end wakes one and not all.
+//! A waiter watches only its immediate predecessor, which avoids a thundering herd.
 
 use std::time::Duration;
 
@@ -22,26 +21,30 @@ use crate::types::{
     Compare, Condition, Key, KeyError, Lifetime, Operand, Relation, Revision, Txn, TxnOp,
 };
 
-/// Digits of a lease's id: what follows the prefix in the key of a place, so that a queue whose name begins with
-/// another's is told apart from it.
+/// The length of a lease id, which follows the prefix in a waiter's key. Checking the length of a key excludes the keys
+/// of other queues whose names start with this queue's prefix.
 const ID_DIGITS: usize = 16;
 
-/// How long who gives up while it joins waits to be able to take that back. Beyond, its lease does it.
-const LEAVE_PATIENCE: Duration = Duration::from_secs(2);
+/// The timeout for removing the key of a waiter that was cancelled while joining the queue. After it, the key expires
+/// with its lease.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Why something is not held, or not any more.
+/// An error from a lock or election operation.
 #[derive(Debug, thiserror::Error)]
 pub enum RecipeError {
+    /// A request failed.
     #[error(transparent)]
     Client(#[from] ClientError),
+    /// The lease of the lock or candidacy was lost.
     #[error(transparent)]
     Lost(#[from] LeaseLost),
-    #[error("the name: {0}")]
+    /// The name of the lock or election is too long for a key.
+    #[error("invalid lock or election name: {0}")]
     Name(#[from] KeyError),
 }
 
-/// A place in a queue; given up when it is dropped.
-pub struct QueuePlace {
+/// A position in a queue. Dropping it leaves the queue.
+pub struct Waiter {
     client: Client,
     prefix: Bytes,
     key: Key,
@@ -49,68 +52,69 @@ pub struct QueuePlace {
     keeper: LeaseKeeper,
 }
 
-/// What stands in a queue right before a place.
-struct Ahead {
+/// The immediate predecessor of a waiter.
+struct Predecessor {
     key: Bytes,
     token: Revision,
-    /// When it stood there.
+    /// The revision at which the queue was read.
     revision: Revision,
 }
 
-impl QueuePlace {
-    /// Joins the queue at its end.
+impl Waiter {
+    /// Joins the tail of the queue.
     pub async fn join(
         client: &Client,
         prefix: Bytes,
         value: Bytes,
         ttl: Duration,
-    ) -> Result<QueuePlace, RecipeError> {
-        // Before a lease is granted in vain.
+    ) -> Result<Waiter, RecipeError> {
+        // Validate the key length before granting a lease.
         Key::new([&prefix[..], &[b'0'; ID_DIGITS]].concat())?;
         let keeper = client.keep_lease(ttl).await?;
         let key = Key::new([&prefix[..], keeper.id().to_string().as_bytes()].concat())?;
         let put = client.put_with_lease(key.as_bytes(), value, keeper.id(), Condition::Absent);
         let token = put.await?.create_revision;
-        Ok(QueuePlace { client: client.clone(), prefix, key, token, keeper })
+        Ok(Waiter { client: client.clone(), prefix, key, token, keeper })
     }
 
-    /// Joins the queue and waits until all before have gone. When `give_up` comes before that, leaves it.
-    pub async fn come_first(
-        joining: impl Future<Output = Result<QueuePlace, RecipeError>>,
-        give_up: impl Future<Output = ()>,
-    ) -> Result<Option<QueuePlace>, RecipeError> {
-        tokio::pin!(give_up, joining);
-        let place = tokio::select! {
-            place = &mut joining => place?,
-            () = &mut give_up => {
-                // Its place may be taken already, and whoever comes behind it would wait for the end of its lease.
+    /// Awaits `joining`, a call of [`Waiter::join`], and then waits to reach the head of the queue. Leaves the queue
+    /// and returns `None` if `cancel` completes first.
+    pub async fn wait_for_head(
+        joining: impl Future<Output = Result<Waiter, RecipeError>>,
+        cancel: impl Future<Output = ()>,
+    ) -> Result<Option<Waiter>, RecipeError> {
+        tokio::pin!(cancel, joining);
+        let waiter = tokio::select! {
+            waiter = &mut joining => waiter?,
+            () = &mut cancel => {
+                // The key may already exist. If it stayed, later waiters would block until its lease expired.
                 let leaving = async { joining.await?.leave().await };
-                drop(timeout(LEAVE_PATIENCE, leaving).await);
+                drop(timeout(LEAVE_TIMEOUT, leaving).await);
                 return Ok(None);
             }
         };
-        let came = tokio::select! {
-            why = place.keeper.lost() => Err(RecipeError::from(why)),
-            came = place.wait() => came.map(|()| true),
-            () = give_up => Ok(false),
+        let is_head = tokio::select! {
+            reason = waiter.keeper.lost() => Err(RecipeError::from(reason)),
+            is_head = waiter.wait() => is_head.map(|()| true),
+            () = cancel => Ok(false),
         };
-        match came? {
-            true => Ok(Some(place)),
-            // That it is gone is better than that it ends some time.
-            false => place.leave().await.map(|()| None),
+        match is_head? {
+            true => Ok(Some(waiter)),
+            // Leave explicitly instead of waiting for the lease to expire.
+            false => waiter.leave().await.map(|()| None),
         }
     }
 
     async fn wait(&self) -> Result<(), RecipeError> {
-        while let Some(ahead) = self.ahead().await? {
-            let from = Some(ahead.revision + 1);
-            let watch = Watch { from, ..Watch::of(Keys::One(ahead.key)) };
+        while let Some(predecessor) = self.predecessor().await? {
+            let from = Some(predecessor.revision + 1);
+            let watch = Watch { from, ..Watch::new(Keys::One(predecessor.key)) };
             let mut events = self.client.watch(watch);
             while let Some(event) = events.next().await {
                 match event {
                     Ok(event) if event.kind == EventKind::Put => {}
                     Ok(_) => break,
-                    // So much was written meanwhile that its end is not told any more.
+                    // The deletion event may have been trimmed from the history: read the queue again.
                     Err(error) if error.is_code("revision_trimmed") => break,
                     Err(error) => return Err(error.into()),
                 }
@@ -119,19 +123,20 @@ impl QueuePlace {
         Ok(())
     }
 
-    /// Who is right before this place; `None` when it is the first.
-    async fn ahead(&self) -> Result<Option<Ahead>, RecipeError> {
-        let (mut last, mut is_there) = (None::<Ahead>, false);
-        let revision = each(&self.client, &self.prefix, |item| {
-            is_there |= item.create_revision == self.token;
+    /// Returns the immediate predecessor, or `None` at the head of the queue.
+    async fn predecessor(&self) -> Result<Option<Predecessor>, RecipeError> {
+        let (mut last, mut is_queued) = (None::<Predecessor>, false);
+        let revision = for_each_waiter(&self.client, &self.prefix, |item| {
+            is_queued |= item.create_revision == self.token;
             let is_nearer = last.as_ref().is_none_or(|last| last.token < item.create_revision);
             if item.create_revision < self.token && is_nearer {
-                last = Some(Ahead { key: item.key, token: item.create_revision, revision: 0 });
+                last =
+                    Some(Predecessor { key: item.key, token: item.create_revision, revision: 0 });
             }
         })
         .await?;
-        match is_there {
-            true => Ok(last.map(|ahead| Ahead { revision, ..ahead })),
+        match is_queued {
+            true => Ok(last.map(|predecessor| Predecessor { revision, ..predecessor })),
             false => Err(LeaseLost::Ended.into()),
         }
     }
@@ -148,19 +153,19 @@ impl QueuePlace {
         &self.keeper
     }
 
-    /// Holds as long as this place does.
+    /// Returns a comparison that is true only while this waiter's key exists.
     pub fn guard(&self) -> Compare {
         let to = Operand::CreateRevision(self.token);
         Compare { key: self.key.clone(), is: Relation::Equal, to }
     }
 
-    /// Puts another value under the key, if it is still there.
+    /// Replaces the value of the key, provided that the key still exists.
     pub async fn put(&self, value: Bytes) -> Result<(), RecipeError> {
         let lifetime = Lifetime::Lease(self.keeper.id());
         let put = TxnOp::Put { key: self.key.clone(), value, lifetime };
         let txn = Txn::new(vec![self.guard()], vec![put], Vec::new());
-        let done = self.client.txn(&txn.expect("it writes one key")).await;
-        match done {
+        let result = self.client.txn(&txn.expect("a single put is a valid transaction")).await;
+        match result {
             Ok(TxnDone { succeeded: true, .. }) => Ok(()),
             Ok(TxnDone { succeeded: false, .. }) => Err(LeaseLost::Ended.into()),
             Err(error) if error.is_code("lease_not_found") => Err(LeaseLost::Ended.into()),
@@ -168,7 +173,7 @@ impl QueuePlace {
         }
     }
 
-    /// Gives the place up.
+    /// Leaves the queue by revoking the lease.
     pub async fn leave(self) -> Result<(), RecipeError> {
         match self.keeper.revoke().await {
             Ok(_) => Ok(()),
@@ -178,17 +183,17 @@ impl QueuePlace {
     }
 }
 
-/// Takes each place of a queue, without its value; says at which revision they stood there.
-async fn each(
+/// Calls `visit` for each key of a queue, without its value. Returns the revision of the scan.
+async fn for_each_waiter(
     client: &Client,
     prefix: &Bytes,
-    mut take: impl FnMut(Item),
+    mut visit: impl FnMut(Item),
 ) -> Result<Revision, ClientError> {
     let mut scan = Scan { prefix: prefix.clone(), keys_only: true, ..Scan::default() };
     loop {
         let page = client.scan(&scan).await?;
-        let places = page.items.into_iter();
-        places.filter(|item| item.key.len() == prefix.len() + ID_DIGITS).for_each(&mut take);
+        let items = page.items.into_iter();
+        items.filter(|item| item.key.len() == prefix.len() + ID_DIGITS).for_each(&mut visit);
         scan.cursor = page.next;
         if scan.cursor.is_none() {
             return Ok(page.revision);
@@ -196,16 +201,16 @@ async fn each(
     }
 }
 
-/// Who is first in a queue, with its value, and the revision at which that was so.
+/// Returns the head of a queue with its value, and the revision at which it was read.
 pub async fn first(
     client: &Client,
     prefix: &Bytes,
 ) -> Result<(Option<Item>, Revision), ClientError> {
     loop {
         let mut first: Option<Item> = None;
-        let revision = each(client, prefix, |item| {
-            let is_first = first.as_ref();
-            if is_first.is_none_or(|first| item.create_revision < first.create_revision) {
+        let revision = for_each_waiter(client, prefix, |item| {
+            let earliest = first.as_ref();
+            if earliest.is_none_or(|first| item.create_revision < first.create_revision) {
                 first = Some(item);
             }
         })
@@ -214,7 +219,7 @@ pub async fn first(
         let read = ReadOptions { revision: Some(revision), ..ReadOptions::default() };
         match client.get_item(&key, read).await {
             Ok(item) => return Ok((item, revision)),
-            // It was written so much meanwhile that this is past.
+            // The revision was trimmed after the scan: start over.
             Err(error) if error.is_code("revision_trimmed") => {}
             Err(error) => return Err(error),
         }

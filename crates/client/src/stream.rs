@@ -1,9 +1,9 @@
-//! A range as one stream of records, however many: in flat memory, at one revision, over broken connections.
+//! Streaming of a range of any size, in constant memory and at a single revision.
 //!
-//! The server sends a record a line and walks on as they are taken. When the connection breaks, the stream goes on
-//! behind the last record, at the same or at another server, at the revision that it began with. That revision must
-//! still be kept then: a stream of a busy store that breaks late may end with `revision_trimmed`.
-//! [`Client::items`](super::Client::items) walks in pages, which ask for no long connection.
+//! The server sends one record per line, as fast as the client consumes them. If the connection breaks, the stream
+//! resumes after the last record, on the same or another server, at its original revision. That revision must still be
+//! retained, so a late reconnect to a busy store may fail with `revision_trimmed`.
+//! [`Client::items`](super::Client::items) uses pages instead and needs no long-lived connection.
 
 use std::time::Duration;
 
@@ -21,85 +21,126 @@ use super::lines::{LineReader, LineTooLong};
 use crate::api::item::Item;
 use crate::types::Revision;
 
-/// A server that says nothing for so long while a stream waits for it is given up.
-const LONGEST_SILENCE: Duration = Duration::from_secs(30);
+/// The idle timeout of a connection.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Records of a range; see [`Client::stream`].
+/// A stream of the records in a range, returned by [`Client::stream`].
 pub struct Records {
     client: Client,
-    /// What is left of it.
+    /// The remainder of the range.
     scan: Scan,
-    /// The last line, as long as `scan` still has its key.
-    unpassed: Option<Bytes>,
+    /// The last line returned to the caller. It is kept until `scan` has been advanced past its key.
+    last_line: Option<Bytes>,
     connection: Option<Connection>,
-    /// Connections in a row that brought nothing, and since when.
-    barren: u32,
-    since: Instant,
-    is_over: bool,
+    /// The number of consecutive connections that delivered no record.
+    empty_connections: u32,
+    /// When the data of the last returned record arrived, or when the stream was created.
+    last_progress: Instant,
+    is_finished: bool,
 }
 
 struct Connection {
     server: String,
     response: reqwest::Response,
     lines: LineReader,
-    /// When it last brought something.
-    heard: Instant,
+    /// The time at which data last arrived.
+    last_received: Instant,
 }
 
 impl Connection {
-    fn bad(&self, what: impl Into<String>) -> ClientError {
+    fn invalid(&self, what: impl Into<String>) -> ClientError {
         let (server, what) = (self.server.clone(), what.into());
         ClientError::BadReply { server, what, applied: Applied::No }
     }
 }
 
-/// How a line begins that tells of an error, and is no record.
-const ERROR: &[u8] = b"{\"error\"";
+/// The prefix of a line that carries an error instead of a record.
+const ERROR_PREFIX: &[u8] = b"{\"error\"";
 
 #[derive(Deserialize)]
-struct Failed {
+struct ErrorLine {
     error: Problem,
 }
 
 impl Client {
-    /// Streams the records of a range. `scan.limit` is that of all of them, and there is no cursor.
+    /// Streams the records of a range at a single revision, reconnecting and resuming if the connection breaks.
+    ///
+    /// `scan.limit` limits the total number of records, and `scan.cursor` is ignored. No request is sent until the
+    /// first record is read.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use conure_client::Scan;
+    ///
+    /// # async fn example(client: conure_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// let mut records = client.stream(Scan { prefix: "log/".into(), ..Scan::default() });
+    /// while let Some(item) = records.next().await? {
+    ///     println!("{:?} = {:?}", item.key, item.value);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn stream(&self, scan: Scan) -> Records {
         let scan = Scan { cursor: None, ..scan };
-        let (client, connection, since) = (self.clone(), None, Instant::now());
-        Records { client, scan, unpassed: None, connection, barren: 0, since, is_over: false }
+        let (client, connection, last_progress) = (self.clone(), None, Instant::now());
+        Records {
+            client,
+            scan,
+            last_line: None,
+            connection,
+            empty_connections: 0,
+            last_progress,
+            is_finished: false,
+        }
     }
 }
 
 impl Records {
-    /// The next record; `None` at the end of the range, and after an error.
+    /// Returns the next record, or `None` at the end of the range and after an error.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the stream cannot be resumed within the client's timeout, or with `revision_trimmed` if its revision is
+    /// no longer retained after a reconnect.
     pub async fn next(&mut self) -> Result<Option<Item>, ClientError> {
         self.next_line().await?;
-        self.item_of_line()
+        self.parse_last_line()
     }
 
-    /// The next record as the server spelt it: JSON without the end of the line. Whoever passes it on need not parse it.
+    /// Like `next`, but returns the record as raw JSON without the newline, for callers that forward it unparsed.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`Records::next`].
     pub async fn next_line(&mut self) -> Result<Option<Bytes>, ClientError> {
-        let found = match self.is_over || self.scan.limit == Some(0) {
+        let found = match self.is_finished || self.scan.limit == Some(0) {
             true => Ok(None),
-            false => self.find().await,
+            false => self.read_line().await,
         };
-        self.unpassed = found.as_ref().ok().cloned().flatten();
-        self.is_over = self.unpassed.is_none();
-        if !self.is_over {
-            self.barren = 0;
+        self.last_line = found.as_ref().ok().cloned().flatten();
+        self.is_finished = self.last_line.is_none();
+        if !self.is_finished {
+            self.empty_connections = 0;
             self.scan.limit = self.scan.limit.map(|limit| limit - 1);
         }
         found
     }
 
-    /// Parses the line that [`Records::next_line`] gave last, once.
-    pub fn item_of_line(&mut self) -> Result<Option<Item>, ClientError> {
-        let (Some(line), Some(connection)) = (self.unpassed.take(), &self.connection) else {
+    /// Parses the line last returned by [`Records::next_line`]. A second call for the same line returns `None`.
+    ///
+    /// # Errors
+    ///
+    /// `BadReply` if the line is not a valid record. The stream is then finished.
+    pub fn parse_last_line(&mut self) -> Result<Option<Item>, ClientError> {
+        let (Some(line), Some(connection)) = (self.last_line.take(), &self.connection) else {
             return Ok(None);
         };
         let item = serde_json::from_slice::<Item>(&line);
-        self.is_over = item.is_err();
-        let item = item.map_err(|why| connection.bad(format!("a line of a range: {why}")))?;
+        self.is_finished = item.is_err();
+        let item = item.map_err(|error| {
+            connection.invalid(format!("invalid record in the range stream: {error}"))
+        })?;
         match self.scan.reverse {
             true => self.scan.end = Some(item.key.clone()),
             false => self.scan.start = Some([&item.key[..], &[0]].concat().into()),
@@ -107,7 +148,12 @@ impl Records {
         Ok(Some(item))
     }
 
-    /// The records as a stream.
+    #[doc(hidden)]
+    pub fn item_of_line(&mut self) -> Result<Option<Item>, ClientError> {
+        self.parse_last_line()
+    }
+
+    /// Converts this into a `Stream`, which ends after the first error.
     pub fn into_stream(self) -> impl Stream<Item = Result<Item, ClientError>> {
         futures_util::stream::unfold(self, async |mut records| match records.next().await {
             Ok(Some(item)) => Some((Ok(item), records)),
@@ -116,54 +162,69 @@ impl Records {
         })
     }
 
-    /// The revision that is read; `None` before the first record.
+    /// Returns the revision being read. Unless the scan specified one, it is `None` until a server has responded.
     pub fn revision(&self) -> Option<Revision> {
         self.scan.read.revision
     }
 
-    /// May be given up at any point: what was received stays.
-    async fn find(&mut self) -> Result<Option<Bytes>, ClientError> {
+    /// Waits for the next line. Cancel safe: received data stays buffered.
+    async fn read_line(&mut self) -> Result<Option<Bytes>, ClientError> {
         loop {
             let Some(connection) = &mut self.connection else {
                 self.connection = Some(self.connect().await?);
                 continue;
             };
             match connection.lines.next_line() {
-                Ok(Some(line)) if line.starts_with(ERROR) => match serde_json::from_slice(&line) {
-                    Ok(Failed { error }) if error.retryable => self.lose()?,
-                    Ok(Failed { error }) => {
-                        let server = connection.server.clone();
-                        let problem = Box::new(Problem { server, ..error });
-                        return Err(ClientError::Refused { problem, applied: Applied::No });
+                Ok(Some(line)) if line.starts_with(ERROR_PREFIX) => {
+                    match serde_json::from_slice(&line) {
+                        Ok(ErrorLine { error }) if error.retryable => self.disconnect()?,
+                        Ok(ErrorLine { error }) => {
+                            let server = connection.server.clone();
+                            let problem = Box::new(Problem { server, ..error });
+                            return Err(ClientError::Refused { problem, applied: Applied::No });
+                        }
+                        Err(error) => {
+                            return Err(connection.invalid(format!(
+                                "invalid error line in the range stream: {error}"
+                            )));
+                        }
                     }
-                    Err(why) => return Err(connection.bad(format!("an error in a range: {why}"))),
-                },
+                }
                 Ok(Some(line)) => {
-                    self.since = connection.heard;
+                    self.last_progress = connection.last_received;
                     return Ok(Some(line));
                 }
-                // The reader takes its memory again when no line is held.
-                Ok(None) if self.unpassed.is_some() => drop(self.item_of_line()?),
-                Ok(None) => match timeout(LONGEST_SILENCE, connection.response.chunk()).await {
+                // Parsing the last line advances `scan` past its key and drops the line, so that the reader can reuse
+                // its buffer.
+                Ok(None) if self.last_line.is_some() => drop(self.parse_last_line()?),
+                Ok(None) => match timeout(IDLE_TIMEOUT, connection.response.chunk()).await {
                     Ok(Ok(Some(chunk))) => {
-                        connection.heard = Instant::now();
+                        connection.last_received = Instant::now();
                         connection.lines.push(&chunk);
                     }
-                    Ok(Ok(None)) if !connection.lines.is_in_line() => return Ok(None),
-                    Ok(Ok(None)) => return Err(connection.bad("a range that ends within a line")),
-                    Ok(Err(_)) | Err(_) => self.lose()?,
+                    Ok(Ok(None)) if !connection.lines.has_partial_line() => return Ok(None),
+                    Ok(Ok(None)) => {
+                        return Err(
+                            connection.invalid("the range stream ends in the middle of a line")
+                        );
+                    }
+                    Ok(Err(_)) | Err(_) => self.disconnect()?,
                 },
-                Err(LineTooLong) => return Err(connection.bad("a line without an end")),
+                Err(LineTooLong) => {
+                    return Err(
+                        connection.invalid("a line of the range stream exceeds the size limit")
+                    );
+                }
             }
         }
     }
 
-    /// Gives a connection up, and the stream when there has been no other for so long.
-    fn lose(&mut self) -> Result<(), ClientError> {
-        self.item_of_line()?;
-        let lost = self.connection.take();
-        let after = self.since.elapsed();
-        match lost {
+    /// Drops the connection. Fails if the stream has made no progress within the client's timeout.
+    fn disconnect(&mut self) -> Result<(), ClientError> {
+        self.parse_last_line()?;
+        let connection = self.connection.take();
+        let after = self.last_progress.elapsed();
+        match connection {
             Some(Connection { server, .. }) if after >= self.client.shared.options.timeout => {
                 Err(ClientError::Silent { server, after })
             }
@@ -172,28 +233,28 @@ impl Records {
     }
 
     async fn connect(&mut self) -> Result<Connection, ClientError> {
-        if self.barren > 0 {
-            tokio::time::sleep(self.client.shared.pauses.draw(self.barren - 1)).await;
+        if self.empty_connections > 0 {
+            tokio::time::sleep(self.client.shared.backoff.delay(self.empty_connections - 1)).await;
         }
-        self.barren += 1;
+        self.empty_connections += 1;
         let call = Call::get(range_target(&self.scan));
         let call = &call.header(ACCEPT, "application/x-ndjson");
         let options = &self.client.shared.options;
         let client = &self.client;
         let open = |server: String, _| async move {
-            let response = client.head_of(&server, call).await?;
+            let response = client.open_response(&server, call).await?;
             Ok((server, response))
         };
-        let (server, response) = client.call_by(call, open).await?;
-        let named = response.headers().get("x-conure-revision");
-        let revision = named.and_then(|text| text.to_str().ok()?.parse().ok());
+        let (server, response) = client.call_with_retries(call, open).await?;
+        let header = response.headers().get("x-conure-revision");
+        let revision = header.and_then(|text| text.to_str().ok()?.parse().ok());
         let Some(revision) = revision else {
-            let what = "a range without a revision".to_owned();
+            let what = "missing or invalid x-conure-revision header".to_owned();
             return Err(ClientError::BadReply { server, what, applied: Applied::No });
         };
         self.scan.read.revision = Some(revision);
-        // A key and a value, each byte of which may be spelt with six.
+        // A line holds a key and a value, and JSON escaping may expand each byte to six.
         let lines = LineReader::new(options.max_reply_bytes);
-        Ok(Connection { server, response, lines, heard: Instant::now() })
+        Ok(Connection { server, response, lines, last_received: Instant::now() })
     }
 }

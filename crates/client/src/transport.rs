@@ -1,15 +1,18 @@
-//! One call: attempts at one server after the other until an answer settles it or time runs out.
+//! The retry loop: tries one server after another until it gets a definitive response or the deadline passes.
 //!
-//! | An attempt ends in | then |
+//! | Result of an attempt | Action |
 //! |---|---|
-//! | 2xx, or any refusal not named below | settled |
-//! | 307 | the same request at `Location`, at once, [`MAX_REDIRECTS`] times |
-//! | no connection, 408, 429, 503 | not applied: the next server |
-//! | 502, 504, a broken connection, an attempt's timeout | unknown: the next server if a repeat is safe |
+//! | 2xx, or any error response not listed below | return it |
+//! | 307 | resend to `Location` immediately, up to [`MAX_REDIRECTS`] times |
+//! | no connection, 408, 429, 503 | not applied: try the next server |
+//! | 502, 504, broken connection, attempt timeout | outcome unknown: try the next server if a retry is safe |
 //!
-//! A round asks each server once without a pause; rounds are apart by a pause that doubles and is
-//! drawn at random, so that clients which failed together do not return together. `Retry-After`
-//! makes the pause longer.
+//! A round tries each server once, without delay. Between rounds the client uses exponential backoff with jitter, so
+//! that clients that failed together do not retry together. `Retry-After` can extend the delay.
+//!
+//! If no attempt of a write can have been applied so far, it is not retried when the deadline would probably cut the
+//! next attempt off. A node without a quorum takes seconds to refuse, and a cut-off attempt would turn a certain "not
+//! applied" into an unknown outcome.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -20,83 +23,99 @@ use reqwest::header::{AUTHORIZATION, CONTENT_LENGTH};
 use reqwest::{Method, RequestBuilder, Response};
 use tokio::time::{Instant, timeout};
 
-use super::call::{Call, Failure, MAX_PROBLEM_BYTES, Reply, Retry, read, refusal};
+use super::call::{
+    Call, Failure, MAX_PROBLEM_BYTES, Reply, Retry, classify_error_response, read_body,
+};
 use super::error::{Applied, ClientError};
 use super::{Client, Members};
 
 const MAX_REDIRECTS: u32 = 5;
 
-/// The pause after the first round, and the longest. An election takes a few hundred milliseconds.
-const FIRST_PAUSE: Duration = Duration::from_millis(50);
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+/// The backoff after the first round, and its upper limit. An election takes a few hundred milliseconds.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
-/// How long the members may take to be listed.
-const LEARN_TIMEOUT: Duration = Duration::from_secs(2);
+/// A write that is known not to have been applied is retried only if the time left exceeds 5/4 of the longest wait for
+/// an error response so far, plus this margin.
+const RETRY_MARGIN: Duration = Duration::from_millis(50);
 
-/// One time round the servers.
+/// The timeout of a background membership refresh.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The state of one pass over the server list.
 #[derive(Default)]
 struct Round {
     number: u32,
     tried: Vec<String>,
     redirects: u32,
-    /// What to report should this be the last round: a server's words before a silence.
+    /// The error to report if this is the last round. A failure to connect does not replace an earlier error.
     error: Option<ClientError>,
-    /// What went wrong before `error`, in this round or before: a refusal, or else how a connection broke.
-    reason: Option<ClientError>,
+    /// An informative error that preceded `error`, in this or an earlier round: an error response, or else a broken
+    /// connection.
+    earlier_error: Option<ClientError>,
 }
 
-fn is_cut_off(error: &ClientError) -> bool {
+fn is_attempt_timeout(error: &ClientError) -> bool {
     matches!(error, ClientError::Lost { source, .. } if source.is_timeout())
 }
 
 impl Round {
     fn add(&mut self, server: String, error: ClientError) {
         self.tried.push(server);
-        let silence = matches!(error, ClientError::Unreachable { .. });
-        if !silence || self.error.is_none() {
-            self.keep_reason();
+        let is_connect_error = matches!(error, ClientError::Unreachable { .. });
+        if !is_connect_error || self.error.is_none() {
+            self.save_informative_error();
             self.error = Some(error);
         }
     }
 
-    fn keep_reason(&mut self) {
+    fn save_informative_error(&mut self) {
         let is_refusal = |error: &ClientError| matches!(error, ClientError::Refused { .. });
-        let was_refused = self.reason.as_ref().is_some_and(is_refusal);
-        let is_reason = |error: &ClientError| match error {
-            ClientError::Lost { .. } => !was_refused && !is_cut_off(error),
+        let was_refused = self.earlier_error.as_ref().is_some_and(is_refusal);
+        let is_informative = |error: &ClientError| match error {
+            ClientError::Lost { .. } => !was_refused && !is_attempt_timeout(error),
             error => is_refusal(error),
         };
-        if let Some(error) = self.error.take_if(|error| is_reason(error)) {
-            self.reason = Some(error);
+        if let Some(error) = self.error.take_if(|error| is_informative(error)) {
+            self.earlier_error = Some(error);
         }
     }
 
     fn next(mut self) -> Round {
-        self.keep_reason();
-        Round { number: self.number + 1, reason: self.reason, ..Round::default() }
+        self.save_informative_error();
+        Round { number: self.number + 1, earlier_error: self.earlier_error, ..Round::default() }
     }
 
-    /// Whether no server took a connection.
+    /// Returns whether no server accepted a connection in this round.
     fn is_unreachable(&self) -> bool {
         matches!(self.error, Some(ClientError::Unreachable { .. }))
     }
 
-    /// The round's error as that of the whole call, one of whose attempts left the outcome in `doubt`.
-    fn in_sum(self, doubt: Applied) -> ClientError {
-        // The caller's time was over before that answer came. The one before it gave a reason.
-        let cut_off = self.error.as_ref().is_some_and(is_cut_off);
-        let reason = self.reason.filter(|_| cut_off);
-        let mut error = reason.or(self.error).unwrap_or(ClientError::NoServers);
+    /// Returns the error of a call that ends in the middle of a round, and was certainly not applied.
+    fn into_refusal(mut self) -> ClientError {
+        if self.is_unreachable() && self.earlier_error.is_some() {
+            self.error = self.earlier_error.take();
+        }
+        self.into_error(Applied::No)
+    }
+
+    /// Returns the error of the whole call. `overall_applied` is `Unknown` if any attempt may have been applied.
+    fn into_error(self, overall_applied: Applied) -> ClientError {
+        // If the last attempt timed out, an earlier error is more informative.
+        let timed_out = self.error.as_ref().is_some_and(is_attempt_timeout);
+        let earlier_error = self.earlier_error.filter(|_| timed_out);
+        let mut error = earlier_error.or(self.error).unwrap_or(ClientError::NoServers);
         match &mut error {
             ClientError::Unreachable { tried, applied, .. } => {
                 *tried = self.tried;
-                *applied = doubt;
+                *applied = overall_applied;
             }
-            // The outcome of a condition is kept under the write's name: had an earlier attempt been
-            // applied, this one would have been told so.
+            // A failed condition (412) is certainly not applied, even after an attempt with an unknown outcome. Had
+            // that attempt been applied, the server would have returned the result recorded under the idempotency key
+            // instead.
             ClientError::Refused { problem, .. } if problem.status == 412 => {}
             ClientError::Refused { applied, .. } | ClientError::Lost { applied, .. } => {
-                *applied = doubt
+                *applied = overall_applied
             }
             _ => {}
         }
@@ -106,65 +125,83 @@ impl Round {
 
 impl Client {
     pub(super) async fn call(&self, call: &Call) -> Result<Reply, ClientError> {
-        self.call_by(call, |server, deadline| self.attempt(server, call, deadline)).await
+        self.call_with_retries(call, |server, deadline| self.attempt(server, call, deadline)).await
     }
 
-    /// Makes attempts at `call` until one settles it.
-    pub(super) async fn call_by<T, F: Future<Output = Result<T, Failure>>>(
+    /// Runs `attempt` with retries, according to the retry policy of `call`.
+    pub(super) async fn call_with_retries<T, F: Future<Output = Result<T, Failure>>>(
         &self,
         call: &Call,
         attempt: impl Fn(String, Instant) -> F,
     ) -> Result<T, ClientError> {
         let (servers, options) = (&self.shared.servers, &self.shared.options);
-        let began = Instant::now();
-        let deadline = began + options.timeout;
+        let started = Instant::now();
+        let deadline = started + options.timeout;
         let mut server = servers.current();
         let mut round = Round::default();
-        let mut doubt = Applied::No;
+        let mut overall_applied = Applied::No;
+        let mut slowest_refusal: Option<Duration> = None;
         loop {
-            let answer = attempt(server.clone(), deadline).await;
-            if answer.as_ref().map_or_else(Failure::is_answer, |_| true) {
-                servers.keep(&server);
-                self.learn_in_background();
+            let sent = Instant::now();
+            let result = attempt(server.clone(), deadline).await;
+            if result.as_ref().map_or_else(Failure::is_definitive, |_| true) {
+                servers.set_current(&server);
+                self.refresh_members_in_background();
             }
-            let failure = match answer {
+            let failure = match result {
                 Ok(reply) => return Ok(reply),
                 Err(failure) => failure,
             };
             if failure.error.applied() == Applied::Unknown {
-                doubt = Applied::Unknown;
+                overall_applied = Applied::Unknown;
             }
-            let repeat = match call.retry {
-                Retry::Always => failure.passing,
-                Retry::Unapplied => failure.passing && doubt == Applied::No,
+            let should_retry = match call.retry {
+                Retry::Always => failure.is_transient,
+                Retry::IfNotApplied => failure.is_transient && overall_applied == Applied::No,
                 Retry::Never => false,
             };
             if let (true, Some(location)) = (round.redirects < MAX_REDIRECTS, &failure.redirect) {
                 round.redirects += 1;
-                servers.follow(&server, location);
+                servers.add_redirect_target(&server, location);
                 server = location.clone();
                 continue;
             }
+            if failure.error.problem().is_some() {
+                slowest_refusal = slowest_refusal.max(Some(sent.elapsed()));
+            }
             let retry_after = failure.retry_after.unwrap_or_default();
             round.add(server.clone(), failure.error);
-            if !repeat {
-                return Err(round.in_sum(doubt));
+            if !should_retry {
+                return Err(round.into_error(overall_applied));
             }
+            let is_write_known_unapplied =
+                overall_applied == Applied::No && call.applied_without_response() != Applied::No;
+            let would_exceed_deadline = |delay: Duration| {
+                let needed = slowest_refusal.map(|slowest| delay + slowest * 5 / 4 + RETRY_MARGIN);
+                is_write_known_unapplied
+                    && needed.is_some_and(|time| Instant::now() + time >= deadline)
+            };
             server = servers.after(&server);
             if round.tried.contains(&server) {
-                let pause = self.shared.pauses.draw(round.number).max(retry_after);
-                let unheard = round.is_unreachable() && doubt == Applied::No;
-                let end = if unheard { deadline.min(began + options.patience) } else { deadline };
-                if Instant::now() + pause >= end {
-                    return Err(round.in_sum(doubt));
+                let delay = self.shared.backoff.delay(round.number).max(retry_after);
+                let is_unreachable = round.is_unreachable() && overall_applied == Applied::No;
+                let end = if is_unreachable {
+                    deadline.min(started + options.patience)
+                } else {
+                    deadline
+                };
+                if Instant::now() + delay >= end || would_exceed_deadline(delay) {
+                    return Err(round.into_error(overall_applied));
                 }
-                tokio::time::sleep(pause).await;
+                tokio::time::sleep(delay).await;
                 round = round.next();
+            } else if round.number > 0 && would_exceed_deadline(Duration::ZERO) {
+                return Err(round.into_refusal());
             }
         }
     }
 
-    /// One attempt, at one server.
+    /// Sends `call` to one server once and reads the whole response.
     pub(super) async fn attempt(
         &self,
         server: String,
@@ -172,99 +209,116 @@ impl Client {
         deadline: Instant,
     ) -> Result<Reply, Failure> {
         let options = &self.shared.options;
-        let left = deadline.saturating_duration_since(Instant::now());
-        let longest = call.attempt_timeout.unwrap_or(options.attempt_timeout);
-        let request = self.request(&server, call).timeout(left.min(longest));
+        let time_left = deadline.saturating_duration_since(Instant::now());
+        let attempt_timeout = call.attempt_timeout.unwrap_or(options.attempt_timeout);
+        let request = self.request(&server, call).timeout(time_left.min(attempt_timeout));
         let lost = |source: reqwest::Error| {
             let server = server.clone();
-            Failure::passing(ClientError::Lost { server, source, applied: call.after_silence() })
+            Failure::transient(ClientError::Lost {
+                server,
+                source,
+                applied: call.applied_without_response(),
+            })
         };
-        let response = accepted(&server, call, request.send().await).await?;
+        let response = check_response(&server, call, request.send().await).await?;
         let headers = response.headers().clone();
         let limit_bytes = options.max_reply_bytes;
-        match read(response, limit_bytes).await.map_err(lost)? {
-            Some(body) => Ok(Reply { server, headers, body, silence: call.after_silence() }),
-            None => Err(Failure::settled(ClientError::ReplyTooLong {
+        match read_body(response, limit_bytes).await.map_err(lost)? {
+            Some(body) => Ok(Reply {
+                server,
+                headers,
+                body,
+                applied_if_invalid: call.applied_without_response(),
+            }),
+            None => Err(Failure::permanent(ClientError::ReplyTooLong {
                 server,
                 limit_bytes,
-                applied: call.after_silence(),
+                applied: call.applied_without_response(),
             })),
         }
     }
 
-    /// What is sent to `server`, without a time limit.
+    /// Builds the request to `server`, without a timeout.
     pub(super) fn request(&self, server: &str, call: &Call) -> RequestBuilder {
-        // Who the members are, the cluster alone tells.
+        // Membership is served only by the Raft cluster, not by the eventually consistent store.
         let is_eventual = self.is_eventual && !call.target.starts_with("/raft/");
         let path = if is_eventual { "/eventual" } else { "" };
         let url = format!("{server}{path}{}", call.target);
         let mut request = self.shared.http.request(call.method.clone(), url);
         if call.method != Method::GET {
-            // The library says nothing of an empty body, and servers cannot tell it from a forgotten one.
+            // reqwest omits `Content-Length` for an empty body, which the server could not distinguish from a missing
+            // body.
             let len_bytes = call.body.len();
             request = request.header(CONTENT_LENGTH, len_bytes).body(call.body.clone());
         }
         for (name, value) in &call.headers {
             request = request.header(name, value);
         }
-        // Nobody else is to see it.
+        // Never send credentials to an unknown server.
         match &self.authorization {
-            Some(by) if self.shared.servers.all().iter().any(|known| known == server) => {
-                request.header(AUTHORIZATION, &**by)
+            Some(authorization)
+                if self.shared.servers.all().iter().any(|known| known == server) =>
+            {
+                request.header(AUTHORIZATION, &**authorization)
             }
             _ => request,
         }
     }
 
-    /// Asks for the members when that is due, beside the caller's work and without telling it of
-    /// failures: the servers known so far will do.
-    fn learn_in_background(&self) {
-        if !self.shared.servers.should_learn() {
+    /// Refreshes the membership in the background if that is due. Failures are ignored: the known servers remain
+    /// usable.
+    fn refresh_members_in_background(&self) {
+        if !self.shared.servers.should_refresh() {
             return;
         }
         let client = self.clone();
         tokio::spawn(async move {
             let server = client.shared.servers.current();
-            let deadline = Instant::now() + LEARN_TIMEOUT;
-            let listed = client.attempt(server, &Call::get("/raft/config"), deadline).await;
-            if let Some(members) = listed.ok().and_then(|reply| reply.json::<Members>().ok()) {
-                client.learn(&members);
+            let deadline = Instant::now() + REFRESH_TIMEOUT;
+            let result = client.attempt(server, &Call::get("/raft/config"), deadline).await;
+            if let Some(members) = result.ok().and_then(|reply| reply.json::<Members>().ok()) {
+                client.discover_servers(&members);
             }
         });
     }
 
-    pub(super) fn learn(&self, members: &Members) {
+    pub(super) fn discover_servers(&self, members: &Members) {
         let addresses = members.servers.iter().map(|member| member.http_address.as_str());
-        self.shared.servers.learn(addresses);
+        self.shared.servers.set_discovered(addresses);
     }
 
-    /// The head of an answer whose body is read as it comes. A server has the time of an attempt for it.
-    pub(super) async fn head_of(&self, server: &str, call: &Call) -> Result<Response, Failure> {
+    /// Sends `call` and waits for the response headers, leaving the body to be streamed. The attempt timeout covers
+    /// only the headers.
+    pub(super) async fn open_response(
+        &self,
+        server: &str,
+        call: &Call,
+    ) -> Result<Response, Failure> {
         let after = self.shared.options.attempt_timeout;
         match timeout(after, self.request(server, call).send()).await {
-            Ok(sent) => accepted(server, call, sent).await,
+            Ok(sent) => check_response(server, call, sent).await,
             Err(_) => {
-                Err(Failure::passing(ClientError::Silent { server: server.to_owned(), after }))
+                Err(Failure::transient(ClientError::Silent { server: server.to_owned(), after }))
             }
         }
     }
 }
 
-/// The head of a 2xx answer, or what the one that came means.
-async fn accepted(
+/// Returns a 2xx response with its body unread, and converts any other result into a `Failure`.
+async fn check_response(
     server: &str,
     call: &Call,
     sent: Result<Response, reqwest::Error>,
 ) -> Result<Response, Failure> {
     let response = sent.map_err(|source| match source.is_connect() {
-        true => Failure::passing(ClientError::Unreachable {
+        true => Failure::transient(ClientError::Unreachable {
             tried: Vec::new(),
             source,
             applied: Applied::No,
         }),
         false => {
-            let (server, applied) = (server.to_owned(), call.after_silence());
-            Failure::passing(ClientError::Lost { server, source, applied })
+            let (server, applied) = (server.to_owned(), call.applied_without_response());
+            Failure::transient(ClientError::Lost { server, source, applied })
         }
     })?;
     let status = response.status();
@@ -272,24 +326,24 @@ async fn accepted(
         return Ok(response);
     }
     let headers = response.headers().clone();
-    let body = read(response, MAX_PROBLEM_BYTES).await.ok().flatten().unwrap_or_default();
-    Err(refusal(server, call, status, &headers, &body))
+    let body = read_body(response, MAX_PROBLEM_BYTES).await.ok().flatten().unwrap_or_default();
+    Err(classify_error_response(server, call, status, &headers, &body))
 }
 
-/// The pauses between rounds.
-pub struct Pauses {
+/// Exponential backoff with jitter between rounds.
+pub struct Backoff {
     rng: Mutex<StdRng>,
 }
 
-impl Pauses {
-    pub fn new(seed: u128) -> Pauses {
-        Pauses { rng: Mutex::new(StdRng::seed_from_u64(seed as u64)) }
+impl Backoff {
+    pub fn new(seed: u128) -> Backoff {
+        Backoff { rng: Mutex::new(StdRng::seed_from_u64(seed as u64)) }
     }
 
-    /// The pause after round `rounds` (counted from 0): half of it fixed, half drawn.
-    pub fn draw(&self, rounds: u32) -> Duration {
-        let longest = FIRST_PAUSE.saturating_mul(1 << rounds.min(16)).min(LONGEST_PAUSE);
+    /// Returns the delay after round `round` (counted from 0). Half of it is fixed and half is random.
+    pub fn delay(&self, round: u32) -> Duration {
+        let max_delay = INITIAL_BACKOFF.saturating_mul(1 << round.min(16)).min(MAX_BACKOFF);
         let mut rng = self.rng.lock().unwrap_or_else(PoisonError::into_inner);
-        longest.mul_f64(rng.random_range(0.5..=1.0))
+        max_delay.mul_f64(rng.random_range(0.5..=1.0))
     }
 }

@@ -1,4 +1,4 @@
-//! Transactions. What they are is [`crate::types::Txn`]; here is how they are sent, and what comes back.
+//! Sending a [`crate::types::Txn`], and its JSON encoding.
 
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -6,12 +6,41 @@ use serde_json::{Value, json};
 use super::Client;
 use super::call::{Call, Retry};
 use super::error::ClientError;
-use crate::api::item::{Entry, spelt};
+use crate::api::item::{Entry, text_or_base64};
 use crate::api::txn::TxnDone;
 use crate::types::{Compare, KeyRange, Lifetime, Operand, Txn, TxnOp};
 
 impl Client {
-    /// Carries a transaction out. Sent again, it is applied once.
+    /// Executes a transaction atomically.
+    ///
+    /// The request carries an idempotency key. Transient failures are retried until the client's timeout, and the
+    /// transaction is applied at most once. A false comparison is not an error: the failure branch runs and `succeeded`
+    /// is `false`.
+    ///
+    /// # Errors
+    ///
+    /// Refused with `too_many_ops` if the transaction exceeds the server's limit, and with `lease_not_found` if a put
+    /// names a lease that does not exist. After any error, [`ClientError::applied`] reports whether the transaction may
+    /// have taken effect.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use conure_client::types::{Compare, Key, KeyRange, Lifetime, Operand, Relation, Txn, TxnOp};
+    ///
+    /// # async fn example(client: conure_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// // Move a job from one key to another, unless another client has already done so.
+    /// let (queued, running) = (Key::new("queued/1")?, Key::new("running/1")?);
+    /// let is_queued = Compare { key: queued.clone(), is: Relation::Equal, to: Operand::Exists(true) };
+    /// let operations = vec![
+    ///     TxnOp::Delete { range: KeyRange::only(&queued) },
+    ///     TxnOp::Put { key: running, value: "worker-7".into(), lifetime: Lifetime::Unbounded },
+    /// ];
+    /// let result = client.txn(&Txn::new(vec![is_queued], operations, Vec::new())?).await?;
+    /// println!("claimed: {}", result.succeeded);
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn txn(&self, txn: &Txn) -> Result<TxnDone, ClientError> {
         let (method, body) = (Method::POST, txn_document(txn).to_string().into());
         let call = Call { method, body, retry: Retry::Always, ..Call::get("/txn") };
@@ -19,9 +48,9 @@ impl Client {
     }
 }
 
-/// What `POST /txn` takes for a transaction.
+/// Encodes `txn` as the JSON body of `POST /txn`.
 pub fn txn_document(txn: &Txn) -> Value {
-    let branch = |taken| txn.branch(taken).iter().map(operation).collect::<Vec<_>>();
+    let branch = |succeeded| txn.branch(succeeded).iter().map(operation).collect::<Vec<_>>();
     json!({
         "compare": txn.compare().iter().map(comparison).collect::<Vec<_>>(),
         "success": branch(true),
@@ -74,7 +103,7 @@ fn operation(operation: &TxnOp) -> Value {
 fn bounds(range: &KeyRange) -> Value {
     let mut object = json!({});
     for (name, bound) in [("start", Some(&range.start)), ("end", range.end.as_ref())] {
-        match bound.map(|bound| spelt(bound)) {
+        match bound.map(|bound| text_or_base64(bound)) {
             Some((Some(text), _)) => object[name] = text.into(),
             Some((_, base64)) => object[format!("{name}_base64")] = base64.into(),
             None => {}

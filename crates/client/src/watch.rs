@@ -1,12 +1,12 @@
-//! A watch that outlives its connections: each change once and in order, over whichever server answers.
+//! Resumable watches that deliver each change exactly once and in order, across reconnects and failovers.
 //!
-//! The server says with each revision that is complete, and now and then in silence, where the watch can be resumed.
-//! When a connection ends, the next one begins there, at the same or at another server. What came of a revision
-//! before the connection ended in the middle of it comes again and is left out: events of a revision come in
-//! the same order from every server.
+//! The server sends a resume position after each complete revision, and periodically while idle. After a disconnect,
+//! the client resumes from that position on the same or another server. If the connection broke in the middle of a
+//! revision, the events already delivered are sent again and skipped. This relies on every server sending the events of
+//! a revision in the same order.
 //!
-//! A watch ends with an error when its position is no longer kept (`revision_trimmed`: read again and begin anew), or
-//! when no server is found for as long as [`super::ClientOptions::timeout`].
+//! A watch fails if its position is no longer retained (`revision_trimmed`: read the keys again and start a new watch),
+//! or if no server is available for [`super::ClientOptions::timeout`].
 
 use std::error::Error;
 
@@ -19,50 +19,68 @@ use super::call::Call;
 use super::error::{Applied, ClientError, Problem};
 use super::events::{Block, EventReader};
 use super::kv::Target;
-use super::{Client, LONGEST_SILENCE};
+use super::{Client, STREAM_IDLE_TIMEOUT};
 use crate::api::item::{Entry, Item};
 use crate::types::Revision;
 
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 
-/// What to watch.
+/// The keys and options of a watch.
+///
+/// # Examples
+///
+/// ```
+/// use conure_client::{Keys, Watch};
+///
+/// // Changes to the keys under `config/` from revision 42 on, with their previous records.
+/// let watch = Watch { from: Some(42), previous: true, ..Watch::new(Keys::Prefix("config/".into())) };
+/// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Watch {
+    /// The keys to watch.
     pub keys: Keys,
-    /// The first revision to tell of. `None`: the next one that the server comes to.
+    /// The first revision to deliver. If `None`, the watch starts after the server's current revision.
     pub from: Option<Revision>,
-    /// Whether events tell what was there before.
+    /// Whether events include the previous record.
     pub previous: bool,
 }
 
 /// Keys to watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Keys {
+    /// A single key.
     One(Bytes),
-    /// All that begin so; an empty one for all keys.
+    /// All keys with this prefix. An empty prefix matches every key.
     Prefix(Bytes),
-    /// From the first, below the second.
+    /// The keys from an inclusive start to an optional exclusive end.
     Range(Bytes, Option<Bytes>),
 }
 
 impl Watch {
-    /// Watches `keys` from now on.
-    pub fn of(keys: Keys) -> Watch {
+    /// Creates a watch of future changes to `keys`.
+    pub fn new(keys: Keys) -> Watch {
         Watch { keys, from: None, previous: false }
+    }
+
+    #[doc(hidden)]
+    pub fn of(keys: Keys) -> Watch {
+        Self::new(keys)
     }
 }
 
-/// What happened to a key.
+/// The kind of change in an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EventKind {
+    /// The key was written.
     Put,
+    /// The key was deleted.
     Delete,
-    /// Its time was up, or that of its lease.
+    /// The key's TTL or lease expired.
     Expire,
 }
 
 impl EventKind {
-    fn of_name(name: &str) -> Option<EventKind> {
+    fn from_name(name: &str) -> Option<EventKind> {
         Some(match name {
             "put" => EventKind::Put,
             "delete" => EventKind::Delete,
@@ -71,7 +89,7 @@ impl EventKind {
         })
     }
 
-    /// Its name in the API.
+    /// Returns the name of this kind in the HTTP API.
     pub fn name(self) -> &'static str {
         match self {
             EventKind::Put => "put",
@@ -81,32 +99,34 @@ impl EventKind {
     }
 }
 
-/// A change of a key.
+/// A change to a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
+    /// The kind of change.
     pub kind: EventKind,
-    /// The record as it was put; of a key that is gone, nothing but the revision of that.
+    /// The new record for a put. For a deletion or expiry, only the key and the revision of the change are set.
     pub item: Item,
-    /// What was there before, if that was asked for; its key is left empty.
+    /// The previous record, if it was requested and existed. Its key is left empty.
     pub previous: Option<Item>,
 }
 
-/// See [`Client::watch`].
+/// The event stream of a watch, returned by [`Client::watch`].
 pub struct Watcher {
     client: Client,
     watch: Watch,
     connection: Option<Connection>,
-    /// The position as the server spelt it: of a KVS node it says whose it is.
+    /// The last event id, exactly as the server sent it. From a node of an eventually consistent (KVS) store, it also
+    /// identifies the node that the revision belongs to.
     last_id: String,
-    /// Events told since the position `watch.from`, all of one revision.
-    told: usize,
-    /// So many of them come again over this connection.
-    known: usize,
-    /// Connections in a row that told of nothing new.
-    barren: u32,
-    /// An event that came and was not asked for yet.
-    early: Option<Event>,
-    is_over: bool,
+    /// The number of events delivered since the position `watch.from`. All belong to one revision.
+    delivered: usize,
+    /// The number of `delivered` events that the current connection will still send again. They are skipped.
+    duplicates: usize,
+    /// The number of consecutive connections that delivered no new event.
+    empty_connections: u32,
+    /// An event that has been received but not yet returned to the caller.
+    pending: Option<Event>,
+    is_finished: bool,
 }
 
 struct Connection {
@@ -116,128 +136,159 @@ struct Connection {
 }
 
 impl Client {
-    /// Watches keys: [`Watcher::next`] waits for each event.
+    /// Creates a watcher. [`Watcher::next`] returns each change once and in order, reconnecting as needed.
     ///
-    /// Nothing is sent before the first `next()`, and without [`Watch::from`] the watch begins at the revision that the
-    /// server has come to by then. Whoever writes in between and wants to be told of it calls [`Watcher::begin`] first.
+    /// No request is sent until the first `next()`, and without [`Watch::from`] the watch starts after the server's
+    /// revision at that time. To be sure of receiving writes made before the first `next()`, call [`Watcher::begin`]
+    /// before making them.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use conure_client::{Keys, Scan, Watch};
+    ///
+    /// # async fn example(client: conure_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// // Read a range, then watch from the next revision so that no change is missed.
+    /// let page = client.scan(&Scan { prefix: "config/".into(), ..Scan::default() }).await?;
+    /// let keys = Keys::Prefix("config/".into());
+    /// let mut watcher = client.watch(Watch { from: Some(page.revision + 1), ..Watch::new(keys) });
+    /// while let Some(event) = watcher.next().await {
+    ///     let event = event?;
+    ///     println!("{} {:?}", event.kind.name(), event.item.key);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn watch(&self, watch: Watch) -> Watcher {
         Watcher {
             client: self.clone(),
             watch,
             connection: None,
             last_id: String::new(),
-            told: 0,
-            known: 0,
-            barren: 0,
-            early: None,
-            is_over: false,
+            delivered: 0,
+            duplicates: 0,
+            empty_connections: 0,
+            pending: None,
+            is_finished: false,
         }
     }
 }
 
 impl Watcher {
-    /// The next event; `None` after an error.
+    /// Waits for the next event. Returns `None` only after an error. Cancel safe.
+    ///
+    /// # Errors
+    ///
+    /// Refused with `revision_trimmed` if the position is no longer retained: read the keys again and start a new
+    /// watch. Also fails if no server is available within the client's timeout.
     pub async fn next(&mut self) -> Option<Result<Event, ClientError>> {
-        if self.is_over {
+        if self.is_finished {
             return None;
         }
-        let event = self.find().await;
-        self.is_over = event.is_err();
+        let event = self.next_event().await;
+        self.is_finished = event.is_err();
         Some(event)
     }
 
-    /// Begins the watch, unless it has begun. All that is written from when this returns is told of.
+    /// Establishes the start position if there is none yet. Every matching write made after this returns is delivered.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`Watcher::next`]. The watch is finished after an error.
     pub async fn begin(&mut self) -> Result<(), ClientError> {
-        while self.watch.from.is_none() && self.early.is_none() && !self.is_over {
+        while self.watch.from.is_none() && self.pending.is_none() && !self.is_finished {
             let step = self.step().await;
-            self.is_over = step.is_err();
-            self.early = step?;
+            self.is_finished = step.is_err();
+            self.pending = step?;
         }
         Ok(())
     }
 
-    /// The events as a stream.
+    /// Converts this into a `Stream`, which ends after the first error.
     pub fn into_stream(self) -> impl Stream<Item = Result<Event, ClientError>> {
         stream::unfold(self, async |mut watcher| Some((watcher.next().await?, watcher)))
     }
 
-    /// The first revision that was not told of as a whole, once a server has named it: where another watch can go on.
+    /// Returns the first revision that has not been fully delivered, from which a new watch can resume. `None` until
+    /// the start position is known.
     pub fn position(&self) -> Option<Revision> {
         self.watch.from
     }
 
-    /// May be given up at any point: what was received stays.
-    async fn find(&mut self) -> Result<Event, ClientError> {
+    /// Waits for the next event. Cancel safe: received data stays buffered.
+    async fn next_event(&mut self) -> Result<Event, ClientError> {
         loop {
-            if let Some(event) = self.early.take() {
+            if let Some(event) = self.pending.take() {
                 return Ok(event);
             }
-            self.early = self.step().await?;
+            self.pending = self.step().await?;
         }
     }
 
-    /// Connects, or takes the next of what came, or waits for more. Returns the event, if it was one.
+    /// Takes one step: connects, processes one buffered block, or waits for more data. Returns the block's event, if
+    /// any.
     async fn step(&mut self) -> Result<Option<Event>, ClientError> {
         let Some(connection) = &mut self.connection else {
             self.connection = Some(self.connect().await?);
             return Ok(None);
         };
         let server = connection.server.clone();
-        let bad =
+        let invalid =
             |what| ClientError::BadReply { server: server.clone(), what, applied: Applied::No };
         match connection.events.next_block() {
             Ok(Some(block)) if block.event == "error" => {
-                if let Some(error) = settled(&server, &block).map_err(bad)? {
+                if let Some(error) = parse_error_event(&server, &block).map_err(invalid)? {
                     return Err(error);
                 }
-                // Another server may have room, or stay.
+                // The error is retryable. Move to another server, which may have capacity or not be shutting down.
                 let servers = &self.client.shared.servers;
-                servers.keep(&servers.after(&server));
+                servers.set_current(&servers.after(&server));
                 self.connection = None;
             }
             Ok(Some(block)) => {
-                let event = self.take(&block).map_err(bad)?;
-                self.barren = if event.is_some() { 0 } else { self.barren };
+                let event = self.process_block(&block).map_err(invalid)?;
+                self.empty_connections = if event.is_some() { 0 } else { self.empty_connections };
                 return Ok(event);
             }
-            Ok(None) => match timeout(LONGEST_SILENCE, connection.response.chunk()).await {
+            Ok(None) => match timeout(STREAM_IDLE_TIMEOUT, connection.response.chunk()).await {
                 Ok(Ok(Some(chunk))) => connection.events.push(&chunk),
                 _ => self.connection = None,
             },
-            Err(_) => return Err(bad("an event without an end".to_owned())),
+            Err(_) => return Err(invalid("an event exceeds the size limit".to_owned())),
         }
         Ok(None)
     }
 
-    /// Takes a block: what it says of the position, and its event unless that was told before.
-    fn take(&mut self, block: &Block) -> Result<Option<Event>, String> {
+    /// Updates the position from `block` and returns its event, unless that has already been delivered.
+    fn process_block(&mut self, block: &Block) -> Result<Option<Event>, String> {
         let event = match &block.event[..] {
             "" => None,
             name => {
-                let kind = EventKind::of_name(name);
-                let kind = kind.ok_or_else(|| format!("an event named {name:?}"))?;
-                let records = records_of(&block.data);
-                let (item, previous) = records.map_err(|why| format!("an event: {why}"))?;
+                let kind = EventKind::from_name(name);
+                let kind = kind.ok_or_else(|| format!("unknown event type {name:?}"))?;
+                let records = parse_records(&block.data);
+                let (item, previous) =
+                    records.map_err(|error| format!("invalid event: {error}"))?;
                 Some(Event { kind, item, previous })
             }
         };
-        let is_known = event.is_some() && self.known > 0;
-        if is_known {
-            self.known -= 1;
+        let is_duplicate = event.is_some() && self.duplicates > 0;
+        if is_duplicate {
+            self.duplicates -= 1;
         } else if event.is_some() {
-            self.told += 1;
+            self.delivered += 1;
         }
         if !block.id.is_empty() {
             let revision = block.id.rsplit('.').next().unwrap_or_default();
             let revision = revision.parse::<Revision>();
-            let revision = revision.map_err(|_| format!("the id {:?}", block.id))?;
+            let revision = revision.map_err(|_| format!("invalid event id {:?}", block.id))?;
             self.watch.from = Some(revision + 1);
             self.last_id.clone_from(&block.id);
-            if self.known == 0 {
-                self.told = 0;
+            if self.duplicates == 0 {
+                self.delivered = 0;
             }
         }
-        Ok(event.filter(|_| !is_known))
+        Ok(event.filter(|_| !is_duplicate))
     }
 
     async fn connect(&mut self) -> Result<Connection, ClientError> {
@@ -247,51 +298,51 @@ impl Watcher {
             last => call.header(LAST_EVENT_ID, last),
         };
         let options = &self.client.shared.options;
-        if self.barren > 0 {
-            tokio::time::sleep(self.client.shared.pauses.draw(self.barren - 1)).await;
+        if self.empty_connections > 0 {
+            tokio::time::sleep(self.client.shared.backoff.delay(self.empty_connections - 1)).await;
         }
-        self.barren += 1;
+        self.empty_connections += 1;
         let (client, call) = (&self.client, &call);
         let open = |server: String, _| async move {
-            let response = client.head_of(&server, call).await?;
+            let response = client.open_response(&server, call).await?;
             // An event has up to two values.
             let events = EventReader::new(options.max_reply_bytes.saturating_mul(2));
             Ok(Connection { server, response, events })
         };
-        let connection = client.call_by(call, open).await?;
-        self.known = self.told;
+        let connection = client.call_with_retries(call, open).await?;
+        self.duplicates = self.delivered;
         Ok(connection)
     }
 
     fn target(&self) -> Target {
         let target = Target::at("/watch");
         let mut target = match &self.watch.keys {
-            Keys::One(key) => target.and("key", key),
-            Keys::Prefix(prefix) => target.and("prefix", prefix),
-            Keys::Range(start, None) => target.and("start", start),
-            Keys::Range(start, Some(end)) => target.and("start", start).and("end", end),
+            Keys::One(key) => target.param("key", key),
+            Keys::Prefix(prefix) => target.param("prefix", prefix),
+            Keys::Range(start, None) => target.param("start", start),
+            Keys::Range(start, Some(end)) => target.param("start", start).param("end", end),
         };
         if let Some(from) = self.watch.from {
-            target = target.and("from_revision", from.to_string().as_bytes());
+            target = target.param("from_revision", from.to_string().as_bytes());
         }
         match self.watch.previous {
-            true => target.and("prev", b"true"),
+            true => target.param("prev", b"true"),
             false => target,
         }
     }
 }
 
-/// The record that an event tells of, and what was there before.
-fn records_of(data: &str) -> Result<(Item, Option<Item>), Box<dyn Error>> {
+/// Parses an event's record and its previous record.
+fn parse_records(data: &str) -> Result<(Item, Option<Item>), Box<dyn Error>> {
     let mut entry: Entry<'_> = serde_json::from_str(data)?;
     let previous = entry.previous.take().flatten();
     Ok((entry.try_into()?, previous.map(|entry| Item::try_from(*entry)).transpose()?))
 }
 
-/// What the last event of a stream means, unless the watch can go on elsewhere or later.
-fn settled(server: &str, block: &Block) -> Result<Option<ClientError>, String> {
+/// Parses the error event that closes a stream. Returns `None` if the error is retryable.
+fn parse_error_event(server: &str, block: &Block) -> Result<Option<ClientError>, String> {
     let problem: Result<Problem, _> = serde_json::from_str(&block.data);
-    let mut problem = problem.map_err(|why| format!("an error event: {why}"))?;
+    let mut problem = problem.map_err(|error| format!("invalid error event: {error}"))?;
     problem.server = server.to_owned();
     let applied = Applied::No;
     Ok((!problem.retryable).then(|| ClientError::Refused { problem: Box::new(problem), applied }))

@@ -1,5 +1,5 @@
-//! A wall clock for each node, by libfaketime: a file says how far it is off. The monotonic clock stays as it is, as it
-//! does when somebody sets a machine's time.
+//! A separate wall clock for each node, through libfaketime, with the offset stored in a file. The monotonic clock is
+//! unaffected, as when an operator sets a machine's time.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,14 +7,14 @@ use std::path::{Path, PathBuf};
 use super::error::ProcessError;
 use super::node::NodeProcess;
 
-/// See the module.
+/// The adjustable wall clock of one node.
 pub struct WallClock {
     node: String,
-    offset: PathBuf,
+    offset_file: PathBuf,
 }
 
-/// The library that gives a process another wall clock, where it is installed (Debian package faketime).
-pub fn library() -> Option<PathBuf> {
+/// Returns the path of libfaketime, if it is installed (Debian package faketime).
+pub fn find_libfaketime() -> Option<PathBuf> {
     let arch = std::env::consts::ARCH;
     let candidates = [
         format!("/usr/lib/{arch}-linux-gnu/faketime/libfaketimeMT.so.1"),
@@ -24,32 +24,32 @@ pub fn library() -> Option<PathBuf> {
     candidates.into_iter().map(PathBuf::from).find(|path| path.is_file())
 }
 
-/// What gives a process the clock that `file` tells of. It looks at that every second.
+/// Returns the environment that makes a process read its clock offset from `file`, once per second.
 pub fn environment(library: &Path, file: &Path) -> [(&'static str, String); 5] {
     [
         ("LD_PRELOAD", library.display().to_string()),
         ("FAKETIME_TIMESTAMP_FILE", file.display().to_string()),
         ("FAKETIME_CACHE_DURATION", "1".into()),
         ("FAKETIME_DONT_FAKE_MONOTONIC", "1".into()),
-        // Two spellings, by version of the library.
+        // The name of this variable depends on the library's version.
         ("DONT_FAKE_MONOTONIC", "1".into()),
     ]
 }
 
 impl WallClock {
-    /// Gives the node a clock that is right, from its next start on. It looks at it every second.
-    pub fn give(node: &mut NodeProcess, library: &Path) -> Result<WallClock, ProcessError> {
-        let clock = WallClock { node: node.name.clone(), offset: node.home().join("clock") };
+    /// Gives the node an adjustable clock with offset 0, from its next start. The node rereads the offset every second.
+    pub fn attach(node: &mut NodeProcess, library: &Path) -> Result<WallClock, ProcessError> {
+        let clock = WallClock { node: node.name.clone(), offset_file: node.home().join("clock") };
         clock.set(0)?;
-        for (name, value) in environment(library, &clock.offset) {
+        for (name, value) in environment(library, &clock.offset_file) {
             node.set_environment(name, &value);
         }
         Ok(clock)
     }
 
-    /// Sets the clock to so many seconds before or after the right time.
+    /// Sets the offset from the real time, in seconds.
     pub fn set(&self, seconds: i64) -> Result<(), ProcessError> {
-        fs::write(&self.offset, format!("{seconds:+}\n")).map_err(|source| ProcessError::Io {
+        fs::write(&self.offset_file, format!("{seconds:+}\n")).map_err(|source| ProcessError::Io {
             name: self.node.clone(),
             action: "set the clock",
             source,

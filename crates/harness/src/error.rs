@@ -1,4 +1,4 @@
-//! Why a node does not run, or not as it should.
+//! Errors from starting and controlling node processes.
 
 use std::io;
 use std::process::ExitStatus;
@@ -6,14 +6,14 @@ use std::time::Duration;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ProcessError {
-    #[error("{name}: cannot {action}: {source}")]
+    #[error("{name}: failed to {action}: {source}")]
     Io { name: String, action: &'static str, source: io::Error },
-    #[error("{name} ended with {status}; the end of its log:\n{said}")]
-    Ended { name: String, status: ExitStatus, said: String },
-    #[error("{name}: somebody else keeps its port")]
-    PortTaken { name: String },
-    #[error("{name} does not run")]
+    #[error("{name} exited with {status}; last lines of its log:\n{log_tail}")]
+    Exited { name: String, status: ExitStatus, log_tail: String },
+    #[error("{name}: port is in use by another process")]
+    PortInUse { name: String },
+    #[error("{name} is not running")]
     NotRunning { name: String },
-    #[error("waited {limit:?} in vain for {what}")]
-    Waited { what: String, limit: Duration },
+    #[error("timed out after {timeout:?} waiting for {what}")]
+    TimedOut { what: String, timeout: Duration },
 }

@@ -1,8 +1,8 @@
-//! Requests as any program sends them.
+//! A generic HTTP client.
 
 use reqwest::ClientBuilder;
 
-/// What makes a client of HTTP. The library wants a cryptographic provider also where nothing is encrypted.
+/// Returns a builder for an HTTP client. Installs a crypto provider, which `reqwest` requires even for plaintext.
 pub fn http() -> ClientBuilder {
     let _ = conure_client::crypto().install_default();
     reqwest::Client::builder().no_proxy()

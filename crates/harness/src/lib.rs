@@ -1,23 +1,27 @@
-//! Real nodes: `conure-db` processes that are started, asked whether they live, signalled and started again.
+//! A harness that starts, probes, signals and restarts real `conure-db` processes.
 //!
-//! What `tests/cluster`, `conure-soak` and `conure-bench` share. In the order to read:
+//! It is shared by `tests/cluster`, `conure-soak` and `conure-bench`. Suggested reading order:
 //!
 //! ```text
-//! node    one process: its directory, its ports, its log, the signals it gets
-//! ports   ports that were free a moment ago      wait   waiting for a condition, with a deadline
-//! clock   a wall clock that can be set              error  why a node does not run
-//! http    a client of HTTP that knows nothing of ConureDB
+//! node    one process: its directory, ports, log and signals
+//! ports   allocation of free ports
+//! wait    polling for a condition, with a deadline
+//! clock   an adjustable wall clock
+//! error   process errors
+//! http    a generic HTTP client
+//! size    the choice between short and full-size runs of randomized tests
 //! ```
 //!
-//! It is the counterpart of the simulation: there the environment is made up, here it is this machine's.
-//! It knows no requests but the one that asks whether a node lives; what clients ask is its users' business.
-#![allow(clippy::disallowed_methods)] // this machine's files, processes, clock and sockets are the point
+//! It is the counterpart of the simulator, using the real machine instead of a simulated environment. The only request
+//! that it sends is the liveness probe; client requests are left to its callers.
+#![allow(clippy::disallowed_methods)] // the harness must use real files, processes, clocks and sockets
 
 pub mod clock;
 pub mod error;
 pub mod http;
 pub mod node;
 pub mod ports;
+pub mod size;
 pub mod wait;
 
 pub use clock::WallClock;
@@ -25,4 +29,5 @@ pub use error::ProcessError;
 pub use http::http;
 pub use node::NodeProcess;
 pub use ports::free_port;
-pub use wait::{LOOK_EVERY, PATIENCE, until};
+pub use size::test_size;
+pub use wait::{DEFAULT_TIMEOUT, POLL_INTERVAL, until};

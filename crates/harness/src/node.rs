@@ -1,7 +1,8 @@
-//! One `conure-db` process: its directory, its ports, its log, and the signals it gets.
+//! One `conure-db` process: its directory, ports, log and signals.
 //!
-//! Ports are chosen by binding port 0 and letting go. Another program may take one before the node does: a first
-//! start then takes other ports, a restart (whose address its peers know) waits for it to be free again.
+//! Ports are chosen by binding port 0 and closing the socket, so another process may take a port before the node binds
+//! it. A first start then chooses new ports. A restart waits for the port to become free, because the peers know the
+//! address.
 
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
@@ -18,15 +19,15 @@ use tokio::net::TcpStream;
 
 use super::error::ProcessError;
 use super::ports::free_port;
-use super::wait::{LOOK_EVERY, PATIENCE, until};
+use super::wait::{DEFAULT_TIMEOUT, POLL_INTERVAL, until};
 
-/// Lines of a node's log that an error shows.
+/// The number of log lines to include in an error.
 const LOG_TAIL_LINES: usize = 150;
 
-/// What a node may take to answer that it lives before it is asked again.
-const ANSWER_LIMIT: Duration = Duration::from_secs(5);
+/// The timeout of one liveness probe, after which it is retried.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A node. Dropped, it is killed and its directory removed.
+/// A node process. Dropping it kills the process and removes its directory.
 pub struct NodeProcess {
     pub name: String,
     program: PathBuf,
@@ -34,28 +35,28 @@ pub struct NodeProcess {
     data_dir: PathBuf,
     raft_port: u16,
     http_port: u16,
-    /// Where etcd's API is served, if it is.
+    /// The port of the etcd API, if enabled.
     etcd_port: Option<u16>,
     flags: Vec<String>,
     environment: Vec<(String, String)>,
     process: Option<Child>,
 }
 
-/// Why a process that was started gives no answer.
-enum Lost {
-    Port,
-    Otherwise(ExitStatus),
+/// The reason why a process exited before it responded.
+enum EarlyExit {
+    PortInUse,
+    Other(ExitStatus),
 }
 
 impl NodeProcess {
-    /// A node with these flags beside its name, directory and addresses. It does not run yet.
+    /// Creates a node without starting it. `flags` are passed in addition to its name, directory and addresses.
     pub fn new(
         program: &Path,
         name: &str,
         flags: &[impl AsRef<str>],
     ) -> Result<NodeProcess, ProcessError> {
         let io = |action| move |source| ProcessError::Io { name: name.to_owned(), action, source };
-        let home = tempfile::tempdir().map_err(io("make a directory"))?;
+        let home = tempfile::tempdir().map_err(io("create a temporary directory"))?;
         Ok(NodeProcess {
             name: name.to_owned(),
             program: program.to_owned(),
@@ -70,128 +71,131 @@ impl NodeProcess {
         })
     }
 
-    /// The same with its data elsewhere.
+    /// Uses another data directory.
     pub fn with_data_dir(mut self, data_dir: &Path) -> NodeProcess {
         self.data_dir = data_dir.to_owned();
         self
     }
 
-    /// Has the next starts serve etcd's API, which they do not otherwise: its port would be the same for all nodes.
+    /// Enables the etcd API on a free port for future starts. Without this call the API is disabled, because all nodes
+    /// would listen on its default port.
     pub fn with_etcd(mut self) -> Result<NodeProcess, ProcessError> {
-        self.etcd_port = Some(free_port().map_err(self.io("find a free port"))?);
+        self.etcd_port = Some(free_port().map_err(self.io_error("find a free port"))?);
         Ok(self)
     }
 
-    /// Sets a variable for the next starts. There are no others than those that are set here.
+    /// Sets an environment variable for future starts. The process inherits no variables.
     pub fn set_environment(&mut self, name: &str, value: &str) {
-        self.environment.retain(|(known, _)| known != name);
+        self.environment.retain(|(existing, _)| existing != name);
         self.environment.push((name.to_owned(), value.to_owned()));
     }
 
-    /// Replaces the flags for the next starts.
+    /// Replaces the flags for future starts.
     pub fn set_flags(&mut self, flags: &[impl AsRef<str>]) {
         self.flags = flags.iter().map(|flag| flag.as_ref().to_owned()).collect();
     }
 
-    /// Has the next starts run another program, of another release.
+    /// Replaces the binary for future starts, for example with that of another release.
     pub fn set_program(&mut self, program: &Path) {
         self.program = program.to_owned();
     }
 
-    /// Gives the node other ports for the next starts.
-    pub fn move_away(&mut self) -> Result<(), ProcessError> {
-        let port = || free_port().map_err(self.io("find a free port"));
+    /// Chooses new ports for future starts.
+    pub fn choose_new_ports(&mut self) -> Result<(), ProcessError> {
+        let port = || free_port().map_err(self.io_error("find a free port"));
         let ports = (port()?, port()?, self.etcd_port.map(|_| port()).transpose()?);
         (self.raft_port, self.http_port, self.etcd_port) = ports;
         Ok(())
     }
 
-    /// Gives two nodes each other's ports for the next starts.
-    pub fn swap_places(&mut self, other: &mut NodeProcess) {
+    /// Swaps the Raft and HTTP ports of two nodes for future starts.
+    pub fn swap_ports(&mut self, other: &mut NodeProcess) {
         std::mem::swap(&mut self.raft_port, &mut other.raft_port);
         std::mem::swap(&mut self.http_port, &mut other.http_port);
     }
 
-    /// Starts the node for the first time, and waits until it answers.
+    /// Starts the node for the first time, and waits until it responds.
     pub async fn start(&mut self) -> Result<(), ProcessError> {
         loop {
             self.spawn()?;
-            match self.answers().await? {
+            match self.wait_for_response().await? {
                 Ok(()) => return Ok(()),
-                Err(Lost::Port) => self.move_away()?,
-                Err(Lost::Otherwise(status)) => return Err(self.end(status)),
+                Err(EarlyExit::PortInUse) => self.choose_new_ports()?,
+                Err(EarlyExit::Other(status)) => return Err(self.exit_error(status)),
             }
         }
     }
 
-    /// Starts the node again, on its directory and its addresses, and waits until it answers.
+    /// Restarts the node with the same directory and addresses, and waits until it responds.
     pub async fn restart(&mut self) -> Result<(), ProcessError> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + DEFAULT_TIMEOUT;
         loop {
             self.spawn()?;
-            match self.answers().await? {
+            match self.wait_for_response().await? {
                 Ok(()) => return Ok(()),
-                Err(Lost::Port) if Instant::now() < deadline => {
-                    tokio::time::sleep(LOOK_EVERY).await;
+                Err(EarlyExit::PortInUse) if Instant::now() < deadline => {
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
-                Err(Lost::Port) => return Err(ProcessError::PortTaken { name: self.name.clone() }),
-                Err(Lost::Otherwise(status)) => return Err(self.end(status)),
+                Err(EarlyExit::PortInUse) => {
+                    return Err(ProcessError::PortInUse { name: self.name.clone() });
+                }
+                Err(EarlyExit::Other(status)) => return Err(self.exit_error(status)),
             }
         }
     }
 
-    /// Starts the process, and waits for nothing.
+    /// Starts the process without waiting for it to respond.
     pub fn spawn(&mut self) -> Result<(), ProcessError> {
-        assert!(self.process.is_none(), "{} still runs", self.name);
+        assert!(self.process.is_none(), "{} is still running", self.name);
         let path = self.log_path();
         let log = || OpenOptions::new().create(true).append(true).open(&path);
         let spawn = || self.command().stdout(log()?).stderr(log()?).spawn();
-        self.process = Some(spawn().map_err(self.io("start it"))?);
+        self.process = Some(spawn().map_err(self.io_error("start the process"))?);
         Ok(())
     }
 
-    /// Waits until a process that was started by [`NodeProcess::spawn`] answers.
+    /// Waits until a process that was started by [`NodeProcess::spawn`] responds.
     pub async fn wait_until_up(&mut self) -> Result<(), ProcessError> {
-        match self.answers().await? {
+        match self.wait_for_response().await? {
             Ok(()) => Ok(()),
-            Err(Lost::Port) => Err(ProcessError::PortTaken { name: self.name.clone() }),
-            Err(Lost::Otherwise(status)) => Err(self.end(status)),
+            Err(EarlyExit::PortInUse) => Err(ProcessError::PortInUse { name: self.name.clone() }),
+            Err(EarlyExit::Other(status)) => Err(self.exit_error(status)),
         }
     }
 
-    /// The command that runs this node.
+    /// Returns the command that runs this node.
     pub fn command(&self) -> Command {
-        let mut command = program(&self.program);
+        let mut command = clean_command(&self.program);
         command.current_dir(self.home.path());
         command.envs(self.environment.iter().map(|(name, value)| (name, value)));
         command.args(["--node-id", &self.name, "--data-dir"]).arg(&self.data_dir);
         command.args(["--raft-addr", &self.raft_addr(), "--http-addr", &self.http_addr()]);
-        if knows(&self.program, "--etcd-addr") {
+        if supports_flag(&self.program, "--etcd-addr") {
             command.args(["--etcd-addr", &self.etcd_addr().unwrap_or("none".into())]);
         }
         command.args(&self.flags);
         command
     }
 
-    /// Waits until HTTP is answered or the process has ended.
-    async fn answers(&mut self) -> Result<Result<(), Lost>, ProcessError> {
-        let begun = self.log().len();
-        let deadline = Instant::now() + PATIENCE;
+    /// Waits until the node responds over HTTP or the process exits.
+    async fn wait_for_response(&mut self) -> Result<Result<(), EarlyExit>, ProcessError> {
+        let log_start = self.log().len();
+        let deadline = Instant::now() + DEFAULT_TIMEOUT;
         loop {
-            if lives(&self.http_addr()).await {
+            if is_live(&self.http_addr()).await {
                 return Ok(Ok(()));
             }
-            if let Some(status) = self.has_ended()? {
-                return Ok(Err(match self.log()[begun..].contains("cannot listen") {
-                    true => Lost::Port,
-                    false => Lost::Otherwise(status),
+            if let Some(status) = self.try_wait()? {
+                return Ok(Err(match self.log()[log_start..].contains("cannot listen") {
+                    true => EarlyExit::PortInUse,
+                    false => EarlyExit::Other(status),
                 }));
             }
             if Instant::now() > deadline {
-                let what = format!("{} to answer", self.name);
-                return Err(ProcessError::Waited { what, limit: PATIENCE });
+                let what = format!("{} to respond", self.name);
+                return Err(ProcessError::TimedOut { what, timeout: DEFAULT_TIMEOUT });
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -203,7 +207,7 @@ impl NodeProcess {
         format!("127.0.0.1:{}", self.http_port)
     }
 
-    /// Where etcd's API is served, if it is.
+    /// Returns the address of the etcd API, if enabled.
     pub fn etcd_addr(&self) -> Option<String> {
         self.etcd_port.map(|port| format!("127.0.0.1:{port}"))
     }
@@ -216,7 +220,7 @@ impl NodeProcess {
         &self.data_dir
     }
 
-    /// Where the node's log is, and its data unless they are elsewhere.
+    /// Returns the node's home: the temporary directory that holds its log and, by default, its data.
     pub fn home(&self) -> &Path {
         self.home.path()
     }
@@ -225,19 +229,19 @@ impl NodeProcess {
         self.home.path().join("log")
     }
 
-    /// All that the process has said, over all its starts.
+    /// Returns the output of the process, across all starts.
     pub fn log(&self) -> String {
         fs::read(self.log_path())
             .map_or(String::new(), |log| String::from_utf8_lossy(&log).into_owned())
     }
 
-    /// Lines of the log with `text` in them.
+    /// Returns the log lines that contain `text`.
     pub fn log_lines(&self, text: &str) -> Vec<String> {
         self.log().lines().filter(|line| line.contains(text)).map(str::to_owned).collect()
     }
 
-    /// The end of the log.
-    pub fn last_words(&self) -> String {
+    /// Returns the tail of the log.
+    pub fn log_tail(&self) -> String {
         let log = self.log();
         let lines: Vec<&str> = log.lines().collect();
         lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n")
@@ -247,56 +251,56 @@ impl NodeProcess {
         self.process.is_some()
     }
 
-    /// The process, while it runs.
+    /// Returns the process id while the node is running.
     pub fn pid(&self) -> Option<Pid> {
         self.process.as_ref().map(Pid::from_child)
     }
 
     pub fn signal(&self, signal: Signal) -> Result<(), ProcessError> {
         let pid = self.pid().ok_or_else(|| self.not_running())?;
-        kill_process(pid, signal).map_err(|error| self.io("signal it")(error.into()))
+        kill_process(pid, signal).map_err(|error| self.io_error("signal the process")(error.into()))
     }
 
-    /// SIGKILL: no last words, no last writes.
+    /// Kills the process with SIGKILL, so that it cannot log or write anything further.
     pub fn kill(&mut self) -> Result<(), ProcessError> {
         let mut process = self.process.take().ok_or_else(|| self.not_running())?;
-        process.kill().and_then(|()| process.wait()).map_err(self.io("kill it"))?;
+        process.kill().and_then(|()| process.wait()).map_err(self.io_error("kill the process"))?;
         Ok(())
     }
 
-    /// SIGTERM, and how it ended.
+    /// Sends SIGTERM and returns the exit status.
     pub async fn terminate(&mut self) -> Result<ExitStatus, ProcessError> {
         self.signal(Signal::TERM)?;
-        self.ended().await
+        self.wait_for_exit().await
     }
 
-    /// Waits until the process ends by itself.
-    pub async fn ended(&mut self) -> Result<ExitStatus, ProcessError> {
-        let what = format!("{} to end", self.name);
-        until(&what, PATIENCE, async || self.has_ended().transpose()).await?
+    /// Waits until the process exits.
+    pub async fn wait_for_exit(&mut self) -> Result<ExitStatus, ProcessError> {
+        let what = format!("{} to exit", self.name);
+        until(&what, DEFAULT_TIMEOUT, async || self.try_wait().transpose()).await?
     }
 
-    /// How the process ended, if it has.
-    pub fn has_ended(&mut self) -> Result<Option<ExitStatus>, ProcessError> {
+    /// Returns the exit status, if the process has exited.
+    pub fn try_wait(&mut self) -> Result<Option<ExitStatus>, ProcessError> {
         let Some(process) = &mut self.process else { return Ok(None) };
-        let status = process.try_wait().map_err(self.io("look after it"))?;
+        let status = process.try_wait().map_err(self.io_error("check the process status"))?;
         if status.is_some() {
             self.process = None;
         }
         Ok(status)
     }
 
-    /// The memory of the process that is in RAM.
+    /// Returns the resident set size of the process.
     pub fn resident_bytes(&self) -> Result<u64, ProcessError> {
         self.memory_bytes("VmRSS:")
     }
 
-    /// The most that it ever had there.
+    /// Returns the peak resident set size.
     pub fn peak_resident_bytes(&self) -> Result<u64, ProcessError> {
         self.memory_bytes("VmHWM:")
     }
 
-    /// What of its memory is not read from files.
+    /// Returns the size of the anonymous (not file-backed) resident memory.
     pub fn allocated_bytes(&self) -> Result<u64, ProcessError> {
         self.memory_bytes("RssAnon:")
     }
@@ -304,32 +308,32 @@ impl NodeProcess {
     fn memory_bytes(&self, field: &str) -> Result<u64, ProcessError> {
         let pid = self.pid().ok_or_else(|| self.not_running())?;
         let path = format!("/proc/{}/status", pid.as_raw_nonzero());
-        let status = fs::read_to_string(path).map_err(self.io("read its memory"))?;
+        let status = fs::read_to_string(path).map_err(self.io_error("read the memory usage"))?;
         let line = status.lines().find_map(|line| line.strip_prefix(field));
         let kib = line.and_then(|line| line.trim().strip_suffix(" kB")?.trim().parse::<u64>().ok());
-        let missing = || self.io("read its memory")(io::ErrorKind::InvalidData.into());
+        let missing = || self.io_error("parse the memory usage")(io::ErrorKind::InvalidData.into());
         Ok(kib.ok_or_else(missing)? * 1024)
     }
 
-    /// Forgets everything the stopped node had on its disk.
+    /// Deletes the data directory of the stopped node.
     pub fn wipe(&self) -> Result<(), ProcessError> {
-        assert!(!self.is_running(), "{} still runs", self.name);
-        fs::remove_dir_all(&self.data_dir).map_err(self.io("remove its data"))
+        assert!(!self.is_running(), "{} is still running", self.name);
+        fs::remove_dir_all(&self.data_dir).map_err(self.io_error("remove the data directory"))
     }
 
-    /// Leaves the directory with the log, and the data unless they are elsewhere, for somebody to look at.
+    /// Keeps the temporary directory for inspection, and returns its path.
     pub fn keep_home(&mut self) -> &Path {
         self.home.disable_cleanup(true);
         self.home.path()
     }
 
-    fn io(&self, action: &'static str) -> impl FnOnce(io::Error) -> ProcessError + use<> {
+    fn io_error(&self, action: &'static str) -> impl FnOnce(io::Error) -> ProcessError + use<> {
         let name = self.name.clone();
         move |source| ProcessError::Io { name, action, source }
     }
 
-    fn end(&self, status: ExitStatus) -> ProcessError {
-        ProcessError::Ended { name: self.name.clone(), status, said: self.last_words() }
+    fn exit_error(&self, status: ExitStatus) -> ProcessError {
+        ProcessError::Exited { name: self.name.clone(), status, log_tail: self.log_tail() }
     }
 
     fn not_running(&self) -> ProcessError {
@@ -340,39 +344,41 @@ impl NodeProcess {
 impl Drop for NodeProcess {
     fn drop(&mut self) {
         if let Some(mut process) = self.process.take() {
-            // Also one that is stopped; it may have ended by itself meanwhile.
+            // SIGKILL also works on a stopped process. Errors are ignored, since it may already have exited.
             let _ = process.kill();
             let _ = process.wait();
         }
     }
 }
 
-/// A program of this project, untouched by settings in this environment.
-pub fn program(path: &Path) -> Command {
+/// Returns a command for one of the project's binaries, with a cleared environment so that it inherits no settings.
+pub fn clean_command(path: &Path) -> Command {
     let mut command = Command::new(path);
     command.env_clear().env("RUST_BACKTRACE", "1").stdin(Stdio::null());
     command
 }
 
-/// Whether a program has this flag. The one of a release before may not.
-fn knows(path: &Path, flag: &str) -> bool {
-    static TOLD: Mutex<BTreeMap<PathBuf, String>> = Mutex::new(BTreeMap::new());
-    let mut told = TOLD.lock().unwrap_or_else(PoisonError::into_inner);
-    let help = told.entry(path.to_owned()).or_insert_with(|| {
-        let output = program(path).arg("--help").output();
-        output.map_or(String::new(), |it| String::from_utf8_lossy(&it.stdout).into_owned())
+/// Returns whether a binary supports `flag`. An older release may not.
+fn supports_flag(path: &Path, flag: &str) -> bool {
+    static HELP_TEXTS: Mutex<BTreeMap<PathBuf, String>> = Mutex::new(BTreeMap::new());
+    let mut help_texts = HELP_TEXTS.lock().unwrap_or_else(PoisonError::into_inner);
+    let help = help_texts.entry(path.to_owned()).or_insert_with(|| {
+        let output = clean_command(path).arg("--help").output();
+        output.map_or(String::new(), |finished| {
+            String::from_utf8_lossy(&finished.stdout).into_owned()
+        })
     });
     help.contains(flag)
 }
 
-/// Whether a node answers at this HTTP address.
-async fn lives(address: &str) -> bool {
-    let ask = async {
+/// Returns whether `/livez` responds with 200 at this HTTP address.
+async fn is_live(address: &str) -> bool {
+    let probe = async {
         let mut stream = TcpStream::connect(address).await?;
         stream.write_all(b"GET /livez HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n").await?;
         let mut status_line = [0; b"HTTP/1.1 200".len()];
         stream.read_exact(&mut status_line).await?;
         io::Result::Ok(&status_line == b"HTTP/1.1 200")
     };
-    matches!(tokio::time::timeout(ANSWER_LIMIT, ask).await, Ok(Ok(true)))
+    matches!(tokio::time::timeout(PROBE_TIMEOUT, probe).await, Ok(Ok(true)))
 }

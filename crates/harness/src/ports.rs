@@ -1,16 +1,16 @@
-//! Ports that the system chose.
+//! Allocation of ephemeral ports.
 
 use std::collections::BTreeSet;
 use std::io;
 use std::net::TcpListener;
 use std::sync::{Mutex, PoisonError};
 
-/// A port that was free a moment ago and was not given to another node of this process.
+/// Returns a port that was free a moment ago and that this process has not handed out before.
 pub fn free_port() -> io::Result<u16> {
-    static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
+    static ALLOCATED: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
     loop {
         let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
-        if GIVEN.lock().unwrap_or_else(PoisonError::into_inner).insert(port) {
+        if ALLOCATED.lock().unwrap_or_else(PoisonError::into_inner).insert(port) {
             return Ok(port);
         }
     }

@@ -1,29 +1,29 @@
-//! Waiting for a condition: never for a time.
+//! Polling for a condition, instead of sleeping for a fixed time.
 
 use std::time::{Duration, Instant};
 
 use super::error::ProcessError;
 
-/// How long anything may take on a busy machine before one gives up.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+/// The default timeout, long enough for a busy machine.
+pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Pause between two looks at a condition.
-pub const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// The polling interval.
+pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Looks until there is something to see.
+/// Polls `poll` until it returns a value or `timeout` has elapsed.
 pub async fn until<T>(
     what: &str,
-    limit: Duration,
-    mut look: impl AsyncFnMut() -> Option<T>,
+    timeout: Duration,
+    mut poll: impl AsyncFnMut() -> Option<T>,
 ) -> Result<T, ProcessError> {
-    let deadline = Instant::now() + limit;
+    let deadline = Instant::now() + timeout;
     loop {
-        if let Some(found) = look().await {
+        if let Some(found) = poll().await {
             return Ok(found);
         }
         if Instant::now() >= deadline {
-            return Err(ProcessError::Waited { what: what.to_owned(), limit });
+            return Err(ProcessError::TimedOut { what: what.to_owned(), timeout });
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

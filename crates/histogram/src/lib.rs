@@ -1,21 +1,22 @@
-//! The histograms of openraft's statistics, with a bucket for each power of two.
+//! Histograms for openraft's statistics, with one bucket per power of two.
 //!
-//! openraft keeps them whether or not its feature `runtime-stats` shows them. The published crate of this name (up to 0.2.4) builds
-//! tables for all sixteen of its precisions at the first histogram: 26 MB, more than all the rest of an idle node. This one has
-//! the calls that openraft makes, and takes its place until either of the two crates changes that.
+//! openraft maintains histograms even without its `runtime-stats` feature. The published crate that has the same name
+//! as this one (up to 0.2.4) builds tables for all sixteen of its precisions on first use: 26 MB, more than the rest of
+//! an idle node. This crate provides only the calls that openraft makes, and replaces the published one until that
+//! crate or openraft fixes the problem.
 
 use std::fmt;
 use std::marker::PhantomData;
 
-/// Counts values by how many bits they have.
+/// A histogram that buckets values by bit length.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Histogram<T = ()> {
     counts: Vec<u64>,
-    /// openraft names the parameter.
+    /// Unused, but openraft specifies the type parameter.
     _slot: PhantomData<T>,
 }
 
-/// Of each percentile, the greatest value of its bucket.
+/// Percentiles, each reported as the upper bound of its bucket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PercentileStats {
     pub samples: u64,
@@ -25,7 +26,7 @@ pub struct PercentileStats {
     pub p99_9: u64,
 }
 
-/// Histograms under their names.
+/// A list of named histograms.
 #[derive(Debug, Clone, Default)]
 pub struct AsciiChart(Vec<(String, Histogram)>);
 
@@ -82,7 +83,9 @@ impl AsciiChart {
 
 impl fmt::Display for AsciiChart {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|(name, it)| writeln!(f, "{name}: {}", it.percentile_stats()))
+        self.0.iter().try_for_each(|(name, histogram)| {
+            writeln!(f, "{name}: {}", histogram.percentile_stats())
+        })
     }
 }
 
@@ -91,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_percentile_is_the_greatest_value_of_its_bucket() {
+    fn percentile_is_the_upper_bound_of_its_bucket() {
         let mut histogram = Histogram::<()>::new();
         assert_eq!(histogram.percentile_stats().p99_9, 0);
         for (value, times) in [(0, 500), (5, 400), (1_024, 90), (u64::MAX, 10)] {

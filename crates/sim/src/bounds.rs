@@ -1,92 +1,104 @@
-//! What must stay bounded on every node at every moment, whatever goes wrong: memory, queues, connections, files.
+//! Resource bounds that hold on every node under all faults: memory, queues, connections and files.
 //!
-//! Looked at is what the code bounds or counts by itself. Some bounds are settings, which the simulated nodes have
-//! small; others tell a leak, such as a watch that is still counted after its client has gone, or the file of a
-//! snapshot that nobody will finish.
+//! The checks use quantities that the nodes bound or count themselves. Some bounds are settings, which are small in
+//! simulation. Others detect leaks, such as a watch that is still counted after its client has disconnected, or the
+//! file of an abandoned snapshot.
 
 use super::environment::options;
 use super::operator::Operator;
 
-/// Connections of a node to each of its peers: one for each lane, and one to find out who answers.
+/// Connections from a node to each peer: one per class of traffic (lane), and one to identify the peer.
 const CONNECTIONS_PER_PEER: u64 = 5;
 
-/// Requests that wait on a node, of a kind: for peers to answer, of peers, for the Raft actor, for the log. For each peer
-/// the heartbeats of the seven seconds that a connection may take to fail, which were given up and have their place still,
-/// and as much again; and for eight clients some more. What queues up without end exceeds it.
-const MOST_WAITING_PER_PEER: u64 = 150;
-const MOST_WAITING_BESIDE: u64 = 64;
+/// Each request queue of a node (to peers, from peers, for the Raft actor, for the log) may hold this many requests per
+/// peer, plus `QUEUE_MARGIN` for up to eight clients. A connection may take seven seconds to fail, and abandoned
+/// heartbeats stay queued until then, so this is about twice the number of heartbeats in seven seconds. A queue that
+/// grows without bound still exceeds it.
+const MAX_QUEUED_PER_PEER: u64 = 150;
+const QUEUE_MARGIN: u64 = 64;
 
-/// The same when nobody asks for anything: heartbeats, reads of the autopilot and what looks at deadlines.
-const MOST_WAITING_AT_REST: u64 = 40;
+/// The bound on each request queue in an idle cluster, which has only heartbeats, autopilot reads and expiry checks.
+const MAX_QUEUED_WHEN_IDLE: u64 = 40;
 
-/// Tasks for each machine, those of its former lives that have not noticed their end yet included: openraft's, and one
-/// for each request that is served and for each direction of a connection. Far above what a run needs: it tells those
-/// that nobody counts and that only grow.
+/// The bound on live tasks per machine. It covers openraft's tasks, one per request in progress and one per direction
+/// of a connection, including tasks of previous starts that have not exited yet. This is far above what a run needs,
+/// and detects leaks of tasks that nothing else counts.
 const TASKS_PER_MACHINE: usize = 1_000;
 
-/// Segments of the log beside what its purge leaves: the one in use, and spares.
-const SEGMENTS_BESIDE: u64 = 8;
+/// Log segments allowed in addition to those that a purge leaves: the active one, and spares.
+const EXTRA_SEGMENTS: u64 = 8;
 
-/// The log of a node is cut when it has so many times the bytes of a checkpoint (`actors::raft::watch`).
+/// The log is purged when it reaches this multiple of `checkpoint_bytes`.
 const LOG_FACTOR: u64 = 3;
 
-/// Snapshots that are being received, or were and wait to be installed.
-const MOST_INCOMING: usize = 2;
+/// The bound on snapshots that are being received or waiting to be installed.
+const MAX_INCOMING_SNAPSHOTS: usize = 2;
 
-/// Looks at all nodes that run.
-pub fn look(operator: &Operator, watchers: usize) {
+/// Checks the bounds on all running nodes.
+pub fn check(operator: &Operator, watchers: usize) {
     let peers = operator.names().len() as u64 - 1;
-    look_for(operator, watchers, MOST_WAITING_PER_PEER * peers + MOST_WAITING_BESIDE);
+    check_limits(operator, watchers, MAX_QUEUED_PER_PEER * peers + QUEUE_MARGIN);
 }
 
-fn look_for(operator: &Operator, watchers: usize, most_waiting: u64) {
+fn check_limits(operator: &Operator, watchers: usize, max_queued: u64) {
     let world = &operator.world;
     let names = operator.names();
-    let exceeds = |what: String| operator.findings.violation(world, what);
+    let report = |message: String| operator.findings.violation(world, message);
     let tasks = tokio::runtime::Handle::current().metrics().num_alive_tasks();
     if tasks > names.len() * TASKS_PER_MACHINE {
-        exceeds(format!("{tasks} tasks are alive on {} machines", names.len()));
+        report(format!("{tasks} tasks are alive on {} machines", names.len()));
     }
     for name in &names {
-        let Some(load) = world.load(name) else { continue };
-        let most_staged = options(name, &[]).log.max_staged_bytes;
-        if load.staged_log_bytes > most_staged {
-            exceeds(format!("{} bytes wait for the log of {name}", load.staged_log_bytes));
+        let Some(usage) = world.resource_usage(name) else { continue };
+        let max_staged = options(name, &[]).log.max_staged_bytes;
+        if usage.staged_log_bytes > max_staged {
+            report(format!(
+                "{} bytes are staged for the log of {name}, which exceeds the limit",
+                usage.staged_log_bytes
+            ));
         }
-        if load.peer_connections > CONNECTIONS_PER_PEER * (names.len() as u64 - 1) {
-            exceeds(format!("{name} holds {} connections to peers", load.peer_connections));
+        if usage.peer_connections > CONNECTIONS_PER_PEER * (names.len() as u64 - 1) {
+            report(format!(
+                "{name} has {} peer connections, which exceeds the limit",
+                usage.peer_connections
+            ));
         }
-        if load.watchers > watchers as u64 {
-            exceeds(format!("{name} counts {} watchers, there are {watchers}", load.watchers));
+        if usage.watchers > watchers as u64 {
+            report(format!(
+                "{name} counts {} watchers, but at most {watchers} exist",
+                usage.watchers
+            ));
         }
-        for (what, waiting) in load.queues {
-            if waiting > most_waiting {
-                exceeds(format!("{waiting} requests wait {what} on {name}"));
+        for (queue, queued) in usage.queues {
+            if queued > max_queued {
+                report(format!(
+                    "{queued} requests are queued {queue} on {name}, which exceeds the limit"
+                ));
             }
         }
     }
 }
 
-/// Looks at all nodes when they are well and nobody asks them for anything.
-pub fn look_at_rest(operator: &Operator) {
-    look_for(operator, 0, MOST_WAITING_AT_REST);
+/// Checks the tighter bounds of a healthy, idle cluster.
+pub fn check_idle(operator: &Operator) {
+    check_limits(operator, 0, MAX_QUEUED_WHEN_IDLE);
     let world = &operator.world;
     let tasks = tokio::runtime::Handle::current().metrics().num_alive_tasks();
-    world.note(format_args!("{tasks} tasks are alive"));
+    world.trace(format_args!("{tasks} tasks are alive"));
     for name in operator.names() {
         let Some(disk) = world.disk(&name) else { continue };
         let options = options(&name, &[]);
-        let most_log_bytes = options.timing.checkpoint_bytes * LOG_FACTOR
-            + options.log.segment_bytes * SEGMENTS_BESIDE;
+        let max_log_bytes = options.timing.checkpoint_bytes * LOG_FACTOR
+            + options.log.segment_bytes * EXTRA_SEGMENTS;
         let files = disk.contents();
         let log_files = files.iter().filter(|(file, _)| file.starts_with("log-"));
         let log_bytes: u64 = log_files.map(|(_, content)| content.len() as u64).sum();
         let incoming: Vec<_> = files.keys().filter(|file| file.starts_with("incoming-")).collect();
-        if log_bytes > most_log_bytes || incoming.len() > MOST_INCOMING {
-            let what = format!(
-                "{name} has {log_bytes} bytes of log, and snapshots coming in {incoming:?}"
+        if log_bytes > max_log_bytes || incoming.len() > MAX_INCOMING_SNAPSHOTS {
+            let message = format!(
+                "{name} exceeds its file limits: {log_bytes} bytes of log, incoming snapshots {incoming:?}"
             );
-            operator.findings.violation(world, what);
+            operator.findings.violation(world, message);
         }
     }
 }

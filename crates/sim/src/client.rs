@@ -1,4 +1,4 @@
-//! Requests to nodes that may die before they answer, and waiting for what a cluster has to come to.
+//! Requests to nodes that may die before responding, and helpers that wait for a cluster state.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,45 +13,46 @@ use conuredb::actors::messages::{
     Service, Status, Transfer, Watch, Watching, Write,
 };
 use conuredb::types::{
-    AskedBy, Caller, Condition, Judged, Key, Lifetime, Operation, Outcome, Record, RequestId,
+    AskedBy, AuthorizedOperation, Caller, Condition, Key, Lifetime, Operation, Outcome, Record,
+    RequestId,
 };
 
-/// What a request to the data gives a node.
-const REQUEST_LIMIT: Duration = Duration::from_secs(3);
+/// The timeout of a data request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What a change of members or leaders gives a node.
-const CHANGE_LIMIT: Duration = Duration::from_secs(10);
+/// The timeout of a membership change.
+const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long [`wait_for`] waits.
-const WAIT_LIMIT: Duration = Duration::from_secs(30);
+/// The timeout of [`wait_for`].
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Who may do everything, as soon as there are users.
+/// The user with all permissions, once users exist.
 pub const ADMIN_USER: &str = "ada";
 
-fn gone() -> RequestError {
-    RequestError::NotReady { reason: "the node does not run".into() }
+fn not_running() -> RequestError {
+    RequestError::NotReady { reason: "the node is not running".into() }
 }
 
-fn lost() -> RequestError {
-    RequestError::OutcomeUnknown { reason: "the node died, or does not answer".into() }
+fn outcome_unknown() -> RequestError {
+    RequestError::OutcomeUnknown { reason: "the node died or did not respond".into() }
 }
 
-/// Sends a message to a node that may die, or stand still, before it answers; waits twice what the node was
-/// given.
-async fn ask<M>(
+/// Sends a message to a node that may die or hang before responding. Waits twice `node_timeout`, the node's own timeout.
+async fn request<M>(
     recipient: Option<impl Into<Service<M>>>,
     message: M,
-    limit: Duration,
+    node_timeout: Duration,
 ) -> Option<M::Result>
 where
     M: actix::Message + Send + 'static,
     M::Result: Send,
 {
-    timeout(limit * 2, recipient?.into().send(message)).await.ok()?.ok()
+    timeout(node_timeout * 2, recipient?.into().send(message)).await.ok()?.ok()
 }
 
 pub fn key_of(key: &str) -> Key {
-    Key::new(Bytes::copy_from_slice(key.as_bytes())).expect("a key")
+    Key::new(Bytes::copy_from_slice(key.as_bytes()))
+        .expect("simulated clients use only short, non-empty keys")
 }
 
 pub async fn put(
@@ -76,7 +77,8 @@ pub async fn delete(world: &World, node: &str, key: &str) -> Result<Outcome, Req
     write(world, node, operation, None).await
 }
 
-/// Writes as whoever may do everything, where clients have to sign in; judged anew when the rules have changed meanwhile.
+/// Writes as the administrator if users exist. Retries if the auth epoch changed between authorizing and applying the
+/// write.
 pub async fn write(
     world: &World,
     node: &str,
@@ -84,109 +86,114 @@ pub async fn write(
     request_id: Option<RequestId>,
 ) -> Result<Outcome, RequestError> {
     loop {
-        let Some(gateway) = world.gateway(node) else { return Err(gone()) };
-        let mut rules = gateway.security.access;
-        let (epoch, has_users) = (rules.borrow().epoch, !rules.borrow().users.is_empty());
+        let Some(gateway) = world.gateway(node) else { return Err(not_running()) };
+        let mut access = gateway.security.access;
+        let (epoch, has_users) = (access.borrow().epoch, !access.borrow().users.is_empty());
         let caller = Caller { user: ADMIN_USER.into(), is_admin: true };
         let operation = operation.clone();
-        let judged = match has_users {
-            true => Operation::Judged(Arc::new(Judged { epoch, caller, operation })),
+        let authorized = match has_users {
+            true => Operation::Judged(Arc::new(AuthorizedOperation { epoch, caller, operation })),
             false => operation,
         };
-        let outcome = send(world, node, judged, request_id.clone()).await?;
+        let outcome = send(world, node, authorized, request_id.clone()).await?;
+        // `Outdated` means that the auth epoch has changed.
         if outcome != Outcome::Outdated {
             return Ok(outcome);
         }
-        let changed = rules.wait_for(|rules| rules.epoch != epoch);
-        if !timeout(REQUEST_LIMIT, changed).await.is_ok_and(|it| it.is_ok()) {
-            return Err(RequestError::NotReady { reason: "the rules have changed".into() });
+        let changed = access.wait_for(|access| access.epoch != epoch);
+        if !timeout(REQUEST_TIMEOUT, changed).await.is_ok_and(|it| it.is_ok()) {
+            return Err(RequestError::NotReady { reason: "the auth epoch changed".into() });
         }
     }
 }
 
-/// Has a node propose an operation as it is.
+/// Submits an operation to a node unchanged, without adding authorization.
 pub async fn send(
     world: &World,
     node: &str,
     operation: Operation,
     request_id: Option<RequestId>,
 ) -> Result<Outcome, RequestError> {
-    let timeout = REQUEST_LIMIT;
+    let timeout = REQUEST_TIMEOUT;
     let write = Write { operation, request_id, timeout, forward: true, trace: None };
-    let Some(gateway) = world.gateway(node) else { return Err(gone()) };
-    ask(Some(gateway.write), write, REQUEST_LIMIT).await.unwrap_or(Err(lost()))
+    let Some(gateway) = world.gateway(node) else { return Err(not_running()) };
+    request(Some(gateway.write), write, REQUEST_TIMEOUT).await.unwrap_or(Err(outcome_unknown()))
 }
 
-/// A state to read from.
+/// Returns a read view with the given consistency.
 pub async fn view(
     world: &World,
     node: &str,
     consistency: Consistency,
 ) -> Result<ReadView, RequestError> {
-    let read = Read { consistency, timeout: REQUEST_LIMIT, forward: true };
+    let read = Read { consistency, timeout: REQUEST_TIMEOUT, forward: true };
     let recipient = world.gateway(node).map(|gateway| gateway.read);
-    ask(recipient, read, REQUEST_LIMIT).await.unwrap_or(Err(gone()))
+    request(recipient, read, REQUEST_TIMEOUT).await.unwrap_or(Err(not_running()))
 }
 
-/// Begins to watch a node.
+/// Starts a watch on a node.
 pub async fn watch(world: &World, node: &str, watch: Watch) -> Result<Watching, RequestError> {
     let recipient = world.gateway(node).map(|gateway| gateway.watch);
-    ask(recipient, watch, REQUEST_LIMIT).await.unwrap_or(Err(gone()))
+    request(recipient, watch, REQUEST_TIMEOUT).await.unwrap_or(Err(not_running()))
 }
 
-pub async fn record(world: &World, node: &str, key: &str) -> Result<Option<Record>, RequestError> {
+pub async fn get_record(
+    world: &World,
+    node: &str,
+    key: &str,
+) -> Result<Option<Record>, RequestError> {
     view(world, node, Consistency::Linearizable).await?.view.get(&key_of(key))
 }
 
 pub async fn get(world: &World, node: &str, key: &str) -> Result<Option<Bytes>, RequestError> {
-    Ok(record(world, node, key).await?.map(|record| record.value))
+    Ok(get_record(world, node, key).await?.map(|record| record.value))
 }
 
 pub async fn status(world: &World, node: &str) -> Option<Status> {
     let recipient = world.gateway(node).map(|gateway| gateway.status);
-    ask(recipient, GetStatus, REQUEST_LIMIT).await
+    request(recipient, GetStatus, REQUEST_TIMEOUT).await
 }
 
 pub async fn members(world: &World, node: &str) -> Option<Vec<Member>> {
     let recipient = world.gateway(node).map(|gateway| gateway.members);
-    Some(ask(recipient, GetMembers, REQUEST_LIMIT).await?.members)
+    Some(request(recipient, GetMembers, REQUEST_TIMEOUT).await?.members)
 }
 
 pub async fn transfer(world: &World, node: &str, to: &str) -> Result<(), RequestError> {
     let recipient = world.gateway(node).map(|gateway| gateway.transfer);
-    let transfer = Transfer { name: to.into(), timeout: REQUEST_LIMIT, trace: None };
-    ask(recipient, transfer, REQUEST_LIMIT).await.unwrap_or(Err(gone()))
+    let transfer = Transfer { name: to.into(), timeout: REQUEST_TIMEOUT, trace: None };
+    request(recipient, transfer, REQUEST_TIMEOUT).await.unwrap_or(Err(not_running()))
 }
 
-pub async fn join(world: &World, at: &str, name: &str) -> Result<(), RequestError> {
-    ask_to_join(world, at, joining(name, AskedBy::Operator)).await
+pub async fn join(world: &World, via: &str, name: &str) -> Result<(), RequestError> {
+    send_join(world, via, join_request(name, AskedBy::Operator)).await
 }
 
-/// A request to let in the node on a machine, under the machine's name.
-pub fn joining(machine: &str, asked_by: AskedBy) -> Join {
+/// Builds a join request for the node on `machine`, named after the machine.
+pub fn join_request(machine: &str, requester: AskedBy) -> Join {
     Join {
         name: machine.into(),
         raft_addr: raft_addr(machine),
         http_addr: String::new(),
         voter: true,
-        asked_by,
-        timeout: CHANGE_LIMIT,
+        asked_by: requester,
+        timeout: MEMBERSHIP_TIMEOUT,
         trace: None,
     }
 }
 
-pub async fn ask_to_join(world: &World, at: &str, join: Join) -> Result<(), RequestError> {
-    let recipient = world.gateway(at).map(|gateway| gateway.join);
-    ask(recipient, join, CHANGE_LIMIT).await.unwrap_or(Err(gone()))
+pub async fn send_join(world: &World, via: &str, join: Join) -> Result<(), RequestError> {
+    let recipient = world.gateway(via).map(|gateway| gateway.join);
+    request(recipient, join, MEMBERSHIP_TIMEOUT).await.unwrap_or(Err(not_running()))
 }
 
-pub async fn remove(world: &World, at: &str, name: &str) -> Result<(), RequestError> {
-    let remove = Remove { name: name.into(), timeout: CHANGE_LIMIT, trace: None };
-    let recipient = world.gateway(at).map(|gateway| gateway.remove);
-    ask(recipient, remove, CHANGE_LIMIT).await.unwrap_or(Err(gone()))
+pub async fn remove(world: &World, via: &str, name: &str) -> Result<(), RequestError> {
+    let remove = Remove { name: name.into(), timeout: MEMBERSHIP_TIMEOUT, trace: None };
+    let recipient = world.gateway(via).map(|gateway| gateway.remove);
+    request(recipient, remove, MEMBERSHIP_TIMEOUT).await.unwrap_or(Err(not_running()))
 }
 
-/// Waits until all nodes agree on a leader, and names it.
+/// Waits until all nodes agree on a leader, and returns its name.
 pub async fn leader(world: &World, names: &[&str]) -> String {
     wait_for(world, "all nodes to agree on a leader", async |world| {
         let mut leaders = Vec::new();
@@ -204,13 +211,13 @@ pub async fn leader(world: &World, names: &[&str]) -> String {
 
 pub async fn wait_for_voters(world: &World, names: &[&str], voters: usize) {
     wait_for(world, "all nodes to see all voters and be ready", async |world| {
-        are_well(world, names, voters).await.then_some(())
+        are_healthy(world, names, voters).await.then_some(())
     })
     .await
 }
 
-/// Whether all nodes are ready and see so many members, all of them voters.
-pub async fn are_well(world: &World, names: &[&str], voters: usize) -> bool {
+/// Returns whether all nodes are ready and see exactly `voters` members, all of them voters.
+pub async fn are_healthy(world: &World, names: &[&str], voters: usize) -> bool {
     for name in names {
         let ready = status(world, name).await.is_some_and(|status| status.not_ready.is_empty());
         let Some(members) = members(world, name).await else { return false };
@@ -221,14 +228,21 @@ pub async fn are_well(world: &World, names: &[&str], voters: usize) -> bool {
     true
 }
 
-/// Waits for a condition, which has to come within half a minute of simulated time.
-pub async fn wait_for<T>(world: &World, what: &str, probe: impl AsyncFn(&World) -> Option<T>) -> T {
-    let deadline = Instant::now() + WAIT_LIMIT;
+/// Polls `probe` until it returns a value. Panics after 30 seconds of simulated time.
+pub async fn wait_for<T>(
+    world: &World,
+    condition: &str,
+    probe: impl AsyncFn(&World) -> Option<T>,
+) -> T {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
-        if let Some(found) = probe(world).await {
-            return found;
+        if let Some(value) = probe(world).await {
+            return value;
         }
-        assert!(Instant::now() < deadline, "waited {WAIT_LIMIT:?} of simulated time for {what}");
+        assert!(
+            Instant::now() < deadline,
+            "timed out after {WAIT_TIMEOUT:?} of simulated time waiting for {condition}"
+        );
         sleep(Duration::from_millis(50)).await;
     }
 }

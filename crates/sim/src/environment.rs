@@ -1,5 +1,4 @@
-//! What stands in place of the operating system: randomness and clocks from the seed, seeds without HTTP, and the
-//! settings of a simulated node.
+//! The environment of a simulated node: seeded randomness, clocks, seed nodes reached without HTTP, and node settings.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
@@ -12,7 +11,7 @@ use rand::{RngCore, SeedableRng};
 use tokio::time::{Instant, sleep, timeout};
 
 use conuredb::actors::membership::autopilot::Rules;
-use conuredb::actors::membership::seeds::{Cluster, MemberOfIt, Seeds};
+use conuredb::actors::membership::seeds::{Cluster, ClusterMember, Seeds};
 use conuredb::actors::messages::{Gateway, GetMembers, GetStatus, Join, Member};
 use conuredb::actors::node::{NodeOptions, Threads};
 use conuredb::actors::peer::handshake::{PeerInfo, Secret};
@@ -25,12 +24,12 @@ use conuredb::types::{AskedBy, NEWEST_LEVEL, Retention};
 /// The port every simulated node listens on.
 const PORT: u16 = 7001;
 
-/// When simulated time begins, milliseconds since the Unix epoch: in 2027, when the clocks of real nodes are right.
-const BEGINNING_MS: i64 = 1_800_000_000_000;
+/// The start of simulated time, in milliseconds since the Unix epoch: a plausible date in 2027.
+const START_UNIX_MS: i64 = 1_800_000_000_000;
 
 const HOUR_MS: u64 = 3_600_000;
 
-/// Chance from a seed, shared by all that draws in a run.
+/// The seeded random number generator that everything in a run shares.
 pub struct SeededRandom(Mutex<SmallRng>);
 
 impl SeededRandom {
@@ -41,37 +40,38 @@ impl SeededRandom {
 
 impl Random for SeededRandom {
     fn next_u64(&self) -> u64 {
-        self.0.lock().expect("no draw panics").next_u64()
+        self.0.lock().expect("mutex poisoned").next_u64()
     }
 }
 
-/// Simulated time as one machine's wall clock shows it: it may be wrong, and drift.
+/// The wall clock of one machine. It follows simulated time, with an offset and a drift.
 pub struct SimClock {
-    began: Instant,
-    ahead_ms: AtomicI64,
+    started_at: Instant,
+    offset_ms: AtomicI64,
     drift_ppm: AtomicI64,
 }
 
 impl SimClock {
-    pub fn new(began: Instant) -> SimClock {
-        SimClock { began, ahead_ms: AtomicI64::new(0), drift_ppm: AtomicI64::new(0) }
+    pub fn new(started_at: Instant) -> SimClock {
+        SimClock { started_at, offset_ms: AtomicI64::new(0), drift_ppm: AtomicI64::new(0) }
     }
 
-    /// Puts the clock forward, or back.
+    /// Moves the clock forward or backward.
     pub fn jump(&self, by_ms: i64) {
-        self.ahead_ms.fetch_add(by_ms, Ordering::Relaxed);
+        self.offset_ms.fetch_add(by_ms, Ordering::Relaxed);
     }
 
-    /// Puts the clock up to an hour or ten days forward or back, or has it gain or lose up to a tenth.
-    pub fn go_wrong(&self, jumps: bool, random: &dyn Random) {
-        let within = |most: u64| random.below(2 * most) as i64 - most as i64;
+    /// If `jumps` is set, makes the clock jump in either direction, by up to an hour or up to ten days. Otherwise makes
+    /// it drift by up to 10 %.
+    pub fn inject_fault(&self, jumps: bool, random: &dyn Random) {
+        let within = |max: u64| random.below(2 * max) as i64 - max as i64;
         match jumps {
             true => self.jump(within([HOUR_MS, 240 * HOUR_MS][random.below(2) as usize])),
             false => self.drift(within(100_000)),
         }
     }
 
-    /// Has the clock gain so many microseconds each second from the beginning of the run on.
+    /// Sets the drift in microseconds per second. It applies retroactively from the start of the run.
     pub fn drift(&self, ppm: i64) {
         self.drift_ppm.store(ppm, Ordering::Relaxed);
     }
@@ -79,32 +79,32 @@ impl SimClock {
 
 impl Clock for SimClock {
     fn unix_ms(&self) -> u64 {
-        let elapsed_ms = self.began.elapsed().as_millis() as i64;
+        let elapsed_ms = self.started_at.elapsed().as_millis() as i64;
         let gained_ms = elapsed_ms * self.drift_ppm.load(Ordering::Relaxed) / 1_000_000;
-        let ms = BEGINNING_MS + elapsed_ms + gained_ms + self.ahead_ms.load(Ordering::Relaxed);
+        let ms = START_UNIX_MS + elapsed_ms + gained_ms + self.offset_ms.load(Ordering::Relaxed);
         ms.max(0) as u64
     }
 }
 
-/// Where requests enter the nodes that run.
+/// The gateways (the handles to a node's actors) of the running nodes, by machine name.
 pub type Gateways = Arc<Mutex<BTreeMap<String, Gateway>>>;
 
-/// How long a node goes on asking a seed, and its pause between two attempts.
-const SEED_LIMIT: Duration = Duration::from_secs(5);
-const SEED_PAUSE: Duration = Duration::from_millis(200);
+/// The timeout of a join through a seed node, and the delay between attempts.
+const SEED_TIMEOUT: Duration = Duration::from_secs(5);
+const SEED_RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// Joins through another node's gateway instead of its HTTP port, again and again until it is let in or time is up.
+/// Seed nodes reached through their gateways instead of HTTP. A join retries until it succeeds or times out.
 pub struct SimSeeds {
     pub gateways: Gateways,
-    /// Whether answers arrive.
-    pub answer: Arc<AtomicBool>,
+    /// Whether responses to joins are delivered.
+    pub delivers_responses: Arc<AtomicBool>,
 }
 
 impl SimSeeds {
-    /// Of the node on a machine, named by itself or by its HTTP address.
+    /// Returns the gateway of a seed, given as a machine name or an HTTP address.
     fn gateway(&self, seed: &str) -> Option<Gateway> {
         let host = seed.strip_prefix("http://").and_then(|seed| seed.split(':').next());
-        let gateways = self.gateways.lock().expect("no holder panics");
+        let gateways = self.gateways.lock().expect("mutex poisoned");
         gateways.get(host.unwrap_or(seed)).cloned()
     }
 }
@@ -118,56 +118,57 @@ impl Seeds for SimSeeds {
         asked_by: AskedBy,
     ) -> BoxFuture<'static, Result<(), String>> {
         let gateway = self.gateway(seed);
-        let answer = self.answer.clone();
+        let delivers_responses = self.delivers_responses.clone();
         let join = Join {
             name: own.name.clone(),
             raft_addr: own.raft_addr.clone(),
             http_addr: own.http_addr.clone(),
             voter,
             asked_by,
-            timeout: SEED_LIMIT,
+            timeout: SEED_TIMEOUT,
             trace: None,
         };
         Box::pin(async move {
-            let gateway = gateway.ok_or("it does not run")?;
-            let deadline = Instant::now() + SEED_LIMIT;
+            let gateway = gateway.ok_or("the seed node is not running")?;
+            let deadline = Instant::now() + SEED_TIMEOUT;
             loop {
                 let joined = gateway.join.send(join.clone()).await;
                 let failure = match joined {
-                    Ok(Ok(())) if answer.load(Ordering::Relaxed) => return Ok(()),
-                    Ok(Ok(())) => "its answer was lost".to_owned(),
+                    Ok(Ok(())) if delivers_responses.load(Ordering::Relaxed) => return Ok(()),
+                    Ok(Ok(())) => "the response was lost".to_owned(),
                     Ok(Err(error)) => error.to_string(),
                     Err(error) => return Err(error.to_string()),
                 };
                 if Instant::now() >= deadline {
                     return Err(failure);
                 }
-                sleep(SEED_PAUSE).await;
+                sleep(SEED_RETRY_DELAY).await;
             }
         })
     }
 
     fn cluster(&self, address: &str) -> BoxFuture<'static, Result<Option<Cluster>, String>> {
         let gateway = self.gateway(address);
-        let asking = async move {
-            let gateway = gateway.ok_or("it does not run")?;
-            let failed = |error: actix::MailboxError| error.to_string();
-            let status = gateway.status.send(GetStatus).await.map_err(failed)?;
-            let known = gateway.members.send(GetMembers).await.map_err(failed)?;
+        let query = async move {
+            let gateway = gateway.ok_or("the seed node is not running")?;
+            let to_message = |error: actix::MailboxError| error.to_string();
+            let status = gateway.status.send(GetStatus).await.map_err(to_message)?;
+            let membership = gateway.members.send(GetMembers).await.map_err(to_message)?;
             let member =
-                |Member { name, raft_addr, voter, .. }| MemberOfIt { name, raft_addr, voter };
-            let members = known.members.into_iter().map(member).collect();
-            let cluster = Cluster { leader: known.leader.map(|leader| leader.raft_addr), members };
+                |Member { name, raft_addr, voter, .. }| ClusterMember { name, raft_addr, voter };
+            let members = membership.members.into_iter().map(member).collect();
+            let cluster =
+                Cluster { leader: membership.leader.map(|leader| leader.raft_addr), members };
             Ok(status.cluster_id.is_some().then_some(cluster))
         };
         Box::pin(async {
-            let answer = timeout(SEED_LIMIT, asking).await;
-            answer.unwrap_or_else(|_| Err("no answer".to_owned()))
+            let response = timeout(SEED_TIMEOUT, query).await;
+            response.unwrap_or_else(|_| Err("no response".to_owned()))
         })
     }
 }
 
-/// The settings of the node on a machine.
+/// Returns the settings of the node on a machine.
 pub fn options(machine: &str, seeds: &[&str]) -> NodeOptions {
     NodeOptions {
         name: machine.into(),
@@ -196,7 +197,7 @@ pub fn options(machine: &str, seeds: &[&str]) -> NodeOptions {
         store: StoreOptions { cache_bytes: 1 << 20 },
         log: LogOptions {
             segment_bytes: 64 << 10,
-            // A transaction with four long values fits, each of them with less than 12,000 bytes.
+            // Large enough for a transaction with four large values of under 12,000 bytes each.
             max_payload_bytes: 48 << 10,
             cache_bytes: 64 << 10,
             max_staged_bytes: 4 << 20,
@@ -207,9 +208,9 @@ pub fn options(machine: &str, seeds: &[&str]) -> NodeOptions {
     }
 }
 
-/// Timing by a clock that runs at so many thousandths of the right speed: simulated time is one, so that what a node
-/// measures with a fast clock is shorter.
-pub fn by_clock(timing: RaftTiming, per_mille: u32) -> RaftTiming {
+/// Scales the timing for a clock that runs at `per_mille` thousandths of the true rate. All nodes share one simulated
+/// time, so a fast clock is modelled by shorter intervals.
+pub fn scale_timing(timing: RaftTiming, per_mille: u32) -> RaftTiming {
     let real = |measured: Duration| measured * 1_000 / per_mille;
     RaftTiming {
         heartbeat_interval: real(timing.heartbeat_interval),
@@ -220,11 +221,16 @@ pub fn by_clock(timing: RaftTiming, per_mille: u32) -> RaftTiming {
     }
 }
 
-/// How fast the clocks of nodes may be, in thousandths: the drift that reads by lease count on, 50 of 300 ms, is between the
-/// slowest and the fastest.
+/// The range of clock rates, in thousandths of the true rate. The slowest and the fastest differ by about the drift
+/// that lease reads tolerate: 50 ms (`lease_clock_drift`) in 300 ms (`election_timeout_min`).
 pub const CLOCK_RATES: std::ops::RangeInclusive<u32> = 920..=1_080;
 
-/// Where the node on a machine answers its peers.
+/// Returns the etcd URL that a machine advertises after its `start`-th start. It changes with every start.
+pub(crate) fn etcd_url(machine: &str, start: u64) -> String {
+    format!("http://{machine}:{}", 2_378 + start)
+}
+
+/// Returns the Raft address of the node on a machine.
 pub fn raft_addr(machine: &str) -> String {
     format!("{machine}:{PORT}")
 }

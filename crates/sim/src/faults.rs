@@ -1,11 +1,11 @@
-//! What goes wrong in a run: which kinds, when and where, drawn from the seed.
+//! Fault injection. The seed determines the kind, time and target of each fault.
 //!
-//! Each seed has a mix of its own: about half of the kinds, so that some runs have only lost
-//! packets and others only disks, and a pace of its own. Most faults end by themselves after a while.
+//! Each seed has its own fault rate and uses about half of the kinds, so that some runs have only packet loss and
+//! others only disk faults. Most faults heal after a while.
 //!
-//! Bits are flipped on one machine of a run, the same for all such faults, and in the log only in records that
-//! later ones prove durable: the last flush before a crash cannot prove that it ended (`storage::log`), so
-//! damage there looks like a write that was torn.
+//! All bit flips of a run hit the same machine. In the log, they hit only records that a later record marks as synced.
+//! Corruption in the last flush before a crash is indistinguishable from a torn write, because nothing proves that this
+//! flush completed (see `storage::log`).
 
 mod plan;
 
@@ -19,39 +19,39 @@ use tokio::time::{Instant, sleep_until};
 use self::plan::Kind;
 pub use self::plan::Plan;
 use super::client::{join, remove, transfer};
-use super::net::Weather;
+use super::net::LinkQuality;
 use super::operator::Operator;
 use super::world::World;
 use conuredb::storage::disk::{Calls, Disk, Fault as DiskFault, MemDisk};
 use conuredb::storage::kv;
 use conuredb::storage::log::inspect;
 
-/// How often the operator looks at the machines.
-const TEND_EVERY: Duration = Duration::from_millis(100);
+/// The interval at which the simulated operator checks the machines.
+const SUPERVISE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A call that fails, and has no effect or a part of it.
-const FAILS: DiskFault = DiskFault::Error(std::io::ErrorKind::Other);
+/// A disk call that fails with no effect or a partial effect.
+const IO_ERROR: DiskFault = DiskFault::Error(std::io::ErrorKind::Other);
 
-/// How a fault that lasts ends.
-enum End {
+/// The action that ends a lasting fault.
+enum Repair {
     Links,
     Pause(String),
     SlowDisk(String),
-    Full(String),
+    DiskFull(String),
 }
 
-/// Carries a plan out.
+/// The executor of a fault plan.
 pub struct Faults<'a> {
     operator: &'a Operator,
     plan: Plan,
-    ends: Vec<(Instant, End)>,
-    /// Changes of members and leaders that wait for an answer.
-    chores: FuturesUnordered<LocalBoxFuture<'static, ()>>,
+    repairs: Vec<(Instant, Repair)>,
+    /// Membership changes and leadership transfers in flight.
+    admin_requests: FuturesUnordered<LocalBoxFuture<'static, ()>>,
 }
 
 impl<'a> Faults<'a> {
     pub fn new(operator: &'a Operator, plan: Plan) -> Faults<'a> {
-        Faults { operator, plan, ends: Vec::new(), chores: FuturesUnordered::new() }
+        Faults { operator, plan, repairs: Vec::new(), admin_requests: FuturesUnordered::new() }
     }
 
     fn world(&self) -> &World {
@@ -62,192 +62,198 @@ impl<'a> Faults<'a> {
         self.world().random.below(bound)
     }
 
-    fn ms(&self, least: u64, more: u64) -> Duration {
-        Duration::from_millis(least + self.below(more))
+    fn random_duration(&self, min_ms: u64, spread_ms: u64) -> Duration {
+        Duration::from_millis(min_ms + self.below(spread_ms))
     }
 
-    fn any(&self) -> String {
+    fn random_machine(&self) -> String {
         let names = self.operator.names();
         names[self.below(names.len() as u64) as usize].clone()
     }
 
-    /// Two machines.
-    fn pair(&self) -> (String, String) {
+    /// Chooses two different machines.
+    fn random_pair(&self) -> (String, String) {
         let names = self.operator.names();
         let one = self.below(names.len() as u64) as usize;
         let other = (one + 1 + self.below(names.len() as u64 - 1) as usize) % names.len();
         (names[one].clone(), names[other].clone())
     }
 
-    /// A machine of a minority: time that passes while no node runs is what a majority of the wall clocks says.
-    fn with_wrong_clock(&self) -> String {
+    /// Chooses a machine for a clock fault, always from the same minority. The cluster derives the length of a total
+    /// outage from a majority of the wall clocks, so a majority must stay correct.
+    fn clock_victim(&self) -> String {
         let names = self.operator.names();
-        let wrong = self.below((names.len() as u64 - 1) / 2) as usize;
-        names[(self.plan.victim + wrong) % names.len()].clone()
+        let offset = self.below((names.len() as u64 - 1) / 2) as usize;
+        names[(self.plan.victim + offset) % names.len()].clone()
     }
 
-    fn victim(&self) -> String {
+    fn corruption_victim(&self) -> String {
         self.operator.names()[self.plan.victim].clone()
     }
 
-    /// Lets things go wrong until the plan is over, then ends what still lasts.
+    /// Injects faults for the duration of the plan, then ends those that are still active.
     pub async fn run(mut self) {
-        let over = Instant::now() + self.plan.lasts;
-        let mut next = Instant::now() + self.ms(50, self.plan.pause.as_millis() as u64);
-        while Instant::now() < over {
-            let look = (Instant::now() + TEND_EVERY).min(next).min(over);
+        let deadline = Instant::now() + self.plan.duration;
+        let mut next_fault_at =
+            Instant::now() + self.random_duration(50, self.plan.max_interval.as_millis() as u64);
+        while Instant::now() < deadline {
+            let wake_at = (Instant::now() + SUPERVISE_INTERVAL).min(next_fault_at).min(deadline);
             tokio::select! {
                 biased;
-                Some(()) = self.chores.next(), if !self.chores.is_empty() => {}
-                () = sleep_until(look) => {}
+                Some(()) = self.admin_requests.next(), if !self.admin_requests.is_empty() => {}
+                () = sleep_until(wake_at) => {}
             }
-            self.end_what_is_due();
-            if Instant::now() >= next {
-                self.strike().await;
-                next = Instant::now() + self.ms(20, self.plan.pause.as_millis() as u64);
+            self.run_due_repairs();
+            if Instant::now() >= next_fault_at {
+                self.inject_random().await;
+                next_fault_at = Instant::now()
+                    + self.random_duration(20, self.plan.max_interval.as_millis() as u64);
             }
-            self.operator.tend().await;
+            self.operator.supervise().await;
         }
-        self.operator.end_faults();
+        self.operator.repair_faults();
         self.operator.start_all().await;
-        while self.chores.next().await.is_some() {}
+        while self.admin_requests.next().await.is_some() {}
     }
 
-    fn end_what_is_due(&mut self) {
+    fn run_due_repairs(&mut self) {
         let now = Instant::now();
         let (due, later) =
-            std::mem::take(&mut self.ends).into_iter().partition(|(at, _)| *at <= now);
-        self.ends = later;
-        let due: Vec<(Instant, End)> = due;
-        for (_, end) in due {
-            match end {
-                End::Links => {
-                    self.world().note("links heal");
+            std::mem::take(&mut self.repairs).into_iter().partition(|(at, _)| *at <= now);
+        self.repairs = later;
+        let due: Vec<(Instant, Repair)> = due;
+        for (_, repair) in due {
+            match repair {
+                Repair::Links => {
+                    self.world().trace("links heal");
                     self.world().network.heal();
                 }
-                End::Pause(name) => {
-                    self.world().note(format_args!("{name} goes on"));
-                    self.world().network.hold(&name, false);
-                    self.world().hold(&name, false);
+                Repair::Pause(name) => {
+                    self.world().trace(format_args!("{name} resumes"));
+                    self.world().network.set_paused(&name, false);
+                    self.world().set_paused(&name, false);
                 }
-                End::SlowDisk(name) => self.world().hold(&name, false),
-                End::Full(name) => {
-                    self.world().leave_room(&name, None);
-                    self.operator.note_room(&name, false);
+                Repair::SlowDisk(name) => self.world().set_paused(&name, false),
+                Repair::DiskFull(name) => {
+                    self.world().set_free_space(&name, None);
+                    self.operator.set_disk_full(&name, false);
                 }
             }
         }
     }
 
-    fn end_after(&mut self, after: Duration, end: End) {
-        self.ends.push((Instant::now() + after, end));
+    fn schedule_repair(&mut self, after: Duration, repair: Repair) {
+        self.repairs.push((Instant::now() + after, repair));
     }
 
-    /// One fault.
-    async fn strike(&mut self) {
+    /// Injects one random fault.
+    async fn inject_random(&mut self) {
         let (kind, name) = self.plan.kinds[self.below(self.plan.kinds.len() as u64) as usize];
         if self.inject(kind, name).await {
-            self.operator.findings.fault(name);
+            self.operator.findings.record_fault(name);
         }
     }
 
-    /// False when it had nothing to act on.
-    async fn inject(&mut self, kind: Kind, called: &str) -> bool {
-        let at = match kind {
-            Kind::ClockJump | Kind::ClockDrift => self.with_wrong_clock(),
-            _ if kind.hurts() => self.victim(),
-            _ => self.any(),
+    /// Injects a fault of this kind. Returns `false` if it had nothing to act on.
+    async fn inject(&mut self, kind: Kind, label: &str) -> bool {
+        let target = match kind {
+            Kind::ClockJump | Kind::ClockDrift => self.clock_victim(),
+            _ if kind.destroys_data() => self.corruption_victim(),
+            _ => self.random_machine(),
         };
-        self.world().note(format_args!("FAULT {called} ({at})"));
+        self.world().trace(format_args!("FAULT {label} ({target})"));
         match kind {
             Kind::Crash | Kind::Kill => {
-                let down = self.ms(0, 2_500);
-                self.operator.take_down(&at, kind == Kind::Crash, down);
+                let downtime = self.random_duration(0, 2_500);
+                self.operator.take_down(&target, kind == Kind::Crash, downtime);
             }
             Kind::CrashAll => {
                 for name in self.operator.names() {
-                    let down = self.ms(0, 600);
-                    self.operator.take_down(&name, true, down);
+                    let downtime = self.random_duration(0, 600);
+                    self.operator.take_down(&name, true, downtime);
                 }
             }
             Kind::CrashInRecovery => {
-                let (down, calls) = (self.ms(0, 500), self.below(60));
-                self.operator.take_down(&at, true, down);
-                self.operator.cut_recovery(&at, calls);
+                let (downtime, calls) = (self.random_duration(0, 500), self.below(60));
+                self.operator.take_down(&target, true, downtime);
+                self.operator.cut_power_during_recovery(&target, calls);
             }
             Kind::CrashAtCall => {
                 let calls = self.below(30);
-                return self.with_disk(&at, |disk| disk.cut_power_after(calls));
+                return self.with_disk(&target, |disk| disk.cut_power_after(calls));
             }
-            Kind::WriteError => return self.fail_call(&at, Calls::Write, FAILS),
-            Kind::SyncError => return self.fail_call(&at, Calls::Sync, FAILS),
-            Kind::SyncForgets => {
-                return self.fail_call(&at, Calls::Sync, DiskFault::SyncForgets);
+            Kind::WriteError => return self.fail_call(&target, Calls::Write, IO_ERROR),
+            Kind::SyncError => return self.fail_call(&target, Calls::Sync, IO_ERROR),
+            Kind::SyncLosesWrites => {
+                return self.fail_call(&target, Calls::Sync, DiskFault::SyncForgets);
             }
-            Kind::ReadError => return self.fail_call(&at, Calls::Read, FAILS),
+            Kind::ReadError => return self.fail_call(&target, Calls::Read, IO_ERROR),
             Kind::Partition
             | Kind::OneWayCut
             | Kind::LinkCut
             | Kind::Refused
             | Kind::Loss
             | Kind::Delay => {
-                self.spoil_links(kind);
-                self.end_after(self.ms(100, 4_000), End::Links);
+                self.degrade_links(kind);
+                self.schedule_repair(self.random_duration(100, 4_000), Repair::Links);
             }
             Kind::Reset => {
-                let (one, other) = self.pair();
+                let (one, other) = self.random_pair();
                 self.world().network.reset(&one, &other);
             }
             Kind::Pause => {
-                self.world().network.hold(&at, true);
-                self.world().hold(&at, true);
-                self.end_after(self.ms(50, 2_000), End::Pause(at));
+                self.world().network.set_paused(&target, true);
+                self.world().set_paused(&target, true);
+                self.schedule_repair(self.random_duration(50, 2_000), Repair::Pause(target));
             }
             Kind::SlowDisk => {
-                self.world().hold(&at, true);
-                self.end_after(self.ms(5, 400), End::SlowDisk(at));
+                self.world().set_paused(&target, true);
+                self.schedule_repair(self.random_duration(5, 400), Repair::SlowDisk(target));
             }
             Kind::ClockJump | Kind::ClockDrift => {
-                let clock = self.world().clock(&at).expect("a machine");
-                clock.go_wrong(kind == Kind::ClockJump, &*self.world().random);
+                let clock = self
+                    .world()
+                    .clock(&target)
+                    .expect("every machine that the operator knows exists");
+                clock.inject_fault(kind == Kind::ClockJump, &*self.world().random);
             }
             Kind::DiskFull => {
-                self.world().leave_room(&at, Some(self.below(300 << 10)));
-                self.operator.note_room(&at, true);
-                self.end_after(self.ms(300, 3_000), End::Full(at));
+                self.world().set_free_space(&target, Some(self.below(300 << 10)));
+                self.operator.set_disk_full(&target, true);
+                self.schedule_repair(self.random_duration(300, 3_000), Repair::DiskFull(target));
             }
-            Kind::FlipPage => return self.flip_page(&at),
-            Kind::FlipLog => return self.flip_log(&at),
+            Kind::FlipPage => return self.flip_page(&target),
+            Kind::FlipLog => return self.flip_log(&target),
             Kind::LoseDisk => {
                 if self.below(2) == 0 {
-                    self.operator.part(&at, &self.operator.names());
-                    self.end_after(self.ms(500, 3_000), End::Links);
+                    self.operator.isolate(&target, &self.operator.names());
+                    self.schedule_repair(self.random_duration(500, 3_000), Repair::Links);
                 }
-                self.operator.replace(&at).await;
+                self.operator.replace(&target).await;
             }
             Kind::DeleteDirectory => {
-                self.operator.note_hurt(&at);
-                return self.with_disk(&at, MemDisk::delete_directory);
+                self.operator.mark_corrupted(&target);
+                return self.with_disk(&target, MemDisk::delete_directory);
             }
             Kind::Transfer => {
-                let (via, to) = self.pair();
+                let (via, to) = self.random_pair();
                 let world = self.world().clone();
-                self.chore(async move {
+                self.spawn_request(async move {
                     let result = transfer(&world, &via, &to).await;
-                    world.note(format_args!("transfer to {to}: {result:?}"));
+                    world.trace(format_args!("transfer to {to}: {result:?}"));
                 });
             }
-            Kind::Members => self.change_members(),
+            Kind::RemoveAndRejoin => self.remove_and_rejoin(),
         }
         true
     }
 
-    fn with_disk(&self, name: &str, act: impl FnOnce(&MemDisk)) -> bool {
-        if !self.world().runs(name) {
+    fn with_disk(&self, name: &str, action: impl FnOnce(&MemDisk)) -> bool {
+        if !self.world().is_running(name) {
             return false;
         }
-        act(&self.world().disk(name).expect("a machine"));
-        self.operator.note_faulty(name);
+        action(&self.world().disk(name).expect("a running node has a machine"));
+        self.operator.mark_disk_errors(name);
         true
     }
 
@@ -256,16 +262,16 @@ impl<'a> Faults<'a> {
         self.with_disk(name, |disk| disk.fail(calls, nth, fault))
     }
 
-    fn spoil_links(&self, kind: Kind) {
+    fn degrade_links(&self, kind: Kind) {
         let network = &self.world().network;
-        let (one, other) = self.pair();
+        let (one, other) = self.random_pair();
         match kind {
             Kind::Partition => {
                 // A random part of the machines, with at least one on each side.
                 let names = self.operator.names();
                 let inside = |name: &String| *name == one || (*name != other && self.below(2) == 0);
                 let (ours, theirs): (Vec<_>, Vec<_>) = names.iter().partition(|name| inside(name));
-                self.world().note(format_args!("apart: {ours:?} and {theirs:?}"));
+                self.world().trace(format_args!("partition: {ours:?} and {theirs:?}"));
                 for (one, other) in
                     ours.iter().flat_map(|one| theirs.iter().map(move |it| (one, it)))
                 {
@@ -279,9 +285,10 @@ impl<'a> Faults<'a> {
                 network.cut(&other, &one);
             }
             Kind::Refused => {
-                // One link, or all of the leader, which lives on: to the others it looks dead, and one takes its place.
+                // Refuse connections on one link, or on all links of the leader. In the latter case the leader keeps
+                // running, but appears dead to the others, and one of them takes over.
                 let names = self.operator.names();
-                let leader = names.iter().find(|name| self.world().leads(name));
+                let leader = names.iter().find(|name| self.world().is_leader(name));
                 match leader.filter(|_| self.below(2) == 0) {
                     Some(leader) => names
                         .iter()
@@ -291,54 +298,60 @@ impl<'a> Faults<'a> {
                 }
             }
             _ => {
-                let weather = match kind {
-                    Kind::Loss => {
-                        Weather { lost_per_mille: 20 + self.below(300), ..Weather::default() }
-                    }
-                    _ => Weather { delay: self.ms(10, 400), ..Weather::default() },
+                let quality = match kind {
+                    Kind::Loss => LinkQuality {
+                        lost_per_mille: 20 + self.below(300),
+                        ..LinkQuality::default()
+                    },
+                    _ => LinkQuality {
+                        delay: self.random_duration(10, 400),
+                        ..LinkQuality::default()
+                    },
                 };
-                network.spoil(&one, &other, weather);
+                network.degrade(&one, &other, quality);
             }
         }
     }
 
-    /// Flips a bit in the file of the tree, half of the time with the node down, so that no cache hides it.
+    /// Flips a bit in the B-tree file. The node is stopped first half of the time, so that no cache hides the flip.
     fn flip_page(&self, name: &str) -> bool {
         self.take_down_to_flip(name);
-        let disk = self.world().disk(name).expect("a machine");
+        let disk = self.world().disk(name).expect("every machine that the operator knows exists");
         let Some(file) = disk.contents().remove(kv::FILE) else { return false };
         let offset = self.below(file.len() as u64);
         disk.flip_bit(kv::FILE, offset, self.below(8) as u8);
-        self.operator.note_hurt(name);
+        self.operator.mark_corrupted(name);
         true
     }
 
-    /// Flips a bit in a record of the log that later records prove durable.
+    /// Flips a bit in a log record that a later record marks as synced.
     fn flip_log(&self, name: &str) -> bool {
         self.take_down_to_flip(name);
         let Some((file, offset)) = self.durable_record_byte(name) else { return false };
-        let disk = self.world().disk(name).expect("a machine");
+        let disk = self.world().disk(name).expect("every machine that the operator knows exists");
         disk.flip_bit(&file, offset, self.below(8) as u8);
-        self.operator.note_hurt(name);
+        self.operator.mark_corrupted(name);
         true
     }
 
     fn take_down_to_flip(&self, name: &str) {
         if self.below(2) == 0 {
             let is_power_cut = self.below(2) == 0;
-            let down = self.ms(0, 500);
-            self.operator.take_down(name, is_power_cut, down);
+            let downtime = self.random_duration(0, 500);
+            self.operator.take_down(name, is_power_cut, downtime);
         }
     }
 
-    /// A byte of a record that a later one says is durable: a file, and an offset in it.
+    /// Chooses a byte in a log record that a later record marks as synced, and returns its file and offset.
     fn durable_record_byte(&self, name: &str) -> Option<(String, u64)> {
         let disk = MemDisk::from_contents(self.world().disk(name)?.contents());
         let survey = inspect::survey(&disk).ok()?;
         let segments = survey.segments;
         let segment = segments.get(self.below(segments.len() as u64) as usize)?;
         let dump = inspect::dump(&disk, segment.sequence).ok()??;
-        // The proof has to outlive a power cut as well: it lies itself in a record that is proven.
+        // Each record stores in `synced` the number of the last record that was durable when it was written, which
+        // proves that record durable. A power cut could destroy the proof, so only records that are themselves proven
+        // durable count as proof.
         let synced = dump.records.iter().map(|record| record.synced).max()?;
         let durable = dump.records.iter().filter(|record| record.number <= synced);
         let proven = durable.map(|record| record.synced).max()?;
@@ -349,21 +362,21 @@ impl<'a> Faults<'a> {
         Some((file, begin + self.below(end - begin)))
     }
 
-    /// Takes a member out and has it join again.
-    fn change_members(&self) {
-        let (at, name) = self.pair();
+    /// Removes a member and adds it again.
+    fn remove_and_rejoin(&self) {
+        let (via, name) = self.random_pair();
         let world = self.world().clone();
-        let rest = self.ms(0, 1_500);
-        self.chore(async move {
-            let removed = remove(&world, &at, &name).await;
-            world.note(format_args!("remove {name}: {removed:?}"));
-            tokio::time::sleep(rest).await;
-            let joined = join(&world, &at, &name).await;
-            world.note(format_args!("join {name}: {joined:?}"));
+        let delay = self.random_duration(0, 1_500);
+        self.spawn_request(async move {
+            let removed = remove(&world, &via, &name).await;
+            world.trace(format_args!("remove {name}: {removed:?}"));
+            tokio::time::sleep(delay).await;
+            let joined = join(&world, &via, &name).await;
+            world.trace(format_args!("join {name}: {joined:?}"));
         });
     }
 
-    fn chore(&self, chore: impl Future<Output = ()> + 'static) {
-        self.chores.push(chore.boxed_local());
+    fn spawn_request(&self, request: impl Future<Output = ()> + 'static) {
+        self.admin_requests.push(request.boxed_local());
     }
 }

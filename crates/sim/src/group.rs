@@ -1,9 +1,15 @@
-//! A group of contended keys: what was called on it, what clients know of it, and what the model has for an answer.
+//! Key groups. A key group is a set of up to three keys that clients contend for and that transactions write together.
+//! It is the unit that is checked for linearizability.
+//!
+//! This module holds the client calls on a group and the records that clients observed, and converts the store's
+//! outcomes to the responses of the checker's model.
 
-use super::history::{Action, Answer, Call, Knowledge, MAX_SLOTS, Seen, Slot, Step, Told};
+use super::history::{
+    Action, Call, GroupObservations, MAX_SLOTS, ObservedRecord, Response, Slot, Step, StepResult,
+};
 use conuredb::types::{Key, KeyRange, Outcome, Record, TxnResult};
 
-/// The names of the keys of a group: its prefix, and the number of the slot.
+/// The keys of a group. Each is the prefix followed by a slot number.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Keys {
     pub prefix: String,
@@ -11,16 +17,16 @@ pub struct Keys {
 }
 
 impl Keys {
-    /// Those of the group of this number: groups differ in size.
+    /// Creates the keys of group `number`, which determines the size of the group.
     pub fn new(prefix: String, number: usize) -> Keys {
         Keys { prefix, slots: MAX_SLOTS - number % MAX_SLOTS }
     }
 
     pub fn key(&self, slot: Slot) -> Key {
-        Key::new(format!("{}{slot}", self.prefix)).expect("a short name")
+        Key::new(format!("{}{slot}", self.prefix)).expect("a group's keys are short and not empty")
     }
 
-    /// All of them.
+    /// Returns the range that covers all keys of the group.
     pub fn range(&self) -> KeyRange {
         KeyRange::prefix(self.prefix.clone())
     }
@@ -31,14 +37,15 @@ impl Keys {
     }
 }
 
-/// Keys that transactions write together, and all that was called on them.
+/// A key group, and all client calls on it.
 #[derive(Debug, Default)]
 pub struct Group {
     pub keys: Keys,
     pub calls: Vec<Call>,
-    /// Calls that are still to come: those under way, and the ends of records that expire.
-    pub expected: usize,
-    pub knowledge: Knowledge,
+    /// The number of calls still to be recorded: those in flight, and one for each value with a TTL, because the
+    /// checker models its expiry as a call.
+    pub pending_calls: usize,
+    pub observations: GroupObservations,
 }
 
 impl Group {
@@ -46,125 +53,139 @@ impl Group {
         Group { keys, ..Group::default() }
     }
 
-    /// Expects another call, unless there are `most` already.
-    pub fn begin(&mut self, most: usize) -> bool {
-        let has_room = self.calls.len() + self.expected < most;
-        self.expected += usize::from(has_room);
-        has_room
+    /// Reserves room for another call. Returns `false` if there are already `max_calls`.
+    pub fn reserve_call(&mut self, max_calls: usize) -> bool {
+        let has_capacity = self.calls.len() + self.pending_calls < max_calls;
+        self.pending_calls += usize::from(has_capacity);
+        has_capacity
     }
 
-    /// Takes note of a record that was seen, or that there is none; an error when it contradicts another.
-    pub fn note(
+    /// Records an observed record, or its absence. Fails if it contradicts an earlier observation.
+    pub fn observe(
         &mut self,
         client: Option<usize>,
         slot: Slot,
-        seen: Option<Seen>,
+        seen: Option<ObservedRecord>,
     ) -> Result<(), String> {
         let prefix = &self.keys.prefix;
-        self.knowledge.note(client, slot, seen).map_err(|what| format!("{prefix}{slot}: {what}"))
+        self.observations
+            .observe(client, slot, seen)
+            .map_err(|message| format!("{prefix}{slot}: {message}"))
     }
 
-    /// Takes note of what a read showed.
-    pub fn note_shown(
+    /// Records the result of a read.
+    pub fn observe_read(
         &mut self,
         client: Option<usize>,
         step: Step,
-        told: Told,
+        result: StepResult,
     ) -> Result<(), String> {
-        let mut shown = step.shown(told, self.keys.slots).into_iter();
-        shown.try_for_each(|(slot, seen)| self.note(client, slot, seen))
+        let mut observed = step.observed_records(result, self.keys.slots).into_iter();
+        observed.try_for_each(|(slot, seen)| self.observe(client, slot, seen))
     }
 
-    /// What the answer to a call teaches its client; an error when it contradicts what was seen before.
-    pub fn learn(&mut self, client: usize, call: &Call) -> Result<(), String> {
-        let revision = match call.answer() {
+    /// Updates the client's observations from the response to a call. Fails if the response contradicts an earlier
+    /// observation.
+    pub fn observe_response(&mut self, client: usize, call: &Call) -> Result<(), String> {
+        let revision = match call.response() {
             None => return Ok(()),
-            Some(Answer::Done { revision, .. }) => *revision,
-            Some(Answer::Refused { .. }) => {
-                self.knowledge.forget(client, call.action.checks[0].0);
+            Some(Response::Done { revision, .. }) => *revision,
+            Some(Response::ConditionFailed { .. }) => {
+                self.observations.clear_last(client, call.action.checks[0].0);
                 return Ok(());
             }
         };
-        for (step, told) in call.done() {
-            match (step, told, revision) {
-                (Step::Put(slot, value), Told::Put { version }, Some(revision)) => {
-                    let seen = Seen { value, version, revision };
-                    self.note(Some(client), slot, Some(seen))?;
+        for (step, result) in call.executed_steps() {
+            match (step, result, revision) {
+                (Step::Put(slot, value), StepResult::Put { version }, Some(revision)) => {
+                    let seen = ObservedRecord { value, version, revision };
+                    self.observe(Some(client), slot, Some(seen))?;
                 }
-                (Step::Delete(slot), ..) => self.knowledge.forget(client, slot),
-                _ => self.note_shown(Some(client), step, told)?,
+                (Step::Delete(slot), ..) => self.observations.clear_last(client, slot),
+                _ => self.observe_read(Some(client), step, result)?,
             }
         }
         Ok(())
     }
 }
 
-/// Who looks at records, and reports what cannot be.
-pub trait Witness {
-    /// Which write a record is; nothing, and a violation, when nobody wrote it.
-    fn see(&self, key: &Key, record: &Record) -> Option<Seen>;
-    fn violation(&self, what: String);
+/// An observer that traces records to the writes that produced them, and reports violations.
+pub trait Observer {
+    /// Identifies the write that produced a record. Reports a violation and returns `None` if there was no such write.
+    fn identify(&self, key: &Key, record: &Record) -> Option<ObservedRecord>;
+    fn violation(&self, message: String);
 }
 
-/// The records of a group by its slots.
-pub fn told_of_all(keys: &Keys, items: &[(Key, Record)], witness: &impl Witness) -> Told {
+/// Arranges the records of a group by slot.
+pub fn scan_result(keys: &Keys, items: &[(Key, Record)], observer: &impl Observer) -> StepResult {
     let mut all = [None; MAX_SLOTS];
     for (key, record) in items {
         match keys.slot(key) {
-            Some(slot) => all[slot] = witness.see(key, record),
-            None => witness.violation(format!("{key} is no one's key")),
+            Some(slot) => all[slot] = observer.identify(key, record),
+            None => observer.violation(format!("{key} does not belong to the group")),
         }
     }
-    Told::All(all)
+    StepResult::All(all)
 }
 
-/// What the model has for an outcome; nothing, and a violation, when it is none of this action.
-pub fn answer(
+/// Converts an outcome to the model's response. Reports a violation and returns `None` if it does not match the action.
+pub fn to_response(
     keys: &Keys,
     action: &Action,
     outcome: Outcome,
-    witness: &impl Witness,
-) -> Option<Answer> {
-    let done = |revision, told| Answer::Done { succeeded: true, revision, told: vec![told] };
+    observer: &impl Observer,
+) -> Option<Response> {
+    let done =
+        |revision, result| Response::Done { succeeded: true, revision, results: vec![result] };
     Some(match outcome {
-        Outcome::Put { revision, version, .. } => done(Some(revision), Told::Put { version }),
+        Outcome::Put { revision, version, .. } => done(Some(revision), StepResult::Put { version }),
         Outcome::Deleted { count, revision } => {
-            done((count > 0).then_some(revision), Told::Deleted(count > 0))
+            done((count > 0).then_some(revision), StepResult::Deleted(count > 0))
         }
-        Outcome::ConditionFailed { current, .. } => Answer::Refused { current },
+        Outcome::ConditionFailed { current, .. } => Response::ConditionFailed { current },
         Outcome::Txn { succeeded, revision, results } => {
             let steps = action.branch(succeeded);
-            let told = steps.iter().zip(&results).map(|(step, it)| told(keys, *step, it, witness));
-            let told: Option<Vec<Told>> = told.collect();
-            let Some(told) = told.filter(|_| steps.len() == results.len()) else {
+            let step_results =
+                steps.iter().zip(&results).map(|(step, it)| step_result(keys, *step, it, observer));
+            let step_results: Option<Vec<StepResult>> = step_results.collect();
+            let Some(step_results) = step_results.filter(|_| steps.len() == results.len()) else {
                 let prefix = &keys.prefix;
-                witness.violation(format!("{prefix}: {results:?} is no answer to {action:?}"));
+                observer
+                    .violation(format!("{prefix}: results {results:?} do not match {action:?}"));
                 return None;
             };
-            let wrote = |it: &Told| matches!(it, Told::Put { .. } | Told::Deleted(true));
-            let revision = told.iter().any(wrote).then_some(revision);
-            Answer::Done { succeeded, revision, told }
+            let wrote =
+                |it: &StepResult| matches!(it, StepResult::Put { .. } | StepResult::Deleted(true));
+            let revision = step_results.iter().any(wrote).then_some(revision);
+            Response::Done { succeeded, revision, results: step_results }
         }
         other => {
             let prefix = &keys.prefix;
-            witness.violation(format!("{prefix}: {other:?} is no answer to {action:?}"));
+            observer.violation(format!("{prefix}: outcome {other:?} does not match {action:?}"));
             return None;
         }
     })
 }
 
-/// What the model has for a result; nothing when it is not one of this step.
-fn told(keys: &Keys, step: Step, result: &TxnResult, witness: &impl Witness) -> Option<Told> {
+/// Converts a transaction result to the model's form. Returns `None` if it does not match the step.
+fn step_result(
+    keys: &Keys,
+    step: Step,
+    result: &TxnResult,
+    observer: &impl Observer,
+) -> Option<StepResult> {
     match (step, result) {
-        (Step::Put(..), TxnResult::Put { version, .. }) => Some(Told::Put { version: *version }),
-        (Step::Delete(_), TxnResult::Deleted { count }) => Some(Told::Deleted(*count > 0)),
-        (Step::Get(_) | Step::GetAll, TxnResult::Forgotten) => Some(Told::Forgotten),
+        (Step::Put(..), TxnResult::Put { version, .. }) => {
+            Some(StepResult::Put { version: *version })
+        }
+        (Step::Delete(_), TxnResult::Deleted { count }) => Some(StepResult::Deleted(*count > 0)),
+        (Step::Get(_) | Step::GetAll, TxnResult::Forgotten) => Some(StepResult::Omitted),
         (Step::Get(_), TxnResult::Found { items, has_more: false }) => {
             let item = items.first();
-            Some(Told::Seen(item.and_then(|(key, record)| witness.see(key, record))))
+            Some(StepResult::Record(item.and_then(|(key, record)| observer.identify(key, record))))
         }
         (Step::GetAll, TxnResult::Found { items, has_more: false }) => {
-            Some(told_of_all(keys, items, witness))
+            Some(scan_result(keys, items, observer))
         }
         _ => None,
     }

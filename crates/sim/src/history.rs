@@ -1,37 +1,40 @@
-//! What was called and what was answered: the calls on the keys of one group, which transactions write together.
+//! The call history of one key group: the clients' requests and responses on keys that transactions write together. The
+//! store's own change history is in `timeline`.
 //!
-//! Every call is a small transaction: checks, and the steps of one branch or the other. A put is a branch of one
-//! step, a conditional put has a check before it, a read changes nothing. So there is one model, and what
-//! is atomic of the one is atomic of all.
+//! Every call is modelled as a small transaction: checks, followed by the steps of one of two branches. A put is a
+//! branch with one step, a conditional put adds a check, and a read is a step that changes nothing. A single model can
+//! thus check that every kind of call is atomic.
 //!
-//! Moments are numbers of events, not times: many events share a simulated moment, and their order counts.
+//! Timestamps are event sequence numbers, because many events share one simulated instant and their order matters.
 
 use std::collections::BTreeMap;
 
 use conuredb::types::{Condition, Revision};
 
-/// Names a written value: each write has one of its own.
+/// The identifier of a written value, unique per write.
 pub type ValueId = u64;
 
-/// A key of a group, by its place in the group.
+/// The index of a key in its group.
 pub type Slot = usize;
 
-/// Most keys of a group.
+/// The maximum number of keys in a group.
 pub const MAX_SLOTS: usize = 3;
 
 /// A call on the keys of a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Call {
-    /// Who called, and where: for people.
-    pub by: String,
+    /// The client and node of the call, for diagnostics.
+    pub caller: String,
     pub action: Action,
+    /// The timestamp of the invocation.
     pub invoked: u64,
-    /// `None` when no answer came: it may take effect at any later moment, or never.
-    pub returned: Option<(u64, Answer)>,
+    /// The timestamp and content of the response. `None` if there was none: the call may take effect at any later time,
+    /// or never.
+    pub returned: Option<(u64, Response)>,
 }
 
-/// What is to be done at one moment: `success` when all checks hold of the state before, else `failure`. Each
-/// step sees what those before it did.
+/// An atomic action: `success` if all checks hold on the preceding state, otherwise `failure`. Each step sees the
+/// effects of the steps before it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Action {
     pub checks: Vec<(Slot, Check)>,
@@ -42,7 +45,7 @@ pub struct Action {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Check {
     Condition(Condition),
-    /// Absent keys have version 0.
+    /// The key's version is below this number. Absent keys have version 0.
     VersionBelow(u64),
     Value(ValueId),
 }
@@ -50,50 +53,51 @@ pub enum Check {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
     Get(Slot),
-    /// All keys of the group, as a scan of it shows them.
+    /// A scan of all keys of the group.
     GetAll,
     Put(Slot, ValueId),
     Delete(Slot),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Answer {
+pub enum Response {
     Done {
         succeeded: bool,
-        /// Of what was written, if something was.
+        /// The revision of the write, if anything was written.
         revision: Option<Revision>,
-        /// Of each step of the branch that was carried out.
-        told: Vec<Told>,
+        /// The result of each step of the executed branch.
+        results: Vec<StepResult>,
     },
-    /// The condition of a single write, its first check, did not hold: the key's revision, if it is there.
-    Refused { current: Option<Revision> },
+    /// The condition of a single write (its first check) failed. `current` is the key's revision, if the key exists.
+    ConditionFailed { current: Option<Revision> },
 }
 
-/// What came of a step.
+/// The result of a step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Told {
-    Seen(Option<Seen>),
-    All([Option<Seen>; MAX_SLOTS]),
+pub enum StepResult {
+    Record(Option<ObservedRecord>),
+    All([Option<ObservedRecord>; MAX_SLOTS]),
     Put {
         version: u64,
     },
-    /// Whether there was something to delete.
+    /// Whether the key existed.
     Deleted(bool),
-    /// It is not known any more: a retry of a write that read much.
-    Forgotten,
+    /// The result is no longer available: the call was a retry, and the session did not keep the large read results of
+    /// the first attempt.
+    Omitted,
 }
 
-/// A record as a read shows it.
+/// A record as returned by a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Seen {
+pub struct ObservedRecord {
     pub value: ValueId,
     pub version: u64,
     pub revision: Revision,
 }
 
 impl Action {
-    /// One step without a check.
-    pub fn just(step: Step) -> Action {
+    /// Creates an action with one step and no checks.
+    pub fn single(step: Step) -> Action {
         Action { success: vec![step], ..Action::default() }
     }
 
@@ -101,7 +105,7 @@ impl Action {
         if succeeds { &self.success } else { &self.failure }
     }
 
-    /// The values that a branch of it puts.
+    /// Returns the values that either branch puts.
     pub fn puts(&self) -> impl Iterator<Item = ValueId> + '_ {
         self.success.iter().chain(&self.failure).filter_map(|step| match step {
             Step::Put(_, value) => Some(*value),
@@ -111,84 +115,99 @@ impl Action {
 }
 
 impl Step {
-    /// What a read of a group of so many keys showed of which key; nothing of a step that is none.
-    pub fn shown(self, told: Told, slots: usize) -> Vec<(Slot, Option<Seen>)> {
-        match (self, told) {
-            (Step::Get(slot), Told::Seen(seen)) => vec![(slot, seen)],
-            (Step::GetAll, Told::All(all)) => all.into_iter().enumerate().take(slots).collect(),
+    /// Returns the records that a read of a group of `slots` keys observed, by slot. Empty if the step is not a read.
+    pub fn observed_records(
+        self,
+        result: StepResult,
+        slots: usize,
+    ) -> Vec<(Slot, Option<ObservedRecord>)> {
+        match (self, result) {
+            (Step::Get(slot), StepResult::Record(seen)) => vec![(slot, seen)],
+            (Step::GetAll, StepResult::All(all)) => {
+                all.into_iter().enumerate().take(slots).collect()
+            }
             _ => Vec::new(),
         }
     }
 }
 
 impl Call {
-    pub fn answer(&self) -> Option<&Answer> {
-        self.returned.as_ref().map(|(_, answer)| answer)
+    pub fn response(&self) -> Option<&Response> {
+        self.returned.as_ref().map(|(_, response)| response)
     }
 
-    /// That of what it wrote, if it is known to have written.
+    /// Returns the revision of the call's write, if it is known to have written.
     pub fn revision(&self) -> Option<Revision> {
-        match self.answer() {
-            Some(Answer::Done { revision, .. }) => *revision,
+        match self.response() {
+            Some(Response::Done { revision, .. }) => *revision,
             _ => None,
         }
     }
 
-    /// What its answer says it did, step by step; nothing when there is none, or when it was refused.
-    pub fn done(&self) -> impl Iterator<Item = (Step, Told)> + '_ {
-        let done = match self.answer() {
-            Some(Answer::Done { succeeded, told, .. }) => Some((*succeeded, told)),
+    /// Returns the keys that the call is known to have changed, each with its new value, or `None` if it was deleted.
+    pub fn changes(&self) -> impl Iterator<Item = (Slot, Option<ValueId>)> + '_ {
+        self.executed_steps().filter_map(|(step, result)| match (step, result) {
+            (Step::Put(slot, value), _) => Some((slot, Some(value))),
+            (Step::Delete(slot), StepResult::Deleted(true)) => Some((slot, None)),
+            _ => None,
+        })
+    }
+
+    /// Returns the executed steps with their results. Empty if the call was refused or had no response.
+    pub fn executed_steps(&self) -> impl Iterator<Item = (Step, StepResult)> + '_ {
+        let executed = match self.response() {
+            Some(Response::Done { succeeded, results, .. }) => Some((*succeeded, results)),
             _ => None,
         };
-        done.into_iter().flat_map(|(succeeded, told)| {
-            self.action.branch(succeeded).iter().copied().zip(told.iter().copied())
+        executed.into_iter().flat_map(|(succeeded, results)| {
+            self.action.branch(succeeded).iter().copied().zip(results.iter().copied())
         })
     }
 }
 
-/// Which write each revision of each key of a group is, from everything anybody saw of them. A revision of a key
-/// has one value and one version wherever it is seen.
+/// The value and version of each observed revision of each key in a group. All observations of one revision of a key
+/// must agree.
 #[derive(Debug, Default)]
 pub struct Revisions {
     seen: BTreeMap<(Revision, Slot), (ValueId, u64)>,
 }
 
 impl Revisions {
-    /// Takes note of a sighting; an error when it contradicts an earlier one.
-    pub fn note(&mut self, slot: Slot, seen: Seen) -> Result<(), String> {
-        let now = (seen.value, seen.version);
-        let known = *self.seen.entry((seen.revision, slot)).or_insert(now);
-        if known != now {
+    /// Records an observation. Fails if it contradicts an earlier one.
+    pub fn observe(&mut self, slot: Slot, seen: ObservedRecord) -> Result<(), String> {
+        let observed = (seen.value, seen.version);
+        let known = *self.seen.entry((seen.revision, slot)).or_insert(observed);
+        if known != observed {
             return Err(format!(
-                "revision {} is value {} in version {} here and value {} in version {} elsewhere",
-                seen.revision, now.0, now.1, known.0, known.1
+                "revision {} was observed as value {} at version {}, but earlier as value {} at version {}",
+                seen.revision, observed.0, observed.1, known.0, known.1
             ));
         }
         Ok(())
     }
 
-    /// The revision of each value that was seen.
+    /// Returns the revision of each observed value.
     pub fn by_value(&self) -> BTreeMap<ValueId, Revision> {
         self.seen.iter().map(|((revision, _), (value, _))| (*value, *revision)).collect()
     }
 }
 
-/// What clients know of the keys of a group.
+/// The clients' observations of the keys of a group.
 #[derive(Debug, Default)]
-pub struct Knowledge {
+pub struct GroupObservations {
     pub revisions: Revisions,
-    /// What each client has seen last of each key.
-    last: BTreeMap<(usize, Slot), Seen>,
+    /// The latest observation per client and key.
+    last: BTreeMap<(usize, Slot), ObservedRecord>,
 }
 
-impl Knowledge {
-    /// Takes note of a record, or that there is none, which a client saw as the last of a key; without a client, of a
-    /// record that may be an old one. An error when it contradicts what was seen before.
-    pub fn note(
+impl GroupObservations {
+    /// Stores `seen`, a record or its absence, as a client's latest observation of a key. Pass no client for a record
+    /// that may be stale. Fails if it contradicts an earlier observation.
+    pub fn observe(
         &mut self,
         client: Option<usize>,
         slot: Slot,
-        seen: Option<Seen>,
+        seen: Option<ObservedRecord>,
     ) -> Result<(), String> {
         if let Some(client) = client {
             match seen {
@@ -196,14 +215,14 @@ impl Knowledge {
                 None => self.last.remove(&(client, slot)),
             };
         }
-        seen.map_or(Ok(()), |seen| self.revisions.note(slot, seen))
+        seen.map_or(Ok(()), |seen| self.revisions.observe(slot, seen))
     }
 
-    pub fn last(&self, client: usize, slot: Slot) -> Option<Seen> {
+    pub fn last(&self, client: usize, slot: Slot) -> Option<ObservedRecord> {
         self.last.get(&(client, slot)).copied()
     }
 
-    pub fn forget(&mut self, client: usize, slot: Slot) {
+    pub fn clear_last(&mut self, client: usize, slot: Slot) {
         self.last.remove(&(client, slot));
     }
 }

@@ -1,8 +1,8 @@
-//! What must hold at every moment of a run, looked at all the time.
+//! Invariants that are checked continuously during a run.
 //!
-//! A node counts as a voter only when it has nearly all of the log: else a cluster that loses one node while
-//! another joins has no quorum that knows what was acknowledged. And nothing grows beyond its bound ([`bounds`]).
-//! By the way the store's history is written down ([`TimelineRecorder`]).
+//! A node may become a voter only when it has nearly the whole log. Otherwise a cluster that loses one node while
+//! another joins has no quorum that holds the acknowledged writes. Resource use must stay within [`bounds`]. The same
+//! loop records the store's history ([`TimelineRecorder`]).
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -17,84 +17,87 @@ use super::operator::Operator;
 use super::timeline_recorder::TimelineRecorder;
 use conuredb::types::NodeId;
 
-const LOOK_EVERY: Duration = Duration::from_millis(40);
+const POLL_INTERVAL: Duration = Duration::from_millis(40);
 
-/// Entries that a new voter may lack: what the leader allows (64), and what came while it was made one.
-const MOST_LAG: u64 = 160;
+/// The maximum lag of a new voter, in entries: the 64 that the leader allows, plus those appended during the promotion.
+const MAX_VOTER_LAG: u64 = 160;
 
-/// See the module.
+/// The continuous invariant checker of a run.
 pub struct Invariants<'a> {
     operator: &'a Operator,
     timeline_recorder: &'a TimelineRecorder,
-    /// How many watchers there are.
-    watchers: usize,
+    /// The maximum number of watches that one node may have.
+    max_watches: usize,
     voters: RefCell<BTreeSet<NodeId>>,
-    turn: Cell<usize>,
+    next_node: Cell<usize>,
 }
 
 impl<'a> Invariants<'a> {
     pub fn new(
         operator: &'a Operator,
         timeline_recorder: &'a TimelineRecorder,
-        watchers: usize,
+        max_watches: usize,
     ) -> Invariants<'a> {
         Invariants {
             operator,
             timeline_recorder,
-            watchers,
+            max_watches,
             voters: RefCell::default(),
-            turn: Cell::new(0),
+            next_node: Cell::new(0),
         }
     }
 
-    /// Looks again and again until `work` is done.
-    pub async fn watch_while<T>(&self, work: impl Future<Output = T>) -> T {
-        let watching = async {
-            self.look(false).await;
+    /// Checks the invariants periodically until `work` completes.
+    pub async fn check_while<T>(&self, work: impl Future<Output = T>) -> T {
+        let checking = async {
+            self.check(false).await;
             loop {
-                sleep(LOOK_EVERY).await;
-                self.look(true).await;
+                sleep(POLL_INTERVAL).await;
+                self.check(true).await;
             }
         };
-        // By itself, since nobody who asks a node that stands still may hold it up.
-        let writing = async {
+        // A separate loop, so that a request to a stalled node cannot delay the recording.
+        let recording = async {
             loop {
-                self.timeline_recorder.look(self.operator);
-                sleep(LOOK_EVERY).await;
+                self.timeline_recorder.poll(self.operator);
+                sleep(POLL_INTERVAL).await;
             }
         };
-        let looking = join(watching, writing);
-        let (work, looking) = (std::pin::pin!(work), std::pin::pin!(looking));
-        match select(work, looking).await {
-            Either::Left((done, _)) => done,
-            Either::Right((((), ()), _)) => unreachable!("the watch does not end"),
+        let loops = join(checking, recording);
+        let (work, loops) = (std::pin::pin!(work), std::pin::pin!(loops));
+        match select(work, loops).await {
+            Either::Left((output, _)) => output,
+            Either::Right((((), ()), _)) => unreachable!("the checking loops never finish"),
         }
     }
 
-    async fn look(&self, judges: bool) {
+    async fn check(&self, reports_lag: bool) {
         let world = &self.operator.world;
-        bounds::look(self.operator, self.watchers);
-        // One after the other: whoever leads is asked often enough.
+        bounds::check(self.operator, self.max_watches);
+        // Query the nodes round-robin, which reaches the leader often enough.
         let names = self.operator.names();
-        self.turn.set(self.turn.get() + 1);
-        let name = &names[self.turn.get() % names.len()];
+        self.next_node.set(self.next_node.get() + 1);
+        let name = &names[self.next_node.get() % names.len()];
         let Some(members) = members(world, name).await else { return };
         for member in members.into_iter().filter(|member| member.voter) {
-            if !self.voters.borrow_mut().insert(member.node_id) || !judges {
+            if !self.voters.borrow_mut().insert(member.node_id) || !reports_lag {
                 continue;
             }
-            let Some(there) = status(world, &member.name).await else { continue };
-            let Some(here) = world.state(name).and_then(|state| state.applied()) else { continue };
-            // A successor with an empty disk is not the one that became a voter, and one that is damaged since shows nothing.
-            if there.node_id == member.node_id
-                && here.index > there.applied_index + MOST_LAG
-                && !self.operator.is_hurt(&member.name)
+            let Some(voter_status) = status(world, &member.name).await else { continue };
+            let Some(applied) = world.state(name).and_then(|state| state.applied()) else {
+                continue;
+            };
+            // Skip a replacement with an empty disk, which is not the node that was promoted, and a node that has been
+            // corrupted since.
+            if voter_status.node_id == member.node_id
+                && applied.index > voter_status.applied_index + MAX_VOTER_LAG
+                && !self.operator.is_corrupted(&member.name)
             {
-                let what = format!(
+                let message = format!(
                     "{} became a voter with {} of {} entries applied",
-                    member.name, there.applied_index, here.index
+                    member.name, voter_status.applied_index, applied.index
                 );
-                self.operator.findings.violation(world, what);
+                self.operator.findings.violation(world, message);
             }
         }
     }

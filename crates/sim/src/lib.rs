@@ -1,52 +1,62 @@
-//! Whole clusters in one process, under faults, from a seed: what `conure-sim` runs and the tests use.
+//! Deterministic simulation of whole clusters under faults, for `conure-sim` and the tests.
 //!
-//! The nodes are the real ones: their actors, openraft, the log, the tree. Only what they stand in is
-//! simulated: disks and the network are memory, clocks and randomness come from the seed, and time is tokio's,
-//! paused, which steps to the next timer when everybody waits. So a run is a function of its seed, a second of
-//! it costs milliseconds, and whatever it finds can be looked at again.
+//! The nodes run the real actors, openraft, log and B-tree in one process. Only their environment is simulated: disks
+//! and the network are in memory, clocks and randomness derive from the seed, and tokio's paused clock advances to the
+//! next timer whenever all tasks are idle. A run is therefore a function of its seed, a simulated second costs
+//! milliseconds, and every failure can be replayed.
 //!
-//! In the order to read:
+//! The modules, in reading order:
 //!
 //! ```text
-//! environment   randomness, wall clocks, seeds and settings of a simulated node
-//! net           streams with delays, cuts, resets and losses
-//! world         machines: start, crash, kill, pause; the trace
-//! client        requests to a node that may die before it answers
-//! workload      clients that write, read, retry, and note what they saw
-//! watchers      clients that are told of changes, from connection to connection
-//! history       what was called and answered             linearizable   whether one order explains it
-//! values        what is written                           plans          writes of several keys, drawn
-//! group         the keys that are written together, and what is known of them
-//! timeline      the store's own history, which everything that was seen is held against
-//! timeline_recorder                                       writes it down while it is kept
-//! invariants    what must hold at every moment           bounds         and what must never grow
-//! faults        what goes wrong, drawn by the seed       operator       who restarts and replaces machines
-//! restores      what is remembered when a backup is restored
-//! rules         those of the eventually consistent store, over nodes that are maps
-//! replicas      the same with real nodes
-//! scenario      a seed from the founding to the verdict  report         its figures, and their sums
+//! environment        randomness, wall clocks, seed nodes and settings of a simulated node
+//! net                streams with delays, partitions, resets and packet loss
+//! world              machines (start, crash, kill, pause) and the trace
+//! client             requests to a node that may die before responding
+//! grpc               requests through the node's etcd API, over in-memory HTTP/2
+//! workload           clients that write, read, retry and record their observations
+//! watchers           clients that follow changes across reconnections
+//! history            the clients' calls and their responses
+//! linearizable       the linearizability checker
+//! values             the values that clients write
+//! plans              generates random client actions, including writes of one or several keys
+//! group              key groups: keys that are written together, and what clients observed of them
+//! recorder           records and checks the results of client operations
+//! timeline           the store's own change history, against which all observations are checked
+//! timeline_recorder  records the timeline before the nodes trim it
+//! invariants         continuously checked invariants
+//! bounds             resource bounds
+//! faults             fault injection, driven by the seed
+//! operator           restarts and replaces machines
+//! checkpoints        postponed checkpoints, and those that are synced in chunks
+//! restores           restores a backup, and checks that earlier revisions are not mistaken for new ones
+//! rules              checks the replication rules of the eventually consistent store (KVS) on model nodes
+//! replicas           runs real KVS nodes under faults
+//! scenario           one seed, from bootstrap to verdict
+//! report             the results of a seed, and totals
 //! ```
 //!
-//! It takes the place of `conuredb::os`, behind the same traits. `conure-sim` is its program, and `conure-soak` judges real nodes by
-//! the same histories.
+//! This crate provides simulated implementations of the traits that `conuredb::os` implements for a real machine.
+//! `conure-sim` is its binary, and `conure-soak` checks real nodes with the same `plans` and `recorder`.
 //!
-//! Left out: a process that is stopped stops its actors, its disk and its connections, but the timers of its
-//! openraft go on, for openraft's tasks belong to the one runtime. A connection is a stream and never
-//! duplicates or reorders its bytes, as TCP does not; requests come twice or out of turn where connections are
-//! reset and where two of them have different delays. HTTP, threads and the operating system's disk
-//! are what `tests/cluster` has real processes for.
+//! Limitations: pausing a process stops its actors, disk and connections, but not its openraft timers, because
+//! openraft's tasks run on the shared runtime. Like TCP, a connection never duplicates or reorders bytes; requests are
+//! duplicated or reordered only by resets and by connections with different delays. The HTTP API, TLS, threads and real
+//! disks are tested with real processes in `tests/cluster`.
 
 mod bounds;
+mod checkpoints;
 pub mod client;
 pub mod environment;
 mod faults;
 pub mod group;
+mod grpc;
 pub mod history;
 mod invariants;
 pub mod linearizable;
 pub mod net;
 mod operator;
 pub mod plans;
+pub mod recorder;
 pub mod replicas;
 pub mod report;
 mod restores;
@@ -59,6 +69,7 @@ mod watchers;
 mod workload;
 pub mod world;
 
-/// Whether a seed does again what it did: only where tokio's own choices are seeded too, which takes a build with
-/// `--cfg tokio_unstable` (docs/DESIGN.md, "Simulation"). Without it a run is as strict, and cannot be seen again.
-pub const REPLAYS: bool = cfg!(tokio_unstable);
+/// Whether seeds are reproducible. This requires seeding tokio's own random choices, which needs a build with
+/// `--cfg tokio_unstable` (docs/design/simulation.md). Without it the checks are equally strict, but a run cannot be
+/// replayed.
+pub const IS_REPRODUCIBLE: bool = cfg!(tokio_unstable);

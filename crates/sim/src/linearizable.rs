@@ -1,17 +1,19 @@
-//! Whether some order of the calls on a group of keys, each at a moment between its call and its answer, explains
-//! all answers (Wing and Gong's search, with Lowe's memory of states that led nowhere).
+//! Linearizability checker for the calls on a group of keys: Wing and Gong's search, with Lowe's memoization of
+//! dead-end states.
 //!
-//! The model is a record for each key: absent, or a value in a version. A call takes effect on all of its keys at
-//! one moment, so a transaction of which a half is seen has no place. A call without an answer may take its place at
-//! any moment after it began, or none. Each acknowledged write says its revision, and revisions only grow, so of the
-//! writes whose revision is known only the next one is ever tried: what is left to search is where the
-//! unanswered ones went, and a few hundred calls always decide.
+//! The model has one record per key, which is either absent or a value with a version. A call takes effect on all its
+//! keys at one instant between its invocation and its response, so a partially visible transaction is a violation. A
+//! call without a response may take effect at any time after its invocation, or never.
 //!
-//! Calls that change nothing where they stand are taken as soon as they fit: any order that has them later
-//! has them now as well.
+//! Every acknowledged write reports its revision, and revisions only increase, so among the writes with a known
+//! revision only the one with the lowest is tried next. The search thus only has to place the writes without a
+//! response, and reaches a verdict for histories of a few hundred calls.
 //!
-//! The end of a record's time is a delete that was called before everything, is answered after everything, and has
-//! the revision that the store's history says: the caller of [`check`] adds it.
+//! A call that leaves the current state unchanged is linearized as soon as its response matches that state. This needs
+//! no backtracking: any valid order that has the call later remains valid if the call is moved to this point.
+//!
+//! An expiry is modelled as a delete call that is in flight for the whole run, with the revision from the store's
+//! change history. The caller of [`check`] adds these calls.
 
 #[cfg(test)]
 mod tests;
@@ -19,42 +21,43 @@ mod tests;
 use std::collections::{BTreeMap, HashSet};
 
 use super::history::{
-    Action, Answer, Call, Check, MAX_SLOTS, Revisions, Slot, Step, Told, ValueId,
+    Action, Call, Check, MAX_SLOTS, Response, Revisions, Slot, Step, StepResult, ValueId,
 };
 use conuredb::types::{Condition, Revision};
 
-/// Most calls in a history.
+/// The maximum number of calls in a history.
 pub const MAX_CALLS: usize = 512;
 
-/// States after which the search gives up. Histories of the simulator take a few times their length.
+/// The number of dead-end states after which the search is abandoned. A simulated history needs only a few states per
+/// call.
 const MAX_STATES: usize = 400_000;
 
-/// What the search came to.
+/// The result of the search.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
     Linearizable,
-    /// No order explains the answers; the text tells how far the best one came.
+    /// No order explains the responses. The text describes the longest valid prefix.
     Violation(String),
-    /// The search gave up, which counts as a failure of the run.
+    /// The search was abandoned, which fails the run.
     Undecided,
 }
 
 /// A record: its value and version, `None` when it is absent.
-type Held = Option<(ValueId, u64)>;
+type KeyState = Option<(ValueId, u64)>;
 
 /// The records of the group.
-type State = [Held; MAX_SLOTS];
+type State = [KeyState; MAX_SLOTS];
 
 /// A set of calls.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash)]
-struct Set([u64; MAX_CALLS / 64]);
+struct CallSet([u64; MAX_CALLS / 64]);
 
-impl Set {
-    fn has(&self, index: usize) -> bool {
+impl CallSet {
+    fn contains(&self, index: usize) -> bool {
         self.0[index / 64] >> (index % 64) & 1 == 1
     }
 
-    fn with(mut self, index: usize) -> Set {
+    fn with(mut self, index: usize) -> CallSet {
         self.0[index / 64] |= 1 << (index % 64);
         self
     }
@@ -64,36 +67,37 @@ impl Set {
     }
 }
 
-/// Checks the calls on one group of keys, at most [`MAX_CALLS`] of them. `revisions` knows everything that was seen
-/// of the group.
+/// Checks the calls on one group of keys, at most [`MAX_CALLS`] of them. `revisions` must contain all observations of
+/// the group.
 pub fn check(calls: &[Call], revisions: &Revisions) -> Verdict {
-    assert!(calls.len() <= MAX_CALLS, "{} calls are more than {MAX_CALLS}", calls.len());
+    assert!(calls.len() <= MAX_CALLS, "{} calls exceed the limit of {MAX_CALLS}", calls.len());
     let mut calls: Vec<&Call> = calls.iter().collect();
     calls.sort_by_key(|call| call.invoked);
     let revision_of = revisions.by_value();
-    let ranks = calls.iter().map(|call| rank(call, &revision_of)).collect();
-    let kinds = kinds(&calls);
-    let best = (Set::default(), State::default());
-    let mut search = Search { calls, revision_of, ranks, kinds, dead: HashSet::new(), best };
-    match search.solve(Set::default(), State::default()) {
+    let write_revisions = calls.iter().map(|call| write_revision(call, &revision_of)).collect();
+    let classes = equivalence_classes(&calls);
+    let best = (CallSet::default(), State::default());
+    let mut search =
+        Search { calls, revision_of, write_revisions, classes, dead_ends: HashSet::new(), best };
+    match search.solve(CallSet::default(), State::default()) {
         Some(true) => Verdict::Linearizable,
         Some(false) => Verdict::Violation(search.explain()),
         None => Verdict::Undecided,
     }
 }
 
-/// The revision that a call made, if that is known.
-fn rank(call: &Call, revision_of: &BTreeMap<ValueId, Revision>) -> Option<Revision> {
-    match call.answer() {
-        Some(Answer::Done { revision, .. }) => *revision,
-        Some(Answer::Refused { .. }) => None,
+/// Returns the revision that a call created, if it is known.
+fn write_revision(call: &Call, revision_of: &BTreeMap<ValueId, Revision>) -> Option<Revision> {
+    match call.response() {
+        Some(Response::Done { revision, .. }) => *revision,
+        Some(Response::ConditionFailed { .. }) => None,
         None => call.action.puts().find_map(|value| revision_of.get(&value).copied()),
     }
 }
 
-/// Numbers the calls by what they do, whatever the values that they put.
-fn kinds(calls: &[&Call]) -> Vec<usize> {
-    let nameless = |steps: &[Step]| -> Vec<Step> {
+/// Assigns each call an equivalence class by its action, ignoring the values that it puts.
+fn equivalence_classes(calls: &[&Call]) -> Vec<usize> {
+    let without_values = |steps: &[Step]| -> Vec<Step> {
         let step = |step: &Step| match step {
             Step::Put(slot, _) => Step::Put(*slot, 0),
             other => *other,
@@ -101,44 +105,45 @@ fn kinds(calls: &[&Call]) -> Vec<usize> {
         steps.iter().map(step).collect()
     };
     let mut known: Vec<Action> = Vec::new();
-    let kind = |call: &&Call| {
+    let class = |call: &&Call| {
         let Action { checks, success, failure } = &call.action;
-        let (success, failure) = (nameless(success), nameless(failure));
+        let (success, failure) = (without_values(success), without_values(failure));
         let action = Action { checks: checks.clone(), success, failure };
         known.iter().position(|it| *it == action).unwrap_or_else(|| {
             known.push(action);
             known.len() - 1
         })
     };
-    calls.iter().map(kind).collect()
+    calls.iter().map(class).collect()
 }
 
 struct Search<'a> {
-    /// By the moment of the call.
+    /// Sorted by invocation time.
     calls: Vec<&'a Call>,
     revision_of: BTreeMap<ValueId, Revision>,
-    ranks: Vec<Option<Revision>>,
-    kinds: Vec<usize>,
-    /// From where no order leads to the end.
-    dead: HashSet<(Set, State)>,
-    /// The furthest that an order came.
-    best: (Set, State),
+    write_revisions: Vec<Option<Revision>>,
+    classes: Vec<usize>,
+    /// The search states from which no order can be completed.
+    dead_ends: HashSet<(CallSet, State)>,
+    /// The longest valid prefix found, and the state after it.
+    best: (CallSet, State),
 }
 
 impl Search<'_> {
-    /// Whether the calls outside `done` can follow from `state`; `None` when it takes too long to tell.
-    fn solve(&mut self, done: Set, state: State) -> Option<bool> {
-        let done = self.take_idle(done, state);
+    /// Returns whether the calls outside `done` can be linearized from `state`, or `None` if the search exceeds its
+    /// limit.
+    fn solve(&mut self, done: CallSet, state: State) -> Option<bool> {
+        let done = self.linearize_no_ops(done, state);
         if done.len() > self.best.0.len() {
             self.best = (done, state);
         }
-        if self.rest(done).all(|index| self.calls[index].returned.is_none()) {
+        if self.remaining(done).all(|index| self.calls[index].returned.is_none()) {
             return Some(true);
         }
-        if self.dead.contains(&(done, state)) {
+        if self.dead_ends.contains(&(done, state)) {
             return Some(false);
         }
-        if self.dead.len() >= MAX_STATES {
+        if self.dead_ends.len() >= MAX_STATES {
             return None;
         }
         for (index, next) in self.choices(done, state) {
@@ -147,26 +152,26 @@ impl Search<'_> {
                 decided => return decided,
             }
         }
-        self.dead.insert((done, state));
+        self.dead_ends.insert((done, state));
         Some(false)
     }
 
-    fn rest(&self, done: Set) -> impl Iterator<Item = usize> + '_ {
-        (0..self.calls.len()).filter(move |index| !done.has(*index))
+    fn remaining(&self, done: CallSet) -> impl Iterator<Item = usize> + '_ {
+        (0..self.calls.len()).filter(move |index| !done.contains(*index))
     }
 
-    /// The calls that may come next: those that began before any of the rest was answered.
-    fn open(&self, done: Set) -> Vec<usize> {
-        let answered = |index: usize| self.calls[index].returned.as_ref().map(|(at, _)| *at);
-        let first_answer = self.rest(done).filter_map(answered).min().unwrap_or(u64::MAX);
-        self.rest(done).filter(|index| self.calls[*index].invoked < first_answer).collect()
+    /// Returns the calls that may come next: those invoked before any remaining call returned.
+    fn candidates(&self, done: CallSet) -> Vec<usize> {
+        let returned_at = |index: usize| self.calls[index].returned.as_ref().map(|(at, _)| *at);
+        let first_return = self.remaining(done).filter_map(returned_at).min().unwrap_or(u64::MAX);
+        self.remaining(done).filter(|index| self.calls[*index].invoked < first_return).collect()
     }
 
-    /// Takes all answered calls that fit here and change nothing.
-    fn take_idle(&self, mut done: Set, state: State) -> Set {
+    /// Linearizes all completed calls that may come next, whose responses match `state`, and that change nothing.
+    fn linearize_no_ops(&self, mut done: CallSet, state: State) -> CallSet {
         loop {
             let before = done;
-            for index in self.open(done) {
+            for index in self.candidates(done) {
                 let call = self.calls[index];
                 if call.returned.is_some() && self.apply(call, state) == Some(state) {
                     done = done.with(index);
@@ -178,23 +183,27 @@ impl Search<'_> {
         }
     }
 
-    /// The open calls that change a record, with what is there after them; answered ones first.
-    fn choices(&self, done: Set, state: State) -> Vec<(usize, State)> {
-        let next_rank = self.rest(done).filter_map(|index| self.ranks[index]).min();
+    /// Returns the calls that may come next and change a record, each with its resulting state. Calls with a response
+    /// come first.
+    fn choices(&self, done: CallSet, state: State) -> Vec<(usize, State)> {
+        let next_revision =
+            self.remaining(done).filter_map(|index| self.write_revisions[index]).min();
         let mut choices = Vec::new();
-        // Unanswered writes that nobody saw are alike; the earliest can stand for all of its kind.
+        // Writes that got no response and were never observed are interchangeable within their equivalence class, so
+        // only the earliest is tried.
         let mut tried: Vec<usize> = Vec::new();
-        for index in self.open(done) {
+        for index in self.candidates(done) {
             let call = self.calls[index];
-            if self.ranks[index].is_some() && self.ranks[index] != next_rank {
+            if self.write_revisions[index].is_some() && self.write_revisions[index] != next_revision
+            {
                 continue;
             }
-            if call.returned.is_none() && self.ranks[index].is_none() {
-                let kind = self.kinds[index];
-                if tried.contains(&kind) {
+            if call.returned.is_none() && self.write_revisions[index].is_none() {
+                let class = self.classes[index];
+                if tried.contains(&class) {
                     continue;
                 }
-                tried.push(kind);
+                tried.push(class);
             }
             if let Some(next) = self.apply(call, state)
                 && next != state
@@ -206,49 +215,51 @@ impl Search<'_> {
         choices
     }
 
-    /// The records after a call, if its answer fits; a call without an answer fits everywhere.
+    /// Returns the state after a call, or `None` if its response contradicts `state`. A call without a response is
+    /// consistent with any state.
     fn apply(&self, call: &Call, state: State) -> Option<State> {
         let Action { checks, .. } = &call.action;
         let succeeds = checks.iter().all(|(slot, check)| self.holds(*check, state[*slot]));
-        let told = match call.answer() {
+        let results = match call.response() {
             None => None,
-            Some(Answer::Refused { current }) => {
+            Some(Response::ConditionFailed { current }) => {
                 let (slot, _) = checks.first()?;
-                let fits = !succeeds && self.is_current(*current, state[*slot]);
+                let fits = !succeeds && self.matches_reported_revision(*current, state[*slot]);
                 return fits.then_some(state);
             }
-            Some(Answer::Done { succeeded, .. }) if *succeeded != succeeds => return None,
-            Some(Answer::Done { told, .. }) => Some(told),
+            Some(Response::Done { succeeded, .. }) if *succeeded != succeeds => return None,
+            Some(Response::Done { results, .. }) => Some(results),
         };
         let mut after = state;
         for (at, step) in call.action.branch(succeeds).iter().enumerate() {
-            let told = told.map(|told| told[at]);
-            if !carry_out(*step, told, &mut after) {
+            let result = results.map(|result| result[at]);
+            if !apply_step(*step, result, &mut after) {
                 return None;
             }
         }
         Some(after)
     }
 
-    fn holds(&self, check: Check, held: Held) -> bool {
+    fn holds(&self, check: Check, record: KeyState) -> bool {
         match check {
-            Check::Condition(condition) => self.meets(condition, held),
-            Check::VersionBelow(bound) => held.map_or(0, |(_, version)| version) < bound,
-            Check::Value(value) => held.is_some_and(|(present, _)| present == value),
+            Check::Condition(condition) => self.meets(condition, record),
+            Check::VersionBelow(bound) => record.map_or(0, |(_, version)| version) < bound,
+            Check::Value(value) => record.is_some_and(|(current, _)| current == value),
         }
     }
 
-    fn meets(&self, condition: Condition, held: Held) -> bool {
-        // A revision that nobody ever saw is none that a condition could name.
+    fn meets(&self, condition: Condition, record: KeyState) -> bool {
+        // Clients take their conditions from observed revisions, so a value whose revision was never observed gets one
+        // that no condition names.
         let unseen = Revision::MAX;
         let revision =
-            held.map(|(value, _)| self.revision_of.get(&value).copied().unwrap_or(unseen));
+            record.map(|(value, _)| self.revision_of.get(&value).copied().unwrap_or(unseen));
         condition.holds(revision)
     }
 
-    /// Whether a refusal that names this revision fits the record.
-    fn is_current(&self, current: Option<Revision>, held: Held) -> bool {
-        match (current, held) {
+    /// Returns whether the revision that a failed condition reported matches the record.
+    fn matches_reported_revision(&self, current: Option<Revision>, record: KeyState) -> bool {
+        match (current, record) {
             (None, None) => true,
             (Some(current), Some((value, _))) => {
                 self.revision_of.get(&value).is_none_or(|revision| *revision == current)
@@ -257,22 +268,22 @@ impl Search<'_> {
         }
     }
 
-    /// How far the best order came, and what could not follow.
+    /// Describes the longest valid prefix, and the calls that cannot follow it.
     fn explain(&self) -> String {
         let (done, state) = self.best;
-        let key = |(slot, held): (Slot, &Held)| match held {
+        let key = |(slot, record): (Slot, &KeyState)| match record {
             None => format!("key {slot} is absent"),
-            Some((value, version)) => format!("key {slot} has value {value} in version {version}"),
+            Some((value, version)) => format!("key {slot} has value {value} at version {version}"),
         };
         let state: Vec<String> = state.iter().enumerate().map(key).collect();
         let stuck: Vec<String> = self
-            .open(done)
+            .candidates(done)
             .into_iter()
             .filter(|index| self.calls[*index].returned.is_some())
             .map(|index| format!("{:?}", self.calls[index]))
             .collect();
         format!(
-            "after {} of {} calls {}, and none of these can follow: {}",
+            "after {} of {} calls, {}, and none of these calls can come next: {}",
             done.len(),
             self.calls.len(),
             state.join(", "),
@@ -281,31 +292,33 @@ impl Search<'_> {
     }
 }
 
-/// Carries out a step, and says whether what was told of it fits.
-fn carry_out(step: Step, told: Option<Told>, state: &mut State) -> bool {
-    let told = match told {
-        Some(Told::Forgotten) => None,
-        told => told,
+/// Applies a step, and returns whether its reported result is consistent with `state`.
+fn apply_step(step: Step, result: Option<StepResult>, state: &mut State) -> bool {
+    let result = match result {
+        Some(StepResult::Omitted) => None,
+        result => result,
     };
     match step {
-        Step::Get(slot) => match told {
-            Some(Told::Seen(seen)) => seen.map(|seen| (seen.value, seen.version)) == state[slot],
-            told => told.is_none(),
+        Step::Get(slot) => match result {
+            Some(StepResult::Record(seen)) => {
+                seen.map(|seen| (seen.value, seen.version)) == state[slot]
+            }
+            result => result.is_none(),
         },
-        Step::GetAll => match told {
-            Some(Told::All(all)) => {
+        Step::GetAll => match result {
+            Some(StepResult::All(all)) => {
                 all.map(|seen| seen.map(|seen| (seen.value, seen.version))) == *state
             }
-            told => told.is_none(),
+            result => result.is_none(),
         },
         Step::Put(slot, value) => {
             let version = state[slot].map_or(1, |(_, version)| version + 1);
             state[slot] = Some((value, version));
-            told.is_none_or(|told| told == Told::Put { version })
+            result.is_none_or(|result| result == StepResult::Put { version })
         }
         Step::Delete(slot) => {
-            let was_there = state[slot].take().is_some();
-            told.is_none_or(|told| told == Told::Deleted(was_there))
+            let existed = state[slot].take().is_some();
+            result.is_none_or(|result| result == StepResult::Deleted(existed))
         }
     }
 }

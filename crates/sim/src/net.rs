@@ -1,10 +1,9 @@
-//! A network in memory: streams with delays, hosts that go away, and links that are bad.
+//! An in-memory network with delays, host failures and bad links.
 //!
-//! A connection is two pipes with a pump for each direction. A pump carries bytes in the chunks they were
-//! written in, after a random delay, and holds them back while its direction is cut, as TCP does with
-//! packets that are lost. When a host goes away, its connections end on both sides; a reset ends those
-//! between two hosts with whatever is under way in them. A lost packet is a chunk that comes later, by the
-//! time after which TCP sends it again.
+//! A connection is two pipes with a pump task per direction. A pump forwards each chunk after a random delay. While its
+//! direction is cut it holds the data back, as TCP does with lost packets. When a host dies, its connections close on
+//! both sides. A reset closes the connections between two hosts and drops the data in flight. Packet loss is modelled
+//! as an extra delay of one TCP retransmission timeout.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -21,49 +20,49 @@ use conuredb::env::Random;
 /// Bytes a direction of a connection holds before its writer waits.
 const PIPE_BYTES: usize = 64 * 1024;
 
-/// Connections that wait to be accepted.
+/// The maximum number of connections waiting to be accepted.
 const BACKLOG: usize = 64;
 
-/// Longest delay of a chunk on a good link. A few of these make an election timeout.
-const DELAY_MAX: Duration = Duration::from_millis(8);
+/// The longest delay of a chunk on a good link.
+const MAX_DELAY: Duration = Duration::from_millis(8);
 
-/// After so long TCP sends a lost packet again (the least on Linux).
-const RETRANSMIT_AFTER: Duration = Duration::from_millis(200);
+/// TCP's retransmission timeout (the minimum on Linux).
+const RETRANSMIT_TIMEOUT: Duration = Duration::from_millis(200);
 
 type Accepted = (Box<dyn Stream>, String);
 
-/// From one host to another.
-type Way = (String, String);
+/// A directed link: source host and destination host.
+type Link = (String, String);
 
-/// What a bad link does to a chunk.
+/// The delay and packet loss of a bad link.
 #[derive(Clone, Copy, Default)]
-pub struct Weather {
-    /// Up to so much later.
+pub struct LinkQuality {
+    /// The maximum extra delay.
     pub delay: Duration,
-    /// So many of a thousand are lost at first.
+    /// The chance that a transmission is lost, in thousandths.
     pub lost_per_mille: u64,
 }
 
 #[derive(Default)]
 struct State {
     listeners: BTreeMap<String, mpsc::Sender<Accepted>>,
-    cuts: BTreeSet<Way>,
-    /// Where connections are refused, as by a firewall that answers.
-    refused: BTreeSet<Way>,
-    /// Hosts that stand still: nothing enters or leaves them.
-    held: BTreeSet<String>,
-    weather: BTreeMap<Way, Weather>,
-    /// Per host, how often it went away. A connection lives in one life of both its hosts.
-    lives: BTreeMap<String, u64>,
-    /// Per pair of hosts in order, how often their connections were reset.
-    resets: BTreeMap<Way, u64>,
+    cuts: BTreeSet<Link>,
+    /// Links on which connections are refused, as by a rejecting firewall.
+    refused: BTreeSet<Link>,
+    /// Paused hosts, which neither send nor receive.
+    paused: BTreeSet<String>,
+    quality: BTreeMap<Link, LinkQuality>,
+    /// The number of times each host has died. A connection ends when either host's count changes.
+    deaths: BTreeMap<String, u64>,
+    /// The number of resets per sorted pair of hosts.
+    resets: BTreeMap<Link, u64>,
 }
 
 /// The network between all hosts.
 #[derive(Clone)]
 pub struct SimNetwork {
     state: Arc<Mutex<State>>,
-    /// Bumped at every change, so that held pumps look again.
+    /// Incremented on every change, to wake the blocked pumps.
     changes: Arc<watch::Sender<u64>>,
     random: Arc<dyn Random>,
 }
@@ -76,29 +75,32 @@ pub struct HostNetwork {
 
 /// One direction of a connection.
 #[derive(Clone)]
-struct Line {
-    way: Way,
-    /// The lives of both ends and the resets between them when it was made.
-    made: (u64, u64, u64),
+struct Direction {
+    link: Link,
+    /// The death count of each host and the reset count of the pair, when the connection was opened. The connection
+    /// ends when one of them changes.
+    epoch: (u64, u64, u64),
 }
 
 impl State {
-    fn life(&self, host: &str) -> u64 {
-        self.lives.get(host).copied().unwrap_or(0)
+    fn death_count(&self, host: &str) -> u64 {
+        self.deaths.get(host).copied().unwrap_or(0)
     }
 
-    fn epoch(&self, (from, to): &Way) -> (u64, u64, u64) {
+    fn epoch(&self, (from, to): &Link) -> (u64, u64, u64) {
         let pair = if from < to { (from.clone(), to.clone()) } else { (to.clone(), from.clone()) };
         let resets = self.resets.get(&pair).copied().unwrap_or(0);
-        (self.life(from), self.life(to), resets)
+        (self.death_count(from), self.death_count(to), resets)
     }
 
-    fn is_up(&self, line: &Line) -> bool {
-        self.epoch(&line.way) == line.made
+    fn is_connected(&self, direction: &Direction) -> bool {
+        self.epoch(&direction.link) == direction.epoch
     }
 
-    fn is_open(&self, way: &Way) -> bool {
-        !self.cuts.contains(way) && !self.held.contains(&way.0) && !self.held.contains(&way.1)
+    fn is_open(&self, link: &Link) -> bool {
+        !self.cuts.contains(link)
+            && !self.paused.contains(&link.0)
+            && !self.paused.contains(&link.1)
     }
 }
 
@@ -112,11 +114,11 @@ impl SimNetwork {
         Arc::new(HostNetwork { network: self.clone(), host: host.into() })
     }
 
-    /// Ends all connections and listeners of a host.
+    /// Closes all connections and listeners of a host.
     pub fn kill(&self, host: &str) {
         self.change(|state| {
-            *state.lives.entry(host.into()).or_default() += 1;
-            state.held.remove(host);
+            *state.deaths.entry(host.into()).or_default() += 1;
+            state.paused.remove(host);
             state.listeners.retain(|address, _| host_of(address) != host);
         });
     }
@@ -128,22 +130,22 @@ impl SimNetwork {
         });
     }
 
-    /// Makes the link between two hosts bad, both ways.
-    pub fn spoil(&self, one: &str, other: &str, weather: Weather) {
+    /// Degrades the link between two hosts in both directions.
+    pub fn degrade(&self, one: &str, other: &str, quality: LinkQuality) {
         self.change(|state| {
-            for way in [(one.to_string(), other.to_string()), (other.into(), one.into())] {
-                state.weather.insert(way, weather);
+            for link in [(one.to_string(), other.to_string()), (other.into(), one.into())] {
+                state.quality.insert(link, quality);
             }
         });
     }
 
-    /// Ends all connections between two hosts; new ones can be made at once.
+    /// Closes all connections between two hosts. New ones can be opened immediately.
     pub fn reset(&self, one: &str, other: &str) {
         let (low, high) = if one < other { (one, other) } else { (other, one) };
         self.change(|state| *state.resets.entry((low.into(), high.into())).or_default() += 1);
     }
 
-    /// Ends all connections between two hosts, and refuses new ones until links heal.
+    /// Closes all connections between two hosts, and refuses new ones until the links heal.
     pub fn refuse(&self, one: &str, other: &str) {
         self.reset(one, other);
         self.change(|state| {
@@ -151,30 +153,31 @@ impl SimNetwork {
         });
     }
 
-    /// Lets a host stand still, or go on: what is under way waits.
-    pub fn hold(&self, host: &str, is_held: bool) {
+    /// Pauses or resumes a host. Data in flight waits.
+    pub fn set_paused(&self, host: &str, is_paused: bool) {
         self.change(|state| {
-            match is_held {
-                true => state.held.insert(host.into()),
-                false => state.held.remove(host),
+            match is_paused {
+                true => state.paused.insert(host.into()),
+                false => state.paused.remove(host),
             };
         });
     }
 
-    /// Ends all cuts and bad links.
+    /// Heals all cut, refusing and degraded links.
     pub fn heal(&self) {
         self.change(|state| {
             state.cuts.clear();
             state.refused.clear();
-            state.weather.clear();
+            state.quality.clear();
         });
     }
 
-    /// Carries one message from a host to another, late or when the way is open again. False when it was lost.
-    pub async fn carry(&self, from: &str, to: &str) -> bool {
-        let line = self.line(from, to);
-        tokio::time::sleep(self.delay(&line.way)).await;
-        self.passable(&line).await
+    /// Waits for the delivery of one message: the link's delay, and until the link is open. Returns `false` if the
+    /// message was lost.
+    pub async fn transmit(&self, from: &str, to: &str) -> bool {
+        let direction = self.direction(from, to);
+        tokio::time::sleep(self.delay(&direction.link)).await;
+        self.wait_until_open(&direction).await
     }
 
     fn change(&self, change: impl FnOnce(&mut State)) {
@@ -183,35 +186,35 @@ impl SimNetwork {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no call panics while it holds the network")
+        self.state.lock().expect("mutex poisoned")
     }
 
-    fn line(&self, from: &str, to: &str) -> Line {
-        let way = (from.to_string(), to.to_string());
-        let made = self.lock().epoch(&way);
-        Line { way, made }
+    fn direction(&self, from: &str, to: &str) -> Direction {
+        let link = (from.to_string(), to.to_string());
+        let epoch = self.lock().epoch(&link);
+        Direction { link, epoch }
     }
 
-    fn delay(&self, way: &Way) -> Duration {
-        let weather = self.lock().weather.get(way).copied().unwrap_or_default();
-        let longest = DELAY_MAX + weather.delay;
-        let mut delay = Duration::from_micros(self.random.below(longest.as_micros() as u64));
-        while weather.lost_per_mille > 0 && self.random.below(1000) < weather.lost_per_mille {
-            delay += RETRANSMIT_AFTER;
+    fn delay(&self, link: &Link) -> Duration {
+        let quality = self.lock().quality.get(link).copied().unwrap_or_default();
+        let max_delay = MAX_DELAY + quality.delay;
+        let mut delay = Duration::from_micros(self.random.below(max_delay.as_micros() as u64));
+        while quality.lost_per_mille > 0 && self.random.below(1000) < quality.lost_per_mille {
+            delay += RETRANSMIT_TIMEOUT;
         }
         delay
     }
 
-    /// Waits until the direction is open. False when the connection ended meanwhile.
-    async fn passable(&self, line: &Line) -> bool {
+    /// Waits until the direction is open. Returns `false` if the connection was closed meanwhile.
+    async fn wait_until_open(&self, direction: &Direction) -> bool {
         let mut changes = self.changes.subscribe();
         loop {
             {
                 let state = self.lock();
-                if !state.is_up(line) {
+                if !state.is_connected(direction) {
                     return false;
                 }
-                if state.is_open(&line.way) {
+                if state.is_open(&direction.link) {
                     return true;
                 }
             }
@@ -226,7 +229,7 @@ impl SimNetwork {
         self,
         mut reader: ReadHalf<DuplexStream>,
         mut writer: WriteHalf<DuplexStream>,
-        line: Line,
+        direction: Direction,
     ) {
         let mut buffer = vec![0; PIPE_BYTES];
         let mut changes = self.changes.subscribe();
@@ -234,14 +237,16 @@ impl SimNetwork {
             let read = tokio::select! {
                 biased;
                 _ = changes.changed() => {
-                    if !self.lock().is_up(&line) { break }
+                    if !self.lock().is_connected(&direction) { break }
                     continue;
                 }
                 read = reader.read(&mut buffer) => read,
             };
             let Ok(read @ 1..) = read else { break };
-            tokio::time::sleep(self.delay(&line.way)).await;
-            if !self.passable(&line).await || writer.write_all(&buffer[..read]).await.is_err() {
+            tokio::time::sleep(self.delay(&direction.link)).await;
+            if !self.wait_until_open(&direction).await
+                || writer.write_all(&buffer[..read]).await.is_err()
+            {
                 break;
             }
         }
@@ -258,28 +263,29 @@ impl Network for HostNetwork {
         let network = self.network.clone();
         let (from, address) = (self.host.clone(), address.to_string());
         Box::pin(async move {
-            let there = network.line(&from, host_of(&address));
-            let back = network.line(host_of(&address), &from);
-            tokio::time::sleep(network.delay(&there.way)).await;
-            if !network.passable(&there).await || !network.passable(&back).await {
+            let outbound = network.direction(&from, host_of(&address));
+            let inbound = network.direction(host_of(&address), &from);
+            tokio::time::sleep(network.delay(&outbound.link)).await;
+            if !network.wait_until_open(&outbound).await || !network.wait_until_open(&inbound).await
+            {
                 return Err(io::ErrorKind::ConnectionReset.into());
             }
-            if network.lock().refused.contains(&there.way) {
+            if network.lock().refused.contains(&outbound.link) {
                 return Err(io::ErrorKind::ConnectionRefused.into());
             }
             let listener = network.lock().listeners.get(&address).cloned();
             let listener = listener.ok_or(io::Error::from(io::ErrorKind::ConnectionRefused))?;
-            let (near, near_pump) = tokio::io::duplex(PIPE_BYTES);
-            let (far, far_pump) = tokio::io::duplex(PIPE_BYTES);
-            let (near_read, near_write) = tokio::io::split(near_pump);
-            let (far_read, far_write) = tokio::io::split(far_pump);
-            tokio::spawn(network.clone().pump(near_read, far_write, there));
-            tokio::spawn(network.clone().pump(far_read, near_write, back));
-            let far: Box<dyn Stream> = Box::new(far);
-            let accepted = listener.send((far, from)).await;
+            let (client, client_pump) = tokio::io::duplex(PIPE_BYTES);
+            let (server, server_pump) = tokio::io::duplex(PIPE_BYTES);
+            let (client_read, client_write) = tokio::io::split(client_pump);
+            let (server_read, server_write) = tokio::io::split(server_pump);
+            tokio::spawn(network.clone().pump(client_read, server_write, outbound));
+            tokio::spawn(network.clone().pump(server_read, client_write, inbound));
+            let server: Box<dyn Stream> = Box::new(server);
+            let accepted = listener.send((server, from)).await;
             accepted.map_err(|_| io::Error::from(io::ErrorKind::ConnectionRefused))?;
-            let near: Box<dyn Stream> = Box::new(near);
-            Ok(near)
+            let client: Box<dyn Stream> = Box::new(client);
+            Ok(client)
         })
     }
 
@@ -302,7 +308,7 @@ impl Listener for SimListener {
         Box::pin(async {
             match self.receiver.recv().await {
                 Some((stream, from)) => Ok(Incoming::plain(stream, from)),
-                // The host went away; whoever accepts is about to be dropped.
+                // The host has died, so the accepting task is about to be dropped.
                 None => std::future::pending().await,
             }
         })

@@ -1,10 +1,10 @@
-//! Who runs the machines: restarts nodes that died, and holds it against the database when a node gives up or refuses its
-//! disk although nothing was done to it.
+//! The simulated operator. It restarts dead nodes, and reports a violation if a node exits or rejects its disk without
+//! an injected fault.
 //!
-//! A node whose disk is damaged is replaced by itself, as a new incarnation; the operator does no more than start it. Where
-//! it cannot start it gets an empty disk, under the old name, and joins by its seeds.
+//! A node with a corrupted disk replaces itself with a new incarnation; the operator only starts it. If it cannot
+//! start, it gets an empty disk and joins through its seeds under its old name.
 //!
-//! At most one machine of a run is ever damaged, since a cluster of three survives no more than that.
+//! At most one machine per run is ever corrupted, because a cluster of three tolerates no more.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -14,7 +14,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::environment::{CLOCK_RATES, by_clock, options, raft_addr};
+use super::checkpoints;
+use super::environment::{CLOCK_RATES, etcd_url, options, raft_addr, scale_timing};
 use super::report::Findings;
 use super::world::World;
 use conuredb::actors::node::NodeOptions;
@@ -23,65 +24,67 @@ use conuredb::storage::disk::{Disk, MemDisk};
 use conuredb::storage::identity::{Identity, Standing};
 use conuredb::types::{NodeId, Retention};
 
-/// How long a node that gave up stays down.
-const RESTART_AFTER: Duration = Duration::from_millis(300);
+/// The delay before a node that exited is restarted.
+const RESTART_DELAY: Duration = Duration::from_millis(300);
 
-/// How long a node may go on without its data directory: it looks every second, and two of its looks may fail.
-const ADRIFT_LIMIT: Duration = Duration::from_millis(3_500);
+/// The time that a node may keep running without its data directory. The node checks for the directory every second,
+/// and this allows for two failed checks.
+const MISSING_DIRECTORY_TIMEOUT: Duration = Duration::from_millis(3_500);
 
-/// How often a node may end for damage before the operator does what it asks for, and gives it an empty disk. Its peers do
-/// not replace one whose state is from before they joined.
-const ENDS_FOR_DAMAGE: u32 = 8;
+/// The number of exits due to corruption after which the operator gives a node an empty disk. This is needed if the
+/// node's stored state predates the joining of its peers, because they then do not replace it.
+const MAX_CORRUPTION_EXITS: u32 = 8;
 
-/// How often a start is tried before a machine is taken for lost.
-const STARTS: u32 = 20;
+/// The number of failed starts after which a machine is considered lost.
+const MAX_FAILED_STARTS: u32 = 20;
 
-/// What the operator knows of a machine.
+/// The operator's record of a machine.
 #[derive(Default)]
-struct Post {
-    /// How much of the past its node is set to keep.
+struct MachineState {
+    /// The history retention configured for the node.
     retention: Retention,
-    /// When the node is to be started, while it does not run.
-    due: Option<Instant>,
-    /// The incarnation whose data were damaged: it is right to refuse them.
-    hurt: Option<NodeId>,
-    /// Calls of its disk were made to fail: it is right to give up.
-    is_faulty: bool,
-    /// Its disk has no room, and may need some to start.
+    /// The time of the next start, while the node is down.
+    restart_at: Option<Instant>,
+    /// The incarnation whose data was corrupted, and which may therefore report corruption.
+    corrupted_id: Option<NodeId>,
+    /// Whether disk errors were injected, so that the node may exit.
+    has_disk_errors: bool,
+    /// Whether the disk is full, which may prevent a start.
     is_full: bool,
-    /// The next start loses its power after so many calls of the disk.
-    cut_after: Option<u64>,
-    /// Starts that failed in a row.
+    /// The number of disk calls after which the next start loses power.
+    power_cut_after_calls: Option<u64>,
+    /// Consecutive failed starts.
     failed_starts: u32,
-    /// How often its node ended for damage that is still there.
-    ends_for_damage: u32,
-    /// Since when its node goes on without a data directory.
-    adrift_since: Option<Instant>,
+    /// The number of exits due to corruption by the current incarnation.
+    corruption_exits: u32,
+    /// The time since which the node has been running without a data directory.
+    directory_missing_since: Option<Instant>,
 }
 
-/// Whether a node's last words ask for an empty disk. They are made for people, who have nothing else.
-fn is_about_damage(reason: &str) -> bool {
-    reason.contains("damaged")
+/// Returns whether a fatal error reports corruption. Matches on the message text, which is all that a real operator
+/// has.
+fn reports_corruption(reason: &str) -> bool {
+    reason.contains("corrupt") || reason.contains("damaged")
 }
 
-/// Who a disk says that it is, and how it stands.
+/// Reads the Raft id and the membership status from the identity file on a disk.
 fn incarnation(disk: MemDisk) -> Option<(NodeId, Standing)> {
     let disk: Arc<dyn Disk> = Arc::new(disk);
     let identity = Identity::load(&disk).ok()??;
     Some((identity.node_id, identity.standing))
 }
 
-/// See the module.
+/// The operator of all machines of a run. Clones share their state.
 #[derive(Clone)]
 pub struct Operator {
     pub world: World,
     pub findings: Findings,
-    posts: Rc<RefCell<BTreeMap<String, Post>>>,
-    /// The machines, in order; clients know them by this list.
+    machines: Rc<RefCell<BTreeMap<String, MachineState>>>,
+    /// The machine names, in order. Clients choose nodes from this list.
     pub names: Rc<RefCell<Vec<String>>>,
-    /// The Raft addresses by which the machines found their cluster; empty where they join by seeds.
-    list: Rc<RefCell<Vec<String>>>,
-    /// When the last machine was replaced.
+    /// The Raft addresses of the initial cluster; empty if the machines join through seeds.
+    initial_cluster: Rc<RefCell<Vec<String>>>,
+    /// The time of the last machine replacement.
     replaced_at: Rc<RefCell<Option<Instant>>>,
 }
 
@@ -90,9 +93,9 @@ impl Operator {
         Operator {
             world: world.clone(),
             findings: findings.clone(),
-            posts: Rc::default(),
+            machines: Rc::default(),
             names: Rc::default(),
-            list: Rc::default(),
+            initial_cluster: Rc::default(),
             replaced_at: Rc::default(),
         }
     }
@@ -105,44 +108,55 @@ impl Operator {
         *self.replaced_at.borrow()
     }
 
-    /// Has these machines found their cluster together.
-    pub fn found_by(&self, names: &[String]) {
-        *self.list.borrow_mut() = names.iter().map(|name| raft_addr(name)).collect();
+    /// Configures these machines to bootstrap their cluster together.
+    pub fn set_initial_cluster(&self, names: &[String]) {
+        *self.initial_cluster.borrow_mut() = names.iter().map(|name| raft_addr(name)).collect();
     }
 
     /// Sets a machine up and starts its node.
     pub async fn set_up(&self, name: &str, retention: Retention) {
-        let post = Post { retention, ..Post::default() };
-        self.posts.borrow_mut().insert(name.to_string(), post);
+        let machine = MachineState { retention, ..MachineState::default() };
+        self.machines.borrow_mut().insert(name.to_string(), machine);
         self.start(name).await;
         self.names.borrow_mut().push(name.to_string());
     }
 
-    fn with<T>(&self, name: &str, change: impl FnOnce(&mut Post) -> T) -> T {
-        change(self.posts.borrow_mut().get_mut(name).expect("a machine that was set up"))
+    fn with_machine<T>(&self, name: &str, change: impl FnOnce(&mut MachineState) -> T) -> T {
+        change(
+            self.machines
+                .borrow_mut()
+                .get_mut(name)
+                .expect("every machine is set up before it is used"),
+        )
     }
 
-    /// How much of the past the node on a machine is set to keep.
+    /// Returns the history retention configured for the node on a machine.
     pub fn retention(&self, name: &str) -> Retention {
-        self.with(name, |post| post.retention)
+        self.with_machine(name, |machine| machine.retention)
     }
 
-    pub fn note_hurt(&self, name: &str) {
-        // Also of a disk that has no power.
+    pub fn mark_corrupted(&self, name: &str) {
+        // Copy the contents, so that this also works on a disk without power.
         let disk = self.world.disk(name).map(|disk| MemDisk::from_contents(disk.contents()));
         let incarnation = disk.and_then(incarnation).map(|(node_id, _)| node_id);
-        self.with(name, |post| post.hurt = incarnation);
+        self.with_machine(name, |machine| machine.corrupted_id = incarnation);
     }
 
-    /// Whether a machine's data were damaged, and still are. They are not once it has begun a new life.
-    pub fn is_hurt(&self, name: &str) -> bool {
-        let Some(hurt) = self.with(name, |post| post.hurt) else { return false };
+    /// Returns whether a machine's data is still corrupted. A new incarnation clears this state.
+    pub fn is_corrupted(&self, name: &str) -> bool {
+        let Some(corrupted_id) = self.with_machine(name, |machine| machine.corrupted_id) else {
+            return false;
+        };
         match self.world.disk(name).and_then(incarnation) {
-            Some((now, standing)) if now != hurt && standing != Standing::Resetting => {
-                self.world.note(format_args!("{name} has begun a new life"));
-                self.with(name, |post| *post = Post { hurt: None, ends_for_damage: 0, ..*post });
-                self.findings.forget_complaints(name);
-                self.findings.fault("damaged_node_replaced");
+            Some((current_id, status))
+                if current_id != corrupted_id && status != Standing::Resetting =>
+            {
+                self.world.trace(format_args!("{name} has become a new incarnation"));
+                self.with_machine(name, |machine| {
+                    *machine = MachineState { corrupted_id: None, corruption_exits: 0, ..*machine }
+                });
+                self.findings.clear_storage_errors(name);
+                self.findings.record_fault("damaged_node_replaced");
                 *self.replaced_at.borrow_mut() = Some(Instant::now());
                 false
             }
@@ -150,116 +164,132 @@ impl Operator {
         }
     }
 
-    /// Whether a node that has met what is damaged is still to be replaced, or one goes on without its directory.
+    /// Returns whether a node still has to be replaced after it detected corruption or lost its directory.
     pub fn awaits_repair(&self) -> bool {
         let is_deleted = |name| self.world.disk(name).is_some_and(|disk| disk.is_deleted());
-        let is_lost = |name| self.world.is_damaged(name) || is_deleted(name);
-        self.names().iter().any(|name| self.is_hurt(name) && is_lost(name))
+        let is_lost = |name| self.world.has_detected_corruption(name) || is_deleted(name);
+        self.names().iter().any(|name| self.is_corrupted(name) && is_lost(name))
     }
 
-    /// A node whose directory was deleted has to stop before long.
-    fn look_for_directory(&self, name: &str) {
+    /// Checks that a node whose directory was deleted stops in time.
+    fn check_directory(&self, name: &str) {
         let is_deleted = self.world.disk(name).is_some_and(|disk| disk.is_deleted());
-        let goes_on = is_deleted && self.world.runs(name) && !self.world.is_held(name);
-        let since = self.with(name, |post| {
-            let since = post.adrift_since.unwrap_or_else(Instant::now);
-            post.adrift_since = goes_on.then_some(since);
-            post.adrift_since
+        let is_still_running =
+            is_deleted && self.world.is_running(name) && !self.world.is_paused(name);
+        let since = self.with_machine(name, |machine| {
+            let since = machine.directory_missing_since.unwrap_or_else(Instant::now);
+            machine.directory_missing_since = is_still_running.then_some(since);
+            machine.directory_missing_since
         });
-        if since.is_some_and(|since| since.elapsed() > ADRIFT_LIMIT) {
-            let what = format!("{name} goes on without its data directory");
-            self.findings.violation(&self.world, what);
-            self.with(name, |post| post.adrift_since = None);
+        if since.is_some_and(|since| since.elapsed() > MISSING_DIRECTORY_TIMEOUT) {
+            let message = format!("{name} is still running without its data directory");
+            self.findings.violation(&self.world, message);
+            self.with_machine(name, |machine| machine.directory_missing_since = None);
         }
     }
 
-    /// Cuts all links between a machine and these, of which it may be one.
-    pub fn part(&self, alone: &str, names: &[String]) {
-        self.world.note(format_args!("{alone} is parted from the others"));
-        for other in names.iter().filter(|other| *other != alone) {
-            self.world.network.cut(alone, other);
-            self.world.network.cut(other, alone);
+    /// Cuts all links between `isolated` and the other machines in `names`.
+    pub fn isolate(&self, isolated: &str, names: &[String]) {
+        self.world.trace(format_args!("{isolated} is partitioned from the others"));
+        for other in names.iter().filter(|other| *other != isolated) {
+            self.world.network.cut(isolated, other);
+            self.world.network.cut(other, isolated);
         }
     }
 
-    pub fn note_faulty(&self, name: &str) {
-        self.with(name, |post| post.is_faulty = true);
+    pub fn mark_disk_errors(&self, name: &str) {
+        self.with_machine(name, |machine| machine.has_disk_errors = true);
     }
 
-    pub fn note_room(&self, name: &str, is_full: bool) {
-        self.with(name, |post| post.is_full = is_full);
+    pub fn set_disk_full(&self, name: &str, is_full: bool) {
+        self.with_machine(name, |machine| machine.is_full = is_full);
     }
 
-    /// Cuts a machine's power, or kills its node, and starts it again after a while.
+    /// Cuts a machine's power or kills its node, and schedules a restart.
     pub fn take_down(&self, name: &str, is_power_cut: bool, restart_after: Duration) {
         match is_power_cut {
             true => self.world.crash(name),
             false => self.world.kill(name),
         }
-        let due = Some(Instant::now() + restart_after);
-        self.with(name, |post| *post = Post { due, is_faulty: false, cut_after: None, ..*post });
+        let restart_at = Some(Instant::now() + restart_after);
+        self.with_machine(name, |machine| {
+            *machine = MachineState {
+                restart_at,
+                has_disk_errors: false,
+                power_cut_after_calls: None,
+                ..*machine
+            }
+        });
     }
 
-    /// Has the power go again while the node recovers, after so many calls of the disk.
-    pub fn cut_recovery(&self, name: &str, calls: u64) {
-        self.with(name, |post| post.cut_after = Some(calls));
+    /// Schedules another power cut during recovery, after `calls` disk calls.
+    pub fn cut_power_during_recovery(&self, name: &str, calls: u64) {
+        self.with_machine(name, |machine| machine.power_cut_after_calls = Some(calls));
     }
 
-    /// Takes a machine's disk away and starts it with an empty one.
+    /// Replaces a machine's disk with an empty one, and starts its node.
     pub async fn replace(&self, name: &str) {
         self.world.crash(name);
         self.world.lose_disk(name);
-        self.findings.fault("machine_replaced");
+        self.findings.record_fault("machine_replaced");
         *self.replaced_at.borrow_mut() = Some(Instant::now());
-        self.with(name, |post| *post = Post { retention: post.retention, ..Post::default() });
+        self.with_machine(name, |machine| {
+            *machine = MachineState { retention: machine.retention, ..MachineState::default() }
+        });
         Box::pin(self.start(name)).await;
     }
 
-    /// Looks after all machines once.
-    pub async fn tend(&self) {
+    /// Checks every machine once, and restarts or replaces nodes as needed.
+    pub async fn supervise(&self) {
         for name in self.names() {
-            let gave_up = self.world.gave_up(&name);
-            // It may have given up in the life that has just ended.
-            let was_hurt = gave_up.is_some() && self.with(&name, |post| post.hurt.is_some());
-            let is_hurt = self.is_hurt(&name) || was_hurt;
-            let start = self.world.starts(&name);
-            let complains = self.world.runs(&name) && self.findings.complains(&name, start);
-            let is_faulty = self.with(&name, |post| post.is_faulty);
-            match &gave_up {
-                Some(reason) => self.world.note(format_args!("{name} gave up: {reason}")),
-                None if complains && !is_hurt => {
-                    self.world.note(format_args!("{name} refuses reads"));
+            let fatal_error = self.world.fatal_error(&name);
+            // The fatal error may come from a corrupted incarnation that has just been replaced.
+            let was_corrupted = fatal_error.is_some()
+                && self.with_machine(&name, |machine| machine.corrupted_id.is_some());
+            let is_corrupted = self.is_corrupted(&name) || was_corrupted;
+            let start_count = self.world.start_count(&name);
+            let has_read_error =
+                self.world.is_running(&name) && self.findings.has_storage_error(&name, start_count);
+            let has_disk_errors = self.with_machine(&name, |machine| machine.has_disk_errors);
+            match &fatal_error {
+                Some(reason) => {
+                    self.world.trace(format_args!("{name} hit a fatal error: {reason}"))
+                }
+                None if has_read_error && !is_corrupted => {
+                    self.world.trace(format_args!("{name} refuses reads"));
                 }
                 None => {
-                    self.look_for_directory(&name);
+                    self.check_directory(&name);
                     self.start_if_due(&name).await;
                     continue;
                 }
             }
-            let reason = gave_up.as_deref().unwrap_or("a read was refused");
-            if !is_hurt && (!is_faulty || is_about_damage(reason)) {
-                let what = format!("{name} gave up and nothing was done to it: {reason}");
-                self.findings.violation(&self.world, what);
+            let reason = fatal_error.as_deref().unwrap_or("a read was refused");
+            if !is_corrupted && (!has_disk_errors || reports_corruption(reason)) {
+                let message = format!("{name} failed, and no injected fault explains it: {reason}");
+                self.findings.violation(&self.world, message);
             }
-            if is_hurt && is_about_damage(reason) {
-                let ends = self.with(&name, |post| {
-                    post.ends_for_damage += 1;
-                    post.ends_for_damage
+            if is_corrupted && reports_corruption(reason) {
+                let exits = self.with_machine(&name, |machine| {
+                    machine.corruption_exits += 1;
+                    machine.corruption_exits
                 });
-                if ends > ENDS_FOR_DAMAGE {
+                if exits > MAX_CORRUPTION_EXITS {
                     self.replace(&name).await;
                     continue;
                 }
             }
-            // A power cut also if only a call failed: what was not synced may be gone.
-            let is_power_cut = is_faulty && self.world.random.below(2) == 0;
-            self.take_down(&name, is_power_cut, RESTART_AFTER);
+            // Sometimes cut the power after a disk error too, since unsynced data may be lost.
+            let is_power_cut = has_disk_errors && self.world.random.below(2) == 0;
+            self.take_down(&name, is_power_cut, RESTART_DELAY);
         }
     }
 
     async fn start_if_due(&self, name: &str) {
-        let due = self.with(name, |post| post.due);
-        if due.is_some_and(|due| due <= Instant::now()) && !self.world.runs(name) {
+        let restart_at = self.with_machine(name, |machine| machine.restart_at);
+        if restart_at.is_some_and(|restart_at| restart_at <= Instant::now())
+            && !self.world.is_running(name)
+        {
             self.start(name).await;
         }
     }
@@ -267,8 +297,8 @@ impl Operator {
     /// Starts all nodes that are down.
     pub async fn start_all(&self) {
         for name in self.names() {
-            self.with(&name, |post| post.cut_after = None);
-            if !self.world.runs(&name) {
+            self.with_machine(&name, |machine| machine.power_cut_after_calls = None);
+            if !self.world.is_running(&name) {
                 self.start(&name).await;
             }
         }
@@ -278,63 +308,68 @@ impl Operator {
         let names = self.names();
         let seeds: Vec<&str> =
             names.iter().map(String::as_str).filter(|other| *other != name).collect();
-        let (cut_after, retention) =
-            self.with(name, |post| (post.cut_after.take(), post.retention));
-        if let Some(calls) = cut_after
+        let (power_cut_after_calls, retention) = self.with_machine(name, |machine| {
+            (machine.power_cut_after_calls.take(), machine.retention)
+        });
+        if let Some(calls) = power_cut_after_calls
             && let Some(disk) = self.world.disk(name)
         {
             disk.cut_power_after(calls);
-            self.note_faulty(name);
+            self.mark_disk_errors(name);
         }
         let (slowest, fastest) = CLOCK_RATES.into_inner();
         let rate = slowest + self.world.random.below(u64::from(fastest - slowest) + 1) as u32;
-        let cluster = self.list.borrow().clone();
+        let cluster = self.initial_cluster.borrow().clone();
+        let etcd_url = Some(etcd_url(name, self.world.start_count(name) + 1));
         let options = match cluster.is_empty() {
             true => options(name, &seeds),
             false => NodeOptions { cluster, ..options(name, &[]) },
         };
-        let timing = by_clock(options.timing, rate);
-        // Some nodes answer no reads by their lease, and are replaced sooner when they are gone.
+        let timing = scale_timing(checkpoints::adjust_timing(options.timing), rate);
+        // Some nodes have lease reads disabled, so that failover is faster when such a node is the leader.
         let drift = timing.lease_clock_drift.filter(|_| self.world.random.below(3) > 0);
         let timing = RaftTiming { lease_clock_drift: drift, ..timing };
-        let options = NodeOptions { retention, timing, ..options };
+        let options = NodeOptions { retention, timing, etcd_url, ..options };
         let Err(error) = self.world.try_start(name, options).await else {
-            self.with(name, |post| *post = Post { due: None, failed_starts: 0, ..*post });
+            self.with_machine(name, |machine| {
+                *machine = MachineState { restart_at: None, failed_starts: 0, ..*machine }
+            });
             return;
         };
-        self.world.note(format_args!("{name} does not start: {error}"));
-        let is_hurt = self.is_hurt(name);
-        let (is_faulty, is_full, failed) = self.with(name, |post| {
-            post.failed_starts += 1;
-            (post.is_faulty, post.is_full, post.failed_starts)
+        self.world.trace(format_args!("{name} failed to start: {error}"));
+        let is_corrupted = self.is_corrupted(name);
+        let (has_disk_errors, is_full, failed) = self.with_machine(name, |machine| {
+            machine.failed_starts += 1;
+            (machine.has_disk_errors, machine.is_full, machine.failed_starts)
         });
-        let is_damaged = is_about_damage(&error.to_string());
-        if is_damaged && is_hurt {
+        let is_corruption_error = reports_corruption(&error.to_string());
+        if is_corruption_error && is_corrupted {
             return Box::pin(self.replace(name)).await;
-        } else if is_full && !is_damaged {
-            self.world.leave_room(name, None);
-            self.note_room(name, false);
-        } else if !is_faulty || is_damaged || failed > STARTS {
-            let what = format!("{name} does not start and nothing was done to it: {error}");
-            self.findings.violation(&self.world, what);
+        } else if is_full && !is_corruption_error {
+            self.world.set_free_space(name, None);
+            self.set_disk_full(name, false);
+        } else if !has_disk_errors || is_corruption_error || failed > MAX_FAILED_STARTS {
+            let message =
+                format!("{name} failed to start, and no injected fault explains it: {error}");
+            self.findings.violation(&self.world, message);
             return Box::pin(self.replace(name)).await;
         }
-        self.take_down(name, is_faulty, RESTART_AFTER);
+        self.take_down(name, has_disk_errors, RESTART_DELAY);
     }
 
-    /// Everything that was done to the machines ends: full disks get room, no further call fails.
-    pub fn end_faults(&self) {
+    /// Ends all faults: resumes nodes, frees full disks, stops disk errors and heals the network.
+    pub fn repair_faults(&self) {
         for name in self.names() {
-            self.world.hold(&name, false);
-            self.world.network.hold(&name, false);
-            if self.with(&name, |post| std::mem::take(&mut post.is_full)) {
-                self.world.leave_room(&name, None);
+            self.world.set_paused(&name, false);
+            self.world.network.set_paused(&name, false);
+            if self.with_machine(&name, |machine| std::mem::take(&mut machine.is_full)) {
+                self.world.set_free_space(&name, None);
             }
             if let Some(disk) = self.world.disk(&name) {
                 disk.clear_faults();
             }
         }
         self.world.network.heal();
-        self.world.note("all faults end");
+        self.world.trace("all faults repaired");
     }
 }

@@ -1,4 +1,4 @@
-//! What a seed came to, and the sum over many.
+//! The results of one seed, and totals over many.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,45 +7,47 @@ use std::rc::Rc;
 use serde::{Deserialize, Serialize};
 
 use super::world::World;
+use conuredb::knobs;
 
-/// What was found so far in a run; shared by all that look.
+/// The findings of a run so far, shared by all checkers.
 #[derive(Clone, Default)]
-pub struct Findings(Rc<RefCell<Found>>);
+pub struct Findings(Rc<RefCell<FindingsState>>);
 
 #[derive(Default)]
-struct Found {
+struct FindingsState {
     violations: Vec<String>,
     lost: u64,
     duplicated: u64,
     undecided: u64,
     checked_ops: u64,
     faults: BTreeMap<&'static str, u64>,
-    /// Nodes that refused a read because of what their disk holds, in which of their lives.
-    complaints: BTreeSet<(String, u64)>,
+    covered: BTreeMap<&'static str, u64>,
+    /// Nodes that refused a read with a storage error, each with its start count at that time.
+    storage_errors: BTreeSet<(String, u64)>,
 }
 
 impl Findings {
-    /// A promise was broken.
-    pub fn violation(&self, world: &World, what: impl std::fmt::Display) {
-        world.note(format_args!("VIOLATION: {what}"));
-        self.0.borrow_mut().violations.push(what.to_string());
+    /// Records the violation of a guarantee.
+    pub fn violation(&self, world: &World, message: impl std::fmt::Display) {
+        world.trace(format_args!("VIOLATION: {message}"));
+        self.0.borrow_mut().violations.push(message.to_string());
     }
 
-    /// An acknowledged write is gone.
-    pub fn lost(&self, world: &World, what: impl std::fmt::Display) {
-        world.note(format_args!("LOST: {what}"));
+    /// Records the loss of an acknowledged write.
+    pub fn lost(&self, world: &World, message: impl std::fmt::Display) {
+        world.trace(format_args!("LOST: {message}"));
         self.0.borrow_mut().lost += 1;
     }
 
-    /// A write was applied twice.
-    pub fn duplicated(&self, world: &World, what: impl std::fmt::Display) {
-        world.note(format_args!("DUPLICATED: {what}"));
+    /// Records a write that was applied twice.
+    pub fn duplicated(&self, world: &World, message: impl std::fmt::Display) {
+        world.trace(format_args!("DUPLICATED: {message}"));
         self.0.borrow_mut().duplicated += 1;
     }
 
-    /// A history was too hard to judge.
+    /// Records a history that the linearizability checker could not decide.
     pub fn undecided(&self, world: &World, key: &str) {
-        world.note(format_args!("UNDECIDED: {key}"));
+        world.trace(format_args!("UNDECIDED: {key}"));
         self.0.borrow_mut().undecided += 1;
     }
 
@@ -53,61 +55,70 @@ impl Findings {
         self.0.borrow_mut().checked_ops += ops;
     }
 
-    pub fn fault(&self, kind: &'static str) {
+    pub fn record_fault(&self, kind: &'static str) {
         *self.0.borrow_mut().faults.entry(kind).or_default() += 1;
     }
 
-    /// A node refused a read because of what its disk holds.
-    pub fn complain(&self, node: &str, start: u64) {
-        self.0.borrow_mut().complaints.insert((node.to_string(), start));
+    /// Counts one occurrence of a situation that the workload is meant to reach.
+    pub fn record_coverage(&self, situation: &'static str) {
+        *self.0.borrow_mut().covered.entry(situation).or_default() += 1;
     }
 
-    pub fn complains(&self, node: &str, start: u64) -> bool {
-        self.0.borrow().complaints.contains(&(node.to_string(), start))
+    /// Records that a node refused a read with a storage error.
+    pub fn record_storage_error(&self, node: &str, start_count: u64) {
+        self.0.borrow_mut().storage_errors.insert((node.to_string(), start_count));
     }
 
-    /// What a node refused is of no account any more: it has begun a new life.
-    pub fn forget_complaints(&self, node: &str) {
-        self.0.borrow_mut().complaints.retain(|(of, _)| of != node);
+    pub fn has_storage_error(&self, node: &str, start_count: u64) -> bool {
+        self.0.borrow().storage_errors.contains(&(node.to_string(), start_count))
+    }
+
+    /// Clears the storage errors of a node that has become a new incarnation.
+    pub fn clear_storage_errors(&self, node: &str) {
+        self.0.borrow_mut().storage_errors.retain(|(name, _)| name != node);
     }
 
     pub fn into_report(self, seed: u64, simulated_ms: u64) -> SeedReport {
-        let found = self.0.borrow();
+        let state = self.0.borrow();
+        let covered = state.covered.clone().into_iter().chain(knobs::probes());
         SeedReport {
             seed,
             simulated_ms,
-            faults_by_kind: found.faults.iter().map(|(kind, n)| (kind.to_string(), *n)).collect(),
-            checked_ops: found.checked_ops,
-            undecided: found.undecided,
-            lost: found.lost,
-            duplicated: found.duplicated,
-            violations: found.violations.clone(),
+            faults_by_kind: state.faults.iter().map(|(kind, n)| (kind.to_string(), *n)).collect(),
+            covered: covered.map(|(situation, n)| (situation.to_owned(), n)).collect(),
+            checked_ops: state.checked_ops,
+            undecided: state.undecided,
+            lost: state.lost,
+            duplicated: state.duplicated,
+            violations: state.violations.clone(),
             digest: String::new(),
         }
     }
 }
 
-/// What one seed came to.
+/// The results of one seed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SeedReport {
     pub seed: u64,
     pub simulated_ms: u64,
     pub faults_by_kind: BTreeMap<String, u64>,
+    /// The number of times that the run reached each situation that it is meant to cover.
+    pub covered: BTreeMap<String, u64>,
     pub checked_ops: u64,
     pub undecided: u64,
     pub lost: u64,
     pub duplicated: u64,
-    /// In words.
+    /// A description of each violation.
     pub violations: Vec<String>,
-    /// A hash of the trace: two runs of a seed have the same.
+    /// A hash of the trace, equal for all runs of a seed.
     pub digest: String,
 }
 
 impl SeedReport {
-    /// A seed whose run ended without a report.
-    pub fn aborted(seed: u64, how: String) -> SeedReport {
+    /// Creates the report of a run that died without producing one.
+    pub fn aborted(seed: u64, reason: String) -> SeedReport {
         let mut report = Findings::default().into_report(seed, 0);
-        report.violations.push(how);
+        report.violations.push(reason);
         report
     }
 
@@ -115,16 +126,16 @@ impl SeedReport {
         !self.violations.is_empty() || self.undecided + self.lost + self.duplicated > 0
     }
 
-    /// What is wrong, in a line.
+    /// Summarizes the failures in one line.
     pub fn summary(&self) -> String {
         let mut parts = Vec::new();
-        for (count, what) in [
+        for (count, label) in [
             (self.lost, "acknowledged writes lost"),
             (self.duplicated, "writes applied twice"),
             (self.undecided, "histories undecided"),
         ] {
             if count > 0 {
-                parts.push(format!("{count} {what}"));
+                parts.push(format!("{count} {label}"));
             }
         }
         parts.extend(self.violations.iter().cloned());
@@ -132,13 +143,14 @@ impl SeedReport {
     }
 }
 
-/// The sum over seeds, as `--json` prints it.
+/// The totals over all seeds, as printed by `--json`.
 #[derive(Debug, Clone, Default, Serialize)]
 pub struct Totals {
     pub seeds: u64,
     pub simulated_hours: f64,
     pub faults: u64,
     pub faults_by_kind: BTreeMap<String, u64>,
+    pub covered: BTreeMap<String, u64>,
     pub checked_ops: u64,
     pub undecided: u64,
     pub violations: u64,
@@ -156,6 +168,9 @@ impl Totals {
         for (kind, count) in &seed.faults_by_kind {
             self.faults += count;
             *self.faults_by_kind.entry(kind.clone()).or_default() += count;
+        }
+        for (situation, count) in &seed.covered {
+            *self.covered.entry(situation.clone()).or_default() += count;
         }
         self.checked_ops += seed.checked_ops;
         self.undecided += seed.undecided;

@@ -1,32 +1,37 @@
-//! The rules between the nodes of an eventually consistent store, over random steps and faults.
+//! Randomized model of the replication protocol of the eventually consistent store.
 //!
-//! Nodes are maps of a few keys, messages are values: lost, repeated, late and out of order. Links are cut, also one way; nodes
-//! crash, start from older copies or with another's directory, lose their disks, leave, join, and are forgotten while they live; clocks
-//! jump by many writes. What a node decides by is the product's own [`conuredb::eventual`].
+//! Nodes are maps of a few keys. Messages are values that may be lost, duplicated, delayed and reordered. Links are
+//! cut in one or both directions. Nodes crash, start from older copies or another node's directory, lose their disks,
+//! leave, join, and are evicted while alive. Clocks jump by more than the time that many writes take. Nodes make their
+//! decisions with the production code in [`conuredb::eventual`].
 //!
 //! ```text
-//! disk      what a node keeps                     protocol  what it does with a message, and by itself
-//! steps     random steps, and the rest after them  faults    what goes wrong
-//! check     what must hold after each step, and which version of a key may win
-//! walk      how it gets what no stream brings       store    the real state machine, which takes the same steps
-//! story     what random steps come to too seldom
+//! disk          the persistent state of a node
+//! protocol      message handling and background actions
+//! steps         random steps, and the quiescent phase after them
+//! faults        faults of directories and membership
+//! check         the invariants after each step, and which version of a key may win
+//! anti_entropy  anti-entropy scans and full resyncs
+//! store         the real state machine, which executes the same steps
+//! scripted      a scripted case that random steps reach too rarely
 //! ```
 //!
-//! A node has few keys and a short index of changes, so that walks, conflicts and settled deletions are frequent.
+//! A node has few keys and a short change index (the list of its own recent writes, which it streams to the others), so
+//! that scans, conflicts and tombstone purges are frequent.
 
+mod anti_entropy;
 mod check;
 mod disk;
 mod faults;
 mod protocol;
+mod scripted;
 mod steps;
 mod store;
-mod story;
-mod walk;
 
 use std::collections::BTreeMap;
 
 use clap::ValueEnum;
-use conuredb::eventual::{Moment, Origin, Settled, Standing, Vector};
+use conuredb::eventual::{GcHorizon, HybridTimestamp, Origin, SyncState, Vector};
 use conuredb::types::Revision;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -34,108 +39,125 @@ use rand::{Rng, SeedableRng};
 use self::disk::{Disk, KEYS, Member, Record, Writes};
 use self::store::Store;
 
-/// Nodes that there can be. Most runs have up to [`FEW`], and come to more of what is rare.
-const NODES: usize = 8;
-const FEW: usize = 5;
+/// The maximum number of nodes. Most runs have at most [`USUAL_MAX_NODES`], because smaller stores reach rare cases
+/// more often.
+const MAX_NODES: usize = 8;
+const USUAL_MAX_NODES: usize = 5;
 
-/// Steps of a run before it comes to rest.
+/// The number of random steps before the quiescent phase, in which faults and writes stop and the nodes must converge.
 const STEPS: usize = 400;
 
-/// One of so many seeds is that of the story.
-const STORY_EVERY: u64 = 50;
+/// One in this many seeds runs the scripted case.
+const SCRIPT_ONE_IN: u64 = 50;
 
-/// Messages under way while steps go on.
-const MOST_MESSAGES: usize = 14;
+/// The maximum number of messages in flight during the random steps.
+const MAX_MESSAGES: usize = 14;
 
-/// Which faults there are.
+/// A fault profile: the kinds of faults that a run injects.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
 pub enum Faults {
-    /// All of them.
+    /// All faults.
     #[default]
     All,
-    /// No member is forgotten or removed, and none begins alone: nothing may come back.
+    /// No member is evicted or removed, and none starts alone: deleted data must never reappear.
     Kept,
-    /// Those of network, processes and clocks alone: nobody may have to return.
+    /// Only network, process and clock faults: no node may need a full resync.
     Calm,
 }
 
-/// A rule that is broken on purpose, to prove that the model finds it.
+/// A deliberately broken rule, used to check that the model detects the violation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum BrokenRule {
+    /// A received version always replaces the local one.
     ArrivingWins,
+    /// Of two versions with equal timestamps, the one received last wins.
     TiesByArrival,
+    /// An anti-entropy scan advances the version vector before it is complete.
     VectorEarly,
+    /// Streamed changes are sent and accepted despite a gap before them.
     GapIgnored,
+    /// A restarted node reuses its previous origin.
     OriginKept,
+    /// The GC horizon advances once a majority covers it, instead of all members.
     MajoritySettles,
+    /// Deleting an absent key leaves no tombstone.
     NothingBuried,
+    /// A full resync reissues every local version whose key the peer does not have.
     ReturnTakesAll,
+    /// A full resync reissues versions with the current time.
     ReturnNow,
+    /// Data is accepted without comparing GC horizons.
     SettledNotCarried,
+    /// A stream sends the version that each change wrote, instead of the key's current version.
     OldVersionsStreamed,
+    /// Orphaned versions are never reissued.
     NoOrphans,
+    /// A full resync is never abandoned.
     NoGiveUp,
+    /// The GC horizon advances to the minimum of the version vectors, without waiting until all members cover a
+    /// candidate vector (a cut).
     NoCut,
+    /// A full resync does not reissue local deletions.
     ReturnForgetsDeletes,
 }
 
-/// Which run it is.
+/// The options of a run.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Rules {
+pub struct RunOptions {
     pub faults: Faults,
     pub broken: Option<BrokenRule>,
-    /// Whether the real state machine goes along.
+    /// Whether the real state machine runs alongside the model.
     pub has_stores: bool,
-    /// Prints each step.
-    pub is_told: bool,
+    /// Whether to print each step.
+    pub prints_steps: bool,
 }
 
-/// What happened in runs, and how often.
+/// The number of occurrences of each kind of event.
 pub type Counts = BTreeMap<&'static str, u64>;
 
-/// Runs a seed; an error says what does not hold.
-pub fn run(seed: u64, rules: Rules) -> Result<Counts, String> {
-    let mut world = World::new(seed, rules);
-    match rules.faults == Faults::Kept && seed % STORY_EVERY == 1 && world.has_story() {
-        true => world.outrun_a_write()?,
+/// Runs a seed. An error describes the violated invariant.
+pub fn run(seed: u64, options: RunOptions) -> Result<Counts, String> {
+    let mut world = World::new(seed, options);
+    match options.faults == Faults::Kept && seed % SCRIPT_ONE_IN == 1 && world.can_run_script() {
+        true => world.run_script()?,
         false => world.run(STEPS)?,
     }
     Ok(world.counts)
 }
 
-/// What travels with all data: who sends, and how things stand there.
+/// The header of every message: the sender's sync state, member list and clock.
 #[derive(Clone, Debug)]
-struct Head {
-    standing: Standing,
-    is_returning: bool,
-    members: [Member; NODES],
-    clock: Moment,
+struct Header {
+    sync_state: SyncState,
+    is_resyncing: bool,
+    members: [Member; MAX_NODES],
+    clock: HybridTimestamp,
 }
 
 #[derive(Clone, Debug)]
 enum Body {
-    Hello,
-    /// The sender's own changes in `(after, through]`: for each key its present version.
+    Heartbeat,
+    /// The sender's own changes in `(after, through]`, as the current version of each key.
     Stream {
         origin: Origin,
         after: Revision,
         through: Revision,
         records: Vec<(usize, Record)>,
     },
-    /// "What have you from this key on, beyond my vector?" A returning node asks for everything, but for the values of what this
-    /// covers.
-    Ask {
-        walk: u32,
+    /// A request for the versions that the sender's version vector does not cover, starting at key `from`. A resyncing
+    /// node requests all versions, without the values of those that `resync_vector` covers.
+    ScanRequest {
+        scan_id: u32,
         from: usize,
-        all: Option<Vector>,
+        resync_vector: Option<Vector>,
     },
-    Piece {
-        walk: u32,
+    ScanResponse {
+        scan_id: u32,
         from: usize,
         to: usize,
         records: Vec<(usize, Record)>,
-        /// The values of what it covers are left out.
-        without: Vector,
+        /// The values of versions that this vector covers are omitted.
+        omit_values: Vector,
         known: [Writes; KEYS],
     },
 }
@@ -144,168 +166,171 @@ enum Body {
 struct Message {
     from: usize,
     to: usize,
-    head: Head,
+    header: Header,
     body: Body,
 }
 
-/// A walk under way, at the node that asked. Not on disk: a crash begins it anew.
+/// An anti-entropy scan in progress, at the requesting node. It is not persisted, so a crash restarts it.
 #[derive(Clone)]
-struct Walk {
+struct Scan {
     id: u32,
     next: usize,
-    /// The least of the vectors that the answers carried.
+    /// The pointwise minimum of the version vectors in the responses.
     vector: Option<Vector>,
-    /// What was settled at the first answer.
-    settled: Settled,
-    /// A value is needed that was left out.
-    wants_all: bool,
+    /// The GC horizon in the first response.
+    gc_horizon: GcHorizon,
+    /// Whether an omitted value turned out to be needed.
+    needs_all_values: bool,
 }
 
 #[derive(Default)]
 struct Node {
     disk: Disk,
     is_up: bool,
-    /// It left, or was never started: nobody expects anything of it.
-    is_out: bool,
-    /// By how much its clock is wrong.
+    /// Whether the node is outside the store: it has left or was never started. It is not required to converge.
+    is_outside_store: bool,
+    /// The offset of the node's clock.
     skew_ms: i64,
-    /// That of its present life, once it has written.
+    /// The origin of the node's current run, assigned at its first write.
     origin: Option<Origin>,
-    heard: [Option<Head>; NODES],
-    walk: Option<Walk>,
+    last_headers: [Option<Header>; MAX_NODES],
+    scan: Option<Scan>,
+    /// The candidate for the next GC horizon, which all members must cover before it is adopted.
     cut: Option<Vector>,
-    /// Records that no member's vector covered when it last looked.
+    /// Records that no member's version vector covered at the last check.
     orphans: [Option<Record>; KEYS],
     /// An older copy of its directory.
-    copy: Option<Disk>,
+    old_disk_copy: Option<Disk>,
     store: Option<Store>,
-    copy_of_store: Option<Store>,
+    old_store_copy: Option<Store>,
 }
 
 struct Write {
     key: usize,
     record: Record,
-    /// What its writer knew under the key.
-    past: Writes,
-    /// Deletions that were settled somewhere when it was written.
-    after: Writes,
-    /// Only a disk that is gone had it: it may be lost.
-    is_unsure: bool,
-    /// A returning node brought it back to members that had nothing under the key.
-    is_revived: bool,
+    /// The writes of this key that the writer had received or made.
+    known_writes: Writes,
+    /// The tombstones that some node had purged at the time of the write.
+    purged_tombstones: Writes,
+    /// Whether the write may be lost, because only a lost disk had it.
+    may_be_lost: bool,
+    /// Whether a resyncing node reintroduced the write to members that had no version of the key.
+    is_resurrected: bool,
 }
 
 struct World {
-    rules: Rules,
+    options: RunOptions,
     rng: SmallRng,
-    /// Nodes that there can be in this run.
+    /// The maximum number of nodes in this run.
     size: usize,
     now_ms: i64,
     nodes: Vec<Node>,
     network: Vec<Message>,
-    is_cut: [[bool; NODES]; NODES],
+    is_cut: [[bool; MAX_NODES]; MAX_NODES],
     writes: Vec<Write>,
-    /// All versions under all dots that were ever given.
-    stamps: Vec<(usize, Record)>,
-    origins: u64,
-    walks: u32,
+    /// Every version that was ever assigned a dot, including reissued versions, with its key.
+    all_versions: Vec<(usize, Record)>,
+    origin_count: u64,
+    scan_count: u32,
     counts: Counts,
-    /// Somebody has returned.
-    has_returned: bool,
-    is_resting: bool,
-    /// How many own changes a node's index holds.
-    reach: usize,
-    /// How a store came to something else than its model.
-    differs: Option<String>,
+    /// Whether any node has started a full resync.
+    has_resynced: bool,
+    is_quiescent: bool,
+    /// The number of a node's own changes that its change index retains.
+    index_capacity: usize,
+    /// The first divergence between a real store and its model.
+    divergence: Option<String>,
 }
 
 impl World {
-    fn new(seed: u64, rules: Rules) -> World {
+    fn new(seed: u64, options: RunOptions) -> World {
         let mut rng = SmallRng::seed_from_u64(seed);
         let (size, count) = match rng.random_range(0..8) {
-            0 => (NODES, rng.random_range(FEW..=NODES)),
-            _ => (FEW, rng.random_range(2..FEW)),
+            0 => (MAX_NODES, rng.random_range(USUAL_MAX_NODES..=MAX_NODES)),
+            _ => (USUAL_MAX_NODES, rng.random_range(2..USUAL_MAX_NODES)),
         };
-        let reach = rng.random_range(2..10);
-        let are_apart = rules.faults == Faults::All && rng.random_range(0..4) == 0;
+        let index_capacity = rng.random_range(2..10);
+        let start_separately = options.faults == Faults::All && rng.random_range(0..4) == 0;
         let mut world = World {
-            rules,
+            options,
             rng,
             size,
             now_ms: 2_000,
-            nodes: (0..NODES).map(|_| Node { is_out: true, ..Node::default() }).collect(),
+            nodes: (0..MAX_NODES)
+                .map(|_| Node { is_outside_store: true, ..Node::default() })
+                .collect(),
             network: Vec::new(),
-            is_cut: [[false; NODES]; NODES],
+            is_cut: [[false; MAX_NODES]; MAX_NODES],
             writes: Vec::new(),
-            stamps: Vec::new(),
-            origins: 0,
-            walks: 0,
+            all_versions: Vec::new(),
+            origin_count: 0,
+            scan_count: 0,
             counts: Counts::new(),
-            has_returned: false,
-            is_resting: false,
-            reach,
-            differs: None,
+            has_resynced: false,
+            is_quiescent: false,
+            index_capacity,
+            divergence: None,
         };
-        for (n, node) in world.nodes.iter_mut().enumerate().filter(|_| rules.has_stores) {
+        for (n, node) in world.nodes.iter_mut().enumerate().filter(|_| options.has_stores) {
             node.store = Some(Store::new(n.is_multiple_of(2)));
         }
         for n in 0..count {
-            let skew_ms = world.skew();
+            let skew_ms = world.random_skew();
             let node = &mut world.nodes[n];
-            (node.is_up, node.is_out, node.skew_ms) = (true, false, skew_ms);
-            for m in (0..count).filter(|m| !are_apart || *m == n) {
+            (node.is_up, node.is_outside_store, node.skew_ms) = (true, false, skew_ms);
+            for m in (0..count).filter(|m| !start_separately || *m == n) {
                 node.disk.members[m] = Member { count: 1, is_present: true };
             }
         }
         world
     }
 
-    fn has(&self, broken: BrokenRule) -> bool {
-        self.rules.broken == Some(broken)
+    fn is_broken(&self, broken: BrokenRule) -> bool {
+        self.options.broken == Some(broken)
     }
 
     fn below(&mut self, bound: usize) -> usize {
         self.rng.random_range(0..bound)
     }
 
-    /// Between two writes lie some 20 ms: a clock may be off by many writes.
-    fn skew(&mut self) -> i64 {
-        let most = [20, 200, 2_000][self.below(3)];
-        self.rng.random_range(-most / 2..most / 2)
+    /// Chooses a clock offset. Writes are about 20 ms apart, so the offset may span many writes.
+    fn random_skew(&mut self) -> i64 {
+        let max = [20, 200, 2_000][self.below(3)];
+        self.rng.random_range(-max / 2..max / 2)
     }
 
-    fn count(&mut self, what: &'static str) {
-        *self.counts.entry(what).or_default() += 1;
+    fn count(&mut self, event: &'static str) {
+        *self.counts.entry(event).or_default() += 1;
     }
 
-    /// Has the store of a node, if it has one, do the same or be looked at.
-    fn in_store(&mut self, n: usize, act: impl FnOnce(&mut Store) -> Result<(), String>) {
-        let acted = self.nodes[n].store.as_mut().map_or(Ok(()), act);
-        if let Err(why) = acted {
-            self.differs.get_or_insert(format!("node {n}: {why}"));
+    /// Runs a step or a check on the node's real store, if it has one, and records any divergence.
+    fn with_store(&mut self, n: usize, action: impl FnOnce(&mut Store) -> Result<(), String>) {
+        let result = self.nodes[n].store.as_mut().map_or(Ok(()), action);
+        if let Err(reason) = result {
+            self.divergence.get_or_insert(format!("node {n}: {reason}"));
         }
     }
 
-    fn tell(&self, what: impl FnOnce() -> String) {
-        if self.rules.is_told {
-            println!("{}", what());
+    fn trace(&self, message: impl FnOnce() -> String) {
+        if self.options.prints_steps {
+            println!("{}", message());
         }
     }
 
-    fn clock(&self, n: usize) -> Moment {
-        Moment::at_ms((self.now_ms + self.nodes[n].skew_ms).max(1) as u64)
+    fn clock(&self, n: usize) -> HybridTimestamp {
+        HybridTimestamp::at_ms((self.now_ms + self.nodes[n].skew_ms).max(1) as u64)
     }
 
     fn send(&mut self, from: usize, to: usize, body: Body) {
-        if self.network.len() < MOST_MESSAGES || self.is_resting {
+        if self.network.len() < MAX_MESSAGES || self.is_quiescent {
             let disk = &self.nodes[from].disk;
-            let head = Head {
-                standing: disk.standing.clone(),
-                is_returning: disk.returning.is_some(),
+            let header = Header {
+                sync_state: disk.sync_state.clone(),
+                is_resyncing: disk.resync_vector.is_some(),
                 members: disk.members,
                 clock: self.clock(from),
             };
-            self.network.push(Message { from, to, head, body });
+            self.network.push(Message { from, to, header, body });
         }
     }
 }
@@ -315,49 +340,57 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_fault_makes_nodes_differ_or_lose_what_was_written() {
+    fn nodes_converge_without_losing_writes() {
         for faults in [Faults::All, Faults::Kept, Faults::Calm] {
-            for seed in 0..150 {
-                let ended = run(seed, Rules { faults, ..Rules::default() });
-                assert!(ended.is_ok(), "{faults:?}, seed {seed}: {ended:?}");
+            for seed in 0..conure_harness::test_size(30, 150) {
+                let result = run(seed, RunOptions { faults, ..RunOptions::default() });
+                assert!(result.is_ok(), "{faults:?}, seed {seed}: {result:?}");
             }
         }
     }
 
     #[test]
-    fn the_real_state_machine_comes_to_what_the_model_does() {
+    fn real_state_machine_matches_the_model() {
         for faults in [Faults::All, Faults::Kept, Faults::Calm] {
-            for seed in 0..40 {
-                let ended = run(seed, Rules { faults, has_stores: true, ..Rules::default() });
-                assert!(ended.is_ok(), "{faults:?}, seed {seed}: {ended:?}");
+            for seed in 0..conure_harness::test_size(5, 40) {
+                let result =
+                    run(seed, RunOptions { faults, has_stores: true, ..RunOptions::default() });
+                assert!(result.is_ok(), "{faults:?}, seed {seed}: {result:?}");
             }
         }
     }
 
     #[test]
-    fn what_is_rare_happens_here() {
+    fn rare_cases_are_covered() {
         let mut counts = Counts::new();
         for seed in 0..300 {
-            for (what, times) in run(seed, Rules::default()).expect("it holds") {
-                *counts.entry(what).or_default() += times;
+            for (event, times) in
+                run(seed, RunOptions::default()).expect("an invariant was violated")
+            {
+                *counts.entry(event).or_default() += times;
             }
         }
-        for what in ["orphans", "gave up", "told anew", "cloned", "put back"] {
-            assert!(counts.contains_key(what), "{what}: {counts:?}");
+        for event in ["orphans", "resync abandoned", "reissued", "cloned", "rolled back"] {
+            assert!(counts.contains_key(event), "{event}: {counts:?}");
         }
     }
 
     #[test]
-    fn a_broken_rule_is_found() {
-        let rules = Rules { broken: Some(BrokenRule::ArrivingWins), ..Rules::default() };
-        assert!((0..200).any(|seed| run(seed, rules).is_err()));
+    fn broken_rule_is_detected() {
+        let options =
+            RunOptions { broken: Some(BrokenRule::ArrivingWins), ..RunOptions::default() };
+        assert!((0..200).any(|seed| run(seed, options).is_err()));
     }
 
     #[test]
-    fn the_story_shows_why_a_cut_is_waited_for() {
-        let rules =
-            Rules { faults: Faults::Kept, broken: Some(BrokenRule::NoCut), ..Rules::default() };
-        let mut failures = (0..10).filter_map(|story| run(story * STORY_EVERY + 1, rules).err());
-        assert!(failures.any(|why| why.contains("which is there again")));
+    fn scripted_case_detects_premature_tombstone_gc() {
+        let options = RunOptions {
+            faults: Faults::Kept,
+            broken: Some(BrokenRule::NoCut),
+            ..RunOptions::default()
+        };
+        let mut failures =
+            (0..10).filter_map(|run_number| run(run_number * SCRIPT_ONE_IN + 1, options).err());
+        assert!(failures.any(|reason| reason.contains("which has reappeared")));
     }
 }

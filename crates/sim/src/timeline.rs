@@ -1,148 +1,156 @@
-//! What became of every key, revision by revision: the change index of a store at the end of a run.
+//! The timeline: the history of every key by revision, read from a store's change index at the end of a run.
 //!
-//! It is the store's own word, and so it is judged first: each change has to follow from those before it, and all of
-//! them together have to make the records that are there. Then it is what everybody's sightings are held against: a
-//! read of any kind at revision `r` shows what the timeline has at `r`, a watcher was told of all changes of its
-//! range and no other, a write that was acknowledged is there under its revision and does what it was asked for.
+//! The store itself supplies this history, so it is validated first: each change must follow from the previous ones,
+//! and replaying all of them must produce the current records. It then serves as the reference for all observations. A
+//! read at revision `r` must match the timeline at `r`, a watcher must have received exactly the changes of its range,
+//! and an acknowledged write must appear at its revision with the requested effect.
 //!
-//! Where nodes keep little of the past its beginning is what a
-//! [`TimelineRecorder`](super::timeline_recorder::TimelineRecorder) wrote down while it was there; what both have has to be the
-//! same.
+//! If nodes have trimmed their history, the beginning comes from the
+//! [`TimelineRecorder`](super::timeline_recorder::TimelineRecorder). The two must agree where they overlap.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 
-use super::history::{Seen, ValueId};
+use super::history::{ObservedRecord, ValueId};
 use super::values;
 use conuredb::storage::error::StorageError;
-use conuredb::storage::kv::{Change, ChangeId, ChangeKind, KvSnapshot, PastError};
-use conuredb::types::{End, Key, KeyRange, Lease, LeaseId, Record, Revision};
+use conuredb::storage::kv::{Change, ChangeId, ChangeKind, HistoryError, KvSnapshot};
+use conuredb::types::{Expiry, Key, KeyRange, Lease, LeaseId, Record, Revision};
 
-/// A record without its bytes, which its value stands for.
+/// A record whose bytes are represented by their value ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Written {
+pub struct RecordInfo {
     pub value: ValueId,
     pub version: u64,
     pub create_revision: Revision,
     pub revision: Revision,
-    /// Without the time: that is told as wall clocks show it, and they are set meanwhile.
-    pub end: End,
+    /// The kind of expiry, with its time set to 0. Nodes report that time in wall-clock terms, so it varies with clock
+    /// jumps.
+    pub expiry: Expiry,
 }
 
-/// What a revision did to a key, as a watcher or the change index tells it.
+/// The change of one key at one revision, from a watch or the change index.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Deed {
+pub struct KeyChange {
     pub revision: Revision,
     pub key: Key,
     pub kind: ChangeKind,
-    pub record: Option<Written>,
-    /// What was there before.
-    pub previous: Option<Written>,
+    pub record: Option<RecordInfo>,
+    /// The record before the change.
+    pub previous: Option<RecordInfo>,
 }
 
-impl Written {
-    /// An error when nobody wrote these bytes.
-    pub fn of(key: &Key, record: &Record) -> Result<Written, String> {
+impl RecordInfo {
+    /// Converts a record. Fails if no client wrote these bytes.
+    pub fn from_record(key: &Key, record: &Record) -> Result<RecordInfo, String> {
         let value = values::parse(&record.value).ok_or_else(|| {
             let (len_bytes, revision) = (record.value.len(), record.mod_revision);
-            format!("{key} holds {len_bytes} bytes of revision {revision} that nobody wrote")
+            format!("{key} at revision {revision} holds {len_bytes} bytes that no client wrote")
         })?;
-        Ok(Written {
+        Ok(RecordInfo {
             value,
             version: record.version,
             create_revision: record.create_revision,
             revision: record.mod_revision,
-            end: record.end.at_ms().map_or(record.end, |_| End::At { ms: 0 }),
+            expiry: record.end.at_ms().map_or(record.end, |_| Expiry::At { ms: 0 }),
         })
     }
 
-    pub fn seen(&self) -> Seen {
-        Seen { value: self.value, version: self.version, revision: self.revision }
+    pub fn to_observed(self) -> ObservedRecord {
+        ObservedRecord { value: self.value, version: self.version, revision: self.revision }
     }
 }
 
-impl Deed {
+impl KeyChange {
     pub fn new(
         revision: Revision,
         key: &Key,
         kind: ChangeKind,
         record: Option<&Record>,
         previous: Option<&Record>,
-    ) -> Result<Deed, String> {
-        let written = |record: Option<&Record>| record.map(|it| Written::of(key, it)).transpose();
-        let (record, previous) = (written(record)?, written(previous)?);
-        Ok(Deed { revision, key: key.clone(), kind, record, previous })
+    ) -> Result<KeyChange, String> {
+        let convert =
+            |record: Option<&Record>| record.map(|it| RecordInfo::from_record(key, it)).transpose();
+        let (record, previous) = (convert(record)?, convert(previous)?);
+        Ok(KeyChange { revision, key: key.clone(), kind, record, previous })
     }
 }
 
-/// Why there is no timeline.
+/// A failure to read the timeline.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     #[error(transparent)]
-    Past(#[from] PastError),
+    History(#[from] HistoryError),
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// What is there is not what anybody wrote.
+    /// The store's content does not match what was written.
     #[error("{0}")]
-    Wrong(String),
+    Invalid(String),
 }
 
 impl ReadError {
-    /// Whether the disk may be to blame.
-    pub fn is_about_storage(&self) -> bool {
-        matches!(self, ReadError::Storage(_) | ReadError::Past(PastError::Storage(_)))
+    /// Returns whether a disk fault may be the cause.
+    pub fn is_storage_error(&self) -> bool {
+        matches!(self, ReadError::Storage(_) | ReadError::History(HistoryError::Storage(_)))
     }
 }
 
-/// The changes that a state has from a revision on, for who has read those before it.
-pub fn deeds_from(state: &KvSnapshot, from: Revision) -> Result<Vec<Deed>, ReadError> {
+/// Reads the changes of a state, starting at revision `from`.
+pub fn read_changes(state: &KvSnapshot, from: Revision) -> Result<Vec<KeyChange>, ReadError> {
     let from = ChangeId { revision: from, ordinal: 0 };
-    let deeds = state.changes_from(from, true)?.map(|change| {
+    let changes = state.changes_from(from, true)?.map(|change| {
         let Change { revision, key, kind, record, previous } = change?;
-        let deed = Deed::new(revision, &key, kind, record.as_ref(), previous.as_ref());
-        deed.map_err(ReadError::Wrong)
+        let change = KeyChange::new(revision, &key, kind, record.as_ref(), previous.as_ref());
+        change.map_err(ReadError::Invalid)
     });
-    deeds.collect()
+    changes.collect()
 }
 
-/// See the module.
+/// The complete change history of a store, with its final records and leases.
 pub struct Timeline {
     /// In order of revision.
-    deeds: Vec<Deed>,
-    /// Where the deeds of each key are, in order.
-    of_key: BTreeMap<Key, Vec<usize>>,
+    changes: Vec<KeyChange>,
+    /// The indexes into `changes` for each key, in order.
+    by_key: BTreeMap<Key, Vec<usize>>,
     /// The last revision.
     revision: Revision,
-    /// The records that are there.
-    records: BTreeMap<Key, Written>,
-    /// The leases that are there, each with its keys.
+    /// The final records.
+    records: BTreeMap<Key, RecordInfo>,
+    /// The final leases, each with its keys.
     leases: BTreeMap<LeaseId, (Lease, Vec<Key>)>,
 }
 
 impl Timeline {
-    /// Reads the changes of a state, its records and its leases. `written_down` is what was known of its changes before,
-    /// from the first on.
-    pub fn read(state: &KvSnapshot, written_down: &[Deed]) -> Result<Timeline, ReadError> {
-        let kept = deeds_from(state, state.oldest_revision() + 1)?;
-        let first = kept.first().map_or(Revision::MAX, |deed| deed.revision);
-        let overlap = written_down.partition_point(|deed| deed.revision < first);
-        let (gone, both) = written_down.split_at(overlap);
-        if both.len() > kept.len() {
-            let last = &both[both.len() - 1];
-            return Err(ReadError::Wrong(format!("there was {last:?}, and it is not there now")));
+    /// Reads the changes, records and leases of a state. `recorded` holds the changes that were recorded during the
+    /// run, from the store's first change on.
+    pub fn read(state: &KvSnapshot, recorded: &[KeyChange]) -> Result<Timeline, ReadError> {
+        let retained = read_changes(state, state.oldest_revision() + 1)?;
+        let first = retained.first().map_or(Revision::MAX, |change| change.revision);
+        let overlap = recorded.partition_point(|change| change.revision < first);
+        let (trimmed, overlapping) = recorded.split_at(overlap);
+        if overlapping.len() > retained.len() {
+            let last = &overlapping[overlapping.len() - 1];
+            return Err(ReadError::Invalid(format!(
+                "{last:?} was recorded earlier, but is missing from the history"
+            )));
         }
-        if let Some((then, now)) = both.iter().zip(&kept).find(|(then, now)| then != now) {
-            return Err(ReadError::Wrong(format!("it was {then:?} and is {now:?} now")));
+        if let Some((earlier, current)) =
+            overlapping.iter().zip(&retained).find(|(earlier, current)| earlier != current)
+        {
+            return Err(ReadError::Invalid(format!(
+                "{earlier:?} was recorded earlier, but the history now has {current:?}"
+            )));
         }
-        let deeds = [gone, &kept].concat();
-        let mut of_key: BTreeMap<Key, Vec<usize>> = BTreeMap::new();
-        for (at, deed) in deeds.iter().enumerate() {
-            of_key.entry(deed.key.clone()).or_default().push(at);
+        let changes = [trimmed, &retained].concat();
+        let mut by_key: BTreeMap<Key, Vec<usize>> = BTreeMap::new();
+        for (at, change) in changes.iter().enumerate() {
+            by_key.entry(change.key.clone()).or_default().push(at);
         }
         let mut records = BTreeMap::new();
         for record in state.records(&KeyRange::default(), false, false) {
             let (key, record) = record?;
-            let written = Written::of(&key, &record).map_err(ReadError::Wrong)?;
-            records.insert(key, written);
+            let info = RecordInfo::from_record(&key, &record).map_err(ReadError::Invalid)?;
+            records.insert(key, info);
         }
         let mut leases = BTreeMap::new();
         for lease in state.leases(None) {
@@ -150,130 +158,154 @@ impl Timeline {
             let keys = state.lease_keys(lease.id, None).collect::<Result<Vec<Key>, _>>()?;
             leases.insert(lease.id, (lease, keys));
         }
-        Ok(Timeline { deeds, of_key, revision: state.revision(), records, leases })
+        Ok(Timeline { changes, by_key, revision: state.revision(), records, leases })
     }
 
-    /// Whether each change follows from those before it, the first with revision 2, and the records from all of them.
+    /// Checks that each change follows from the previous ones, starting at revision 2, and that together they produce
+    /// the final records.
     pub fn check(&self) -> Result<(), String> {
-        if let Some(first) = self.deeds.first().filter(|first| first.revision != 2) {
-            return Err(format!("the history begins with {first:?}"));
+        if let Some(first) = self.changes.first().filter(|first| first.revision != 2) {
+            return Err(format!("the history must begin at revision 2, but begins with {first:?}"));
         }
-        let mut present: BTreeMap<&Key, Written> = BTreeMap::new();
+        let mut current: BTreeMap<&Key, RecordInfo> = BTreeMap::new();
         let mut last = 1;
-        for deed in &self.deeds {
-            let wrong = |what: &str| Err(format!("the history has {deed:?}: {what}"));
-            if deed.revision != last && deed.revision != last + 1 {
-                return wrong(&format!("it follows revision {last}"));
+        for change in &self.changes {
+            let invalid =
+                |message: &str| Err(format!("invalid change {change:?} in the history: {message}"));
+            if change.revision != last && change.revision != last + 1 {
+                return invalid(&format!("it follows revision {last}"));
             }
-            let before = present.get(&deed.key).copied();
-            if deed.previous != before {
-                return wrong(&format!("before it there was {before:?}"));
+            let before = current.get(&change.key).copied();
+            if change.previous != before {
+                return invalid(&format!("the previous record was {before:?}"));
             }
-            if before.is_some_and(|before| before.revision == deed.revision) {
-                return wrong("its revision did two things to the key");
+            if before.is_some_and(|before| before.revision == change.revision) {
+                return invalid("the key changed twice in one revision");
             }
-            match (deed.kind, deed.record) {
+            match (change.kind, change.record) {
                 (ChangeKind::Put, Some(record)) => {
-                    let expected = Written {
+                    let expected = RecordInfo {
                         version: before.map_or(1, |before| before.version + 1),
-                        create_revision: before.map_or(deed.revision, |it| it.create_revision),
-                        revision: deed.revision,
+                        create_revision: before.map_or(change.revision, |it| it.create_revision),
+                        revision: change.revision,
                         ..record
                     };
                     if record != expected {
-                        return wrong(&format!("it should have been {expected:?}"));
+                        return invalid(&format!("expected {expected:?}"));
                     }
-                    present.insert(&deed.key, record);
+                    current.insert(&change.key, record);
                 }
                 (ChangeKind::Delete | ChangeKind::Expire, None) => {
-                    let Some(before) = present.remove(&deed.key) else {
-                        return wrong("there was nothing to remove");
+                    let Some(before) = current.remove(&change.key) else {
+                        return invalid("the key did not exist");
                     };
-                    if deed.kind == ChangeKind::Expire && before.end == End::Never {
-                        return wrong("the record had no deadline");
+                    if change.kind == ChangeKind::Expire && before.expiry == Expiry::Never {
+                        return invalid("the record had no TTL or lease");
                     }
                 }
-                _ => return wrong("its record does not suit its kind"),
+                _ => return invalid("the record does not match the kind of change"),
             }
-            last = deed.revision;
+            last = change.revision;
         }
         if last != self.revision {
-            return Err(format!("the history ends with {last}, the store at {}", self.revision));
+            return Err(format!(
+                "the history ends at revision {last}, but the store is at revision {}",
+                self.revision
+            ));
         }
-        if !present.into_iter().eq(self.records.iter().map(|(key, it)| (key, *it))) {
-            return Err("the history does not make the records that are there".into());
+        if !current.into_iter().eq(self.records.iter().map(|(key, it)| (key, *it))) {
+            return Err("replaying the history does not produce the current records".into());
         }
         self.check_leases()
     }
 
-    /// Whether each lease that ended took all of its keys with it at once and got no other, and whether those that
-    /// are there have the keys that name them.
+    /// Checks that each expired lease removed all its keys atomically and gained none later, and that each remaining
+    /// lease lists exactly the keys that refer to it.
     fn check_leases(&self) -> Result<(), String> {
-        let mut present: BTreeMap<LeaseId, BTreeSet<&Key>> = BTreeMap::new();
-        let mut over: BTreeMap<LeaseId, Revision> = BTreeMap::new();
-        for deeds in self.deeds.chunk_by(|one, other| one.revision == other.revision) {
-            for deed in deeds {
-                if let Some(id) = deed.previous.and_then(|previous| previous.end.lease()) {
-                    present.entry(id).or_default().remove(&deed.key);
-                    if deed.kind == ChangeKind::Expire {
-                        over.insert(id, deed.revision);
+        let mut current: BTreeMap<LeaseId, BTreeSet<&Key>> = BTreeMap::new();
+        let mut expired_at: BTreeMap<LeaseId, Revision> = BTreeMap::new();
+        for changes in self.changes.chunk_by(|one, other| one.revision == other.revision) {
+            for change in changes {
+                if let Some(id) = change.previous.and_then(|previous| previous.expiry.lease()) {
+                    current.entry(id).or_default().remove(&change.key);
+                    if change.kind == ChangeKind::Expire {
+                        expired_at.insert(id, change.revision);
                     }
                 }
-                if let Some(id) = deed.record.and_then(|record| record.end.lease()) {
-                    present.entry(id).or_default().insert(&deed.key);
+                if let Some(id) = change.record.and_then(|record| record.expiry.lease()) {
+                    current.entry(id).or_default().insert(&change.key);
                 }
             }
-            let revision = deeds[0].revision;
-            let ended =
-                over.iter().find(|(id, _)| present.get(id).is_some_and(|it| !it.is_empty()));
-            if let Some((id, at)) = ended {
-                let keys = &present[id];
-                return Err(format!("lease {id} ended at {at}, and has {keys:?} at {revision}"));
+            let revision = changes[0].revision;
+            let expired =
+                expired_at.iter().find(|(id, _)| current.get(id).is_some_and(|it| !it.is_empty()));
+            if let Some((id, at)) = expired {
+                let keys = &current[id];
+                return Err(format!(
+                    "lease {id} expired at revision {at}, but still has keys {keys:?} at revision {revision}"
+                ));
             }
         }
-        present.retain(|_, keys| !keys.is_empty());
-        let named = present.into_iter().map(|(id, keys)| (id, keys.into_iter().collect()));
-        let held = self.leases.iter().filter(|(_, (_, keys))| !keys.is_empty());
-        let held = held.map(|(id, (_, keys))| (*id, keys.iter().collect::<Vec<&Key>>()));
-        if !named.eq(held) {
-            return Err(format!("the records name other leases than these: {:?}", self.leases));
+        current.retain(|_, keys| !keys.is_empty());
+        let referenced = current.into_iter().map(|(id, keys)| (id, keys.into_iter().collect()));
+        let stored = self.leases.iter().filter(|(_, (_, keys))| !keys.is_empty());
+        let stored = stored.map(|(id, (_, keys))| (*id, keys.iter().collect::<Vec<&Key>>()));
+        if !referenced.eq(stored) {
+            return Err(format!(
+                "the leases that the records refer to differ from the stored leases: {:?}",
+                self.leases
+            ));
         }
         match self.leases.values().find(|(lease, keys)| lease.keys != keys.len() as u64) {
-            Some((lease, keys)) => Err(format!("{lease:?} has the keys {keys:?}")),
+            Some((lease, keys)) => {
+                Err(format!("the key count of {lease:?} does not match its keys {keys:?}"))
+            }
             None => Ok(()),
         }
     }
 
-    /// A lease that is there at the end.
+    /// Returns a lease that exists at the end of the run.
     pub fn lease(&self, id: LeaseId) -> Option<&Lease> {
         self.leases.get(&id).map(|(lease, _)| lease)
     }
 
-    /// The last revision.
+    /// Returns the last revision.
     pub fn revision(&self) -> Revision {
         self.revision
     }
 
-    pub fn deeds(&self) -> &[Deed] {
-        &self.deeds
+    pub fn changes(&self) -> &[KeyChange] {
+        &self.changes
     }
 
-    /// What a revision did.
-    pub fn of_revision(&self, revision: Revision) -> &[Deed] {
-        let from = self.deeds.partition_point(|deed| deed.revision < revision);
-        let to = self.deeds.partition_point(|deed| deed.revision <= revision);
-        &self.deeds[from..to]
+    /// Returns the changes of one revision.
+    pub fn changes_at(&self, revision: Revision) -> &[KeyChange] {
+        let from = self.changes.partition_point(|change| change.revision < revision);
+        let to = self.changes.partition_point(|change| change.revision <= revision);
+        &self.changes[from..to]
     }
 
-    /// What became of a key up to a revision, in order.
-    pub fn of_key(&self, key: &Key, revision: Revision) -> impl DoubleEndedIterator<Item = &Deed> {
-        let all = self.of_key.get(key).map_or(&[][..], Vec::as_slice);
-        let until = all.partition_point(|at| self.deeds[*at].revision <= revision);
-        all[..until].iter().map(|at| &self.deeds[*at])
+    /// Returns the changes of a key up to a revision, in order.
+    pub fn changes_of_key(
+        &self,
+        key: &Key,
+        revision: Revision,
+    ) -> impl DoubleEndedIterator<Item = &KeyChange> {
+        let all = self.by_key.get(key).map_or(&[][..], Vec::as_slice);
+        let until = all.partition_point(|at| self.changes[*at].revision <= revision);
+        all[..until].iter().map(|at| &self.changes[*at])
     }
 
-    /// The record that a key had right after a revision.
-    pub fn record_at(&self, key: &Key, revision: Revision) -> Option<Written> {
-        self.of_key(key, revision).next_back()?.record
+    /// Returns the records that a range had right after a revision.
+    pub fn records_at(&self, range: &KeyRange, revision: Revision) -> BTreeMap<Key, RecordInfo> {
+        let start = Key::new(range.start.clone()).map_or(Bound::Unbounded, Bound::Included);
+        let keys = self.by_key.range((start, Bound::Unbounded)).map(|(key, _)| key);
+        let keys = keys.take_while(|key| range.contains(key.as_bytes()));
+        keys.filter_map(|key| Some((key.clone(), self.record_at(key, revision)?))).collect()
+    }
+
+    /// Returns the record that a key had right after a revision.
+    pub fn record_at(&self, key: &Key, revision: Revision) -> Option<RecordInfo> {
+        self.changes_of_key(key, revision).next_back()?.record
     }
 }

@@ -1,62 +1,68 @@
-//! Writes the store's history down while it is there: nodes may be set to keep little of it.
+//! Recording of the store's history before nodes trim it.
 //!
-//! It looks at the node that has come furthest, again and again. What a node has applied is committed, so that no later
-//! state has anything else there ([`Timeline::read`](super::timeline::Timeline::read) holds it against what is
-//! left at the end). A recorder that comes too late is a fault of the simulation, and is told as a finding: nodes have to
-//! keep more than what happens between two looks.
+//! The recorder polls the node with the highest revision. Applied changes are committed, so no later state may
+//! contradict them; [`Timeline::read`](super::timeline::Timeline::read) compares them with the history that remains at
+//! the end. Nodes must retain more than is written between two polls. A missed change is a bug of the simulation, and
+//! is reported as a violation.
 //!
-//! The exception is a leader whose disk is nearly full. It keeps so little that one revision can exceed it, such as the end of a
-//! lease with long values. Nobody can read that revision, so such a run has no timeline.
+//! The exception is a leader whose disk is nearly full. It retains so little that a single revision, such as the expiry
+//! of a lease with large values, can exceed the limit. That revision is trimmed before it can be recorded, so such a
+//! run has no timeline.
 
 use std::cell::{Cell, Ref, RefCell};
 use std::collections::BTreeMap;
 
 use super::operator::Operator;
-use super::timeline::{Deed, deeds_from};
+use super::timeline::{KeyChange, read_changes};
 use conuredb::types::Revision;
 
-/// No node is set to keep less of the past.
-pub const LEAST_KEPT_BYTES: u64 = 300 << 10;
+/// The smallest history retention that any node is configured with.
+pub const MIN_RETENTION_BYTES: u64 = 300 << 10;
 
-/// See the module.
+/// The changes recorded during a run.
 #[derive(Default)]
 pub struct TimelineRecorder {
-    deeds: RefCell<Vec<Deed>>,
-    /// All up to here is written down.
-    through: Cell<Revision>,
-    /// Whether a leader without room gave up changes before they were written down.
+    changes: RefCell<Vec<KeyChange>>,
+    /// The revision up to which changes are recorded.
+    recorded_through: Cell<Revision>,
+    /// Whether a leader with a full disk trimmed changes before they were recorded.
     has_gap: Cell<bool>,
-    /// When this revision was the newest, in simulated time.
+    /// The simulated time at which each revision was first seen as the newest.
     seen_ms: RefCell<BTreeMap<Revision, u64>>,
 }
 
 impl TimelineRecorder {
-    /// Writes down what is new.
-    pub fn look(&self, operator: &Operator) {
+    /// Records the changes since the last call.
+    pub fn poll(&self, operator: &Operator) {
         let world = &operator.world;
         let states = operator.names().into_iter().filter_map(|name| world.state(&name));
         let Some(state) = states.max_by_key(|state| state.revision()) else { return };
-        if state.revision() <= self.through.get() {
+        if state.revision() <= self.recorded_through.get() {
             return;
         }
         self.seen_ms.borrow_mut().entry(state.revision()).or_insert(world.now_ms());
-        match deeds_from(&state, self.through.get() + 1) {
-            Ok(deeds) => {
-                self.deeds.borrow_mut().extend(deeds);
-                self.through.set(state.revision());
+        match read_changes(&state, self.recorded_through.get() + 1) {
+            Ok(changes) => {
+                self.changes.borrow_mut().extend(changes);
+                self.recorded_through.set(state.revision());
             }
-            // A damaged disk, which others will meet, too.
-            Err(error) if error.is_about_storage() => {}
+            // A corrupted disk, which other readers will detect too.
+            Err(error) if error.is_storage_error() => {}
             Err(error) => {
-                let what = format!("the history behind {}: {error}", self.through.get());
+                let message = format!(
+                    "failed to read the history after revision {}: {error}",
+                    self.recorded_through.get()
+                );
                 match state.retention() {
-                    Ok(kept) if kept.bytes < LEAST_KEPT_BYTES => {
-                        world.note(format_args!("{what}: a leader without room keeps {kept:?}"));
+                    Ok(retention) if retention.bytes < MIN_RETENTION_BYTES => {
+                        world.trace(format_args!(
+                            "{message}: a leader with a full disk retains only {retention:?}"
+                        ));
                         self.has_gap.set(true);
                     }
-                    _ => operator.findings.violation(world, what),
+                    _ => operator.findings.violation(world, message),
                 }
-                self.through.set(state.revision());
+                self.recorded_through.set(state.revision());
             }
         }
     }
@@ -65,13 +71,13 @@ impl TimelineRecorder {
         self.has_gap.get()
     }
 
-    /// When a revision was seen first: a look later than it was made, at the most.
+    /// Returns the time at which a revision was first seen, at most one poll after it was created.
     pub fn seen_ms(&self, revision: Revision) -> u64 {
         let seen = self.seen_ms.borrow();
         seen.range(revision..).next().map_or(u64::MAX, |(_, ms)| *ms)
     }
 
-    pub fn deeds(&self) -> Ref<'_, Vec<Deed>> {
-        self.deeds.borrow()
+    pub fn changes(&self) -> Ref<'_, Vec<KeyChange>> {
+        self.changes.borrow()
     }
 }

@@ -1,13 +1,13 @@
-//! Watchers: each follows a range through whatever happens to the nodes that it listens to.
+//! Watch clients, each of which follows a key range across node failures.
 //!
-//! A watcher connects to any node, from where it was, and takes what comes until the node dies, the watch ends, or
-//! the connection is cut; sometimes it dawdles. Of what it was told of a revision that was not whole yet it forgets
-//! all, as a client does that resumes behind the last whole one. So what it keeps has to be the history of its
-//! range, without a gap, a repetition or disorder, over all of its connections together; at the end it
-//! is held against that ([`Watchers::judge`]). The order within a connection is checked as the events come.
+//! A watcher connects to a random node, resumes from its position, and receives events until the node dies, the watch
+//! ends or the connection is cut. Sometimes it reads slowly. On disconnection it discards the events of an incomplete
+//! revision, like a client that resumes after the last complete one. Across all its connections, it must receive the
+//! history of its range without gaps, duplicates or reordering. [`Watchers::verify`] checks this at the end; the order
+//! within a connection is checked as events arrive.
 //!
-//! Where nodes forget, a watcher may come back for something that is gone. It is told so, and begins anew; what it was told
-//! before and after are two histories, each whole.
+//! If nodes trim their history, a watcher may resume at a revision that is gone. It then gets an error and starts over.
+//! The events before and after are checked as two separate, complete histories.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -18,24 +18,24 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::client;
 use super::report::Findings;
-use super::timeline::{Deed, Timeline};
-use super::workload::Load;
+use super::timeline::{KeyChange, Timeline};
+use super::workload::WorkloadOptions;
 use super::world::World;
 use conuredb::actors::messages::{Batch, RequestError, Watch};
 use conuredb::types::{KeyRange, Revision};
 
-/// How often a watcher looks whether its node still runs.
-const LOOK_EVERY: Duration = Duration::from_millis(40);
+/// The interval at which a watcher checks that its node is still running.
+const POLL_INTERVAL: Duration = Duration::from_millis(40);
 
-/// A silent watch says so often how far it has come.
-const PROGRESS_EVERY: Duration = Duration::from_millis(300);
+/// The interval of progress notifications on an idle watch.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(300);
 
-/// Longest life of a connection, which its client then cuts.
-const CONNECTION_MS: u64 = 4_000;
+/// The maximum lifetime of a connection, after which the client closes it.
+const MAX_CONNECTION_MS: u64 = 4_000;
 
-/// Longest time for which a watcher takes nothing, and how rarely it does so.
-const DAWDLE_MS: u64 = 500;
-const DAWDLES_ONE_IN: u64 = 40;
+/// The longest time for which a watcher stops reading, and the odds that it does so.
+const MAX_STALL_MS: u64 = 500;
+const STALL_ONE_IN: u64 = 40;
 
 /// Pause before a watcher that was refused tries another node.
 const RETRY_MS: u64 = 200;
@@ -48,64 +48,66 @@ pub struct Watchers {
     nodes: Rc<RefCell<Vec<String>>>,
     watchers: Rc<RefCell<Vec<Watcher>>>,
     is_stopped: Rc<RefCell<bool>>,
-    /// Whether nodes keep so little of the past that some is gone when a watcher asks for it.
-    forgets: bool,
+    /// Whether nodes may have trimmed the revision from which a watcher resumes.
+    trims_history: bool,
 }
 
-/// One of them.
+/// The state of one watcher.
 struct Watcher {
     name: String,
     range: KeyRange,
     wants_previous: bool,
-    /// What it was told before it had to begin anew.
-    former: Vec<Told>,
-    present: Told,
+    /// The earlier event sequences. The watcher starts a new sequence whenever the revision at which it would resume
+    /// has been trimmed.
+    earlier: Vec<Received>,
+    current: Received,
 }
 
-/// What was told without a gap.
+/// A gapless sequence of received events.
 #[derive(Default)]
-struct Told {
-    /// The first revision it was to be told of, once it has had a connection.
+struct Received {
+    /// The first revision to be delivered, known after the first connection.
     first: Option<Revision>,
-    /// All of this revision, and of those before it, was told.
+    /// The revision up to which all events have been received.
     through: Revision,
-    deeds: Vec<Deed>,
+    changes: Vec<KeyChange>,
 }
 
-/// When a connection is given up.
+/// The condition for closing a connection.
 #[derive(Clone, Copy)]
-enum Until {
-    /// Then, or when the run is stopped.
-    Cut(Instant),
-    /// When all up to a revision was told, or then.
-    Told(Revision, Instant),
+enum CloseCondition {
+    /// At this time, or when the run is stopped.
+    Time(Instant),
+    /// When all events up to this revision have arrived, or at this deadline.
+    Reached(Revision, Instant),
 }
 
 impl Watchers {
-    /// So many watchers, of all keys, of a group's, or of the keys that are written once.
+    /// Creates the watchers. Each watches all keys, one group, or the write-once keys.
     pub fn new(
         world: &World,
         findings: &Findings,
-        load: Load,
+        options: WorkloadOptions,
         nodes: Rc<RefCell<Vec<String>>>,
     ) -> Watchers {
         let watcher = |number| {
             let prefix = match world.random.below(3) {
                 0 => String::new(),
                 1 => "once/".to_string(),
-                _ => format!("g{}/", world.random.below(load.groups as u64)),
+                _ => format!("g{}/", world.random.below(options.groups as u64)),
             };
             Watcher {
                 name: format!("w{number} of {prefix:?}"),
                 range: KeyRange::prefix(prefix),
                 wants_previous: world.random.below(2) == 0,
-                former: Vec::new(),
-                present: Told::default(),
+                earlier: Vec::new(),
+                current: Received::default(),
             }
         };
-        let watchers = Rc::new(RefCell::new((0..load.watchers).map(watcher).collect()));
-        let (world, findings, forgets) = (world.clone(), findings.clone(), load.forgets);
-        Watchers { world, findings, nodes, watchers, is_stopped: Rc::default(), forgets }
+        let watchers = Rc::new(RefCell::new((0..options.watchers).map(watcher).collect()));
+        let (world, findings, trims_history) =
+            (world.clone(), findings.clone(), options.trims_history);
+        Watchers { world, findings, nodes, watchers, is_stopped: Rc::default(), trims_history }
     }
 
     pub fn stop(&self) {
@@ -114,34 +116,37 @@ impl Watchers {
 
     /// Runs all watchers until [`Watchers::stop`].
     pub async fn run(&self) {
-        self.each(async |watcher| {
+        self.for_each(async |watcher| {
             while !*self.is_stopped.borrow() {
-                let lasts = Duration::from_millis(1 + self.world.random.below(CONNECTION_MS));
-                self.connect(watcher, Until::Cut(Instant::now() + lasts)).await;
+                let duration =
+                    Duration::from_millis(1 + self.world.random.below(MAX_CONNECTION_MS));
+                self.connect(watcher, CloseCondition::Time(Instant::now() + duration)).await;
             }
         })
         .await;
     }
 
-    /// Has all watchers come as far as `revision`, on a cluster that is well, within `limit`.
-    pub async fn catch_up(&self, revision: Revision, limit: Duration) {
-        let deadline = Instant::now() + limit;
-        self.each(async |watcher| {
-            while watcher.present.through < revision && Instant::now() < deadline {
-                self.connect(watcher, Until::Told(revision, deadline)).await;
+    /// Requires all watchers to reach `revision` within `time_limit` on a healthy cluster.
+    pub async fn catch_up(&self, revision: Revision, time_limit: Duration) {
+        let deadline = Instant::now() + time_limit;
+        self.for_each(async |watcher| {
+            while watcher.current.through < revision && Instant::now() < deadline {
+                self.connect(watcher, CloseCondition::Reached(revision, deadline)).await;
             }
-            if watcher.present.through < revision {
-                let (name, through) = (&watcher.name, watcher.present.through);
-                let what = format!("{name} came to revision {through} of {revision} in {limit:?}");
-                self.findings.violation(&self.world, what);
+            if watcher.current.through < revision {
+                let (name, through) = (&watcher.name, watcher.current.through);
+                let message = format!(
+                    "{name} reached only revision {through} of {revision} within {time_limit:?}"
+                );
+                self.findings.violation(&self.world, message);
             }
         })
         .await;
     }
 
-    async fn each(&self, act: impl AsyncFn(&mut Watcher)) {
+    async fn for_each(&self, action: impl AsyncFn(&mut Watcher)) {
         let mut watchers = std::mem::take(&mut *self.watchers.borrow_mut());
-        futures_util::future::join_all(watchers.iter_mut().map(|watcher| act(watcher))).await;
+        futures_util::future::join_all(watchers.iter_mut().map(|watcher| action(watcher))).await;
         *self.watchers.borrow_mut() = watchers;
     }
 
@@ -150,84 +155,97 @@ impl Watchers {
         nodes[self.world.random.below(nodes.len() as u64) as usize].clone()
     }
 
-    fn violation(&self, watcher: &Watcher, node: &str, what: impl std::fmt::Display) {
-        self.findings.violation(&self.world, format!("{} at {node}: {what}", watcher.name));
+    fn violation(&self, watcher: &Watcher, node: &str, message: impl std::fmt::Display) {
+        self.findings.violation(&self.world, format!("{} at {node}: {message}", watcher.name));
     }
 
-    /// One connection, from its question to its end.
-    async fn connect(&self, watcher: &mut Watcher, until: Until) {
+    /// Runs one connection, from the watch request until it closes.
+    async fn connect(&self, watcher: &mut Watcher, until: CloseCondition) {
         let node = self.any_node();
-        let start = self.world.starts(&node);
-        let question = Watch {
+        let start_count = self.world.start_count(&node);
+        let request = Watch {
             range: watcher.range.clone(),
-            from: watcher.present.first.map(|_| watcher.present.through + 1),
+            from: watcher.current.first.map(|_| watcher.current.through + 1),
             previous: watcher.wants_previous,
-            progress_every: Some(PROGRESS_EVERY),
+            progress_every: Some(PROGRESS_INTERVAL),
         };
-        let watching = match client::watch(&self.world, &node, question).await {
+        let watching = match client::watch(&self.world, &node, request).await {
             Ok(watching) => watching,
             Err(error) => {
-                self.note_end(watcher, &node, start, &error);
+                self.handle_error(watcher, &node, start_count, &error);
                 sleep(Duration::from_millis(1 + self.world.random.below(RETRY_MS))).await;
                 return;
             }
         };
-        match watcher.present.first {
-            Some(_) if watching.next != watcher.present.through + 1 => {
-                self.violation(watcher, &node, format!("it begins with {}", watching.next));
+        match watcher.current.first {
+            Some(_) if watching.next != watcher.current.through + 1 => {
+                self.violation(
+                    watcher,
+                    &node,
+                    format!("the watch resumed at the wrong revision {}", watching.next),
+                );
             }
             Some(_) => {}
             None => {
                 let (first, through) = (Some(watching.next), watching.next - 1);
-                watcher.present = Told { first, through, deeds: Vec::new() };
+                watcher.current = Received { first, through, changes: Vec::new() };
             }
         }
         let (name, next) = (&watcher.name, watching.next);
-        self.world.note(format_args!("{name} listens to {node} from {next}"));
+        self.world.trace(format_args!("{name} watches {node} from revision {next}"));
         let mut feed = watching.feed;
-        while !self.is_over(watcher, until) && self.world.starts(&node) == start {
-            match timeout(LOOK_EVERY, feed.next()).await {
+        while !self.should_close(watcher, until) && self.world.start_count(&node) == start_count {
+            match timeout(POLL_INTERVAL, feed.next()).await {
                 Err(_) => {}
-                Ok(Some(Ok(batch))) => self.take(watcher, &node, &batch),
+                Ok(Some(Ok(batch))) => self.receive_batch(watcher, &node, &batch),
                 Ok(Some(Err(error))) => {
-                    self.note_end(watcher, &node, start, &error);
+                    self.handle_error(watcher, &node, start_count, &error);
                     break;
                 }
                 Ok(None) => {
-                    self.violation(watcher, &node, "the watch ended without a reason");
+                    self.violation(watcher, &node, "the watch ended without an error");
                     break;
                 }
             }
-            if !self.world.runs(&node) || self.world.gave_up(&node).is_some() {
+            if !self.world.is_running(&node) || self.world.fatal_error(&node).is_some() {
                 break;
             }
-            if self.world.random.below(DAWDLES_ONE_IN) == 0 {
-                sleep(Duration::from_millis(self.world.random.below(DAWDLE_MS))).await;
+            if self.world.random.below(STALL_ONE_IN) == 0 {
+                sleep(Duration::from_millis(self.world.random.below(MAX_STALL_MS))).await;
             }
         }
-        let through = watcher.forget_what_is_not_whole();
-        self.world.note(format_args!("{} leaves {node} after {through}", watcher.name));
+        let through = watcher.discard_incomplete_revision();
+        self.world.trace(format_args!(
+            "{} disconnects from {node} after revision {through}",
+            watcher.name
+        ));
     }
 
-    fn is_over(&self, watcher: &Watcher, until: Until) -> bool {
+    fn should_close(&self, watcher: &Watcher, until: CloseCondition) -> bool {
         match until {
-            Until::Cut(at) => Instant::now() >= at || *self.is_stopped.borrow(),
-            Until::Told(revision, at) => {
-                watcher.present.through >= revision || Instant::now() >= at
+            CloseCondition::Time(at) => Instant::now() >= at || *self.is_stopped.borrow(),
+            CloseCondition::Reached(revision, at) => {
+                watcher.current.through >= revision || Instant::now() >= at
             }
         }
     }
 
-    fn note_end(&self, watcher: &mut Watcher, node: &str, start: u64, error: &RequestError) {
-        self.world.note(format_args!("{} at {node}: {error}", watcher.name));
+    fn handle_error(
+        &self,
+        watcher: &mut Watcher,
+        node: &str,
+        start_count: u64,
+        error: &RequestError,
+    ) {
+        self.world.trace(format_args!("{} at {node}: {error}", watcher.name));
         match error {
-            RequestError::Storage { .. } => self.findings.complain(node, start),
+            RequestError::Storage { .. } => self.findings.record_storage_error(node, start_count),
             RequestError::RevisionTrimmed { oldest, .. }
-                if self.forgets && *oldest > watcher.present.through + 1 =>
+                if self.trims_history && *oldest > watcher.current.through + 1 =>
             {
-                watcher.forget_what_is_not_whole();
-                let former = std::mem::take(&mut watcher.present);
-                watcher.former.push(former);
+                watcher.discard_incomplete_revision();
+                let earlier = std::mem::take(&mut watcher.current);
+                watcher.earlier.push(earlier);
             }
             RequestError::RevisionTrimmed { .. } | RequestError::SlowWatcher => {
                 self.violation(watcher, node, error);
@@ -236,35 +254,41 @@ impl Watchers {
         }
     }
 
-    /// Takes a batch: it goes on where the one before ended, and its events are in order.
-    fn take(&self, watcher: &mut Watcher, node: &str, batch: &Batch) {
-        if batch.through < watcher.present.through {
-            self.violation(watcher, node, format!("it goes back to {}", batch.through));
+    /// Records a batch, and checks that it follows the previous one and that its events are in order.
+    fn receive_batch(&self, watcher: &mut Watcher, node: &str, batch: &Batch) {
+        if batch.through < watcher.current.through {
+            self.violation(
+                watcher,
+                node,
+                format!("progress went back to revision {}", batch.through),
+            );
         }
         for event in &batch.events {
-            let last = watcher.present.deeds.last().map_or(0, |deed| deed.revision);
-            if event.revision <= watcher.present.through || event.revision < last {
+            let last = watcher.current.changes.last().map_or(0, |change| change.revision);
+            if event.revision <= watcher.current.through || event.revision < last {
                 let (revision, key) = (event.revision, &event.key);
-                let what = format!("revision {revision} of {key} after {last} was told");
-                self.violation(watcher, node, what);
+                let message = format!(
+                    "received revision {revision} of {key} out of order, after revision {last}"
+                );
+                self.violation(watcher, node, message);
             }
             let (record, previous) = (event.record.as_ref(), event.previous.as_ref());
             let previous = previous.filter(|_| watcher.wants_previous);
-            match Deed::new(event.revision, &event.key, event.kind, record, previous) {
-                Ok(deed) => watcher.present.deeds.push(deed),
-                Err(what) => self.violation(watcher, node, what),
+            match KeyChange::new(event.revision, &event.key, event.kind, record, previous) {
+                Ok(change) => watcher.current.changes.push(change),
+                Err(message) => self.violation(watcher, node, message),
             }
         }
-        watcher.present.through = watcher.present.through.max(batch.through);
+        watcher.current.through = watcher.current.through.max(batch.through);
     }
 
-    /// Whether each watcher was told what the history has of its range, and nothing else.
-    pub fn judge(&self, timeline: &Timeline) {
+    /// Checks that each watcher received exactly the history of its range.
+    pub fn verify(&self, timeline: &Timeline) {
         for watcher in self.watchers.borrow().iter() {
-            for told in watcher.former.iter().chain([&watcher.present]) {
-                self.findings.checked(told.deeds.len() as u64);
-                if let Err(what) = watcher.judge(told, timeline) {
-                    self.findings.violation(&self.world, what);
+            for received in watcher.earlier.iter().chain([&watcher.current]) {
+                self.findings.checked(received.changes.len() as u64);
+                if let Err(message) = watcher.verify(received, timeline) {
+                    self.findings.violation(&self.world, message);
                 }
             }
         }
@@ -272,30 +296,33 @@ impl Watchers {
 }
 
 impl Watcher {
-    /// Forgets what it was told of a revision that was not whole; says which is the last one that was.
-    fn forget_what_is_not_whole(&mut self) -> Revision {
-        let Told { through, deeds, .. } = &mut self.present;
-        deeds.truncate(deeds.partition_point(|deed| deed.revision <= *through));
+    /// Discards the events of an incomplete revision, and returns the last complete revision.
+    fn discard_incomplete_revision(&mut self) -> Revision {
+        let Received { through, changes, .. } = &mut self.current;
+        changes.truncate(changes.partition_point(|change| change.revision <= *through));
         *through
     }
 
-    fn judge(&self, told: &Told, timeline: &Timeline) -> Result<(), String> {
-        let Some(first) = told.first else { return Ok(()) };
-        let history = timeline.deeds().iter().filter(|deed| {
-            let is_due = (first..=told.through).contains(&deed.revision);
-            is_due && self.range.contains(deed.key.as_bytes())
+    fn verify(&self, received: &Received, timeline: &Timeline) -> Result<(), String> {
+        let Some(first) = received.first else { return Ok(()) };
+        let history = timeline.changes().iter().filter(|change| {
+            let is_in_window = (first..=received.through).contains(&change.revision);
+            is_in_window && self.range.contains(change.key.as_bytes())
         });
-        let expected = history.cloned().map(|deed| match self.wants_previous {
-            true => deed,
-            false => Deed { previous: None, ..deed },
+        let expected = history.cloned().map(|change| match self.wants_previous {
+            true => change,
+            false => KeyChange { previous: None, ..change },
         });
-        let mut deeds = told.deeds.iter();
-        let mut pairs = expected.map(|deed| (deeds.next(), deed));
-        if let Some((told, deed)) = pairs.find(|(told, deed)| *told != Some(deed)) {
-            return Err(format!("{} was told {told:?} for {deed:?}", self.name));
+        let mut changes = received.changes.iter();
+        let mut pairs = expected.map(|change| (changes.next(), change));
+        if let Some((received, change)) = pairs.find(|(received, change)| *received != Some(change))
+        {
+            return Err(format!("{} received {received:?} instead of {change:?}", self.name));
         }
-        match deeds.next() {
-            Some(deed) => Err(format!("{} was told {deed:?}, which is not so", self.name)),
+        match changes.next() {
+            Some(change) => {
+                Err(format!("{} received {change:?}, which is not in the history", self.name))
+            }
             None => Ok(()),
         }
     }

@@ -1,24 +1,26 @@
-//! The clients of a simulated cluster: what they ask for, and what they remember of the answers.
+//! The clients of a simulated cluster: their requests and their recorded observations.
 //!
-//! Up to eight clients, each with one request under way, ask any node for anything: puts, with a time to live or
-//! without, deletes, conditional writes, transactions, reads and scans of a few groups of contended keys; stale reads
-//! and reads of the past, of which they give up some; puts of keys that are written once; and leases, each held by one of
-//! them. A write with an idempotency key whose outcome is unknown is sent again, to any node; without one it stays open.
-//! Some are sent again though they were answered.
-//! Watchers look on ([`super::watchers`]).
+//! Up to eight clients send requests to random nodes, one at a time each: puts with or without a TTL, deletes,
+//! conditional writes, transactions, reads and scans on a few groups of contended keys; stale reads, historical reads
+//! and history compactions; puts of write-once keys; and operations on leases, each held by one client. A write with an
+//! unknown outcome is retried on a random node if it has an idempotency key, and otherwise stays unresolved. Some
+//! acknowledged writes are resent too. Watchers run concurrently ([`super::watchers`]), and some runs also have clients
+//! of the etcd API ([`etcd`]).
 //!
-//! Checked as the answers come:
-//! * a linearizable read shows a revision no older than the newest that anybody had seen when it began, and a
-//!   write that is acknowledged gets a newer one;
-//! * a stale read on one connection never shows an older revision than the one before;
-//! * a record that is seen is one that somebody wrote, byte for byte, and a revision is one record;
-//! * a write that is sent again gets the answer that it got before.
+//! Checked as responses arrive, in addition to the checks of [`super::recorder`]:
+//! * every record read was written by a client, byte for byte;
+//! * a resent write gets the same response as before.
 //!
-//! Checked at the end, in [`verdict`]: an order that explains each group ([`super::linearizable`]); every sighting
-//! and every answer against the history of the store ([`super::timeline`]); that records end at their time and not
-//! before; every acknowledged write of a key that is written once, from every node, in its first version; what
-//! became of each lease ([`leases`]); and that no write was judged by rules of the past ([`users`]).
+//! Checked at the end, in [`verdict`]:
+//! * the calls on each key group are linearizable ([`super::linearizable`]);
+//! * every observation and response matches the timeline, which is the store's change history ([`super::timeline`]);
+//! * records expire on time and never early;
+//! * every node has every acknowledged write-once key, in its first version;
+//! * each lease ended correctly ([`leases`]);
+//! * no write was applied under outdated permissions ([`users`]).
 
+mod alarms;
+mod etcd;
 mod leases;
 mod reads;
 mod users;
@@ -27,181 +29,168 @@ mod writes;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::ops::DerefMut;
 use std::rc::Rc;
 use std::time::Duration;
 
+use futures_util::future::{join, join_all};
 use tokio::time::sleep;
 
-use self::leases::Held;
-use self::users::Rules;
-use super::group::{Group, Keys};
-use super::history::{Seen, ValueId};
+use self::leases::HeldLease;
+use self::users::AuthEpochs;
+use super::group::{Group, Keys, Observer};
+use super::history::{ObservedRecord, Step, StepResult, ValueId};
 use super::linearizable::MAX_CALLS;
-use super::plans::{self, Write};
+use super::plans::{self, ClientAction};
+use super::recorder::{ClientHistory, Recorder};
 use super::report::Findings;
-use super::timeline::Written;
+use super::timeline::RecordInfo;
 use super::world::World;
 use conuredb::actors::messages::ChangeKind;
-use conuredb::types::{Key, LeaseId, NodeId, RequestId, Revision};
+use conuredb::types::{Key, LeaseId, NodeId, Record, RequestId, Revision};
 
-/// Calls on a group under load, and records that may expire; the rest is for the reads at the end.
-const MOST_CALLS: usize = MAX_CALLS - 64;
+/// The maximum number of calls on a key group under load, counting each possible expiry as a call. The remainder of
+/// `MAX_CALLS` is reserved for the final reads.
+const MAX_CALLS_UNDER_LOAD: usize = MAX_CALLS - 64;
 
-/// The longest time to live that anything is given.
-pub const LONGEST_TTL: Duration = Duration::from_millis(leases::TTL_MS.end);
+/// The longest TTL of any record or lease.
+pub const MAX_TTL: Duration = Duration::from_millis(leases::TTL_MS.end);
 
-/// How many clients, on how many groups of contended keys, and how fast; and how many watchers.
+/// The parameters of a workload.
 #[derive(Debug, Clone, Copy)]
-pub struct Load {
+pub struct WorkloadOptions {
     pub clients: usize,
     pub groups: usize,
     /// Longest pause of a client between two requests.
-    pub pause: Duration,
+    pub max_delay: Duration,
     pub watchers: usize,
-    /// Whether there are users, and their rights change.
+    /// Whether there are users, whose permissions change.
     pub has_users: bool,
-    /// Whether some of the past may go in a run: nodes are set to keep little of it, clients give it up, or disks fill up.
-    pub forgets: bool,
+    /// Whether there are also clients of the etcd API.
+    pub has_etcd: bool,
+    /// Whether history may be trimmed in this run, by a small retention, by compaction or because disks fill up.
+    pub trims_history: bool,
 }
 
-/// What a client does next.
-enum Turn {
-    Write(Write),
-    Read,
-    ReadStale,
-    ReadPast,
-    ReadHistory,
-    PutOnce,
-    Compact,
-    Lease,
-    ChangeRights,
-    WriteAsUser,
+impl WorkloadOptions {
+    /// Returns the maximum number of watches that one node may count.
+    pub fn max_watches(&self) -> usize {
+        self.watchers + if self.has_etcd { etcd::MAX_WATCHES } else { 0 }
+    }
 }
 
-const TURNS: [(usize, Turn); 14] = [
-    (18, Turn::Write(Write::Put)),
-    (5, Turn::Write(Write::Create)),
-    (10, Turn::Write(Write::Replace)),
-    (6, Turn::Write(Write::Delete)),
-    (18, Turn::Write(Write::Transact)),
-    (20, Turn::Read),
-    (8, Turn::ReadStale),
-    (5, Turn::ReadPast),
-    (2, Turn::ReadHistory),
-    (16, Turn::PutOnce),
-    (1, Turn::Compact),
-    (14, Turn::Lease),
-    (2, Turn::ChangeRights),
-    (6, Turn::WriteAsUser),
-];
-
-/// A record that expires.
+/// The TTL of a written record.
 #[derive(Clone, Copy)]
-struct Brief {
+struct Ttl {
     ttl_ms: u64,
-    /// Until when it lives at the least: it was put after the call began.
-    until_ms: u64,
+    /// The earliest allowed expiry: the start of the call plus the TTL.
+    earliest_expiry_ms: u64,
 }
 
-/// What a read showed of a key at a revision.
-struct Sighting {
-    by: String,
+/// An observation of a key at a revision.
+struct KeyObservation {
+    caller: String,
     key: Key,
     revision: Revision,
-    seen: Option<Seen>,
+    seen: Option<ObservedRecord>,
 }
 
-/// What a node told of the history of a key up to a revision, newest first.
-struct Account {
-    by: String,
+/// The history of a key up to a revision as a node returned it, newest first.
+struct HistoryRead {
+    caller: String,
     key: Key,
     revision: Revision,
-    /// What came after this revision was kept.
-    kept_after: Revision,
-    versions: Vec<(Revision, ChangeKind, Option<Written>)>,
+    /// The node retained the changes after this revision.
+    retained_after: Revision,
+    versions: Vec<(Revision, ChangeKind, Option<RecordInfo>)>,
 }
 
+/// The state that only simulated clients keep.
 #[derive(Default)]
-struct Notes {
-    /// Numbers the moments of calls and answers.
-    events: u64,
-    /// Which key each value was written to. A value is the number of its write.
+struct WorkloadState {
+    /// The key of each written value, indexed by value ID.
     values: Vec<Key>,
-    groups: Vec<Group>,
-    brief: BTreeMap<ValueId, Brief>,
-    /// Keys that are written once and were acknowledged.
-    once: BTreeMap<String, ValueId>,
-    /// All leases that were granted, and which of them each client holds.
-    leases: Vec<Held>,
-    held: BTreeMap<usize, usize>,
+    ttls: BTreeMap<ValueId, Ttl>,
+    /// All leases that were granted.
+    leases: Vec<HeldLease>,
+    /// For each client, the index in `leases` of the lease that it holds.
+    current_leases: BTreeMap<usize, usize>,
     /// The lease that a value was put with.
     leased: BTreeMap<ValueId, LeaseId>,
     sequences: BTreeMap<usize, u64>,
-    /// The newest revision that anybody has seen acknowledged.
-    newest: Revision,
-    sightings: Vec<Sighting>,
-    accounts: Vec<Account>,
-    rules: Rules,
-    /// By client and node: the life of the node, and the revision that the last stale read showed.
-    connections: BTreeMap<(usize, String), (Life, Revision)>,
+    key_observations: Vec<KeyObservation>,
+    history_reads: Vec<HistoryRead>,
+    auth_epochs: AuthEpochs,
+    etcd: etcd::Observations,
     is_stopped: bool,
 }
 
-/// A start of a node, and its incarnation: one that joins again after its removal begins anew.
-type Life = (u64, NodeId);
+/// The start count and incarnation of a node. A node that rejoins after its removal is a new incarnation.
+type Incarnation = (u64, NodeId);
 
-/// All clients of a run, and what they remember.
+/// All clients of a run, and their observations.
 #[derive(Clone)]
 pub struct Workload {
     world: World,
     findings: Findings,
-    load: Load,
+    options: WorkloadOptions,
     nodes: Rc<RefCell<Vec<String>>>,
-    notes: Rc<RefCell<Notes>>,
+    history: Rc<RefCell<ClientHistory>>,
+    state: Rc<RefCell<WorkloadState>>,
 }
 
 impl Workload {
-    /// `nodes` are those that clients know; it may change.
+    /// Creates the workload. `nodes` is the list of nodes known to the clients, which may change.
     pub fn new(
         world: &World,
         findings: &Findings,
-        load: Load,
+        options: WorkloadOptions,
         nodes: Rc<RefCell<Vec<String>>>,
     ) -> Workload {
         let group = |number| Group::new(Keys::new(format!("g{number}/"), number));
-        let notes = Notes { groups: (0..load.groups).map(group).collect(), ..Notes::default() };
+        let history = ClientHistory::new((0..options.groups).map(group).collect());
+        let history = Rc::new(RefCell::new(history));
         let (world, findings) = (world.clone(), findings.clone());
-        Workload { world, findings, load, nodes, notes: Rc::new(RefCell::new(notes)) }
+        Workload { world, findings, options, nodes, history, state: Rc::default() }
     }
 
     pub fn stop(&self) {
-        self.notes.borrow_mut().is_stopped = true;
+        self.state.borrow_mut().is_stopped = true;
     }
 
     /// Runs all clients until [`Workload::stop`].
     pub async fn run(&self) {
-        futures_util::future::join_all((0..self.load.clients).map(|client| self.client(client)))
-            .await;
+        let clients = join_all((0..self.options.clients).map(|client| self.client(client)));
+        join(clients, self.run_etcd_clients()).await;
     }
 
     async fn client(&self, client: usize) {
-        while !self.notes.borrow().is_stopped {
-            let node = self.any_node();
-            match plans::choose(&TURNS, |bound| self.below(bound)) {
-                Turn::PutOnce => self.put_once(client, &node).await,
-                Turn::Compact if self.load.forgets => self.compact(client, &node).await,
-                Turn::Lease => self.take_lease_turn(client, &node).await,
-                Turn::ReadStale => self.read_stale(client, &node).await,
-                Turn::ReadPast => self.read_past(client, &node).await,
-                Turn::ReadHistory => self.read_history(client, &node).await,
-                Turn::ChangeRights if self.load.has_users => self.change_rights(&node).await,
-                Turn::WriteAsUser if self.load.has_users => self.write_as_user(&node).await,
-                Turn::Compact | Turn::ChangeRights | Turn::WriteAsUser => {}
-                Turn::Write(write) => self.write(client, &node, *write).await,
-                Turn::Read => self.read(client, &node).await,
+        while !self.state.borrow().is_stopped {
+            let node = self.random_node();
+            match plans::random_action(|bound| self.below(bound)) {
+                ClientAction::PutOnce => self.put_once(client, &node).await,
+                ClientAction::Compact if self.options.trims_history => {
+                    self.compact(client, &node).await
+                }
+                ClientAction::Alarm => self.toggle_alarm(&node).await,
+                ClientAction::Lease => self.step_lease(client, &node).await,
+                ClientAction::ReadStale => self.read_stale(client, &node).await,
+                ClientAction::ReadAtRevision => self.read_at_revision(client, &node).await,
+                ClientAction::ReadHistory => self.read_history(client, &node).await,
+                ClientAction::ChangePermissions if self.options.has_users => {
+                    self.change_permissions(&node).await
+                }
+                ClientAction::WriteAsUser if self.options.has_users => {
+                    self.write_as_user(&node).await
+                }
+                ClientAction::Compact
+                | ClientAction::ChangePermissions
+                | ClientAction::WriteAsUser => {}
+                ClientAction::Write(write) => self.write(client, &node, write).await,
+                ClientAction::Read => self.read(client, &node).await,
             }
-            let pause_us = self.world.random.below(self.load.pause.as_micros() as u64);
-            sleep(Duration::from_micros(pause_us)).await;
+            let delay_us = self.world.random.below(self.options.max_delay.as_micros() as u64);
+            sleep(Duration::from_micros(delay_us)).await;
         }
     }
 
@@ -209,45 +198,82 @@ impl Workload {
         self.world.random.below(bound as u64) as usize
     }
 
-    fn any_node(&self) -> String {
+    fn random_node(&self) -> String {
         let nodes = self.nodes.borrow();
         nodes[self.below(nodes.len())].clone()
     }
 
-    fn event(&self) -> u64 {
-        let mut notes = self.notes.borrow_mut();
-        notes.events += 1;
-        notes.events
-    }
-
-    /// Names the value of a coming write of `key`.
+    /// Allocates the value ID for a write of `key`.
     fn new_value(&self, key: &Key) -> ValueId {
-        let values = &mut self.notes.borrow_mut().values;
+        let values = &mut self.state.borrow_mut().values;
         values.push(key.clone());
         values.len() as ValueId - 1
     }
 
-    /// A group that has room for another call, which is expected from now on.
-    fn any_group(&self) -> Option<(usize, Keys)> {
-        let number = self.below(self.load.groups);
-        let group = &mut self.notes.borrow_mut().groups[number];
-        group.begin(MOST_CALLS).then(|| (number, group.keys.clone()))
+    /// Chooses a key group and reserves a call in it. Returns `None` if its call history is full.
+    fn reserve_random_group(&self) -> Option<(usize, Keys)> {
+        let number = self.below(self.options.groups);
+        let group = &mut self.history.borrow_mut().groups[number];
+        group.reserve_call(MAX_CALLS_UNDER_LOAD).then(|| (number, group.keys.clone()))
     }
 
-    fn end_call(&self, group: usize) {
-        self.notes.borrow_mut().groups[group].expected -= 1;
-    }
-
-    /// The keys of a group that is not called on as one.
-    fn any_keys(&self) -> (usize, Keys) {
-        let number = self.below(self.load.groups);
-        (number, self.notes.borrow().groups[number].keys.clone())
+    /// Chooses a key group, for a request that is not checked for linearizability.
+    fn random_group_keys(&self) -> (usize, Keys) {
+        let number = self.below(self.options.groups);
+        (number, self.history.borrow().groups[number].keys.clone())
     }
 
     fn request_id(&self, client: usize) -> RequestId {
-        let mut notes = self.notes.borrow_mut();
-        let sequence = notes.sequences.entry(client).or_default();
+        let mut state = self.state.borrow_mut();
+        let sequence = state.sequences.entry(client).or_default();
         *sequence += 1;
         RequestId { client: format!("c{client}"), sequence: *sequence }
+    }
+}
+
+impl Observer for Workload {
+    fn identify(&self, key: &Key, record: &Record) -> Option<ObservedRecord> {
+        match RecordInfo::from_record(key, record) {
+            Ok(written) => Some(written.to_observed()),
+            Err(message) => {
+                self.violation(message);
+                None
+            }
+        }
+    }
+
+    fn violation(&self, message: String) {
+        self.findings.violation(&self.world, message);
+    }
+}
+
+impl Recorder for Workload {
+    fn history(&self) -> impl DerefMut<Target = ClientHistory> {
+        self.history.borrow_mut()
+    }
+
+    fn duplicated(&self, message: String) {
+        self.findings.duplicated(&self.world, message);
+    }
+
+    fn undecided(&self, prefix: &str) {
+        self.findings.undecided(&self.world, prefix);
+    }
+
+    /// Keeps the observed records, to be checked against the timeline.
+    fn on_read(
+        &self,
+        caller: &str,
+        group: usize,
+        step: Step,
+        result: StepResult,
+        revision: Revision,
+    ) {
+        let keys = self.history.borrow().groups[group].keys.clone();
+        for (slot, seen) in step.observed_records(result, keys.slots) {
+            let observation =
+                KeyObservation { caller: caller.to_string(), key: keys.key(slot), revision, seen };
+            self.state.borrow_mut().key_observations.push(observation);
+        }
     }
 }

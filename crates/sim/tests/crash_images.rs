@@ -1,46 +1,46 @@
-//! `conure-sim crash` and `flips` as CI runs them, through the real binary, with fewer images than there.
+//! Tests of `conure-sim crash` and `flips` through the real binary, with fewer images than in CI.
 
 use std::process::{Command, Output};
 
+use conure_harness::test_size;
 use serde_json::Value;
-
-/// What fits into half a minute of a build that is not optimized.
-const IMAGES: u64 = 6_000;
-const FLIPS: u64 = 3_000;
 
 fn sim(arguments: &[String]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_conure-sim"));
-    command.args(arguments).output().expect("the program was built")
+    command.args(arguments).output().expect("failed to run the binary")
 }
 
-/// The last line of a run that found nothing wrong.
+/// Asserts that a run succeeds, and returns its final JSON line.
 #[track_caller]
 fn report(arguments: &[String]) -> Value {
     let output = sim(arguments);
-    let said = String::from_utf8_lossy(&output.stdout);
+    let stdout = String::from_utf8_lossy(&output.stdout);
     let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{said}{errors}");
-    serde_json::from_str(said.lines().last().expect("a last line")).expect("an object")
+    assert!(output.status.success(), "{stdout}{errors}");
+    serde_json::from_str(stdout.lines().last().expect("output is empty"))
+        .expect("the last line is not JSON")
 }
 
 #[test]
-fn every_image_of_a_power_cut_holds_what_was_durable() {
-    let found = report(&["crash".into(), format!("--images={IMAGES}"), "--json".into()]);
-    assert_eq!(found, serde_json::json!({ "images": IMAGES, "bad": 0 }));
+fn crash_images_keep_durable_state() {
+    let images: u64 = test_size(1_000, 6_000);
+    let totals = report(&["crash".into(), format!("--images={images}"), "--json".into()]);
+    assert_eq!(totals, serde_json::json!({ "images": images, "bad": 0 }));
 }
 
 #[test]
-fn no_bit_that_flips_is_served() {
-    let found = report(&["flips".into(), format!("--flips={FLIPS}"), "--json".into()]);
-    assert_eq!((&found["flips"], &found["served"]), (&FLIPS.into(), &0.into()));
-    let count = |name: &str| found[name].as_u64().expect(name);
-    assert_eq!(count("refused") + count("found_by_check") + count("unused"), FLIPS);
-    assert!(count("refused") > FLIPS / 10, "{found}");
+fn flipped_bits_are_never_served() {
+    let flips: u64 = test_size(500, 3_000);
+    let totals = report(&["flips".into(), format!("--flips={flips}"), "--json".into()]);
+    assert_eq!((&totals["flips"], &totals["served"]), (&flips.into(), &0.into()));
+    let count = |name: &str| totals[name].as_u64().expect(name);
+    assert_eq!(count("refused") + count("found_by_check") + count("unused"), flips);
+    assert!(count("refused") > flips / 10, "{totals}");
 }
 
 #[test]
-fn an_image_is_made_again_by_its_seed() {
-    // Of workload 2, a node; before its call 40, with a cut by chance.
+fn image_is_reproduced_by_its_seed() {
+    // Workload 2 (a node), with a random cut before call 40.
     let seed = (2_u64 << 20 | 40) << 4 | 3;
     let arguments = ["crash".to_owned(), format!("--seed={seed}")];
     let (once, again) = (sim(&arguments), sim(&arguments));

@@ -8,7 +8,7 @@ use clap::{Args, Parser, Subcommand};
 use crate::Failure;
 use crate::kinds::Kind;
 
-/// Runs a cluster of real nodes under verified clients and faults. docs/TESTING.md tells what is checked.
+/// Runs a cluster of real nodes under faults and verifies what its clients observe. See docs/TESTING.md for the checks.
 #[derive(Parser)]
 #[command(version, args_conflicts_with_subcommands = true)]
 pub struct Cli {
@@ -22,18 +22,18 @@ pub struct Cli {
 
 #[derive(Subcommand)]
 pub enum Command {
-    /// Measures how long writes wait when the leader is killed, stopped, or handed over
+    /// Measures write downtime when the leader is killed, is terminated, or transfers leadership
     Failover(FailoverArgs),
-    /// Counts elections while nothing fails, on a machine that is kept busy
+    /// Counts spurious elections under CPU load, without faults
     Calm(CalmArgs),
 }
 
 #[derive(Args)]
 pub struct CommonArgs {
-    /// Nodes of the cluster
+    /// Number of nodes in the cluster
     #[arg(long, global = true, default_value_t = 3, value_parser = clap::value_parser!(u16).range(3..=5))]
     pub nodes: u16,
-    /// The program that nodes run; by default `conure-db` beside this one
+    /// Path of the server binary (default: `conure-db` in the directory of this binary)
     #[arg(long, global = true, value_name = "PATH")]
     pub program: Option<PathBuf>,
     /// Ends the output with one line of JSON
@@ -43,14 +43,15 @@ pub struct CommonArgs {
 
 impl CommonArgs {
     pub fn program(&self) -> Result<PathBuf, Failure> {
-        let beside =
+        let default_path =
             || Ok::<_, std::io::Error>(std::env::current_exe()?.with_file_name("conure-db"));
-        let program = self.program.clone().map_or_else(beside, Ok)?;
+        let program = self.program.clone().map_or_else(default_path, Ok)?;
         match program.is_file() {
             true => Ok(std::path::absolute(program)?),
             false => {
-                let at = program.display();
-                Err(format!("there is no {at}: build all programs (`cargo build --release --workspace`), or name it by --program").into())
+                let path = program.display();
+                Err(format!("{path} not found: build all binaries (`cargo build --release --workspace`), or specify the \
+                    path with --program").into())
             }
         }
     }
@@ -58,22 +59,22 @@ impl CommonArgs {
 
 #[derive(Args)]
 pub struct SoakArgs {
-    /// Faults to inject
+    /// Number of faults to inject
     #[arg(long, default_value_t = 60)]
     pub faults: u64,
-    /// Operations of clients to check
+    /// Number of client operations to check
     #[arg(long, default_value_t = 50_000)]
     pub ops: u64,
-    /// Goes on for so long instead, however many faults and operations that makes
+    /// Runs for this many seconds instead of a fixed number of faults and operations
     #[arg(long, value_name = "S", conflicts_with_all = ["faults", "ops"])]
     pub seconds: Option<u64>,
-    /// Concurrent clients
+    /// Number of concurrent clients
     #[arg(long, default_value_t = 24, value_parser = clap::value_parser!(u16).range(1..=64))]
     pub clients: u16,
-    /// From which the order of faults, their victims and the clients' choices follow; random unless told
+    /// Seed for the order of faults, their targets and the clients' choices (default: random)
     #[arg(long)]
     pub seed: Option<u64>,
-    /// Only these kinds of faults
+    /// Injects only these kinds of faults
     #[arg(long, value_enum, value_delimiter = ',', value_name = "KIND")]
     pub kinds: Vec<Kind>,
 }
@@ -86,23 +87,23 @@ impl SoakArgs {
 
 #[derive(Args)]
 pub struct FailoverArgs {
-    /// How often the leader goes, in each of the three ways
+    /// Number of leader changes of each kind: kill, termination and transfer
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub kills: u32,
-    /// Values that the leader has in memory when it is killed: its kernel frees them before it tells the others
+    /// MiB of values in the leader's memory when it is killed; the kernel frees them before it closes the connections
     #[arg(long, value_name = "MIB", default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=4_096))]
     pub resident_mib: u32,
-    /// Lets the nodes read by the leader's lease, which the others have to wait out
+    /// Enables lease reads, so that followers must wait for the leader's lease to expire
     #[arg(long)]
     pub lease: bool,
 }
 
 #[derive(Args)]
 pub struct CalmArgs {
-    /// For how long
+    /// Duration in seconds
     #[arg(long, value_name = "S", default_value_t = 3_600)]
     pub seconds: u64,
-    /// Threads that compute all the time
+    /// Number of busy-looping threads
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u16).range(0..=1_024))]
     pub busy: u16,
 }
@@ -114,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_line_is_consistent() {
+    fn cli_definition_is_valid() {
         Cli::command().debug_assert();
         let cli = Cli::parse_from(["conure-soak", "failover", "--kills", "3", "--json"]);
         assert!(

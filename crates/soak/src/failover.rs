@@ -1,18 +1,19 @@
-//! How long writes wait when the leader goes: killed, stopped by SIGTERM, or told to hand over.
+//! Measurement of write downtime when the leader is killed, receives SIGTERM, or transfers leadership.
 //!
-//! The nodes run with their default settings. Each of the others has a client that writes all the time, one write
-//! after the other, none sent twice. What counts is, of a kill, the time until a write that was sent after it is
-//! acknowledged, through every node that is left, the slower of them; of the other two, the longest that any
-//! write took meanwhile. An error is any answer but a good one. The writes that were on their way when a leader is
-//! killed may be applied or not, and nobody can tell them; otherwise a client that goes through a follower has no
-//! part in who leads, and an error is a finding.
+//! The nodes run with their default settings. Each follower has a client that writes continuously, one write at a time
+//! and without retries. For a kill, the result is the time until every surviving node has acknowledged a write that was
+//! sent after the kill. For the other two cases, it is the highest write latency.
+//!
+//! Any result other than 200 counts as an error. Writes that are in flight when the leader is killed have an unknown
+//! outcome, so errors are tolerated there. In the other cases a leader change must be invisible to a follower's client,
+//! and an error fails the run.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use conure_harness::{PATIENCE, until};
+use conure_harness::{DEFAULT_TIMEOUT, until};
 use reqwest::Method;
 use serde::Serialize;
 use serde_json::json;
@@ -20,21 +21,21 @@ use tokio::task::JoinSet;
 
 use crate::Failure;
 use crate::cli::{CommonArgs, FailoverArgs};
-use crate::fleet::{Around, Fleet};
+use crate::fleet::{FaultEnvironment, Fleet};
 use crate::http::Http;
 
-/// Above a node's own limit for a write, so that what it says is heard.
-const ANSWER_LIMIT: Duration = Duration::from_secs(20);
+/// The request timeout. It exceeds the node's write timeout, so that the node's own error is received.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Writes of each client before and after the leader goes.
+/// The number of successful writes per client before and after the leader change.
 const STEADY_WRITES: usize = 20;
 
-/// The setting that lets nodes read by the leader's lease.
-const LEASE: &str = "--set=raft.lease_clock_drift=50ms";
+/// The flag that enables lease reads.
+const LEASE_FLAG: &str = "--set=raft.lease_clock_drift=50ms";
 
-/// What was measured of one way to go.
+/// The results for one kind of leader change.
 #[derive(Serialize)]
-struct Figures {
+struct Summary {
     count: usize,
     median_ms: f64,
     max_ms: f64,
@@ -42,166 +43,174 @@ struct Figures {
 }
 
 #[derive(Clone, Copy)]
-enum Way {
+enum LeaderChange {
     Kill,
     Terminate,
     Transfer,
 }
 
-impl Way {
-    const ALL: [(Way, &'static str); 3] =
-        [(Way::Kill, "kills"), (Way::Terminate, "terminations"), (Way::Transfer, "transfers")];
+impl LeaderChange {
+    const ALL: [(LeaderChange, &'static str); 3] = [
+        (LeaderChange::Kill, "kills"),
+        (LeaderChange::Terminate, "terminations"),
+        (LeaderChange::Transfer, "transfers"),
+    ];
 }
 
-/// Whether every client had its answers, where the leader was not killed.
+/// Runs the measurement. Returns whether there were no client errors, except after kills.
 pub async fn run(common: &CommonArgs, args: &FailoverArgs) -> Result<bool, Failure> {
     let count = usize::from(common.nodes);
-    let flags: &[&str] = if args.lease { &[LEASE] } else { &[] };
-    let mut fleet = Fleet::found(&common.program()?, count, flags, Around::default(), None).await?;
-    ask_for_values(&fleet, args.resident_mib, Method::PUT).await?;
-    let mut all = serde_json::Map::new();
+    let flags: &[&str] = if args.lease { &[LEASE_FLAG] } else { &[] };
+    let mut fleet =
+        Fleet::bootstrap(&common.program()?, count, flags, FaultEnvironment::default(), None)
+            .await?;
+    request_values(&fleet, args.resident_mib, Method::PUT).await?;
+    let mut results = serde_json::Map::new();
     let mut errors = 0;
-    for (way, name) in Way::ALL {
+    for (change, name) in LeaderChange::ALL {
         let mut times = Vec::new();
         let mut failed = 0;
         for _ in 0..args.kills {
-            if matches!(way, Way::Kill) {
-                ask_for_values(&fleet, args.resident_mib, Method::GET).await?;
+            if matches!(change, LeaderChange::Kill) {
+                request_values(&fleet, args.resident_mib, Method::GET).await?;
             }
-            let (time, errors) = once(&mut fleet, way).await?;
+            let (time, errors) = measure_once(&mut fleet, change).await?;
             times.push(time);
             failed += errors;
         }
-        let figures = sum_up(times, failed);
+        let summary = summarize(times, failed);
         println!(
-            "{:>3} {name:<12}  writes waited {:6.0} ms (median), {:6.0} ms (longest); {} client errors",
-            figures.count, figures.median_ms, figures.max_ms, figures.errors
+            "{:>3} {name:<12}  write downtime {:6.0} ms (median), {:6.0} ms (max); {} client errors",
+            summary.count, summary.median_ms, summary.max_ms, summary.errors
         );
-        if !matches!(way, Way::Kill) {
+        if !matches!(change, LeaderChange::Kill) {
             errors += failed;
         }
-        all.insert(name.to_owned(), json!(figures));
+        results.insert(name.to_owned(), json!(summary));
     }
     if common.json {
-        println!("{}", json!({ "nodes": count, "failover": all }));
+        println!("{}", json!({ "nodes": count, "failover": results }));
     }
     Ok(errors == 0)
 }
 
-/// Has the leader put so many values of a mebibyte, or get them into its memory.
-async fn ask_for_values(fleet: &Fleet, count: u32, method: Method) -> Result<(), Failure> {
+/// Sends a request for each of `count` values of 1 MiB to the leader: `PUT` stores them, and `GET` loads them into the
+/// leader's memory.
+async fn request_values(fleet: &Fleet, count: u32, method: Method) -> Result<(), Failure> {
     let (leader, value) = (fleet.leader().await?, Bytes::from(vec![7; 1 << 20]));
     for number in 0..count {
         let url = format!("{}/kv/resident/{number}", fleet.nodes[leader].url());
         let reply = fleet.http.send(method.clone(), url, &[], value.clone()).await;
         if !reply.is_ok_and(|reply| reply.status == 200) {
-            return Err(format!("the leader has refused a {method} of value {number}").into());
+            return Err(format!("the leader failed a {method} of value {number}").into());
         }
     }
     Ok(())
 }
 
-fn sum_up(mut times: Vec<Duration>, errors: u64) -> Figures {
+fn summarize(mut times: Vec<Duration>, errors: u64) -> Summary {
     times.sort_unstable();
     let ms = |time: Option<&Duration>| time.map_or(0.0, |time| time.as_secs_f64() * 1_000.0);
     let (count, middle) = (times.len(), times.len() / 2);
-    Figures { count, median_ms: ms(times.get(middle)), max_ms: ms(times.last()), errors }
+    Summary { count, median_ms: ms(times.get(middle)), max_ms: ms(times.last()), errors }
 }
 
-/// Lets the leader go once; how long writes waited, and how many got no good answer.
-async fn once(fleet: &mut Fleet, way: Way) -> Result<(Duration, u64), Failure> {
+/// Causes one leader change. Returns the write downtime and the number of failed writes.
+async fn measure_once(fleet: &mut Fleet, change: LeaderChange) -> Result<(Duration, u64), Failure> {
     let leader = fleet.leader().await?;
-    let next = fleet.others(leader).next().ok_or("a cluster of one")?;
+    let next = fleet.others(leader).next().ok_or("the cluster has only one node")?;
     let writers = Writers::start(fleet, leader)?;
-    writers.steady().await?;
-    let gone = Instant::now();
-    match way {
-        Way::Kill => fleet.nodes[leader].kill()?,
-        Way::Terminate => drop(fleet.nodes[leader].terminate().await?),
-        Way::Transfer => {
+    writers.wait_for_progress().await?;
+    let changed_at = Instant::now();
+    match change {
+        LeaderChange::Kill => fleet.nodes[leader].kill()?,
+        LeaderChange::Terminate => drop(fleet.nodes[leader].terminate().await?),
+        LeaderChange::Transfer => {
             let url = format!("{}/transfer", fleet.nodes[leader].url());
-            until("leadership to be moved", PATIENCE, async || {
+            until("the leadership transfer", DEFAULT_TIMEOUT, async || {
                 let moved = fleet.http.post(url.clone(), json!({ "ID": fleet.name(next) })).await;
                 moved.is_ok_and(|reply| reply.status == 200).then_some(())
             })
             .await?;
         }
     }
-    writers.steady().await?;
+    writers.wait_for_progress().await?;
     let histories = writers.stop().await;
-    let (mut wait, mut errors) = (Duration::ZERO, 0);
+    let (mut downtime, mut errors) = (Duration::ZERO, 0);
     for writes in histories {
-        errors += writes.iter().filter(|write| !write.is_good).count() as u64;
-        let waited = match way {
-            Way::Kill => {
-                let first = writes.iter().find(|write| write.is_good && write.sent >= gone);
-                first.map(|write| write.answered - gone)
+        errors += writes.iter().filter(|write| !write.succeeded).count() as u64;
+        let waited = match change {
+            LeaderChange::Kill => {
+                let first =
+                    writes.iter().find(|write| write.succeeded && write.sent_at >= changed_at);
+                first.map(|write| write.completed_at - changed_at)
             }
-            _ => writes.iter().map(|write| write.answered - write.sent).max(),
+            _ => writes.iter().map(|write| write.completed_at - write.sent_at).max(),
         };
-        wait = wait.max(waited.ok_or("a client wrote nothing")?);
+        downtime = downtime.max(waited.ok_or("a client completed no write")?);
     }
     if !fleet.nodes[leader].is_running() {
         fleet.start(leader).await?;
     }
-    fleet.become_well().await?;
-    Ok((wait, errors))
+    fleet.wait_until_healthy().await?;
+    Ok((downtime, errors))
 }
 
 struct Write {
-    sent: Instant,
-    answered: Instant,
-    is_good: bool,
+    sent_at: Instant,
+    completed_at: Instant,
+    succeeded: bool,
 }
 
-/// A client at each node but one, and what became of its writes.
+/// One writing client per follower, with the results of its writes.
 struct Writers {
     running: JoinSet<Vec<Write>>,
-    is_over: Arc<AtomicBool>,
-    good: Arc<std::sync::Mutex<Vec<usize>>>,
+    is_stopped: Arc<AtomicBool>,
+    successes: Arc<std::sync::Mutex<Vec<usize>>>,
 }
 
 impl Writers {
     fn start(fleet: &Fleet, leader: usize) -> Result<Writers, Failure> {
-        let (is_over, good) =
+        let (is_stopped, successes) =
             (Arc::<AtomicBool>::default(), Arc::<std::sync::Mutex<Vec<usize>>>::default());
         let mut running = JoinSet::new();
         for (number, node) in fleet.others(leader).enumerate() {
-            good.lock().map_err(|_| "a client panicked")?.push(0);
-            let (is_over, good) = (is_over.clone(), good.clone());
+            successes.lock().map_err(|_| "a client panicked")?.push(0);
+            let (is_stopped, successes) = (is_stopped.clone(), successes.clone());
             let (http, url) = (
-                Http::new(ANSWER_LIMIT)?,
+                Http::new(REQUEST_TIMEOUT)?,
                 format!("{}/kv/failover/{node}", fleet.nodes[node].url()),
             );
             running.spawn(async move {
                 let mut writes = Vec::new();
-                while !is_over.load(Ordering::SeqCst) {
-                    let sent = Instant::now();
+                while !is_stopped.load(Ordering::SeqCst) {
+                    let sent_at = Instant::now();
                     let reply =
                         http.send(Method::PUT, url.clone(), &[], Bytes::from_static(b"v")).await;
-                    let is_good = reply.is_ok_and(|reply| reply.status == 200);
-                    writes.push(Write { sent, answered: Instant::now(), is_good });
-                    if let (true, Ok(mut good)) = (is_good, good.lock()) {
-                        good[number] += 1;
+                    let succeeded = reply.is_ok_and(|reply| reply.status == 200);
+                    writes.push(Write { sent_at, completed_at: Instant::now(), succeeded });
+                    if let (true, Ok(mut successes)) = (succeeded, successes.lock()) {
+                        successes[number] += 1;
                     }
                 }
                 writes
             });
         }
-        Ok(Writers { running, is_over, good })
+        Ok(Writers { running, is_stopped, successes })
     }
 
-    /// Waits until each client had some more good answers.
-    async fn steady(&self) -> Result<(), Failure> {
-        let now = || self.good.lock().map(|good| good.clone()).unwrap_or_default();
-        let before = now();
+    /// Waits until each client has completed `STEADY_WRITES` more successful writes.
+    async fn wait_for_progress(&self) -> Result<(), Failure> {
+        let counts =
+            || self.successes.lock().map(|successes| successes.clone()).unwrap_or_default();
+        let before = counts();
         let enough =
-            || now().iter().zip(&before).all(|(now, before)| now - before >= STEADY_WRITES);
-        Ok(until("writes to flow", PATIENCE, async || enough().then_some(())).await?)
+            || counts().iter().zip(&before).all(|(now, before)| now - before >= STEADY_WRITES);
+        Ok(until("writes to succeed", DEFAULT_TIMEOUT, async || enough().then_some(())).await?)
     }
 
     async fn stop(self) -> Vec<Vec<Write>> {
-        self.is_over.store(true, Ordering::SeqCst);
+        self.is_stopped.store(true, Ordering::SeqCst);
         self.running.join_all().await
     }
 }

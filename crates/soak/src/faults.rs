@@ -1,10 +1,10 @@
-//! How each kind of fault is done, and mended. What each returns says in a few words whom it met.
+//! Injection and repair of each kind of fault. Each injection returns a short description of the affected nodes.
 
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use conure_harness::{PATIENCE, until};
+use conure_harness::{DEFAULT_TIMEOUT, until};
 use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
@@ -16,22 +16,22 @@ use crate::fleet::Fleet;
 use crate::http::Reply;
 use crate::kinds::Kind;
 use crate::workload::Workload;
-use crate::{Failure, foreign, rollback};
+use crate::{Failure, misrouted, rollback};
 
-/// How long something lasts that ends by itself, in milliseconds: longer than any election here takes.
-const LASTING_MS: std::ops::Range<u64> = 2_200..3_500;
+/// The duration of a transient fault, in milliseconds: longer than any election with the settings in `soak::FLAGS`.
+const FAULT_DURATION_MS: std::ops::Range<u64> = 2_200..3_500;
 
-/// How long a dead node stays away.
-const AWAY_MS: std::ops::Range<u64> = 0..1_000;
+/// The downtime of a stopped node, in milliseconds.
+const DOWNTIME_MS: std::ops::Range<u64> = 0..1_000;
 
-/// How wrong a clock may be.
-const CLOCK_SECONDS: i64 = 4 * 3_600;
+/// The maximum offset of a clock jump.
+const MAX_CLOCK_JUMP_SECONDS: i64 = 4 * 3_600;
 
-/// A fault in the making.
+/// The context for injecting a fault.
 pub struct Faults<'a> {
     pub fleet: &'a mut Fleet,
     pub findings: &'a Findings,
-    pub load: &'a Arc<Workload>,
+    pub workload: &'a Arc<Workload>,
     pub rng: &'a mut StdRng,
 }
 
@@ -48,7 +48,7 @@ impl Faults<'_> {
                 self.kill(&[follower]).await
             }
             Kind::KillTwo => {
-                let two = self.some(2);
+                let two = self.random_nodes(2);
                 self.kill(&two).await
             }
             Kind::KillAll => self.kill(&(0..nodes).collect::<Vec<_>>()).await,
@@ -61,29 +61,29 @@ impl Faults<'_> {
             Kind::LeaderTransfer => self.transfer().await,
             Kind::MemberRemovedAndJoined => self.remove_and_join().await,
             Kind::WipedDisk => {
-                let victim = self.any();
+                let victim = self.random_node();
                 self.fleet.nodes[victim].kill()?;
                 self.replace_disk(victim).await?;
                 Ok(self.names(&[victim]))
             }
             Kind::OldBackup => rollback::inject(self).await,
-            Kind::MisroutedClusters => foreign::inject(self).await,
-            Kind::ClockJump => self.jump().await,
+            Kind::MisroutedClusters => misrouted::inject(self).await,
+            Kind::ClockJump => self.jump_clock().await,
             Kind::DiskFull => self.fill_disk().await,
             Kind::FsyncError => self.fail_fsync().await,
             Kind::PowerCut => {
-                let victim = self.any();
+                let victim = self.random_node();
                 self.cut_power(&[victim]).await
             }
             Kind::PowerCutOfAll => self.cut_power(&(0..nodes).collect::<Vec<_>>()).await,
         }
     }
 
-    pub fn any(&mut self) -> usize {
+    pub fn random_node(&mut self) -> usize {
         self.rng.random_range(0..self.fleet.count())
     }
 
-    pub fn some(&mut self, count: usize) -> Vec<usize> {
+    pub fn random_nodes(&mut self, count: usize) -> Vec<usize> {
         let mut all: Vec<usize> = (0..self.fleet.count()).collect();
         all.shuffle(self.rng);
         all.truncate(count);
@@ -102,22 +102,22 @@ impl Faults<'_> {
         names.join(" ")
     }
 
-    pub async fn last(&mut self, range: std::ops::Range<u64>) {
+    pub async fn sleep_random(&mut self, range: std::ops::Range<u64>) {
         tokio::time::sleep(Duration::from_millis(self.rng.random_range(range))).await;
     }
 
-    /// Asks node `at` for a change, again while it surely was not made; it has to be made.
-    pub async fn change(
+    /// Posts an administrative change to node `at`, retrying until it gets a status below 500.
+    pub async fn post_change(
         &self,
         at: usize,
         path: &str,
         body: serde_json::Value,
     ) -> Result<Reply, Failure> {
         let url = format!("{}{path}", self.fleet.nodes[at].url());
-        let what = format!("{path} {body} to be done");
-        let reply = until(&what, PATIENCE, async || {
+        let description = format!("{path} {body} to complete");
+        let reply = until(&description, DEFAULT_TIMEOUT, async || {
             let reply = self.fleet.http.post(url.clone(), body.clone()).await.ok()?;
-            // A change whose answer was lost on the way may be found done.
+            // If an earlier response was lost, the retry may find the change already applied.
             (reply.status < 500).then_some(reply)
         });
         Ok(reply.await?)
@@ -127,7 +127,7 @@ impl Faults<'_> {
         for victim in victims {
             self.fleet.nodes[*victim].kill()?;
         }
-        self.last(AWAY_MS).await;
+        self.sleep_random(DOWNTIME_MS).await;
         for victim in victims {
             self.fleet.start(*victim).await?;
         }
@@ -135,74 +135,74 @@ impl Faults<'_> {
     }
 
     async fn pause(&mut self) -> Result<String, Failure> {
-        let victim = self.any();
+        let victim = self.random_node();
         self.fleet.nodes[victim].signal(Signal::STOP)?;
-        self.last(LASTING_MS).await;
+        self.sleep_random(FAULT_DURATION_MS).await;
         self.fleet.nodes[victim].signal(Signal::CONT)?;
         Ok(self.names(&[victim]))
     }
 
     async fn terminate(&mut self) -> Result<String, Failure> {
-        let victim = self.any();
+        let victim = self.random_node();
         let status = self.fleet.nodes[victim].terminate().await?;
         if !status.success() {
             self.findings.violation(format_args!(
-                "{} ended with {status} on SIGTERM",
+                "{} exited with {status} on SIGTERM",
                 self.fleet.name(victim)
             ));
         }
-        self.last(AWAY_MS).await;
+        self.sleep_random(DOWNTIME_MS).await;
         self.fleet.start(victim).await?;
         Ok(self.names(&[victim]))
     }
 
     async fn partition(&mut self) -> Result<String, Failure> {
         let count = self.rng.random_range(1..=(self.fleet.count() - 1) / 2);
-        let apart = self.some(count);
+        let isolated = self.random_nodes(count);
         for (one, other) in self.pairs() {
-            if apart.contains(&one) != apart.contains(&other) {
+            if isolated.contains(&one) != isolated.contains(&other) {
                 self.network().cut(one, other);
             }
         }
-        self.end_of_weather(&apart).await;
-        Ok(self.names(&apart))
+        self.wait_and_heal(&isolated).await;
+        Ok(self.names(&isolated))
     }
 
     async fn one_way_cut(&mut self) -> Result<String, Failure> {
-        let pair = self.some(2);
+        let pair = self.random_nodes(2);
         let to_all = self.rng.random();
         for (from, to) in self.pairs() {
             if from == pair[0] && (to_all || to == pair[1]) {
                 self.network().cut(from, to);
             }
         }
-        self.end_of_weather(&pair[..1]).await;
+        self.wait_and_heal(&pair[..1]).await;
         let to = if to_all { "all" } else { self.fleet.name(pair[1]) };
         Ok(format!("{} to {to}", self.fleet.name(pair[0])))
     }
 
     async fn slow_link(&mut self) -> Result<String, Failure> {
-        let pair = self.some(2);
+        let pair = self.random_nodes(2);
         let delay = Duration::from_millis(self.rng.random_range(20..200));
-        self.network().slow(pair[0], pair[1], delay);
-        self.network().slow(pair[1], pair[0], delay);
-        self.end_of_weather(&[]).await;
+        self.network().set_delay(pair[0], pair[1], delay);
+        self.network().set_delay(pair[1], pair[0], delay);
+        self.wait_and_heal(&[]).await;
         Ok(format!("{} by {delay:?}", self.names(&pair)))
     }
 
     async fn reset_connections(&mut self) -> Result<String, Failure> {
-        let victim = self.any();
+        let victim = self.random_node();
         for other in self.fleet.others(victim) {
             self.network().reset(victim, other);
         }
         Ok(self.names(&[victim]))
     }
 
-    /// Clears up; half of the time the connections of those that were cut off break.
-    async fn end_of_weather(&mut self, apart: &[usize]) {
-        self.last(LASTING_MS).await;
+    /// Waits, then heals the network. Half of the time, first resets the connections of the isolated nodes.
+    async fn wait_and_heal(&mut self, isolated: &[usize]) {
+        self.sleep_random(FAULT_DURATION_MS).await;
         if self.rng.random() {
-            for node in apart {
+            for node in isolated {
                 for other in self.fleet.others(*node) {
                     self.network().reset(*node, other);
                 }
@@ -220,12 +220,12 @@ impl Faults<'_> {
     }
 
     pub fn network(&self) -> &crate::network::Network {
-        self.fleet.around.network.as_ref().expect("a soak has one")
+        self.fleet.env.network.as_ref().expect("a soak run always has a network")
     }
 
     async fn transfer(&mut self) -> Result<String, Failure> {
-        let (at, to) = (self.any(), self.follower().await?);
-        let reply = self.change(at, "/transfer", json!({ "ID": self.fleet.name(to) })).await?;
+        let (at, to) = (self.random_node(), self.follower().await?);
+        let reply = self.post_change(at, "/transfer", json!({ "ID": self.fleet.name(to) })).await?;
         if reply.status != 200 {
             self.findings.violation(format_args!("a transfer was refused: {}", reply.text()));
         }
@@ -236,71 +236,72 @@ impl Faults<'_> {
         let victim = self.follower().await?;
         let others: Vec<usize> = self.fleet.others(victim).collect();
         let name = self.fleet.name(victim).to_owned();
-        let removed = self.change(others[0], "/remove", json!({ "ID": name })).await?;
-        // 404: a former attempt did it, and its answer was lost.
+        let removed = self.post_change(others[0], "/remove", json!({ "ID": name })).await?;
+        // 404: an earlier attempt succeeded, but its response was lost.
         if !matches!(removed.status, 200 | 404) {
-            self.findings.violation(format_args!("{name} is not removed: {}", removed.text()));
+            self.findings.violation(format_args!("failed to remove {name}: {}", removed.text()));
         }
-        self.last(AWAY_MS).await;
-        // It gives up what it has and is filled anew, all in one process.
-        self.fleet.stations[victim].end();
+        self.sleep_random(DOWNTIME_MS).await;
+        // The node discards its data and receives it again from the leader, without a process restart.
+        self.fleet.endpoints[victim].end_incarnation();
         self.join(victim, others[1]).await?;
-        self.fleet.stations[victim].begin();
+        self.fleet.endpoints[victim].begin_incarnation();
         Ok(name)
     }
 
-    /// Has a node join again, through another one.
+    /// Rejoins `victim` through node `at`.
     async fn join(&self, victim: usize, at: usize) -> Result<(), Failure> {
         let name = self.fleet.name(victim);
         let body = json!({ "ID": name, "RaftAddr": self.fleet.peer_address(victim) });
-        let joined = self.change(at, "/join", body).await?;
+        let joined = self.post_change(at, "/join", body).await?;
         if joined.status != 200 {
-            self.findings.violation(format_args!("{name} is not let in: {}", joined.text()));
+            self.findings.violation(format_args!("{name} failed to join: {}", joined.text()));
         }
         Ok(())
     }
 
-    /// Starts a dead node with nothing on its disk; its seeds let it in under its name.
+    /// Restarts a stopped node with an empty disk. Its seeds readmit it under the same name.
     pub async fn replace_disk(&mut self, victim: usize) -> Result<(), Failure> {
         self.fleet.nodes[victim].wipe()?;
         self.fleet.start(victim).await
     }
 
-    async fn jump(&mut self) -> Result<String, Failure> {
-        let victim = self.any();
-        let seconds = self.rng.random_range(-CLOCK_SECONDS..=CLOCK_SECONDS);
-        let clock = &self.fleet.around.clocks[victim];
+    async fn jump_clock(&mut self) -> Result<String, Failure> {
+        let victim = self.random_node();
+        let seconds = self.rng.random_range(-MAX_CLOCK_JUMP_SECONDS..=MAX_CLOCK_JUMP_SECONDS);
+        let clock = &self.fleet.env.clocks[victim];
         clock.set(seconds)?;
-        self.last(LASTING_MS).await;
-        self.fleet.around.clocks[victim].set(0)?;
+        self.sleep_random(FAULT_DURATION_MS).await;
+        self.fleet.env.clocks[victim].set(0)?;
         Ok(format!("{} by {seconds} s", self.fleet.name(victim)))
     }
 
     async fn fill_disk(&mut self) -> Result<String, Failure> {
-        let victim = self.any();
-        self.fleet.around.disks[victim].fill()?;
-        self.last(LASTING_MS).await;
-        self.fleet.around.disks[victim].give_room()?;
+        let victim = self.random_node();
+        self.fleet.env.disks[victim].fill()?;
+        self.sleep_random(FAULT_DURATION_MS).await;
+        self.fleet.env.disks[victim].remove_ballast()?;
         Ok(self.names(&[victim]))
     }
 
-    /// Fails the next fsync of a node, which has to end by itself.
+    /// Fails a node's next fsync, after which the node must exit.
     async fn fail_fsync(&mut self) -> Result<String, Failure> {
-        let victim = self.any();
+        let victim = self.random_node();
         let Some(pid) = self.fleet.nodes[victim].pid() else {
-            return Err("a node that is well runs".into());
+            return Err("a healthy node has no running process".into());
         };
         let _tracer = Tracer::attach(pid.as_raw_nonzero().get())?;
-        let status = self.fleet.nodes[victim].ended().await?;
+        let status = self.fleet.nodes[victim].wait_for_exit().await?;
         let name = self.fleet.name(victim);
         if status.code() != Some(1) {
-            self.findings
-                .violation(format_args!("{name} ended with {status} when an fsync failed"));
+            self.findings.violation(format_args!(
+                "{name} exited with {status} after a failed fsync, expected exit code 1"
+            ));
         }
-        let said = self.fleet.nodes[victim].log_lines("this node stops");
-        if said.is_empty() {
+        let log_lines = self.fleet.nodes[victim].log_lines("fatal error, stopping the node");
+        if log_lines.is_empty() {
             self.findings
-                .violation(format_args!("{name} does not say why it ended when an fsync failed"));
+                .violation(format_args!("{name} did not log why it exited after a failed fsync"));
         }
         self.fleet.start(victim).await?;
         Ok(self.names(&[victim]))
@@ -308,27 +309,27 @@ impl Faults<'_> {
 
     async fn cut_power(&mut self, victims: &[usize]) -> Result<String, Failure> {
         for victim in victims {
-            self.fleet.around.disks[*victim].cut_power()?;
+            self.fleet.env.disks[*victim].cut_power()?;
         }
-        // Some notice before their machine is gone.
-        self.last(0..200).await;
+        // Let some nodes see I/O errors before they are killed.
+        self.sleep_random(0..200).await;
         for victim in victims {
-            // It may have ended by itself.
-            if self.fleet.nodes[*victim].has_ended()?.is_none() {
+            // The node may already have exited.
+            if self.fleet.nodes[*victim].try_wait()?.is_none() {
                 self.fleet.nodes[*victim].kill()?;
             }
-            self.fleet.around.disks[*victim].unmount()?;
+            self.fleet.env.disks[*victim].unmount()?;
         }
-        self.last(AWAY_MS).await;
+        self.sleep_random(DOWNTIME_MS).await;
         for victim in victims {
-            self.fleet.around.disks[*victim].mount()?;
+            self.fleet.env.disks[*victim].mount()?;
             self.fleet.start(*victim).await?;
         }
         Ok(self.names(victims))
     }
 }
 
-/// strace, which lets one fsync of a process fail.
+/// An strace process that injects one fsync error.
 struct Tracer(Child);
 
 impl Tracer {
@@ -344,7 +345,7 @@ impl Tracer {
 
 impl Drop for Tracer {
     fn drop(&mut self) {
-        // It ends with the process that it traces, or here.
+        // strace normally exits with the traced process.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }

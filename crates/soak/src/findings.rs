@@ -1,4 +1,4 @@
-//! What was found, what was done, and the figures of a run.
+//! The violations, faults and totals of a run.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -9,13 +9,13 @@ use serde::Serialize;
 
 use crate::kinds::Kind;
 
-/// Shared by all that look.
+/// The results of a run, shared by all checkers.
 pub struct Findings {
-    begun: Instant,
+    started_at: Instant,
     totals: Mutex<Totals>,
 }
 
-/// The figures, as `--json` prints them.
+/// The totals, as `--json` prints them.
 #[derive(Default, Serialize, Clone)]
 pub struct Totals {
     pub seed: u64,
@@ -23,7 +23,7 @@ pub struct Totals {
     pub seconds: u64,
     pub faults: u64,
     pub faults_by_kind: BTreeMap<&'static str, u64>,
-    /// Kinds that this machine does not allow, and what is missing.
+    /// The fault kinds that this machine does not support, each with the reason.
     pub skipped: BTreeMap<&'static str, String>,
     pub checked_ops: u64,
     pub acknowledged_writes: u64,
@@ -36,38 +36,38 @@ pub struct Totals {
 impl Findings {
     pub fn new(seed: u64, nodes: u64) -> Findings {
         let totals = Totals { seed, nodes, ..Totals::default() };
-        Findings { begun: Instant::now(), totals: Mutex::new(totals) }
+        Findings { started_at: Instant::now(), totals: Mutex::new(totals) }
     }
 
     fn totals(&self) -> MutexGuard<'_, Totals> {
         self.totals.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A line for whoever watches.
-    pub fn say(&self, what: impl Display) {
-        println!("{:8.1} s  {what}", self.begun.elapsed().as_secs_f64());
+    /// Prints a progress line with the elapsed time.
+    pub fn log(&self, message: impl Display) {
+        println!("{:8.1} s  {message}", self.started_at.elapsed().as_secs_f64());
     }
 
-    pub fn violation(&self, what: impl Display) {
-        self.say(format_args!("VIOLATION: {what}"));
+    pub fn violation(&self, message: impl Display) {
+        self.log(format_args!("VIOLATION: {message}"));
         self.totals().violations += 1;
     }
 
-    /// An acknowledged write is gone.
-    pub fn lost(&self, what: impl Display) {
-        self.say(format_args!("LOST: {what}"));
+    /// Records the loss of an acknowledged write.
+    pub fn lost(&self, message: impl Display) {
+        self.log(format_args!("LOST: {message}"));
         self.totals().lost += 1;
     }
 
-    /// A write was applied twice.
-    pub fn duplicated(&self, what: impl Display) {
-        self.say(format_args!("DUPLICATED: {what}"));
+    /// Records a write that was applied twice.
+    pub fn duplicated(&self, message: impl Display) {
+        self.log(format_args!("DUPLICATED: {message}"));
         self.totals().duplicated += 1;
     }
 
-    /// A history was too hard to judge.
+    /// Records a history that was too complex for the linearizability checker.
     pub fn undecided(&self, key: &str) {
-        self.say(format_args!("UNDECIDED: {key}"));
+        self.log(format_args!("UNDECIDED: {key}"));
         self.totals().undecided += 1;
     }
 
@@ -86,12 +86,12 @@ impl Findings {
     }
 
     pub fn skipped(&self, kind: Kind, missing: String) {
-        self.say(format_args!("skipping {}: {missing}", kind.name()));
+        self.log(format_args!("skipping {}: {missing}", kind.name()));
         self.totals().skipped.insert(kind.name(), missing);
     }
 
-    pub fn sum(&self) -> Totals {
-        Totals { seconds: self.begun.elapsed().as_secs(), ..self.totals().clone() }
+    pub fn summary(&self) -> Totals {
+        Totals { seconds: self.started_at.elapsed().as_secs(), ..self.totals().clone() }
     }
 }
 

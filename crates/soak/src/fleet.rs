@@ -1,11 +1,11 @@
-//! The nodes of a run: founded, looked at, started again.
+//! The cluster under test: bootstrap, health checks and restarts.
 
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use conure_harness::{LOOK_EVERY, NodeProcess, ProcessError, WallClock};
+use conure_harness::{NodeProcess, POLL_INTERVAL, ProcessError, WallClock};
 use conuredb::client::{Members, Status};
 
 use crate::Failure;
@@ -13,40 +13,42 @@ use crate::disks::Disk;
 use crate::http::Http;
 use crate::network::Network;
 
-/// How long a cluster may take to be well again, on a busy machine.
-const WELL_LIMIT: Duration = Duration::from_secs(180);
+/// The time that a cluster may take to become healthy on a busy machine.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// How long an operator waits for an answer.
-const ANSWER_LIMIT: Duration = Duration::from_secs(30);
+/// The timeout of administrative requests.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A node as clients know it.
-pub struct Station {
+/// A node as seen by clients.
+pub struct Endpoint {
     pub url: String,
-    /// Counts its lives: another process begins where its disk ended, and a node that is joined again with nothing.
-    lives: AtomicU64,
+    /// A counter that changes whenever the node restarts or rejoins, and is odd during a rejoin. A restart resumes from
+    /// the disk and a rejoin starts empty, so the node's revision may go backwards when the counter changes. An
+    /// incarnation in this sense thus also ends with a restart, unlike a Raft incarnation.
+    incarnations: AtomicU64,
 }
 
-impl Station {
-    /// Which of its lives the node is in; `None` while one ends and another begins.
-    pub fn life(&self) -> Option<u64> {
-        let life = self.lives.load(Ordering::SeqCst);
-        life.is_multiple_of(2).then_some(life)
+impl Endpoint {
+    /// Returns the current value of the counter, or `None` during a rejoin.
+    pub fn incarnation(&self) -> Option<u64> {
+        let incarnation = self.incarnations.load(Ordering::SeqCst);
+        incarnation.is_multiple_of(2).then_some(incarnation)
     }
 
-    /// One life ends, and none begins before [`Station::begin`]. Twice is once.
-    pub fn end(&self) {
-        self.lives.fetch_or(1, Ordering::SeqCst);
+    /// Ends the current incarnation; the next starts with [`Endpoint::begin_incarnation`]. Idempotent.
+    pub fn end_incarnation(&self) {
+        self.incarnations.fetch_or(1, Ordering::SeqCst);
     }
 
-    pub fn begin(&self) {
-        self.end();
-        self.lives.fetch_add(1, Ordering::SeqCst);
+    pub fn begin_incarnation(&self) {
+        self.end_incarnation();
+        self.incarnations.fetch_add(1, Ordering::SeqCst);
     }
 }
 
-/// What stands around the nodes.
+/// The environment of the nodes, through which faults are injected.
 #[derive(Default)]
-pub struct Around {
+pub struct FaultEnvironment {
     pub network: Option<Network>,
     pub disks: Vec<Disk>,
     pub clocks: Vec<WallClock>,
@@ -54,48 +56,49 @@ pub struct Around {
 
 pub struct Fleet {
     pub nodes: Vec<NodeProcess>,
-    pub stations: Arc<Vec<Station>>,
-    pub around: Around,
+    pub endpoints: Arc<Vec<Endpoint>>,
+    pub env: FaultEnvironment,
     pub http: Http,
     flags: Vec<String>,
 }
 
 impl Fleet {
-    /// Founds a cluster of so many voters. With a library for clocks, each node gets one of its own.
-    pub async fn found(
+    /// Bootstraps a cluster of `count` voters. If the path of libfaketime is given, each node gets its own wall clock.
+    pub async fn bootstrap(
         program: &Path,
         count: usize,
         flags: &[&str],
-        mut around: Around,
-        clocks: Option<&Path>,
+        mut env: FaultEnvironment,
+        libfaketime: Option<&Path>,
     ) -> Result<Fleet, Failure> {
         let flags: Vec<String> = flags.iter().map(ToString::to_string).collect();
         let mut nodes = Vec::new();
         for number in 0..count {
             let mut node =
                 NodeProcess::new(program, &format!("node{}", number + 1), &[] as &[&str])?;
-            if let Some(disk) = around.disks.get(number) {
+            if let Some(disk) = env.disks.get(number) {
                 node = node.with_data_dir(&disk.root().join("data"));
             }
-            if let Some(library) = clocks {
-                around.clocks.push(WallClock::give(&mut node, library)?);
+            if let Some(library) = libfaketime {
+                env.clocks.push(WallClock::attach(&mut node, library)?);
             }
             nodes.push(node);
         }
-        let stations = Arc::new(Vec::new());
-        let mut fleet = Fleet { nodes, stations, around, http: Http::new(ANSWER_LIMIT)?, flags };
+        let endpoints = Arc::new(Vec::new());
+        let mut fleet = Fleet { nodes, endpoints, env, http: Http::new(REQUEST_TIMEOUT)?, flags };
         for number in 0..count {
-            // The first has nobody to ask.
+            // The first node has no seeds; the others join through it.
             let seeds: Vec<String> =
                 fleet.nodes[..number.min(1)].iter().map(NodeProcess::url).collect();
             fleet.set_flags(number, &seeds);
             fleet.nodes[number].start().await?;
-            fleet.meet(number);
+            fleet.register(number);
         }
-        let station = |node: &NodeProcess| Station { url: node.url(), lives: AtomicU64::new(0) };
-        fleet.stations = Arc::new(fleet.nodes.iter().map(station).collect());
-        fleet.become_well().await?;
-        // From now on each node finds the cluster through any other, whatever it has lost.
+        let endpoint =
+            |node: &NodeProcess| Endpoint { url: node.url(), incarnations: AtomicU64::new(0) };
+        fleet.endpoints = Arc::new(fleet.nodes.iter().map(endpoint).collect());
+        fleet.wait_until_healthy().await?;
+        // From now on each node can find the cluster through any other, even after losing its data.
         for number in 0..count {
             let seeds: Vec<String> =
                 fleet.others(number).map(|other| fleet.nodes[other].url()).collect();
@@ -106,8 +109,8 @@ impl Fleet {
 
     fn set_flags(&mut self, number: usize, seeds: &[String]) {
         let mut flags = self.flags.clone();
-        if let Some(network) = &self.around.network {
-            flags.push(format!("--raft-advertise-addr={}", network.door(number)));
+        if let Some(network) = &self.env.network {
+            flags.push(format!("--raft-advertise-addr={}", network.relay_address(number)));
         }
         if !seeds.is_empty() {
             flags.extend(["--bootstrap=false".to_owned(), format!("--seeds={}", seeds.join(","))]);
@@ -115,11 +118,11 @@ impl Fleet {
         self.nodes[number].set_flags(&flags);
     }
 
-    /// Tells the network where a node that has just started is, and who it is.
-    fn meet(&self, number: usize) {
-        if let Some(network) = &self.around.network {
+    /// Registers the address and process id of a newly started node with the network.
+    fn register(&self, number: usize) {
+        if let Some(network) = &self.env.network {
             network.route(number, self.nodes[number].raft_addr());
-            network.meet(number, &self.nodes[number]);
+            network.register_process(number, &self.nodes[number]);
         }
     }
 
@@ -135,26 +138,26 @@ impl Fleet {
         (0..self.count()).filter(move |other| *other != number)
     }
 
-    /// Where peers reach a node.
+    /// Returns the address at which peers reach a node.
     pub fn peer_address(&self, number: usize) -> String {
-        match &self.around.network {
-            Some(network) => network.door(number),
+        match &self.env.network {
+            Some(network) => network.relay_address(number),
             None => self.nodes[number].raft_addr(),
         }
     }
 
     /// Starts a node that is down.
     pub async fn start(&mut self, number: usize) -> Result<(), Failure> {
-        self.stations[number].begin();
-        let deadline = Instant::now() + WELL_LIMIT;
+        self.endpoints[number].begin_incarnation();
+        let deadline = Instant::now() + HEALTH_TIMEOUT;
         loop {
             self.nodes[number].spawn()?;
-            // Its first words to its peers may be said before it answers HTTP.
-            self.meet(number);
+            // The node may connect to its peers before it serves HTTP.
+            self.register(number);
             match self.nodes[number].wait_until_up().await {
-                // Of somebody's connection, which ends.
-                Err(ProcessError::PortTaken { .. }) if Instant::now() < deadline => {
-                    tokio::time::sleep(LOOK_EVERY).await;
+                // Another socket is using the port temporarily.
+                Err(ProcessError::PortInUse { .. }) if Instant::now() < deadline => {
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
                 started => return Ok(started?),
             }
@@ -162,16 +165,16 @@ impl Fleet {
     }
 
     pub async fn status(&self, number: usize) -> Option<Status> {
-        self.http.document(format!("{}/status", self.nodes[number].url())).await
+        self.http.get_json(format!("{}/status", self.nodes[number].url())).await
     }
 
     pub async fn members(&self, number: usize) -> Option<Members> {
-        self.http.document(format!("{}/raft/config", self.nodes[number].url())).await
+        self.http.get_json(format!("{}/raft/config", self.nodes[number].url())).await
     }
 
-    /// Which node leads; waits for one that does.
+    /// Waits for a leader and returns its index.
     pub async fn leader(&self) -> Result<usize, Failure> {
-        let deadline = Instant::now() + WELL_LIMIT;
+        let deadline = Instant::now() + HEALTH_TIMEOUT;
         loop {
             for number in 0..self.count() {
                 let running = self.nodes[number].is_running();
@@ -180,39 +183,43 @@ impl Fleet {
                 }
             }
             if Instant::now() > deadline {
-                return Err(format!("no node leads after {WELL_LIMIT:?}").into());
+                return Err(format!("no leader after {HEALTH_TIMEOUT:?}").into());
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Waits until all nodes are voters, ready, and know their leader; an error says what is still amiss.
+    /// Waits until all nodes are voters, are ready and know their leader. On timeout, the error describes the remaining
+    /// problem.
     ///
-    /// Asked one after the other, nodes may tell of different moments: the first, before another one joined, of the former
-    /// voter that has its name. So all of them have to be well twice without a pause: who takes a cluster for whole that
-    /// is not takes its quorum next.
-    pub async fn become_well(&self) -> Result<(), Failure> {
-        let deadline = Instant::now() + WELL_LIMIT;
-        let mut looks = 0;
-        while looks < 2 * self.count() {
-            let number = looks % self.count();
-            match self.is_well(number).await {
-                Ok(()) => looks += 1,
+    /// The nodes are polled in turn, so their responses reflect different moments: the first node polled may still list
+    /// the previous incarnation of a rejoining node as a voter. All nodes must therefore be healthy in two consecutive
+    /// passes. Otherwise the next fault could hit an incomplete cluster, which would lose its quorum.
+    pub async fn wait_until_healthy(&self) -> Result<(), Failure> {
+        let deadline = Instant::now() + HEALTH_TIMEOUT;
+        let mut healthy_polls = 0;
+        while healthy_polls < 2 * self.count() {
+            let number = healthy_polls % self.count();
+            match self.check_health(number).await {
+                Ok(()) => healthy_polls += 1,
                 Err(reason) if Instant::now() > deadline => {
                     let name = self.name(number);
-                    return Err(format!("{name} is not well after {WELL_LIMIT:?}: {reason}").into());
+                    return Err(format!(
+                        "{name} is not healthy after {HEALTH_TIMEOUT:?}: {reason}"
+                    )
+                    .into());
                 }
                 Err(_) => {
-                    looks = 0;
-                    tokio::time::sleep(LOOK_EVERY).await;
+                    healthy_polls = 0;
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
             }
         }
         Ok(())
     }
 
-    async fn is_well(&self, number: usize) -> Result<(), String> {
-        let members = self.members(number).await.ok_or("it does not answer")?;
+    async fn check_health(&self, number: usize) -> Result<(), String> {
+        let members = self.members(number).await.ok_or("no response")?;
         let voters = members.servers.iter().filter(|member| member.suffrage == "voter").count();
         if members.servers.len() != self.count()
             || voters != self.count()
@@ -228,22 +235,22 @@ impl Fleet {
         match self.http.get(format!("{}/readyz", self.nodes[number].url())).await {
             Ok(reply) if reply.status == 200 => Ok(()),
             Ok(reply) => Err(reply.text()),
-            Err(_) => Err("it does not answer".to_owned()),
+            Err(_) => Err("no response".to_owned()),
         }
     }
 
-    /// Leaves all logs and data for somebody to look at, and says where they are.
+    /// Keeps all logs and data for inspection, and returns their paths.
     pub fn keep(&mut self) -> String {
         let homes = self.nodes.iter_mut().map(|node| node.keep_home().display().to_string());
-        let mut places: Vec<String> = homes.collect();
-        places.extend(self.around.disks.iter_mut().map(|disk| disk.keep().display().to_string()));
-        places.join(" ")
+        let mut paths: Vec<String> = homes.collect();
+        paths.extend(self.env.disks.iter_mut().map(|disk| disk.keep().display().to_string()));
+        paths.join(" ")
     }
 
-    /// The last words of all nodes, for a failure.
-    pub fn last_words(&self) -> String {
-        let words =
-            self.nodes.iter().map(|node| format!("──── {}:\n{}\n", node.name, node.last_words()));
-        words.collect()
+    /// Returns the log tails of all nodes, for a failure report.
+    pub fn log_tails(&self) -> String {
+        let tails =
+            self.nodes.iter().map(|node| format!("──── {}:\n{}\n", node.name, node.log_tail()));
+        tails.collect()
     }
 }

@@ -1,4 +1,4 @@
-//! Requests that are sent once, to one node: what curl would get.
+//! Plain HTTP requests, sent once to one node, as curl would send them.
 
 use std::time::Duration;
 
@@ -10,31 +10,31 @@ use serde_json::Value;
 
 use crate::Failure;
 
-/// A client with connections of its own.
+/// A client with its own connection pool.
 #[derive(Clone)]
 pub struct Http(reqwest::Client);
 
-/// An answer, read to its end.
+/// A fully read response.
 pub struct Reply {
     pub status: u16,
     headers: HeaderMap,
     pub body: Bytes,
 }
 
-/// Why there is none.
+/// The reason why there is no response.
 #[derive(Debug)]
-pub enum Lost {
-    /// Nobody took the connection.
-    Unsent,
+pub enum SendError {
+    /// The connection could not be established.
+    NotSent,
     /// The request may have arrived.
-    Unanswered,
+    NoResponse,
 }
 
 impl Http {
-    /// A client that waits so long for an answer.
-    pub fn new(limit: Duration) -> Result<Http, Failure> {
+    /// Creates a client with the request timeout `timeout`.
+    pub fn new(timeout: Duration) -> Result<Http, Failure> {
         let client = conure_harness::http().tcp_nodelay(true);
-        Ok(Http(client.timeout(limit).build()?))
+        Ok(Http(client.timeout(timeout).build()?))
     }
 
     pub async fn send(
@@ -43,36 +43,37 @@ impl Http {
         url: String,
         headers: &[(&str, String)],
         body: Bytes,
-    ) -> Result<Reply, Lost> {
+    ) -> Result<Reply, SendError> {
         let mut request = self.0.request(method.clone(), url);
         if method != Method::GET {
-            // The library says nothing of an empty body, and a node cannot tell it from a forgotten one.
+            // `reqwest` omits `Content-Length` for an empty body, and a node could then not distinguish that body from
+            // a missing one.
             request = request.header("content-length", body.len()).body(body);
         }
         for (name, value) in headers {
             request = request.header(*name, value);
         }
         let response = request.send().await.map_err(|error| match error.is_connect() {
-            true => Lost::Unsent,
-            false => Lost::Unanswered,
+            true => SendError::NotSent,
+            false => SendError::NoResponse,
         })?;
         let (status, headers) = (response.status().as_u16(), response.headers().clone());
-        let body = response.bytes().await.map_err(|_| Lost::Unanswered)?;
+        let body = response.bytes().await.map_err(|_| SendError::NoResponse)?;
         Ok(Reply { status, headers, body })
     }
 
-    pub async fn get(&self, url: String) -> Result<Reply, Lost> {
+    pub async fn get(&self, url: String) -> Result<Reply, SendError> {
         self.send(Method::GET, url, &[], Bytes::new()).await
     }
 
-    /// A document; `None` while the node gives none.
-    pub async fn document<T: DeserializeOwned>(&self, url: String) -> Option<T> {
+    /// Gets a JSON document. Returns `None` on any failure.
+    pub async fn get_json<T: DeserializeOwned>(&self, url: String) -> Option<T> {
         let reply = self.get(url).await.ok().filter(|reply| reply.status == 200)?;
         serde_json::from_slice(&reply.body).ok()
     }
 
-    /// A change that an operator makes.
-    pub async fn post(&self, url: String, body: Value) -> Result<Reply, Lost> {
+    /// Posts an administrative request with a JSON body.
+    pub async fn post(&self, url: String, body: Value) -> Result<Reply, SendError> {
         let json = [("content-type", "application/json".to_owned())];
         self.send(Method::POST, url, &json, Bytes::from(body.to_string())).await
     }
@@ -83,8 +84,8 @@ impl Reply {
         serde_json::from_slice(&self.body).unwrap_or_default()
     }
 
-    /// A header that holds a number.
-    pub fn number(&self, name: &str) -> Option<u64> {
+    /// Returns the value of a numeric header.
+    pub fn numeric_header(&self, name: &str) -> Option<u64> {
         self.headers.get(name)?.to_str().ok()?.parse().ok()
     }
 
@@ -92,7 +93,7 @@ impl Reply {
         String::from_utf8_lossy(&self.body).into_owned()
     }
 
-    /// Whether a refusal says that it had no effect.
+    /// Returns whether the error response guarantees that the request had no effect.
     pub fn was_refused(&self) -> bool {
         self.json()["applied"] == "no"
     }

@@ -1,4 +1,4 @@
-//! What can go wrong, under the names that reports count it by.
+//! The kinds of faults, and their names in reports.
 
 use clap::ValueEnum;
 use rand::rngs::StdRng;
@@ -9,9 +9,9 @@ use crate::tools::Tools;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 #[value(rename_all = "snake_case")]
 pub enum Kind {
-    /// kill -9 of the node that leads
+    /// kill -9 of the leader
     KillLeader,
-    /// kill -9 of one that follows
+    /// kill -9 of a follower
     KillFollower,
     /// kill -9 of two nodes at once
     KillTwo,
@@ -19,35 +19,35 @@ pub enum Kind {
     KillAll,
     /// SIGSTOP for longer than an election, then SIGCONT
     Pause,
-    /// SIGTERM, and a new start
+    /// SIGTERM, then a restart
     Terminate,
-    /// A minority apart from the others
+    /// A minority is partitioned from the other nodes
     Partition,
-    /// What one node sends reaches another, or all others, no more
+    /// Traffic from one node to another, or to all others, is blocked
     OneWayCut,
-    /// Bytes between two nodes come late
+    /// Traffic between two nodes is delayed
     SlowLink,
-    /// All connections of a node break
+    /// All connections of a node are reset
     ConnectionsReset,
-    /// Leadership is moved to another node
+    /// Leadership is transferred to another node
     LeaderTransfer,
     /// A node is removed and joined again
     MemberRemovedAndJoined,
-    /// An empty disk in place of a node's
+    /// A node restarts with an empty disk
     WipedDisk,
-    /// A node's disk as it was some time ago
+    /// A node's data directory is rolled back to an older copy
     OldBackup,
-    /// A node of another cluster answers at a node's address, and they are told to join each other
+    /// A node of another cluster responds at a member's address, and each cluster is asked to admit the other's node
     MisroutedClusters,
-    /// A wall clock that is hours off, while the node runs
+    /// A running node's wall clock jumps by up to four hours
     ClockJump,
-    /// No room on a node's disk
+    /// A node's disk is full
     DiskFull,
     /// One fsync of a node fails
     FsyncError,
-    /// A node's file system forgets what was not synced
+    /// A node's file system loses unsynced writes
     PowerCut,
-    /// The file systems of all nodes do, at once
+    /// The file systems of all nodes lose unsynced writes at once
     PowerCutOfAll,
 }
 
@@ -77,42 +77,42 @@ impl Kind {
         }
     }
 
-    /// Whether it needs a file system for each node.
+    /// Returns whether this fault needs a separate file system for each node.
     pub fn needs_disks(self) -> bool {
         matches!(self, Kind::DiskFull | Kind::PowerCut | Kind::PowerCutOfAll)
     }
 
-    /// What this machine lacks for it.
-    pub fn missing(self, tools: &Tools) -> Option<String> {
+    /// Returns the prerequisite of this fault that this machine is missing, if any.
+    pub fn missing_prerequisite(self, tools: &Tools) -> Option<String> {
         match self {
-            Kind::ClockJump => tools.clocks.as_ref().err().cloned(),
+            Kind::ClockJump => tools.libfaketime.as_ref().err().cloned(),
             Kind::FsyncError => tools.strace.clone().err(),
             Kind::DiskFull => tools.disks.clone().err(),
             Kind::PowerCut | Kind::PowerCutOfAll => {
-                tools.disks.clone().and_then(|()| tools.shutdown.clone()).err()
+                tools.disks.clone().and_then(|()| tools.perl.clone()).err()
             }
             _ => None,
         }
     }
 }
 
-/// Kinds in an order that has each as often as the others: shuffled, dealt out, shuffled again.
+/// A shuffled deck of fault kinds, reshuffled when empty, so that all kinds occur equally often.
 pub struct Deck {
     kinds: Vec<Kind>,
-    left: Vec<Kind>,
+    remaining: Vec<Kind>,
 }
 
 impl Deck {
     pub fn new(kinds: Vec<Kind>) -> Deck {
-        Deck { kinds, left: Vec::new() }
+        Deck { kinds, remaining: Vec::new() }
     }
 
     pub fn draw(&mut self, rng: &mut StdRng) -> Option<Kind> {
-        if self.left.is_empty() {
-            self.left.clone_from(&self.kinds);
-            self.left.shuffle(rng);
+        if self.remaining.is_empty() {
+            self.remaining.clone_from(&self.kinds);
+            self.remaining.shuffle(rng);
         }
-        self.left.pop()
+        self.remaining.pop()
     }
 }
 
@@ -123,14 +123,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_those_of_the_command_line() {
+    fn names_match_the_command_line() {
         for kind in Kind::value_variants() {
             assert_eq!(Kind::from_str(kind.name(), false), Ok(*kind));
         }
     }
 
     #[test]
-    fn each_kind_is_dealt_before_any_comes_again() {
+    fn every_kind_is_drawn_before_any_repeats() {
         let mut rng = StdRng::seed_from_u64(1);
         let mut deck = Deck::new(Kind::value_variants().to_vec());
         for _ in 0..2 {

@@ -1,44 +1,52 @@
-//! `conure-soak`: clusters of real processes under verified clients, while things go wrong.
+//! `conure-soak`: fault injection against clusters of real processes, with verified clients.
 //!
-//! What `conure-sim` proves of thousands of schedules is shown here of the programs as they are shipped: real disks,
-//! sockets, signals and clocks. docs/TESTING.md tells what each fault is and what is checked. In the order to read:
+//! `conure-sim` checks thousands of simulated schedules. This tool checks the same guarantees for the shipped binaries,
+//! with real disks, sockets, signals and clocks. docs/TESTING.md describes the faults and the checks. Suggested reading
+//! order:
 //!
 //! ```text
-//! cli       the command line                     tools     what this machine allows
-//! fleet     the nodes: founding, leader, health  network   a relay for each pair of nodes, that can cut and delay
-//! disks     a file system for each node
-//! kinds     what can go wrong, by name           faults    how it is done, and mended
-//! foreign   another cluster, misrouted           rollback  an old copy of a data directory
-//! http      requests that are sent once          findings  what was found, and counted
-//! workload  the clients, and what they remember  judge     what it has to look like in the end
-//! watchers  clients that are told of all of it   soak      rounds of all that
-//! failover  how long writes wait when the leader goes
-//! calm      whether a busy machine alone makes it go
+//! cli        the command line
+//! tools      detects the programs and privileges that faults need
+//! fleet      bootstraps the cluster, finds its leader and checks its health
+//! network    relays that cut and delay links between nodes
+//! disks      a file system for each node
+//! kinds      the kinds of faults, and their names
+//! faults     injects and repairs faults
+//! misrouted  the fault that routes a member's traffic to another cluster
+//! rollback   the fault that restores an old copy of a data directory
+//! http       sends requests without retries
+//! findings   violations and totals
+//! workload   the clients and their call histories
+//! watchers   clients that watch all changes
+//! soak       the main loop, which runs rounds of load and faults
+//! verify     the checks at the end of a round
+//! failover   measures write downtime on a leader change
+//! cpu_load   counts spurious elections under CPU load
 //! ```
 //!
-//! Exit status: 0 when nothing was found, 1 when a promise was broken or the cluster did not run, 2 when
-//! wrongly used.
-#![allow(clippy::disallowed_methods)] // a binary is the outermost layer
+//! Exit status: 0 if nothing was found, 1 if a guarantee was violated or the cluster did not run, 2 for a usage error.
+#![allow(clippy::disallowed_methods)] // only library code must be deterministic; a binary may use the OS directly
 
-// A closed pipe must not end this program before it has stopped its nodes.
+// Unlike the standard macros, these do not panic on a closed pipe, which would terminate this process before it has
+// stopped its nodes.
 #[macro_use(eprintln, println)]
 extern crate anstream;
 
-mod calm;
 mod cli;
+mod cpu_load;
 mod disks;
 mod failover;
 mod faults;
 mod findings;
 mod fleet;
-mod foreign;
 mod http;
-mod judge;
 mod kinds;
+mod misrouted;
 mod network;
 mod rollback;
 mod soak;
 mod tools;
+mod verify;
 mod watchers;
 mod workload;
 
@@ -49,7 +57,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use cli::{Cli, Command};
 
-/// What ends a run before its verdict: the nodes cannot be run, or not in the way that was asked for.
+/// An error that aborts a run without a verdict: the nodes cannot be run as requested.
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 fn main() -> ExitCode {
@@ -60,33 +68,33 @@ fn main() -> ExitCode {
         Ok(runtime) => runtime,
         Err(error) => return fail(&error.into()),
     };
-    let done = runtime.block_on(async {
+    let result = runtime.block_on(async {
         let work = async {
             match &cli.command {
                 Some(Command::Failover(args)) => failover::run(&cli.common, args).await,
-                Some(Command::Calm(args)) => calm::run(&cli.common, args).await,
+                Some(Command::Calm(args)) => cpu_load::run(&cli.common, args).await,
                 None => soak::run(&cli.common, &cli.soak).await,
             }
         };
         tokio::select! {
-            done = work => done,
-            why = interrupted() => {
-                Err(format!("{why}; the nodes are stopped and their files removed").into())
+            result = work => result,
+            reason = interrupted() => {
+                Err(format!("{reason}; stopping the nodes and removing their files").into())
             }
         }
     });
-    match done {
+    match result {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => fail(&error),
     }
 }
 
-/// Waits for a signal that asks this program to end.
+/// Waits for SIGINT or SIGTERM.
 async fn interrupted() -> String {
     let mut terminate = match signal(SignalKind::terminate()) {
         Ok(terminate) => terminate,
-        Err(error) => return format!("signals cannot be waited for: {error}"),
+        Err(error) => return format!("failed to install the signal handler: {error}"),
     };
     tokio::select! {
         _ = tokio::signal::ctrl_c() => "interrupted".to_owned(),

@@ -1,13 +1,14 @@
-//! The network between nodes: every connection to a peer goes through a relay here, which knows who called.
+//! A fault-injecting proxy for the connections between nodes.
 //!
-//! A node tells its peers the address of its door. Behind the door a connection has two directions, and each follows
-//! the link from the node that sends to the one that receives: while a link is cut its bytes wait, as they do when
-//! packets are lost and sent again, and so does news of the other side's end. A one-way cut stops requests one way
-//! and answers the other. Who called is found in `/proc`: the socket of the caller's port belongs to one of our processes.
+//! Each node has a relay: a local TCP proxy whose address the node advertises to its peers. Each direction of a relayed
+//! connection follows the state of the link from its sender to its receiver. While a link is cut, its bytes and its EOF
+//! are held back, as when packets are lost and retransmitted. Cutting only the link from A to B therefore blocks both
+//! A's requests to B and A's responses to B. The relay identifies the caller through `/proc`, by finding the process
+//! that owns the socket with the caller's port.
 //!
-//! Left out: a stream cannot lose, duplicate or reorder its bytes, as TCP does not. Connections that break, and the
-//! several that two nodes have, are what makes requests come twice or out of turn. In a real one-way cut
-//! acknowledgements are lost too, so that the open direction stops when the sender's buffer is full; here it goes on.
+//! Limitations: like TCP, a stream never loses, duplicates or reorders bytes. Duplicate and reordered requests arise
+//! only from connection resets and from the multiple connections between two nodes. A real one-way cut also drops ACKs,
+//! so the open direction stalls once the sender's buffer is full; here it keeps flowing.
 
 use std::fs;
 use std::io;
@@ -23,36 +24,36 @@ use tokio::task::JoinSet;
 
 use crate::Failure;
 
-/// Bytes that are on their way at a time, besides those in the system's buffers.
+/// The bytes in flight per direction, in addition to those in the kernel's buffers.
 const CHUNK_BYTES: usize = 64 * 1024;
 
-/// How bytes travel from one node to another.
+/// The state of the link from one node to another.
 #[derive(Clone, Copy, Default)]
-struct Weather {
+struct LinkState {
     is_cut: bool,
     delay: Duration,
-    /// Connections from before this number changed are broken.
+    /// A counter whose increment resets all existing connections.
     resets: u64,
 }
 
 pub struct Network {
     shared: Arc<Shared>,
-    doors: Vec<SocketAddr>,
-    /// Ends with the network.
+    relay_addresses: Vec<SocketAddr>,
+    /// Aborted when the network is dropped.
     _tasks: JoinSet<()>,
 }
 
 struct Shared {
     /// `links[from][to]`.
-    links: Vec<Vec<watch::Sender<Weather>>>,
-    /// Who really is behind a door.
+    links: Vec<Vec<watch::Sender<LinkState>>>,
+    /// The real address behind each relay.
     routes: Vec<watch::Sender<Option<String>>>,
-    /// The process of each node, while it runs.
+    /// The process id of each running node.
     pids: Mutex<Vec<Option<i32>>>,
 }
 
 impl Network {
-    /// Doors for so many nodes; nobody is behind them yet.
+    /// Opens a relay for each of `nodes` nodes, initially without a route.
     pub async fn open(nodes: usize) -> Result<Network, Failure> {
         let links = (0..nodes).map(|_| (0..nodes).map(|_| watch::Sender::default()).collect());
         let shared = Arc::new(Shared {
@@ -60,69 +61,69 @@ impl Network {
             routes: (0..nodes).map(|_| watch::Sender::default()).collect(),
             pids: Mutex::new(vec![None; nodes]),
         });
-        let (mut doors, mut tasks) = (Vec::new(), JoinSet::new());
+        let (mut relay_addresses, mut tasks) = (Vec::new(), JoinSet::new());
         for node in 0..nodes {
             let listener = TcpListener::bind("127.0.0.1:0").await?;
-            doors.push(listener.local_addr()?);
-            tasks.spawn(shared.clone().answer(listener, node));
+            relay_addresses.push(listener.local_addr()?);
+            tasks.spawn(shared.clone().accept_loop(listener, node));
         }
-        Ok(Network { shared, doors, _tasks: tasks })
+        Ok(Network { shared, relay_addresses, _tasks: tasks })
     }
 
-    /// The address that peers of this node are told.
-    pub fn door(&self, node: usize) -> String {
-        self.doors[node].to_string()
+    /// Returns the address that a node advertises to its peers.
+    pub fn relay_address(&self, node: usize) -> String {
+        self.relay_addresses[node].to_string()
     }
 
-    /// Lets a node's door lead to this address.
+    /// Routes a node's relay to `address`.
     pub fn route(&self, node: usize, address: String) {
         self.shared.routes[node].send_replace(Some(address));
     }
 
-    /// Takes note of who runs, to know callers by their process.
-    pub fn meet(&self, node: usize, process: &NodeProcess) {
+    /// Records a node's process id, by which its outgoing connections are identified.
+    pub fn register_process(&self, node: usize, process: &NodeProcess) {
         let pid = process.pid().map(|pid| pid.as_raw_nonzero().get());
         self.shared.pids.lock().unwrap_or_else(PoisonError::into_inner)[node] = pid;
     }
 
-    fn change(&self, from: usize, to: usize, change: impl FnOnce(&mut Weather)) {
+    fn change(&self, from: usize, to: usize, change: impl FnOnce(&mut LinkState)) {
         self.shared.links[from][to].send_modify(change);
     }
 
-    /// Lets nothing of what `from` sends reach `to`.
+    /// Blocks all traffic from `from` to `to`.
     pub fn cut(&self, from: usize, to: usize) {
-        self.change(from, to, |weather| weather.is_cut = true);
+        self.change(from, to, |link| link.is_cut = true);
     }
 
-    pub fn slow(&self, from: usize, to: usize, delay: Duration) {
-        self.change(from, to, |weather| weather.delay = delay);
+    pub fn set_delay(&self, from: usize, to: usize, delay: Duration) {
+        self.change(from, to, |link| link.delay = delay);
     }
 
-    /// Breaks the connections between two nodes, whoever made them.
+    /// Resets all connections between two nodes, regardless of which one opened them.
     pub fn reset(&self, one: usize, other: usize) {
         for (from, to) in [(one, other), (other, one)] {
-            self.change(from, to, |weather| weather.resets += 1);
+            self.change(from, to, |link| link.resets += 1);
         }
     }
 
-    /// Ends all cuts and delays; what waited arrives.
+    /// Removes all cuts and delays. Bytes that were held back are delivered.
     pub fn heal(&self) {
-        let nodes = self.doors.len();
+        let nodes = self.relay_addresses.len();
         for (from, to) in (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to))) {
-            self.change(from, to, |weather| {
-                *weather = Weather { resets: weather.resets, ..Weather::default() }
+            self.change(from, to, |link| {
+                *link = LinkState { resets: link.resets, ..LinkState::default() }
             });
         }
     }
 }
 
 impl Shared {
-    /// Takes what comes to a node's door.
-    async fn answer(self: Arc<Self>, listener: TcpListener, node: usize) {
+    /// Accepts connections at a node's relay.
+    async fn accept_loop(self: Arc<Self>, listener: TcpListener, node: usize) {
         let mut relays = JoinSet::new();
         loop {
             let accepted = listener.accept().await;
-            // Finished ones are forgotten, so that the set does not grow.
+            // Reap finished relays, so that the set does not grow.
             while relays.try_join_next().is_some() {}
             if let Ok((caller, from)) = accepted {
                 relays.spawn(self.clone().relay(caller, from, node));
@@ -131,79 +132,79 @@ impl Shared {
     }
 
     async fn relay(self: Arc<Self>, caller: TcpStream, from: SocketAddr, node: usize) {
-        // A stranger (another cluster's node) has clear weather.
-        let clear = watch::Sender::<Weather>::default();
-        let (there, back) = match self.caller(from) {
+        // An unknown caller (a node of another cluster) gets a healthy link.
+        let healthy = watch::Sender::<LinkState>::default();
+        let (outbound, inbound) = match self.caller(from) {
             Some(from) => (self.links[from][node].subscribe(), self.links[node][from].subscribe()),
-            None => (clear.subscribe(), clear.subscribe()),
+            None => (healthy.subscribe(), healthy.subscribe()),
         };
         let mut route = self.routes[node].subscribe();
         let Ok(address) = route.wait_for(Option::is_some).await.map(|address| address.clone())
         else {
             return;
         };
-        // Nobody behind the door: the caller's connection closes.
-        let Ok(answerer) = TcpStream::connect(address.unwrap_or_default()).await else { return };
-        let delays = caller.set_nodelay(true).and_then(|()| answerer.set_nodelay(true));
+        // If the node is down, close the caller's connection.
+        let Ok(callee) = TcpStream::connect(address.unwrap_or_default()).await else { return };
+        let nodelay = caller.set_nodelay(true).and_then(|()| callee.set_nodelay(true));
         let (from_caller, to_caller) = caller.into_split();
-        let (from_answerer, to_answerer) = answerer.into_split();
-        if delays.is_ok() {
-            // Either end, and any break, ends both directions.
+        let (from_callee, to_callee) = callee.into_split();
+        if nodelay.is_ok() {
+            // An EOF, error or reset in either direction closes both.
             tokio::select! {
-                _ = pump(from_caller, to_answerer, there) => {}
-                _ = pump(from_answerer, to_caller, back) => {}
+                _ = pump(from_caller, to_callee, outbound) => {}
+                _ = pump(from_callee, to_caller, inbound) => {}
             }
         }
     }
 
-    /// Which of our nodes has a socket with this port on its side.
+    /// Returns the node that owns the socket with the port of `from`.
     fn caller(&self, from: SocketAddr) -> Option<usize> {
         let socket = format!(
             "socket:[{}]",
             inode_of_port(&fs::read_to_string("/proc/net/tcp").ok()?, from.port())?
         );
         let pids = self.pids.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        pids.into_iter().position(|pid| pid.is_some_and(|pid| has_open(pid, &socket)))
+        pids.into_iter().position(|pid| pid.is_some_and(|pid| has_open_socket(pid, &socket)))
     }
 }
 
-/// The inode of the connected socket with this local port, in the words of `/proc/net/tcp`.
+/// Returns the inode of the connected socket with this local port, from the text of `/proc/net/tcp`.
 fn inode_of_port(table: &str, port: u16) -> Option<&str> {
-    let end = format!(":{port:04X}");
+    let suffix = format!(":{port:04X}");
     table.lines().skip(1).find_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
-        // 01 is ESTABLISHED; after a connection's end its port may be somebody else's.
-        let is_it = fields.get(1)?.ends_with(&end) && fields.get(3) == Some(&"01");
-        is_it.then(|| fields.get(9).copied()).flatten()
+        // 01 is ESTABLISHED; the port of a closed connection may have been reused.
+        let is_match = fields.get(1)?.ends_with(&suffix) && fields.get(3) == Some(&"01");
+        is_match.then(|| fields.get(9).copied()).flatten()
     })
 }
 
-fn has_open(pid: i32, socket: &str) -> bool {
+fn has_open_socket(pid: i32, socket: &str) -> bool {
     let Ok(files) = fs::read_dir(format!("/proc/{pid}/fd")) else { return false };
     let links = files.flatten().filter_map(|file| fs::read_link(file.path()).ok());
     links.into_iter().any(|target| target.as_os_str() == socket)
 }
 
-/// Carries one direction of a connection.
+/// Relays one direction of a connection.
 async fn pump(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
-    mut weather: watch::Receiver<Weather>,
+    mut link: watch::Receiver<LinkState>,
 ) -> io::Result<()> {
-    let born = weather.borrow().resets;
-    let mut breaking = weather.clone();
+    let initial_resets = link.borrow().resets;
+    let mut reset_watch = link.clone();
     let mut chunk = vec![0; CHUNK_BYTES];
     loop {
         let len = tokio::select! {
             read = from.read(&mut chunk) => read?,
-            _ = breaking.wait_for(|now| now.resets != born) => return Ok(()),
+            _ = reset_watch.wait_for(|state| state.resets != initial_resets) => return Ok(()),
         };
-        let passing = weather.wait_for(|now| !now.is_cut || now.resets != born).await;
-        let Ok(now) = passing.map(|now| *now) else { return Ok(()) };
-        if now.resets != born || len == 0 {
+        let open = link.wait_for(|state| !state.is_cut || state.resets != initial_resets).await;
+        let Ok(state) = open.map(|state| *state) else { return Ok(()) };
+        if state.resets != initial_resets || len == 0 {
             return Ok(());
         }
-        tokio::time::sleep(now.delay).await;
+        tokio::time::sleep(state.delay).await;
         to.write_all(&chunk[..len]).await?;
     }
 }
@@ -213,41 +214,41 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_port_leads_to_its_connected_socket() {
+    fn inode_of_port_finds_the_established_socket() {
         let table = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode\n   \
             0: 0100007F:1F90 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 11 1 0 100 0 0 10 0\n   \
             1: 0100007F:A0B1 0100007F:1F90 06 00000000:00000000 03:00000F9A 00000000     0        0 0 3 0\n   \
             2: 0100007F:A0B1 0100007F:1B59 01 00000000:00000000 00:00000000 00000000     0        0 4711 1 0 20 4 30 10 -1\n";
         assert_eq!(inode_of_port(table, 0xa0b1), Some("4711"));
-        assert_eq!(inode_of_port(table, 0x1f90), None, "it listens");
+        assert_eq!(inode_of_port(table, 0x1f90), None, "a listening socket must not match");
     }
 
     #[tokio::test]
-    async fn a_cut_stops_one_direction_and_healing_lets_what_waited_arrive() {
+    async fn cut_blocks_one_direction_until_healed() {
         let network = Network::open(2).await.unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         network.route(1, listener.local_addr().unwrap().to_string());
         // This process is node 0, and so the caller.
         network.shared.pids.lock().unwrap()[0] = Some(std::process::id() as i32);
-        let mut caller = TcpStream::connect(network.door(1)).await.unwrap();
-        let (mut answerer, _) = listener.accept().await.unwrap();
+        let mut caller = TcpStream::connect(network.relay_address(1)).await.unwrap();
+        let (mut callee, _) = listener.accept().await.unwrap();
         let mut byte = [0];
         caller.write_all(b"a").await.unwrap();
-        answerer.read_exact(&mut byte).await.unwrap();
+        callee.read_exact(&mut byte).await.unwrap();
 
         network.cut(0, 1);
         caller.write_all(b"b").await.unwrap();
-        answerer.write_all(b"c").await.unwrap();
+        callee.write_all(b"c").await.unwrap();
         caller.read_exact(&mut byte).await.unwrap();
         assert_eq!(&byte, b"c", "the other direction is open");
         let waiting =
-            tokio::time::timeout(Duration::from_millis(200), answerer.read_exact(&mut byte)).await;
+            tokio::time::timeout(Duration::from_millis(200), callee.read_exact(&mut byte)).await;
         assert!(waiting.is_err(), "a byte passed a cut");
         network.heal();
-        answerer.read_exact(&mut byte).await.unwrap();
+        callee.read_exact(&mut byte).await.unwrap();
         assert_eq!(&byte, b"b");
 
         network.reset(0, 1);
-        assert_eq!(caller.read(&mut byte).await.unwrap_or(0), 0, "the connection is broken");
+        assert_eq!(caller.read(&mut byte).await.unwrap_or(0), 0, "the connection must be reset");
     }
 }

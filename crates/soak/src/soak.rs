@@ -1,10 +1,12 @@
-//! Rounds: clients at work, faults one after the other, each mended, and a verdict. A round is as long as its histories
-//! fit into memory with ease; the cluster is the same for all of them.
+//! The main loop of the soak test.
+//!
+//! In each round, clients run while faults are injected and repaired one at a time, and then the histories are checked.
+//! Rounds are short enough for their histories to fit easily in memory. All rounds use the same cluster.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use conure_harness::LOOK_EVERY;
+use conure_harness::POLL_INTERVAL;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -13,26 +15,30 @@ use crate::cli::{CommonArgs, SoakArgs};
 use crate::disks::Disk;
 use crate::faults::Faults;
 use crate::findings::Findings;
-use crate::fleet::{Around, Fleet};
-use crate::judge::judge;
+use crate::fleet::{FaultEnvironment, Fleet};
 use crate::kinds::{Deck, Kind};
 use crate::network::Network;
 use crate::tools::Tools;
+use crate::verify::verify_round;
 use crate::watchers::Watchers;
 use crate::workload::Workload;
 
-/// Faults of a round.
+/// The number of faults per round.
 const ROUND_FAULTS: u64 = 20;
 
-/// Operations of a round, at least, when there is nothing but time to end it.
+/// The minimum number of operations per round in a run that is limited only by time.
 const ROUND_OPS: u64 = 15_000;
 
-/// How long clients may be without any answer while all nodes are well.
-const PROGRESS_LIMIT: Duration = Duration::from_secs(60);
+/// The time that clients may make no progress while all nodes are healthy.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Checkpoints every few thousand writes and a short log, so that who was away gets a snapshot now and then;
-/// segments that fit a small disk; elections that a busy machine does not start by itself (a heartbeat has three quarters
-/// of its interval, and debug builds beside a load of twenty have missed 75 ms for a minute).
+/// The settings of the nodes:
+///
+/// * A checkpoint every few thousand writes and a short log, so that a returning node sometimes needs a snapshot.
+/// * Segments that fit on a small disk.
+/// * Timeouts that avoid spurious elections on a busy machine. A heartbeat times out after three quarters of its
+///   interval. With an interval of 100 ms that is 75 ms, which debug builds at a load average of twenty can keep
+///   missing for a minute.
 const FLAGS: &[&str] = &[
     "--set=raft.checkpoint_log_bytes=1MiB",
     "--set=raft.keep_log_entries=200",
@@ -42,28 +48,28 @@ const FLAGS: &[&str] = &[
     "--set=raft.election_timeout_max=2000ms",
 ];
 
-/// How far a run goes.
+/// The limits at which a run stops.
 struct Goal {
     faults: u64,
     ops: u64,
-    until: Option<Instant>,
+    deadline: Option<Instant>,
 }
 
 impl Goal {
     fn rounds(&self) -> u64 {
-        match self.until {
+        match self.deadline {
             Some(_) => u64::MAX,
             None => self.faults.div_ceil(ROUND_FAULTS).max(1),
         }
     }
 
-    fn is_over(&self) -> bool {
-        self.until.is_some_and(|until| Instant::now() > until)
+    fn is_expired(&self) -> bool {
+        self.deadline.is_some_and(|deadline| Instant::now() > deadline)
     }
 
-    /// Faults and operations of this round of so many.
-    fn share(&self, round: u64) -> (u64, u64) {
-        if self.until.is_some() {
+    /// Returns the numbers of faults and operations for `round`.
+    fn round_quota(&self, round: u64) -> (u64, u64) {
+        if self.deadline.is_some() {
             return (ROUND_FAULTS, ROUND_OPS);
         }
         let part = |all: u64| all * (round + 1) / self.rounds() - all * round / self.rounds();
@@ -71,62 +77,67 @@ impl Goal {
     }
 }
 
-/// Whether nothing was found.
+/// Runs the soak test. Returns whether it passed.
 pub async fn run(common: &CommonArgs, args: &SoakArgs) -> Result<bool, Failure> {
     let seed = args.seed.unwrap_or_else(rand::random);
     let count = usize::from(common.nodes);
     let findings = Arc::new(Findings::new(seed, count as u64));
-    findings.say(format_args!("seed {seed}, {count} nodes, {} clients", args.clients));
-    let tools = Tools::look();
-    let kinds = possible(args, &tools, &findings);
-    let mut around = Around { network: Some(Network::open(count).await?), ..Around::default() };
+    findings.log(format_args!("seed {seed}, {count} nodes, {} clients", args.clients));
+    let tools = Tools::detect();
+    let kinds = supported_kinds(args, &tools, &findings);
+    let mut env = FaultEnvironment {
+        network: Some(Network::open(count).await?),
+        ..FaultEnvironment::default()
+    };
     if kinds.iter().any(|kind| kind.needs_disks()) {
-        around.disks = (0..count).map(|_| Disk::make()).collect::<Result<_, _>>()?;
+        env.disks = (0..count).map(|_| Disk::create()).collect::<Result<_, _>>()?;
     }
-    let clocks = tools.clocks.as_deref().ok().filter(|_| kinds.contains(&Kind::ClockJump));
-    let mut fleet = Fleet::found(&common.program()?, count, FLAGS, around, clocks).await?;
-    findings.say(format_args!("{count} voters, {} kinds of faults", kinds.len()));
+    let libfaketime =
+        tools.libfaketime.as_deref().ok().filter(|_| kinds.contains(&Kind::ClockJump));
+    let mut fleet = Fleet::bootstrap(&common.program()?, count, FLAGS, env, libfaketime).await?;
+    findings.log(format_args!("{count} voters, {} kinds of faults", kinds.len()));
 
     let mut rng = StdRng::seed_from_u64(seed);
     let mut deck = Deck::new(kinds);
     let goal = Goal {
         faults: args.faults,
         ops: args.ops,
-        until: args.duration().map(|duration| Instant::now() + duration),
+        deadline: args.duration().map(|duration| Instant::now() + duration),
     };
     let mut round = 0;
-    while round < goal.rounds() && !goal.is_over() {
-        let load = Arc::new(Workload::new(&fleet, &findings, round));
-        let watchers = match Watchers::start(&fleet, &load.prefix).await {
+    while round < goal.rounds() && !goal.is_expired() {
+        let workload = Arc::new(Workload::new(&fleet, &findings, round));
+        let watchers = match Watchers::start(&fleet, &workload.prefix).await {
             Ok(watchers) => watchers,
             Err(error) => {
                 findings.violation(error);
                 break;
             }
         };
-        let clients = load.start(usize::from(args.clients), rng.random())?;
-        let done =
-            faults_of(&mut fleet, &findings, &load, &mut deck, &mut rng, (&goal, round)).await;
-        load.stop(clients).await;
-        let judged = match done {
-            Ok(()) => judge(&fleet, &load, &watchers, &findings).await,
+        let clients = workload.start(usize::from(args.clients), rng.random())?;
+        let injected =
+            inject_faults(&mut fleet, &findings, &workload, &mut deck, &mut rng, (&goal, round))
+                .await;
+        workload.stop(clients).await;
+        let verified = match injected {
+            Ok(()) => verify_round(&fleet, &workload, &watchers, &findings).await,
             failed => failed,
         };
-        // A cluster that does not become well is what this program looks for.
-        if let Err(error) = judged {
+        // A cluster that does not recover is a violation, not an error of this tool.
+        if let Err(error) = verified {
             findings.violation(error);
             break;
         }
         round += 1;
     }
-    let totals = findings.sum();
+    let totals = findings.summary();
     if totals.failed() {
-        println!("{}\nlogs and data are kept in {}", fleet.last_words(), fleet.keep());
+        println!("{}\nlogs and data are kept in {}", fleet.log_tails(), fleet.keep());
     }
     let faults: Vec<String> =
         totals.faults_by_kind.iter().map(|(kind, count)| format!("{kind} {count}")).collect();
-    findings.say(format_args!("{} faults: {}", totals.faults, faults.join(", ")));
-    findings.say(format_args!(
+    findings.log(format_args!("{} faults: {}", totals.faults, faults.join(", ")));
+    findings.log(format_args!(
         "{} operations checked, {} writes acknowledged; {} violations, {} lost, {} duplicated, {} undecided",
         totals.checked_ops, totals.acknowledged_writes, totals.violations, totals.lost, totals.duplicated, totals.undecided
     ));
@@ -136,70 +147,71 @@ pub async fn run(common: &CommonArgs, args: &SoakArgs) -> Result<bool, Failure> 
     Ok(!totals.failed())
 }
 
-/// The kinds that were asked for and that this machine allows.
-fn possible(args: &SoakArgs, tools: &Tools, findings: &Findings) -> Vec<Kind> {
+/// Returns the requested fault kinds that this machine supports.
+fn supported_kinds(args: &SoakArgs, tools: &Tools, findings: &Findings) -> Vec<Kind> {
     use clap::ValueEnum;
-    let asked = match args.kinds.is_empty() {
+    let requested = match args.kinds.is_empty() {
         true => Kind::value_variants(),
         false => &args.kinds,
     };
-    let mut possible = Vec::new();
-    for kind in asked {
-        match kind.missing(tools) {
-            None => possible.push(*kind),
+    let mut supported = Vec::new();
+    for kind in requested {
+        match kind.missing_prerequisite(tools) {
+            None => supported.push(*kind),
             Some(missing) => findings.skipped(*kind, missing),
         }
     }
-    possible
+    supported
 }
 
-/// The faults of a round, spread over its operations.
-async fn faults_of(
+/// Injects the faults of a round, spread evenly over its operations.
+async fn inject_faults(
     fleet: &mut Fleet,
     findings: &Arc<Findings>,
-    load: &Arc<Workload>,
+    workload: &Arc<Workload>,
     deck: &mut Deck,
     rng: &mut StdRng,
     (goal, round): (&Goal, u64),
 ) -> Result<(), Failure> {
-    let (faults, ops) = goal.share(round);
+    let (faults, ops) = goal.round_quota(round);
     for number in 0..faults {
-        progress(load, ops * number / faults).await?;
+        wait_for_operations(workload, ops * number / faults).await?;
         let Some(kind) = deck.draw(rng) else { break };
-        if goal.is_over() {
+        if goal.is_expired() {
             return Ok(());
         }
-        let begun = Instant::now();
-        let what = Faults { fleet, findings, load, rng }.inject(kind).await;
-        let what = what.map_err(|error| format!("{}: {error}", kind.name()))?;
-        let hurt = begun.elapsed();
+        let started_at = Instant::now();
+        let description = Faults { fleet, findings, workload, rng }.inject(kind).await;
+        let description = description.map_err(|error| format!("{}: {error}", kind.name()))?;
+        let fault_duration = started_at.elapsed();
         fleet
-            .become_well()
+            .wait_until_healthy()
             .await
-            .map_err(|error| format!("after {} {what}: {error}", kind.name()))?;
+            .map_err(|error| format!("after {} {description}: {error}", kind.name()))?;
         findings.fault(kind);
-        let took = (hurt.as_secs_f64(), (begun.elapsed() - hurt).as_secs_f64());
-        findings.say(format_args!(
-            "{} {what}: {:.1} s, and {:.1} s until all were well",
+        let seconds =
+            (fault_duration.as_secs_f64(), (started_at.elapsed() - fault_duration).as_secs_f64());
+        findings.log(format_args!(
+            "{} {description}: lasted {:.1} s, all nodes healthy {:.1} s later",
             kind.name(),
-            took.0,
-            took.1
+            seconds.0,
+            seconds.1
         ));
     }
-    progress(load, ops).await
+    wait_for_operations(workload, ops).await
 }
 
-/// Waits until the clients have come so far. Standing still while all nodes are well is a finding.
-async fn progress(load: &Workload, ops: u64) -> Result<(), Failure> {
-    let (mut seen, mut moved) = (load.operations(), Instant::now());
-    while seen < ops {
-        tokio::time::sleep(LOOK_EVERY).await;
-        let now = load.operations();
-        if now > seen {
-            (seen, moved) = (now, Instant::now());
-        } else if moved.elapsed() > PROGRESS_LIMIT {
+/// Waits until the clients have completed `ops` operations. A stall while all nodes are healthy is an error.
+async fn wait_for_operations(workload: &Workload, ops: u64) -> Result<(), Failure> {
+    let (mut completed, mut last_progress_at) = (workload.operations(), Instant::now());
+    while completed < ops {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let current = workload.operations();
+        if current > completed {
+            (completed, last_progress_at) = (current, Instant::now());
+        } else if last_progress_at.elapsed() > PROGRESS_TIMEOUT {
             return Err(format!(
-                "all nodes are well, and no client had an answer for {PROGRESS_LIMIT:?}"
+                "all nodes are healthy, but no client completed an operation for {PROGRESS_TIMEOUT:?}"
             )
             .into());
         }
@@ -214,9 +226,9 @@ mod tests {
     #[test]
     fn rounds_share_all_faults_and_operations() {
         for (faults, ops) in [(60, 50_000), (7, 1_000), (0, 10), (41, 3)] {
-            let goal = Goal { faults, ops, until: None };
+            let goal = Goal { faults, ops, deadline: None };
             let shares: Vec<(u64, u64)> =
-                (0..goal.rounds()).map(|round| goal.share(round)).collect();
+                (0..goal.rounds()).map(|round| goal.round_quota(round)).collect();
             assert_eq!(shares.iter().map(|share| share.0).sum::<u64>(), faults);
             assert_eq!(shares.iter().map(|share| share.1).sum::<u64>(), ops);
             assert!(shares.iter().all(|share| share.0 <= ROUND_FAULTS));

@@ -1,15 +1,16 @@
-//! Watchers of a round: each is told of all changes, over whichever node answers, whatever becomes of the nodes.
+//! The watchers of a round. Each must receive every change, from any available node, despite all faults.
 //!
-//! They use the Rust client, which resumes by itself. A revision changes one key, or those of a transaction,
-//! each once. So what a watcher was told is whole if revisions only grow, if the version of each key follows from the one before, if
-//! every acknowledged write is there with all of its keys and no other, and if all watchers were told the same.
+//! They use the Rust client, which resumes automatically. A revision changes one key, or each key of a transaction
+//! once. The event streams are therefore complete if revisions never decrease, the versions of each key are
+//! consecutive, every acknowledged write appears with exactly its keys, and all watchers received the same events.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use conure_harness::{LOOK_EVERY, PATIENCE};
+use conure_harness::{DEFAULT_TIMEOUT, POLL_INTERVAL};
+use conure_simulation::recorder::Recorder;
 use conuredb::client::{Client, ClientOptions, Event, EventKind, Keys, Watch};
 use conuredb::types::Revision;
 use tokio::task::JoinSet;
@@ -19,109 +20,111 @@ use crate::findings::Findings;
 use crate::fleet::Fleet;
 use crate::workload::Workload;
 
-/// How long a watcher goes on without any node that answers: longer than anything lasts here.
-const WATCH_PATIENCE: Duration = Duration::from_secs(180);
+/// The time that a watcher keeps retrying while no node responds: longer than any fault.
+const WATCH_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// What a watcher was told.
+/// The events that one watcher received.
 #[derive(Default)]
-struct Told {
-    deeds: Vec<Deed>,
-    /// Why the watch ended, if it did.
-    end: Option<String>,
+struct Received {
+    changes: Vec<KeyChange>,
+    /// The error that ended the watch, if any.
+    error: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Deed {
+struct KeyChange {
     revision: Revision,
     key: Bytes,
     kind: EventKind,
-    /// Of what was put.
+    /// The key's version after a put.
     version: u64,
 }
 
-impl From<Event> for Deed {
-    fn from(Event { kind, item, .. }: Event) -> Deed {
-        Deed { revision: item.mod_revision, key: item.key, kind, version: item.version }
+impl From<Event> for KeyChange {
+    fn from(Event { kind, item, .. }: Event) -> KeyChange {
+        KeyChange { revision: item.mod_revision, key: item.key, kind, version: item.version }
     }
 }
 
-/// See the module.
+/// The watchers of a round, one per node.
 pub struct Watchers {
-    told: Vec<Arc<Mutex<Told>>>,
-    /// End with it.
+    received: Vec<Arc<Mutex<Received>>>,
+    /// Aborted on drop.
     _running: JoinSet<()>,
 }
 
-fn lock(told: &Mutex<Told>) -> MutexGuard<'_, Told> {
-    told.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(received: &Mutex<Received>) -> MutexGuard<'_, Received> {
+    received.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Watchers {
-    /// One that begins at each node, before anybody writes.
+    /// Starts one watcher at each node. Must be called before the first write.
     pub async fn start(fleet: &Fleet, prefix: &str) -> Result<Watchers, Failure> {
         let leader = fleet.leader().await?;
-        let status = fleet.status(leader).await.ok_or("the leader does not answer")?;
+        let status = fleet.status(leader).await.ok_or("the leader did not respond")?;
         let from = status.revision + 1;
         let (mut all, mut running) = (Vec::new(), JoinSet::new());
         for first in 0..fleet.count() {
             let mut servers: Vec<String> =
-                fleet.stations.iter().map(|station| station.url.clone()).collect();
+                fleet.endpoints.iter().map(|endpoint| endpoint.url.clone()).collect();
             servers.rotate_left(first);
             let options = ClientOptions {
-                timeout: WATCH_PATIENCE,
-                patience: WATCH_PATIENCE,
+                timeout: WATCH_TIMEOUT,
+                patience: WATCH_TIMEOUT,
                 ..ClientOptions::new(rand::random())
             };
             let keys = Keys::Prefix(Bytes::from(prefix.to_owned()));
-            let watch = Watch { from: Some(from), ..Watch::of(keys) };
+            let watch = Watch { from: Some(from), ..Watch::new(keys) };
             let mut watcher = Client::new(servers, options)?.watch(watch);
-            let told = Arc::new(Mutex::new(Told::default()));
-            all.push(told.clone());
+            let received = Arc::new(Mutex::new(Received::default()));
+            all.push(received.clone());
             running.spawn(async move {
                 while let Some(event) = watcher.next().await {
                     match event {
-                        Ok(event) => lock(&told).deeds.push(event.into()),
-                        Err(error) => lock(&told).end = Some(error.to_string()),
+                        Ok(event) => lock(&received).changes.push(event.into()),
+                        Err(error) => lock(&received).error = Some(error.to_string()),
                     }
                 }
             });
         }
-        Ok(Watchers { told: all, _running: running })
+        Ok(Watchers { received: all, _running: running })
     }
 
-    /// Holds what they were told against what was acknowledged. Nobody writes any more.
-    pub async fn judge(&self, load: &Workload, findings: &Findings) {
-        let acknowledged = load.notes().acknowledged.clone();
+    /// Checks the received events against the acknowledged writes. All writers must have stopped.
+    pub async fn verify(&self, workload: &Workload, findings: &Findings) {
+        let acknowledged = workload.history().acknowledged.clone();
         let Some((last, keys)) = acknowledged.last_key_value() else { return };
-        let deadline = Instant::now() + PATIENCE;
-        let is_behind = |told: &Mutex<Told>| {
-            let told = lock(told);
-            let newest = told.deeds.iter().rev().skip_while(|deed| deed.revision > *last);
-            let told_of_last = newest.take_while(|deed| deed.revision == *last).count();
-            told.end.is_none() && told_of_last < keys.len()
+        let deadline = Instant::now() + DEFAULT_TIMEOUT;
+        let is_behind = |received: &Mutex<Received>| {
+            let received = lock(received);
+            let newest = received.changes.iter().rev().skip_while(|change| change.revision > *last);
+            let last_count = newest.take_while(|change| change.revision == *last).count();
+            received.error.is_none() && last_count < keys.len()
         };
-        while self.told.iter().any(|told| is_behind(told)) && Instant::now() < deadline {
-            tokio::time::sleep(LOOK_EVERY).await;
+        while self.received.iter().any(|received| is_behind(received)) && Instant::now() < deadline
+        {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        let mut first: Option<Vec<Deed>> = None;
-        for (number, told) in self.told.iter().enumerate() {
-            let told = lock(told);
-            let wrong = |what: &str| findings.violation(format_args!("watcher {number}: {what}"));
-            if let Some(end) = &told.end {
-                wrong(&format!("the watch ended: {end}"));
+        let mut first: Option<Vec<KeyChange>> = None;
+        for (number, received) in self.received.iter().enumerate() {
+            let received = lock(received);
+            let report =
+                |message: &str| findings.violation(format_args!("watcher {number}: {message}"));
+            if let Some(error) = &received.error {
+                report(&format!("the watch failed: {error}"));
                 continue;
             }
-            let until = told.deeds.partition_point(|deed| deed.revision <= *last);
-            let deeds = &told.deeds[..until];
-            findings.checked(deeds.len() as u64);
-            if let Err(what) = follows(deeds, &acknowledged) {
-                wrong(&what);
+            let until = received.changes.partition_point(|change| change.revision <= *last);
+            let changes = &received.changes[..until];
+            findings.checked(changes.len() as u64);
+            if let Err(message) = check_events(changes, &acknowledged) {
+                report(&message);
             }
             match &first {
-                None => first = Some(deeds.to_vec()),
-                Some(first) if first != deeds => {
-                    let apart = first.iter().zip(deeds).find(|(one, other)| one != other);
-                    wrong(&format!("it was told other things than watcher 0: {apart:?}"));
+                None => first = Some(changes.to_vec()),
+                Some(first) if first != changes => {
+                    let mismatch = first.iter().zip(changes).find(|(one, other)| one != other);
+                    report(&format!("its events differ from those of watcher 0: {mismatch:?}"));
                 }
                 Some(_) => {}
             }
@@ -129,34 +132,38 @@ impl Watchers {
     }
 }
 
-/// Whether changes follow from each other, and every acknowledged write is among them, as a whole.
-fn follows(
-    deeds: &[Deed],
+/// Checks that the events are in order and without gaps, and contain every acknowledged write in full.
+fn check_events(
+    changes: &[KeyChange],
     acknowledged: &BTreeMap<Revision, BTreeSet<String>>,
 ) -> Result<(), String> {
     let mut versions: BTreeMap<&Bytes, u64> = BTreeMap::new();
     let mut revisions: BTreeMap<Revision, BTreeSet<&[u8]>> = BTreeMap::new();
     let mut last = 0;
-    for deed in deeds {
-        let is_new = revisions.entry(deed.revision).or_default().insert(&deed.key);
-        if deed.revision < last || !is_new {
-            return Err(format!("{deed:?} after revision {last}"));
+    for change in changes {
+        let is_new = revisions.entry(change.revision).or_default().insert(&change.key);
+        if change.revision < last || !is_new {
+            return Err(format!("{change:?} is repeated or out of order after revision {last}"));
         }
-        last = deed.revision;
-        let version = versions.entry(&deed.key).or_default();
-        let follows = match deed.kind {
-            EventKind::Put => deed.version == *version + 1,
+        last = change.revision;
+        let version = versions.entry(&change.key).or_default();
+        let is_consecutive = match change.kind {
+            EventKind::Put => change.version == *version + 1,
             EventKind::Delete | EventKind::Expire => *version > 0,
         };
-        if !follows {
-            return Err(format!("{deed:?} after version {version}"));
+        if !is_consecutive {
+            return Err(format!("{change:?} does not follow version {version}"));
         }
-        *version = if deed.kind == EventKind::Put { deed.version } else { 0 };
+        *version = if change.kind == EventKind::Put { change.version } else { 0 };
     }
     for (revision, keys) in acknowledged {
-        let told = revisions.get(revision);
-        if told.is_none_or(|told| !told.iter().copied().eq(keys.iter().map(String::as_bytes))) {
-            return Err(format!("revision {revision} is {keys:?}, and it was told of {told:?}"));
+        let received = revisions.get(revision);
+        if received
+            .is_none_or(|received| !received.iter().copied().eq(keys.iter().map(String::as_bytes)))
+        {
+            return Err(format!(
+                "revision {revision} changed {keys:?}, but the watcher received {received:?}"
+            ));
         }
     }
     Ok(())
@@ -166,17 +173,17 @@ fn follows(
 mod tests {
     use super::*;
 
-    fn put(revision: Revision, key: &'static str, version: u64) -> Deed {
-        Deed { revision, key: Bytes::from(key), kind: EventKind::Put, version }
+    fn put(revision: Revision, key: &'static str, version: u64) -> KeyChange {
+        KeyChange { revision, key: Bytes::from(key), kind: EventKind::Put, version }
     }
 
-    fn delete(revision: Revision, key: &'static str) -> Deed {
-        Deed { revision, key: Bytes::from(key), kind: EventKind::Delete, version: 0 }
+    fn delete(revision: Revision, key: &'static str) -> KeyChange {
+        KeyChange { revision, key: Bytes::from(key), kind: EventKind::Delete, version: 0 }
     }
 
     #[test]
-    fn gaps_repetitions_and_disorder_are_seen() {
-        let whole = [
+    fn gaps_duplicates_and_reordering_are_detected() {
+        let complete = [
             put(1, "a", 1),
             put(2, "b", 1),
             delete(3, "a"),
@@ -185,30 +192,30 @@ mod tests {
             put(5, "b", 3),
         ];
         let mut acknowledged: BTreeMap<Revision, BTreeSet<String>> = BTreeMap::new();
-        for deed in &whole {
-            let key = String::from_utf8(deed.key.to_vec()).unwrap();
-            acknowledged.entry(deed.revision).or_default().insert(key);
+        for change in &complete {
+            let key = String::from_utf8(change.key.to_vec()).unwrap();
+            acknowledged.entry(change.revision).or_default().insert(key);
         }
-        assert_eq!(follows(&whole, &acknowledged), Ok(()));
-        for gap in 0..whole.len() {
-            let mut told = whole.to_vec();
-            told.remove(gap);
-            assert!(follows(&told, &acknowledged).is_err(), "without change {gap}");
+        assert_eq!(check_events(&complete, &acknowledged), Ok(()));
+        for gap in 0..complete.len() {
+            let mut received = complete.to_vec();
+            received.remove(gap);
+            assert!(check_events(&received, &acknowledged).is_err(), "without change {gap}");
         }
-        for again in 0..whole.len() {
-            let mut told = whole.to_vec();
-            told.insert(again, whole[again].clone());
-            assert!(follows(&told, &BTreeMap::new()).is_err(), "change {again} twice");
+        for duplicate in 0..complete.len() {
+            let mut received = complete.to_vec();
+            received.insert(duplicate, complete[duplicate].clone());
+            assert!(check_events(&received, &BTreeMap::new()).is_err(), "change {duplicate} twice");
         }
         for one in [0, 1, 3, 4] {
-            let mut swapped = whole.to_vec();
+            let mut swapped = complete.to_vec();
             swapped.swap(one, one + 1);
-            assert!(follows(&swapped, &BTreeMap::new()).is_err(), "change {one} late");
+            assert!(check_events(&swapped, &BTreeMap::new()).is_err(), "change {one} late");
         }
-        let with_more = [&whole[..], &[put(5, "c", 1)]].concat();
-        assert!(follows(&with_more, &acknowledged).is_err(), "a key that nobody wrote");
+        let with_more = [&complete[..], &[put(5, "c", 1)]].concat();
+        assert!(check_events(&with_more, &acknowledged).is_err(), "a key that no client wrote");
         assert!(
-            follows(&[put(1, "a", 2)], &BTreeMap::new()).is_err(),
+            check_events(&[put(1, "a", 2)], &BTreeMap::new()).is_err(),
             "the first version is missing"
         );
     }

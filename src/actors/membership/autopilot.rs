@@ -1,18 +1,18 @@
-//! The autopilot: which change of voters the leader makes by itself next.
+//! The autopilot: membership changes that the leader makes automatically.
 //!
-//! It promotes learners that have caught up. When told to, it removes members that have been silent for long
-//! ([`Rules::remove_dead_after`]), and keeps the number of voters odd ([`Rules::odd_voters`]): an even
-//! one needs a larger quorum and survives no more failures.
+//! It promotes learners that have caught up. Optionally, it removes members that have been unresponsive for a long time
+//! ([`Rules::remove_dead_after`]) and keeps the number of voters odd ([`Rules::odd_voters`]), since an even number
+//! needs a larger quorum without tolerating more failures.
 //!
-//! Who is silent is what the leader knows by contact, which only advises: it decides that a change is proposed, and the
-//! change is made through the log by the voters there are. So a leader that is cut off removes nobody, whatever it
-//! believes. Three rules keep the cluster from harm:
-//! * never fewer than three voters are left, and
-//! * those that are left have a quorum that answers now;
-//! * one change is made at a time, and the next one is thought about anew.
+//! The leader's failure detection is only advisory. It triggers a proposal, which the current voters must commit
+//! through the log, so a partitioned leader cannot remove anyone. Three rules protect the cluster:
 //!
-//! A member that was removed is not let in again by itself when it is back: it was told to be gone for good, as by
-//! `POST /remove`, and somebody joins it again.
+//! * A removal or demotion leaves at least three voters.
+//! * A quorum of the remaining voters is currently responsive.
+//! * Changes are made one at a time, and the cluster is evaluated again before each.
+//!
+//! As with `POST /remove`, the removal is permanent. A removed member that comes back must be added again by an
+//! operator.
 
 use std::collections::BTreeSet;
 use std::sync::PoisonError;
@@ -20,62 +20,64 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{ANNOUNCE_PAUSE, CHANGE_LIMIT, Parts};
+use super::{ANNOUNCE_RETRY_DELAY, CHANGE_TIMEOUT, Shared};
 use crate::actors::raft::members::admin::{MemberChange, Peer};
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::types::NodeId;
 
-/// A learner that lacks no more entries than this is made a voter: a moment of replication.
-pub(super) const PROMOTE_LAG: u64 = 64;
+/// The maximum lag, in entries, at which a learner is promoted. Replicating that many takes only a moment.
+pub(super) const MAX_PROMOTION_LAG: u64 = 64;
 
-/// With fewer voters the loss of one more would stop the cluster.
-const LEAST_VOTERS: usize = 3;
+/// The minimum number of voters after a removal or demotion. With fewer, one more failure would stop the cluster.
+const MIN_VOTERS: usize = 3;
 
-/// Learners that do not call after they were told so many times are named in the log.
-const WARN_AFTER_CALLS: u32 = 2;
+/// The number of failed requests to connect back to the leader after which a learner is reported in the log.
+const WARN_AFTER_ATTEMPTS: u32 = 2;
 
-/// What the autopilot may do beside promoting learners.
+/// The optional behaviours of the autopilot. It always promotes learners.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Rules {
-    /// Silence after which a member is removed; `None` for never.
+    /// The time without a response after which a member is removed; `None` disables removal.
     pub remove_dead_after: Option<Duration>,
-    /// Whether the number of voters is kept odd: learners wait to be promoted in twos, and a voter too many becomes
-    /// a learner that waits.
+    /// Whether to keep the number of voters odd: learners are promoted in pairs, and a surplus voter is demoted to a
+    /// learner that awaits promotion.
     pub odd_voters: bool,
-    /// Whether a node whose data are damaged asks to be replaced, see `super::damage`.
+    /// Whether a node with corrupt data requests its own replacement. See `super::replacement`.
     pub replace_damaged: bool,
-    /// Whether a removed node that is started again asks to be let in, see `super::returning`.
+    /// Whether a removed node rejoins after a restart. See `super::rejoin`.
     pub rejoins: bool,
 }
 
-/// A change that is worth making.
+/// A membership change chosen by the autopilot.
 #[derive(Debug, PartialEq, Eq)]
 enum Step {
     Promote(BTreeSet<NodeId>),
-    /// Makes a voter a learner that waits.
+    /// Turns a voter into a learner that awaits promotion.
     Demote(NodeId),
     Remove(NodeId),
 }
 
-impl Parts {
-    /// Makes the next change, if one is worth it and no other is under way.
-    pub(super) async fn steer(&self) {
-        self.have_learners_call().await;
-        let peers = self.watched_peers();
-        let Some(step) = next_step(&peers, self.rules, self.admin.answers_within()) else { return };
-        let Ok(_changing) = self.change.try_lock() else { return };
-        let deadline = Instant::now() + CHANGE_LIMIT;
-        let (change, ids, done) = match step {
+impl Shared {
+    /// Makes the next change, if one is needed and no other is in progress.
+    pub(super) async fn run_autopilot(&self) {
+        self.prompt_learners_to_connect().await;
+        let peers = self.monitored_peers();
+        let Some(step) = next_step(&peers, self.rules, self.admin.response_timeout()) else {
+            return;
+        };
+        let Ok(_guard) = self.change_lock.try_lock() else { return };
+        let deadline = Instant::now() + CHANGE_TIMEOUT;
+        let (change, ids, event) = match step {
             Step::Promote(ids) => {
-                (MemberChange::Promote(ids.clone()), ids, "caught up, and a voter now")
+                (MemberChange::Promote(ids.clone()), ids, "promoted to voter after catching up")
             }
             Step::Demote(id) => {
-                let done = "a learner now, so that the number of voters is odd";
-                (MemberChange::Demote(id), BTreeSet::from([id]), done)
+                let event = "demoted to learner to keep the number of voters odd";
+                (MemberChange::Demote(id), BTreeSet::from([id]), event)
             }
             Step::Remove(id) => {
-                let done = "removed after a long silence";
-                (MemberChange::Remove(id), BTreeSet::from([id]), done)
+                let event = "removed after being unreachable for too long";
+                (MemberChange::Remove(id), BTreeSet::from([id]), event)
             }
         };
         let names: Vec<&str> = peers
@@ -84,35 +86,42 @@ impl Parts {
             .map(|peer| peer.member.name.as_str())
             .collect();
         match self.admin.change(change, deadline).await {
-            Ok(()) => log::info!("{done}: {}", names.join(", ")),
-            Err(error) => log::warn!("no change of {} this time: {error}", names.join(", ")),
+            Ok(()) => log::info!("{event}: {}", names.join(", ")),
+            Err(error) => log::warn!(
+                "automatic membership change for {} failed, will retry: {error}",
+                names.join(", ")
+            ),
         }
     }
 
-    /// Has learners that are about to get a vote call this leader. A voter that does not reach its leader can serve nobody,
-    /// and may be counted on when another one fails.
-    async fn have_learners_call(&self) {
-        let within = self.admin.answers_within();
-        for peer in self.watched_peers() {
-            if peer.calls || !is_ready(&Peer { calls: true, ..peer.clone() }, within) {
+    /// Prompts learners that are otherwise ready for promotion to connect to this leader. A voter that cannot reach its
+    /// leader cannot serve clients, yet would be relied on when another voter fails.
+    async fn prompt_learners_to_connect(&self) {
+        let response_timeout = self.admin.response_timeout();
+        for peer in self.monitored_peers() {
+            if peer.calls || !is_ready(&Peer { calls: true, ..peer.clone() }, response_timeout) {
                 continue;
             }
-            let times = {
-                let mut asked = self.told_to_call.lock().unwrap_or_else(PoisonError::into_inner);
-                let (last, times) = asked.get(&peer.member.node_id).copied().unzip();
-                let times: u32 = times.unwrap_or(0);
-                if last.is_some_and(|at: Instant| at.elapsed() < ANNOUNCE_PAUSE * times.min(5)) {
+            let attempts = {
+                let mut requests =
+                    self.connect_back_requests.lock().unwrap_or_else(PoisonError::into_inner);
+                let (last, attempts) = requests.get(&peer.member.node_id).copied().unzip();
+                let attempts: u32 = attempts.unwrap_or(0);
+                if last.is_some_and(|at: Instant| {
+                    at.elapsed() < ANNOUNCE_RETRY_DELAY * attempts.min(5)
+                }) {
                     continue;
                 }
-                let times = times + 1;
-                asked.insert(peer.member.node_id, (Instant::now(), times));
-                times
+                let attempts = attempts + 1;
+                requests.insert(peer.member.node_id, (Instant::now(), attempts));
+                attempts
             };
-            // It may be about to hear who leads.
-            if !self.admin.have_call(&peer.member).await && times == WARN_AFTER_CALLS {
+            // Do not warn after the first attempt: the learner may not know the leader yet.
+            if !self.admin.prompt_to_connect(&peer.member).await && attempts == WARN_AFTER_ATTEMPTS
+            {
                 log::warn!(
-                    "{} gets no vote, since it does not reach this node at {}: set raft_advertise_addr here to an address \
-                     at which the others reach this node",
+                    "not promoting {} to voter: it cannot reach this node at {}. Set raft_advertise_addr on \
+                     this node to an address that the other nodes can reach",
                     peer.member.name,
                     (self.info)().raft_addr
                 );
@@ -120,79 +129,87 @@ impl Parts {
         }
     }
 
-    /// The members as this leader sees them. Nobody is silent for longer than this leader has looked for it: who
-    /// was added just now, or had another leader before, has had no time to answer.
-    pub(super) fn watched_peers(&self) -> Vec<Peer> {
+    /// Returns the members as this leader sees them. `silent_for` is capped at the time that this leader has monitored
+    /// the member, because a new member, or any member under a new leader, has had no time to respond.
+    pub(super) fn monitored_peers(&self) -> Vec<Peer> {
         let mut peers = self.admin.peers();
-        let mut watched = self.watched.lock().unwrap_or_else(PoisonError::into_inner);
-        watched.retain(|id, _| peers.iter().any(|peer| peer.member.node_id == *id));
+        let mut monitored = self.monitored_since.lock().unwrap_or_else(PoisonError::into_inner);
+        monitored.retain(|id, _| peers.iter().any(|peer| peer.member.node_id == *id));
         for peer in &mut peers {
-            let since = watched.entry(peer.member.node_id).or_insert_with(Instant::now);
+            let since = monitored.entry(peer.member.node_id).or_insert_with(Instant::now);
             peer.silent_for = peer.silent_for.min(since.elapsed());
         }
         peers
     }
 
-    /// Whether a learner waits for another one before it is promoted.
-    pub(super) fn is_kept_waiting(&self, node_id: NodeId) -> bool {
-        let peers = self.watched_peers();
-        let within = self.admin.answers_within();
-        let is_ready = |peer: &Peer| peer.member.node_id == node_id && is_ready(peer, within);
-        peers.iter().any(is_ready) && next_step(&peers, self.rules, within).is_none()
+    /// Returns whether a learner is ready but must wait for a second learner, because [`Rules::odd_voters`] promotes
+    /// them in pairs.
+    pub(super) fn awaits_second_learner(&self, node_id: NodeId) -> bool {
+        let peers = self.monitored_peers();
+        let response_timeout = self.admin.response_timeout();
+        let is_ready =
+            |peer: &Peer| peer.member.node_id == node_id && is_ready(peer, response_timeout);
+        peers.iter().any(is_ready) && next_step(&peers, self.rules, response_timeout).is_none()
     }
 }
 
-/// Whether a learner has caught up, reaches this leader, and shall be a voter.
-fn is_ready(peer: &Peer, answers_within: Duration) -> bool {
-    let has_caught_up = peer.lag.is_some_and(|lag| lag <= PROMOTE_LAG);
+/// Returns whether a learner is meant to vote, has caught up, is responsive and can reach this leader.
+fn is_ready(peer: &Peer, response_timeout: Duration) -> bool {
+    let has_caught_up = peer.lag.is_some_and(|lag| lag <= MAX_PROMOTION_LAG);
     !peer.member.voter
         && peer.wants_vote
         && (planted(PlantedBug::LearnerStageSkipped)
-            || (has_caught_up && peer.calls && peer.silent_for <= answers_within))
+            || (has_caught_up && peer.calls && peer.silent_for <= response_timeout))
 }
 
-/// What to do next. `answers_within` is the silence up to which a member counts as answering.
-fn next_step(peers: &[Peer], rules: Rules, answers_within: Duration) -> Option<Step> {
+/// Chooses the next change. A member counts as responsive if it has responded within `response_timeout`.
+fn next_step(peers: &[Peer], rules: Rules, response_timeout: Duration) -> Option<Step> {
     let voters: Vec<&Peer> = peers.iter().filter(|peer| peer.member.voter).collect();
     let mut ready: Vec<&Peer> =
-        peers.iter().filter(|peer| is_ready(peer, answers_within)).collect();
+        peers.iter().filter(|peer| is_ready(peer, response_timeout)).collect();
     ready.sort_by_key(|peer| peer.lag);
     let is_dead =
         |peer: &Peer| rules.remove_dead_after.is_some_and(|after| peer.silent_for > after);
-    let can_spare = |gone: &Peer| {
-        let rest = || voters.iter().filter(|voter| voter.member.node_id != gone.member.node_id);
-        let answering = rest().filter(|voter| voter.silent_for <= answers_within).count();
-        let count = rest().count();
-        count >= LEAST_VOTERS && answering > count / 2
+    let can_spare = |target: &Peer| {
+        let remaining_voters =
+            || voters.iter().filter(|voter| voter.member.node_id != target.member.node_id);
+        let responsive =
+            remaining_voters().filter(|voter| voter.silent_for <= response_timeout).count();
+        let count = remaining_voters().count();
+        count >= MIN_VOTERS && responsive > count / 2
     };
 
     let dead_learner = peers.iter().find(|peer| !peer.member.voter && is_dead(peer));
     let dead_voter = voters.iter().find(|voter| is_dead(voter));
     let removable = dead_voter.filter(|voter| can_spare(voter));
-    if let Some(gone) = dead_learner.or(removable.copied()) {
-        return Some(Step::Remove(gone.member.node_id));
+    if let Some(target) = dead_learner.or(removable.copied()) {
+        return Some(Step::Remove(target.member.node_id));
     }
 
-    let promoted = match rules.odd_voters {
+    let promotion_count = match rules.odd_voters {
         false => ready.len(),
-        // One more when that makes the number odd, and as many pairs as there are.
+        // Promote one learner if that makes the number odd, plus as many pairs as are ready.
         true => {
-            let one = 1 - voters.len() % 2;
-            if ready.len() < one { 0 } else { ready.len() - (ready.len() - one) % 2 }
+            let needed_for_odd = 1 - voters.len() % 2;
+            if ready.len() < needed_for_odd {
+                0
+            } else {
+                ready.len() - (ready.len() - needed_for_odd) % 2
+            }
         }
     };
-    // For a moment even: it takes the place of a voter that could not be spared.
-    let replaces = usize::from(dead_voter.is_some() && voters.len() == LEAST_VOTERS);
-    let promoted = promoted.max(replaces.min(ready.len()));
-    if promoted > 0 {
-        let ids = ready[..promoted].iter().map(|peer| peer.member.node_id).collect();
+    // Allow an even number temporarily, to replace a dead voter that cannot be removed yet.
+    let replacements = usize::from(dead_voter.is_some() && voters.len() == MIN_VOTERS);
+    let promotion_count = promotion_count.max(replacements.min(ready.len()));
+    if promotion_count > 0 {
+        let ids = ready[..promotion_count].iter().map(|peer| peer.member.node_id).collect();
         return Some(Step::Promote(ids));
     }
 
     if rules.odd_voters && voters.len().is_multiple_of(2) {
         let others = voters.iter().filter(|voter| !voter.leads && can_spare(voter));
-        let last = others.max_by_key(|voter| (voter.silent_for > answers_within, voter.lag));
-        return last.map(|voter| Step::Demote(voter.member.node_id));
+        let weakest = others.max_by_key(|voter| (voter.silent_for > response_timeout, voter.lag));
+        return weakest.map(|voter| Step::Demote(voter.member.node_id));
     }
     None
 }
@@ -202,7 +219,7 @@ pub(super) mod tests {
     use super::*;
     use crate::actors::messages::Member;
 
-    pub const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
+    pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
     const DEAD_AFTER: Duration = Duration::from_secs(60);
     const REMOVES: Rules = Rules {
         remove_dead_after: Some(DEAD_AFTER),
@@ -213,8 +230,8 @@ pub(super) mod tests {
     const ODD: Rules = Rules { remove_dead_after: None, odd_voters: true, ..REMOVES };
     const BOTH: Rules = Rules { odd_voters: true, ..REMOVES };
 
-    /// A cluster by a word: `L` its leader, `v` a voter that answers, `s` one that is silent, `d` a dead one, `r` a
-    /// learner that is ready, `n` one that is not, `u` one that does not reach the leader, `x` a dead one, `l` a voter that lags.
+    /// Builds a cluster from one letter per member. Voters: `L` leader, `v` responsive, `s` unresponsive, `d` dead, `l`
+    /// lagging. Learners: `r` ready, `n` lagging, `u` unable to reach the leader, `x` dead.
     pub fn peers(cluster: &str) -> Vec<Peer> {
         let peer = |(number, kind): (usize, char)| Peer {
             member: Member {
@@ -227,9 +244,9 @@ pub(super) mod tests {
             leads: kind == 'L',
             wants_vote: true,
             calls: kind != 'u',
-            lag: Some(if "nl".contains(kind) { PROMOTE_LAG + 1 } else { number as u64 }),
+            lag: Some(if "nl".contains(kind) { MAX_PROMOTION_LAG + 1 } else { number as u64 }),
             silent_for: match kind {
-                's' => ANSWERS_WITHIN * 2,
+                's' => RESPONSE_TIMEOUT * 2,
                 'd' | 'x' => DEAD_AFTER * 2,
                 _ => Duration::ZERO,
             },
@@ -238,7 +255,7 @@ pub(super) mod tests {
     }
 
     fn step(cluster: &str, rules: Rules) -> Option<Step> {
-        next_step(&peers(cluster), rules, ANSWERS_WITHIN)
+        next_step(&peers(cluster), rules, RESPONSE_TIMEOUT)
     }
 
     fn promote<const N: usize>(ids: [NodeId; N]) -> Option<Step> {
@@ -255,24 +272,24 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn nobody_is_removed_or_demoted_unless_told_so() {
+    fn removal_and_demotion_are_off_by_default() {
         assert_eq!(step("Lvvddx", Rules::default()), None);
         assert_eq!(step("Lvvv", Rules::default()), None);
     }
 
     #[test]
-    fn the_dead_are_removed_while_enough_voters_are_left_that_answer() {
+    fn dead_members_are_removed_if_a_responsive_quorum_remains() {
         assert_eq!(step("Lvvd", REMOVES), Some(Step::Remove(3)));
         assert_eq!(step("Lvvdd", REMOVES), Some(Step::Remove(3)));
-        assert_eq!(step("Lvd", REMOVES), None, "two would be left");
-        assert_eq!(step("Lsssd", REMOVES), None, "one of four would answer");
-        assert_eq!(step("Lvssd", REMOVES), None, "two of four are no quorum");
-        assert_eq!(step("Lvx", REMOVES), Some(Step::Remove(2)), "a learner is no loss");
-        assert_eq!(step("Lvss", REMOVES), None, "not silent for long enough");
+        assert_eq!(step("Lvd", REMOVES), None, "only two voters would remain");
+        assert_eq!(step("Lsssd", REMOVES), None, "only one of four would be responsive");
+        assert_eq!(step("Lvssd", REMOVES), None, "two of four are not a quorum");
+        assert_eq!(step("Lvx", REMOVES), Some(Step::Remove(2)), "a learner can always be removed");
+        assert_eq!(step("Lvss", REMOVES), None, "not unreachable for long enough");
     }
 
     #[test]
-    fn a_learner_takes_the_place_of_a_dead_voter_that_cannot_be_spared() {
+    fn learner_replaces_a_dead_voter_that_cannot_be_removed_yet() {
         for rules in [REMOVES, BOTH] {
             assert_eq!(step("Lvdr", rules), promote([3]));
             assert_eq!(step("Lvdv", rules), Some(Step::Remove(2)));
@@ -282,7 +299,7 @@ pub(super) mod tests {
 
     #[test]
     fn the_number_of_voters_is_kept_odd() {
-        assert_eq!(step("Lr", ODD), None, "two voters survive as little as one");
+        assert_eq!(step("Lr", ODD), None, "two voters tolerate no more failures than one");
         assert_eq!(step("Lrr", ODD), promote([1, 2]));
         assert_eq!(step("Lrrr", ODD), promote([1, 2]));
         assert_eq!(step("Lvr", ODD), promote([2]));

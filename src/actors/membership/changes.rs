@@ -1,4 +1,4 @@
-//! The changes that the membership actor is asked for: joining, removal, transfer.
+//! Handlers for requested changes: join, removal and leadership transfer.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -7,98 +7,107 @@ use std::time::Duration;
 use tokio::sync::MutexGuard;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::{CHANGE_LIMIT, Parts};
-use crate::actors::messages::{Join, Member, Remove, RequestError, Transfer, name_of};
+use super::{CHANGE_TIMEOUT, Shared};
+use crate::actors::messages::{Join, Member, Remove, RequestError, Transfer, request_id_for_log};
 use crate::actors::raft::members::admin::{Admin, MemberChange, Peer};
 use crate::actors::raft::rpc::Request;
 use crate::types::{AskedBy, NodeId, is_node_name};
 
-/// How long a member is looked for where it was before it is taken for moved.
-const COPY_LIMIT: Duration = Duration::from_secs(1);
+/// The timeout for probing a member's old address before concluding that it has moved.
+const OLD_ADDRESS_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-impl Parts {
-    /// Finishes a change of voters whose leader went away between its two steps. Until then both the old and the
-    /// new voters have to agree on everything.
-    pub(super) async fn finish_joint(&self) {
+impl Shared {
+    /// Completes a joint consensus change whose leader failed between the two phases. Until then, every decision needs
+    /// a majority of both the old and the new voters. An empty change (a promotion of no nodes) commits the final
+    /// configuration.
+    pub(super) async fn finish_joint_consensus(&self) {
         if !self.admin.is_joint() {
             return;
         }
-        let Ok(_changing) = self.change.try_lock() else { return };
-        let deadline = Instant::now() + CHANGE_LIMIT;
+        let Ok(_guard) = self.change_lock.try_lock() else { return };
+        let deadline = Instant::now() + CHANGE_TIMEOUT;
         match self.admin.change(MemberChange::Promote(BTreeSet::new()), deadline).await {
-            Ok(()) => log::info!("finished a change of members that was left half done"),
-            Err(error) => log::warn!("a change of members is half done: {error}"),
+            Ok(()) => log::info!("completed an interrupted membership change"),
+            Err(error) => {
+                log::warn!("failed to complete an interrupted membership change: {error}")
+            }
         }
     }
 
-    /// Waits for its turn to change the membership.
+    /// Acquires the lock that serializes membership changes.
     async fn begin_change(&self, deadline: Instant) -> Result<MutexGuard<'_, ()>, RequestError> {
-        timeout_at(deadline, self.change.lock())
-            .await
-            .map_err(|_| RequestError::TimedOut { waiting_for: "another change of members".into() })
+        timeout_at(deadline, self.change_lock.lock()).await.map_err(|_| RequestError::TimedOut {
+            waiting_for: "another membership change to finish".into(),
+        })
     }
 
-    /// `POST /join`.
+    /// Handles `POST /join`.
     pub(super) async fn join(self, mut join: Join) -> Result<(), RequestError> {
         check_address(&join.raft_addr)?;
         let deadline = Instant::now() + join.timeout;
         if join.name.is_empty() {
-            join.name = self.admin.introduce(&join.raft_addr).await?.name;
+            join.name = self.admin.fetch_peer_info(&join.raft_addr).await?.name;
         }
         check_name(&join.name)?;
         if !self.admin.leads() {
             if self.admin.leader().is_none() {
-                self.admin.look_for_member(&join.raft_addr).await;
+                self.admin.probe_new_address(&join.raft_addr).await;
             }
             let timeout = Admin::inner_timeout(join.timeout);
             return self
                 .admin
-                .pass_on(Request::Join(Join { timeout, ..join.clone() }), join.timeout)
+                .forward_to_leader(Request::Join(Join { timeout, ..join.clone() }), join.timeout)
                 .await;
         }
-        log::info!("{} at {} joins request_id={}", join.name, join.raft_addr, name_of(&join.trace));
-        let changing = self.begin_change(deadline).await?;
+        log::info!(
+            "join requested for {} at {} request_id={}",
+            join.name,
+            join.raft_addr,
+            request_id_for_log(&join.trace)
+        );
+        let guard = self.begin_change(deadline).await?;
         self.admin.confirm_leadership().await?;
         let added = self.add(&join, deadline).await?;
-        drop(changing);
+        drop(guard);
         if join.voter {
-            self.wait_for_vote(&added, deadline).await;
+            self.wait_for_promotion(&added, deadline).await;
         }
         Ok(())
     }
 
-    /// Makes the node a member; a learner if it was none.
+    /// Adds the node as a learner, or updates or replaces it if it is already a member.
     async fn add(&self, join: &Join, deadline: Instant) -> Result<Member, RequestError> {
         let own = (self.info)();
         let info = match join.name == own.name {
             true if join.raft_addr != own.raft_addr => {
                 return Err(RequestError::NodeConflict {
                     detail: format!(
-                        "{} leads this cluster at {}: give the node at {} a name of its own",
+                        "the name {} belongs to this cluster's leader at {}; give the node at {} a unique name",
                         own.name, own.raft_addr, join.raft_addr
                     ),
                 });
             }
             true => own.clone(),
-            false => self.admin.introduce(&join.raft_addr).await?,
+            false => self.admin.fetch_peer_info(&join.raft_addr).await?,
         };
         if info.name != join.name {
             return Err(RequestError::NodeConflict {
                 detail: format!(
-                    "the node at {} is {}, not {}: join it under its own name; if {} is another node, set its \
-                     raft_advertise_addr to an address at which the others reach it",
+                    "the node at {} is named {}, not {}; join it under its own name, or, if {} is a different \
+                     node, set its raft_advertise_addr to an address that the other nodes can reach",
                     join.raft_addr, info.name, join.name, join.name
                 ),
             });
         }
-        // Who asks for itself knows its own addresses. Where another answers at the one for peers, that address means
-        // another node to the asker than to this one, as a loopback address does.
-        let is_itself = join.http_addr.is_empty() || join.http_addr == info.http_addr;
-        if join.asked_by != AskedBy::Operator && !is_itself {
+        // A node that requests its own join sends its true HTTP address. If the node that we dialed reports another
+        // one, the Raft address in the request leads from here to a different node, as a loopback address would.
+        let http_addr_matches = join.http_addr.is_empty() || join.http_addr == info.http_addr;
+        if join.asked_by != AskedBy::Operator && !http_addr_matches {
             return Err(RequestError::NodeConflict {
                 detail: format!(
-                    "the {} that answers peers at {} has its HTTP API at {}, not at {}: on the node there set node_id to a \
-                     name of its own, and raft_advertise_addr to an address at which the others reach it",
+                    "node {} at Raft address {} has the HTTP address {}, not {}; on the joining node, set \
+                     node_id to a unique name and raft_advertise_addr to an address that the other nodes can \
+                     reach",
                     info.name, join.raft_addr, info.http_addr, join.http_addr
                 ),
             });
@@ -115,38 +124,38 @@ impl Parts {
             voter: false,
         };
         let members = self.members();
-        let known = members.iter().find(|present| present.node_id == info.node_id);
-        if let Some(known) = known
+        let existing = members.iter().find(|current| current.node_id == info.node_id);
+        if let Some(existing) = existing
             && info.cluster_id == own.cluster_id
         {
             if join.asked_by == AskedBy::Damaged {
-                // What the node itself believes may be gone with its data.
-                let wants_vote = known.voter || self.is_candidate(known.node_id);
-                return self.replace(known, member, wants_vote, deadline).await;
+                // Use the role recorded here: the node may have lost its own record along with its data.
+                let wants_vote = existing.voter || self.awaits_promotion(existing.node_id);
+                return self.replace(existing, member, wants_vote, deadline).await;
             }
-            // Another node answered where it says that it is, so whoever else is known to be there is so no more. The
-            // leader asks nobody about itself.
+            // The joining node has just responded to a probe at this address, so another member's record of the same
+            // address is stale. The leader is not probed, so if it is the joining node, check for an address conflict.
             if join.name == own.name {
-                refuse_taken_address(&members, &member)?;
+                refuse_if_address_is_in_use(&members, &member)?;
             }
-            return self.readdress(known, member, join.voter, deadline).await;
+            return self.update_member(existing, member, join.voter, deadline).await;
         }
-        refuse_taken_address(&members, &member)?;
+        refuse_if_address_is_in_use(&members, &member)?;
         if self.admin.was_removed(member.node_id, deadline).await? {
-            // It may not have heard of it, and would not give up what it has for an invitation.
-            self.admin.tell_removed(&member).await;
+            // The node may not know of its removal, and would then refuse to discard its data when invited.
+            self.admin.notify_removed(&member).await;
             if join.asked_by != AskedBy::Operator {
-                return Err(does_not_come_back(&member));
+                return Err(removed_node_error(&member));
             }
         }
-        self.refuse_if_former_lives(&members, &member).await?;
-        // Damaged before it was let in: no vote of it counts.
+        self.refuse_if_name_is_in_use(&members, &member).await?;
+        // The node was found corrupt before it became a member, so it has no vote and can safely be wiped.
         let replaces = (join.asked_by == AskedBy::Damaged).then_some(member.node_id);
-        self.let_in(member, replaces, join.voter, deadline).await
+        self.admit(member, replaces, join.voter, deadline).await
     }
 
-    /// Invites a node, removes the former incarnations of its name, and adds it as a learner.
-    pub(super) async fn let_in(
+    /// Invites a node, removes previous incarnations with its name, and adds it as a learner.
+    pub(super) async fn admit(
         &self,
         mut member: Member,
         replaces: Option<NodeId>,
@@ -155,41 +164,44 @@ impl Parts {
     ) -> Result<Member, RequestError> {
         let cluster_id = (self.info)().cluster_id;
         member.node_id = self.admin.invite(&member.raft_addr, cluster_id, replaces).await?;
-        for former in self.members().iter().filter(|present| present.name == member.name) {
-            if former.node_id == member.node_id {
+        for previous in self.members().iter().filter(|current| current.name == member.name) {
+            if previous.node_id == member.node_id {
                 continue;
             }
-            log::info!("{} came back as a new incarnation; the former one is removed", member.name);
-            self.admin.change(MemberChange::Remove(former.node_id), deadline).await?;
+            log::info!(
+                "removing the previous incarnation of {}, which has rejoined as a new one",
+                member.name
+            );
+            self.admin.change(MemberChange::Remove(previous.node_id), deadline).await?;
         }
         let change = MemberChange::AddLearner { member: member.clone(), wants_vote };
         self.admin.change(change, deadline).await?;
         log::info!("{} joined as a learner", member.name);
         let own = (self.info)().raft_addr;
-        if is_local(&own) && !is_local(&member.raft_addr) {
+        if is_loopback(&own) && !is_loopback(&member.raft_addr) {
             log::warn!(
-                "{} is on another machine, and is told to call this node at {own}, which means itself to it: set \
-                 raft_advertise_addr here to an address at which others reach this node",
+                "{} is on another machine and cannot reach this node at the loopback address {own}; set \
+                 raft_advertise_addr on this node to an address that the other nodes can reach",
                 member.name
             );
         }
         Ok(member)
     }
 
-    /// Two living nodes of one name would push each other out forever.
-    async fn refuse_if_former_lives(
+    /// Refuses the join if a member with the same name is still running. The two would evict each other indefinitely.
+    async fn refuse_if_name_is_in_use(
         &self,
         members: &[Member],
-        asked: &Member,
+        requested: &Member,
     ) -> Result<(), RequestError> {
-        for former in members.iter().filter(|present| present.name == asked.name) {
-            let answers = self.admin.introduce(&former.raft_addr).await;
-            if answers.is_ok_and(|info| info.node_id == former.node_id) {
+        for previous in members.iter().filter(|current| current.name == requested.name) {
+            let probe = self.admin.fetch_peer_info(&previous.raft_addr).await;
+            if probe.is_ok_and(|info| info.node_id == previous.node_id) {
                 return Err(RequestError::NodeConflict {
                     detail: format!(
-                        "another node named {} is a member and answers at {}: give the one at {} a name of its own, or \
-                         remove the other first",
-                        former.name, former.raft_addr, asked.raft_addr
+                        "a member named {} is already running at {}; give the node at {} a unique name, or \
+                         remove the existing member first",
+                        previous.name, previous.raft_addr, requested.raft_addr
                     ),
                 });
             }
@@ -197,38 +209,50 @@ impl Parts {
         Ok(())
     }
 
-    /// A member that is there already: corrects its addresses if they changed.
-    async fn readdress(
+    /// Updates an existing member's addresses and its eligibility for promotion, if either has changed.
+    async fn update_member(
         &self,
-        known: &Member,
-        asked: Member,
+        existing: &Member,
+        requested: Member,
         wants_vote: bool,
         deadline: Instant,
     ) -> Result<Member, RequestError> {
-        let candidate = self.is_candidate(known.node_id);
-        let same = known.raft_addr == asked.raft_addr && known.http_addr == asked.http_addr;
-        if known.raft_addr != asked.raft_addr {
-            self.refuse_copy(known, &asked).await?;
+        let promotion_pending = self.awaits_promotion(existing.node_id);
+        let is_unchanged =
+            existing.raft_addr == requested.raft_addr && existing.http_addr == requested.http_addr;
+        if existing.raft_addr != requested.raft_addr {
+            self.refuse_if_cloned(existing, &requested).await?;
         }
-        if !same || (wants_vote && !known.voter && !candidate) {
-            let wants_vote = wants_vote || known.voter || candidate;
-            let change = MemberChange::Readdress { member: asked.clone(), wants_vote };
+        if !is_unchanged || (wants_vote && !existing.voter && !promotion_pending) {
+            let wants_vote = wants_vote || existing.voter || promotion_pending;
+            let change = MemberChange::Readdress { member: requested.clone(), wants_vote };
             self.admin.change(change, deadline).await?;
         }
-        Ok(Member { voter: known.voter, ..asked })
+        Ok(Member { voter: existing.voter, ..requested })
     }
 
-    /// Two nodes with one identity would correct each other's addresses for ever. One that has two addresses says the same of
-    /// itself at both.
-    async fn refuse_copy(&self, known: &Member, asked: &Member) -> Result<(), RequestError> {
-        let there = timeout(COPY_LIMIT, self.admin.introduce(&known.raft_addr)).await;
-        match there {
-            Ok(Ok(info)) if info.node_id == known.node_id && info.raft_addr == known.raft_addr => {
+    /// Refuses an address change that comes from a copy of a running member. Two nodes with one identity would
+    /// overwrite each other's address indefinitely.
+    ///
+    /// A single node that is reachable at both addresses is not refused, because it advertises its new address even
+    /// when it is probed at the old one.
+    async fn refuse_if_cloned(
+        &self,
+        existing: &Member,
+        requested: &Member,
+    ) -> Result<(), RequestError> {
+        let probe =
+            timeout(OLD_ADDRESS_PROBE_TIMEOUT, self.admin.fetch_peer_info(&existing.raft_addr))
+                .await;
+        match probe {
+            Ok(Ok(info))
+                if info.node_id == existing.node_id && info.raft_addr == existing.raft_addr =>
+            {
                 Err(RequestError::NodeConflict {
                     detail: format!(
-                        "{} runs at {}, and the node at {} has a copy of its data directory: stop one of the two, and give it \
-                         an empty directory and a node_id of its own",
-                        known.name, known.raft_addr, asked.raft_addr
+                        "{} is running at {}, and the node at {} uses a copy of its data directory; stop one \
+                         of them, and give it an empty data directory and a unique node_id",
+                        existing.name, existing.raft_addr, requested.raft_addr
                     ),
                 })
             }
@@ -236,107 +260,117 @@ impl Parts {
         }
     }
 
-    /// Whether a member is a learner that shall become a voter.
-    fn is_candidate(&self, node_id: NodeId) -> bool {
-        let is_it = |peer: &Peer| peer.member.node_id == node_id;
-        self.admin.peers().iter().any(|peer| is_it(peer) && peer.wants_vote)
+    /// Returns whether a member is a learner that awaits promotion.
+    fn awaits_promotion(&self, node_id: NodeId) -> bool {
+        let is_target = |peer: &Peer| peer.member.node_id == node_id;
+        self.admin.peers().iter().any(|peer| is_target(peer) && peer.wants_vote)
     }
 
-    /// Waits for the promotion that [`Parts::steer`] makes; it goes on when time is up. A learner that has to
-    /// wait for another one is not waited for.
-    async fn wait_for_vote(&self, added: &Member, deadline: Instant) {
+    /// Waits for [`Shared::run_autopilot`] to promote the learner. At the deadline it returns, and the promotion
+    /// happens later. Returns immediately if learners are promoted in pairs and this one has no partner yet
+    /// ([`Shared::awaits_second_learner`]).
+    async fn wait_for_promotion(&self, added: &Member, deadline: Instant) {
         loop {
             let is_voter =
                 self.members().iter().any(|member| member.node_id == added.node_id && member.voter);
-            if is_voter || !self.admin.leads() || self.is_kept_waiting(added.node_id) {
+            if is_voter || !self.admin.leads() || self.awaits_second_learner(added.node_id) {
                 return;
             }
-            self.steer().await;
-            if !self.admin.context().pause(deadline).await {
+            self.run_autopilot().await;
+            if !self.admin.pause(deadline).await {
                 return;
             }
         }
     }
 
-    /// `POST /remove`.
+    /// Handles `POST /remove`.
     pub(super) async fn remove(self, remove: Remove) -> Result<(), RequestError> {
         let deadline = Instant::now() + remove.timeout;
         if !self.admin.leads() {
             let timeout = Admin::inner_timeout(remove.timeout);
             let request = Request::Remove(Remove { timeout, ..remove.clone() });
-            return self.admin.pass_on(request, remove.timeout).await;
+            return self.admin.forward_to_leader(request, remove.timeout).await;
         }
-        let changing = self.begin_change(deadline).await?;
+        let guard = self.begin_change(deadline).await?;
         self.admin.confirm_leadership().await?;
         let members = self.members();
-        let member = find(&members, &remove.name)?;
+        let member = find_member(&members, &remove.name)?;
         if member.voter && members.iter().filter(|member| member.voter).count() == 1 {
             return Err(RequestError::Refused {
                 detail: format!(
-                    "{} is the last voter: a cluster cannot be without one",
+                    "cannot remove {}: it is the last voter of the cluster",
                     member.name
                 ),
             });
         }
-        if member.node_id == self.admin.context().own_id() {
-            drop(changing);
-            self.admin.step_aside(deadline).await?;
+        if member.node_id == self.admin.own_id() {
+            drop(guard);
+            self.admin.transfer_to_best_voter(deadline).await?;
             let timeout = deadline.saturating_duration_since(Instant::now());
             return self
                 .admin
-                .pass_on(Request::Remove(Remove { timeout, ..remove }), timeout)
+                .forward_to_leader(Request::Remove(Remove { timeout, ..remove }), timeout)
                 .await;
         }
         self.admin.change(MemberChange::Remove(member.node_id), deadline).await?;
-        log::info!("{} was removed request_id={}", member.name, name_of(&remove.trace));
-        self.admin.tell_removed(&member).await;
+        log::info!(
+            "removed member {} request_id={}",
+            member.name,
+            request_id_for_log(&remove.trace)
+        );
+        self.admin.notify_removed(&member).await;
         Ok(())
     }
 
-    /// `POST /transfer`.
+    /// Handles `POST /transfer`.
     pub(super) async fn transfer(self, transfer: Transfer) -> Result<(), RequestError> {
         let deadline = Instant::now() + transfer.timeout;
-        let member = find(&self.members(), &transfer.name)?;
+        let member = find_member(&self.members(), &transfer.name)?;
         if !member.voter {
             return Err(RequestError::Refused {
-                detail: format!("{} is a learner and cannot lead", member.name),
+                detail: format!("cannot transfer leadership to {}: it is a learner", member.name),
             });
         }
         match self.admin.leads() {
-            true if member.node_id == self.admin.context().own_id() => Ok(()),
+            true if member.node_id == self.admin.own_id() => Ok(()),
             true => {
-                log::info!("{} is to lead request_id={}", member.name, name_of(&transfer.trace));
-                self.admin.hand_over(&member, deadline).await
+                log::info!(
+                    "transferring leadership to {} request_id={}",
+                    member.name,
+                    request_id_for_log(&transfer.trace)
+                );
+                self.admin.transfer_leadership_to(&member, deadline).await
             }
             false => {
                 let timeout = Admin::inner_timeout(transfer.timeout);
                 let request = Request::Transfer(Transfer { timeout, ..transfer.clone() });
-                self.admin.pass_on(request, transfer.timeout).await
+                self.admin.forward_to_leader(request, transfer.timeout).await
             }
         }
     }
 }
 
-/// Whoever asks for itself may not know that it was let in and removed since.
-fn does_not_come_back(removed: &Member) -> RequestError {
+/// Returns the error for a removed node that requests to join without an operator. That node may not know that it was
+/// ever added and removed.
+fn removed_node_error(removed: &Member) -> RequestError {
     RequestError::Refused {
         detail: format!(
-            "{} was removed from this cluster and does not come back by itself: join it again by POST /join, or \
-             start it with an empty data directory",
+            "{} was removed from this cluster and cannot rejoin automatically; add it again with POST /join, \
+             or start it with an empty data directory",
             removed.name
         ),
     }
 }
 
-fn find(members: &[Member], name: &str) -> Result<Member, RequestError> {
+fn find_member(members: &[Member], name: &str) -> Result<Member, RequestError> {
     members.iter().find(|member| member.name == name).cloned().ok_or_else(|| {
         let names: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();
         RequestError::UnknownNode { name: name.into(), members: names.join(", ") }
     })
 }
 
-/// Whether an address means the machine that uses it.
-fn is_local(address: &str) -> bool {
+/// Returns whether `address` is a loopback address.
+fn is_loopback(address: &str) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']');
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
@@ -347,7 +381,7 @@ fn check_name(name: &str) -> Result<(), RequestError> {
         true => Ok(()),
         false => Err(RequestError::Refused {
             detail: format!(
-                "{name:?} is not a node name: use 1 to 64 letters, digits, dots, dashes and underscores"
+                "invalid node name {name:?}: use 1 to 64 letters, digits, dots, dashes and underscores"
             ),
         }),
     }
@@ -358,21 +392,23 @@ fn check_address(address: &str) -> Result<(), RequestError> {
     match port.and_then(|(_, port)| port.parse::<u16>().ok()) {
         Some(port) if port > 0 && address.len() <= 255 => Ok(()),
         _ => Err(RequestError::Refused {
-            detail: format!("{address:?} is not an address: give host:port, as in 10.0.0.2:7001"),
+            detail: format!(
+                "invalid address {address:?}: expected host:port, such as 10.0.0.2:7001"
+            ),
         }),
     }
 }
 
-fn refuse_taken_address(members: &[Member], asked: &Member) -> Result<(), RequestError> {
+fn refuse_if_address_is_in_use(members: &[Member], requested: &Member) -> Result<(), RequestError> {
     match members
         .iter()
-        .find(|member| member.raft_addr == asked.raft_addr && member.name != asked.name)
+        .find(|member| member.raft_addr == requested.raft_addr && member.name != requested.name)
     {
         None => Ok(()),
         Some(holder) => Err(RequestError::NodeConflict {
             detail: format!(
-                "{} is the address of {}; remove that one first",
-                asked.raft_addr, holder.name
+                "address {} already belongs to member {}; remove that member first",
+                requested.raft_addr, holder.name
             ),
         }),
     }
@@ -380,15 +416,15 @@ fn refuse_taken_address(members: &[Member], asked: &Member) -> Result<(), Reques
 
 #[cfg(test)]
 mod tests {
-    use super::is_local;
+    use super::is_loopback;
 
     #[test]
-    fn a_loopback_address_is_local() {
+    fn loopback_addresses_are_recognized() {
         for local in ["127.0.0.1:7001", "127.1.2.3:7001", "[::1]:7001", "localhost:7001"] {
-            assert!(is_local(local), "{local}");
+            assert!(is_loopback(local), "{local}");
         }
         for other in ["10.0.0.1:7001", "[fd00::1]:7001", "node1:7001", "localhost.example:7001"] {
-            assert!(!is_local(other), "{other}");
+            assert!(!is_loopback(other), "{other}");
         }
     }
 }

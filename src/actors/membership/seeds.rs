@@ -1,36 +1,46 @@
-//! What a node asks others over HTTP while it is not, or not sure to be, in the right cluster.
+//! The HTTP requests that a node uses to discover and join the right cluster.
+
+use std::net::IpAddr;
 
 use futures_util::future::BoxFuture;
 
 use crate::actors::peer::handshake::PeerInfo;
 use crate::types::AskedBy;
 
-/// The HTTP interfaces of other nodes. Errors are for the log.
+/// A client for the HTTP API of other nodes. An error is a string that is meant for log messages.
 pub trait Seeds: Send + Sync + 'static {
-    /// `POST /join` at `seed`: asks it to let this node in.
+    /// Sends `POST /join` for this node to `seed`.
     fn join(
         &self,
         seed: &str,
         own: &PeerInfo,
         voter: bool,
-        asked_by: AskedBy,
+        initiator: AskedBy,
     ) -> BoxFuture<'static, Result<(), String>>;
 
-    /// Asks the node at `address` for its cluster; `None` if it belongs to none.
+    /// Returns the cluster of the node at `address`, or `None` if it belongs to none.
     fn cluster(&self, address: &str) -> BoxFuture<'static, Result<Option<Cluster>, String>>;
+
+    /// Returns the current IP addresses of `seed`, each with a string that can be passed to [`Seeds::join`] and
+    /// [`Seeds::cluster`] to connect to exactly that IP address. If the list is empty, callers use `seed` as it is.
+    fn resolve(&self, _seed: &str) -> BoxFuture<'static, Vec<(IpAddr, String)>> {
+        Box::pin(std::future::ready(Vec::new()))
+    }
 }
 
-/// A cluster as one of its nodes tells of it.
+/// A cluster as reported by one of its nodes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Cluster {
     /// The Raft address of its leader, if one is known.
     pub leader: Option<String>,
-    pub members: Vec<MemberOfIt>,
+    pub members: Vec<ClusterMember>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct MemberOfIt {
+pub struct ClusterMember {
     pub name: String,
     pub raft_addr: String,
     pub voter: bool,
 }
+#[doc(hidden)]
+pub use self::ClusterMember as MemberOfIt;

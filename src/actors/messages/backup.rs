@@ -6,37 +6,37 @@ use bytes::Bytes;
 use super::{Read, RequestError, Trace};
 use crate::types::{ClusterId, LogId, Revision};
 
-/// Asks for all of a state, as the bytes of a backup (docs/FORMAT.md).
+/// Requests a snapshot of the whole store in the backup format (docs/FORMAT.md).
 #[derive(Debug, Clone, Message)]
 #[rtype(result = "Result<Backup, RequestError>")]
 pub struct TakeBackup {
-    /// Of which state.
+    /// The read options, such as the consistency level, with which the snapshot is pinned.
     pub of: Read,
     pub trace: Trace,
 }
 
-/// The answer to [`TakeBackup`]. The state is pinned while this lives.
+/// The response to [`TakeBackup`]. It keeps the state pinned until it is dropped.
 pub struct Backup {
     pub cluster_id: ClusterId,
     pub revision: Revision,
-    /// The last log entry whose effect it holds.
+    /// The last log entry that the backup includes.
     pub applied: LogId,
     pub chunks: Chunks,
 }
 
-/// The bytes of a backup, a bounded number at a time; whoever takes one waits for the disk. Ends after the first
-/// error, and what came before it is then no backup.
+/// The bytes of a backup, in chunks of bounded size. Fetching a chunk blocks on disk I/O. The iterator stops after the
+/// first error, and the preceding chunks are then not a valid backup.
 pub type Chunks = Box<dyn Iterator<Item = Result<Bytes, RequestError>> + Send>;
 
-/// Asks for all of a state, as the file that an etcd of it would have.
+/// Requests a snapshot of the whole store as an etcd database file.
 #[derive(Clone, Message)]
 #[rtype(result = "Result<EtcdFile, RequestError>")]
 pub struct TakeEtcdFile {
-    /// Of which state.
+    /// The read options, such as the consistency level, with which the snapshot is pinned.
     pub of: Read,
     pub trace: Trace,
 }
 
-/// The answer to [`TakeEtcdFile`]: tells the length of the file, which takes a walk over the store, and gives its bytes. The state
-/// is pinned while this or the bytes live.
+/// The response to [`TakeEtcdFile`]: a function that scans the store to compute the file's length, and returns it with
+/// the chunks. The state stays pinned until both the function and the chunks are dropped.
 pub type EtcdFile = Box<dyn FnOnce() -> Result<(u64, Chunks), RequestError> + Send>;

@@ -1,4 +1,5 @@
-//! Messages to the replica actor: what a node of an eventually consistent store is asked about itself and the others.
+//! Messages to the replica actor of an eventually consistent store: queries about the node and its peers, and
+//! membership changes.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -8,11 +9,13 @@ use std::time::Duration;
 use actix::prelude::*;
 use bytes::Bytes;
 
+#[doc(hidden)]
+pub use self::OriginHistory as Lives;
 use super::RequestError;
-pub use crate::eventual::{Dot, Lives, Origin, Stamp};
-use crate::types::Key;
+pub use crate::eventual::{Dot, Origin, OriginHistory, Stamp, StoreId};
+use crate::types::{ClusterId, Key};
 
-/// Where requests about the replica enter the node.
+/// The entry points for requests to the replica actor.
 #[derive(Clone)]
 pub struct Replicas {
     pub exchange: Recipient<Exchange>,
@@ -21,18 +24,29 @@ pub struct Replicas {
     pub leave: Recipient<Leave>,
     pub digest: Recipient<GetDigest>,
     pub wait: Recipient<AwaitVersion>,
+    /// Returns this node's origin history.
     pub lives: Recipient<GetLives>,
     pub mode: Arc<Mode>,
 }
 
-/// Whether the node has what it needs to take writes.
+/// The recipients of requests that concern the identity of the store.
+#[derive(Clone)]
+#[non_exhaustive]
+pub struct ReplicaAdmin {
+    pub store_id: Recipient<GetStoreId>,
+    pub join: Recipient<JoinReplica>,
+    pub follow: Recipient<FollowCluster>,
+}
+
+/// A flag that shows whether the node is ready to accept writes.
 #[derive(Debug, Default)]
 pub struct Mode(AtomicU8);
 
 impl Mode {
     const NORMAL: u8 = 1;
 
-    /// A new node gets the data of the others first.
+    /// Returns whether the node is in its initial sync: it is new, and accepts no writes until it has fetched the data
+    /// of its peers.
     pub fn is_syncing(&self) -> bool {
         self.0.load(Ordering::Acquire) != Mode::NORMAL
     }
@@ -42,16 +56,17 @@ impl Mode {
     }
 }
 
-/// A question of another node, as it came.
+/// An encoded request from another node.
 #[derive(Debug, Clone, Message)]
 #[rtype(result = "Result<Bytes, RequestError>")]
 pub struct Exchange {
+    /// The encoded request.
     pub question: Bytes,
-    /// Where it came from.
+    /// The sender's address.
     pub from: Option<IpAddr>,
 }
 
-/// Asks who the members are, this node among them.
+/// Requests the list of members, including this node.
 #[derive(Debug, Clone, Copy, Message)]
 #[rtype(result = "Vec<ReplicaMember>")]
 pub struct GetReplicas;
@@ -63,25 +78,51 @@ pub struct ReplicaMember {
     /// Milliseconds since the Unix epoch.
     pub last_seen_ms: u64,
     pub joined_ms: u64,
-    /// It has been silent for so long that lists leave it out. Deletions still wait for it.
+    /// Whether the member has been unreachable long enough to be omitted from listings. Tombstone garbage collection
+    /// still waits for it.
     pub is_missing: bool,
 }
 
-/// Makes the node at an address a member, with all who are with it.
+/// Adds the node at an address as a member, together with the members that it knows.
 #[derive(Debug, Clone, Message)]
 #[rtype(result = "Result<(), RequestError>")]
 pub struct AddReplica {
     pub address: String,
 }
 
-/// Has a node leave the others: this one, if none is named.
+/// Adds the node at `address` as a member, together with the members that it knows, but only if it is named `name`.
+#[derive(Debug, Clone, Message)]
+#[rtype(result = "Result<(), RequestError>")]
+pub struct JoinReplica {
+    pub name: String,
+    pub address: String,
+    /// Whether the node may belong to another store, which is then merged with this one.
+    pub merges_stores: bool,
+}
+
+/// Adds the other members of this node's Raft cluster to the eventually consistent store. A node that belongs to
+/// another Raft cluster is not added.
+#[derive(Debug, Clone, Message)]
+#[rtype(result = "()")]
+pub struct FollowCluster {
+    pub cluster: ClusterId,
+    /// The name and the address of each member.
+    pub members: Vec<(String, String)>,
+}
+
+/// Requests the ID of the store. A new node has none while it waits for its seeds.
+#[derive(Debug, Clone, Copy, Message)]
+#[rtype(result = "Option<StoreId>")]
+pub struct GetStoreId;
+
+/// Removes the named node from the store, or this node if `name` is `None`.
 #[derive(Debug, Clone, Message)]
 #[rtype(result = "Result<(), RequestError>")]
 pub struct Leave {
     pub name: Option<String>,
 }
 
-/// Asks for what tells whether two nodes have the same data.
+/// Requests a digest with which the data of two nodes can be compared.
 #[derive(Debug, Clone, Copy, Message)]
 #[rtype(result = "Result<DataDigest, RequestError>")]
 pub struct GetDigest;
@@ -93,12 +134,12 @@ pub struct DataDigest {
     pub vector: String,
 }
 
-/// Asks which revisions are of this node's past; waits until its present life has begun.
+/// Requests the origins that this node has run under, with their revisions. Waits until the current origin has started.
 #[derive(Debug, Clone, Copy, Message)]
 #[rtype(result = "Result<Lives, RequestError>")]
 pub struct GetLives;
 
-/// Waits until this node has a version of a key, or a later one.
+/// Waits until this node has the given version of a key, or a later one.
 #[derive(Debug, Clone, Message)]
 #[rtype(result = "Result<(), RequestError>")]
 pub struct AwaitVersion {

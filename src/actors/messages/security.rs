@@ -1,4 +1,4 @@
-//! What is needed to judge who may do what.
+//! The node state that authentication and authorization need.
 
 use std::sync::Arc;
 
@@ -7,12 +7,12 @@ use tokio::sync::watch;
 use crate::env::{Clock, Random};
 use crate::types::Access;
 
-/// See the module. Cheap to clone.
+/// The access rules, clocks and random source used for authentication and authorization. Cheap to clone.
 #[derive(Clone)]
 pub struct Security {
-    /// Users and their rights, as this node has applied them.
+    /// Users and their permissions, as applied on this node.
     pub access: watch::Receiver<Arc<Access>>,
-    /// The clock of the log in milliseconds, by which tokens end.
+    /// The log clock in milliseconds, by which tokens expire.
     pub log_ms: Arc<dyn Fn() -> u64 + Send + Sync>,
     pub wall: Arc<dyn Clock>,
     pub random: Arc<dyn Random>,

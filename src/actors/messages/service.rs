@@ -1,15 +1,15 @@
-//! Where a message goes that needs no mailbox.
+//! Message recipients that can bypass the actor's mailbox.
 
 use std::sync::Arc;
 
 use actix::{MailboxError, Message, Recipient};
 use futures_util::future::BoxFuture;
 
-/// The answer to a message, or that its actor has ended.
+/// The future response to a message, or an error if its actor has stopped.
 pub type Answer<M> = BoxFuture<'static, Result<<M as Message>::Result, MailboxError>>;
 
-/// Takes messages as a [`Recipient`] does, but may carry them out in the sender's own task. So a message needs its answer to be
-/// awaited, and ends where it stands when that is dropped.
+/// A message sink like [`Recipient`] that may handle messages in the sender's own task. The response must therefore be
+/// awaited, and dropping it cancels the work at its current point.
 pub struct Service<M: Message>(Arc<dyn Fn(M) -> Answer<M> + Send + Sync>);
 
 impl<M: Message> Service<M> {

@@ -1,4 +1,4 @@
-//! A state to read from: what the answer to [`Read`](super::Read) lends.
+//! The read-only view of the store that a [`Read`](super::Read) returns.
 
 use std::sync::Arc;
 
@@ -6,77 +6,92 @@ use super::RequestError;
 use crate::eventual::Stamp;
 pub use crate::storage::bolt::KeyValue;
 pub use crate::storage::kv::{ChangeId, ChangeKind, Version};
-use crate::types::{Key, KeyRange, Lease, LeaseId, Record, Revision};
+use crate::types::{
+    Key, KeyRange, Lease, LeaseId, Operation, Outcome, Record, RequestId, Revision,
+};
 
 /// An immutable state of the store at one revision. Reading never waits for a writer.
 pub trait View: Send + Sync {
-    /// Revision of the last write this state holds.
+    /// Returns the revision of the last write in this state.
     fn revision(&self) -> Revision;
 
-    /// The record of `key`.
+    /// Returns the record of `key`.
     fn get(&self, key: &Key) -> Result<Option<Record>, RequestError>;
 
-    /// What the present version of `key` is stamped with, in an eventually consistent store.
+    /// Returns the version metadata of `key`, in an eventually consistent store.
     fn stamp(&self, _key: &Key) -> Result<Option<Stamp>, RequestError> {
         Ok(None)
     }
 
-    /// The records of a range in key order, backwards when `reverse`. With `keys_only` the records'
-    /// values are empty and large values are not read from disk.
+    /// Returns the records of a range in key order, descending if `reverse`. With `keys_only`, the values are empty and
+    /// large values are not read from disk.
     fn scan(&self, range: &KeyRange, reverse: bool, keys_only: bool) -> Scan<'_>;
 
-    /// The same state, for a walk over much of it: what is not in memory is read and not kept there.
+    /// Returns an uncached view of the same state, for a large scan: pages that are read from disk do not enter the
+    /// cache.
     fn in_passing(&self) -> Arc<dyn View>;
 
-    /// This state as it was right after `revision`, as far back as the past is kept.
+    /// Returns the state immediately after `revision`, if that is within retained history.
     fn at(&self, revision: Revision) -> Result<Arc<dyn View>, NotKept> {
         let oldest = self.oldest_revision();
         match revision < oldest {
             true => Err(NotKept::Trimmed { oldest }),
-            false => self.before(ChangeId::behind(revision)),
+            false => self.before(ChangeId::after_revision(revision)),
         }
     }
 
-    /// This state as it was right before a change, which may be in the middle of a revision, as long as the change is there: it may
-    /// have been given up.
+    /// Returns the state immediately before `change`, which may be in the middle of a revision. This works for a
+    /// compacted change too, until it is physically removed.
     fn before(&self, change: ChangeId) -> Result<Arc<dyn View>, NotKept>;
 
-    /// The oldest revision that [`View::at`] gives.
+    /// Returns the oldest revision that [`View::at`] accepts.
     fn oldest_revision(&self) -> Revision;
 
-    /// What became of `key` up to this state, newest first, as far back as the past is kept.
+    /// Returns the retained versions of `key` up to this state, newest first.
     fn history(&self, key: &Key) -> Result<Box<dyn History>, RequestError>;
 
-    /// A lease. The past of leases is not kept: a state of an earlier revision tells of them as they are.
+    /// Returns a lease. Leases have no history, so a view of an earlier revision returns their current state.
     fn lease(&self, id: LeaseId) -> Result<Option<Lease>, RequestError>;
 
-    /// The leases behind `after`, or all, in the order of their ids.
+    /// Returns the leases in id order, starting after `after` if it is given.
     fn leases(&self, after: Option<LeaseId>) -> Leases;
 
-    /// The keys of a lease behind `after`, or all, in their order.
+    /// Returns the keys of a lease in key order, starting after `after` if it is given.
     fn lease_keys(&self, id: LeaseId, after: Option<&Key>) -> LeaseKeys;
+
+    /// Returns the outcome that a retry of the write with this request id would get, or `None` if this state has
+    /// applied no write with that id. If `operation` is `None`, the retry is assumed to have the same operation as the
+    /// original write.
+    fn session_outcome(
+        &self,
+        _request_id: &RequestId,
+        _operation: Option<&Operation>,
+    ) -> Result<Option<Outcome>, RequestError> {
+        Ok(None)
+    }
 }
 
-/// What [`View::leases`] walks; ends after the first error.
+/// The iterator of [`View::leases`]. It stops after the first error.
 pub type Leases = Box<dyn Iterator<Item = Result<Lease, RequestError>>>;
 
-/// What [`View::lease_keys`] walks; ends after the first error.
+/// The iterator of [`View::lease_keys`]. It stops after the first error.
 pub type LeaseKeys = Box<dyn Iterator<Item = Result<Key, RequestError>>>;
 
-/// What [`View::scan`] walks; ends after the first error.
+/// The iterator of [`View::scan`]. It stops after the first error.
 pub type Scan<'a> = Box<dyn Iterator<Item = Result<(Key, Record), RequestError>> + 'a>;
 
-/// What [`View::history`] walks; ends after the first error.
+/// The iterator of [`View::history`]. It stops after the first error.
 pub trait History: Iterator<Item = Result<Version, RequestError>> {
-    /// At the end of the walk: whether earlier versions may be missing because they are not kept any more.
+    /// Returns whether the history is truncated: earlier versions may be missing because they were trimmed. Valid once
+    /// the iterator is exhausted.
     fn is_cut(&self) -> bool;
 }
 
-/// Why a revision cannot be read.
+/// The reason why a revision cannot be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NotKept {
-    /// `oldest` is the first revision that can.
+    /// The revision was trimmed; `oldest` is the first readable one.
     Trimmed { oldest: Revision },
-    /// The store has come to `revision` only.
+    /// The revision is in the future; `revision` is the current one.
     Future { revision: Revision },
 }

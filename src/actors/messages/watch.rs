@@ -1,12 +1,12 @@
-//! What passes between a watch and the node: the question, and the events that answer it.
+//! The watch request, and the events that it produces.
 //!
-//! Events are shared: a change that a thousand watchers asked for is one [`Event`], and those who asked for the same
-//! keys get the same [`Batch`]. The first watcher that sends it encodes it, once for all ([`Event::wire`],
-//! [`Batch::wire`]); this floor does not know how that is spelt.
+//! Events are shared: a change that matches a thousand watchers is one [`Event`], and watchers of the same range get
+//! the same [`Batch`]. The first watcher to send one encodes it for all of them ([`Event::wire`], [`Batch::wire`]).
+//! This layer does not know the encoding.
 
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
-use std::task::Context;
+use std::task::{Context, Waker};
 use std::time::Duration;
 
 use actix::prelude::*;
@@ -17,49 +17,60 @@ use super::{ChangeKind, RequestError};
 use crate::actors::watch::Share;
 use crate::types::{Key, KeyRange, Record, Revision};
 
-/// Asks to be told of the changes of a range, from this node's own applied state: all of them are committed, and
-/// they may come later than on other nodes.
+/// Subscribes to the changes of a range in this node's applied state. All events are committed, but may arrive later
+/// than on other nodes.
 #[derive(Debug, Clone, Message)]
 #[rtype(result = "Result<Watching, RequestError>")]
 pub struct Watch {
     pub range: KeyRange,
-    /// The first revision to tell of; one that is still to come is waited for. `None`: the next one.
+    /// The first revision to deliver, which may be in the future. `None` means the next revision.
     pub from: Option<Revision>,
-    /// Whether events carry the record that was there before.
+    /// Whether events include the previous record.
     pub previous: bool,
-    /// How long to be silent before an empty batch says how far this watch has come; `None` for as long as nothing happens.
+    /// The idle time after which an empty batch reports the watch's progress. `None` disables these reports.
     pub progress_every: Option<Duration>,
 }
 
-/// The answer to [`Watch`].
+/// The response to [`Watch`].
 pub struct Watching {
     /// Revision of the node's state.
     pub revision: Revision,
-    /// The first revision that the feed tells of.
+    /// The first revision that the feed delivers.
     pub next: Revision,
     pub feed: Feed,
 }
 
-/// Batches in order; after an error it ends. A watch lasts as long as its feed.
-pub type Feed = Pin<Box<dyn Tell>>;
+/// An ordered stream of batches, which ends after an error. Dropping it cancels the watch.
+pub type Feed = Pin<Box<dyn WatchStream>>;
 
-/// What a feed is.
-pub trait Tell: Stream<Item = Result<Arc<Batch>, RequestError>> + Send {
-    /// All up to here was told, whether or not a batch has said so; also of a feed that has ended. The task is woken when the
-    /// node has come further.
+/// The stream of event batches of one watch.
+pub trait WatchStream: Stream<Item = Result<Arc<Batch>, RequestError>> + Send {
+    /// Returns [`WatchStream::position`], and wakes the task when the node applies further writes.
     fn through(&self, cx: &mut Context<'_>) -> Revision;
-}
 
-/// A change, as watchers are told of it.
+    /// Returns the revision up to which all events were delivered, even if no batch reported it or the feed has ended.
+    fn position(&self) -> Revision {
+        self.through(&mut Context::from_waker(Waker::noop()))
+    }
+
+    /// Returns the oldest revision that could be read when the watch began.
+    fn oldest_revision(&self) -> Revision {
+        0
+    }
+}
+#[doc(hidden)]
+pub use self::WatchStream as Tell;
+
+/// A change, as delivered to watchers.
 pub struct Event {
     pub revision: Revision,
     pub kind: ChangeKind,
     pub key: Key,
-    /// What was put; nothing of a delete.
+    /// The new record, or `None` for a delete.
     pub record: Option<Record>,
-    /// What was there before, if a watcher asked for that.
+    /// The previous record, if a watcher requested it.
     pub previous: Option<Record>,
-    /// Counts the event among what is held for watchers.
+    /// The event's share of the memory budget for watchers.
     _share: Option<Share>,
     plain: OnceLock<Bytes>,
     with_previous: OnceLock<Bytes>,
@@ -77,33 +88,37 @@ impl Event {
         Event { revision, kind, key, record, previous, _share: None, plain, with_previous }
     }
 
-    /// Has `share` end with the event.
-    pub(in crate::actors) fn counted(self, share: Share) -> Event {
+    /// Attaches `share`, which is released when the event is dropped.
+    pub(in crate::actors) fn with_share(self, share: Share) -> Event {
         Event { _share: Some(share), ..self }
     }
 
-    /// Bytes that it keeps in memory, what `wire` makes aside.
+    /// Returns the event's size in memory, excluding the encodings cached by `wire`.
     pub fn len_bytes(&self) -> usize {
-        let of = |record: &Option<Record>| record.as_ref().map_or(0, |record| record.value.len());
-        size_of::<Event>() + self.key.as_bytes().len() + of(&self.record) + of(&self.previous)
+        let value_len =
+            |record: &Option<Record>| record.as_ref().map_or(0, |record| record.value.len());
+        size_of::<Event>()
+            + self.key.as_bytes().len()
+            + value_len(&self.record)
+            + value_len(&self.previous)
     }
 
-    /// The event on the wire, with the record before or without, made once.
-    pub fn wire(&self, with_previous: bool, make: impl FnOnce(&Event) -> Bytes) -> Bytes {
-        let place = if with_previous { &self.with_previous } else { &self.plain };
-        place.get_or_init(|| make(self)).clone()
+    /// Returns the encoded event, with or without the previous record. `encode` runs once for each form.
+    pub fn wire(&self, with_previous: bool, encode: impl FnOnce(&Event) -> Bytes) -> Bytes {
+        let cache = if with_previous { &self.with_previous } else { &self.plain };
+        cache.get_or_init(|| encode(self)).clone()
     }
 }
 
-/// Events in order, for all who asked for the same.
+/// An ordered batch of events, shared by all watchers with the same request.
 pub struct Batch {
     pub events: Vec<Arc<Event>>,
-    /// The last revision of which nothing comes after this batch: where a watch can be resumed. The last events may
-    /// be of the revision after it.
+    /// The revision up to which all events have been delivered once this batch is, so that a watch can resume after it.
+    /// The last events of the batch may belong to the next revision, which is then incomplete.
     pub through: Revision,
-    /// Whether the watchers asked for what was there before.
+    /// Whether the watchers requested previous records.
     pub with_previous: bool,
-    /// Whether it was read for one watcher alone, and is not among what the node holds for all.
+    /// Whether the batch was read for a single watcher, outside the node's shared memory budget.
     pub is_own: bool,
     len_bytes: usize,
     wire: OnceLock<Vec<Bytes>>,
@@ -120,13 +135,13 @@ impl Batch {
         Batch { events, through, with_previous, is_own, len_bytes, wire: OnceLock::new() }
     }
 
-    /// As [`Event::len_bytes`].
+    /// Returns the sum of [`Event::len_bytes`] over its events.
     pub fn len_bytes(&self) -> usize {
         self.len_bytes
     }
 
-    /// The batch on the wire, made once.
-    pub fn wire(&self, make: impl FnOnce(&Batch) -> Vec<Bytes>) -> &[Bytes] {
-        self.wire.get_or_init(|| make(self))
+    /// Returns the encoded batch. `encode` runs only once.
+    pub fn wire(&self, encode: impl FnOnce(&Batch) -> Vec<Bytes>) -> &[Bytes] {
+        self.wire.get_or_init(|| encode(self))
     }
 }

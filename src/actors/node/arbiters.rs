@@ -1,4 +1,4 @@
-//! On which threads the actors of a node run.
+//! The placement of a node's actors on threads.
 
 use std::ffi::CStr;
 
@@ -6,30 +6,30 @@ use actix::prelude::*;
 
 use crate::threads;
 
-/// Where actors run.
+/// The threading model of a node.
 #[derive(Debug, Clone)]
 pub enum Threads {
-    /// Storage, checkpoints and log each on a thread of their own; Raft on this one, which shall be that of
-    /// [`Environment::runtime`](super::Environment::runtime): the actor, the library and the peer connections then wake each other
-    /// without a call of the system (docs/DESIGN.md, "Consensus has one thread").
+    /// Storage, checkpoints and the log each have their own thread. Raft runs on `consensus`, which must be the thread
+    /// of [`Environment::runtime`](super::Environment::runtime), so that the actor, openraft and the peer connections
+    /// wake each other without a system call (docs/design/consensus.md, "Threading model").
     Dedicated { consensus: ArbiterHandle },
-    /// All on the thread that starts the node: a simulation.
+    /// All actors run on the thread that starts the node, as in a simulation.
     Here,
 }
 
-/// Starts an actor on a thread of its own, or here.
-pub(super) fn place<A: Actor<Context = Context<A>>>(
+/// Starts an actor on a new thread or on the current one, as `threads` specifies.
+pub(super) fn start_actor<A: Actor<Context = Context<A>>>(
     threads: &Threads,
     arbiters: &mut Vec<Arbiter>,
     name: &'static CStr,
-    make: impl FnOnce(&mut Context<A>) -> A + Send + 'static,
+    new_actor: impl FnOnce(&mut Context<A>) -> A + Send + 'static,
 ) -> Addr<A> {
     match threads {
-        Threads::Here => A::create(make),
+        Threads::Here => A::create(new_actor),
         Threads::Dedicated { .. } => {
             let arbiter = Arbiter::new();
             arbiter.spawn_fn(|| threads::name(name));
-            let address = A::start_in_arbiter(&arbiter.handle(), make);
+            let address = A::start_in_arbiter(&arbiter.handle(), new_actor);
             arbiters.push(arbiter);
             address
         }

@@ -1,9 +1,9 @@
-//! Opens what the disk holds, and decides what a node does whose data are damaged.
+//! Opening the data directory, and handling corruption found at startup.
 //!
-//! A node that a quorum can do without starts all the same, and takes no part ([`Standing::Damaged`]): what cannot be
-//! opened is left as it is, an empty store or log in memory stands in for it, and the membership actor asks
-//! to be replaced (`crate::actors::membership`). One that is needed refuses, and says what is damaged: its damaged data may be
-//! all that there is.
+//! A corrupt node that is not needed for a quorum starts anyway, but does not participate ([`Standing::Damaged`]).
+//! Files that cannot be opened are left untouched, an empty in-memory store or log takes their place, and the
+//! membership actor requests a replacement (`crate::actors::membership`). A node that is needed refuses to start and
+//! reports the corruption, because its data may be the only copy.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use arc_swap::ArcSwapOption;
 
 use super::{Environment, NodeError, NodeOptions};
 use crate::actors::OnFatal;
-use crate::actors::place::Place;
+use crate::actors::identity_store::IdentityStore;
 use crate::actors::raft::state_machine::stored_members;
 use crate::actors::raft::types::has_quorum_without;
 use crate::storage::disk::MemDisk;
@@ -21,7 +21,7 @@ use crate::storage::log::{Log, LogWriter, Recovery};
 use crate::storage::reserve;
 use crate::types::{ClusterId, NodeId};
 
-/// What a node starts with.
+/// The opened contents of a data directory.
 pub(super) struct Opened {
     pub identity: Identity,
     pub log: Log,
@@ -29,16 +29,16 @@ pub(super) struct Opened {
     pub kv: Kv,
 }
 
-/// Opens what the disk holds. What a crash left is written again, for which a full disk has the reserve.
-pub(super) fn open_with_room(
+/// Opens the data directory. Crash recovery writes to the disk, so if that is full, releases the reserve and retries.
+pub(super) fn open_releasing_reserve(
     options: &NodeOptions,
-    around: &Environment,
+    env: &Environment,
 ) -> Result<Opened, NodeError> {
-    match open(options, around) {
+    match open(options, env) {
         Err(error) if error.is_disk_full() => {
-            log::warn!("the disk is full, so the reserve is given back for the start: {error}");
-            match reserve::give_up(&*around.disk).map_err(NodeError::Reserve)? {
-                true => open(options, around),
+            log::warn!("the disk is full; releasing the reserved space in order to start: {error}");
+            match reserve::remove_leftover(&*env.disk).map_err(NodeError::Reserve)? {
+                true => open(options, env),
                 false => Err(error),
             }
         }
@@ -46,33 +46,36 @@ pub(super) fn open_with_room(
     }
 }
 
-fn open(options: &NodeOptions, around: &Environment) -> Result<Opened, NodeError> {
-    let mut identity = identity(options, around)?;
-    let disk = &around.disk;
-    let mut damage = None;
-    let log = sound(Log::open(disk.clone(), options.log.clone()), &mut damage)?;
-    let kv = sound(Kv::open(disk.clone(), options.store.clone()), &mut damage)?;
+fn open(options: &NodeOptions, env: &Environment) -> Result<Opened, NodeError> {
+    let mut identity = load_identity(options, env)?;
+    let disk = &env.disk;
+    let mut corruption = None;
+    let log = unless_corrupt(Log::open(disk.clone(), options.log.clone()), &mut corruption)?;
+    let kv = unless_corrupt(Kv::open(disk.clone(), options.store.clone()), &mut corruption)?;
     if let (Some((log, ..)), Some(kv)) = (&log, &kv) {
-        sound(check_joint(log, &kv.reader()), &mut damage)?;
+        unless_corrupt(check_no_gap(log, &kv.reader()), &mut corruption)?;
     }
-    if let Some(damage) = damage {
+    if let Some(corruption) = corruption {
         let reader = kv.as_ref().map(Kv::reader);
-        let replaceable = Replaceable::of(options);
-        if !replaceable.is(reader.as_ref(), identity.node_id) {
-            if reader.is_none() && replaceable.is_wanted {
+        let policy = ReplacementPolicy::from_options(options);
+        if !policy.can_replace(reader.as_ref(), identity.node_id) {
+            if reader.is_none() && policy.is_enabled {
                 log::error!(
-                    "who the members are cannot be read either: with `seeds`, the HTTP addresses of other members, this \
-                     node would ask them to replace it"
+                    "the member list is unreadable too; set `seeds` to the HTTP addresses of other members so \
+                     that this node can request its replacement"
                 );
             }
-            return Err(damage);
+            return Err(corruption);
         }
-        log::error!("{damage}");
-        mark(&mut identity);
+        log::error!("{corruption}");
+        mark_corrupt(&mut identity);
         identity.store(disk)?;
     } else if identity.standing == Standing::Damaged && !options.rules.replace_damaged {
-        // Nothing was given up for the note: it is as after any other restart.
-        log::warn!("damage was found on this node before; it is not to be replaced, and goes on");
+        // An earlier run marked the node as corrupt but discarded none of its data, so it can resume as after an
+        // ordinary restart.
+        log::warn!(
+            "corruption was found on this node in an earlier run; starting anyway because membership.replace_damaged is off"
+        );
         identity.standing = Standing::Invited;
         identity.store(disk)?;
     }
@@ -80,32 +83,32 @@ fn open(options: &NodeOptions, around: &Environment) -> Result<Opened, NodeError
         Some(opened) => opened,
         None => Log::open(Arc::new(MemDisk::new()), options.log.clone())?,
     };
-    tell(&recovery);
+    log_recovery(&recovery);
     let kv = match kv {
         Some(kv) => kv,
-        None => Kv::stand_in(disk.clone(), options.store.clone())?,
+        None => Kv::placeholder(disk.clone(), options.store.clone())?,
     };
     Ok(Opened { identity, log, log_writer, kv })
 }
 
-/// Reads this node's identity, or draws one for an empty data directory, and finishes what a crash
+/// Loads this node's identity, or generates one for an empty data directory. Completes a reset that a crash
 /// interrupted.
-fn identity(options: &NodeOptions, around: &Environment) -> Result<Identity, IdentityError> {
-    let stored = Identity::load(&around.disk)?;
-    tell_directory(&around.disk.locate(""), stored.as_ref());
+fn load_identity(options: &NodeOptions, env: &Environment) -> Result<Identity, IdentityError> {
+    let stored = Identity::load(&env.disk)?;
+    log_directory(&env.disk.locate(""), stored.as_ref());
     let mut identity = match stored.clone() {
         Some(identity) if identity.standing == Standing::Restoring => {
-            let file = around.disk.locate(identity::FILE);
+            let file = env.disk.locate(identity::FILE);
             return Err(IdentityError::HalfRestored { file });
         }
-        // Before the name: with the wrong command, that differs too.
+        // Checked before the name, which also differs if the wrong command was used.
         Some(identity) if identity.is_eventual != options.is_eventual => {
-            let directory = around.disk.locate("");
+            let directory = env.disk.locate("");
             return Err(IdentityError::OtherKind { directory, is_eventual: identity.is_eventual });
         }
         Some(identity) if identity.name != options.name => {
             return Err(IdentityError::OtherNode {
-                file: around.disk.locate(identity::FILE),
+                file: env.disk.locate(identity::FILE),
                 stored: identity.name,
                 configured: options.name.clone(),
             });
@@ -113,72 +116,74 @@ fn identity(options: &NodeOptions, around: &Environment) -> Result<Identity, Ide
         Some(identity) => identity,
         None => Identity {
             name: options.name.clone(),
-            node_id: around.random.next_u64(),
+            node_id: env.random.next_u64(),
             cluster_id: ClusterId::NONE,
             standing: Standing::Invited,
             is_eventual: options.is_eventual,
         },
     };
     if identity.standing == Standing::Resetting {
-        log::info!("finishing the reset that was interrupted");
-        let io = |source| IdentityError::Io { file: around.disk.locate(""), source };
-        for name in around.disk.list().map_err(io)? {
+        log::info!("completing an interrupted reset of this node");
+        let io = |source| IdentityError::Io { file: env.disk.locate(""), source };
+        for name in env.disk.list().map_err(io)? {
             if name != identity::FILE {
-                around.disk.remove(&name).map_err(io)?;
+                env.disk.remove(&name).map_err(io)?;
             }
         }
-        around.disk.sync_dir().map_err(io)?;
+        env.disk.sync_dir().map_err(io)?;
         identity.standing = Standing::Invited;
     }
-    // Who has others to ask asks them first (`crate::actors::membership::founding`).
+    // A node with seeds or peers queries them before it bootstraps (`crate::actors::membership::discovery`).
     let own = options.raft_advertise_addr.as_ref().unwrap_or(&options.raft_addr);
-    let asks_nobody =
+    let has_no_peers =
         options.seeds.is_empty() && options.cluster.iter().all(|address| address == own);
-    if options.founds && asks_nobody && !identity.cluster_id.is_some() {
-        identity.cluster_id = ClusterId(around.random.next_u128());
+    if options.founds && has_no_peers && !identity.cluster_id.is_some() {
+        identity.cluster_id = ClusterId(env.random.next_u128());
         identity.standing = Standing::Founder;
     }
     if stored.as_ref() != Some(&identity) {
-        identity.store(&around.disk)?;
+        identity.store(&env.disk)?;
     }
     Ok(identity)
 }
 
-/// A wrong directory, or one whose volume is not there, looks like a new node.
-fn tell_directory(directory: &str, stored: Option<&Identity>) {
+/// Logs the data directory, because a wrong path or an unmounted volume looks like a new node.
+fn log_directory(directory: &str, stored: Option<&Identity>) {
     match stored {
         None => {
-            log::info!("the data directory is {directory}; a new node begins, since it is empty")
+            log::info!("data directory {directory} is empty; initializing a new node")
         }
         Some(Identity { name, node_id, .. }) => {
-            log::info!("the data directory is {directory}; it holds {name} ({node_id:016x})");
+            log::info!(
+                "opened data directory {directory} of node {name} (incarnation {node_id:016x})"
+            );
         }
     }
 }
 
-/// What was opened; nothing if it is damaged, which is noted, the first time.
-fn sound<T, E: Into<NodeError>>(
+/// Returns the opened value, or `None` if it is corrupt. The first corruption error is stored in `corruption`.
+fn unless_corrupt<T, E: Into<NodeError>>(
     opened: Result<T, E>,
-    damage: &mut Option<NodeError>,
+    corruption: &mut Option<NodeError>,
 ) -> Result<Option<T>, NodeError> {
     let error = match opened {
         Ok(opened) => return Ok(Some(opened)),
         Err(error) => error.into(),
     };
-    match error.is_damage() {
+    match error.is_corrupt() {
         true => {
-            damage.get_or_insert(error);
+            corruption.get_or_insert(error);
             Ok(None)
         }
         false => Err(error),
     }
 }
 
-fn tell(recovery: &Recovery) {
+fn log_recovery(recovery: &Recovery) {
     match &recovery.torn {
-        None => log::info!("the log is whole: {} entries", recovery.entries),
+        None => log::info!("Raft log verified: {} entries", recovery.entries),
         Some(torn) => log::info!(
-            "the log has {} entries; a write that was never acknowledged was cut off {} at {}",
+            "Raft log recovered: {} entries; discarded an incomplete, unacknowledged write from {} at offset {}",
             recovery.entries,
             torn.segment,
             torn.offset
@@ -186,41 +191,42 @@ fn tell(recovery: &Recovery) {
     }
 }
 
-/// The log must reach back to what the store holds.
-fn check_joint(log: &Log, reader: &KvReader) -> Result<(), NodeError> {
+/// Checks that there is no gap between the store's applied index and the start of the log.
+fn check_no_gap(log: &Log, reader: &KvReader) -> Result<(), NodeError> {
     let applied = reader.snapshot().applied();
-    match log.state().gap_behind(applied) {
+    match log.state().gap_after(applied) {
         Some(purged) => Err(NodeError::Gap { applied, purged }),
         None => Ok(()),
     }
 }
 
-/// Notes that a node takes no part any more, unless it is on its way to another life.
-fn mark(identity: &mut Identity) {
+/// Marks the node as corrupt, so that it no longer participates. Does nothing unless it is a regular member: a node
+/// that was removed or is being reset, for example, keeps that status.
+fn mark_corrupt(identity: &mut Identity) {
     if matches!(identity.standing, Standing::Invited | Standing::Founder) {
         identity.standing = Standing::Damaged;
     }
 }
 
-/// Whether the cluster can do without this node until it is replaced.
+/// The settings that decide whether the cluster can do without this node until it is replaced.
 #[derive(Clone, Copy)]
-struct Replaceable {
-    is_wanted: bool,
+struct ReplacementPolicy {
+    is_enabled: bool,
     has_seeds: bool,
 }
 
-impl Replaceable {
-    fn of(options: &NodeOptions) -> Replaceable {
-        Replaceable {
-            is_wanted: options.rules.replace_damaged,
+impl ReplacementPolicy {
+    fn from_options(options: &NodeOptions) -> ReplacementPolicy {
+        ReplacementPolicy {
+            is_enabled: options.rules.replace_damaged,
             has_seeds: !options.seeds.is_empty() || !options.cluster.is_empty(),
         }
     }
 
-    /// Of a node that cannot read its membership its seeds are asked, if it has some.
-    fn is(self, reader: Option<&KvReader>, own: NodeId) -> bool {
+    /// Returns whether the node can be replaced. If its membership is unreadable, it needs seeds to contact.
+    fn can_replace(self, reader: Option<&KvReader>, own: NodeId) -> bool {
         let members = reader.map(|reader| stored_members(&reader.snapshot()).unwrap_or_default());
-        self.is_wanted
+        self.is_enabled
             && match members.filter(|members| !members.is_empty()) {
                 Some(members) => has_quorum_without(&members, own),
                 None => self.has_seeds,
@@ -228,23 +234,24 @@ impl Replaceable {
     }
 }
 
-/// What ends the node, with a note before it if that is for damage: the next start would meet it again.
-pub(super) fn noting_damage(
+/// Wraps `on_fatal` so that a replaceable node is first marked as corrupt if corruption is the cause. The next start
+/// would otherwise fail on the same corruption.
+pub(super) fn with_corruption_marking(
     on_fatal: OnFatal,
-    place: Arc<Place>,
+    identity_store: Arc<IdentityStore>,
     reader: KvReader,
     log: Arc<ArcSwapOption<Log>>,
     options: &NodeOptions,
 ) -> OnFatal {
-    let replaceable = Replaceable::of(options);
+    let policy = ReplacementPolicy::from_options(options);
     Arc::new(move |reason| {
-        let of_log = log.load().as_ref().and_then(|log| log.damage());
-        let mut damages = [reader.damage(), of_log].into_iter().flatten();
-        if damages.any(|damage| reason.contains(&damage))
-            && replaceable.is(Some(&reader), place.identity().node_id)
-            && let Err(error) = place.change(mark)
+        let log_corruption = log.load().as_ref().and_then(|log| log.last_corruption());
+        let mut corruptions = [reader.damage(), log_corruption].into_iter().flatten();
+        if corruptions.any(|corruption| reason.contains(&corruption))
+            && policy.can_replace(Some(&reader), identity_store.identity().node_id)
+            && let Err(error) = identity_store.change(mark_corrupt)
         {
-            log::error!("cannot note that this node is damaged: {error}");
+            log::error!("failed to mark this node as corrupt: {error}");
         }
         on_fatal(reason);
     })

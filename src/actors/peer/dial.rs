@@ -1,4 +1,4 @@
-//! Making a connection: to an address, in a version that both ends speak.
+//! Outgoing connections, with protocol version negotiation.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,10 +13,10 @@ use crate::env::Random;
 use crate::metrics::Metrics;
 use crate::types::Level;
 
-/// How long a TCP connect may take.
+/// The timeout of a TCP connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What all calls of a node share.
+/// The state shared by all outgoing connections of a node.
 #[derive(Clone)]
 pub struct Dialer {
     pub network: Arc<dyn Network>,
@@ -25,22 +25,22 @@ pub struct Dialer {
     pub versions: Versions,
     pub random: Arc<dyn Random>,
     pub metrics: Arc<Metrics>,
-    /// This node's PeerInfo as of now; it changes when the node joins a cluster.
+    /// Returns this node's current `PeerInfo`, which changes when the node joins a cluster.
     pub info: Arc<dyn Fn() -> PeerInfo + Send + Sync>,
 }
 
-/// A connection whose other end is known.
+/// A connection that has completed the handshake.
 pub struct Dialed {
     pub stream: Box<dyn Stream>,
     pub info: PeerInfo,
-    /// What is spoken on it.
+    /// The negotiated protocol version.
     pub version: Level,
 }
 
-/// Why there is no connection.
+/// The error from establishing a connection.
 #[derive(Debug, thiserror::Error)]
 pub enum DialError {
-    #[error("no connection within {CONNECT_TIMEOUT:?}")]
+    #[error("connection timed out after {CONNECT_TIMEOUT:?}")]
     TimedOut,
     #[error(transparent)]
     Io(#[from] std::io::Error),
@@ -49,47 +49,48 @@ pub enum DialError {
 }
 
 impl Dialer {
-    /// Connects to whoever answers at `address`.
+    /// Connects to `address` and performs the handshake. If the peer rejects the version, retries with the one that it
+    /// offers.
     pub async fn dial(&self, address: &str, purpose: Purpose) -> Result<Dialed, DialError> {
         let first = self.versions.first_for(address);
-        let theirs = match self.dial_in(first, address, purpose).await {
+        let theirs = match self.dial_version(first, address, purpose).await {
             Err(DialError::Handshake(HandshakeError::Rejected(Reject::Version {
                 theirs, ..
             }))) if theirs != first => theirs,
             dialed => return dialed,
         };
-        let spoken = self.versions.of_members();
-        if spoken.contains(&theirs) {
-            return self.dial_in(theirs, address, purpose).await;
+        let allowed = self.versions.of_members();
+        if allowed.contains(&theirs) {
+            return self.dial_version(theirs, address, purpose).await;
         }
         let error = match self.versions.known().contains(&theirs) {
             true => HandshakeError::Outgrown {
-                who: "it".into(),
+                who: "the peer".into(),
                 version: theirs,
-                level: *spoken.start(),
+                level: *allowed.start(),
             },
-            false => Reject::Version { theirs, ours: *spoken.end() }.into(),
+            false => Reject::Version { theirs, ours: *allowed.end() }.into(),
         };
         Err(error.into())
     }
 
-    async fn dial_in(
+    async fn dial_version(
         &self,
         version: Level,
         address: &str,
         purpose: Purpose,
     ) -> Result<Dialed, DialError> {
         let nonce = self.random.next_u128();
-        match self.dial_with(nonce, version, address, purpose).await {
-            // It may have another secret, too, and shows that to the other nonce (`super::secret`).
+        match self.dial_once(nonce, version, address, purpose).await {
+            // The peer may have a second secret, which it uses if the nonce's lowest bit is flipped (`super::secret`).
             Err(DialError::Handshake(HandshakeError::Rejected(Reject::WrongSecret))) => {
-                self.dial_with(nonce ^ 1, version, address, purpose).await
+                self.dial_once(nonce ^ 1, version, address, purpose).await
             }
             dialed => dialed,
         }
     }
 
-    async fn dial_with(
+    async fn dial_once(
         &self,
         nonce: u128,
         version: Level,

@@ -1,4 +1,4 @@
-//! Frames: the unit that travels between nodes.
+//! The frame format of the peer protocol.
 //!
 //! ```text
 //! offset  bytes  field
@@ -9,39 +9,40 @@
 //!     16      …  payload
 //! ```
 //!
-//! The length is checked against the reader's bound before anything is allocated, and the buffer then grows
-//! with the bytes that really arrive. The checksum guards against damage, not against malice.
+//! The length is checked against the reader's limit before anything is allocated, and the buffer then grows only as
+//! bytes arrive. The checksum detects corruption, not tampering.
 
 use std::io;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// Bytes before the payload.
+/// The size of the frame header.
 pub const HEADER_BYTES: usize = 16;
 
-/// Most payload bytes of a frame between nodes that know each other.
+/// The maximum payload size after the handshake.
 pub const MAX_PAYLOAD_BYTES: usize = crate::codec::MAX_ENCODED_BYTES;
 
-/// Most payload bytes of a frame from a stranger: a handshake needs a few hundred.
+/// The maximum payload size from an unauthenticated peer. A handshake needs a few hundred bytes.
 pub const MAX_HANDSHAKE_BYTES: usize = 4 * 1024;
 
-/// Frames that are queued up are written together, in one call of the system, up to about so many bytes.
+/// The approximate limit up to which queued frames are coalesced into one system call.
 pub const BATCH_BYTES: usize = 64 * 1024;
 
-/// A buffer for writing up to this size is used again.
-const KEPT_BUFFER_BYTES: usize = 256 * 1024;
+/// The maximum capacity of a write buffer that is kept for reuse.
+const MAX_REUSED_BUFFER_BYTES: usize = 256 * 1024;
 
-/// Both ends read through a buffer of this size, so that a small frame costs one call of the system, not three.
+/// The size of the read buffer at both ends, so that a small frame costs one system call instead of three.
 pub const READ_BUFFER_BYTES: usize = 32 * 1024;
 
-/// Room that is made for a payload ahead of its bytes. Most entries with what is around them fit, and are not moved.
+/// The maximum memory that is reserved for payload bytes that have not arrived yet. Most log entries fit in one step,
+/// together with the request that carries them, so they need no reallocation.
 const READ_STEP_BYTES: usize = 1024 * 1024;
 
 /// Request numbers wrap at 56 bits: at a million requests a second, after 2,000 years.
 const NUMBER_BITS: u32 = 56;
 
-/// What a frame is for.
+/// The type of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     Handshake = 1,
@@ -57,16 +58,20 @@ pub struct Frame {
     pub payload: Bytes,
 }
 
-/// Why no frame could be read.
+/// The error from reading a frame.
 #[derive(Debug, thiserror::Error)]
 pub enum FrameError {
     #[error("the connection was closed")]
     Closed,
-    #[error("a frame of {len_bytes} bytes where at most {max_bytes} are allowed")]
+    #[error("a frame of {len_bytes} bytes exceeds the limit of {max_bytes} bytes")]
     TooLarge { len_bytes: usize, max_bytes: usize },
-    #[error("kind {0} is not known: not a ConureDB peer, or damaged")]
+    #[error(
+        "invalid frame type {0}: not a ConureDB Raft connection (wrong port?), or the data is corrupt"
+    )]
     UnknownKind(u8),
-    #[error("the checksum of a frame does not match: damaged, or not a ConureDB peer")]
+    #[error(
+        "frame checksum mismatch: the data is corrupt, or the remote end is not a ConureDB node"
+    )]
     Checksum,
     #[error(transparent)]
     Io(#[from] io::Error),
@@ -79,7 +84,7 @@ fn checksum(meta: &[u8], payload: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// Puts `frame` behind what is in `buffer`. The caller bounds the payload by [`MAX_PAYLOAD_BYTES`].
+/// Appends `frame` to `buffer`. Fails if the payload exceeds [`MAX_PAYLOAD_BYTES`].
 pub fn put(buffer: &mut BytesMut, frame: &Frame) -> io::Result<()> {
     put_header(buffer, frame)?;
     buffer.put_slice(&frame.payload);
@@ -98,72 +103,74 @@ fn put_header(buffer: &mut BytesMut, frame: &Frame) -> io::Result<()> {
     Ok(())
 }
 
-/// Frames that leave together. A long payload is the last of them, and is written from where it lies.
+/// A batch of frames for one write. A large payload ends the batch and is written without being copied.
 #[derive(Default)]
 pub struct Outgoing {
     buffer: BytesMut,
-    long: Bytes,
+    large_payload: Bytes,
 }
 
 impl Outgoing {
     pub fn has_room(&self) -> bool {
-        self.buffer.len() + self.long.len() < BATCH_BYTES
+        self.buffer.len() + self.large_payload.len() < BATCH_BYTES
     }
 
-    /// Adds a frame. The caller has seen that there is room.
+    /// Adds a frame. `has_room` must be true.
     pub fn add(&mut self, frame: Frame) -> io::Result<()> {
-        assert!(self.has_room(), "nothing follows a long payload");
+        assert!(self.has_room(), "cannot add a frame to a full batch");
         if frame.payload.len() < BATCH_BYTES {
             return put(&mut self.buffer, &frame);
         }
         put_header(&mut self.buffer, &frame)?;
-        self.long = frame.payload;
+        self.large_payload = frame.payload;
         Ok(())
     }
 
-    /// Writes all frames, and begins anew.
+    /// Writes all frames and empties the batch.
     pub async fn write(&mut self, writer: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
-        let long = std::mem::take(&mut self.long);
-        writer.write_all_buf(&mut Buf::chain(&self.buffer[..], long)).await?;
+        let large_payload = std::mem::take(&mut self.large_payload);
+        writer.write_all_buf(&mut Buf::chain(&self.buffer[..], large_payload)).await?;
         self.buffer.clear();
         writer.flush().await
     }
 }
 
-/// Writes all that is in `buffer` and empties it; what it grew to for a large frame is given back.
+/// Writes and clears `buffer`. Frees its memory if a large frame has made it grow.
 pub async fn write_all(
     writer: &mut (impl AsyncWrite + Unpin),
     buffer: &mut BytesMut,
 ) -> io::Result<()> {
     writer.write_all(buffer).await?;
     writer.flush().await?;
-    match buffer.capacity() > KEPT_BUFFER_BYTES {
+    match buffer.capacity() > MAX_REUSED_BUFFER_BYTES {
         true => *buffer = BytesMut::new(),
         false => buffer.clear(),
     }
     Ok(())
 }
 
-/// Writes one frame by itself.
+/// Writes a single frame.
 pub async fn write(writer: &mut (impl AsyncWrite + Unpin), frame: &Frame) -> io::Result<()> {
     let mut buffer = BytesMut::new();
     put(&mut buffer, frame)?;
     write_all(writer, &mut buffer).await
 }
 
-/// A frame whose header was read: its length is known, its payload still to come.
-pub struct Announced {
+/// A frame whose header has been read but whose payload has not.
+pub struct FrameHeader {
     pub len_bytes: usize,
     crc: u32,
     meta: [u8; 8],
     kind: Kind,
 }
+#[doc(hidden)]
+pub use self::FrameHeader as Announced;
 
-/// Reads a header. `Closed` when the stream ends before its first byte.
+/// Reads a header. Returns `Closed` if the stream ends before its first byte.
 pub async fn read_header(
     reader: &mut (impl AsyncRead + Unpin),
     max_bytes: usize,
-) -> Result<Announced, FrameError> {
+) -> Result<FrameHeader, FrameError> {
     let mut header = [0; HEADER_BYTES];
     if reader.read(&mut header[..1]).await? == 0 {
         return Err(FrameError::Closed);
@@ -184,17 +191,17 @@ pub async fn read_header(
     }
     let mut meta = [0; 8];
     meta.copy_from_slice(&header[8..]);
-    Ok(Announced { len_bytes, crc: field(4), meta, kind })
+    Ok(FrameHeader { len_bytes, crc: field(4), meta, kind })
 }
 
-/// Reads the payload that [`read_header`] announced, and checks it.
+/// Reads the payload that [`read_header`] announced, and verifies the checksum.
 pub async fn read_payload(
     reader: &mut (impl AsyncRead + Unpin),
-    announced: Announced,
+    header: FrameHeader,
 ) -> Result<Frame, FrameError> {
     let mut payload = BytesMut::new();
-    while payload.len() < announced.len_bytes {
-        let step = READ_STEP_BYTES.min(announced.len_bytes - payload.len());
+    while payload.len() < header.len_bytes {
+        let step = READ_STEP_BYTES.min(header.len_bytes - payload.len());
         if payload.len() == payload.capacity() {
             payload.reserve(step);
         }
@@ -202,23 +209,23 @@ pub async fn read_payload(
             return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
         }
     }
-    if checksum(&announced.meta, &payload) != announced.crc {
+    if checksum(&header.meta, &payload) != header.crc {
         return Err(FrameError::Checksum);
     }
-    let number = u64::from_le_bytes(announced.meta) >> 8;
-    Ok(Frame { kind: announced.kind, number, payload: payload.freeze() })
+    let number = u64::from_le_bytes(header.meta) >> 8;
+    Ok(Frame { kind: header.kind, number, payload: payload.freeze() })
 }
 
-/// Reads one frame of at most `max_bytes` of payload.
+/// Reads one frame with a payload of at most `max_bytes`.
 pub async fn read(
     reader: &mut (impl AsyncRead + Unpin),
     max_bytes: usize,
 ) -> Result<Frame, FrameError> {
-    let announced = read_header(reader, max_bytes).await?;
-    read_payload(reader, announced).await
+    let header = read_header(reader, max_bytes).await?;
+    read_payload(reader, header).await
 }
 
-/// The request number after `number`.
+/// Returns the request number after `number`.
 pub fn next_number(number: u64) -> u64 {
     (number + 1) & ((1 << NUMBER_BITS) - 1)
 }
@@ -238,7 +245,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn frames_travel_back_to_back() {
+    async fn consecutive_frames_round_trip() {
         let mut bytes = encoded(&frame(b"one")).await;
         bytes.extend(encoded(&frame(b"")).await);
         let mut reader = &bytes[..];
@@ -248,7 +255,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn short_and_long_frames_arrive_whole_through_a_narrow_pipe() {
+    async fn small_and_large_frames_round_trip_through_a_small_buffer() {
         let lengths = [5, BATCH_BYTES, 0, BATCH_BYTES - 1, 7, 2 * READ_STEP_BYTES + 1, 9];
         let frames = lengths.map(|len| Frame {
             payload: (0..len).map(|at| (at % 251) as u8).collect(),
@@ -274,20 +281,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn every_flipped_bit_and_every_cut_is_noticed() {
+    async fn bit_flips_and_truncation_are_detected() {
         let bytes = encoded(&frame(b"payload")).await;
         for bit in 0..bytes.len() * 8 {
-            let mut damaged = bytes.clone();
-            damaged[bit / 8] ^= 1 << (bit % 8);
-            assert!(read(&mut &damaged[..], 64).await.is_err(), "bit {bit}");
+            let mut corrupt = bytes.clone();
+            corrupt[bit / 8] ^= 1 << (bit % 8);
+            assert!(read(&mut &corrupt[..], 64).await.is_err(), "bit {bit}");
         }
         for len in 0..bytes.len() {
-            assert!(read(&mut &bytes[..len], 64).await.is_err(), "cut at {len}");
+            assert!(read(&mut &bytes[..len], 64).await.is_err(), "truncated at {len}");
         }
     }
 
     #[tokio::test]
-    async fn a_length_beyond_the_bound_is_refused_from_the_header_alone() {
+    async fn oversized_frame_is_refused_from_its_header() {
         let mut header = [0xff; HEADER_BYTES];
         header[8] = 2;
         let refused = read(&mut &header[..], MAX_PAYLOAD_BYTES).await;

@@ -1,29 +1,29 @@
-//! The first words on a connection: who is calling, who answers, and do both know the secret.
+//! The peer handshake: both ends identify themselves and prove that they know the cluster secret.
 //!
 //! ```text
-//! caller                                   answerer
-//!   Hello { version, purpose, info, nonce } ──▶   version spoken? right node? right cluster?
-//!   ◀── Welcome { version, info, nonce, proof }        else Reject { reason }, and close
-//!   Proof { proof } ──▶                                 proof right?
-//!   ◀── Accepted                                        else Reject { reason }, and close
+//! caller                                         listener
+//!   Hello { version, purpose, info, nonce } ──▶    checks version and certificate
+//!   ◀── Welcome { version, info, nonce, proof }    or Reject { reason }, and closes
+//!   Proof { proof } ──▶                            checks proof, node and cluster
+//!   ◀── Accepted                                   or Reject { reason }, and closes
 //! ```
 //!
-//! The caller's version is that of the connection. One that the answerer does not speak is rejected with the newest that it
-//! does, in which the caller may call again ([`super::dial`]).
+//! The connection uses the caller's protocol version. If the listener does not support it, the rejection names the
+//! listener's newest version, with which the caller may retry ([`super::dial`]).
 //!
-//! Who is at the wrong node, or in another cluster, hears so at the end, when it has proven the secret: what it says of itself
-//! is then worth a look ([`HandshakeError::Astray`]).
+//! A caller that has reached the wrong node or cluster is rejected only at the end, after it has proven the secret, so
+//! that its claimed identity can be trusted ([`HandshakeError::Astray`]).
 //!
-//! A proof is HMAC-SHA-256 (RFC 2104) under the cluster secret over a label that names the side and both
-//! first messages, nonces included: it is worth nothing on another connection or for the other side.
-//! Without a configured secret the key is empty, so that "no secret" only matches "no secret". While the secret is being changed a
-//! node has two (`secret`).
+//! A proof is an HMAC-SHA-256 (RFC 2104), keyed with the cluster secret, over a label that names the proving side
+//! (caller or listener) and over the first two messages, including their nonces. It cannot be replayed on another
+//! connection or reflected by the other side. If no secret is configured the key is empty, so such a node matches only
+//! others without a secret. During a secret rotation a node has two secrets (see the module `secret`).
 //!
-//! Over TLS the caller has shown a certificate, which has to be that of the node that it says it is.
+//! With TLS, the caller's certificate must match the node that it claims to be.
 //!
-//! [`Purpose::Member`] is for traffic inside one cluster: both ends hold the same cluster id, and the answerer
-//! is the very incarnation the caller wants (an address may have been given to another node).
-//! [`Purpose::Introduction`] is how a node outside is asked who it is and invited in.
+//! [`Purpose::Member`] is for traffic within a cluster: both ends must have the same cluster id, and the listener must
+//! be the exact incarnation that the caller expects, since an address may have been reassigned.
+//! [`Purpose::Introduction`] is for identifying and inviting a node outside the cluster.
 
 use std::time::Duration;
 
@@ -40,13 +40,13 @@ use super::versions::Versions;
 use crate::codec::{self, CodecError};
 use crate::types::{ClusterId, Level, NodeId};
 
-/// Begins every Hello, so that a stranger is recognized as one.
+/// The first bytes of every `Hello`, which distinguish it from other protocols.
 const MAGIC: [u8; 8] = *b"ConureDB";
 
-/// How long a handshake may take, network and all; bounds what a silent stranger can hold.
+/// The timeout of the whole handshake. It bounds how long an idle, unauthenticated connection holds resources.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What a node says of itself.
+/// The identity and addresses that a node presents.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerInfo {
     pub cluster_id: ClusterId,
@@ -57,12 +57,12 @@ pub struct PeerInfo {
     pub http_addr: String,
 }
 
-/// What a connection is for.
+/// The purpose of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Purpose {
-    /// Traffic between members; only the node `expect` may answer.
+    /// Traffic between members. Only the incarnation `expect` may accept it.
     Member { expect: NodeId },
-    /// Asking a node who it is, and inviting it.
+    /// Identifying a node and inviting it.
     Introduction,
 }
 
@@ -83,51 +83,61 @@ struct Welcome {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-enum Answer {
+enum Reply {
     Welcome { welcome: Welcome, proof: [u8; 32] },
     Accepted,
     Reject(Reject),
 }
 
-/// Why the answerer turned the caller away; told to the caller before the connection closes.
+/// The reason for rejecting a caller, sent to it before the connection closes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum Reject {
-    #[error("it speaks protocol version {theirs}, we speak {ours}: run the same release on both")]
+    #[error(
+        "protocol version mismatch: the peer uses version {theirs} and this node version {ours}; run the same release on both"
+    )]
     Version { theirs: Level, ours: Level },
-    #[error("it belongs to cluster {theirs}, not to {ours}")]
+    #[error(
+        "cluster ID mismatch: the node that was dialed belongs to cluster {theirs}, not {ours}"
+    )]
     WrongCluster { theirs: ClusterId, ours: ClusterId },
-    #[error("node {name} answers at this address as incarnation {found:016x}, not {wanted:016x}")]
+    #[error(
+        "incarnation mismatch: node {name} at this address is incarnation {found:016x}, not {wanted:016x}; it \
+        was reset or now belongs to another cluster. After `recover`, clear the data directories of the old \
+        members so that they can rejoin"
+    )]
     WrongNode { name: String, found: NodeId, wanted: NodeId },
     #[error("the cluster secrets differ: set the same cluster_secret on all nodes")]
     WrongSecret,
-    /// Only said over TLS.
+    /// Sent only over TLS.
     #[error("{why}")]
     OtherCertificate { why: String },
 }
 
-/// Why a handshake failed.
+/// The error of a failed handshake.
 #[derive(Debug, thiserror::Error)]
 pub enum HandshakeError {
     #[error(transparent)]
     Rejected(#[from] Reject),
-    /// A member whose program is older than what all members spoke when the cluster's level was raised.
+    /// The peer's version is too old: a member's protocol version is below the cluster's protocol level.
     #[error(
-        "{who} speaks protocol version {version}, and this cluster version {level} since all its members did: install \
-         the release of the other members there"
+        "{who} uses protocol version {version}, but this cluster has been upgraded to version {level}; \
+         install the same release there as on the other members"
     )]
     Outgrown { who: String, version: Level, level: Level },
-    /// The caller knows the secret, and wants another incarnation or cluster than is here.
+    /// The caller has reached the wrong node: it knows the secret but expects a different incarnation or cluster.
     #[error("{reject}")]
     Astray { caller: Box<PeerInfo>, reject: Reject },
-    #[error("it did not begin like a ConureDB node")]
+    #[error("invalid handshake: the peer is not a ConureDB node")]
     NotAPeer,
-    #[error("it left before it proved the cluster secret: the secrets differ, or it was stopped")]
+    #[error(
+        "the peer disconnected before proving the cluster secret: the secrets differ, or it was stopped"
+    )]
     LeftBeforeProof,
-    #[error("no handshake within {HANDSHAKE_TIMEOUT:?}")]
+    #[error("handshake timed out after {HANDSHAKE_TIMEOUT:?}")]
     TimedOut,
     #[error(transparent)]
     Frame(#[from] FrameError),
-    #[error("a handshake message cannot be read: {0}")]
+    #[error("failed to decode a handshake message: {0}")]
     Codec(#[from] CodecError),
 }
 
@@ -137,7 +147,7 @@ impl From<std::io::Error> for HandshakeError {
     }
 }
 
-/// One side's half of the proof, under one of the secrets.
+/// Computes the HMAC for one side's proof under `key`.
 fn mac(
     key: &[u8],
     side: &[u8],
@@ -150,8 +160,8 @@ fn mac(
     Ok(mac)
 }
 
-/// The secret under which the other side made this proof, if it is one of ours.
-fn proven<'a>(
+/// Returns the local secret that verifies `proof`, if any.
+fn matching_key<'a>(
     secret: &'a Secret,
     side: &[u8],
     hello: &Hello,
@@ -167,15 +177,20 @@ fn proven<'a>(
 }
 
 const CALLER: &[u8] = b"conuredb caller";
-const ANSWERER: &[u8] = b"conuredb answerer";
+const LISTENER: &[u8] = b"conuredb answerer";
 
-async fn say(stream: &mut dyn Stream, message: &impl Serialize) -> Result<(), HandshakeError> {
+async fn send_message(
+    stream: &mut dyn Stream,
+    message: &impl Serialize,
+) -> Result<(), HandshakeError> {
     let payload = Bytes::from(codec::encode(message)?);
     let mut stream = stream;
     Ok(frame::write(&mut stream, &Frame { kind: Kind::Handshake, number: 0, payload }).await?)
 }
 
-async fn hear<T: DeserializeOwned>(stream: &mut dyn Stream) -> Result<T, HandshakeError> {
+async fn receive_message<T: DeserializeOwned>(
+    stream: &mut dyn Stream,
+) -> Result<T, HandshakeError> {
     let mut stream = stream;
     let frame = frame::read(&mut stream, frame::MAX_HANDSHAKE_BYTES).await?;
     match frame.kind {
@@ -184,16 +199,16 @@ async fn hear<T: DeserializeOwned>(stream: &mut dyn Stream) -> Result<T, Handsha
     }
 }
 
-/// Who called, proven to know the secret.
+/// An authenticated caller.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Caller {
     pub info: PeerInfo,
     pub purpose: Purpose,
-    /// What is spoken on the connection.
+    /// The protocol version of the connection.
     pub version: Level,
 }
 
-/// The caller's side. Returns who answered, proven to know the secret.
+/// Performs the caller's side of the handshake. Returns the identity of the authenticated listener.
 pub async fn call(
     stream: &mut dyn Stream,
     version: Level,
@@ -204,27 +219,27 @@ pub async fn call(
 ) -> Result<PeerInfo, HandshakeError> {
     let hello = Hello { magic: MAGIC, version, purpose, info, nonce };
     let exchange = async {
-        say(stream, &hello).await?;
-        let (welcome, proof) = match hear(stream).await? {
-            Answer::Welcome { welcome, proof } => (welcome, proof),
-            Answer::Reject(reject) => return Err(reject.into()),
-            Answer::Accepted => return Err(HandshakeError::NotAPeer),
+        send_message(stream, &hello).await?;
+        let (welcome, proof) = match receive_message(stream).await? {
+            Reply::Welcome { welcome, proof } => (welcome, proof),
+            Reply::Reject(reject) => return Err(reject.into()),
+            Reply::Accepted => return Err(HandshakeError::NotAPeer),
         };
-        let Some(key) = proven(secret, ANSWERER, &hello, &welcome, &proof)? else {
+        let Some(key) = matching_key(secret, LISTENER, &hello, &welcome, &proof)? else {
             return Err(Reject::WrongSecret.into());
         };
         let proof: [u8; 32] = mac(key, CALLER, &hello, &welcome)?.finalize().into_bytes().into();
-        say(stream, &proof).await?;
-        match hear(stream).await? {
-            Answer::Accepted => Ok(welcome.info),
-            Answer::Reject(reject) => Err(reject.into()),
-            Answer::Welcome { .. } => Err(HandshakeError::NotAPeer),
+        send_message(stream, &proof).await?;
+        match receive_message(stream).await? {
+            Reply::Accepted => Ok(welcome.info),
+            Reply::Reject(reject) => Err(reject.into()),
+            Reply::Welcome { .. } => Err(HandshakeError::NotAPeer),
         }
     };
     timeout(HANDSHAKE_TIMEOUT, exchange).await.map_err(|_| HandshakeError::TimedOut)?
 }
 
-/// The answerer's side.
+/// Performs the listener's side of the handshake.
 pub async fn answer(
     opened: &mut Opened,
     info: PeerInfo,
@@ -235,49 +250,51 @@ pub async fn answer(
     let Opened { stream, certificate } = opened;
     let stream = &mut **stream;
     let exchange = async {
-        let hello: Hello = hear(stream).await?;
+        let hello: Hello = receive_message(stream).await?;
         if hello.magic != MAGIC {
             return Err(HandshakeError::NotAPeer);
         }
         if let Err(error) = check_version(&hello, versions) {
             let reject = Reject::Version { theirs: versions.newest(), ours: hello.version };
-            say(stream, &Answer::Reject(reject)).await?;
+            send_message(stream, &Reply::Reject(reject)).await?;
             return Err(error);
         }
-        let shown = certificate.as_ref();
-        if let Some(Err(why)) = shown.map(|it| it.check(&hello.info.name, &hello.info.raft_addr)) {
+        let presented = certificate.as_ref();
+        if let Some(Err(why)) =
+            presented.map(|it| it.check(&hello.info.name, &hello.info.raft_addr))
+        {
             let reject = Reject::OtherCertificate { why };
-            say(stream, &Answer::Reject(reject.clone())).await?;
+            send_message(stream, &Reply::Reject(reject.clone())).await?;
             return Err(reject.into());
         }
         let admitted = admit(&hello, &info);
         let welcome = Welcome { version: hello.version, info, nonce };
-        let key = secret.shown_to(hello.version, hello.nonce);
-        let proof = mac(key, ANSWERER, &hello, &welcome)?.finalize().into_bytes().into();
-        say(stream, &Answer::Welcome { welcome: welcome.clone(), proof }).await?;
-        let proof: [u8; 32] = match hear(stream).await {
+        let key = secret.proof_key(hello.version, hello.nonce);
+        let proof = mac(key, LISTENER, &hello, &welcome)?.finalize().into_bytes().into();
+        send_message(stream, &Reply::Welcome { welcome: welcome.clone(), proof }).await?;
+        let proof: [u8; 32] = match receive_message(stream).await {
             Err(HandshakeError::Frame(FrameError::Closed)) => {
                 return Err(HandshakeError::LeftBeforeProof);
             }
-            heard => heard?,
+            received => received?,
         };
-        if proven(secret, CALLER, &hello, &welcome, &proof)?.is_none() {
-            say(stream, &Answer::Reject(Reject::WrongSecret)).await?;
+        if matching_key(secret, CALLER, &hello, &welcome, &proof)?.is_none() {
+            send_message(stream, &Reply::Reject(Reject::WrongSecret)).await?;
             return Err(Reject::WrongSecret.into());
         }
         if let Err(reject) = admitted {
-            say(stream, &Answer::Reject(reject.clone())).await?;
+            send_message(stream, &Reply::Reject(reject.clone())).await?;
             return Err(HandshakeError::Astray { caller: Box::new(hello.info), reject });
         }
-        say(stream, &Answer::Accepted).await?;
+        send_message(stream, &Reply::Accepted).await?;
         let Hello { info, purpose, version, .. } = hello;
         Ok(Caller { info, purpose, version })
     };
     timeout(HANDSHAKE_TIMEOUT, exchange).await.map_err(|_| HandshakeError::TimedOut)?
 }
 
-/// Whether the caller's version is spoken with it. Who introduces itself is no member, and may be of the cluster that this
-/// node leaves its own for: it is understood as long as that is possible.
+/// Checks the caller's protocol version. A member must be at or above the cluster's level. An introduction may use any
+/// known version, because the caller is not a member and may belong to a cluster that this node is about to join.
 fn check_version(hello: &Hello, versions: &Versions) -> Result<(), HandshakeError> {
     let (version, level) = (hello.version, versions.level());
     if !versions.known().contains(&version) {
@@ -291,7 +308,7 @@ fn check_version(hello: &Hello, versions: &Versions) -> Result<(), HandshakeErro
     }
 }
 
-/// Whether the caller is where it wants to be.
+/// Checks that a member connection has reached the expected incarnation and cluster.
 fn admit(hello: &Hello, own: &PeerInfo) -> Result<(), Reject> {
     let Purpose::Member { expect } = hello.purpose else { return Ok(()) };
     if expect != own.node_id {
@@ -306,6 +323,12 @@ fn admit(hello: &Hello, own: &PeerInfo) -> Result<(), Reject> {
     }
     Ok(())
 }
+
+// Aliases for compatibility with release 0.1.
+#[doc(hidden)]
+pub use crate::types::NEWEST_LEVEL as PROTOCOL_VERSION;
+#[doc(hidden)]
+pub use PeerInfo as Card;
 
 #[cfg(test)]
 mod tests;

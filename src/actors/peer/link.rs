@@ -1,17 +1,16 @@
-//! The calling side: one kept connection to a peer with many requests in flight.
+//! The client side of the peer protocol: one persistent connection that multiplexes many requests.
 //!
-//! A [`Link`] connects when it is first used and again whenever the connection is gone. Its task owns
-//! the connection; callers queue requests (bounded by [`QUEUE_REQUESTS`]) and wait for the answer with
-//! the same number. How a call failed tells whether the peer may have seen it:
-//! [`LinkError::Unreachable`] was never sent, [`LinkError::Lost`] may have been. A caller that may ask another peer
-//! instead takes back what was not sent in time ([`LinkError::TakenBack`]).
+//! A [`Link`] connects on first use and reconnects on demand. Its task owns the connection. Callers queue requests (up
+//! to [`QUEUE_REQUESTS`]) and wait for the response with the same request number. The error shows whether the peer may
+//! have received a request: after [`LinkError::Unreachable`] it was never sent, after [`LinkError::Lost`] it may have
+//! been. A caller that can try another peer may withdraw a request that was not sent in time
+//! ([`LinkError::TakenBack`]).
 //!
-//! A peer that hangs, or a network that swallows packets, would keep a TCP connection busy with
-//! retransmissions for minutes. So a connection on which nothing was heard for `STALL_LIMIT` while a
-//! caller ran out of time is dropped and made anew.
+//! With a hung peer or a network that drops packets, TCP can keep retransmitting for minutes. The connection is
+//! therefore dropped if a request times out and nothing has been received for `STALL_TIMEOUT`.
 //!
-//! When certificates were renewed the next request goes over a new connection. The old one stays until it has brought the
-//! answers that are still to come.
+//! After a certificate renewal, the next request uses a new connection. The old one stays open for its outstanding
+//! responses.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
@@ -23,43 +22,45 @@ use tokio::io::BufReader;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::dial::Dialer;
+#[doc(hidden)] // Its path in release 0.1.
+pub use super::dial::Dialer;
 use super::frame::{self, Frame, FrameError, Kind, Outgoing};
 use super::handshake::Purpose;
 use super::net::{Stream, renewed};
 use crate::metrics::{InFlight, Metrics};
 use crate::types::Level;
 
-/// Requests that may wait for a connection or for the writer.
+/// The maximum number of requests waiting for a connection or for the writer.
 pub const QUEUE_REQUESTS: usize = 1024;
 
-/// Silence after which a connection that made a caller wait in vain is taken for dead.
-const STALL_LIMIT: Duration = Duration::from_secs(1);
+/// The time without incoming data after which a request timeout marks the connection as dead.
+const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Waiting callers from which on those that gave up are looked for.
-const CLEAN_FROM: usize = 64;
+/// The number of pending requests at which abandoned ones are first purged.
+const MIN_PURGE_THRESHOLD: usize = 64;
 
-/// A connection on which nobody asked anything for so long is closed, by the calling side alone, so that it never
-/// happens under a request.
-const IDLE_LIMIT: Duration = Duration::from_secs(60);
+/// The idle timeout of a connection. It is much shorter than the listener's, so an idle connection is closed by the
+/// calling side, where closing cannot race with a request.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Time for the answers on a connection that was replaced. The other end closes it a little later.
-const LAST_ANSWERS_WITHIN: Duration = Duration::from_secs(50);
+/// The time allowed for outstanding responses on a connection that was replaced after a certificate renewal. The
+/// listener closes that connection shortly afterwards.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(50);
 
-/// How often is looked whether they are there.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// The interval between checks for those responses.
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Why a call has no answer.
+/// The error of a request that got no response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LinkError {
     /// The request was never sent.
     #[error("cannot reach {address}: {reason}")]
     Unreachable { address: String, reason: String },
-    /// The request was never sent, as its caller did not wait for the connection.
-    #[error("no connection to {address} yet")]
+    /// The request was withdrawn before it was sent, because its caller stopped waiting for the connection.
+    #[error("not connected to {address} yet")]
     TakenBack { address: String },
-    /// The request was sent, or may have been, and no answer came.
-    #[error("no answer from {address}: {reason}")]
+    /// The request may have been sent, but no response arrived.
+    #[error("no response from {address}: {reason}")]
     Lost { address: String, reason: String },
 }
 
@@ -68,80 +69,82 @@ struct Call {
     reply: Reply,
 }
 
-/// Who waits for an answer.
+/// The reply channel of a request.
 struct Reply {
-    to: oneshot::Sender<Result<Bytes, LinkError>>,
-    /// Set by the one that comes first: the link that sends the request, or the caller that takes it back.
-    decided: Option<Arc<AtomicBool>>,
-    /// Counts it for as long as it has a place, in the queue or among those that were sent.
-    _held: InFlight,
+    sender: oneshot::Sender<Result<Bytes, LinkError>>,
+    /// The flag that arbitrates between the link sending the request and the caller withdrawing it. The first to set it
+    /// wins.
+    claimed: Option<Arc<AtomicBool>>,
+    /// A gauge guard that counts the request while it is queued or pending.
+    _in_flight: InFlight,
 }
 
 impl Reply {
-    fn send(self, answer: Result<Bytes, LinkError>) {
-        let _ = self.to.send(answer); // nobody may wait any more
+    fn send(self, response: Result<Bytes, LinkError>) {
+        let _ = self.sender.send(response); // the caller may have given up
     }
 
     fn is_closed(&self) -> bool {
-        self.to.is_closed()
+        self.sender.is_closed()
     }
 
-    /// Whether the request is to be sent, which from now on nobody can take back.
-    fn begin(&self) -> bool {
+    /// Claims the request for sending, after which it cannot be withdrawn. Returns `false` if it was abandoned or
+    /// withdrawn.
+    fn claim(&self) -> bool {
         !self.is_closed()
-            && self.decided.as_ref().is_none_or(|decided| !decided.swap(true, Ordering::AcqRel))
+            && self.claimed.as_ref().is_none_or(|claimed| !claimed.swap(true, Ordering::AcqRel))
     }
 }
 
-/// What was sent on a connection and has no answer yet.
-struct Sent {
+/// The requests on a connection that are waiting for a response.
+struct PendingRequests {
     /// By request number. A `BTreeMap`, so that a simulation wakes the waiters in a fixed order.
     pending: Mutex<BTreeMap<u64, Reply>>,
-    last_heard: Mutex<Instant>,
+    last_received: Mutex<Instant>,
 }
 
-impl Sent {
-    fn new() -> Sent {
-        Sent { pending: Mutex::default(), last_heard: Mutex::new(Instant::now()) }
+impl PendingRequests {
+    fn new() -> PendingRequests {
+        PendingRequests { pending: Mutex::default(), last_received: Mutex::new(Instant::now()) }
     }
 
     fn pending(&self) -> MutexGuard<'_, BTreeMap<u64, Reply>> {
         self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn last_heard(&self) -> MutexGuard<'_, Instant> {
-        self.last_heard.lock().unwrap_or_else(PoisonError::into_inner)
+    fn last_received(&self) -> MutexGuard<'_, Instant> {
+        self.last_received.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Tells all that still wait that nothing comes any more.
-    fn lose(&self, address: &str, reason: &str) {
+    /// Fails all pending requests with `Lost`.
+    fn fail_all(&self, address: &str, reason: &str) {
         for reply in std::mem::take(&mut *self.pending()).into_values() {
             let (address, reason) = (address.to_owned(), reason.to_owned());
             reply.send(Err(LinkError::Lost { address, reason }));
         }
     }
 
-    /// Returns when nobody waits any more.
-    async fn answered(&self) {
+    /// Waits until every pending request has completed or been abandoned.
+    async fn wait_until_drained(&self) {
         while self.pending().values().any(|reply| !reply.is_closed()) {
-            sleep(LOOK_EVERY).await;
+            sleep(DRAIN_POLL_INTERVAL).await;
         }
     }
 }
 
-/// A kept connection to one peer. Cheap to clone.
+/// A persistent connection to one peer. Cheap to clone.
 #[derive(Clone)]
 pub struct Link {
     address: Arc<str>,
     calls: mpsc::Sender<Call>,
     stalled: Arc<Notify>,
-    /// The version that is spoken on the connection; 0 while there is none.
+    /// The protocol version of the connection; 0 while disconnected.
     version: Arc<AtomicU16>,
     metrics: Arc<Metrics>,
 }
 
 impl Link {
-    /// Makes a link; connects when first called. Its task ends with the last clone.
+    /// Creates a link that connects on first use. Its task exits when the last clone is dropped.
     pub fn open(dialer: Dialer, address: &str, purpose: Purpose) -> Link {
         let (calls, queue) = mpsc::channel(QUEUE_REQUESTS);
         let stalled = Arc::new(Notify::new());
@@ -160,12 +163,13 @@ impl Link {
         Link { address, calls, stalled, version, metrics }
     }
 
-    /// Sends `payload` and waits for the answer until `deadline`.
+    /// Sends `payload` and waits for the response until `deadline`.
     pub async fn call(&self, payload: Bytes, deadline: Instant) -> Result<Bytes, LinkError> {
         self.call_soon(payload, None, deadline).await
     }
 
-    /// The same, but the request is taken back if it is not sent by `send_by`. The link goes on connecting for the next one.
+    /// Like `call`, but withdraws the request if it has not been sent by `send_by`. The link keeps connecting for later
+    /// requests.
     pub async fn call_soon(
         &self,
         payload: Bytes,
@@ -173,33 +177,42 @@ impl Link {
         deadline: Instant,
     ) -> Result<Bytes, LinkError> {
         let address = self.address.to_string();
-        let (to, mut answer) = oneshot::channel();
-        let decided = send_by.map(|_| Arc::<AtomicBool>::default());
-        let held = InFlight::new(&self.metrics.peer_requests);
-        let reply = Reply { to, decided: decided.clone(), _held: held };
-        let queued_by = send_by.unwrap_or(deadline).min(deadline);
-        match timeout_at(queued_by, self.calls.send(Call { payload, reply })).await {
+        let (sender, mut response) = oneshot::channel();
+        let claimed = send_by.map(|_| Arc::<AtomicBool>::default());
+        let in_flight = InFlight::new(&self.metrics.peer_requests);
+        let reply = Reply { sender, claimed: claimed.clone(), _in_flight: in_flight };
+        let queue_deadline = send_by.unwrap_or(deadline).min(deadline);
+        match timeout_at(queue_deadline, self.calls.send(Call { payload, reply })).await {
             Ok(Ok(())) => {}
-            Ok(Err(_)) => return Err(LinkError::Unreachable { address, reason: "closing".into() }),
+            Ok(Err(_)) => {
+                return Err(LinkError::Unreachable {
+                    address,
+                    reason: "the connection is closing".into(),
+                });
+            }
             Err(_) => {
-                return Err(LinkError::Unreachable { address, reason: "queue is full".into() });
+                return Err(LinkError::Unreachable {
+                    address,
+                    reason: "the request queue is full".into(),
+                });
             }
         }
-        let closing = |address| LinkError::Lost { address, reason: "closing".into() };
-        if let Some(decided) = decided {
-            match timeout_at(queued_by, &mut answer).await {
-                Ok(answered) => return answered.unwrap_or_else(|_| Err(closing(address))),
-                Err(_) if !decided.swap(true, Ordering::AcqRel) => {
+        let closing =
+            |address| LinkError::Lost { address, reason: "the connection is closing".into() };
+        if let Some(claimed) = claimed {
+            match timeout_at(queue_deadline, &mut response).await {
+                Ok(result) => return result.unwrap_or_else(|_| Err(closing(address))),
+                Err(_) if !claimed.swap(true, Ordering::AcqRel) => {
                     return Err(LinkError::TakenBack { address });
                 }
                 Err(_) => {}
             }
         }
-        match timeout_at(deadline, answer).await {
-            Ok(answered) => answered.unwrap_or_else(|_| Err(closing(address))),
+        match timeout_at(deadline, response).await {
+            Ok(result) => result.unwrap_or_else(|_| Err(closing(address))),
             Err(_) => {
                 self.stalled.notify_one();
-                Err(LinkError::Lost { address, reason: "out of time".into() })
+                Err(LinkError::Lost { address, reason: "timed out".into() })
             }
         }
     }
@@ -208,7 +221,7 @@ impl Link {
         &self.address
     }
 
-    /// The version that both ends agreed on when they met, while they are connected.
+    /// Returns the negotiated protocol version, or `None` while disconnected.
     pub fn version(&self) -> Option<Level> {
         Some(self.version.load(Ordering::Relaxed)).filter(|version| *version != 0)
     }
@@ -221,7 +234,7 @@ struct LinkTask {
     queue: mpsc::Receiver<Call>,
     stalled: Arc<Notify>,
     version: Arc<AtomicU16>,
-    /// Whether the last attempt to connect succeeded: log lines tell changes, not repetitions.
+    /// Whether the last connection attempt succeeded, so that only changes are logged.
     reachable: bool,
 }
 
@@ -238,17 +251,17 @@ impl LinkTask {
                     let _connection = InFlight::new(&self.dialer.metrics.peer_connections);
                     self.dialer.versions.note(&self.address, dialed.version);
                     self.version.store(dialed.version, Ordering::Relaxed);
-                    self.exchange(dialed.stream, first, renewals).await;
+                    self.run_connection(dialed.stream, first, renewals).await;
                     self.version.store(0, Ordering::Relaxed);
                 }
-                Err(error) => self.refuse(first, error.to_string()),
+                Err(error) => self.fail_queued(first, error.to_string()),
             }
             self.dialer.versions.forget(&self.address);
         }
     }
 
-    /// Fails the call that asked for the connection and all that queued up meanwhile.
-    fn refuse(&mut self, first: Call, reason: String) {
+    /// Fails the request that triggered the connection attempt and all that were queued during it.
+    fn fail_queued(&mut self, first: Call, reason: String) {
         let error =
             LinkError::Unreachable { address: self.address.to_string(), reason: reason.clone() };
         first.reply.send(Err(error.clone()));
@@ -260,118 +273,117 @@ impl LinkTask {
 
     fn note_reachable(&mut self, failure: Option<String>) {
         match (&failure, self.reachable) {
-            (Some(reason), true) => log::warn!("peer {}: cannot connect: {reason}", self.address),
-            (None, false) => log::info!("peer {}: connected again", self.address),
+            (Some(reason), true) => {
+                log::warn!("failed to connect to peer {}: {reason}", self.address)
+            }
+            (None, false) => log::info!("reconnected to peer {}", self.address),
             _ => {}
         }
         self.reachable = failure.is_none();
     }
 
     /// Runs one connection until it breaks, stalls or is no longer wanted.
-    async fn exchange(
+    async fn run_connection(
         &mut self,
         stream: Box<dyn Stream>,
         first: Call,
         mut renewals: watch::Receiver<u64>,
     ) {
-        let sent = Arc::new(Sent::new());
+        let requests = Arc::new(PendingRequests::new());
         let (reader, mut writer) = tokio::io::split(stream);
         let reader = BufReader::with_capacity(frame::READ_BUFFER_BYTES, reader);
-        let mut hearing = Box::pin(hear(reader, sent.clone()));
-        let ended: Result<End, FrameError> = tokio::select! {
+        let mut reading = Box::pin(read_responses(reader, requests.clone()));
+        let result: Result<CloseReason, FrameError> = tokio::select! {
             biased;
-            ended = &mut hearing => ended.map(|()| End::Unwanted),
-            ended = speak(&mut writer, &mut self.queue, &sent, first, &mut renewals) => ended,
-            () = stalls(&self.stalled, &sent) => {
-                Err(std::io::Error::new(std::io::ErrorKind::TimedOut, "the peer does not answer").into())
+            result = &mut reading => result.map(|()| CloseReason::Unused),
+            result = write_requests(&mut writer, &mut self.queue, &requests, first, &mut renewals) => result,
+            () = wait_for_stall(&self.stalled, &requests) => {
+                Err(std::io::Error::new(std::io::ErrorKind::TimedOut, "the peer stopped responding").into())
             }
         };
-        let reason = match ended {
-            Ok(End::Unwanted) => "closing".to_owned(),
-            Ok(End::Renewed) => {
-                log::debug!(
-                    "peer {}: certificates were renewed, and so is the connection",
-                    self.address
-                );
+        let reason = match result {
+            Ok(CloseReason::Unused) => "the connection is closing".to_owned(),
+            Ok(CloseReason::Renewed) => {
+                log::debug!("reconnecting to peer {} after a certificate renewal", self.address);
                 let address = self.address.clone();
                 self.dialer.spawner.spawn(async move {
-                    let _open = writer;
+                    let _open_writer = writer;
                     tokio::select! {
-                        _ = hearing => {}
-                        () = sent.answered() => {}
-                        () = sleep(LAST_ANSWERS_WITHIN) => {}
+                        _ = reading => {}
+                        () = requests.wait_until_drained() => {}
+                        () = sleep(DRAIN_TIMEOUT) => {}
                     }
-                    sent.lose(&address, "its connection was replaced");
+                    requests.fail_all(&address, "the connection was replaced");
                 });
                 return;
             }
             Err(error) => error.to_string(),
         };
-        log::debug!("peer {}: connection ended: {reason}", self.address);
-        sent.lose(&self.address, &reason);
+        log::debug!("connection to peer {} closed: {reason}", self.address);
+        requests.fail_all(&self.address, &reason);
     }
 }
 
-/// Why nothing more is sent on a connection that is sound.
-enum End {
-    /// Nobody has asked for long, or nobody can any more.
-    Unwanted,
+/// The reason for retiring a healthy connection.
+enum CloseReason {
+    /// The connection is idle, or the link has been dropped.
+    Unused,
     Renewed,
 }
 
-/// Reads answers and hands them to their callers.
-async fn hear(
+/// Reads responses and delivers them to their callers.
+async fn read_responses(
     mut reader: impl tokio::io::AsyncRead + Unpin,
-    sent: Arc<Sent>,
+    requests: Arc<PendingRequests>,
 ) -> Result<(), FrameError> {
     loop {
         let frame = frame::read(&mut reader, frame::MAX_PAYLOAD_BYTES).await?;
-        *sent.last_heard() = Instant::now();
-        let waiter = sent.pending().remove(&frame.number);
+        *requests.last_received() = Instant::now();
+        let waiter = requests.pending().remove(&frame.number);
         if let Some(reply) = waiter {
             reply.send(Ok(frame.payload));
         }
     }
 }
 
-/// Writes requests as they come.
-async fn speak(
+/// Writes queued requests in batches.
+async fn write_requests(
     writer: &mut (impl tokio::io::AsyncWrite + Unpin),
     queue: &mut mpsc::Receiver<Call>,
-    sent: &Sent,
+    requests: &PendingRequests,
     first: Call,
     renewals: &mut watch::Receiver<u64>,
-) -> Result<End, FrameError> {
+) -> Result<CloseReason, FrameError> {
     let mut number = 0;
     let mut next = Some(first);
     let mut outgoing = Outgoing::default();
-    let mut clean_at = CLEAN_FROM;
+    let mut purge_threshold = MIN_PURGE_THRESHOLD;
     loop {
         let call = match next.take() {
             Some(call) => Ok(Some(call)),
             None => tokio::select! {
                 biased;
-                () = renewed(renewals) => return Ok(End::Renewed),
-                call = timeout(IDLE_LIMIT, queue.recv()) => call,
+                () = renewed(renewals) => return Ok(CloseReason::Renewed),
+                call = timeout(IDLE_TIMEOUT, queue.recv()) => call,
             },
         };
         let call = match call {
             Ok(Some(call)) if call.reply.is_closed() => continue,
             Ok(Some(call)) => call,
-            Ok(None) => return Ok(End::Unwanted),
-            Err(_) if sent.pending().is_empty() => return Ok(End::Unwanted),
+            Ok(None) => return Ok(CloseReason::Unused),
+            Err(_) if requests.pending().is_empty() => return Ok(CloseReason::Unused),
             Err(_) => continue,
         };
         let mut queued = Some(call);
         while let Some(call) = queued {
-            if call.reply.begin() {
+            if call.reply.claim() {
                 number = frame::next_number(number);
-                let mut pending = sent.pending();
-                // Callers that gave up leave their place behind. It is taken back here when the table has
-                // doubled, so that it holds about twice the live callers at most.
-                if pending.len() >= clean_at {
+                let mut pending = requests.pending();
+                // Abandoned requests stay in the table. Purge them whenever it has doubled, so that it holds at most
+                // about twice the number of live requests.
+                if pending.len() >= purge_threshold {
                     pending.retain(|_, reply| !reply.is_closed());
-                    clean_at = CLEAN_FROM.max(2 * pending.len());
+                    purge_threshold = MIN_PURGE_THRESHOLD.max(2 * pending.len());
                 }
                 pending.insert(number, call.reply);
                 outgoing.add(Frame { kind: Kind::Request, number, payload: call.payload })?;
@@ -382,12 +394,12 @@ async fn speak(
     }
 }
 
-/// Returns when a caller ran out of time on a connection that has been silent.
-async fn stalls(stalled: &Notify, sent: &Sent) {
+/// Returns when a request times out on a connection that has received nothing for `STALL_TIMEOUT`.
+async fn wait_for_stall(stalled: &Notify, requests: &PendingRequests) {
     loop {
         stalled.notified().await;
-        let heard = *sent.last_heard();
-        if heard.elapsed() >= STALL_LIMIT {
+        let received_at = *requests.last_received();
+        if received_at.elapsed() >= STALL_TIMEOUT {
             return;
         }
     }

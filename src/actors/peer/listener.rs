@@ -1,18 +1,18 @@
-//! The answering side: accepts peers, checks who they are, serves their requests.
+//! The server side of the peer protocol: accepts connections, authenticates peers and serves their requests.
 //!
-//! Bounds: [`MAX_CONNECTIONS`] at a time, a handshake within its time limit and a few KiB, and per connection at
-//! most [`MAX_IN_FLIGHT`] requests and [`MAX_IN_FLIGHT_BYTES`] of payload being served. When a bound is
-//! reached the connection is not read, and TCP slows the caller down. A stranger costs one log line, a member
-//! that calls the wrong node again and again one in [`REPEAT_AFTER`]. A connection that is silent for
-//! [`SILENCE_LIMIT`] is taken for dead: callers close idle ones long before.
+//! The listener holds at most [`MAX_CONNECTIONS`] connections, and limits a handshake in time and to a few KiB. Each
+//! connection may have [`MAX_IN_FLIGHT`] requests and [`MAX_IN_FLIGHT_BYTES`] of payload in progress; at either limit
+//! it is no longer read, and TCP applies backpressure. An unauthenticated connection causes one log line, and a member
+//! that keeps dialing the wrong node one warning per [`REPEAT_AFTER`]. A connection that is idle for [`IDLE_TIMEOUT`]
+//! is considered dead, since callers close idle connections much earlier.
 //!
-//! A caller that has not proven the secret yet has a place of another kind, of which there are [`MAX_HANDSHAKES`]; when
-//! they are taken, the next to come takes the place of the one that came first. A peer needs its place for two round
-//! trips, so strangers who fill all of them and say nothing keep each other out and not the peers.
+//! Connections that have not yet proven the secret use a separate pool of [`MAX_HANDSHAKES`] slots. When it is full, a
+//! new connection evicts the oldest. A real peer needs its slot for only two round trips, so idle unauthenticated
+//! connections evict each other rather than the peers.
 //!
-//! A member's connection lives as long as this node's identity: when the node is reset, every
-//! connection made to its former self is closed. An introduction outlives it, since it is what
-//! changes it, and its answer has to arrive.
+//! A member connection is tied to this node's incarnation and is closed when the node is reset. An introduction
+//! connection survives the reset, because it carries the invitation that causes it and the response must still be
+//! delivered.
 
 use std::collections::VecDeque;
 use std::io;
@@ -36,41 +36,45 @@ use crate::env::Random;
 use crate::metrics::{InFlight, Metrics};
 use crate::types::NodeId;
 
-/// Connections of peers held at a time: four for each of 64.
+/// The maximum number of authenticated connections: four for each of 64 peers, since a peer opens one per lane (kind of
+/// traffic).
 pub const MAX_CONNECTIONS: usize = 256;
 
-/// Handshakes under way at a time.
+/// The maximum number of concurrent handshakes.
 pub const MAX_HANDSHAKES: usize = 64;
 
-/// Requests of one connection that are served at a time.
+/// The maximum number of concurrent requests per connection.
 pub const MAX_IN_FLIGHT: usize = 1024;
 
-/// Payload bytes of one connection that are held at a time. A single larger request is served
-/// alone.
+/// The maximum payload bytes in progress per connection. A single larger request is served alone.
 pub const MAX_IN_FLIGHT_BYTES: usize = 64 * 1024 * 1024;
 
-/// Silence after which the caller is taken to be gone without a word (its machine lost power): well above
-/// the time after which a living caller closes an idle connection.
-pub const SILENCE_LIMIT: Duration = Duration::from_secs(180);
+/// The idle time after which a caller is presumed to have vanished, as after a power failure. It is well above the time
+/// after which a live caller closes an idle connection.
+pub const IDLE_TIMEOUT: Duration = Duration::from_secs(180);
+#[doc(hidden)]
+pub use self::IDLE_TIMEOUT as SILENCE_LIMIT;
 
-/// Time for a caller to replace a connection whose certificates were renewed. Then it is closed: the one that it was made with
-/// may have been revoked.
+/// The time that a caller has to replace its connection after a certificate renewal. The connection is then closed,
+/// because the certificate that authenticated it may have been revoked.
 pub const REPLACED_WITHIN: Duration = Duration::from_secs(60);
 
-/// How long the same refusal of members that want another node is no news: they call ten times a second.
+/// The minimum interval between identical warnings about members that expect a different node. They retry ten times a
+/// second.
 pub const REPEAT_AFTER: Duration = Duration::from_secs(60);
 
-/// The last refusal of that kind that was logged as a warning, and when.
+/// The last refusal of a connection that was logged as a warning, and its time.
 #[derive(Default)]
 struct LastRefusal(Mutex<Option<(String, Instant)>>);
 
 impl LastRefusal {
-    /// The level at which this one is logged.
+    /// Returns the log level for a refusal: debug for a recent repeat, otherwise warning.
     fn level(&self, reason: String) -> log::Level {
         let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_known =
-            last.as_ref().is_some_and(|(said, at)| *said == reason && at.elapsed() < REPEAT_AFTER);
-        if is_known {
+        let is_repeat = last
+            .as_ref()
+            .is_some_and(|(logged, at)| *logged == reason && at.elapsed() < REPEAT_AFTER);
+        if is_repeat {
             return log::Level::Debug;
         }
         *last = Some((reason, Instant::now()));
@@ -78,26 +82,27 @@ impl LastRefusal {
     }
 }
 
-/// Answers a request. The PeerInfo says who asks; the purpose bounds what may be asked.
+/// A request handler. It receives the caller's identity, the connection's purpose, which restricts the allowed
+/// requests, and the payload.
 pub type Serve = Arc<dyn Fn(PeerInfo, Purpose, Bytes) -> BoxFuture<'static, Bytes> + Send + Sync>;
 
-/// What the answering side of a node needs.
+/// The server for incoming peer connections.
 #[derive(Clone)]
 pub struct PeerServer {
     pub spawner: Spawner,
     pub secret: Secret,
     pub versions: Versions,
-    /// Those of the network: see [`super::net::Network::renewals`].
+    /// The network's certificate renewals: see [`super::net::Network::renewals`].
     pub renewals: watch::Receiver<u64>,
     pub random: Arc<dyn Random>,
-    /// This node's PeerInfo, as it is now.
+    /// This node's current `PeerInfo`.
     pub info: watch::Receiver<PeerInfo>,
     pub serve: Serve,
-    /// Hears of each member that connects.
+    /// Called for each new member connection.
     pub met: Arc<dyn Fn(&PeerInfo) + Send + Sync>,
-    /// Hears of each connection of a member that ends.
+    /// Called when a member connection closes.
     pub parted: Arc<dyn Fn(NodeId) + Send + Sync>,
-    /// Hears of each that wanted another node, or one of another cluster, and knows the secret.
+    /// Called for each caller that knows the secret but expected a different node or cluster.
     pub astray: Arc<dyn Fn(PeerInfo) + Send + Sync>,
     pub metrics: Arc<Metrics>,
 }
@@ -105,92 +110,95 @@ pub struct PeerServer {
 impl PeerServer {
     /// Accepts connections until the node closes.
     pub async fn run(self, mut listener: Box<dyn Listener>) {
-        let places = Arc::new(Semaphore::new(MAX_CONNECTIONS));
-        // In the order in which they came. A handshake ends when its sender is dropped.
-        let mut strangers: VecDeque<oneshot::Sender<()>> = VecDeque::new();
-        let mut is_crowded = false;
+        let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+        // Handshakes in progress, oldest first. Dropping a sender aborts its handshake.
+        let mut handshakes: VecDeque<oneshot::Sender<()>> = VecDeque::new();
+        let mut is_full = false;
         let last_refusal = Arc::new(LastRefusal::default());
         loop {
             let incoming = match listener.accept().await {
                 Ok(accepted) => accepted,
                 Err(error) => {
-                    log::warn!("peer listener {}: {error}", listener.local_address());
-                    // Out of file descriptors, most likely: give the system a moment.
+                    log::warn!(
+                        "failed to accept a peer connection on {}: {error}",
+                        listener.local_address()
+                    );
+                    // Most likely out of file descriptors: back off briefly.
                     tokio::time::sleep(Duration::from_millis(100)).await;
                     continue;
                 }
             };
-            strangers.retain(|stranger| !stranger.is_closed());
-            let was_crowded = std::mem::replace(&mut is_crowded, strangers.len() >= MAX_HANDSHAKES);
-            if is_crowded {
-                strangers.pop_front();
+            handshakes.retain(|evict| !evict.is_closed());
+            let was_full = std::mem::replace(&mut is_full, handshakes.len() >= MAX_HANDSHAKES);
+            if is_full {
+                handshakes.pop_front();
             }
-            if is_crowded && !was_crowded {
+            if is_full && !was_full {
                 log::warn!(
-                    "more than {MAX_HANDSHAKES} at a time that prove no secret, {} among them: the oldest are let go",
+                    "more than {MAX_HANDSHAKES} unauthenticated peer connections, the latest from {}; closing the oldest",
                     incoming.from
                 );
             }
-            let (stranger, let_go) = oneshot::channel();
-            strangers.push_back(stranger);
-            let (answerer, places) = (self.clone(), places.clone());
+            let (evict, evicted) = oneshot::channel();
+            handshakes.push_back(evict);
+            let (server, permits) = (self.clone(), permits.clone());
             let last_refusal = last_refusal.clone();
-            self.spawner.spawn(answerer.connection(incoming, let_go, places, last_refusal));
+            self.spawner.spawn(server.serve_connection(incoming, evicted, permits, last_refusal));
         }
     }
 
-    async fn connection(
+    async fn serve_connection(
         mut self,
         Incoming { from, opening }: Incoming,
-        let_go: oneshot::Receiver<()>,
-        places: Arc<Semaphore>,
+        evicted: oneshot::Receiver<()>,
+        permits: Arc<Semaphore>,
         last_refusal: Arc<LastRefusal>,
     ) {
         let own = self.info.borrow_and_update().clone();
-        // Before the handshake: a reset during it makes the connection one to a former self.
-        let born_as = own.node_id;
+        // Read the incarnation before the handshake, so that a reset during it closes the connection.
+        let incarnation = own.node_id;
         self.renewals.mark_unchanged();
         let nonce = self.random.next_u128();
-        let answering = async {
+        let authenticating = async {
             let opened = timeout(HANDSHAKE_TIMEOUT, opening).await;
             let mut opened = opened.map_err(|_| HandshakeError::TimedOut)??;
             let (secret, versions) = (&self.secret, &self.versions);
             let caller = handshake::answer(&mut opened, own, secret, versions, nonce).await?;
             Ok((opened.stream, caller))
         };
-        let known = tokio::select! {
+        let authenticated = tokio::select! {
             biased;
-            known = answering => known,
-            _ = let_go => {
-                log::debug!("peer connection from {from} refused: others came while it proved nothing");
+            authenticated = authenticating => authenticated,
+            _ = evicted => {
+                log::debug!("refused peer connection from {from}: evicted by newer connections before it authenticated");
                 return;
             }
         };
-        let (stream, Caller { info, purpose, .. }) = match known {
-            Ok(known) => known,
+        let (stream, Caller { info, purpose, .. }) = match authenticated {
+            Ok(authenticated) => authenticated,
             Err(error) => {
                 let level = match error {
                     HandshakeError::Astray { .. } => last_refusal.level(error.to_string()),
-                    // It has said nothing: a probe of the port, by a follower or by whoever watches the node.
+                    // Closed without data: a port probe by a follower or a monitoring system.
                     HandshakeError::Frame(FrameError::Closed) => log::Level::Debug,
-                    // A caller that does not trust this node's certificate tries again and again.
-                    HandshakeError::Frame(FrameError::Io(ref gone))
-                        if gone.kind() == io::ErrorKind::UnexpectedEof =>
+                    // A caller that does not trust this node's certificate retries continuously.
+                    HandshakeError::Frame(FrameError::Io(ref io_error))
+                        if io_error.kind() == io::ErrorKind::UnexpectedEof =>
                     {
                         last_refusal.level(error.to_string())
                     }
                     _ => log::Level::Warn,
                 };
-                log::log!(level, "peer connection from {from} refused: {error}");
+                log::log!(level, "refused peer connection from {from}: {error}");
                 if let HandshakeError::Astray { caller, .. } = error {
                     (self.astray)(*caller);
                 }
                 return;
             }
         };
-        let Ok(_place) = places.try_acquire_owned() else {
+        let Ok(_permit) = permits.try_acquire_owned() else {
             log::warn!(
-                "peer connection from {from} refused: {MAX_CONNECTIONS} peers are connected"
+                "refused peer connection from {from}: the limit of {MAX_CONNECTIONS} connections is reached"
             );
             return;
         };
@@ -200,32 +208,36 @@ impl PeerServer {
         let node_id = info.node_id;
         let name = info.name.clone();
         let mut changed = self.info.clone();
-        let reborn = async {
-            let _ = changed.wait_for(|info| info.node_id != born_as).await;
+        let reset = async {
+            let _ = changed.wait_for(|info| info.node_id != incarnation).await;
         };
         let mut renewals = self.renewals.clone();
-        let outdated = async {
+        let renewal_grace_expired = async {
             renewed(&mut renewals).await;
             sleep(REPLACED_WITHIN).await;
         };
-        let ended = tokio::select! {
+        let result = tokio::select! {
             biased;
-            () = outdated => Err(FrameError::Closed),
-            () = reborn, if purpose != Purpose::Introduction => Err(FrameError::Closed),
-            ended = self.requests(stream, info, purpose) => ended,
+            () = renewal_grace_expired => Err(FrameError::Closed),
+            () = reset, if purpose != Purpose::Introduction => Err(FrameError::Closed),
+            result = self.serve_requests(stream, info, purpose) => result,
         };
         if purpose != Purpose::Introduction {
             (self.parted)(node_id);
         }
-        match ended {
-            Ok(()) | Err(FrameError::Closed) => log::debug!("peer {name} ({from}): closed"),
-            Err(FrameError::Io(error)) => log::debug!("peer {name} ({from}): {error}"),
-            Err(error) => log::warn!("peer {name} ({from}): connection closed: {error}"),
+        match result {
+            Ok(()) | Err(FrameError::Closed) => {
+                log::debug!("connection from peer {name} ({from}) closed")
+            }
+            Err(FrameError::Io(error)) => {
+                log::debug!("connection from peer {name} ({from}) closed: {error}")
+            }
+            Err(error) => log::warn!("connection from peer {name} ({from}) closed: {error}"),
         }
     }
 
-    /// Reads requests and serves each in a task of its own; one writer sends the answers.
-    async fn requests(
+    /// Reads requests and serves each in its own task. A single writer sends the responses.
+    async fn serve_requests(
         &self,
         stream: Box<dyn Stream>,
         info: PeerInfo,
@@ -233,7 +245,7 @@ impl PeerServer {
     ) -> Result<(), FrameError> {
         let (reader, mut writer) = tokio::io::split(stream);
         let mut reader = BufReader::with_capacity(frame::READ_BUFFER_BYTES, reader);
-        let (answers, mut queue) = mpsc::channel::<Frame>(MAX_IN_FLIGHT);
+        let (responses, mut queue) = mpsc::channel::<Frame>(MAX_IN_FLIGHT);
         let write = async {
             let mut outgoing = Outgoing::default();
             while let Some(first) = queue.recv().await {
@@ -247,48 +259,61 @@ impl PeerServer {
             Ok(())
         };
         let read = async {
-            let places = Arc::new(Semaphore::new(MAX_IN_FLIGHT));
+            let permits = Arc::new(Semaphore::new(MAX_IN_FLIGHT));
             let bytes = Arc::new(Semaphore::new(MAX_IN_FLIGHT_BYTES));
             loop {
                 let header = frame::read_header(&mut reader, frame::MAX_PAYLOAD_BYTES);
-                let announced =
-                    timeout(SILENCE_LIMIT, header).await.map_err(|_| FrameError::Closed)??;
-                let held = announced.len_bytes.min(MAX_IN_FLIGHT_BYTES) as u32;
+                let frame_header =
+                    timeout(IDLE_TIMEOUT, header).await.map_err(|_| FrameError::Closed)??;
+                let permit_bytes = frame_header.len_bytes.min(MAX_IN_FLIGHT_BYTES) as u32;
                 // Neither semaphore is ever closed.
-                let place = places.clone().acquire_owned().await.map_err(|_| FrameError::Closed)?;
-                let room =
-                    bytes.clone().acquire_many_owned(held).await.map_err(|_| FrameError::Closed)?;
-                let frame = frame::read_payload(&mut reader, announced).await?;
+                let permit =
+                    permits.clone().acquire_owned().await.map_err(|_| FrameError::Closed)?;
+                let bytes_permit = bytes
+                    .clone()
+                    .acquire_many_owned(permit_bytes)
+                    .await
+                    .map_err(|_| FrameError::Closed)?;
+                let frame = frame::read_payload(&mut reader, frame_header).await?;
                 if frame.kind != Kind::Request {
-                    return Err(FrameError::UnknownKind(frame.kind as u8));
+                    let kind = if frame.kind == Kind::Handshake { "handshake" } else { "response" };
+                    log::warn!(
+                        "closing the connection from peer {}: expected a request frame, but received a {kind} frame",
+                        info.name
+                    );
+                    return Err(FrameError::Closed);
                 }
                 let serving = (self.serve)(info.clone(), purpose, frame.payload);
-                let held = InFlight::new(&self.metrics.peer_serving);
-                let answers = answers.clone();
+                let in_flight = InFlight::new(&self.metrics.peer_serving);
+                let responses = responses.clone();
                 self.spawner.spawn(async move {
                     let payload = serving.await;
-                    // The connection may be gone; then nobody waits for the answer.
-                    let _ = answers
+                    // If the connection has closed, the response is no longer needed.
+                    let _ = responses
                         .send(Frame { kind: Kind::Response, number: frame.number, payload })
                         .await;
-                    drop((place, room, held));
+                    drop((permit, bytes_permit, in_flight));
                 });
             }
         };
         tokio::select! {
             biased;
-            ended = write => ended,
-            ended = read => ended,
+            result = write => result,
+            result = read => result,
         }
     }
 }
+
+// An alias for compatibility with release 0.1.
+#[doc(hidden)]
+pub use PeerServer as Answerer;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_refusal_is_a_warning_when_it_is_news_and_once_a_minute() {
+    async fn repeated_refusal_warns_once_a_minute() {
         let last = LastRefusal::default();
         let level = |reason: &str| last.level(reason.to_owned());
         assert_eq!([level("one"), level("one")], [log::Level::Warn, log::Level::Debug]);

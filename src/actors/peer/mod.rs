@@ -1,70 +1,77 @@
-//! Connections between nodes: who is at the other end, and bytes asked and answered.
+//! The peer transport: authenticated request-response connections between nodes.
 //!
-//! Read in this order:
-//! * [`net`]: the network as a trait, so that a simulation can cut, delay and lose;
-//! * [`frame`]: length-prefixed, checksummed frames with a bound;
-//! * [`handshake`]: the two ends name themselves and prove the cluster secret;
-//! * [`versions`]: which versions of the protocol are spoken, and with whom which;
-//! * [`dial`]: a connection to an address;
-//! * [`link`]: the calling side, one persistent connection with many requests in flight;
-//! * [`listener`]: the answering side.
+//! Suggested reading order:
 //!
-//! Payloads are opaque here. What they mean (Raft RPCs, forwarded requests) is the business of
-//! [`super::raft`]. The secret keeps strangers out of a cluster on a network that is trusted not to read or alter what is
-//! under way. On any other, the [`net`] is one of TLS.
+//! * [`net`]: the network as a trait, so that a simulation can inject partitions, delays and loss;
+//! * [`frame`]: length-prefixed, checksummed frames of bounded size;
+//! * [`handshake`]: mutual identification and proof of the cluster secret;
+//! * [`versions`]: protocol version negotiation;
+//! * [`dial`]: outgoing connections;
+//! * [`link`]: the client side, one persistent connection with many requests in flight;
+//! * [`listener`]: the server side.
+//!
+//! Payloads are opaque here; [`super::raft`] interprets them as Raft RPCs and forwarded requests. The cluster secret
+//! keeps unauthorized nodes out, provided that the network is trusted not to read or modify traffic. Any other network
+//! requires the TLS implementation of [`net`].
 
+#[doc(hidden)]
 pub mod dial;
+#[doc(hidden)]
 pub mod frame;
+#[doc(hidden)]
 pub mod handshake;
+#[doc(hidden)]
 pub mod link;
+#[doc(hidden)]
 pub mod listener;
 pub mod net;
 mod secret;
+#[doc(hidden)]
 pub mod versions;
 
 use std::future::Future;
 
 use tokio::sync::watch;
 
-/// Starts tasks on a given runtime and ends them all when the node closes or is dropped.
+/// A handle that spawns tasks on a runtime and cancels them all when the node is closed or dropped.
 ///
-/// In a real node the runtime is that of the thread for consensus; in a simulation it is
-/// the one paused runtime, and dropping the [`TaskOwner`] is part of a crash.
+/// In a real node the runtime is that of the consensus thread. In a simulation it is the single paused runtime, and
+/// dropping the [`TaskOwner`] is part of simulating a crash.
 #[derive(Clone)]
 pub struct Spawner {
     runtime: tokio::runtime::Handle,
-    ended: watch::Receiver<()>,
+    cancelled: watch::Receiver<()>,
 }
 
-/// Ends all tasks of its [`Spawner`] when dropped.
+/// A guard that cancels all tasks of its [`Spawner`] when dropped.
 pub struct TaskOwner {
-    _ended: watch::Sender<()>,
+    _cancel: watch::Sender<()>,
 }
 
 impl Spawner {
     pub fn new(runtime: tokio::runtime::Handle) -> (TaskOwner, Spawner) {
-        let (sender, ended) = watch::channel(());
-        (TaskOwner { _ended: sender }, Spawner { runtime, ended })
+        let (sender, cancelled) = watch::channel(());
+        (TaskOwner { _cancel: sender }, Spawner { runtime, cancelled })
     }
 
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let mut ended = self.ended.clone();
+        let mut cancelled = self.cancelled.clone();
         self.runtime.spawn(async move {
             tokio::select! {
                 biased;
                 // The owner never sends; the channel closes when it is dropped.
-                _ = ended.changed() => {}
+                _ = cancelled.changed() => {}
                 () = task => {}
             }
         });
     }
 
-    /// Whether the node's tasks were ended.
+    /// Returns whether the node's tasks have been cancelled.
     pub fn has_ended(&self) -> bool {
-        self.ended.has_changed().is_err()
+        self.cancelled.has_changed().is_err()
     }
 
-    /// The runtime itself, for work that must outlive or precede the node's tasks.
+    /// Returns the runtime, for work that must outlive or precede the node's tasks.
     pub fn runtime(&self) -> &tokio::runtime::Handle {
         &self.runtime
     }

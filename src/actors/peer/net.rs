@@ -13,11 +13,10 @@ impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
 /// Connects to and listens for other nodes.
 pub trait Network: Send + Sync + 'static {
-    /// Connects to `host:port`. A name is resolved anew at every call, so that a node that moved is
-    /// found again.
+    /// Connects to `host:port`. The name is resolved on every call, so that a node that has moved is found again.
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Stream>>>;
 
-    /// Connects and hangs up. Only the kernel of the other machine has to answer, and not the node.
+    /// Connects and disconnects. Only the remote kernel has to respond, not the node.
     fn probe(&self, address: &str) -> BoxFuture<'static, io::Result<()>> {
         let connecting = self.connect(address);
         Box::pin(async { connecting.await.map(drop) })
@@ -26,40 +25,42 @@ pub trait Network: Send + Sync + 'static {
     /// Listens on `host:port`; port 0 lets the system choose.
     fn listen(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Listener>>>;
 
-    /// Counts how often certificates have changed. Who is at the other end has to be proven anew then, so connections are
-    /// replaced.
+    /// Returns a counter of certificate changes. After a change, connections are replaced so that peers are
+    /// authenticated again.
     fn renewals(&self) -> watch::Receiver<u64> {
         watch::Sender::new(0).subscribe()
     }
 }
 
-/// Resolves when certificates have changed since `renewals` was looked at.
+/// Completes when the certificates have changed since `renewals` was last marked as seen.
 pub async fn renewed(renewals: &mut watch::Receiver<u64>) {
-    // It fails in a network that has none.
+    // `changed` fails on a network without certificates.
     if renewals.changed().await.is_err() {
         std::future::pending().await
     }
 }
 
-/// The network of a node that is a cluster of its own: nobody calls, and nobody is there to be called.
-pub struct Nowhere;
+/// The network of a standalone node. It accepts no connections and cannot open any.
+pub struct NoNetwork;
+#[doc(hidden)]
+pub use self::NoNetwork as Nowhere;
 
-impl Network for Nowhere {
+impl Network for NoNetwork {
     fn connect(&self, _: &str) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
         Box::pin(async { Err(io::ErrorKind::AddrNotAvailable.into()) })
     }
 
     fn listen(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Listener>>> {
         let address = address.to_owned();
-        Box::pin(async { Ok(Box::new(NobodyCalls { address }) as Box<dyn Listener>) })
+        Box::pin(async { Ok(Box::new(IdleListener { address }) as Box<dyn Listener>) })
     }
 }
 
-struct NobodyCalls {
+struct IdleListener {
     address: String,
 }
 
-impl Listener for NobodyCalls {
+impl Listener for IdleListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Incoming>> {
         Box::pin(std::future::pending())
     }
@@ -69,25 +70,26 @@ impl Listener for NobodyCalls {
     }
 }
 
-/// A connection that came in.
+/// An incoming connection.
 pub struct Incoming {
-    /// Where it comes from, for messages.
+    /// The remote address, for log messages.
     pub from: String,
-    /// What has to happen before anything can be read, such as a handshake of TLS. The caller bounds its time.
+    /// The setup that must complete before the stream can be read, such as a TLS handshake. The caller must apply a
+    /// timeout.
     pub opening: BoxFuture<'static, io::Result<Opened>>,
 }
 
 impl Incoming {
-    /// One on which nothing has to happen.
+    /// Wraps a connection that needs no setup.
     pub fn plain(stream: Box<dyn Stream>, from: String) -> Incoming {
         Incoming { from, opening: Box::pin(std::future::ready(Ok(Opened::plain(stream)))) }
     }
 }
 
-/// A connection on which nothing was said yet.
+/// An established connection, before the peer handshake.
 pub struct Opened {
     pub stream: Box<dyn Stream>,
-    /// What the caller showed, in a network that asks for it.
+    /// The caller's certificate, if the network requires one.
     pub certificate: Option<Box<dyn Certificate>>,
 }
 
@@ -97,17 +99,17 @@ impl Opened {
     }
 }
 
-/// Who a caller can be.
+/// A caller's certificate.
 pub trait Certificate: Send + Sync {
-    /// Why it is not the node of this name at this address.
+    /// Checks that the certificate is valid for the node with this name and address. The error gives the reason.
     fn check(&self, name: &str, address: &str) -> Result<(), String>;
 }
 
 /// A listening socket.
 pub trait Listener: Send {
-    /// The next connection.
+    /// Waits for the next connection.
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Incoming>>;
 
-    /// The address that was bound, with the port the system chose.
+    /// Returns the bound address, including the port that the system chose.
     fn local_address(&self) -> String;
 }

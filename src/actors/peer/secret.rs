@@ -1,19 +1,20 @@
-//! The cluster secret, as it counts in each version of the protocol, and the former one while it is being changed.
+//! The cluster secret: its form in each protocol version, and secret rotation.
 //!
-//! A node that has two takes either from a caller. Which of them it shows itself is for the caller's nonce to say: its lowest
-//! bit is set for the former. So a caller that knows one alone succeeds at the first or the second call, whatever release it
-//! is of, and a secret is changed by restarting each node twice.
+//! During a rotation a node has two secrets and accepts a proof under either. As a listener it must give its own proof
+//! first, and the caller's nonce selects the secret for that proof: the previous secret if the lowest bit is set. A
+//! caller that knows only one of the two thus succeeds on its first or second attempt, whatever its release. A secret
+//! can therefore be rotated by restarting each node twice: once to add the new secret, and once to drop the old one.
 
 use bytes::Bytes;
 
-/// The last version in which a secret counts with all that a person left around it.
+/// The last protocol version that uses the secret verbatim, including surrounding whitespace.
 const LAST_LITERAL_VERSION: u16 = 6;
 
-/// See the module. Never printed.
+/// The current cluster secret and, during a rotation, the previous one. Never printed.
 #[derive(Clone, Default)]
 pub struct Secret {
-    present: Key,
-    former: Option<Key>,
+    current: Key,
+    previous: Option<Key>,
 }
 
 #[derive(Clone, Default)]
@@ -23,8 +24,8 @@ struct Key {
 }
 
 impl Key {
-    /// What is proven on a connection of this version.
-    fn of(&self, version: u16) -> &[u8] {
+    /// Returns the HMAC key for a connection of this protocol version.
+    fn for_version(&self, version: u16) -> &[u8] {
         match version <= LAST_LITERAL_VERSION {
             true => &self.literal,
             false => &self.secret,
@@ -35,43 +36,43 @@ impl Key {
 impl Secret {
     pub fn new(secret: impl Into<Bytes>) -> Secret {
         let secret = secret.into();
-        Secret { present: Key { literal: secret.clone(), secret }, former: None }
+        Secret { current: Key { literal: secret.clone(), secret }, previous: None }
     }
 
-    /// The same, that a person gave in this form: with a line end, say.
+    /// Sets the verbatim form of the secret as it was configured, for example with a trailing newline.
     pub fn as_given(mut self, literal: impl Into<Bytes>) -> Secret {
-        self.present.literal = literal.into();
+        self.current.literal = literal.into();
         self
     }
 
-    /// The same, with the one that it replaces.
-    pub fn after(self, former: Secret) -> Secret {
-        Secret { former: Some(former.present), ..self }
+    /// Adds the previous secret, for a rotation.
+    pub fn after(self, previous: Secret) -> Secret {
+        Secret { previous: Some(previous.current), ..self }
     }
 
-    /// What counts where no older release takes part.
+    /// Returns the current secret without surrounding whitespace, for uses that involve no older release.
     pub fn present(&self) -> &[u8] {
-        &self.present.secret
+        &self.current.secret
     }
 
-    /// What callers may prove on a connection of this version.
+    /// Returns the keys that are accepted on a connection of this protocol version.
     pub fn keys(&self, version: u16) -> impl Iterator<Item = &[u8]> {
-        [Some(&self.present), self.former.as_ref()]
+        [Some(&self.current), self.previous.as_ref()]
             .into_iter()
             .flatten()
-            .map(move |it| it.of(version))
+            .map(move |it| it.for_version(version))
     }
 
-    /// What is proven to a caller with this nonce.
-    pub(super) fn shown_to(&self, version: u16, nonce: u128) -> &[u8] {
-        let former = self.former.as_ref().filter(|_| nonce & 1 == 1);
-        former.unwrap_or(&self.present).of(version)
+    /// Returns the key for this node's proof to a caller with this nonce.
+    pub(super) fn proof_key(&self, version: u16, nonce: u128) -> &[u8] {
+        let previous = self.previous.as_ref().filter(|_| nonce & 1 == 1);
+        previous.unwrap_or(&self.current).for_version(version)
     }
 }
 
 impl std::fmt::Debug for Secret {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(if self.present.literal.is_empty() { "Secret(none)" } else { "Secret(***)" })
+        f.write_str(if self.current.literal.is_empty() { "Secret(none)" } else { "Secret(***)" })
     }
 }
 
@@ -80,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_person_left_around_a_secret_counts_in_version_6_alone() {
+    fn surrounding_whitespace_counts_only_in_version_6() {
         let (plain, saved) = (Secret::new("s"), Secret::new("s").as_given("s\n"));
         let keys = |secret: &Secret, version| secret.keys(version).map(<[u8]>::to_vec).collect();
         let both = |secret: &Secret| -> [Vec<Vec<u8>>; 2] { [keys(secret, 6), keys(secret, 7)] };

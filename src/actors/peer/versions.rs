@@ -1,8 +1,8 @@
-//! Which versions of the protocol this node speaks, and with whom which.
+//! Protocol version negotiation.
 //!
-//! A caller begins with the newest, and calls again in what the other says when that is refused. So the node of an older
-//! release costs two calls; that it is one is remembered by its address for as long as connections to it stand, since
-//! another program may run there after the next.
+//! A caller first tries its newest version. If that is rejected, it retries with the version that the peer offers, so
+//! reaching an older release takes two attempts. The older version is cached by address, but only while connected,
+//! because the peer may have been upgraded by the next connection.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -12,58 +12,58 @@ use tokio::sync::watch;
 
 use crate::types::{FIRST_LEVEL, Level};
 
-/// Shared by both sides of a node's connections. Cheap to clone.
+/// The protocol versions that a node supports, shared by its dialer and listener. Cheap to clone.
 #[derive(Clone)]
 pub struct Versions {
     newest: Level,
     level: watch::Receiver<Level>,
-    older: Arc<Mutex<BTreeMap<String, Level>>>,
+    older_versions: Arc<Mutex<BTreeMap<String, Level>>>,
 }
 
 impl Versions {
-    /// `newest` is the newest that this node speaks, `level` that of its cluster.
+    /// Creates the versions of a node that supports up to `newest`. `level` tracks its cluster's protocol level.
     pub fn new(newest: Level, level: watch::Receiver<Level>) -> Versions {
-        Versions { newest, level, older: Arc::default() }
+        Versions { newest, level, older_versions: Arc::default() }
     }
 
     pub fn newest(&self) -> Level {
         self.newest
     }
 
-    /// The cluster's level, as far as this node has applied the log.
+    /// Returns the cluster's protocol level, as applied on this node.
     pub fn level(&self) -> Level {
         *self.level.borrow()
     }
 
-    /// All that this node understands.
+    /// Returns all versions that this node supports.
     pub fn known(&self) -> RangeInclusive<Level> {
         FIRST_LEVEL..=self.newest
     }
 
-    /// What members of this node's cluster may speak: what it came to is spoken by all of them.
+    /// Returns the versions that members may use. All of them support at least the cluster's protocol level.
     pub fn of_members(&self) -> RangeInclusive<Level> {
         self.level().max(FIRST_LEVEL)..=self.newest
     }
 
-    /// What a call to this address begins with.
+    /// Returns the version to try first for `address`.
     pub fn first_for(&self, address: &str) -> Level {
-        let known = self.older().get(address).copied();
-        known.map_or(self.newest, |version| version.max(*self.of_members().start()))
+        let cached = self.older_versions().get(address).copied();
+        cached.map_or(self.newest, |version| version.max(*self.of_members().start()))
     }
 
-    /// Takes note of the version that a connection has.
+    /// Records the version negotiated with `address`.
     pub fn note(&self, address: &str, version: Level) {
         if version < self.newest {
-            self.older().insert(address.to_owned(), version);
+            self.older_versions().insert(address.to_owned(), version);
         }
     }
 
-    /// A connection to this address ended, or none came about.
+    /// Discards the cached version after a connection to `address` has closed or failed.
     pub fn forget(&self, address: &str) {
-        self.older().remove(address);
+        self.older_versions().remove(address);
     }
 
-    fn older(&self) -> MutexGuard<'_, BTreeMap<String, Level>> {
-        self.older.lock().unwrap_or_else(PoisonError::into_inner)
+    fn older_versions(&self) -> MutexGuard<'_, BTreeMap<String, Level>> {
+        self.older_versions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,19 +1,22 @@
-//! The Raft actor: owns the running Raft and this node's place in a cluster.
+//! The Raft actor, which owns the running Raft instance and this node's cluster identity.
 //!
-//! Requests are carried out by [`super::write`] and [`super::read`] in futures that share the
-//! [`Context`]; the actor itself holds what must change in one place: the identity, and the
-//! life cycle below.
+//! [`super::write`] and [`super::read`] execute requests in futures that share the [`Context`]. The actor itself holds
+//! only what must be changed in one place: the identity and the life cycle below.
 //!
 //! ```text
-//! start ──▶ founder? begin the log of a cluster ──▶ serving ──▶ closing: hand leadership over, stop
-//!   │                                                │   ▲
-//!   └─ removed, damaged, or has lost what it          ◀─ told   └── invited elsewhere: wipe, new incarnation
-//!      acknowledged: no Raft, stale reads only (super::members::removal)
+//! start ──▶ bootstrap node? write the first entries ──▶ serving ──▶ closing: transfer leadership, stop
+//!   │                                                    │   ▲
+//!   └─ removed, corrupt, or lost acknowledged  ◀─ notified   └── invited: wipe, new incarnation
+//!      entries: no Raft, stale reads only (super::members::removal)
 //! ```
 //!
-//! A new life is only begun when nothing is lost: the node is empty and alone, or it was removed, or a
-//! confirmed leader of the cluster that invites it back says that it is no member, or its data are damaged and its leader
-//! has taken its vote.
+//! When it is invited, a node wipes its data and starts a new incarnation only if that loses nothing, which is the case
+//! if one of these holds:
+//!
+//! * Its store is empty, and it is the only member of its cluster.
+//! * It was removed from its cluster, or its log has regressed.
+//! * A confirmed leader of the inviting cluster reports that it is not a member.
+//! * Its data is corrupt, and its leader has demoted it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -25,69 +28,79 @@ use openraft_rt::deterministic_rng::DeterministicRng;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout};
 
-use super::batching::propose::{Running, Turns};
+#[doc(hidden)]
+pub use self::IdentityStore as Place;
+use super::batching::propose::{BatchSequence, RaftHandle};
 use super::context::Context;
 use super::leadership;
 use super::leadership::{stall, takeover};
 use super::log_store::LogStore;
 use super::members::admin::Admin;
 use super::members::{level, removal};
+use super::monitor as watcher;
 use super::purge::CatchUps;
 use super::replication::network::NetworkFactory;
 use super::replication::pipeline::Signals;
 use super::rpc::MemberStanding;
 use super::serve::AcceptInvitation;
 use super::state_machine::StateMachine;
-use super::timing::{clocks, expiry, retention};
+use super::timing::{clock_sync, expiry, retention};
 use super::types::Raft;
-use super::watch as watcher;
+#[doc(hidden)] // Its path in release 0.1.
+pub use crate::actors::identity_store::IdentityStore;
 use crate::actors::log::LogActor;
-use crate::actors::messages::inside::{Close, WipeLog, WipeStore};
+use crate::actors::messages::internal::{Close, WipeLog, WipeStore};
 use crate::actors::messages::{GetMembers, GetStatus, RequestError};
 use crate::actors::peer::Spawner;
-use crate::actors::place::Place;
 use crate::storage::identity::{Identity, Standing};
 use crate::types::{ClusterId, NodeId};
 
-/// How long a closing leader waits for another to take over.
-const HAND_OVER_LIMIT: Duration = Duration::from_secs(2);
+/// The time that a leader waits at shutdown for another node to take over.
+const SHUTDOWN_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long a Raft may take to stop: longer than any fsync.
-const STOP_LIMIT: Duration = Duration::from_secs(10);
+/// The timeout for stopping Raft, which is longer than any fsync.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Time for one piece of a snapshot, its installation included.
-const SNAPSHOT_PIECE_LIMIT: Duration = Duration::from_secs(60);
+/// The timeout for one snapshot chunk, including the installation of the snapshot.
+const SNAPSHOT_CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The time in which what is in a small log is applied.
-const APPLIED_WITHIN: Duration = Duration::from_secs(1);
+/// The time that an invitation waits for this node's log to be fully applied.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// See the module.
+/// The actor that starts, stops and resets this node's Raft instance.
 pub struct RaftActor {
     pub context: Arc<Context>,
-    pub place: Arc<Place>,
+    /// The node's stored identity.
+    pub place: Arc<IdentityStore>,
     pub spawner: Spawner,
     pub log_actor: Addr<LogActor>,
-    /// Held by whatever changes which Raft runs, so that two of them never share a log or a store.
-    life: Arc<Mutex<()>>,
+    /// The lock held while starting, stopping or replacing the Raft instance, so that two never share a log or a store.
+    lifecycle_lock: Arc<Mutex<()>>,
 }
 
 impl RaftActor {
     pub fn new(
         context: Arc<Context>,
-        place: Arc<Place>,
+        identity_store: Arc<IdentityStore>,
         spawner: Spawner,
         log_actor: Addr<LogActor>,
     ) -> RaftActor {
-        RaftActor { context, place, spawner, log_actor, life: Arc::default() }
+        RaftActor {
+            context,
+            place: identity_store,
+            spawner,
+            log_actor,
+            lifecycle_lock: Arc::default(),
+        }
     }
 
-    pub(super) fn parts(&self) -> Parts {
-        Parts {
+    pub(super) fn shared(&self) -> Shared {
+        Shared {
             context: self.context.clone(),
-            place: self.place.clone(),
+            identity_store: self.place.clone(),
             spawner: self.spawner.clone(),
             log_actor: self.log_actor.clone(),
-            life: self.life.clone(),
+            lifecycle_lock: self.lifecycle_lock.clone(),
         }
     }
 }
@@ -97,10 +110,10 @@ impl Actor for RaftActor {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         let on_fatal = self.context.on_fatal.clone();
-        let parts = self.parts();
+        let shared = self.shared();
         let starting = async move {
-            let _life = parts.life.clone().lock_owned().await;
-            parts.start().await
+            let _guard = shared.lifecycle_lock.clone().lock_owned().await;
+            shared.start().await
         };
         ctx.spawn(starting.into_actor(self).map(move |started, _, _| {
             if let Err(reason) = started {
@@ -110,22 +123,22 @@ impl Actor for RaftActor {
     }
 }
 
-/// What the actor's futures need of it.
+/// The part of the actor's state that its futures share.
 #[derive(Clone)]
-pub(super) struct Parts {
+pub(super) struct Shared {
     pub(super) context: Arc<Context>,
-    pub(super) place: Arc<Place>,
+    pub(super) identity_store: Arc<IdentityStore>,
     spawner: Spawner,
     log_actor: Addr<LogActor>,
-    pub(super) life: Arc<Mutex<()>>,
+    pub(super) lifecycle_lock: Arc<Mutex<()>>,
 }
 
-impl Parts {
-    /// Starts Raft on what the log and the store hold, and finishes founding a cluster.
+impl Shared {
+    /// Starts Raft on the existing log and store, first completing any unfinished bootstrap.
     pub(super) async fn start(&self) -> Result<(), String> {
-        let identity = self.place.identity();
+        let identity = self.identity_store.identity();
         if !identity.standing.takes_part() {
-            removal::tell(&identity);
+            removal::log_status(&identity);
             return Ok(());
         }
         let log = self.context.log.load_full().ok_or("the log is not open")?;
@@ -134,11 +147,11 @@ impl Parts {
         let peers = self.context.peers.clone();
         let log_end = watch::Sender::new(log.state().last.map_or(0, |last| last.index + 1));
         let hurry_until = watch::Sender::new(Instant::now());
-        let turns = Arc::<Turns>::default();
+        let batch_sequence = Arc::<BatchSequence>::default();
         let signals = Signals {
             log_end: log_end.subscribe(),
             hurry_until: hurry_until.subscribe(),
-            turns: turns.clone(),
+            turns: batch_sequence.clone(),
         };
         let catch_ups = CatchUps::default();
         let network = NetworkFactory::new(
@@ -150,23 +163,31 @@ impl Parts {
             self.context.departures.clone(),
         );
         let log_store =
-            LogStore::new((*log).clone(), self.log_actor.clone(), turns.clone(), log_end);
+            LogStore::new((*log).clone(), self.log_actor.clone(), batch_sequence.clone(), log_end);
         if identity.standing == Standing::Founder {
-            self.begin_log(&log_store).await?;
+            self.write_initial_entries(&log_store).await?;
         }
-        let store_life = self.context.store_life.load(Ordering::Acquire);
-        let state_machine = StateMachine::new(self.context.storage.clone(), store_life);
-        let making = Raft::new(identity.node_id, config, network, log_store, state_machine);
+        let store_generation = self.context.store_life.load(Ordering::Acquire);
+        let state_machine = StateMachine::new(self.context.storage.clone(), store_generation);
+        let creating = Raft::new(identity.node_id, config, network, log_store, state_machine);
         let seed = self.context.random.next_u64();
-        let seeded = DeterministicRng::<openraft::TokioRuntime>::scope(seed, making);
-        let made = self.spawner.runtime().spawn(seeded).await;
-        let raft = made.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
-        let raft = Arc::new(Running::new(raft, &log, turns, hurry_until, catch_ups, &self.spawner));
+        let seeded = DeterministicRng::<openraft::TokioRuntime>::scope(seed, creating);
+        let created = self.spawner.runtime().spawn(seeded).await;
+        let raft =
+            created.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+        let raft = Arc::new(RaftHandle::new(
+            raft,
+            &log,
+            batch_sequence,
+            hurry_until,
+            catch_ups,
+            &self.spawner,
+        ));
         self.context.raft.store(Some(raft.clone()));
-        self.stand_if_alone(&raft).await;
+        self.campaign_if_sole_voter(&raft).await;
         self.spawner.spawn(watcher::follow(self.context.clone(), raft.clone()));
         if !self.context.is_eventual() {
-            self.spawner.spawn(clocks::follow(self.context.clone(), raft.clone()));
+            self.spawner.spawn(clock_sync::follow(self.context.clone(), raft.clone()));
         }
         self.spawner.spawn(expiry::follow(self.context.clone(), raft.clone()));
         self.spawner.spawn(retention::follow(self.context.clone(), raft.clone()));
@@ -177,12 +198,12 @@ impl Parts {
         Ok(())
     }
 
-    /// The only voter has nobody to wait for.
-    async fn stand_if_alone(&self, raft: &Running) {
+    /// Starts an election immediately if this node is the only voter.
+    async fn campaign_if_sole_voter(&self, raft: &RaftHandle) {
         if raft.voter_ids().eq([self.context.own_id()])
             && raft.trigger().elect(false).await.is_err()
         {
-            log::warn!("consensus has stopped");
+            log::warn!("failed to start an election: Raft has stopped");
         }
     }
 
@@ -194,17 +215,17 @@ impl Parts {
             heartbeat_interval: ms(timing.heartbeat_interval),
             election_timeout_min: ms(timing.election_timeout_min),
             election_timeout_max: ms(timing.election_timeout_max),
-            install_snapshot_timeout: ms(SNAPSHOT_PIECE_LIMIT),
+            install_snapshot_timeout: ms(SNAPSHOT_CHUNK_TIMEOUT),
             snapshot_policy: SnapshotPolicy::LogsSinceLast(timing.checkpoint_entries),
-            // Never by itself: `super::purge` says when.
+            // Disable automatic purging: `super::purge` decides when to purge.
             max_in_snapshot_log_to_keep: u64::MAX,
             // A restarted leader must win an election before it serves: its applied state is that of the
             // last checkpoint.
             enable_leader_restore: Some(false),
             enable_pre_vote: Some(true),
-            // The least that openraft allows: leader lease plus the longest election timeout.
+            // The minimum that openraft allows: the leader lease plus the maximum election timeout.
             quorum_loss_probe_interval: Some(2 * ms(timing.election_timeout_max)),
-            // Peers get entries while the leader's own fsync is under way.
+            // Replicate entries in parallel with the leader's own fsync.
             broadcast_submitted_on_append: Some(true),
             backoff: "50ms 100ms ..500ms".into(),
             ..Config::default()
@@ -213,116 +234,123 @@ impl Parts {
 
     pub(super) async fn stop(&self) {
         let Some(raft) = self.context.raft.swap(None) else { return };
-        // A Raft that waits for room on a full disk, to save a vote, does not hear that it is to stop.
-        match timeout(STOP_LIMIT, raft.shutdown()).await {
+        // Raft does not process the shutdown while it waits for space on a full disk to save a vote.
+        match timeout(STOP_TIMEOUT, raft.shutdown()).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => log::warn!("consensus did not stop cleanly: {error}"),
-            Err(_) => log::warn!("consensus did not stop within {STOP_LIMIT:?}"),
+            Ok(Err(error)) => log::warn!("Raft did not shut down cleanly: {error}"),
+            Err(_) => log::warn!("Raft shutdown timed out after {STOP_TIMEOUT:?}"),
         }
     }
 
-    /// Accepts an invitation or says why not. Answers with the incarnation that joins.
+    /// Accepts or refuses an invitation. Returns the incarnation that joins.
     async fn accept(self, invitation: AcceptInvitation) -> Result<NodeId, RequestError> {
         let AcceptInvitation { cluster_id, replaces } = invitation;
-        let _life = self.life.lock().await;
-        let identity = self.place.identity();
-        let standing = identity.standing;
-        let pristine = self.context.log.load_full().is_none_or(|log| log.state().last.is_none());
+        let _guard = self.lifecycle_lock.lock().await;
+        let identity = self.identity_store.identity();
+        let status = identity.standing;
+        let has_empty_log =
+            self.context.log.load_full().is_none_or(|log| log.state().last.is_none());
         let same_cluster = identity.cluster_id == cluster_id;
-        let may_belong = same_cluster || !identity.cluster_id.is_some();
-        if replaces == Some(identity.node_id) && may_belong && self.context.is_damaged() {
-            return self.begin_new_life(cluster_id).await;
+        let is_same_or_no_cluster = same_cluster || !identity.cluster_id.is_some();
+        if replaces == Some(identity.node_id) && is_same_or_no_cluster && self.context.is_damaged()
+        {
+            return self.start_new_incarnation(cluster_id).await;
         }
-        if pristine && standing.takes_part() && may_belong {
+        if has_empty_log && status.takes_part() && is_same_or_no_cluster {
             if !same_cluster {
-                self.place.change(|identity| {
+                self.identity_store.change(|identity| {
                     identity.cluster_id = cluster_id;
                     identity.standing = Standing::Invited;
                 })?;
-                log::info!("invited into cluster {cluster_id}");
+                log::info!("joining cluster {cluster_id} at its leader's request");
             }
             return Ok(identity.node_id);
         }
-        match (standing, same_cluster) {
+        match (status, same_cluster) {
             (Standing::Removed | Standing::LogRegressed, _) => {}
-            (_, true) => self.refuse_unless_outside(&identity).await?,
+            (_, true) => self.refuse_unless_non_member(&identity).await?,
             (_, false) => self.refuse_unless_empty(&identity).await?,
         }
-        self.begin_new_life(cluster_id).await
+        self.start_new_incarnation(cluster_id).await
     }
 
-    /// A node that has a log of the inviting cluster gives it up only when a confirmed leader says that it is no
-    /// member: whoever invites may lead no more, and this node's vote may count.
-    async fn refuse_unless_outside(&self, identity: &Identity) -> Result<(), RequestError> {
-        match Admin::new(self.context.clone()).ask_standing().await {
+    /// Refuses to discard a log of the inviting cluster unless a confirmed leader reports that this node is not a
+    /// member. The inviter may have lost leadership, and this node's vote may still count.
+    async fn refuse_unless_non_member(&self, identity: &Identity) -> Result<(), RequestError> {
+        match Admin::new(self.context.clone()).query_own_membership().await {
             MemberStanding::NotMember => Ok(()),
             MemberStanding::Member | MemberStanding::Unknown => Err(RequestError::NotReady {
                 reason: format!(
-                    "{} has a log of this cluster, and no leader confirms that it is no member any more",
+                    "{} has a log of this cluster, and no leader has confirmed that it is no longer a member",
                     identity.name
                 ),
             }),
         }
     }
 
-    /// A node gives up a cluster of its own only when that holds nothing. That it holds nothing is known only when
-    /// all of its log is applied, which takes a moment after each entry.
+    /// Refuses to abandon this node's own cluster unless it is empty. That is known only once the whole log is applied,
+    /// which takes a moment after each entry.
     async fn refuse_unless_empty(&self, identity: &Identity) -> Result<(), RequestError> {
-        let is_all = |applied: &u64| {
+        let covers_whole_log = |applied: &u64| {
             let last = self.context.log.load_full().and_then(|log| log.state().last);
             last.is_none_or(|last| last.index < *applied)
         };
         let mut applied = self.context.applied.clone();
-        let _ = timeout(APPLIED_WITHIN, applied.wait_for(is_all)).await;
-        // Judged at one moment, whatever was written while this waited.
+        let _ = timeout(APPLY_TIMEOUT, applied.wait_for(covers_whole_log)).await;
+        // Evaluate the state only now, so that writes made during the wait are included.
         let status = self.context.status();
         if self.context.reader.snapshot().is_unwritten() && status.member_count <= 1 {
-            if self.context.raft.load().is_some() && is_all(&self.context.applied.borrow()) {
+            if self.context.raft.load().is_some()
+                && covers_whole_log(&self.context.applied.borrow())
+            {
                 return Ok(());
             }
             return Err(RequestError::NotReady {
                 reason: format!(
-                    "{} does not know yet whether it holds data; ask again",
+                    "{} is still applying its log and cannot determine yet whether it holds data; retry the request",
                     identity.name
                 ),
             });
         }
         Err(RequestError::NodeConflict {
             detail: format!(
-                "{} belongs to cluster {}, with {} member(s) and data up to revision {}: to give that up, stop it, \
-                 move its data directory away and start it again",
+                "{} already belongs to cluster {}, with {} member(s) and data up to revision {}; to discard \
+                 that data, stop the node, move its data directory away and restart it",
                 identity.name, identity.cluster_id, status.member_count, status.revision
             ),
         })
     }
 
-    /// Wipes log and store and joins `cluster_id` as a new incarnation. Each step is repeated at the next
-    /// start if a crash comes between: see [`Standing::Resetting`].
-    async fn begin_new_life(&self, cluster_id: ClusterId) -> Result<NodeId, RequestError> {
+    /// Wipes the log and the store and joins `cluster_id` as a new incarnation. After a crash, the next start repeats
+    /// the steps: see [`Standing::Resetting`].
+    async fn start_new_incarnation(&self, cluster_id: ClusterId) -> Result<NodeId, RequestError> {
         let node_id = self.context.random.next_u64();
         log::info!(
-            "giving up the former life of this node to join cluster {cluster_id} as {node_id:016x}"
+            "discarding the local log and store to join cluster {cluster_id} as new incarnation {node_id:016x}"
         );
-        self.place.change(|identity| {
+        self.identity_store.change(|identity| {
             identity.node_id = node_id;
             identity.cluster_id = cluster_id;
             identity.standing = Standing::Resetting;
         })?;
         self.stop().await;
         self.context.peers.forget();
-        let failed = |reason: String| RequestError::Storage { detail: reason };
-        let log = self.log_actor.send(WipeLog).await.map_err(|error| failed(error.to_string()))?;
-        self.context.log.store(Some(Arc::new(log.map_err(|error| failed(error.to_string()))?)));
+        let storage_error = |reason: String| RequestError::Storage { detail: reason };
+        let log =
+            self.log_actor.send(WipeLog).await.map_err(|error| storage_error(error.to_string()))?;
+        self.context
+            .log
+            .store(Some(Arc::new(log.map_err(|error| storage_error(error.to_string()))?)));
         let wiped = self.context.storage.send(WipeStore).await;
-        let life = wiped.map_err(|error| failed(error.to_string()))?;
-        let life = life.map_err(|error| failed(error.to_string()))?;
-        self.context.store_life.store(life, Ordering::Release);
+        let generation = wiped.map_err(|error| storage_error(error.to_string()))?;
+        let generation = generation.map_err(|error| storage_error(error.to_string()))?;
+        self.context.store_life.store(generation, Ordering::Release);
         self.context.freshness.forget();
         self.context.reach.forget();
         self.context.log_clock.forget();
         self.context.metrics.scrub_damaged.set(0);
-        self.place.change(|identity| identity.standing = Standing::Invited)?;
-        self.start().await.map_err(failed)?;
+        self.identity_store.change(|identity| identity.standing = Standing::Invited)?;
+        self.start().await.map_err(storage_error)?;
         Ok(node_id)
     }
 }
@@ -347,7 +375,7 @@ impl Handler<AcceptInvitation> for RaftActor {
     type Result = ResponseActFuture<Self, Result<NodeId, RequestError>>;
 
     fn handle(&mut self, message: AcceptInvitation, _: &mut Self::Context) -> Self::Result {
-        let accepting = self.parts().accept(message).into_actor(self);
+        let accepting = self.shared().accept(message).into_actor(self);
         Box::pin(accepting.map(|accepted, actor, _| {
             if let Err(RequestError::Storage { detail }) = &accepted {
                 (actor.context.on_fatal)(detail.clone());
@@ -361,14 +389,18 @@ impl Handler<Close> for RaftActor {
     type Result = ResponseActFuture<Self, ()>;
 
     fn handle(&mut self, _: Close, _: &mut Self::Context) -> Self::Result {
-        let parts = self.parts();
+        let shared = self.shared();
         let closing = async move {
-            let _life = parts.life.lock().await;
-            if let Ok(raft) = parts.context.raft() {
-                leadership::step_aside(&parts.context, &raft, Instant::now() + HAND_OVER_LIMIT)
-                    .await;
+            let _guard = shared.lifecycle_lock.lock().await;
+            if let Ok(raft) = shared.context.raft() {
+                leadership::step_aside(
+                    &shared.context,
+                    &raft,
+                    Instant::now() + SHUTDOWN_TRANSFER_TIMEOUT,
+                )
+                .await;
             }
-            parts.stop().await;
+            shared.stop().await;
         };
         Box::pin(closing.into_actor(self).map(|(), _, ctx| ctx.stop()))
     }

@@ -1,7 +1,7 @@
-//! openraft's own storage suite, run on the real log and the real state machine over memory disks.
+//! openraft's storage test suite, run against the real log and state machine on in-memory disks.
 //!
-//! The suite knows no crashes and no torn writes; those are tested where the files are
-//! (`storage::log`, `storage::tests`) and in the simulation.
+//! The suite does not cover crashes or torn writes. Those are tested in `storage::log`, `storage::tests` and the
+//! simulation.
 
 use std::sync::Arc;
 
@@ -15,8 +15,8 @@ use super::log_store::LogStore;
 use super::state_machine::StateMachine;
 use super::types::TypeConfig;
 use crate::actors::OnFatal;
+use crate::actors::identity_store::tests::identity_store;
 use crate::actors::log::LogActor;
-use crate::actors::place::tests::place;
 use crate::actors::space::Space;
 use crate::actors::storage::{CheckpointActor, Published, StorageActor};
 use crate::metrics::Metrics;
@@ -43,10 +43,10 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine> for Builder {
         let kv = Kv::open(disk.clone(), StoreOptions::default()).expect("an empty disk");
         let space = Space::open(disk.clone(), 1 << 10, metrics.clone()).expect("an empty disk");
         let space = Arc::new(space);
-        let place = Arc::new(place(disk.clone()));
+        let identity_store = Arc::new(identity_store(disk.clone()));
         let log_actor = {
             let (space, metrics, on_fatal) = (space.clone(), metrics.clone(), on_fatal.clone());
-            LogActor::new(writer, disk, options, place, space, metrics, on_fatal).start()
+            LogActor::new(writer, disk, options, identity_store, space, metrics, on_fatal).start()
         };
         let (checkpoints, published) = (CheckpointActor.start(), Published::default());
         let storage =
@@ -57,7 +57,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine> for Builder {
 }
 
 #[test]
-fn the_log_and_the_state_machine_pass_the_storage_suite_of_openraft() {
+fn log_and_state_machine_pass_openraft_storage_suite() {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .start_paused(true)

@@ -1,7 +1,7 @@
-//! What the parts of the Raft actor share: the running Raft, its peers, and what this node is.
+//! The state shared by all parts of the Raft actor: the running Raft instance, its peers and this node's identity.
 //!
-//! Handlers run concurrently, so they hold an `Arc<Context>` and no reference to the actor. The running Raft
-//! can be absent (starting, being reset, closed); then every request says so.
+//! Handlers run concurrently, so they hold an `Arc<Context>` rather than a reference to the actor. There is no Raft
+//! instance while the node is starting, being reset or closed, and requests then fail with the reason.
 
 mod timing;
 
@@ -17,18 +17,19 @@ use openraft::async_runtime::WatchReceiver;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
+pub(crate) use self::timing::scaled;
 pub use self::timing::{RaftTiming, USUAL_CHECKPOINT_BYTES, USUAL_CHECKPOINT_ENTRIES};
-use super::batching::propose::Running;
+use super::batching::propose::RaftHandle;
 use super::freshness::Freshness;
-use super::leadership::departures::Departures;
-use super::members::hindrance::Hindrance;
+use super::leadership::failure_tracker::FailureTracker;
+use super::members::not_ready::NotReadyReason;
 use super::read::rounds::Rounds;
 use super::replication::peers::Peers;
-use super::replication::reach::Reach;
+use super::replication::reachability::Reachability;
 use super::timing::clock::LogClock;
 use super::types::{Metrics, PeerNode, Raft, RaftLogId, Vote, has_one_voter, members};
-use crate::actors::look_after;
 use crate::actors::messages::{Member, Members, PeerProgress, RequestError, Role, Status};
+use crate::actors::next_tick_after;
 use crate::actors::peer::handshake::PeerInfo;
 use crate::actors::space::Space;
 use crate::actors::storage::StorageActor;
@@ -41,9 +42,9 @@ use crate::types::{EtcdState, NodeId, Retention};
 /// Shared by all handlers of a node's Raft actor.
 pub struct Context {
     pub timing: RaftTiming,
-    /// How much of the past this node is set to keep; what is in force is in the state.
+    /// This node's configured history retention. The effective retention is in the replicated state.
     pub retention: Retention,
-    pub raft: ArcSwapOption<Running>,
+    pub raft: ArcSwapOption<RaftHandle>,
     pub peers: Peers,
     pub rounds: Rounds,
     pub identity: watch::Receiver<Identity>,
@@ -51,39 +52,41 @@ pub struct Context {
     pub reader: KvReader,
     /// The index after the last applied entry.
     pub applied: watch::Receiver<u64>,
-    /// What clients of etcd are told of the cluster, as applied here.
+    /// The cluster state reported to etcd clients, as applied on this node.
     pub etcd: watch::Receiver<Arc<EtcdState>>,
     pub space: Arc<Space>,
     pub log: Arc<ArcSwapOption<Log>>,
     /// The wall clock of this machine.
     pub clock: Arc<dyn Clock>,
-    /// The clock by which leases and times to live run.
+    /// The log clock, which governs leases and TTLs.
     pub log_clock: LogClock,
     pub random: Arc<dyn Random>,
     pub metrics: Arc<crate::metrics::Metrics>,
     pub on_fatal: crate::actors::OnFatal,
-    /// Why this node does not serve although it could.
-    pub hindrance: Hindrance,
+    /// A reason, external to Raft, for which this node refuses requests.
+    pub hindrance: NotReadyReason,
     pub started: Instant,
-    /// The life of the store that the running Raft belongs to: see [`crate::actors::messages::inside::WipeStore`].
+    /// The generation of the store that the running Raft belongs to: see
+    /// [`crate::actors::messages::internal::WipeStore`].
     pub store_life: AtomicU64,
-    /// What this node has heard from leaders, and has applied of it.
+    /// The last leader contact and the staleness of the applied state.
     pub freshness: Freshness,
-    /// Members that are gone.
-    pub departures: Arc<Departures>,
-    pub reach: Reach,
-    /// When this node was last elected, in milliseconds after `started`.
+    /// The failure tracker: the connected members, and any leader that is known to have failed.
+    pub departures: Arc<FailureTracker>,
+    pub reach: Reachability,
+    /// The time at which this node was last elected, in milliseconds after `started`.
     pub elected_ms: AtomicU64,
 }
 
 impl Context {
-    /// The running Raft, or why there is none: for good, or (as with an election) for a moment.
-    pub fn raft(&self) -> Result<Arc<Running>, RequestError> {
+    /// Returns the running Raft instance. Fails with `NotReady` for a lasting condition, and with `NoLeader` for a
+    /// brief one that callers retry like an election.
+    pub fn raft(&self) -> Result<Arc<RaftHandle>, RequestError> {
         let standing = self.identity.borrow().standing;
-        if let Some(why) = outside(standing) {
+        if let Some(why) = non_participation_reason(standing) {
             let reason = match standing {
                 Standing::Damaged => why.to_owned(),
-                _ => format!("{why}; join it again to serve"),
+                _ => format!("{why}; it must rejoin before it can serve requests"),
             };
             return Err(RequestError::NotReady { reason });
         }
@@ -92,34 +95,34 @@ impl Context {
             return Err(RequestError::NotReady { reason });
         }
         if !cluster_id.is_some() {
-            let remedy = || "join it at a member, or give it seeds".into();
+            let remedy = || "add it through a member, or configure seeds".into();
             let why = self.reach.refusal().unwrap_or_else(remedy);
-            let reason = format!("this node belongs to no cluster yet: {why}");
+            let reason = format!("this node is not in a cluster yet: {why}");
             return Err(RequestError::NotReady { reason });
         }
         self.raft.load_full().ok_or_else(|| RequestError::NoLeader {
-            reason: "this node is starting or closing".into(),
+            reason: "this node is starting or shutting down".into(),
         })
     }
 
-    /// Whether this node may take part in consensus: it was not removed and has lost nothing.
+    /// Returns whether this node may participate in Raft: it has not been removed and has lost no data.
     pub fn takes_part(&self) -> bool {
         self.identity.borrow().standing.takes_part()
     }
 
-    /// Whether what this node holds was found damaged.
+    /// Returns whether corruption has been detected in this node's store or log.
     pub fn is_damaged(&self) -> bool {
-        let of_log = || self.log.load().as_ref().and_then(|log| log.damage());
+        let log_corruption = || self.log.load().as_ref().and_then(|log| log.last_corruption());
         self.identity.borrow().standing == Standing::Damaged
-            || self.reader.damage().or_else(of_log).is_some()
+            || self.reader.damage().or_else(log_corruption).is_some()
     }
 
     pub fn own_id(&self) -> NodeId {
         self.identity.borrow().node_id
     }
 
-    /// The leader as this node knows it: its id and where it is. `None` while there is an election, on a leader that is
-    /// cut off from its quorum, and on a follower that has heard nothing for long.
+    /// Returns the id and addresses of the known leader. `None` during an election, on a leader that has lost its
+    /// quorum, and on a follower without recent leader contact.
     pub fn leader(&self, raft: &Raft) -> Option<(NodeId, PeerNode)> {
         let metrics = raft.metrics();
         let metrics = WatchReceiver::borrow_watched(&metrics);
@@ -128,101 +131,116 @@ impl Context {
         Some((leader, node))
     }
 
-    /// Whether this node leads, and its quorum follows.
+    /// Returns whether this node is the leader and was recently acknowledged by a quorum.
     pub fn leads(&self, raft: &Raft) -> bool {
         let metrics = raft.metrics();
         self.leader_by(&WatchReceiver::borrow_watched(&metrics)) == Some(self.own_id())
     }
 
-    /// The leader by these metrics. This node itself only within its lease: after that the others may follow
-    /// another, and what is proposed or asked here would wait in vain. Another one only while it is heard: openraft
-    /// names the leader of the last vote for as long as no election is won, which without a quorum is for ever.
+    /// Returns the leader according to `metrics`, if it can still be assumed to lead.
+    ///
+    /// This node qualifies only within its leader lease: afterwards the others may have a new leader, and requests here
+    /// would wait in vain. Another node qualifies only with recent contact, because openraft reports the last leader
+    /// until an election succeeds, which never happens without a quorum.
     pub fn leader_by(&self, metrics: &Metrics) -> Option<NodeId> {
         let leader = metrics.current_leader?;
         let leads = match leader == metrics.id {
             true => self.holds_lease(metrics),
             false => self
                 .freshness
-                .silence()
-                .is_some_and(|silence| silence <= self.timing.leader_silence()),
+                .time_since_contact()
+                .is_some_and(|since_contact| since_contact <= self.timing.contact_timeout()),
         };
         leads.then_some(leader)
     }
 
     fn holds_lease(&self, metrics: &Metrics) -> bool {
-        // A quorum has voted for a leader that none has acknowledged yet.
-        let acknowledged = self.acknowledged_ago(metrics).unwrap_or_else(|| self.led_for());
+        // For a new leader that no quorum has acknowledged yet, the election counts as the acknowledgement.
+        let acknowledged = self.time_since_quorum_ack(metrics).unwrap_or_else(|| self.led_for());
         acknowledged <= self.timing.leader_lease()
     }
 
-    /// Waits for the next look at something that is looked at so often.
-    pub async fn next_look(&self, every: Duration) {
-        sleep_until(look_after(Instant::now(), self.started, every)).await;
+    /// Sleeps until the next tick of a periodic check with the interval `interval`.
+    pub async fn next_tick(&self, interval: Duration) {
+        sleep_until(next_tick_after(Instant::now(), self.started, interval)).await;
     }
 
-    /// Whether this node writes apart from others. It is then the only member of its cluster for ever.
+    #[doc(hidden)]
+    pub async fn next_look(&self, interval: Duration) {
+        self.next_tick(interval).await
+    }
+
+    /// Returns whether this is an eventually consistent (KVS) node, which is permanently the only member of its Raft
+    /// cluster.
     pub fn is_eventual(&self) -> bool {
         self.log_clock.is_wall()
     }
 
-    /// Time since this node was elected last.
+    /// Returns the time since this node was last elected.
     pub fn led_for(&self) -> Duration {
         let elected = Duration::from_millis(self.elected_ms.load(Ordering::Relaxed));
         self.started.elapsed().saturating_sub(elected)
     }
 
-    /// Notes that this node was elected just now.
+    /// Records that this node has just been elected.
     pub fn note_elected(&self) {
         self.elected_ms.store(self.started.elapsed().as_millis() as u64, Ordering::Relaxed);
     }
 
-    /// Notes that a leader speaks, and how far it knows the log to be committed.
-    pub fn hear_leader(&self, vote: &Vote, committed: Option<&RaftLogId>) {
-        let of_its_term = committed.filter(|id| *id.leader_id >= vote.leader_id.term);
+    /// Records contact from a leader and the commit index that it sent.
+    pub fn note_leader_contact(&self, vote: &Vote, committed: Option<&RaftLogId>) {
+        let current_term_commit = committed.filter(|id| *id.leader_id >= vote.leader_id.term);
         let applied = *self.applied.borrow();
-        self.freshness.hear(of_its_term.map(|id| id.index + 1), applied);
-        self.departures.hear(vote.leader_id.voted_for);
+        self.freshness.note_contact(current_term_commit.map(|id| id.index + 1), applied);
+        self.departures.note_message(vote.leader_id.voted_for);
     }
 
-    /// Time since a leader was heard; for a leader, since a quorum acknowledged it.
+    #[doc(hidden)]
+    pub fn hear_leader(&self, vote: &Vote, committed: Option<&RaftLogId>) {
+        self.note_leader_contact(vote, committed)
+    }
+
+    /// Returns the time since the last leader contact or, on a leader, since the last quorum acknowledgement.
     pub fn last_contact(&self, metrics: &Metrics) -> Option<Duration> {
         match metrics.state {
-            ServerState::Leader => self.acknowledged_ago(metrics),
-            _ => self.freshness.silence(),
+            ServerState::Leader => self.time_since_quorum_ack(metrics),
+            _ => self.freshness.time_since_contact(),
         }
     }
 
-    /// On a leader: time since a quorum acknowledged it; `None` before the first time.
-    fn acknowledged_ago(&self, metrics: &Metrics) -> Option<Duration> {
-        // A leader that is its own quorum hears itself all the time.
+    /// Returns the time since a quorum acknowledged this leader, or `None` if none has yet.
+    fn time_since_quorum_ack(&self, metrics: &Metrics) -> Option<Duration> {
+        // A sole voter is its own quorum.
         match has_one_voter(&metrics.membership_config) {
             true => Some(Duration::ZERO),
             false => metrics.last_quorum_acked.map(|at| at.elapsed()),
         }
     }
 
-    /// The same, of the Raft that runs.
+    /// Returns `last_contact` for the running Raft instance, or the time since the last leader contact if there is
+    /// none.
     pub fn silence(&self) -> Option<Duration> {
         match self.raft.load_full() {
             Some(raft) => {
                 let metrics = raft.metrics();
                 self.last_contact(&WatchReceiver::borrow_watched(&metrics))
             }
-            None => self.freshness.silence(),
+            None => self.freshness.time_since_contact(),
         }
     }
 
-    /// How old the state here can be; `None` when that is not known, as until the end of a start.
+    /// Returns the maximum age of the local state, or `None` if that is unknown, as during startup.
     pub fn staleness(&self) -> Option<Duration> {
         let Some(raft) = self.raft.load_full() else { return self.state_age() };
         let metrics = raft.metrics();
-        self.staleness_by(&WatchReceiver::borrow_watched(&metrics))
+        self.staleness_from(&WatchReceiver::borrow_watched(&metrics))
     }
 
-    fn staleness_by(&self, metrics: &Metrics) -> Option<Duration> {
+    fn staleness_from(&self, metrics: &Metrics) -> Option<Duration> {
         match metrics.state {
-            // It acknowledges what it has applied. What others did before it led is in front of the first entry of its term.
-            ServerState::Leader => self.acknowledged_ago(metrics).filter(|_| {
+            // A leader applies a write before acknowledging it. It has the writes of earlier leaders once it has
+            // applied an entry of its own term.
+            ServerState::Leader => self.time_since_quorum_ack(metrics).filter(|_| {
                 metrics.last_applied.is_some_and(|id| *id.leader_id >= metrics.current_term)
             }),
             _ => self.state_age(),
@@ -234,14 +252,20 @@ impl Context {
         self.freshness.age(applied)
     }
 
-    /// A member has called this node, and says where it is.
-    pub fn meet(&self, info: &PeerInfo) {
-        self.departures.meet(info);
-        self.peers.meet(info);
+    /// Records an incoming connection from a member, and the address that it advertises.
+    pub fn note_connection(&self, info: &PeerInfo) {
+        self.departures.note_connected(info);
+        self.peers.note_advertised(info);
         self.reach.note_caller(info.node_id);
     }
 
-    /// Waits a moment for another leader to be known, at most until `deadline`. A node that has ended will know of none.
+    #[doc(hidden)]
+    pub fn meet(&self, info: &PeerInfo) {
+        self.note_connection(info)
+    }
+
+    /// Sleeps briefly before a retry, so that a new leader can become known. Returns `false` immediately if that would
+    /// pass `deadline` or the node has shut down.
     pub async fn pause(&self, deadline: Instant) -> bool {
         let until = Instant::now() + self.timing.retry_pause();
         if until >= deadline || self.peers.dialer().spawner.has_ended() {
@@ -251,7 +275,7 @@ impl Context {
         true
     }
 
-    /// The membership this node holds.
+    /// Returns the membership as this node knows it.
     pub fn members(&self) -> Members {
         let Some(raft) = self.raft.load_full() else {
             return Members { leader: None, members: Vec::new() };
@@ -264,7 +288,7 @@ impl Context {
         Members { leader, members }
     }
 
-    /// What this node knows of itself and its cluster.
+    /// Returns this node's view of itself and its cluster.
     pub fn status(&self) -> Status {
         let identity = self.identity.borrow().clone();
         let raft = self.raft.load_full();
@@ -278,11 +302,12 @@ impl Context {
         let Members { leader, members } = self.members();
         let state = self.reader.snapshot();
         let last = self.log.load_full().and_then(|log| log.state().last);
-        // Copied, and never held: a second borrow of one channel waits for a sender that waits for the first.
+        // Copy the value instead of holding the borrow. A second borrow would deadlock with a sender that waits for the
+        // first.
         let applied = *self.applied.borrow();
         let index = |id: &Option<RaftLogId>| id.map_or(0, |id| id.index);
         let role = match metrics.state {
-            // Beyond its lease it is looking for a quorum again, as a candidate does.
+            // A leader whose lease has expired is looking for a quorum again, like a candidate.
             ServerState::Leader if self.leader_by(&metrics).is_some() => Role::Leader,
             ServerState::Leader | ServerState::Candidate => Role::Candidate,
             ServerState::Follower => Role::Follower,
@@ -325,13 +350,13 @@ impl Context {
         leader: Option<&Member>,
     ) -> Vec<String> {
         let mut reasons = Vec::new();
-        reasons.extend(outside(identity.standing).map(str::to_owned));
+        reasons.extend(non_participation_reason(identity.standing).map(str::to_owned));
         reasons.extend(self.hindrance.get(identity.cluster_id));
         if let Err(fatal) = &metrics.running_state {
-            reasons.push(format!("consensus stopped: {fatal}"));
+            reasons.push(format!("Raft stopped: {fatal}"));
         }
         if self.raft.load().is_none() && identity.standing.takes_part() {
-            reasons.push("this node is starting or closing".to_string());
+            reasons.push("this node is starting or shutting down".to_string());
         }
         if !identity.cluster_id.is_some() {
             reasons.extend(self.reach.refusal());
@@ -339,47 +364,48 @@ impl Context {
         match leader {
             None => reasons.push("no leader is known".to_string()),
             Some(leader) if leader.node_id == identity.node_id => {}
-            Some(leader) => reasons.extend(self.reach.lacks(leader.node_id)),
+            Some(leader) => reasons.extend(self.reach.not_ready_reason(leader.node_id)),
         }
-        // Of a newcomer that got a snapshot from before it joined, its membership is not what is: whoever takes it for
-        // ready, and the cluster for whole, might take the next node down.
-        let takes_part = identity.standing.takes_part() && self.raft.load().is_some();
-        if takes_part && metrics.membership_config.get_node(&identity.node_id).is_none() {
-            reasons.push("this node does not know yet that it is a member".to_string());
+        // A new node whose snapshot predates its join has an outdated membership. If it reported ready, an operator
+        // might consider the cluster healthy and take the next node down.
+        let participates = identity.standing.takes_part() && self.raft.load().is_some();
+        if participates && metrics.membership_config.get_node(&identity.node_id).is_none() {
+            reasons
+                .push("this node has not yet received a membership that includes it".to_string());
         }
-        let is_long = |time: Duration| time > self.timing.leader_silence();
+        let is_too_long = |time: Duration| time > self.timing.contact_timeout();
         match self.last_contact(metrics) {
-            Some(silence) if is_long(silence) => {
-                reasons.push(format!("no leader was heard for {} ms", silence.as_millis()));
+            Some(since_contact) if is_too_long(since_contact) => {
+                reasons
+                    .push(format!("no contact with a leader for {} ms", since_contact.as_millis()));
             }
-            Some(_) if self.staleness_by(metrics).is_none_or(is_long) => {
-                reasons.push(behind(metrics, applied));
+            Some(_) if self.staleness_from(metrics).is_none_or(is_too_long) => {
+                reasons.push(describe_lag(metrics, applied));
             }
             Some(_) => {}
-            None => reasons.push("no leader was heard since this node started".to_string()),
+            None => reasons.push("no contact with a leader since this node started".to_string()),
         }
         reasons
     }
 }
 
-/// What a node says whose data are damaged.
-pub const DAMAGED: &str = "this node's data are damaged: it takes no part until its peers give them anew, for which a \
-                           quorum of them has to answer";
+/// The error text of a node whose data is corrupt.
+pub const DAMAGED: &str = "this node's data is corrupt: it does not participate until its peers replace the data, which requires a reachable quorum";
 
-/// Why a node that stands so takes no part.
-fn outside(standing: Standing) -> Option<&'static str> {
+/// Returns the reason why a node with this status does not participate in Raft, if any.
+fn non_participation_reason(standing: Standing) -> Option<&'static str> {
     match standing {
         Standing::Removed => Some("this node was removed from its cluster"),
         Standing::LogRegressed => Some(
-            "this node's data is older than what it has acknowledged: give it an empty data directory, or \
-             remove it first",
+            "this node has lost entries that it had acknowledged: give it an empty data directory, or remove \
+             it from the cluster first",
         ),
         Standing::Damaged => Some(DAMAGED),
         Standing::Invited | Standing::Founder | Standing::Resetting | Standing::Restoring => None,
     }
 }
 
-/// How far the other members are, as a leader knows.
+/// Returns the replication progress of the other members. Empty unless this node is the leader.
 pub fn peer_progress(
     metrics: &Metrics,
     members: &[Member],
@@ -397,11 +423,11 @@ pub fn peer_progress(
         .collect()
 }
 
-/// What a node lacks that has applied so many entries and shows an old state.
-fn behind(metrics: &Metrics, applied: u64) -> String {
+/// Describes why a node that has applied `applied` entries is still stale.
+fn describe_lag(metrics: &Metrics, applied: u64) -> String {
     let committed_end = metrics.cluster_committed.map_or(0, |id| id.index + 1);
     match committed_end.saturating_sub(applied) {
-        0 => "how far the log is committed is not known yet".into(),
-        left => format!("{left} committed entries are not applied yet"),
+        0 => "the commit index is not known yet".into(),
+        remaining => format!("{remaining} committed entries are not applied yet"),
     }
 }

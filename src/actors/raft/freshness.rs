@@ -1,75 +1,87 @@
-//! How old the state is that this node shows.
+//! Staleness tracking: an estimate of the maximum age of a follower's applied state.
 //!
-//! A leader that speaks says up to where the log is committed. Once this node has applied as much, its state is as new as that
-//! moment; until then it is older, however often the leader is heard: a snapshot, a slow disk or the log of a
-//! restart take their time. A new leader learns how far the log is committed with the first entry of its own term, so
-//! what it says before that counts for nothing. How long its words were on their way nobody here can tell, so that is not counted:
-//! what waited in a network that was cut makes a state look newer for a moment than it is.
+//! Each message from the leader carries the commit index. Once this node has applied that index, its state is as fresh
+//! as the moment the message arrived. Until then it is older, however often the leader makes contact, because
+//! installing a snapshot, a slow disk or log replay after a restart all take time. A new leader knows the commit index
+//! only once an entry of its own term commits, so earlier values are ignored.
+//!
+//! Network delay cannot be measured here and is not counted. A message that was held up by a partition briefly makes
+//! the state look fresher than it is.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// What a follower has heard, and up to when it has applied it.
+/// A follower's record of leader contact and of how recent its applied state is.
 #[derive(Default)]
-pub struct Freshness(Mutex<Heard>);
+pub struct Freshness(Mutex<State>);
 
 #[derive(Default)]
-struct Heard {
-    /// When a leader spoke last.
-    contact: Option<Instant>,
-    /// When a leader said what is committed, and the index behind that, which is not applied yet as far as is known.
-    awaited: Option<(Instant, u64)>,
-    /// The latest moment of which it is known that all that was committed then is applied.
+struct State {
+    /// The time of the last leader contact.
+    last_contact: Option<Instant>,
+    /// The arrival time of a commit index that is not yet known to be applied, and that index plus one.
+    pending_commit: Option<(Instant, u64)>,
+    /// The latest time at which everything that was committed by then is known to be applied on this node.
     fresh_at: Option<Instant>,
 }
 
-impl Heard {
+impl State {
     fn note_applied(&mut self, applied_end: u64) {
-        if let Some((at, _)) = self.awaited.take_if(|(_, end)| *end <= applied_end) {
+        if let Some((at, _)) = self.pending_commit.take_if(|(_, end)| *end <= applied_end) {
             self.fresh_at = Some(at);
         }
     }
 }
 
 impl Freshness {
-    /// A leader speaks. `committed_end` is the index behind what it knows to be committed, if it knows that; `applied_end`
-    /// the one behind what is applied here.
-    pub fn hear(&self, committed_end: Option<u64>, applied_end: u64) {
+    /// Records leader contact. `committed_end` is the leader's commit index plus one, if it is known, and `applied_end`
+    /// is the local applied index plus one.
+    pub fn note_contact(&self, committed_end: Option<u64>, applied_end: u64) {
         let now = Instant::now();
-        let mut heard = self.heard();
-        heard.contact = Some(now);
-        heard.note_applied(applied_end);
-        // While something is awaited, later words wait for their turn: a state that always lags a little is
-        // then known to be a little older than it is, and never to be newer.
+        let mut state = self.state();
+        state.last_contact = Some(now);
+        state.note_applied(applied_end);
+        // Ignore newer commit indexes while one is pending. The age of a state that always lags slightly is then
+        // overestimated, never underestimated.
         if let Some(end) = committed_end
-            && heard.awaited.is_none()
+            && state.pending_commit.is_none()
         {
-            heard.awaited = Some((now, end));
-            heard.note_applied(applied_end);
+            state.pending_commit = Some((now, end));
+            state.note_applied(applied_end);
         }
     }
 
-    /// How long ago a leader spoke.
+    #[doc(hidden)]
+    pub fn hear(&self, committed_end: Option<u64>, applied_end: u64) {
+        self.note_contact(committed_end, applied_end)
+    }
+
+    /// Returns the time since the last leader contact.
+    pub fn time_since_contact(&self) -> Option<Duration> {
+        self.state().last_contact.map(|at| at.elapsed())
+    }
+
+    #[doc(hidden)]
     pub fn silence(&self) -> Option<Duration> {
-        self.heard().contact.map(|at| at.elapsed())
+        self.time_since_contact()
     }
 
-    /// How old the state can be that is applied up to `applied_end`.
+    /// Returns the maximum age of a state that has applied all entries below `applied_end`.
     pub fn age(&self, applied_end: u64) -> Option<Duration> {
-        let mut heard = self.heard();
-        heard.note_applied(applied_end);
-        heard.fresh_at.map(|at| at.elapsed())
+        let mut state = self.state();
+        state.note_applied(applied_end);
+        state.fresh_at.map(|at| at.elapsed())
     }
 
-    /// This node begins a new life.
+    /// Resets the state for a new incarnation.
     pub fn forget(&self) {
-        *self.heard() = Heard::default();
+        *self.state() = State::default();
     }
 
-    fn heard(&self) -> MutexGuard<'_, Heard> {
-        // Nothing panics under the lock half way through a change.
+    fn state(&self) -> MutexGuard<'_, State> {
+        // Poisoning is harmless: no update can panic halfway through.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -81,27 +93,31 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_state_is_as_old_as_the_last_word_of_a_leader_that_is_all_applied() {
+    async fn age_counts_from_the_last_fully_applied_commit_index() {
         let second = Duration::from_secs(1);
         let freshness = Freshness::default();
-        assert_eq!((freshness.silence(), freshness.age(9)), (None, None));
-        freshness.hear(None, 9);
-        assert_eq!(freshness.silence(), Some(Duration::ZERO));
-        assert_eq!(freshness.age(9), None, "the leader does not know what is committed");
-        freshness.hear(Some(10), 9);
+        assert_eq!((freshness.time_since_contact(), freshness.age(9)), (None, None));
+        freshness.note_contact(None, 9);
+        assert_eq!(freshness.time_since_contact(), Some(Duration::ZERO));
+        assert_eq!(freshness.age(9), None, "the leader does not know the commit index");
+        freshness.note_contact(Some(10), 9);
         assert_eq!(freshness.age(9), None);
         advance(second).await;
-        freshness.hear(Some(20), 9);
-        assert_eq!(freshness.age(10), Some(second), "all of the first word, not of the second");
-        freshness.hear(Some(20), 20);
+        freshness.note_contact(Some(20), 9);
+        assert_eq!(
+            freshness.age(10),
+            Some(second),
+            "the first commit index is applied, the second is not"
+        );
+        freshness.note_contact(Some(20), 20);
         assert_eq!(freshness.age(20), Some(Duration::ZERO));
         advance(second).await;
-        freshness.hear(Some(30), 20);
+        freshness.note_contact(Some(30), 20);
         advance(second).await;
-        assert_eq!(freshness.silence(), Some(second));
+        assert_eq!(freshness.time_since_contact(), Some(second));
         assert_eq!(freshness.age(20), Some(2 * second));
         assert_eq!(freshness.age(30), Some(second));
         freshness.forget();
-        assert_eq!((freshness.silence(), freshness.age(30)), (None, None));
+        assert_eq!((freshness.time_since_contact(), freshness.age(30)), (None, None));
     }
 }

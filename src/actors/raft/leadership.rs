@@ -1,11 +1,11 @@
-//! Who leads next: when an operator says so, when a leader closes, when its disk stands still, and when it is gone.
+//! Leadership transfer and failover: on operator request, at shutdown, on a stalled disk and when the leader fails.
 //!
-//! openraft's leader takes no more writes in its term once it has told another to take over, and nothing undoes that.
-//! So only a node that was heard lately is told; when it does not take over all the same, an election follows, which
-//! anybody may win.
+//! Once an openraft leader has started a transfer, it accepts no more writes in its term, and this cannot be undone.
+//! The target must therefore have responded recently. If it still fails to take over, a normal election follows, which
+//! any voter may win.
 
-pub mod departures;
-pub mod signs;
+pub mod detector;
+pub mod failure_tracker;
 pub mod stall;
 pub mod takeover;
 
@@ -21,28 +21,32 @@ use super::types::{Metrics, Raft, members};
 use crate::actors::messages::{Member, RequestError};
 use crate::types::NodeId;
 
-/// Since when this leader has had no answer of a member.
-fn silence(context: &Context, metrics: &Metrics, member: &Member) -> Duration {
-    let heard = metrics.heartbeat.as_ref().and_then(|heard| heard.get(&member.node_id)?.as_ref());
-    heard.map_or_else(|| context.led_for(), |at| at.elapsed())
+/// Returns the time since `member` last responded to this leader.
+fn time_since_response(context: &Context, metrics: &Metrics, member: &Member) -> Duration {
+    let last_response = metrics
+        .heartbeat
+        .as_ref()
+        .and_then(|last_response| last_response.get(&member.node_id)?.as_ref());
+    last_response.map_or_else(|| context.led_for(), |at| at.elapsed())
 }
 
-/// Moves leadership to `to`, and waits until it leads.
-pub async fn hand_over(
+/// Transfers leadership to `to` and waits until it is the leader.
+pub async fn transfer_leadership(
     context: &Context,
     raft: &Raft,
     to: &Member,
     deadline: Instant,
 ) -> Result<(), RequestError> {
-    let (term, silence) = {
+    let (term, since_response) = {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
-        (metrics.current_term, silence(context, &metrics, to))
+        (metrics.current_term, time_since_response(context, &metrics, to))
     };
-    if silence > context.timing.leader_silence() {
-        let (name, silence_ms) = (&to.name, silence.as_millis());
+    if since_response > context.timing.contact_timeout() {
+        let (name, elapsed_ms) = (&to.name, since_response.as_millis());
         let reason = format!(
-            "{name} has not answered for {silence_ms} ms, so this node goes on leading: start {name}, or choose another"
+            "{name} has not responded for {elapsed_ms} ms, so this node remains the leader; start {name}, or \
+             choose another node"
         );
         return Err(RequestError::NotReady { reason });
     }
@@ -50,23 +54,25 @@ pub async fn hand_over(
         |error: &dyn std::fmt::Display| RequestError::NotReady { reason: error.to_string() };
     raft.trigger().transfer_leader(to.node_id).await.map_err(|error| stopped(&error))?;
     loop {
-        let is_later = raft.metrics().borrow_watched().current_term > term;
+        let is_later_term = raft.metrics().borrow_watched().current_term > term;
         match context.leader(raft) {
             Some((leader, _)) if leader == to.node_id => return Ok(()),
-            Some((_, node)) if is_later => {
-                let reason = format!("{} was elected, and not {}: ask again", node.name, to.name);
+            Some((_, node)) if is_later_term => {
+                let reason =
+                    format!("{} was elected instead of {}; retry the transfer", node.name, to.name);
                 return Err(RequestError::NotReady { reason });
             }
             _ => {}
         }
         if !context.pause(deadline).await {
-            let reason = format!("{} was told to lead, and does not yet", to.name);
+            let reason = format!("leadership transfer to {} timed out", to.name);
             return Err(RequestError::OutcomeUnknown { reason });
         }
     }
 }
 
-/// Gives leadership to the most up-to-date other voter that was heard lately, if this node leads and there is one.
+/// Transfers leadership to the most up-to-date other voter that responded recently. Does nothing if there is none or
+/// this node is not the leader.
 pub async fn step_aside(context: &Context, raft: &Raft, deadline: Instant) {
     let best = {
         let metrics = raft.metrics();
@@ -75,41 +81,46 @@ pub async fn step_aside(context: &Context, raft: &Raft, deadline: Instant) {
         members(&metrics.membership_config)
             .into_iter()
             .filter(|member| member.voter && member.node_id != metrics.id)
-            .filter(|member| silence(context, &metrics, member) <= context.timing.leader_silence())
+            .filter(|member| {
+                time_since_response(context, &metrics, member) <= context.timing.contact_timeout()
+            })
             .max_by_key(|member| {
                 let matched = replication.get(&member.node_id).and_then(|matched| matched.as_ref());
                 matched.map(|matched| matched.index)
             })
     };
     let Some(best) = best else { return };
-    match hand_over(context, raft, &best, deadline).await {
-        Ok(()) => log::info!("handed leadership over to {}", best.name),
-        Err(error) => log::warn!("could not hand leadership over to {}: {error}", best.name),
+    match transfer_leadership(context, raft, &best, deadline).await {
+        Ok(()) => log::info!("transferred leadership to {}", best.name),
+        Err(RequestError::OutcomeUnknown { reason }) => log::warn!("{reason}"),
+        Err(error) => log::warn!("failed to transfer leadership to {}: {error}", best.name),
     }
 }
 
-/// Waits for a leader's answer, and gives up when another node leads: a silent machine would take all of the request's time.
+/// Waits for the response of `leader`, but abandons it once another node is the leader. Otherwise an unresponsive
+/// machine would use up the request's whole timeout.
 ///
-/// A request that is not `repeatable` gives up only on a leader that is gone. One that has handed over still tells the outcome.
+/// A request that is not `repeatable` is abandoned only if the old leader is known to have failed, because a leader
+/// that merely transferred leadership will still report the outcome.
 pub async fn unless_replaced<T>(
     context: &Context,
     raft: &Raft,
     leader: NodeId,
     repeatable: bool,
-    answer: impl Future<Output = Result<T, PeerError>>,
+    response: impl Future<Output = Result<T, PeerError>>,
 ) -> Result<T, PeerError> {
     let replaced = async {
         sleep(context.timing.heartbeat_interval).await;
         let another_leads = || context.leader(raft).is_some_and(|(id, _)| id != leader);
-        while !(another_leads() && (repeatable || context.departures.is_gone(leader))) {
+        while !(another_leads() && (repeatable || context.departures.is_known_failed(leader))) {
             sleep(context.timing.retry_pause()).await;
         }
     };
     tokio::select! {
         biased;
-        answer = answer => answer,
+        response = response => response,
         () = replaced => {
-            // TCP would go on sending the request, ever more slowly, and hold up later ones.
+            // Close the link: TCP would keep retransmitting the request with growing backoff and block later ones.
             context.peers.close(leader, Lane::Forward);
             Err(PeerError::Replaced)
         }

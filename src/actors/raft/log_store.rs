@@ -1,9 +1,8 @@
-//! openraft's log storage over the log of floor 1 and the log actor.
+//! openraft's log storage, implemented on `storage::log` and the log actor.
 //!
-//! Changes take effect in memory at once, through the shared [`Log`] handle, so entries are readable when
-//! `append` returns. Durability comes from the log actor: [`Persist`] asks for it, and the answer
-//! covers everything that was staged before. `save_vote` waits for it; `append` hands openraft's
-//! callback over and returns.
+//! Changes take effect in memory immediately through the shared [`Log`] handle, so entries are readable when `append`
+//! returns. The log actor provides durability: the reply to a [`Persist`] message covers everything staged before it.
+//! `save_vote` waits for that reply, whereas `append` passes openraft's callback along and returns.
 
 use std::fmt::Debug;
 use std::io;
@@ -16,51 +15,52 @@ use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::{OptionalSend, alias::LogIdOf};
 use tokio::sync::{oneshot, watch};
 
-use super::batching::propose::Turns;
+use super::batching::propose::BatchSequence;
 use super::types::{Entry, TypeConfig, Vote, expected_bytes, log_id, raft_log_id};
 use crate::actors::log::LogActor;
-use crate::actors::messages::inside::Persist;
+use crate::actors::messages::internal::Persist;
 use crate::codec;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::log::{Log, LogEntry};
 
-/// Bytes of entries read for one request to a peer or one step of applying. One larger entry is
-/// read alone.
-const READ_BYTES: u64 = 4 * 1024 * 1024;
+/// The maximum bytes of entries read for one replication request or one apply step. A larger entry is read alone.
+const MAX_READ_BYTES: u64 = 4 * 1024 * 1024;
 
 /// The log as openraft sees it. Clones share the log.
 #[derive(Clone)]
 pub struct LogStore {
     log: Log,
     actor: Addr<LogActor>,
-    turns: Arc<Turns>,
+    batch_sequence: Arc<BatchSequence>,
     end: watch::Sender<u64>,
 }
 
-fn other(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
+fn io_error(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
     io::Error::other(error)
 }
 
-fn encoded(entries: impl IntoIterator<Item = Entry>) -> io::Result<Vec<LogEntry>> {
+fn encode_entries(entries: impl IntoIterator<Item = Entry>) -> io::Result<Vec<LogEntry>> {
     let encode = |entry: Entry| {
-        let payload = codec::encode_expecting(&entry, expected_bytes([&entry])).map_err(other)?;
+        let payload =
+            codec::encode_expecting(&entry, expected_bytes([&entry])).map_err(io_error)?;
         Ok(LogEntry { id: log_id(&entry.log_id), payload: payload.into() })
     };
     entries.into_iter().map(encode).collect()
 }
 
 impl LogStore {
-    /// `turns` are told when what was appended is durable, and `end` the index behind the last entry.
+    /// Creates a log store that notifies `batch_sequence` when appends are durable, and publishes the last index plus one to
+    /// `end`.
     pub fn new(
         log: Log,
         actor: Addr<LogActor>,
-        turns: Arc<Turns>,
+        batch_sequence: Arc<BatchSequence>,
         end: watch::Sender<u64>,
     ) -> LogStore {
-        LogStore { log, actor, turns, end }
+        LogStore { log, actor, batch_sequence, end }
     }
 
-    /// Waits until all that was staged is durable.
+    /// Waits until everything staged so far is durable.
     async fn persist(&self) -> io::Result<()> {
         let (sender, done) = oneshot::channel();
         self.actor.do_send(Persist {
@@ -68,33 +68,33 @@ impl LogStore {
                 let _ = sender.send(result);
             }),
         });
-        done.await.map_err(|_| io::Error::other("the log actor is closed"))?
+        done.await.map_err(|_| io::Error::other("the log actor has stopped"))?
     }
 
-    /// The index of the next entry.
+    /// Returns the index of the next entry.
     pub fn next_index(&self) -> u64 {
         self.log.state().next_index().unwrap_or(0)
     }
 
-    /// Appends entries before consensus runs on the log, and waits until they are durable.
+    /// Appends entries before Raft is started on the log, and waits until they are durable.
     pub async fn begin_with(&self, entries: impl IntoIterator<Item = Entry>) -> io::Result<()> {
-        self.stage(encoded(entries)?)?;
+        self.stage(encode_entries(entries)?)?;
         self.persist().await
     }
 
     fn stage(&self, entries: Vec<LogEntry>) -> io::Result<()> {
         let end = entries.last().map(|entry| entry.id.index + 1);
-        self.log.append(entries).map_err(other)?;
+        self.log.append(entries).map_err(io_error)?;
         end.map(|end| self.end.send_replace(end));
         Ok(())
     }
 
     fn read(&self, start: u64, end: u64, max_bytes: u64) -> io::Result<Vec<Entry>> {
-        let entries = self.log.read(start..end, max_bytes).map_err(other)?;
-        entries.iter().map(|entry| codec::decode_shared(&entry.payload).map_err(other)).collect()
+        let entries = self.log.read(start..end, max_bytes).map_err(io_error)?;
+        entries.iter().map(|entry| codec::decode_shared(&entry.payload).map_err(io_error)).collect()
     }
 
-    /// The half-open index range of `range`, cut to what the log holds.
+    /// Converts `range` to a half-open index range, clamped to the entries in the log.
     fn bounds(&self, range: impl RangeBounds<u64>) -> (u64, u64) {
         let state = self.log.state();
         let start = match range.start_bound() {
@@ -126,7 +126,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        self.log.state().vote.map(|vote| codec::decode(&vote).map_err(other)).transpose()
+        self.log.state().vote.map(|vote| codec::decode(&vote).map_err(io_error)).transpose()
     }
 
     async fn limited_get_log_entries(
@@ -134,7 +134,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
-        self.read(start, end, READ_BYTES)
+        self.read(start, end, MAX_READ_BYTES)
     }
 
     async fn entries_stream<RB>(
@@ -150,7 +150,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         let store = self.clone();
         // Read in bounded steps: the range may cover the whole log after a restart.
         stream::unfold(start, move |next| {
-            let step = (next < end).then(|| store.read(next, end, READ_BYTES));
+            let step = (next < end).then(|| store.read(next, end, MAX_READ_BYTES));
             async move {
                 let step = step?;
                 let next = match &step {
@@ -189,8 +189,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         if planted(PlantedBug::VoteNotPersisted) {
             return Ok(());
         }
-        let bytes = Bytes::from(codec::encode(vote).map_err(other)?);
-        self.log.save_vote(bytes).map_err(other)?;
+        let bytes = Bytes::from(codec::encode(vote).map_err(io_error)?);
+        self.log.save_vote(bytes).map_err(io_error)?;
         self.persist().await
     }
 
@@ -203,8 +203,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let encoded = encoded(entries)?;
-        // All of consensus here waits with it, so a leader holds back long before (`propose.rs`).
+        let encoded = encode_entries(entries)?;
+        // This wait blocks all of Raft on this node, so a leader applies backpressure much earlier (`propose.rs`).
         if !self.log.has_room_for(&encoded) {
             self.persist().await?;
         }
@@ -214,9 +214,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             self.actor.do_send(Persist { done: Box::new(|_| {}) });
             return Ok(());
         }
-        let (turns, turn) = (self.turns.clone(), self.turns.begun());
+        let (batch_sequence, batch_number) =
+            (self.batch_sequence.clone(), self.batch_sequence.begun());
         let done = move |result: Result<(), io::Error>| {
-            turns.flushed(turn);
+            batch_sequence.flushed(batch_number);
             callback.io_completed(result);
         };
         self.actor.do_send(Persist { done: Box::new(done) });
@@ -224,16 +225,16 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn truncate_after(&mut self, last: Option<LogIdOf<TypeConfig>>) -> Result<(), io::Error> {
-        // Durable before anything else happens: a snapshot installed on top of entries that come back
-        // after a crash would contradict them.
-        self.log.truncate_after(last.map(|id| id.index)).map_err(other)?;
+        // The truncation must be durable before anything else happens. Otherwise a crash could bring back entries that
+        // contradict a snapshot installed afterwards.
+        self.log.truncate_after(last.map(|id| id.index)).map_err(io_error)?;
         self.end.send_replace(last.map_or(0, |id| id.index + 1));
         self.persist().await
     }
 
     async fn purge(&mut self, upto: LogIdOf<TypeConfig>) -> Result<(), io::Error> {
-        self.log.purge(log_id(&upto)).map_err(other)?;
-        // Nobody waits: a purge that a crash forgets is done again.
+        self.log.purge(log_id(&upto)).map_err(io_error)?;
+        // No need to wait: a purge that is lost in a crash is repeated.
         self.actor.do_send(Persist { done: Box::new(|_| {}) });
         Ok(())
     }

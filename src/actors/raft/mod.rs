@@ -1,17 +1,25 @@
-//! openraft behind messages. Nothing outside this folder names openraft.
+//! The integration of openraft, exposed through messages. No code outside this folder refers to openraft.
 //!
-//! Read in this order:
-//! * [`types`]: how openraft's type parameters are filled;
-//! * [`log_store`], [`state_machine`]: its storage, over the log and the storage actor; `purge`: how much of the log may go;
-//! * [`context`]: what the handlers share;
-//! * [`mod@write`] and [`batching`], [`mod@read`] and [`freshness`]: the life of a PUT and of a GET; [`services`]: where they enter;
-//!   `pinned`: who asks for states;
-//! * [`rpc`], [`serve`]: what nodes ask each other, and who answers; [`replication`]: over which links;
-//! * [`watch`]: metrics, and when to take a checkpoint; [`timing`]: what ends by the time that passes;
-//! * `leadership`: who leads next; [`members`]: who takes part;
-//! * [`actor`]: the actor that owns it all, and this node's life cycle.
+//! Suggested reading order:
 //!
-//! openraft runs on the runtime that the outermost layer gives: in a real node the thread of consensus.
+//! * [`types`]: openraft's type configuration;
+//! * [`log_store`]: openraft's log storage, on top of the log actor;
+//! * [`state_machine`]: openraft's state machine, on top of the storage actor;
+//! * `purge`: the policy for purging old log entries;
+//! * [`context`]: the state that the handlers share;
+//! * [`mod@write`] and [`batching`]: the write path;
+//! * [`mod@read`] and [`freshness`]: the read path;
+//! * [`services`]: the entry points of both paths;
+//! * `pinned`: pinned states for reads and backups;
+//! * [`rpc`] and [`serve`]: the RPCs between peers, and their handlers;
+//! * [`replication`]: the links that carry those RPCs;
+//! * [`monitor`]: metrics and checkpoint scheduling;
+//! * [`timing`]: the log clock, expiry and history retention;
+//! * `leadership`: leadership transfer and failover;
+//! * [`members`]: bootstrap and membership changes;
+//! * [`actor`]: the actor that owns all of this, and the node's life cycle.
+//!
+//! openraft runs on a runtime supplied by the outermost layer. In a real node that is the `consensus` thread.
 
 pub mod actor;
 pub mod batching;
@@ -22,7 +30,10 @@ pub mod freshness;
 mod leadership;
 pub mod log_store;
 pub mod members;
+pub mod monitor;
 mod pinned;
+#[cfg(feature = "planted-bugs")]
+mod planted;
 mod purge;
 pub mod read;
 pub mod replication;
@@ -33,5 +44,18 @@ mod state;
 pub mod state_machine;
 pub mod timing;
 pub mod types;
-pub mod watch;
 pub mod write;
+
+// Module names of release 0.2.
+#[doc(hidden)]
+pub use self::monitor as watch;
+
+// The paths of these modules in release 0.1.
+#[doc(hidden)]
+pub use self::batching::propose;
+#[doc(hidden)]
+pub use self::members::{admin, bootstrap as anew, recover, removal as expulsion};
+#[doc(hidden)]
+pub use self::replication::{network, peers, transfer};
+#[doc(hidden)]
+pub use self::timing::{expiry, retention};

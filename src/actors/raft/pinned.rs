@@ -1,4 +1,4 @@
-//! What asks for a state and gets one, pinned: reads, and backups.
+//! Handlers for requests that pin a state of the store: reads and backups.
 
 use std::sync::Arc;
 
@@ -9,25 +9,24 @@ use super::actor::RaftActor;
 use super::context::Context;
 use super::read::{Pinned, read};
 use crate::actors::messages::{
-    Backup, Chunks, EtcdFile, Read, ReadView, RequestError, TakeBackup, TakeEtcdFile, View, name_of,
+    Backup, Chunks, EtcdFile, Read, ReadView, RequestError, TakeBackup, TakeEtcdFile, View,
+    request_id_for_log,
 };
-use crate::actors::storage::{Ahead, HidingView, PinnedView};
-use crate::planted_bugs::{PlantedBug, planted};
+use crate::actors::storage::{ClockOffset, PinnedView};
 use crate::storage::backup::file;
 use crate::storage::bolt::write;
 use crate::storage::error::StorageError;
 
-/// The state that a read asks for, as clients see it.
+/// Returns the client-facing view of the state that satisfies a read's consistency level.
 pub async fn view(context: Arc<Context>, message: Read) -> Result<ReadView, RequestError> {
-    let Pinned { state, life, stale_for } = read(&context, message).await?;
+    let Pinned { state, life: generation, stale_for } = read(&context, message).await?;
     let now_ms = context.log_ms().max(state.clock_ms());
-    let mut view: Arc<dyn View> = Arc::new(PinnedView(state));
-    if planted(PlantedBug::ExpiryByLocalClock) {
-        view = Arc::new(HidingView { view, now_ms });
-    }
-    let ahead = Ahead(context.log_clock.ahead_ms());
-    let (view, now_ms) = (ahead.view(view), ahead.wall_ms(now_ms));
-    Ok(ReadView { view, life, stale_for, now_ms })
+    let view: Arc<dyn View> = Arc::new(PinnedView(state.observed_at(now_ms)));
+    #[cfg(feature = "planted-bugs")]
+    let view = super::planted::alter_view(view, now_ms);
+    let clock_offset = ClockOffset(context.log_clock.ahead_ms());
+    let (view, now_ms) = (clock_offset.view(view), clock_offset.wall_ms(now_ms));
+    Ok(ReadView { view, life: generation, stale_for, now_ms })
 }
 
 impl Handler<TakeBackup> for RaftActor {
@@ -40,13 +39,13 @@ impl Handler<TakeBackup> for RaftActor {
             let (cluster_id, now_ms) =
                 (context.identity.borrow().cluster_id, context.clock.unix_ms());
             let mut backup = file::Backup::new(state, cluster_id, now_ms).ok_or_else(|| {
-                let reason = "this node holds nothing yet that could be backed up".into();
+                let reason = "this node has no data to back up yet".into();
                 RequestError::NotReady { reason }
             })?;
-            let file::About { cluster_id, revision, applied, .. } = *backup.about();
+            let file::BackupHeader { cluster_id, revision, applied, .. } = *backup.about();
             log::info!(
-                "a backup of revision {revision} begins request_id={}",
-                name_of(&message.trace)
+                "backup started at revision {revision} request_id={}",
+                request_id_for_log(&message.trace)
             );
             let chunks = chunks(move || backup.next_chunk());
             Ok(Backup { cluster_id, revision, applied, chunks })
@@ -58,14 +57,14 @@ impl Handler<TakeEtcdFile> for RaftActor {
     type Result = ResponseFuture<Result<EtcdFile, RequestError>>;
 
     fn handle(&mut self, message: TakeEtcdFile, _: &mut Self::Context) -> Self::Result {
-        let TakeEtcdFile { of, trace } = message;
+        let TakeEtcdFile { of: source, trace } = message;
         let context = self.context.clone();
         Box::pin(async move {
-            let state = read(&context, of).await?.state;
-            let (revision, request_id) = (state.revision(), name_of(&trace));
-            log::info!("a snapshot for etcd of revision {revision} begins request_id={request_id}");
+            let state = read(&context, source).await?.state;
+            let (revision, request_id) = (state.revision(), request_id_for_log(&trace));
+            log::info!("etcd snapshot started at revision {revision} request_id={request_id}");
             let file: EtcdFile = Box::new(move || {
-                let mut file = write::File::new(&state).map_err(unreadable)?;
+                let mut file = write::File::new(&state).map_err(storage_error)?;
                 Ok((file.len_bytes(), chunks(move || Ok(file.next_chunk()?.map(Bytes::from)))))
             });
             Ok(file)
@@ -73,11 +72,11 @@ impl Handler<TakeEtcdFile> for RaftActor {
     }
 }
 
-fn unreadable(error: StorageError) -> RequestError {
+fn storage_error(error: StorageError) -> RequestError {
     RequestError::Storage { detail: error.to_string() }
 }
 
-/// What `next` gives until it has no more, or fails.
+/// Wraps `next` in an iterator that stops when it is exhausted or after its first error.
 fn chunks(
     mut next: impl FnMut() -> Result<Option<Bytes>, StorageError> + Send + 'static,
 ) -> Chunks {
@@ -88,6 +87,6 @@ fn chunks(
         }
         let chunk = next().transpose()?;
         has_failed = chunk.is_err();
-        Some(chunk.map_err(unreadable))
+        Some(chunk.map_err(storage_error))
     }))
 }

@@ -1,12 +1,14 @@
-//! How far the log may be purged, and for whom it is kept.
+//! The log purge policy.
 //!
-//! The log is cut behind a checkpoint. So many entries stay for followers that lag a little (`keep_entries`), unless they take
-//! several times the bytes after which a checkpoint is due. A follower that gets a snapshot needs more: all that comes
-//! while the snapshot is on its way and until it has caught up. Were that purged, it would get the next snapshot, and under a steady
-//! load the one after that. So the log is kept for it, up to a bound that grows with the state, since a larger snapshot takes
-//! longer. For a follower that needs more the log is cut all the same; the snapshot that it gets then is of no use, and ends.
+//! The log is purged up to the last checkpoint. `keep_entries` entries are retained for followers that lag slightly,
+//! unless the log exceeds several times the checkpoint threshold.
 //!
-//! Whomever it is kept for, the log leaves as much of the disk free as it takes.
+//! A follower that receives a snapshot also needs every entry appended during the transfer and until it has caught up.
+//! If those were purged, it would need another snapshot, and under steady load it would never catch up. The log is
+//! therefore retained for it, up to a limit that grows with the size of the state, since a larger snapshot takes
+//! longer. Beyond that limit the log is purged anyway, and the now useless transfer is cancelled.
+//!
+//! In either case, extra entries are retained only while the log is no larger than the remaining free disk space.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,84 +18,89 @@ use tokio::sync::oneshot;
 use super::types::{Metrics, RaftLogId};
 use crate::types::NodeId;
 
-/// A log of so many times the bytes of a checkpoint is cut to the last one.
+/// A log larger than this multiple of the checkpoint threshold is purged up to the last checkpoint.
 const PURGE_FACTOR: u64 = 3;
 
-/// The same, while a follower catches up by a snapshot of a small state.
+/// While a follower catches up from a snapshot, the log may grow to this multiple of the checkpoint threshold, or to
+/// `CATCH_UP_STATE_FACTOR` times the state's size if that is more.
 const CATCH_UP_FACTOR: u64 = 16;
 
-/// The log is kept for such a follower up to so many times the bytes of the state: as long as clients write no more than so
-/// many times what a snapshot takes in the same time, one is enough.
-const CATCH_UP_STATES: u64 = 8;
+/// The log is retained for such a follower up to this multiple of the state's size. One snapshot therefore suffices as
+/// long as clients write at most this many times as fast as the snapshot is sent.
+const CATCH_UP_STATE_FACTOR: u64 = 8;
 
-/// A follower that lacks so many entries has caught up: under load there are always some.
+/// The lag, in entries, at which a follower counts as caught up. Under load it is never zero.
 const CAUGHT_UP_ENTRIES: u64 = 128;
 
-/// The followers that catch up by a snapshot. Shared by the clients of all peers and by who purges.
+/// The followers that are catching up from a snapshot. Shared by all replication clients and the task that purges.
 #[derive(Clone, Default)]
-pub struct CatchUps(Arc<Mutex<All>>);
+pub struct CatchUps(Arc<Mutex<Transfers>>);
 
 #[derive(Default)]
-struct All {
+struct Transfers {
     peers: BTreeMap<NodeId, CatchUp>,
-    begun: u64,
+    last_number: u64,
 }
 
 struct CatchUp {
-    /// Which of all that have begun.
+    /// The sequence number of this transfer.
     number: u64,
-    /// The follower, for messages.
+    /// The follower's name, for log messages.
     name: String,
-    /// Tells whoever sends the snapshot that it is of no use any more.
-    useless: oneshot::Sender<()>,
-    /// The last index of the snapshot, and of what the follower has or gets.
-    snapshot: u64,
-    has: u64,
+    /// The channel that cancels the transfer once the snapshot has become useless.
+    cancel: oneshot::Sender<()>,
+    /// The last index in the snapshot.
+    snapshot_index: u64,
+    /// The last index that the follower has or is about to receive.
+    progress: u64,
 }
 
 impl CatchUp {
-    fn is_over(&self, matched: u64, last: u64) -> bool {
-        matched >= self.snapshot && matched + CAUGHT_UP_ENTRIES >= last
+    fn is_caught_up(&self, matched: u64, last: u64) -> bool {
+        matched >= self.snapshot_index && matched + CAUGHT_UP_ENTRIES >= last
     }
 }
 
 /// A snapshot that is being sent.
-pub struct Sending {
-    /// For [`CatchUps::give_up`].
+pub struct SnapshotTransfer {
+    /// The id to pass to [`CatchUps::unregister`].
     pub number: u64,
-    is_useless: oneshot::Receiver<()>,
+    cancelled: oneshot::Receiver<()>,
 }
 
-impl Sending {
-    /// Returns when the log behind the snapshot is gone: the follower will need another one.
-    pub async fn useless(&mut self) {
-        if (&mut self.is_useless).await.is_err() {
-            // The log is not kept any more, for another reason.
+impl SnapshotTransfer {
+    /// Resolves when the transfer is cancelled because the entries after the snapshot have been purged. The follower
+    /// then needs another snapshot.
+    pub async fn cancelled(&mut self) {
+        if (&mut self.cancelled).await.is_err() {
+            // The sender was dropped: the follower is no longer tracked, for some other reason.
             std::future::pending().await
         }
     }
 }
 
 impl CatchUps {
-    /// A snapshot up to `index` is being sent.
-    pub fn begin(&self, peer: NodeId, name: &str, index: u64) -> Sending {
-        let mut all = self.all();
-        all.begun += 1;
-        let number = all.begun;
-        let (useless, is_useless) = oneshot::channel();
+    /// Registers the transfer of a snapshot up to `index`.
+    pub fn register(&self, peer: NodeId, name: &str, index: u64) -> SnapshotTransfer {
+        let mut transfers = self.transfers();
+        transfers.last_number += 1;
+        let number = transfers.last_number;
+        let (cancel, cancelled) = oneshot::channel();
         let name = name.to_owned();
-        all.peers.insert(peer, CatchUp { number, name, useless, snapshot: index, has: index });
-        Sending { number, is_useless }
+        transfers
+            .peers
+            .insert(peer, CatchUp { number, name, cancel, snapshot_index: index, progress: index });
+        SnapshotTransfer { number, cancelled }
     }
 
-    /// It was not sent. Another one may be on its way by now.
-    pub fn give_up(&self, peer: NodeId, number: u64) {
-        self.all().peers.retain(|id, catch_up| *id != peer || catch_up.number != number);
+    /// Unregisters a failed transfer. A newer transfer to the same peer is not affected.
+    pub fn unregister(&self, peer: NodeId, number: u64) {
+        self.transfers().peers.retain(|id, catch_up| *id != peer || catch_up.number != number);
     }
 
-    /// Up to which index the log is needed no more: by those whose entries this node still replicates, so by none
-    /// where it does not lead.
-    fn spared_by(&self, metrics: &Metrics) -> Option<u64> {
+    /// Returns the index up to which no catching-up follower needs the log. `None` if there is no such follower, which
+    /// is always the case unless this node is the leader.
+    fn purge_limit(&self, metrics: &Metrics) -> Option<u64> {
         let last = metrics.last_log_index.unwrap_or(0);
         let progress: BTreeMap<NodeId, u64> = metrics
             .replication
@@ -103,66 +110,71 @@ impl CatchUps {
                 (*peer, at.as_ref().map_or(0, |id| id.index))
             })
             .collect();
-        self.needed(&progress, last, metrics.purged.as_ref().map_or(0, |id| id.index))
+        self.min_needed_index(&progress, last, metrics.purged.as_ref().map_or(0, |id| id.index))
     }
 
-    fn needed(&self, progress: &BTreeMap<NodeId, u64>, last: u64, purged: u64) -> Option<u64> {
-        let mut all = self.all();
-        all.peers.retain(|peer, catch_up| {
+    fn min_needed_index(
+        &self,
+        progress: &BTreeMap<NodeId, u64>,
+        last: u64,
+        purged: u64,
+    ) -> Option<u64> {
+        let mut transfers = self.transfers();
+        transfers.peers.retain(|peer, catch_up| {
             let Some(matched) = progress.get(peer).copied() else { return false };
-            catch_up.has = matched.max(catch_up.has);
-            !catch_up.is_over(matched, last)
+            catch_up.progress = matched.max(catch_up.progress);
+            !catch_up.is_caught_up(matched, last)
         });
-        let lost = all.peers.extract_if(.., |_, catch_up| catch_up.has < purged);
-        for (_, CatchUp { name, useless, .. }) in lost {
+        let overtaken = transfers.peers.extract_if(.., |_, catch_up| catch_up.progress < purged);
+        for (_, CatchUp { name, cancel, .. }) in overtaken {
             log::warn!(
-                "{name} needs another snapshot: clients write faster than it catches up, and the log that was kept for it \
-                 grew too long. Raise raft.snapshot_bytes_per_second, or free space on this disk: the log takes no more \
-                 than is left"
+                "{name} needs another snapshot: clients write faster than it catches up, and the log retained \
+                 for it exceeded its size limit. Raise raft.snapshot_bytes_per_second, or free space on this \
+                 disk, since the retained log is also limited to the free space"
             );
-            let _ = useless.send(()); // it may have been sent
+            let _ = cancel.send(()); // the transfer may have finished
         }
-        all.peers.values().map(|catch_up| catch_up.has).min()
+        transfers.peers.values().map(|catch_up| catch_up.progress).min()
     }
 
-    fn all(&self) -> MutexGuard<'_, All> {
-        // Nothing panics under the lock half way through a change.
+    fn transfers(&self) -> MutexGuard<'_, Transfers> {
+        // Poisoning is harmless: no update can panic halfway through.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Of what the log is made, when it is asked how much of it may go.
+/// The sizes on which the purge decision is based.
 pub struct LogSize {
     pub on_disk_bytes: u64,
-    /// Bytes after which a checkpoint is due.
+    /// The log size after which a checkpoint is due.
     pub checkpoint_bytes: u64,
     pub keep_entries: u64,
-    /// What a snapshot takes, about.
+    /// The approximate size of a snapshot.
     pub state_bytes: u64,
-    /// What the disk has left for what only other nodes need.
+    /// The free disk space available for entries that only other nodes need.
     pub free_bytes: u64,
 }
 
 impl LogSize {
-    /// The log that is kept for those who catch up by a snapshot.
+    /// Returns the maximum log size that is retained for followers catching up from a snapshot.
     fn catch_up_bytes(&self) -> u64 {
-        let of_checkpoints = CATCH_UP_FACTOR.saturating_mul(self.checkpoint_bytes);
-        let of_states = CATCH_UP_STATES.saturating_mul(self.state_bytes);
-        of_checkpoints.max(of_states).min(self.free_bytes)
+        let by_checkpoint = CATCH_UP_FACTOR.saturating_mul(self.checkpoint_bytes);
+        let by_state = CATCH_UP_STATE_FACTOR.saturating_mul(self.state_bytes);
+        by_checkpoint.max(by_state).min(self.free_bytes)
     }
 }
 
-/// Up to which index the log may go; `None` where nothing more may.
-pub fn upto(metrics: &Metrics, size: &LogSize, catch_ups: &CatchUps) -> Option<u64> {
+/// Returns the index up to which the log may be purged, or `None` if nothing more may be.
+pub fn purge_index(metrics: &Metrics, size: &LogSize, catch_ups: &CatchUps) -> Option<u64> {
     let checkpoint = metrics.snapshot.as_ref()?.index;
-    let upto = bound(checkpoint, size, catch_ups.spared_by(metrics))?;
+    let upto = purge_bound(checkpoint, size, catch_ups.purge_limit(metrics))?;
     let purged = metrics.purged.as_ref().map(|id| id.index);
     purged.is_none_or(|purged| upto > purged).then_some(upto)
 }
 
-fn bound(checkpoint: u64, size: &LogSize, needed: Option<u64>) -> Option<u64> {
-    let most_bytes = PURGE_FACTOR.saturating_mul(size.checkpoint_bytes).min(size.free_bytes);
-    let upto = match size.on_disk_bytes > most_bytes {
+fn purge_bound(checkpoint: u64, size: &LogSize, needed: Option<u64>) -> Option<u64> {
+    let max_bytes = PURGE_FACTOR.saturating_mul(size.checkpoint_bytes).min(size.free_bytes);
+    let upto = match size.on_disk_bytes > max_bytes {
         true => Some(checkpoint),
         false => checkpoint.checked_sub(size.keep_entries),
     };
@@ -189,87 +201,120 @@ mod tests {
     }
 
     #[test]
-    fn entries_are_kept_until_they_take_several_checkpoints_bytes() {
-        assert_eq!(bound(50, &size(300), None), Some(40));
-        assert_eq!(bound(50, &size(301), None), Some(50));
-        assert_eq!(bound(5, &size(300), None), None, "fewer than are kept");
-        let crowded = |on_disk_bytes| LogSize { free_bytes: 200, ..size(on_disk_bytes) };
-        assert_eq!(bound(50, &crowded(200), None), Some(40));
-        assert_eq!(bound(50, &crowded(201), None), Some(50), "half of the room is left");
+    fn entries_are_retained_until_the_log_is_too_large() {
+        assert_eq!(purge_bound(50, &size(300), None), Some(40));
+        assert_eq!(purge_bound(50, &size(301), None), Some(50));
+        assert_eq!(purge_bound(5, &size(300), None), None, "fewer entries than are retained");
+        let low_on_space = |on_disk_bytes| LogSize { free_bytes: 200, ..size(on_disk_bytes) };
+        assert_eq!(purge_bound(50, &low_on_space(200), None), Some(40));
+        assert_eq!(
+            purge_bound(50, &low_on_space(201), None),
+            Some(50),
+            "the log exceeds the free space"
+        );
     }
 
     #[test]
-    fn what_a_follower_needs_is_kept_up_to_a_bound() {
-        assert_eq!(bound(50, &size(301), Some(20)), Some(20));
-        assert_eq!(bound(50, &size(300), Some(45)), Some(40));
-        assert_eq!(bound(50, &size(1_600), Some(20)), Some(20));
-        assert_eq!(bound(50, &size(1_601), Some(20)), Some(50));
+    fn entries_for_a_follower_are_retained_up_to_a_limit() {
+        assert_eq!(purge_bound(50, &size(301), Some(20)), Some(20));
+        assert_eq!(purge_bound(50, &size(300), Some(45)), Some(40));
+        assert_eq!(purge_bound(50, &size(1_600), Some(20)), Some(20));
+        assert_eq!(purge_bound(50, &size(1_601), Some(20)), Some(50));
         let large = |on_disk_bytes| LogSize { state_bytes: 1_000, ..size(on_disk_bytes) };
-        assert_eq!(bound(50, &large(8_000), Some(20)), Some(20), "its snapshot takes longer");
-        assert_eq!(bound(50, &large(8_001), Some(20)), Some(50));
-        let crowded = |on_disk_bytes| LogSize { free_bytes: 500, ..large(on_disk_bytes) };
-        assert_eq!(bound(50, &crowded(500), Some(20)), Some(20));
-        assert_eq!(bound(50, &crowded(501), Some(20)), Some(50), "half of the room is left");
+        assert_eq!(
+            purge_bound(50, &large(8_000), Some(20)),
+            Some(20),
+            "a larger snapshot takes longer"
+        );
+        assert_eq!(purge_bound(50, &large(8_001), Some(20)), Some(50));
+        let low_on_space = |on_disk_bytes| LogSize { free_bytes: 500, ..large(on_disk_bytes) };
+        assert_eq!(purge_bound(50, &low_on_space(500), Some(20)), Some(20));
+        assert_eq!(
+            purge_bound(50, &low_on_space(501), Some(20)),
+            Some(50),
+            "the log exceeds the free space"
+        );
     }
 
     #[test]
     fn a_follower_needs_the_log_from_its_snapshot_until_it_has_caught_up() {
         let catch_ups = CatchUps::default();
         let progress = |matched: u64| BTreeMap::from([(7, matched), (8, 1_000)]);
-        assert_eq!(catch_ups.needed(&progress(0), 1_000, 0), None);
-        let _first = catch_ups.begin(7, "n7", 400);
-        assert_eq!(catch_ups.needed(&progress(0), 1_000, 400), Some(400), "it is on its way");
+        assert_eq!(catch_ups.min_needed_index(&progress(0), 1_000, 0), None);
+        let _first = catch_ups.register(7, "n7", 400);
         assert_eq!(
-            catch_ups.needed(&progress(600), 1_200, 400),
-            Some(600),
-            "it goes on by the log"
+            catch_ups.min_needed_index(&progress(0), 1_000, 400),
+            Some(400),
+            "the snapshot is in flight"
         );
-        let _second = catch_ups.begin(8, "n8", 500);
-        assert_eq!(catch_ups.needed(&progress(600), 2_000, 400), Some(600), "the other has 1,000");
-        assert_eq!(catch_ups.needed(&progress(1_900), 2_000, 400), Some(1_000));
-        assert_eq!(catch_ups.needed(&progress(1_900), 1_128, 400), None, "both have caught up");
+        assert_eq!(
+            catch_ups.min_needed_index(&progress(600), 1_200, 400),
+            Some(600),
+            "replication continues from the log"
+        );
+        let _second = catch_ups.register(8, "n8", 500);
+        assert_eq!(
+            catch_ups.min_needed_index(&progress(600), 2_000, 400),
+            Some(600),
+            "node 7 is the slowest; node 8 has matched index 1,000"
+        );
+        assert_eq!(catch_ups.min_needed_index(&progress(1_900), 2_000, 400), Some(1_000));
+        assert_eq!(
+            catch_ups.min_needed_index(&progress(1_900), 1_128, 400),
+            None,
+            "both have caught up"
+        );
     }
 
     #[test]
-    fn a_follower_without_its_snapshot_has_not_caught_up_however_few_entries_it_lacks() {
+    fn follower_is_not_caught_up_before_it_has_its_snapshot() {
         let catch_ups = CatchUps::default();
-        let _sending = catch_ups.begin(7, "n7", 50);
-        assert_eq!(catch_ups.needed(&BTreeMap::from([(7, 0)]), 60, 50), Some(50));
-        assert_eq!(catch_ups.needed(&BTreeMap::from([(7, 50)]), 60, 50), None);
+        let _sending = catch_ups.register(7, "n7", 50);
+        assert_eq!(catch_ups.min_needed_index(&BTreeMap::from([(7, 0)]), 60, 50), Some(50));
+        assert_eq!(catch_ups.min_needed_index(&BTreeMap::from([(7, 50)]), 60, 50), None);
     }
 
     #[test]
-    fn a_snapshot_that_was_not_sent_takes_no_later_one_with_it() {
+    fn failed_transfer_does_not_unregister_a_later_one() {
         let catch_ups = CatchUps::default();
-        let first = catch_ups.begin(7, "n7", 400);
-        let _second = catch_ups.begin(7, "n7", 600);
-        catch_ups.give_up(7, first.number);
+        let first = catch_ups.register(7, "n7", 400);
+        let _second = catch_ups.register(7, "n7", 600);
+        catch_ups.unregister(7, first.number);
         let progress = BTreeMap::from([(7, 0)]);
-        assert_eq!(catch_ups.needed(&progress, 1_000, 400), Some(600));
-        let third = catch_ups.begin(7, "n7", 800);
-        catch_ups.give_up(7, third.number);
-        assert_eq!(catch_ups.needed(&progress, 9_000, 700), None);
+        assert_eq!(catch_ups.min_needed_index(&progress, 1_000, 400), Some(600));
+        let third = catch_ups.register(7, "n7", 800);
+        catch_ups.unregister(7, third.number);
+        assert_eq!(catch_ups.min_needed_index(&progress, 9_000, 700), None);
     }
 
     #[test]
-    fn a_snapshot_ends_when_the_log_behind_it_is_gone_and_for_no_other_reason() {
+    fn transfer_is_cancelled_only_when_later_entries_are_purged() {
         let catch_ups = CatchUps::default();
         let progress = BTreeMap::from([(7, 0), (8, 0)]);
-        let mut sending = [catch_ups.begin(7, "n7", 400), catch_ups.begin(8, "n8", 700)];
-        let mut are_useless = || sending.each_mut().map(|it| it.useless().now_or_never().is_some());
-        assert_eq!(catch_ups.needed(&progress, 9_000, 400), Some(400));
-        assert_eq!(are_useless(), [false, false]);
-        assert_eq!(catch_ups.needed(&progress, 9_000, 401), Some(700));
-        assert_eq!(are_useless(), [true, false]);
-        assert_eq!(catch_ups.needed(&BTreeMap::new(), 9_000, 401), None, "another leads");
-        assert!(sending[1].useless().now_or_never().is_none());
+        let mut sending = [catch_ups.register(7, "n7", 400), catch_ups.register(8, "n8", 700)];
+        let mut are_cancelled =
+            || sending.each_mut().map(|it| it.cancelled().now_or_never().is_some());
+        assert_eq!(catch_ups.min_needed_index(&progress, 9_000, 400), Some(400));
+        assert_eq!(are_cancelled(), [false, false]);
+        assert_eq!(catch_ups.min_needed_index(&progress, 9_000, 401), Some(700));
+        assert_eq!(are_cancelled(), [true, false]);
+        assert_eq!(
+            catch_ups.min_needed_index(&BTreeMap::new(), 9_000, 401),
+            None,
+            "another node is the leader"
+        );
+        assert!(sending[1].cancelled().now_or_never().is_none());
     }
 
     #[test]
-    fn who_was_removed_or_is_led_by_another_needs_nothing() {
+    fn follower_is_untracked_after_removal_or_leader_change() {
         let catch_ups = CatchUps::default();
-        let _sending = catch_ups.begin(7, "n7", 400);
-        assert_eq!(catch_ups.needed(&BTreeMap::new(), 1_000, 0), None);
-        assert_eq!(catch_ups.needed(&BTreeMap::from([(7, 0)]), 1_000, 0), None, "for good");
+        let _sending = catch_ups.register(7, "n7", 400);
+        assert_eq!(catch_ups.min_needed_index(&BTreeMap::new(), 1_000, 0), None);
+        assert_eq!(
+            catch_ups.min_needed_index(&BTreeMap::from([(7, 0)]), 1_000, 0),
+            None,
+            "the follower stays untracked"
+        );
     }
 }

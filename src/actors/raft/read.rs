@@ -1,15 +1,17 @@
-//! Linearizable reads by read index (Raft dissertation, section 6.4).
+//! Linearizable reads using a read index (Raft dissertation, section 6.4).
 //!
-//! A read needs a log index that was committed when the read began, confirmed by a leader that a quorum
-//! still follows; it then waits until this node has applied that far and reads its own state. One
-//! round serves many reads ([`rounds`]), and mostly asks no more voters than it has to ([`quorum`]).
+//! A read obtains the commit index as of its start from a leader that a quorum confirms. It then waits until this node
+//! has applied that index and reads the local state. One confirmation round serves many reads ([`rounds`]), and usually
+//! contacts only as many voters as necessary ([`quorum`]).
 //!
-//! A read that asks for it is spared the round where the leader's lease holds (dissertation, section 6.4.1). From when it
-//! sent what a quorum acknowledged last, no other can lead before the shortest election timeout has passed: a node that
-//! has acknowledged it gives no vote for longer than that, nor for that long after a restart ([`super::serve`]), nor
-//! stands for election. That timeout runs by their clocks and the lease by the leader's own, so the lease is shorter by
-//! what clocks may differ in that time, as the operator says (`raft.lease_clock_drift`). A leader that hands over
-//! answers none of these any more.
+//! A lease read skips the round while the leader's read lease is valid (section 6.4.1). A follower neither votes nor
+//! campaigns for the minimum election timeout after it hears from the leader. It also refuses to vote for that long
+//! after a restart ([`super::serve`]). So once a quorum has acknowledged a request, no other leader can be elected
+//! within that timeout, counted from when the leader sent the request. That period is the lease.
+//!
+//! The followers measure the timeout on their clocks and the leader measures the lease on its own, so the lease is
+//! shortened by the configured clock drift (`raft.lease_clock_drift`). A leader that is transferring leadership serves
+//! no lease reads.
 
 pub mod quorum;
 pub mod rounds;
@@ -31,8 +33,8 @@ fn no_leader(reason: &str) -> RequestError {
     RequestError::NoLeader { reason: reason.into() }
 }
 
-/// The index that a read by the lease waits for; `None` where this node has no lease.
-async fn leased(context: &Context) -> Option<u64> {
+/// Returns the read index for a lease read, or `None` if this node holds no lease.
+async fn lease_read_index(context: &Context) -> Option<u64> {
     let lease = context.timing.lease_of_reads()?;
     let raft = context.raft().ok()?;
     if planted(PlantedBug::LeaseTooLong) {
@@ -40,44 +42,48 @@ async fn leased(context: &Context) -> Option<u64> {
         let leads = metrics.current_leader == Some(metrics.id);
         return leads.then(|| metrics.local_committed.map_or(0, |id| id.index));
     }
-    acknowledged_within(&raft, lease).await.map(|id| id.index)
+    read_log_id_if_acknowledged(&raft, lease).await.map(|id| id.index)
 }
 
-/// The entry that reads wait for, which is of this node's term, if it leads and a quorum has acknowledged that so lately.
-async fn acknowledged_within(raft: &Raft, age: Duration) -> Option<LogId> {
-    let at_once = LinearizerOption::new(Some(age), false).with_wait_timeout(Duration::ZERO);
-    let linearizer = raft.get_read_linearizer(at_once).await.ok()?;
+/// Returns the log id, from the current term, that reads must wait for. `None` unless this node is the leader and a
+/// quorum has acknowledged it within `age`.
+async fn read_log_id_if_acknowledged(raft: &Raft, age: Duration) -> Option<LogId> {
+    let without_waiting = LinearizerOption::new(Some(age), false).with_wait_timeout(Duration::ZERO);
+    let linearizer = raft.get_read_linearizer(without_waiting).await.ok()?;
     let id = linearizer.read_log_id();
     Some(log_id(id.log_id()))
 }
 
-/// A state to read from.
+/// A pinned state to read from.
 pub struct Pinned {
     pub state: KvSnapshot,
+    /// The generation of the store: the number of times that it was wiped since this node started. Revisions of
+    /// different generations are unrelated.
     pub life: u64,
-    /// Only for stale reads: how old the state can be, if that is known.
+    /// For stale reads, the maximum age of the state, if known.
     pub stale_for: Option<Duration>,
 }
 
-/// Carries out a read: asks until a round gives an index, or it is of no use.
+/// Pins a state with the requested consistency. Retries read index rounds until one succeeds or the request times out.
 pub async fn read(context: &Context, read: Read) -> Result<Pinned, RequestError> {
     if let Consistency::Stale { max_stale } = read.consistency {
-        return stale(context, max_stale);
+        return stale_read(context, max_stale);
     }
-    let begun = Instant::now();
+    let started = Instant::now();
     let arrived = match read.consistency {
+        Consistency::AsOf { .. } if planted(PlantedBug::ArrivalBackdated) => context.started,
         Consistency::AsOf { arrived } => arrived,
-        _ => begun,
+        _ => started,
     };
-    let deadline = begun + read.timeout;
-    let give_up = deadline.min(begun + context.timing.patience());
+    let deadline = started + read.timeout;
+    let retry_deadline = deadline.min(started + context.timing.no_leader_timeout());
     if read.consistency == Consistency::Lease
-        && let Some(index) = Box::pin(leased(context)).await
+        && let Some(index) = Box::pin(lease_read_index(context)).await
     {
         wait_applied(context, index, deadline).await?;
         return Ok(pin(context, None));
     }
-    // A planted bug: the state that is there, as if it were that of the index which the round will bring.
+    // Planted bug: pin the current state as if it had already reached the read index.
     let early = planted(PlantedBug::AppliedNotAwaited).then(|| pin(context, None));
     loop {
         if !read.forward
@@ -94,12 +100,15 @@ pub async fn read(context: &Context, read: Read) -> Result<Pinned, RequestError>
                 return Ok(pin(context, None));
             }
             Ok(Err(error @ RequestError::NoLeader { .. })) => {
-                if !context.pause(give_up).await {
+                // Retry after a short delay, unless that would pass `retry_deadline`.
+                if !context.pause(retry_deadline).await {
                     return Err(error);
                 }
             }
             Ok(Err(error)) => return Err(error),
-            Err(_) => return Err(no_leader("no quorum confirmed a leader in time")),
+            Err(_) => {
+                return Err(no_leader("timed out waiting for a quorum to confirm the leader"));
+            }
         }
     }
 }
@@ -120,6 +129,7 @@ pub(super) async fn wait_applied(
     index: u64,
     deadline: Instant,
 ) -> Result<(), RequestError> {
+    // `context.applied` is the index after the last applied entry, hence `>` rather than `>=`.
     if *context.applied.borrow() > index {
         return Ok(());
     }
@@ -134,13 +144,13 @@ pub(super) async fn wait_applied(
     }
 }
 
-fn stale(context: &Context, max_stale: Option<Duration>) -> Result<Pinned, RequestError> {
+fn stale_read(context: &Context, max_stale: Option<Duration>) -> Result<Pinned, RequestError> {
     let cluster_id = context.identity.borrow().cluster_id;
     if let Some(reason) = context.hindrance.get(cluster_id) {
         return Err(RequestError::NotReady { reason });
     }
-    // Needs no running Raft: a removed node still shows what it had, unless that cannot be opened.
-    if context.reader.is_stand_in() {
+    // A stale read needs no running Raft: a removed node still serves its data, unless its store could not be opened.
+    if context.reader.is_placeholder() {
         return Err(RequestError::NotReady { reason: DAMAGED.into() });
     }
     let age = context.staleness();
@@ -155,6 +165,10 @@ fn stale(context: &Context, max_stale: Option<Duration>) -> Result<Pinned, Reque
 }
 
 fn pin(context: &Context, stale_for: Option<Duration>) -> Pinned {
-    let (life, state) = context.reader.snapshot_in_life();
-    Pinned { state, life, stale_for }
+    let (generation, state) = context.reader.snapshot_with_generation();
+    Pinned { state, life: generation, stale_for }
 }
+
+// Re-exports for compatibility with release 0.1.
+#[doc(hidden)]
+pub use rounds::{Round, Rounds};

@@ -1,9 +1,10 @@
-//! What nodes ask each other: the payloads of the frames.
+//! The RPC messages between nodes, carried as frame payloads.
 //!
-//! Raft's own RPCs keep openraft's types. The rest are requests that a node passes on to the leader, and
-//! the introduction of a node to a cluster. Every request fits a frame; a snapshot travels in pieces.
-//! Bincode numbers variants by position: what a protocol level adds stands behind the others, and is said at that level
-//! only ([`crate::types::Level`]).
+//! Raft's own RPCs use openraft's types. The others forward requests to the leader or introduce a node to a cluster.
+//! Every request fits in one frame; snapshots are sent in chunks.
+//!
+//! Bincode numbers variants by position. New variants must therefore be appended, and may be sent only at the protocol
+//! level that introduced them or later ([`crate::types::Level`]).
 
 use bytes::Bytes;
 use openraft::raft::{
@@ -16,15 +17,16 @@ use super::types::{ENVELOPE_BYTES, SnapshotMeta, TypeConfig, Vote, expected_byte
 use crate::actors::messages::{Join, Remove, RequestError, Trace, Transfer};
 use crate::types::{ClusterId, LogId, NodeId, Operation, Outcome, RequestId};
 
-/// A question to a peer.
+/// A request to a peer.
 #[derive(Serialize, Deserialize)]
 pub enum Request {
     Append(AppendEntriesRequest<TypeConfig>),
     Vote(VoteRequest<TypeConfig>),
     PreVote(VoteRequest<TypeConfig>),
     TransferLeader(TransferLeaderRequest<TypeConfig>),
-    /// A snapshot comes in pieces: begin, pieces in order, end.
+    /// Starts a snapshot transfer. The chunks follow in order, and then `SnapshotEnd`.
     SnapshotBegin,
+    /// One chunk of a snapshot.
     SnapshotPiece {
         transfer: u64,
         sequence: u64,
@@ -35,58 +37,58 @@ pub enum Request {
         vote: Vote,
         meta: SnapshotMeta,
     },
-    /// A write passed on to the leader. Never passed on twice: a node that does not lead refuses it.
+    /// A write forwarded to the leader. It is never forwarded twice: a node that is not the leader refuses it.
     Write {
         operation: Operation,
         request_id: Option<RequestId>,
         timeout_ms: u64,
         trace: Trace,
     },
-    /// Asks the leader up to which log index a linearizable read must wait.
+    /// Requests the read index from the leader.
     ReadIndex {
         timeout_ms: u64,
     },
     Join(Join),
     Remove(Remove),
     Transfer(Transfer),
-    /// Invites a node into this cluster. It comes if it knows no cluster, or only its own empty one, or was
-    /// removed from this one; the last two give up their former life for it.
+    /// Invites a node into this cluster. It accepts if it has no cluster, has only an empty cluster of its own, or was
+    /// removed from this one. In the last two cases it starts a new incarnation.
     Invite {
         cluster_id: ClusterId,
-        /// The incarnation whose data are damaged: it has no vote (any more), so that it may give them up.
+        /// The corrupt incarnation to replace. It is not a voter, or has been demoted, so it may discard its data.
         replaces: Option<NodeId>,
     },
-    /// Asks whether the node `node_id` is a member, of whoever knows.
+    /// Queries whether `node_id` is a member.
     Standing {
         node_id: NodeId,
     },
-    /// Tells a node that it was removed, so that it stops serving.
+    /// Notifies a node of its removal, so that it stops serving.
     Removed {
         node_id: NodeId,
     },
-    /// Tells a node that it lacks entries that it has acknowledged, so that it takes part no more.
+    /// Notifies a node that it is missing acknowledged entries, so that it stops participating.
     LogRegressed {
         node_id: NodeId,
         acknowledged: u64,
     },
-    /// Asks what time it is.
+    /// Requests the node's wall clock and log clock.
     AskClock,
-    /// Asks whether the node would answer reads by its lease if it led.
+    /// Queries whether the node would serve lease reads as leader.
     AskLease,
-    /// Asks whether this leader's process has ended, as far as the node can see, and where its log ends.
+    /// Queries whether the node also considers `leader` failed, and requests the node's last log id.
     AskGone {
         leader: NodeId,
     },
-    /// Asks for a vote in place of a leader whose process has ended.
+    /// Requests a takeover vote: a vote for the sender as the successor of `leader`, which has failed.
     Succeed {
         leader: NodeId,
         vote: VoteRequest<TypeConfig>,
     },
-    /// Asks for the term of the vote in the node's log.
+    /// Requests the node's current term, as recorded with its vote in its log.
     AskTerm,
 }
 
-/// The answer to the [`Request`] of the same name.
+/// The response to the corresponding [`Request`].
 #[derive(Serialize, Deserialize)]
 pub enum Response {
     Append(AppendEntriesResponse<TypeConfig>),
@@ -95,6 +97,7 @@ pub enum Response {
     SnapshotBegun {
         transfer: u64,
     },
+    /// The snapshot chunk was stored.
     SnapshotPieceTaken,
     SnapshotEnd(SnapshotResponse<TypeConfig>),
     Written(Outcome),
@@ -102,40 +105,41 @@ pub enum Response {
         index: u64,
     },
     Done,
-    /// The invited node's incarnation from now on.
+    /// The incarnation with which the invited node joins.
     Invited {
         node_id: NodeId,
     },
     Standing(MemberStanding),
-    /// The request was not carried out.
+    /// The request failed.
     Failed(RequestError),
-    /// The wall clock of the answering node, and the clock of the log if it knows that.
+    /// The responder's wall clock, and its log clock if that is known.
     Clock {
         wall_ms: u64,
         log_ms: Option<u64>,
     },
+    /// Whether the responder would serve lease reads as leader.
     Lease {
         reads: bool,
     },
-    /// The leader is gone for the answering node, too, whose log ends here.
+    /// The responder also considers the leader failed. `last` is its last log id.
     Gone {
         last: Option<LogId>,
     },
     Term(u64),
 }
 
-/// What a node knows of another's membership.
+/// The result of a membership query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MemberStanding {
     Member,
-    /// The answering node leads, confirmed by a quorum, and the committed membership lacks the node.
+    /// The responder is a leader confirmed by a quorum, and the node is not in the committed membership.
     NotMember,
-    /// The answering node does not lead; it cannot tell.
+    /// The responder is not the leader and could not find out.
     Unknown,
 }
 
 impl Request {
-    /// Bytes that it takes, about.
+    /// Returns the approximate encoded size.
     pub fn expected_bytes(&self) -> usize {
         ENVELOPE_BYTES
             + match self {
@@ -146,8 +150,8 @@ impl Request {
             }
     }
 
-    /// Whether this is what a client asked of the node that passes it on.
-    pub fn is_of_clients(&self) -> bool {
+    /// Returns whether this request is sent on behalf of a client.
+    pub fn is_client_request(&self) -> bool {
         matches!(
             self,
             Request::Write { .. }
@@ -158,8 +162,18 @@ impl Request {
         )
     }
 
-    /// Whether a node outside the cluster may ask this: only what an introduction needs.
-    pub fn open_to_strangers(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_of_clients(&self) -> bool {
+        self.is_client_request()
+    }
+
+    /// Returns whether a node outside the cluster may send this request on an introduction connection.
+    pub fn is_allowed_from_non_members(&self) -> bool {
         matches!(self, Request::Invite { .. })
+    }
+
+    #[doc(hidden)]
+    pub fn open_to_strangers(&self) -> bool {
+        self.is_allowed_from_non_members()
     }
 }

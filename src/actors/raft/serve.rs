@@ -1,4 +1,4 @@
-//! Answers what peers ask: Raft's RPCs straight to openraft, the rest to the actor that owns it.
+//! The dispatcher for peer requests. Raft RPCs go directly to openraft, and the rest to the responsible actor.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use super::context::Context;
 use super::leadership::takeover;
 use super::members::callers;
-use super::members::removal::{NoteRemoval, NoteWayBack};
+use super::members::removal::{NoteLogRegression, NoteRemoval};
 use super::read::quorum;
 use super::read::rounds::{Round, confirm};
 use super::replication::peers::Lane;
@@ -25,10 +25,10 @@ use crate::actors::peer::listener::Serve;
 use crate::codec;
 use crate::types::{ClusterId, NodeId};
 
-/// No peer may keep a request alive for longer than this.
-const LONGEST_REQUEST: Duration = Duration::from_secs(60);
+/// The upper limit on the timeout that a peer may specify for a request.
+const MAX_REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Invites this node into a cluster. The answer is its incarnation there.
+/// An invitation for this node to join a cluster. The reply is the incarnation with which it joins.
 #[derive(Message)]
 #[rtype(result = "Result<NodeId, RequestError>")]
 pub struct AcceptInvitation {
@@ -37,19 +37,20 @@ pub struct AcceptInvitation {
     pub replaces: Option<NodeId>,
 }
 
-/// Where the answering side passes requests on.
+/// The handler of peer requests, with the actors that it dispatches to.
 pub struct PeerService {
     pub context: Arc<Context>,
     pub invitation: Recipient<AcceptInvitation>,
     pub removal: Recipient<NoteRemoval>,
-    pub way_back: Recipient<NoteWayBack>,
+    /// Receives notifications that this node's log has regressed.
+    pub way_back: Recipient<NoteLogRegression>,
     pub join: Recipient<Join>,
     pub remove: Recipient<Remove>,
     pub transfer: Recipient<Transfer>,
 }
 
 impl PeerService {
-    /// The function that the peer listener calls for every request.
+    /// Returns the function that the peer listener calls for every request.
     pub fn into_serve(self) -> Serve {
         let service = Arc::new(self);
         Arc::new(
@@ -57,33 +58,36 @@ impl PeerService {
                 let service = service.clone();
                 Box::pin(async move {
                     let response = match codec::decode_shared::<Request>(&payload) {
-                        Ok(request) => service.answer(&info, purpose, request).await,
+                        Ok(request) => service.dispatch(&info, purpose, request).await,
                         Err(error) => {
-                            log::warn!("peer {}: a request cannot be read: {error}", info.name);
+                            log::warn!(
+                                "failed to decode a request from peer {}: {error}",
+                                info.name
+                            );
                             Err(RequestError::Refused { detail: error.to_string() })
                         }
                     };
                     let response = response.unwrap_or_else(Response::Failed);
-                    encoded(&response)
+                    encode_response(&response)
                 })
             },
         )
     }
 
-    async fn answer(
+    async fn dispatch(
         &self,
         info: &PeerInfo,
         purpose: Purpose,
         request: Request,
     ) -> Result<Response, RequestError> {
-        if purpose == Purpose::Introduction && !request.open_to_strangers() {
-            let detail = "only members may ask this".into();
+        if purpose == Purpose::Introduction && !request.is_allowed_from_non_members() {
+            let detail = "only cluster members may send this request".into();
             return Err(RequestError::Refused { detail });
         }
         if let Purpose::Member { expect } = purpose
             && expect != self.context.own_id()
         {
-            let reason = "the node that was asked has begun a new life".into();
+            let reason = "the target node was reset and is now a new incarnation".into();
             return Err(RequestError::NotReady { reason });
         }
         if purpose != Purpose::Introduction {
@@ -93,77 +97,81 @@ impl PeerService {
             Request::Append(rpc) => {
                 let raft = self.context.raft()?;
                 if self.context.departures.is_ignored(rpc.vote.leader_id.voted_for) {
-                    let reason = "its successor is being voted for".into();
+                    let reason =
+                        "the leader is considered failed, and its successor is being elected"
+                            .into();
                     return Err(RequestError::NotReady { reason });
                 }
-                // Heard when it speaks: the answer waits for the disk, and a slow one makes no leader disappear.
+                // Record the contact on arrival. The response waits for the disk, and a slow disk must not make the
+                // leader look lost.
                 if rpc.vote >= raft.metrics().borrow_watched().vote {
-                    self.context.hear_leader(&rpc.vote, rpc.leader_commit.as_ref());
+                    self.context.note_leader_contact(&rpc.vote, rpc.leader_commit.as_ref());
                 }
-                Ok(Response::Append(raft.append_entries(rpc).await.map_err(fatal)?))
+                Ok(Response::Append(raft.append_entries(rpc).await.map_err(raft_stopped)?))
             }
             Request::Vote(rpc) => {
-                self.keep_promises(rpc.leadership_transfer)?;
-                Ok(Response::Vote(self.context.raft()?.vote(rpc).await.map_err(fatal)?))
+                self.refuse_vote_after_restart(rpc.leadership_transfer)?;
+                Ok(Response::Vote(self.context.raft()?.vote(rpc).await.map_err(raft_stopped)?))
             }
             Request::PreVote(rpc) => {
-                self.keep_promises(rpc.leadership_transfer)?;
-                Ok(Response::Vote(self.context.raft()?.pre_vote(rpc).await.map_err(fatal)?))
+                self.refuse_vote_after_restart(rpc.leadership_transfer)?;
+                Ok(Response::Vote(self.context.raft()?.pre_vote(rpc).await.map_err(raft_stopped)?))
             }
             Request::TransferLeader(request) => {
                 let raft = self.context.raft()?;
-                let taken = raft.handle_transfer_leader(request).await.map_err(fatal)?;
-                Ok(Response::TransferLeader(taken))
+                let result = raft.handle_transfer_leader(request).await.map_err(raft_stopped)?;
+                Ok(Response::TransferLeader(result))
             }
             Request::SnapshotBegin => {
-                // Whoever takes no part would only refuse it when all of it is there.
+                // Refuse now if Raft is not running, rather than after the whole transfer.
                 self.context.raft()?;
-                let begun = transfer::begin(&self.context.storage).await;
-                begun.inspect_err(|error| not_installed(info, error))
+                let result = transfer::begin(&self.context.storage).await;
+                result.inspect_err(|error| log_snapshot_failure(info, error))
             }
-            Request::SnapshotPiece { transfer, sequence, piece } => {
-                let taken = transfer::piece(&self.context.storage, transfer, sequence, piece).await;
-                taken.inspect_err(|error| not_installed(info, error))
+            Request::SnapshotPiece { transfer, sequence, piece: chunk } => {
+                let result =
+                    transfer::receive_chunk(&self.context.storage, transfer, sequence, chunk).await;
+                result.inspect_err(|error| log_snapshot_failure(info, error))
             }
             Request::SnapshotEnd { transfer, vote, meta } => {
-                let ended = async {
+                let finishing = async {
                     let raft = self.context.raft()?;
                     log::info!("received a snapshot from {}", info.name);
                     transfer::end(&self.context.storage, &raft, transfer, vote, meta).await
                 };
-                ended.await.inspect_err(|error| not_installed(info, error))
+                finishing.await.inspect_err(|error| log_snapshot_failure(info, error))
             }
             Request::Write { operation, request_id, timeout_ms, trace } => {
-                let timeout = Duration::from_millis(timeout_ms).min(LONGEST_REQUEST);
+                let timeout = Duration::from_millis(timeout_ms).min(MAX_REQUEST_TIMEOUT);
                 let write = Write { operation, request_id, timeout, forward: false, trace };
                 write::serve(&self.context, write, &info.name).await
             }
             Request::ReadIndex { timeout_ms } => {
-                let asked = timeout(Duration::from_millis(timeout_ms), self.leader_read_index());
-                let index = asked.await.map_err(|_| RequestError::NoLeader {
-                    reason: "no quorum answered the leader in time".into(),
+                let result = timeout(Duration::from_millis(timeout_ms), self.leader_read_index());
+                let index = result.await.map_err(|_| RequestError::NoLeader {
+                    reason: "the leader timed out waiting for a quorum".into(),
                 })??;
                 Ok(Response::ReadIndex { index })
             }
             Request::Join(join) => {
-                let timeout = join.timeout.min(LONGEST_REQUEST);
-                pass(&self.join, Join { timeout, ..join }).await
+                let timeout = join.timeout.min(MAX_REQUEST_TIMEOUT);
+                send_to_actor(&self.join, Join { timeout, ..join }).await
             }
             Request::Remove(remove) => {
-                let timeout = remove.timeout.min(LONGEST_REQUEST);
-                pass(&self.remove, Remove { timeout, ..remove }).await
+                let timeout = remove.timeout.min(MAX_REQUEST_TIMEOUT);
+                send_to_actor(&self.remove, Remove { timeout, ..remove }).await
             }
             Request::Transfer(transfer) => {
-                let timeout = transfer.timeout.min(LONGEST_REQUEST);
-                pass(&self.transfer, Transfer { timeout, ..transfer }).await
+                let timeout = transfer.timeout.min(MAX_REQUEST_TIMEOUT);
+                send_to_actor(&self.transfer, Transfer { timeout, ..transfer }).await
             }
             Request::Invite { cluster_id, replaces } => {
-                let asked = self.invitation.send(AcceptInvitation { cluster_id, replaces }).await;
-                Ok(Response::Invited { node_id: asked.map_err(|_| RequestError::closing())?? })
+                let result = self.invitation.send(AcceptInvitation { cluster_id, replaces }).await;
+                Ok(Response::Invited { node_id: result.map_err(|_| RequestError::closing())?? })
             }
             Request::Standing { node_id } => {
-                let asks_for_itself = info.node_id == node_id;
-                Ok(Response::Standing(self.standing(node_id, asks_for_itself).await))
+                let is_self_query = info.node_id == node_id;
+                Ok(Response::Standing(self.membership_status(node_id, is_self_query).await))
             }
             Request::Removed { node_id } => {
                 self.removal
@@ -173,102 +181,122 @@ impl PeerService {
                 Ok(Response::Done)
             }
             Request::LogRegressed { node_id, acknowledged } => {
-                let note = NoteWayBack { node_id, acknowledged };
+                let note = NoteLogRegression { node_id, acknowledged };
                 self.way_back.send(note).await.map_err(|_| RequestError::closing())?;
                 Ok(Response::Done)
             }
             Request::AskClock => Ok(Response::Clock {
                 wall_ms: self.context.clock.unix_ms(),
-                log_ms: self.context.log_clock.sure_ms(),
+                log_ms: self.context.log_clock.synchronized_ms(),
             }),
             Request::AskLease => {
                 Ok(Response::Lease { reads: self.context.timing.lease_clock_drift.is_some() })
             }
-            Request::AskTerm => quorum::tell_term(&self.context),
-            Request::AskGone { leader } => takeover::tell_gone(&self.context, leader).await,
+            Request::AskTerm => quorum::handle_term_query(&self.context),
+            Request::AskGone { leader } => {
+                takeover::handle_failure_query(&self.context, leader).await
+            }
             Request::Succeed { leader, vote } => {
-                self.keep_promises(false)?;
+                self.refuse_vote_after_restart(false)?;
                 takeover::vote(&self.context, leader, vote).await.map(Response::Vote)
             }
         }
     }
 
-    /// A node that started just now does not know whom it followed a moment ago. A leader that reads by its lease counts on
-    /// its not voting for another for a while, unless that leader itself wants it.
-    fn keep_promises(&self, leadership_transfer: bool) -> Result<(), RequestError> {
-        let is_young = self.context.started.elapsed() < self.context.timing.election_timeout_min;
-        let may_have_promised =
+    /// Refuses to vote for the minimum election timeout after a restart, except in a leadership transfer. This node no
+    /// longer knows when it last acknowledged a leader, and that leader's read lease relies on it not voting for
+    /// another.
+    fn refuse_vote_after_restart(&self, leadership_transfer: bool) -> Result<(), RequestError> {
+        let has_just_started =
+            self.context.started.elapsed() < self.context.timing.election_timeout_min;
+        let may_have_acknowledged =
             || self.context.log.load_full().is_some_and(|log| log.state().vote.is_some());
-        match is_young && !leadership_transfer && may_have_promised() {
-            true => Err(RequestError::NotReady { reason: "this node has just started".into() }),
+        match has_just_started && !leadership_transfer && may_have_acknowledged() {
+            true => Err(RequestError::NotReady {
+                reason: "this node has just started and does not vote yet".into(),
+            }),
             false => Ok(()),
         }
     }
 
-    /// Only a leader answers; a follower would ask in a circle.
+    /// Returns a read index if this node is the leader. A follower does not forward the request, which could loop.
     async fn leader_read_index(&self) -> Round {
         let raft = self.context.raft()?;
         match self.context.leader(&raft) {
             Some((leader, _)) if leader == self.context.own_id() => {
-                // The follower's reads wait until it hears that the index is committed.
+                // The follower's reads wait until it learns that the index is committed, so send the commit index to
+                // the peers without the usual delay.
                 self.context.rounds.next().await.inspect(|_| raft.hurry())
             }
-            _ => Err(RequestError::NoLeader { reason: "the node asked does not lead".into() }),
+            _ => Err(RequestError::NoLeader {
+                reason: "the contacted node is not the leader".into(),
+            }),
         }
     }
 
-    /// Whether `node_id` is a member; certain only from a leader that a quorum confirms. Of a node that asks for itself
-    /// the leader is asked: it may be one that came after the asker was removed, so that the asker does not know it.
-    async fn standing(&self, node_id: NodeId, asks_for_itself: bool) -> MemberStanding {
+    /// Returns whether `node_id` is a member. Only a leader confirmed by a quorum gives a definite result.
+    ///
+    /// A node's query about itself is forwarded to the leader. The querying node may not know the leader, if the leader
+    /// joined after that node was removed.
+    async fn membership_status(&self, node_id: NodeId, is_self_query: bool) -> MemberStanding {
         let Ok(raft) = self.context.raft() else { return MemberStanding::Unknown };
-        let limit = self.context.timing.election_timeout_max;
-        if confirm(&raft, limit).await.is_err() {
+        let request_timeout = self.context.timing.election_timeout_max;
+        if confirm(&raft, request_timeout).await.is_err() {
             let other = self.context.leader(&raft).filter(|(id, _)| *id != self.context.own_id());
-            let Some((leader, node)) = other.filter(|_| asks_for_itself) else {
+            let Some((leader, node)) = other.filter(|_| is_self_query) else {
                 return MemberStanding::Unknown;
             };
             let (peers, request) = (&self.context.peers, Request::Standing { node_id });
-            return match peers.ask(leader, &node, Lane::Forward, &request, limit * 2).await {
-                Ok(Response::Standing(standing)) => standing,
+            return match peers
+                .ask(leader, &node, Lane::Forward, &request, request_timeout * 2)
+                .await
+            {
+                Ok(Response::Standing(status)) => status,
                 _ => MemberStanding::Unknown,
             };
         }
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
-        // A removal that is not committed yet may never be.
-        let known = metrics.membership_config.get_node(&node_id).is_some()
+        // Check the committed membership too: an uncommitted removal may never commit.
+        let is_member = metrics.membership_config.get_node(&node_id).is_some()
             || metrics.committed_membership_config.get_node(&node_id).is_some();
-        match known {
+        match is_member {
             true => MemberStanding::Member,
             false => MemberStanding::NotMember,
         }
     }
 }
 
-/// A snapshot is sent again for as long as it is not installed, so that somebody should hear why.
-fn not_installed(from: &PeerInfo, error: &RequestError) {
-    log::warn!("a snapshot from {} is not installed: {error}", from.name);
+/// Logs a failed snapshot. The leader resends it until it is installed, so the operator needs to see the reason.
+fn log_snapshot_failure(from: &PeerInfo, error: &RequestError) {
+    log::warn!("failed to install a snapshot from {}: {error}", from.name);
 }
 
-/// Encodes a response; one that cannot be encoded becomes an error that can.
-fn encoded(response: &Response) -> Bytes {
+/// Encodes a response. If that fails, encodes an error response instead.
+fn encode_response(response: &Response) -> Bytes {
     codec::encode(response)
         .or_else(|error| {
-            let detail = format!("the answer cannot be encoded: {error}");
+            let detail = format!("failed to encode the response: {error}");
             codec::encode(&Response::Failed(RequestError::Storage { detail }))
         })
         .map(Bytes::from)
         .unwrap_or_default()
 }
 
-async fn pass<M>(recipient: &Recipient<M>, message: M) -> Result<Response, RequestError>
+async fn send_to_actor<M>(recipient: &Recipient<M>, message: M) -> Result<Response, RequestError>
 where
     M: Message<Result = Result<(), RequestError>> + Send + 'static,
 {
-    recipient.send(message).await.map_err(|_| RequestError::closing())??;
+    // The actor may have stopped after it proposed the change.
+    let stopped = |_| RequestError::OutcomeUnknown { reason: "the leader is shutting down".into() };
+    recipient.send(message).await.map_err(stopped)??;
     Ok(Response::Done)
 }
 
-fn fatal(error: impl std::fmt::Display) -> RequestError {
-    RequestError::NotReady { reason: format!("consensus stopped: {error}") }
+fn raft_stopped(error: impl std::fmt::Display) -> RequestError {
+    RequestError::NotReady { reason: format!("Raft stopped: {error}") }
 }
+
+// An alias for compatibility with release 0.1.
+#[doc(hidden)]
+pub use PeerService as Desk;

@@ -1,7 +1,7 @@
-//! Reads and writes from outside, which run in the task that asks.
+//! The entry points for client reads and writes, which run in the caller's task.
 //!
-//! They need nothing of the Raft actor but its [`Context`]. The thread of consensus hears of them in groups: of writes by the
-//! proposer's queue, of linearizable reads by a round, and of stale reads not at all.
+//! They need only the Raft actor's [`Context`], not its mailbox. The consensus thread sees them in batches: writes
+//! through the proposer's queue and linearizable reads through read index rounds. Stale reads do not involve it at all.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -12,13 +12,13 @@ use super::actor::RaftActor;
 use super::context::Context;
 use super::{pinned, write};
 use crate::actors::messages::{Read, Service, Write};
-use crate::actors::storage::Ahead;
+use crate::actors::storage::ClockOffset;
 use crate::metrics::InFlight;
 
 pub fn writes(context: &Arc<Context>, actor: &Addr<RaftActor>) -> Service<Write> {
     service(context, actor, async |context, message| {
         let outcome = write::write(&context, &message).await?;
-        Ok(Ahead(context.log_clock.ahead_ms()).outcome(outcome))
+        Ok(ClockOffset(context.log_clock.ahead_ms()).outcome(outcome))
     })
 }
 
@@ -26,11 +26,11 @@ pub fn reads(context: &Arc<Context>, actor: &Addr<RaftActor>) -> Service<Read> {
     service(context, actor, pinned::view)
 }
 
-/// Answers for as long as the actor lives.
+/// Creates a service that runs `handler` in the caller's task, as long as the actor is alive.
 fn service<M, F>(
     context: &Arc<Context>,
     actor: &Addr<RaftActor>,
-    answer: impl Fn(Arc<Context>, M) -> F + Copy + Send + Sync + 'static,
+    handler: impl Fn(Arc<Context>, M) -> F + Copy + Send + Sync + 'static,
 ) -> Service<M>
 where
     M: Message<Result: Send> + Send + 'static,
@@ -43,8 +43,8 @@ where
         }
         let context = context.clone();
         Box::pin(async move {
-            let _held = InFlight::new(&context.metrics.raft_requests);
-            Ok(answer(context, message).await)
+            let _in_flight = InFlight::new(&context.metrics.raft_requests);
+            Ok(handler(context, message).await)
         })
     })
 }

@@ -1,4 +1,4 @@
-//! Where this node stands, read from what it knows already.
+//! A summary of this node's state, computed locally.
 
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
@@ -12,10 +12,10 @@ impl Context {
             let identity = self.identity.borrow();
             (identity.cluster_id, identity.node_id)
         };
-        let (life, state) = self.reader.snapshot_in_life();
+        let (generation, state) = self.reader.snapshot_with_generation();
         let (revision, has_leftover) = (state.revision(), state.has_leftover());
         let Some(raft) = self.raft.load_full() else {
-            // Starting, or closed: the last term stays, since terms never go back.
+            // The node is starting or closed. Report the last known term, since terms never decrease.
             let term = self.metrics.term.get();
             let (has_leader, is_learner) = (false, false);
             return NodeState {
@@ -23,7 +23,7 @@ impl Context {
                 node_id,
                 term,
                 revision,
-                life,
+                life: generation,
                 has_leftover,
                 has_leader,
                 is_learner,
@@ -33,17 +33,18 @@ impl Context {
         let metrics = WatchReceiver::borrow_watched(&metrics);
         let membership = &metrics.membership_config;
         let is_member = membership.get_node(&metrics.id).is_some();
-        let votes = || membership.voter_ids().any(|id| id == metrics.id);
+        let is_voter = || membership.voter_ids().any(|id| id == metrics.id);
         NodeState {
             cluster_id,
             node_id,
             term: metrics.current_term,
             revision,
-            life,
+            life: generation,
             has_leftover,
             has_leader: self.leader_by(&metrics).is_some(),
-            // Raft also calls so a node that is no member yet: it may be about to found its cluster.
-            is_learner: metrics.state == ServerState::Learner && is_member && !votes(),
+            // openraft also reports `Learner` for a node that is not a member yet, such as one about to bootstrap a
+            // cluster.
+            is_learner: metrics.state == ServerState::Learner && is_member && !is_voter(),
         }
     }
 }

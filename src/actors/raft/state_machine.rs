@@ -1,8 +1,8 @@
-//! openraft's state machine over the storage actor.
+//! openraft's state machine, implemented on the storage actor.
 //!
-//! What openraft calls a snapshot is here a checkpoint of the store: the state is on disk already, and a snapshot
-//! is a pinned root of it. openraft purges the log up to the last snapshot, which is
-//! exactly the rule that the log is kept until a checkpoint holds what it did.
+//! An openraft snapshot is a checkpoint of the store: the state is already on disk, so the snapshot is just a pinned
+//! root. openraft purges the log only up to the last snapshot, which guarantees that an entry is retained until a
+//! checkpoint includes its effects.
 
 use std::io;
 
@@ -19,7 +19,7 @@ use super::types::{
 };
 use crate::actors::messages::Member;
 use crate::actors::messages::entry::Committed;
-use crate::actors::messages::inside::{
+use crate::actors::messages::internal::{
     ApplyCommitted, GetReader, Install, LastSnapshot, TakeSnapshot,
 };
 use crate::actors::storage::StorageActor;
@@ -27,46 +27,46 @@ use crate::codec;
 use crate::storage::kv::{self, KvSnapshot, Payload};
 use crate::types::LogId;
 
-/// Bytes of entries from which on no more are applied in the same commit.
+/// The batch size in bytes at which no more entries are added to one storage commit.
 const APPLY_BYTES: usize = 1 << 20;
 
-/// What travels as a snapshot.
+/// The data of a snapshot.
 pub enum SnapshotData {
     /// A pinned state of this node, to be sent.
     Pinned(Box<KvSnapshot>),
-    /// A state that was received and waits to be installed: the number of its transfer.
+    /// A received state that awaits installation, identified by its transfer number.
     Received { transfer: u64 },
 }
 
 /// The state machine as openraft sees it.
 pub struct StateMachine {
     storage: Addr<StorageActor>,
-    /// The life of the store that this belongs to.
-    life: u64,
+    /// The generation of the store that this state machine belongs to.
+    generation: u64,
 }
 
-fn closed(_: MailboxError) -> io::Error {
-    io::Error::other("the storage actor is closed")
+fn actor_stopped(_: MailboxError) -> io::Error {
+    io::Error::other("the storage actor has stopped")
 }
 
-fn other(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
+fn io_error(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
     io::Error::other(error)
 }
 
 impl StateMachine {
-    pub fn new(storage: Addr<StorageActor>, life: u64) -> StateMachine {
-        StateMachine { storage, life }
+    pub fn new(storage: Addr<StorageActor>, generation: u64) -> StateMachine {
+        StateMachine { storage, generation }
     }
 
-    /// Applies one batch and answers who waits for it.
+    /// Applies one batch and sends the outcomes to the waiting proposals.
     async fn apply_batch(&self, batch: Vec<EntryResponder<TypeConfig>>) -> Result<(), io::Error> {
         let (entries, responders): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
         let entries = entries.into_iter().map(committed).collect::<Result<_, _>>()?;
         let outcomes = self
             .storage
-            .send(ApplyCommitted { life: self.life, entries })
+            .send(ApplyCommitted { life: self.generation, entries })
             .await
-            .map_err(closed)??;
+            .map_err(actor_stopped)??;
         for (responder, outcomes) in responders.into_iter().zip(outcomes) {
             if let Some(responder) = responder {
                 responder.send(Outcomes(outcomes));
@@ -76,7 +76,7 @@ impl StateMachine {
     }
 }
 
-/// An openraft entry as the storage actor takes it.
+/// Converts an openraft entry for the storage actor.
 pub(super) fn committed(entry: Entry) -> Result<Committed, io::Error> {
     let id = log_id(&entry.log_id);
     let payload = match entry.payload {
@@ -84,34 +84,34 @@ pub(super) fn committed(entry: Entry) -> Result<Committed, io::Error> {
         EntryPayload::Blank => Payload::Blank,
         EntryPayload::Membership(membership) => {
             let members = membership.nodes().map(|(id, _)| *id).collect();
-            let entry = Bytes::from(codec::encode(&membership).map_err(other)?);
+            let entry = Bytes::from(codec::encode(&membership).map_err(io_error)?);
             Payload::Membership { entry, members }
         }
     };
     Ok(Committed::Decoded(kv::Entry { id, payload }))
 }
 
-/// A stored membership in openraft's form.
+/// Decodes a stored membership into openraft's type.
 pub(super) fn stored_membership(
     stored: Option<(LogId, Bytes)>,
 ) -> Result<StoredMembership, io::Error> {
     match stored {
         None => Ok(StoredMembership::default()),
         Some((id, bytes)) => {
-            let membership = codec::decode(&bytes).map_err(other)?;
+            let membership = codec::decode(&bytes).map_err(io_error)?;
             Ok(StoredMembership::new(Some(raft_log_id(id)), membership))
         }
     }
 }
 
-/// The members that a state holds; none if it has no membership yet.
+/// Returns the members recorded in `state`, or an empty list if it has no membership yet.
 pub fn stored_members(state: &KvSnapshot) -> Result<Vec<Member>, io::Error> {
-    Ok(members(&stored_membership(state.membership().map_err(other)?)?))
+    Ok(members(&stored_membership(state.membership().map_err(io_error)?)?))
 }
 
-/// What a pinned state holds of the log.
+/// Returns the last applied log id and the membership of a pinned state.
 fn state_of(snapshot: &KvSnapshot) -> Result<(Option<RaftLogId>, StoredMembership), io::Error> {
-    let state = snapshot.applied_state().map_err(other)?;
+    let state = snapshot.applied_state().map_err(io_error)?;
     Ok((state.last.map(raft_log_id), stored_membership(state.membership)?))
 }
 
@@ -128,7 +128,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> Result<(Option<RaftLogId>, StoredMembership), io::Error> {
-        let reader = self.storage.send(GetReader).await.map_err(closed)?;
+        let reader = self.storage.send(GetReader).await.map_err(actor_stopped)?;
         state_of(&reader.snapshot())
     }
 
@@ -137,7 +137,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         S: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
         let mut entries = entries.fuse();
-        // The first entry is waited for; what is ready behind it joins the same commit.
+        // Wait for the first entry. Further entries join the same commit only if they are ready.
         while let Some(first) = entries.next().await {
             let mut batch = vec![first?];
             let mut len_bytes = expected_bytes(batch.iter().map(|(entry, _)| entry));
@@ -163,18 +163,22 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         data: SnapshotData,
     ) -> Result<(), io::Error> {
         match data {
-            // Whoever received it has compared it with its metadata (`super::replication::transfer`).
-            SnapshotData::Received { transfer } => {
-                self.storage.send(Install { life: self.life, transfer }).await.map_err(closed)?
+            // The receiver has already verified it against its metadata (`super::replication::transfer`).
+            SnapshotData::Received { transfer } => self
+                .storage
+                .send(Install { life: self.generation, transfer })
+                .await
+                .map_err(actor_stopped)?,
+            SnapshotData::Pinned(pinned) => {
+                transfer::copy(&self.storage, self.generation, *pinned).await
             }
-            SnapshotData::Pinned(pinned) => transfer::copy(&self.storage, self.life, *pinned).await,
         }
     }
 
     async fn get_current_snapshot(
         &mut self,
     ) -> Result<Option<SnapshotOf<TypeConfig, SnapshotData>>, io::Error> {
-        self.storage.send(LastSnapshot).await.map_err(closed)?.map(snapshot_of).transpose()
+        self.storage.send(LastSnapshot).await.map_err(actor_stopped)?.map(snapshot_of).transpose()
     }
 }
 
@@ -187,6 +191,6 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     type SnapshotData = SnapshotData;
 
     async fn build_snapshot(&mut self) -> Result<SnapshotOf<TypeConfig, SnapshotData>, io::Error> {
-        snapshot_of(self.storage.send(TakeSnapshot).await.map_err(closed)??)
+        snapshot_of(self.storage.send(TakeSnapshot).await.map_err(actor_stopped)??)
     }
 }

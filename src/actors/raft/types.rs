@@ -1,4 +1,4 @@
-//! How openraft's type parameters are filled, and the way from its types to ours.
+//! openraft's type configuration, and conversions between its types and ours.
 
 use openraft::impls::leader_id_std;
 use openraft_rt::deterministic_rng::DeterministicRng;
@@ -8,26 +8,26 @@ use crate::actors::messages::Member;
 pub use crate::actors::messages::entry::EncodedBatch;
 use crate::types::{LogId, NodeId, Outcome};
 
-/// What the replicated membership says of a node.
+/// A node's record in the replicated membership.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerNode {
     pub name: String,
     pub raft_addr: String,
     pub http_addr: String,
-    /// A learner that shall be made a voter when it has caught up.
+    /// Whether a learner should be promoted to voter once it has caught up.
     pub wants_vote: bool,
 }
 
-/// What a command takes about the client's bytes, when it is encoded: ids, times, lengths, a condition.
+/// The encoding overhead of a command beyond its keys and values: ids, timestamps, lengths and a condition.
 pub const ENVELOPE_BYTES: usize = 96;
 
-/// What became of the commands of an entry, in their order.
+/// The outcomes of an entry's commands, in order.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Outcomes(pub Vec<Outcome>);
 
 openraft::declare_raft_types!(
-    /// Encoded batches in, outcomes out; standard Raft leader ids (one leader a term), so that a log id is
-    /// a term and an index. The runtime's randomness is seeded by whoever starts a node.
+    /// Entries are encoded batches and responses are their outcomes. Leader ids are standard Raft (one leader per
+    /// term), so a log id is a term and an index. The code that starts a node seeds the runtime's random numbers.
     pub TypeConfig:
         D = EncodedBatch,
         R = Outcomes,
@@ -47,17 +47,17 @@ pub type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfig>;
 pub type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
 pub type Metrics = openraft::RaftMetrics<TypeConfig>;
 
-/// Our log id of theirs.
+/// Converts openraft's log id to ours.
 pub fn log_id(id: &RaftLogId) -> LogId {
     LogId { term: *id.leader_id, index: id.index }
 }
 
-/// Their log id of ours.
+/// Converts our log id to openraft's.
 pub fn raft_log_id(id: LogId) -> RaftLogId {
     RaftLogId { leader_id: id.term.into(), index: id.index }
 }
 
-/// A member as the outside sees it.
+/// Converts a membership record to the `Member` used outside this module.
 pub fn member(node_id: NodeId, node: &PeerNode, voter: bool) -> Member {
     Member {
         node_id,
@@ -68,38 +68,43 @@ pub fn member(node_id: NodeId, node: &PeerNode, voter: bool) -> Member {
     }
 }
 
-/// All members of a membership, sorted by name. Between two sets of voters, both have to agree on everything: who is
-/// in one of them only is no voter yet, or any more. Whoever was told otherwise would take a cluster of three for one
-/// that survives the loss of any node, when one of the two that it was before is still needed.
+/// Returns all members, sorted by name.
+///
+/// During joint consensus, a node is reported as a voter only if it is in both sets. Otherwise a cluster growing from
+/// two voters to three would appear to tolerate the loss of any node while both old voters are still required.
 pub fn members(membership: &StoredMembership) -> Vec<Member> {
     let sets = membership.get_joint_config();
-    let votes = |id: &NodeId| sets.iter().all(|set| set.contains(id));
+    let is_voter = |id: &NodeId| sets.iter().all(|set| set.contains(id));
     let mut members: Vec<Member> =
-        membership.nodes().map(|(id, node)| member(*id, node, votes(id))).collect();
+        membership.nodes().map(|(id, node)| member(*id, node, is_voter(id))).collect();
     members.sort_by(|a, b| a.name.cmp(&b.name));
     members
 }
 
-/// Whether one voter is all there are. `voter_ids` would make a set of them, and every write asks this.
+/// Returns whether there is exactly one voter. Every write calls this, so it avoids `voter_ids`, which allocates a set.
 pub fn has_one_voter(membership: &StoredMembership) -> bool {
     matches!(membership.get_joint_config().as_slice(), [voters] if voters.len() == 1)
 }
 
-/// Whether the voters have a quorum without one of the members.
-pub fn has_quorum_without(members: &[Member], one: NodeId) -> bool {
+/// Returns whether the voters other than `excluded` form a quorum.
+pub fn has_quorum_without(members: &[Member], excluded: NodeId) -> bool {
     let voters = members.iter().filter(|member| member.voter).count();
-    let others = members.iter().filter(|member| member.voter && member.node_id != one).count();
+    let others = members.iter().filter(|member| member.voter && member.node_id != excluded).count();
     others > voters / 2
 }
 
-/// Bytes that entries take, about.
+/// Returns the approximate encoded size of `entries`.
 pub fn expected_bytes<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> usize {
     let len_bytes = |entry: &Entry| match &entry.payload {
-        openraft::EntryPayload::Normal(sealed) => sealed.len_bytes(),
+        openraft::EntryPayload::Normal(batch) => batch.len_bytes(),
         _ => 0,
     };
     entries.into_iter().map(|entry| len_bytes(entry) + ENVELOPE_BYTES).sum()
 }
+
+// An alias for compatibility with release 0.1.
+#[doc(hidden)]
+pub use EncodedBatch as Sealed;
 
 #[cfg(test)]
 mod tests {
@@ -108,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_voter_is_one_in_the_old_set_and_in_the_new() {
+    fn joint_consensus_voter_must_be_in_both_sets() {
         let voters = |sets: Vec<BTreeSet<NodeId>>| -> Vec<bool> {
             let node = |id: NodeId| PeerNode { name: format!("node{id}"), ..PeerNode::default() };
             let nodes: BTreeMap<NodeId, PeerNode> = (1..=3).map(|id| (id, node(id))).collect();

@@ -1,56 +1,57 @@
-//! The write path: propose here if this node leads, pass on to the leader if not, try again while that is safe.
+//! The write path: propose locally on the leader, otherwise forward to the leader, and retry while that is safe.
 //!
-//! A write may be tried again when it surely was not applied (nobody took it), or when it carries a request
-//! id, which the state machine applies once. In every other case a lost answer is
-//! [`RequestError::OutcomeUnknown`]: the caller decides.
+//! A write is retried if it was certainly not applied, if it carries a request id, which the state machine applies
+//! once, or if it only renews leases. In every other case a lost response is [`RequestError::OutcomeUnknown`], and the
+//! caller decides.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::batching::propose::Running;
+use super::batching::propose::RaftHandle;
 use super::context::Context;
 use super::leadership::unless_replaced;
 use super::replication::peers::{Lane, PeerError};
 use super::rpc::{Request, Response};
 use super::types::PeerNode;
-use crate::actors::messages::{RequestError, Write, name_of};
+use crate::actors::messages::{RequestError, Write, request_id_for_log};
+use crate::codec::CodecError;
 use crate::metrics::InFlight;
-use crate::planted_bugs::{PlantedBug, planted};
-use crate::types::{Command, Condition, FIRST_LEVEL, NodeId, Operation, Outcome};
+use crate::types::{Command, FIRST_LEVEL, NodeId, Operation, Outcome};
 
-/// What became of one attempt.
+/// The result of one attempt.
 pub enum Attempt {
     Done(Outcome),
-    /// Nobody took the write.
+    /// No leader accepted the write, so it was not applied.
     NotTaken {
         reason: String,
     },
-    /// It was proposed or sent, and no outcome came back.
+    /// The write was proposed or sent, but no outcome was received.
     Unknown {
         reason: String,
     },
-    /// It cannot succeed.
+    /// The write was rejected, and a retry would not help.
     Refused(RequestError),
 }
 
-/// Carries out a write from outside within its time.
+/// Executes a client write, with retries, within its timeout.
 pub async fn write(context: &Context, write: &Write) -> Result<Outcome, RequestError> {
-    let begun = Instant::now();
-    let deadline = begun + write.timeout;
-    // While nobody took it, its caller is better served by a certain "not applied" than by all of the wait.
-    let give_up = deadline.min(begun + context.timing.patience());
-    // A cluster that was founded in this moment is about to have it.
+    let started = Instant::now();
+    let deadline = started + write.timeout;
+    // While no leader has accepted the write, an early and certain "not applied" is more useful than waiting out the
+    // timeout.
+    let retry_deadline = deadline.min(started + context.timing.no_leader_timeout());
+    // Wait briefly for the required protocol level: a newly bootstrapped cluster is about to reach it.
     let level = write.operation.level();
     while level > FIRST_LEVEL && context.level() < level {
-        if !context.pause(give_up).await {
-            let detail = "some members are of a release that does not know this write; upgrade all of them first";
+        if !context.pause(retry_deadline).await {
+            let detail = "some members run an older release that does not support this write; upgrade all members first";
             return Err(RequestError::Refused { detail: detail.to_owned() });
         }
     }
-    let repeatable = write.request_id.is_some();
-    // Once an attempt may have had an effect, no later refusal can say that there was none.
-    let mut unknown: Option<String> = None;
+    let repeatable = is_repeatable(write);
+    // Once an attempt may have been applied, the outcome stays unknown even if later attempts are refused.
+    let mut unknown_reason: Option<String> = None;
     loop {
         let attempted = match context.raft() {
             Ok(raft) => attempt(context, &raft, write, deadline).await,
@@ -60,7 +61,7 @@ pub async fn write(context: &Context, write: &Write) -> Result<Outcome, RequestE
         let failure = match attempted {
             Attempt::Done(outcome) => return Ok(outcome),
             Attempt::Unknown { reason } => {
-                let reason = unknown.insert(reason).clone();
+                let reason = unknown_reason.insert(reason).clone();
                 if !repeatable {
                     return Err(RequestError::OutcomeUnknown { reason });
                 }
@@ -69,15 +70,15 @@ pub async fn write(context: &Context, write: &Write) -> Result<Outcome, RequestE
             Attempt::NotTaken { reason } => Some((RequestError::NoLeader { reason }, true)),
             Attempt::Refused(error) => Some((error, false)),
         };
-        let again = failure.as_ref().is_none_or(|(_, again)| *again);
-        if again {
+        let should_retry = failure.as_ref().is_none_or(|(_, should_retry)| *should_retry);
+        if should_retry {
             let why = failure.as_ref().map(|(error, _)| error.to_string());
-            let why = why.or_else(|| unknown.clone()).unwrap_or_default();
-            log::debug!("a write is tried again: {why} request_id={}", name_of(&write.trace));
+            let why = why.or_else(|| unknown_reason.clone()).unwrap_or_default();
+            log::debug!("retrying a write: {why} request_id={}", request_id_for_log(&write.trace));
         }
-        let until = if unknown.is_some() { deadline } else { give_up };
-        if !again || !context.pause(until).await {
-            return Err(match (unknown, failure) {
+        let until = if unknown_reason.is_some() { deadline } else { retry_deadline };
+        if !should_retry || !context.pause(until).await {
+            return Err(match (unknown_reason, failure) {
                 (Some(reason), _) => RequestError::OutcomeUnknown { reason },
                 (None, Some((error, _))) => error,
                 (None, None) => RequestError::TimedOut { waiting_for: "a leader".into() },
@@ -86,15 +87,33 @@ pub async fn write(context: &Context, write: &Write) -> Result<Outcome, RequestE
     }
 }
 
-async fn attempt(context: &Context, raft: &Running, write: &Write, deadline: Instant) -> Attempt {
+/// Returns whether a write may be sent again after an attempt whose outcome is unknown.
+fn is_repeatable(write: &Write) -> bool {
+    let operation = match &write.operation {
+        Operation::Judged(judged) => &judged.operation,
+        operation => operation,
+    };
+    write.request_id.is_some()
+        || matches!(
+            operation,
+            Operation::LeaseKeepAlive { .. } | Operation::LeaseKeepAliveBatch { .. }
+        )
+}
+
+async fn attempt(
+    context: &Context,
+    raft: &RaftHandle,
+    write: &Write,
+    deadline: Instant,
+) -> Attempt {
     if context.leads(raft) {
         return propose(context, raft, write, deadline).await;
     }
     match context.leader(raft) {
         None => Attempt::NotTaken {
-            reason: "an election is under way, or no quorum is reachable".into(),
+            reason: "an election is in progress, or no quorum is reachable".into(),
         },
-        // Elected in this moment.
+        // This node was elected just after the check above.
         Some((leader, _)) if leader == context.own_id() => {
             Attempt::NotTaken { reason: "leadership is changing".into() }
         }
@@ -103,17 +122,17 @@ async fn attempt(context: &Context, raft: &Running, write: &Write, deadline: Ins
             leader_raft: node.raft_addr,
             leader_http: node.http_addr,
         }),
-        // In a box, so that a leader's writes do not carry its room.
+        // Boxed, so that the forwarding state does not enlarge the future of every write on the leader.
         Some((leader, node)) => {
-            Box::pin(pass_on(context, raft, leader, &node, write, deadline)).await
+            Box::pin(forward(context, raft, leader, &node, write, deadline)).await
         }
     }
 }
 
-/// Proposes a write on this node, which leads or believes so.
+/// Proposes a write on this node, which believes that it is the leader.
 pub async fn propose(
     context: &Context,
-    raft: &Running,
+    raft: &RaftHandle,
     write: &Write,
     deadline: Instant,
 ) -> Attempt {
@@ -121,23 +140,15 @@ pub async fn propose(
     if let Some(refusal) = context.space.refuses(&write.operation, has_alarm) {
         return Attempt::Refused(refusal);
     }
-    let Some(time_ms) = context.log_clock.sure_ms() else {
+    let Some(time_ms) = context.log_clock.synchronized_ms() else {
         return Attempt::NotTaken {
-            reason: "the leader has just started, and asks what time it is".into(),
+            reason: "the leader has just started and is still synchronizing its clock".into(),
         };
     };
-    let command = Command {
-        time_ms: if planted(PlantedBug::WallClockBelieved) {
-            context.clock.unix_ms()
-        } else {
-            time_ms
-        },
-        request_id: write.request_id.clone(),
-        operation: match planted(PlantedBug::ConditionCheckedAtPropose) {
-            true => decided_here(context, &write.operation),
-            false => write.operation.clone(),
-        },
-    };
+    let (request_id, operation) = (write.request_id.clone(), write.operation.clone());
+    let command = Command { time_ms, request_id, operation };
+    #[cfg(feature = "planted-bugs")]
+    let command = super::planted::alter_command(context, command);
     let proposed = Instant::now();
     let _pending = InFlight::new(&context.metrics.proposals_pending);
     let attempt = raft.propose(command, deadline).await;
@@ -149,22 +160,9 @@ pub async fn propose(
     attempt
 }
 
-/// A planted bug: what holds of the key when the write is proposed is taken for what will hold when it is applied.
-fn decided_here(context: &Context, operation: &Operation) -> Operation {
-    let mut decided = operation.clone();
-    if let Operation::Put { key, condition, .. } | Operation::Delete { key, condition } =
-        &mut decided
-        && let Ok(present) = context.reader.snapshot().get(key)
-        && condition.holds(present.map(|record| record.mod_revision))
-    {
-        *condition = Condition::None;
-    }
-    decided
-}
-
-async fn pass_on(
+async fn forward(
     context: &Context,
-    raft: &Running,
+    raft: &RaftHandle,
     leader: NodeId,
     node: &PeerNode,
     write: &Write,
@@ -177,54 +175,61 @@ async fn pass_on(
         timeout_ms: inner_timeout(timeout).as_millis() as u64,
         trace: write.trace.clone(),
     };
-    // A leader whose machine is gone refuses no connection, and another one may lead by the time that an attempt takes.
+    // Connecting to a dead machine hangs instead of failing, and a new leader may be elected in the meantime.
     let send_within = Some(context.timing.heartbeat_interval);
-    let asking =
+    let response =
         context.peers.ask_soon(leader, node, Lane::Forward, &request, send_within, timeout);
-    let repeatable = write.request_id.is_some();
-    match unless_replaced(context, raft, leader, repeatable, asking).await {
+    let repeatable = is_repeatable(write);
+    match unless_replaced(context, raft, leader, repeatable, response).await {
         Ok(Response::Written(outcome)) => Attempt::Done(outcome),
         Ok(_) => Attempt::Unknown { reason: PeerError::Mismatch.to_string() },
         Err(PeerError::Failed(RequestError::OutcomeUnknown { reason })) => {
             Attempt::Unknown { reason }
         }
         Err(PeerError::Failed(
-            error @ (RequestError::NoLeader { .. } | RequestError::NotReady { .. }),
-        )) => Attempt::NotTaken { reason: error.to_string() },
+            RequestError::NoLeader { reason } | RequestError::NotReady { reason },
+        )) => Attempt::NotTaken { reason },
         Err(PeerError::Failed(error)) => Attempt::Refused(error),
+        // `TooLarge` can only come from encoding the request, because a response of that size would not fit in a
+        // frame. The write was therefore never sent.
+        Err(PeerError::Codec(error @ CodecError::TooLarge { .. })) => {
+            Attempt::Refused(RequestError::Refused { detail: error.to_string() })
+        }
         Err(error) if error.surely_unsent() => Attempt::NotTaken { reason: error.to_string() },
         Err(error) => Attempt::Unknown { reason: error.to_string() },
     }
 }
 
-/// What a node gives the next one of its time: less, so that the answer still arrives.
+/// Returns the timeout for a forwarded request. It is shorter, to leave time for the response to arrive.
 pub fn inner_timeout(timeout: Duration) -> Duration {
     timeout * 9 / 10
 }
 
-/// A write that a peer passed on: proposed here or refused, never passed on again.
+/// Handles a write forwarded by a peer. It is proposed here or refused, never forwarded again.
 pub async fn serve(context: &Context, write: Write, from: &str) -> Result<Response, RequestError> {
-    let begun = Instant::now();
-    let served = propose_for(context, &write).await;
+    let started = Instant::now();
+    let served = propose_forwarded(context, &write).await;
     if log::log_enabled!(log::Level::Debug) {
-        let became = match &served {
+        let result = match &served {
             Ok(_) => "was applied".to_owned(),
             Err(error) => format!("failed: {error}"),
         };
         log::debug!(
-            "a write that {from} passed on {became} request_id={} ms={}",
-            name_of(&write.trace),
-            begun.elapsed().as_millis()
+            "write forwarded by {from} {result} request_id={} ms={}",
+            request_id_for_log(&write.trace),
+            started.elapsed().as_millis()
         );
     }
     served
 }
 
-async fn propose_for(context: &Context, write: &Write) -> Result<Response, RequestError> {
+async fn propose_forwarded(context: &Context, write: &Write) -> Result<Response, RequestError> {
     let raft = context.raft()?;
     let deadline = Instant::now() + write.timeout;
     if !context.leads(&raft) {
-        return Err(RequestError::NoLeader { reason: "the node asked does not lead".into() });
+        return Err(RequestError::NoLeader {
+            reason: "the contacted node is not the leader".into(),
+        });
     }
     match propose(context, &raft, write, deadline).await {
         Attempt::Done(outcome) => Ok(Response::Written(outcome)),

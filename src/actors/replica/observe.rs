@@ -1,6 +1,7 @@
-//! What operators are told: how far each member lags, how much waits to be forgotten, and whether this node's clock is off.
+//! Metrics and warnings for operators: replication lag per member, the tombstone count, and clock skew.
 //!
-//! Nothing depends on it. No clock is corrected either: one that is ahead wins conflicts, and that is all.
+//! Replication does not depend on any of this, and clocks are never corrected. The only effect of skew is that a fast
+//! clock wins conflicts.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,26 +13,28 @@ use crate::eventual::Vector;
 use crate::storage::kv::KvSnapshot;
 use crate::storage::kv::replica::Replica;
 
-/// Vectors that are remembered. Then every second one goes, so the lag of a member that is away for long is known less exactly.
+/// The maximum number of version vectors in the history. At the limit every second one is dropped, so a long lag is
+/// measured less precisely.
 const MAX_VECTORS: usize = 256;
 
-/// A clock that is further from the members' median is warned about.
+/// The offset from the members' median clock above which a warning is logged.
 const MAX_OFFSET_MS: u64 = 500;
 
-/// It has to be off for so long: a message that waited on its way looks like a clock that is behind.
-const OFF_FOR: Duration = Duration::from_secs(5);
+/// The time for which the offset must persist before the warning, since a delayed message looks like a lagging clock.
+const SKEW_WARNING_DELAY: Duration = Duration::from_secs(5);
 
-/// What is kept from one look to the next.
+/// The state kept between observations.
 #[derive(Default)]
 pub struct Observer {
     history: History,
-    /// The members that the metrics name.
+    /// The members that have a lag metric.
     names: Vec<String>,
-    off_since: Option<Instant>,
+    skewed_since: Option<Instant>,
     has_warned: bool,
 }
 
-/// What this node had, and since when; oldest first. Each vector covers those before it.
+/// This node's recent version vectors with the time each was first seen, oldest first. Each vector covers the earlier
+/// ones.
 #[derive(Default)]
 struct History(VecDeque<(Vector, Instant)>);
 
@@ -39,7 +42,7 @@ impl History {
     fn note(&mut self, own: &Vector) {
         match self.0.back() {
             Some((last, _)) if last == own => return,
-            // A node that returns begins with an empty vector.
+            // A full resync starts from an empty vector.
             Some((last, _)) if !own.covers_all(last) => self.0.clear(),
             _ => {}
         }
@@ -49,24 +52,25 @@ impl History {
         self.0.push_back((own.clone(), Instant::now()));
     }
 
-    /// How many of the vectors a member covers.
+    /// Returns the number of recorded vectors that `theirs` covers.
     fn covered_by(&self, theirs: &Vector) -> usize {
         self.0.partition_point(|(own, _)| theirs.covers_all(own))
     }
 
-    /// For how long this node has had something that a member lacks.
+    /// Returns the age of the oldest change that a member with the vector `theirs` is missing.
     fn lag_of(&self, theirs: &Vector) -> Duration {
         self.0.get(self.covered_by(theirs)).map_or(Duration::ZERO, |(_, since)| since.elapsed())
     }
 
-    /// Forgets what all members have.
+    /// Drops the vectors that all members cover.
     fn trim<'a>(&mut self, all: impl Iterator<Item = &'a Vector>) {
         let covered = all.map(|theirs| self.covered_by(theirs)).min();
         self.0.drain(..covered.unwrap_or(self.0.len()));
     }
 }
 
-/// By how much this node's clock is ahead of the median of all, given by how much each other one is ahead of it.
+/// Returns how far this node's clock is ahead of the median of all clocks, given each other member's offset from this
+/// node.
 fn offset_ms(others: impl Iterator<Item = i64>) -> i64 {
     let mut all: Vec<i64> = others.chain([0]).collect();
     all.sort_unstable();
@@ -75,23 +79,23 @@ fn offset_ms(others: impl Iterator<Item = i64>) -> i64 {
 
 impl Core {
     pub fn observe(&self, observer: &mut Observer, state: &KvSnapshot, replica: &Replica) {
-        let metrics = &self.around.metrics;
+        let metrics = &self.env.metrics;
         metrics.replica_members.set(self.other_names(replica).count() as u64 + 1);
-        metrics.replica_tombstones.set(state.stamps_alone());
+        metrics.replica_tombstones.set(state.tombstone_stamp_count());
         metrics.replica_origins.set(replica.standing.vector.origins() as u64);
         self.observe_lag(observer, replica);
         self.observe_clock(observer);
     }
 
     fn observe_lag(&self, Observer { history, names, .. }: &mut Observer, replica: &Replica) {
-        let metrics = &self.around.metrics.peers;
+        let metrics = &self.env.metrics.peers;
         if !self.other_names(replica).eq(names.iter()) {
             *names = self.other_names(replica).cloned().collect();
             metrics.forget_replica_lag();
         }
-        // A member that was not heard since this node started may lack everything.
-        let (peers, nothing) = (self.peers.borrow(), Vector::default());
-        let vector_of = |name| peers.get(name).map_or(&nothing, |peer| &peer.standing.vector);
+        // A member that has sent no message since this node started may be missing everything.
+        let (peers, empty) = (self.peers.borrow(), Vector::default());
+        let vector_of = |name| peers.get(name).map_or(&empty, |peer| &peer.sync_state.vector);
         history.note(&replica.standing.vector);
         history.trim(names.iter().map(|name| vector_of(name)));
         for name in names.iter() {
@@ -102,19 +106,24 @@ impl Core {
     fn observe_clock(&self, observer: &mut Observer) {
         let peers = self.peers.borrow();
         let offset_ms = offset_ms(peers.ready().map(|(_, peer)| peer.clock_ahead_ms()));
-        self.around.metrics.replica_clock_offset_ms.set(offset_ms);
+        self.env.metrics.replica_clock_offset_ms.set(offset_ms);
         if offset_ms.unsigned_abs() <= MAX_OFFSET_MS {
-            observer.off_since = None;
+            observer.skewed_since = None;
             if std::mem::take(&mut observer.has_warned) {
-                log::info!("this node's clock agrees with the members' again");
+                log::info!(
+                    "clock skew resolved: this node's clock agrees with the other members again"
+                );
             }
             return;
         }
-        let is_off = observer.off_since.get_or_insert_with(Instant::now).elapsed() >= OFF_FOR;
-        if is_off && !std::mem::replace(&mut observer.has_warned, true) {
-            let (way, fate) = if offset_ms > 0 { ("ahead of", "win") } else { ("behind", "lose") };
+        let is_persistent =
+            observer.skewed_since.get_or_insert_with(Instant::now).elapsed() >= SKEW_WARNING_DELAY;
+        if is_persistent && !std::mem::replace(&mut observer.has_warned, true) {
+            let (direction, outcome) =
+                if offset_ms > 0 { ("ahead of", "win") } else { ("behind", "lose") };
             log::warn!(
-                "this node's clock is {} ms {way} the members' median, so its writes {fate} conflicts: synchronize the clocks",
+                "clock skew: this node's clock is {} ms {direction} the members' median, so its writes {outcome} \
+                 conflicts; synchronize the clocks",
                 offset_ms.unsigned_abs()
             );
         }
@@ -134,7 +143,7 @@ mod tests {
         [(Origin::new(1, 1), revision)].into_iter().collect()
     }
 
-    /// Of a node that wrote once a second.
+    /// Returns the history of a node that wrote once per second.
     async fn history_of(writes: u64) -> History {
         let mut history = History::default();
         for revision in 1..=writes {
@@ -145,7 +154,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_member_lags_by_the_age_of_the_oldest_change_that_it_lacks() {
+    async fn lag_is_the_age_of_the_oldest_missing_change() {
         let mut history = history_of(10).await;
         history.note(&up_to(10));
         let lags = |history: &History| [0, 7, 10].map(|has| history.lag_of(&up_to(has)).as_secs());
@@ -153,11 +162,11 @@ mod tests {
         history.trim([up_to(7), up_to(10)].iter());
         assert_eq!((history.0.len(), lags(&history)), (3, [3, 3, 0]));
         history.note(&Vector::default());
-        assert_eq!(lags(&history), [0, 0, 0], "a node that returns has nothing to give");
+        assert_eq!(lags(&history), [0, 0, 0], "a node in a full resync has nothing to replicate");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_member_that_is_away_for_long_costs_bounded_memory_and_shows_all_of_its_lag() {
+    async fn long_lag_is_measured_in_bounded_memory() {
         let history = history_of(2_000).await;
         assert!(history.0.len() <= MAX_VECTORS);
         assert_eq!(history.lag_of(&up_to(0)), 2_000 * SECOND);
@@ -165,11 +174,11 @@ mod tests {
     }
 
     #[test]
-    fn only_the_clock_that_differs_from_most_is_off() {
+    fn offset_is_relative_to_the_median_clock() {
         let offset = |others: &[i64]| offset_ms(others.iter().copied());
         assert_eq!(offset(&[]), 0);
         assert_eq!(offset(&[-9_000, -9_002]), 9_000);
         assert_eq!(offset(&[9_000, -2]), 0);
-        assert_eq!(offset(&[9_000]), -4_500, "of two nobody knows which");
+        assert_eq!(offset(&[9_000]), -4_500, "with two clocks, the wrong one cannot be identified");
     }
 }

@@ -1,68 +1,75 @@
-//! What was heard of each member since this node started.
+//! The last known state of each member, from the messages received since this node started.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::wire::Head;
-use crate::eventual::{Origin, Standing, Vector};
+use super::wire::MessageHeader;
+use crate::eventual::{Origin, SyncState, Vector};
 
-/// A member, as far as it was heard.
+/// The last known state of a member.
 #[derive(Debug, Clone)]
 pub struct Peer {
-    /// That of its present life.
+    /// The member's current origin.
     pub origin: Origin,
-    pub standing: Standing,
-    pub is_returning: bool,
+    pub sync_state: SyncState,
+    pub is_resyncing: bool,
     pub clock_ms: u64,
-    /// Of its list of members.
-    pub list: u32,
-    pub heard_at: Instant,
-    pub heard_ms: u64,
-    /// Whether the last question to it was answered.
-    pub answers: bool,
-    /// A batch is under way to it, and until when the next one waits.
+    /// The checksum of its member list.
+    pub list_checksum: u32,
+    pub last_seen_at: Instant,
+    pub last_seen_ms: u64,
+    /// Whether it responded to the last request.
+    pub is_responsive: bool,
+    /// The address at which it responded to the last call, unless that call failed.
+    pub reached_address: Option<String>,
+    /// Whether a batch to it is in flight.
     pub is_streaming: bool,
-    pub stream_at: Instant,
-    lead: Lead,
+    /// The earliest time for the next batch.
+    pub next_batch_at: Instant,
+    clock_offset: OffsetEstimate,
 }
 
 impl Peer {
-    /// By how much its clock is ahead of this node's, less the time that its fastest message of late took.
+    /// Returns how far the member's clock is ahead of this node's, minus the latency of its fastest recent message.
     pub fn clock_ahead_ms(&self) -> i64 {
-        self.lead.most_ms()
+        self.clock_offset.max_ms()
     }
 }
 
-/// Clocks are compared by the messages of this time, and of as long before it.
-const LEAD_PERIOD: Duration = Duration::from_secs(5);
+/// The length of one sampling period. Clock offsets are estimated from the current period and the previous one.
+const OFFSET_SAMPLE_PERIOD: Duration = Duration::from_secs(5);
 
-/// By how much a member's clock was ahead at most, since a moment and in the period before. A message that waits, as on a busy
-/// node, makes it seem behind.
+/// The maximum observed offset of a member's clock, in the current period and the previous one. The maximum is used
+/// because a delayed message, as on a busy node, makes the clock appear to lag.
 #[derive(Debug, Clone, Copy)]
-struct Lead {
+struct OffsetEstimate {
     since: Instant,
     ms: i64,
-    before_ms: i64,
+    previous_ms: i64,
 }
 
-impl Lead {
-    fn most_ms(&self) -> i64 {
-        self.ms.max(self.before_ms)
+impl OffsetEstimate {
+    fn max_ms(&self) -> i64 {
+        self.ms.max(self.previous_ms)
     }
 
-    fn after(known: Option<Lead>, ms: i64, now: Instant) -> Lead {
-        match known {
-            Some(known) if now < known.since + LEAD_PERIOD => {
-                Lead { ms: ms.max(known.ms), ..known }
+    fn with_sample(previous: Option<OffsetEstimate>, ms: i64, now: Instant) -> OffsetEstimate {
+        match previous {
+            Some(previous) if now < previous.since + OFFSET_SAMPLE_PERIOD => {
+                OffsetEstimate { ms: ms.max(previous.ms), ..previous }
             }
-            known => Lead { since: now, ms, before_ms: known.map_or(ms, |known| known.ms) },
+            previous => OffsetEstimate {
+                since: now,
+                ms,
+                previous_ms: previous.map_or(ms, |previous| previous.ms),
+            },
         }
     }
 }
 
-/// By name.
+/// The known members, by name.
 #[derive(Debug, Default)]
 pub struct Peers(BTreeMap<String, Peer>);
 
@@ -79,46 +86,53 @@ impl Peers {
         self.0.iter_mut()
     }
 
-    /// Takes note of what a member said at `now_ms` by this node's clock.
-    pub fn note(&mut self, head: &Head, now_ms: u64) {
+    /// Records the header of a member's message, received at `now_ms` on this node's clock.
+    pub fn note(&mut self, header: &MessageHeader, now_ms: u64) {
         let now = Instant::now();
-        let known = self.0.remove(&head.from);
-        let ahead_ms = head.clock_ms.wrapping_sub(now_ms).cast_signed();
-        let lead = Lead::after(known.as_ref().map(|known| known.lead), ahead_ms, now);
-        let (is_streaming, stream_at) =
-            known.map_or((false, now), |known| (known.is_streaming, known.stream_at));
+        let previous = self.0.remove(&header.from);
+        let ahead_ms = header.clock_ms.wrapping_sub(now_ms).cast_signed();
+        let clock_offset = OffsetEstimate::with_sample(
+            previous.as_ref().map(|previous| previous.clock_offset),
+            ahead_ms,
+            now,
+        );
+        let (is_streaming, next_batch_at, reached_address) = previous
+            .map_or((false, now, None), |it| {
+                (it.is_streaming, it.next_batch_at, it.reached_address)
+            });
         let peer = Peer {
-            origin: head.origin,
-            standing: head.standing.clone(),
-            is_returning: head.is_returning,
-            clock_ms: head.clock_ms,
-            list: head.list,
-            heard_at: now,
-            heard_ms: now_ms,
-            answers: true,
+            origin: header.origin,
+            sync_state: header.standing.clone(),
+            is_resyncing: header.is_returning,
+            clock_ms: header.clock_ms,
+            list_checksum: header.list,
+            last_seen_at: now,
+            last_seen_ms: now_ms,
+            is_responsive: true,
+            reached_address,
             is_streaming,
-            stream_at,
-            lead,
+            next_batch_at,
+            clock_offset,
         };
-        self.0.insert(head.from.clone(), peer);
+        self.0.insert(header.from.clone(), peer);
     }
 
-    /// Forgets who is no member any more.
+    /// Drops the nodes that are no longer members.
     pub fn retain(&mut self, is_member: impl Fn(&str) -> bool) {
         self.0.retain(|name, _| is_member(name));
     }
 
-    /// Members that answer, and have their data to give.
+    /// Returns the members that can serve data: reachable, and not in a full resync.
     pub fn ready(&self) -> impl Iterator<Item = (&String, &Peer)> {
-        self.0.iter().filter(|(_, peer)| peer.answers && !peer.is_returning)
+        self.0.iter().filter(|(_, peer)| peer.is_responsive && !peer.is_resyncing)
     }
 
-    /// Members that have something beyond this vector.
+    /// Returns the ready members that have writes which `vector` does not cover.
     pub fn ahead_of<'a>(
         &'a self,
         vector: &'a Vector,
     ) -> impl Iterator<Item = (&'a String, &'a Peer)> {
-        self.ready().filter(|(_, peer)| !vector.covers_all(&peer.standing.vector))
+        self.ready().filter(|(_, peer)| !vector.covers_all(&peer.sync_state.vector))
     }
 }
 
@@ -127,13 +141,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_late_message_says_nothing_of_a_clock_and_one_that_was_set_shows_soon() {
-        let (begun, mut lead) = (Instant::now(), None);
+    fn offset_ignores_late_messages_and_follows_clock_steps() {
+        let (started, mut clock_offset) = (Instant::now(), None);
         let messages =
             [(0, -1), (3, -1_800), (6, -900), (9, -2), (12, -700), (15, -700), (18, -700)];
-        let shown = messages.map(|(seconds, ms)| {
-            lead.insert(Lead::after(lead, ms, begun + Duration::from_secs(seconds))).most_ms()
+        let estimates = messages.map(|(seconds, ms)| {
+            clock_offset
+                .insert(OffsetEstimate::with_sample(
+                    clock_offset,
+                    ms,
+                    started + Duration::from_secs(seconds),
+                ))
+                .max_ms()
         });
-        assert_eq!(shown, [-1, -1, -1, -1, -2, -2, -700]);
+        assert_eq!(estimates, [-1, -1, -1, -1, -2, -2, -700]);
     }
 }

@@ -1,17 +1,19 @@
-//! What the front end asks of the replica actor.
+//! Handlers for the messages that this node's client APIs send to the replica actor.
 
 use actix::prelude::*;
 use bytes::Bytes;
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout_at};
 
-use super::{Core, LOOKED_AT_ONCE, ReplicaActor, not_ready};
+use super::wire::Merge;
+use super::{Core, ReplicaActor, VERSIONS_PER_YIELD, not_ready};
 use crate::actors::messages::RequestError;
-use crate::actors::messages::inside::Close;
+use crate::actors::messages::internal::Close;
 use crate::actors::messages::replica::{
-    AddReplica, AwaitVersion, DataDigest, Exchange, GetDigest, GetLives, GetReplicas, Leave,
+    AddReplica, AwaitVersion, DataDigest, Exchange, FollowCluster, GetDigest, GetLives,
+    GetReplicas, GetStoreId, JoinReplica, Leave,
 };
-use crate::eventual::Lives;
+use crate::eventual::{OriginHistory, StoreId};
 use crate::storage::kv::replica::Digest;
 
 impl Handler<Exchange> for ReplicaActor {
@@ -19,11 +21,11 @@ impl Handler<Exchange> for ReplicaActor {
 
     fn handle(
         &mut self,
-        Exchange { question, from }: Exchange,
+        Exchange { question: request, from }: Exchange,
         _: &mut Self::Context,
     ) -> Self::Result {
         let core = self.core.clone();
-        Box::pin(async move { core.answer(&question, from).await })
+        Box::pin(async move { core.handle_request(&request, from).await })
     }
 }
 
@@ -31,7 +33,7 @@ impl Handler<GetReplicas> for ReplicaActor {
     type Result = MessageResult<GetReplicas>;
 
     fn handle(&mut self, _: GetReplicas, _: &mut Self::Context) -> Self::Result {
-        MessageResult(self.core.listed())
+        MessageResult(self.core.list_members())
     }
 }
 
@@ -44,7 +46,34 @@ impl Handler<AddReplica> for ReplicaActor {
         _: &mut Self::Context,
     ) -> Self::Result {
         let core = self.core.clone();
-        Box::pin(async move { core.add(&address).await })
+        Box::pin(async move { core.add_member(None, &address, Merge::Join).await })
+    }
+}
+
+impl Handler<JoinReplica> for ReplicaActor {
+    type Result = ResponseFuture<Result<(), RequestError>>;
+
+    fn handle(&mut self, join: JoinReplica, _: &mut Self::Context) -> Self::Result {
+        let core = self.core.clone();
+        let merge = if join.merges_stores { Merge::Join } else { Merge::Never };
+        Box::pin(async move { core.add_member(Some(join.name), &join.address, merge).await })
+    }
+}
+
+impl Handler<FollowCluster> for ReplicaActor {
+    type Result = ResponseFuture<()>;
+
+    fn handle(&mut self, cluster: FollowCluster, _: &mut Self::Context) -> Self::Result {
+        let core = self.core.clone();
+        Box::pin(async move { core.follow_cluster(cluster).await })
+    }
+}
+
+impl Handler<GetStoreId> for ReplicaActor {
+    type Result = Option<StoreId>;
+
+    fn handle(&mut self, _: GetStoreId, _: &mut Self::Context) -> Self::Result {
+        self.core.store_ids().ok()?.current()
     }
 }
 
@@ -55,7 +84,7 @@ impl Handler<Leave> for ReplicaActor {
         let core = self.core.clone();
         Box::pin(async move {
             match name {
-                Some(name) if name != core.options.name => core.send_away(&name).await,
+                Some(name) if name != core.options.name => core.remove_member(&name).await,
                 _ => core.leave().await,
             }
         })
@@ -74,18 +103,18 @@ impl Handler<GetDigest> for ReplicaActor {
 impl Handler<AwaitVersion> for ReplicaActor {
     type Result = ResponseFuture<Result<(), RequestError>>;
 
-    fn handle(&mut self, wanted: AwaitVersion, _: &mut Self::Context) -> Self::Result {
+    fn handle(&mut self, request: AwaitVersion, _: &mut Self::Context) -> Self::Result {
         let core = self.core.clone();
-        Box::pin(async move { core.wait_for(wanted).await })
+        Box::pin(async move { core.wait_for(request).await })
     }
 }
 
 impl Handler<GetLives> for ReplicaActor {
-    type Result = ResponseFuture<Result<Lives, RequestError>>;
+    type Result = ResponseFuture<Result<OriginHistory, RequestError>>;
 
     fn handle(&mut self, _: GetLives, _: &mut Self::Context) -> Self::Result {
         let core = self.core.clone();
-        Box::pin(async move { core.lives().await })
+        Box::pin(async move { core.origins().await })
     }
 }
 
@@ -98,39 +127,41 @@ impl Handler<Close> for ReplicaActor {
 }
 
 impl Core {
-    async fn wait_for(&self, wanted: AwaitVersion) -> Result<(), RequestError> {
-        let deadline = Instant::now() + wanted.timeout;
-        let mut applied = self.around.applied.clone();
+    async fn wait_for(&self, request: AwaitVersion) -> Result<(), RequestError> {
+        let deadline = Instant::now() + request.timeout;
+        let mut applied = self.env.applied.clone();
         loop {
             applied.borrow_and_update();
-            let (state, replica) = self.state().map_err(unreadable)?;
-            let held = state.held(&replica, &wanted.key).map_err(unreadable)?;
-            let is_it = held.is_some_and(|held| held.stamp.name == wanted.version);
-            if is_it || replica.standing.vector.covers(wanted.version) {
+            let (state, replica) = self.state().map_err(storage_error)?;
+            let stored = state.version_meta(&replica, &request.key).map_err(storage_error)?;
+            let is_requested_version =
+                stored.is_some_and(|stored| stored.stamp.name == request.version);
+            if is_requested_version || replica.standing.vector.covers(request.version) {
                 return Ok(());
             }
             let waited = timeout_at(deadline, applied.changed()).await;
             if !matches!(waited, Ok(Ok(()))) {
-                let waiting_for = format!("version {} of this key to arrive", wanted.version);
+                let waiting_for = format!("version {} of this key to arrive", request.version);
                 return Err(RequestError::TimedOut { waiting_for });
             }
         }
     }
 
-    async fn lives(&self) -> Result<Lives, RequestError> {
-        let begun = self.has_begun.subscribe().wait_for(|has_begun| *has_begun).await.is_ok();
-        let lives = self.around.reader.snapshot().lives().map_err(unreadable)?;
-        lives.filter(|_| begun).ok_or_else(|| not_ready("this node has not begun yet".into()))
+    async fn origins(&self) -> Result<OriginHistory, RequestError> {
+        let is_started =
+            self.has_started.subscribe().wait_for(|has_started| *has_started).await.is_ok();
+        let origins = self.env.reader.snapshot().origin_history().map_err(storage_error)?;
+        origins.filter(|_| is_started).ok_or_else(|| not_ready("this node is starting".into()))
     }
 
     async fn digest(&self) -> Result<DataDigest, RequestError> {
-        let (state, replica) = self.state().map_err(unreadable)?;
+        let (state, replica) = self.state().map_err(storage_error)?;
         let (state, now_ms) = (state.in_passing(), self.now_ms());
         let (mut digest, mut after) = (Digest::default(), None);
         loop {
             after = state
-                .digest(&replica, now_ms, &after, LOOKED_AT_ONCE, &mut digest)
-                .map_err(unreadable)?;
+                .digest(&replica, now_ms, &after, VERSIONS_PER_YIELD, &mut digest)
+                .map_err(storage_error)?;
             if after.is_none() {
                 break;
             }
@@ -144,6 +175,6 @@ impl Core {
     }
 }
 
-fn unreadable(error: impl std::fmt::Display) -> RequestError {
+fn storage_error(error: impl std::fmt::Display) -> RequestError {
     RequestError::Storage { detail: error.to_string() }
 }

@@ -1,7 +1,8 @@
-//! Own writes go to each member as they are made: at once after a pause, else a batch at a time.
+//! Streaming of local writes to each member: immediately after an idle period, and in batches under load.
 //!
-//! A batch says behind which of this node's revisions it begins. A member that lacks something before it takes nothing, and
-//! says where it stands; so lost batches and short partitions need nothing else.
+//! A batch specifies the revision of this node after which it starts. A member that is missing earlier writes rejects
+//! the batch and reports its version vector, and the next batch starts from there. Lost batches and short partitions
+//! therefore need no other recovery.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -10,158 +11,164 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep_until};
 
 use super::Core;
-use super::talk::{Addressee, LIMIT, Manner};
-use super::wire::Ask;
+use super::outgoing::{DATA_TIMEOUT, Destination, SendOptions};
+use super::wire::SyncRequestBody;
 use crate::eventual::Origin;
 use crate::storage::kv::replica::Replica;
 use crate::types::Revision;
 
-/// Between two batches to a member, so that one has the writes of many clients.
-const BATCH_PAUSE: Duration = Duration::from_millis(20);
+/// The minimum interval between batches to a member, so that one batch carries the writes of many clients.
+const BATCH_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A batch of so many bytes is work for milliseconds, at both ends. The members get it one after the other, spread over the
-/// pause: all at once they would take this node's link, and the processors of a machine that they share, from its clients.
-const LARGE_BYTES: usize = 32 * 1024;
+/// The size from which a batch takes milliseconds to process on both sides. Such a batch is sent to the members one at
+/// a time, staggered over `BATCH_INTERVAL`. Sending it to all at once would starve clients of this node's network link,
+/// and of CPU if the nodes share a machine.
+const LARGE_BATCH_BYTES: usize = 32 * 1024;
 
-/// After a batch of which nothing was taken: the two have yet to agree on what is forgotten.
-const REFUSED_PAUSE: Duration = Duration::from_millis(200);
+/// The delay after a batch that was not accepted, typically because the GC horizons still differ.
+const REFUSED_RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// When nothing is to be sent, there is this much time until somebody looks again whatever happens.
-const IDLE: Duration = Duration::from_secs(1);
+/// The maximum time that the streaming loop sleeps when there is nothing to send.
+const MAX_IDLE_SLEEP: Duration = Duration::from_secs(1);
 
-/// What a batch depends on: the own origin, behind which revision it begins, the list of members, and whether it is in it.
-type AsFor = (Origin, Revision, u32, bool);
+/// The cache key of a batch: the local origin, the revision after which the batch starts, the checksum of the member
+/// list, whether the list is included, and whether the message has version 3.
+type BatchKey = (Origin, Revision, u32, bool, bool);
 
-/// When it is to be looked again who lacks something.
-struct Next {
+/// The conditions on which the streaming loop next wakes up.
+struct Wakeup {
     at: Instant,
-    /// A member has everything, and gets the next write at once. Where all wait for a batch or for a pause to end, nobody is
-    /// to be woken by each write of many clients.
-    with_write: bool,
+    /// Whether to wake on the next write, because an up-to-date member should receive it immediately. While all members
+    /// are waiting for a batch or a delay, this avoids a wakeup for every client write.
+    on_write: bool,
 }
 
-/// The last batch: members that lack the same get the same one.
+/// The most recently encoded batch, which is reused for members that are missing the same writes.
 pub struct Batch {
-    as_for: AsFor,
-    made: Instant,
-    sealed: Bytes,
-    /// Members that have taken it.
-    taken: u32,
+    key: BatchKey,
+    created_at: Instant,
+    encoded: Bytes,
+    /// The number of members for which it has been scheduled.
+    recipients: u32,
 }
 
 impl Batch {
-    fn fits(&self, as_for: &AsFor) -> bool {
-        self.as_for == *as_for && self.made.elapsed() < BATCH_PAUSE
+    fn is_reusable_for(&self, key: &BatchKey) -> bool {
+        self.key == *key && self.created_at.elapsed() < BATCH_INTERVAL
     }
 
-    /// Its bytes for one more of so many members, and when they are to go.
-    fn take(&mut self, members: usize) -> (Bytes, Instant) {
-        let turn = if self.sealed.len() >= LARGE_BYTES { self.taken } else { 0 };
-        self.taken += 1;
-        (self.sealed.clone(), self.made + BATCH_PAUSE * turn / (members as u32).max(self.taken))
+    /// Returns the encoded batch for the next of `members` members, and the time at which to send it.
+    fn next_send(&mut self, members: usize) -> (Bytes, Instant) {
+        let position = if self.encoded.len() >= LARGE_BATCH_BYTES { self.recipients } else { 0 };
+        self.recipients += 1;
+        (
+            self.encoded.clone(),
+            self.created_at + BATCH_INTERVAL * position / (members as u32).max(self.recipients),
+        )
     }
 }
 
 impl Core {
     pub async fn stream(self: Rc<Self>) {
-        let mut applied = self.around.applied.clone();
+        let mut applied = self.env.applied.clone();
         loop {
             applied.borrow_and_update();
-            let Next { at, with_write } = self.send_batches();
+            let Wakeup { at, on_write } = self.send_batches();
             tokio::select! {
-                changed = applied.changed(), if with_write => if changed.is_err() { return },
-                () = self.news.notified() => {}
+                changed = applied.changed(), if on_write => if changed.is_err() { return },
+                () = self.stream_wakeup.notified() => {}
                 () = sleep_until(at) => {}
             }
         }
     }
 
-    /// Sends a batch to each member that lacks something and may have it now.
-    fn send_batches(self: &Rc<Self>) -> Next {
+    /// Sends a batch to each member that is missing writes and is ready for the next batch.
+    fn send_batches(self: &Rc<Self>) -> Wakeup {
         let now = Instant::now();
-        let mut next = Next { at: now + IDLE, with_write: false };
+        let mut next = Wakeup { at: now + MAX_IDLE_SLEEP, on_write: false };
         let Ok((_, replica)) = self.state() else { return next };
         if replica.before.is_some() {
             return next;
         }
         let through = replica.standing.vector.of(replica.origin);
-        self.around.metrics.replica_unsent_changes.set(self.unsent(&replica));
+        self.env.metrics.replica_unsent_changes.set(self.unacknowledged_revisions(&replica));
         for (name, peer) in self.peers.borrow_mut().iter_mut() {
-            let after = peer.standing.vector.of(replica.origin);
-            let is_ready = peer.answers && !peer.is_returning && !peer.is_streaming;
-            if !is_ready || !replica.lists_from(after) {
+            let after = peer.sync_state.vector.of(replica.origin);
+            let is_ready = peer.is_responsive && !peer.is_resyncing && !peer.is_streaming;
+            if !is_ready || !replica.has_local_writes_after(after) {
                 continue;
             }
-            if peer.stream_at > now {
-                next.at = next.at.min(peer.stream_at);
+            if peer.next_batch_at > now {
+                next.at = next.at.min(peer.next_batch_at);
                 continue;
             }
             if after >= through {
-                next.with_write = true;
+                next.on_write = true;
                 continue;
             }
             let Some(entry) = replica.members.get(name) else { continue };
             peer.is_streaming = true;
-            let to = Addressee { name: Some(name.clone()), address: entry.address.clone() };
+            let to = Destination::member(name, &entry.address);
             actix::spawn(self.clone().send_batch(to, after));
         }
         next
     }
 
-    /// Revisions of this life that the member which is furthest behind has not confirmed. One that was not heard lacks all.
-    fn unsent(&self, replica: &Replica) -> Revision {
+    /// Returns the number of revisions of the current origin that the slowest member has not acknowledged. A member
+    /// that has sent no message is missing all of them.
+    fn unacknowledged_revisions(&self, replica: &Replica) -> Revision {
         let peers = self.peers.borrow();
         let through = replica.standing.vector.of(replica.origin);
-        let lacks = |name: &String| {
-            let confirmed = peers.get(name).map(|peer| peer.standing.vector.of(replica.origin));
+        let missing = |name: &String| {
+            let confirmed = peers.get(name).map(|peer| peer.sync_state.vector.of(replica.origin));
             through.saturating_sub(confirmed.unwrap_or_default().max(replica.began))
         };
-        self.other_names(replica).map(lacks).max().unwrap_or_default()
+        self.other_names(replica).map(missing).max().unwrap_or_default()
     }
 
-    async fn send_batch(self: Rc<Self>, to: Addressee, after: Revision) {
-        let begun = Instant::now();
+    async fn send_batch(self: Rc<Self>, to: Destination, after: Revision) {
+        let started = Instant::now();
         let sent = self.try_batch(&to, after).await;
         let name = to.name.unwrap_or_default();
         if let Some(peer) = self.peers.borrow_mut().get_mut(&name) {
             peer.is_streaming = false;
-            peer.stream_at = match sent {
-                Ok(origin) if peer.standing.vector.of(origin) > after => begun + BATCH_PAUSE,
-                _ => Instant::now() + REFUSED_PAUSE,
+            peer.next_batch_at = match sent {
+                Ok(origin) if peer.sync_state.vector.of(origin) > after => started + BATCH_INTERVAL,
+                _ => Instant::now() + REFUSED_RETRY_DELAY,
             };
         }
         if let Err(reason) = sent {
-            log::debug!("{name} did not get a batch: {reason}");
+            log::debug!("failed to send a batch to {name}: {reason}");
         }
-        self.news.notify_one();
+        self.stream_wakeup.notify_one();
     }
 
-    /// Returns under which origin the batch was.
-    async fn try_batch(&self, to: &Addressee, after: Revision) -> Result<Origin, String> {
+    /// Sends the local writes after revision `after`, and returns the origin of the batch.
+    async fn try_batch(&self, to: &Destination, after: Revision) -> Result<Origin, String> {
         let (state, replica) = self.state()?;
         let origin = replica.origin;
-        if !replica.lists_from(after) {
-            return Err("it lacks more than is listed".into());
+        if !replica.has_local_writes_after(after) {
+            return Err("the peer is missing writes that can no longer be streamed".into());
         }
-        let (list, has_other) = self.compare_lists(&replica, to.name.as_deref());
-        let as_for = (origin, after, list, has_other);
-        let mut batch = match self.batch.take().filter(|batch| batch.fits(&as_for)) {
+        let (list, list_differs) = self.compare_member_lists(&replica, to.name.as_deref());
+        let key = (origin, after, list, list_differs, self.is_legacy(to));
+        let mut batch = match self.cached_batch.take().filter(|batch| batch.is_reusable_for(&key)) {
             Some(batch) => batch,
             None => {
-                let listed = state.own_writes(&replica, after, self.options.piece_bytes);
-                let (records, through) = listed.map_err(|error| error.to_string())?;
-                let ask = Ask::Stream { origin, after, through, records };
-                let sealed = self.seal(&replica, to, ask, Manner::default())?;
-                Batch { as_for, made: Instant::now(), sealed, taken: 0 }
+                let writes = state.own_writes(&replica, after, self.options.piece_bytes);
+                let (records, through) = writes.map_err(|error| error.to_string())?;
+                let body = SyncRequestBody::Stream { origin, after, through, records };
+                let encoded = self.encode_request(&replica, to, body, &SendOptions::default())?;
+                Batch { key, created_at: Instant::now(), encoded, recipients: 0 }
             }
         };
-        let (sealed, at) = batch.take(self.other_names(&replica).count());
-        self.batch.replace(Some(batch));
+        let (encoded, at) = batch.next_send(self.other_names(&replica).count());
+        self.cached_batch.replace(Some(batch));
         drop(state);
         if at > Instant::now() {
             sleep_until(at).await;
         }
-        self.ask_sealed(to, sealed, LIMIT).await?;
+        self.send_encoded(to, encoded, &SendOptions::default(), DATA_TIMEOUT).await?;
         Ok(origin)
     }
 }

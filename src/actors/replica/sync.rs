@@ -1,4 +1,5 @@
-//! What a new node gets before it takes writes: all that the first member which answered had then.
+//! Initial sync. A new node takes the version vector of the first member that responds as its *target*, and accepts
+//! writes once it has all the writes in that vector.
 
 use std::time::Duration;
 
@@ -7,43 +8,50 @@ use super::peers::{Peer, Peers};
 use crate::eventual::Vector;
 use crate::storage::kv::replica::Replica;
 
-/// For so long a member that has fallen silent is waited for: another one may be as new as this node.
-const SILENCE: Duration = Duration::from_secs(30);
+/// The time to wait for the target's member, if it is unreachable, before choosing another target. The wait is needed
+/// because another member may be as new as this node, and have no data yet.
+const TARGET_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What is to be had, and who had it.
+/// The version vector that the initial sync must reach, and the member that reported it.
 pub struct Target {
     name: String,
     vector: Vector,
 }
 
 impl Target {
-    fn draw(peers: &Peers) -> Option<Target> {
+    fn choose(peers: &Peers) -> Option<Target> {
         let (name, peer) = peers.ready().next()?;
-        Some(Target { name: name.clone(), vector: peer.standing.vector.clone() })
+        Some(Target { name: name.clone(), vector: peer.sync_state.vector.clone() })
     }
 
-    /// Whether it is still to be had: nobody else may ever have got the last writes of a member that lost its disk, or is gone.
-    fn stands(&self, peers: &Peers) -> bool {
-        let has_it = |peer: &Peer| peer.standing.vector.covers_all(&self.vector);
-        peers.get(&self.name).is_some_and(|peer| has_it(peer) && peer.heard_at.elapsed() < SILENCE)
+    /// Returns whether the target is still attainable. If its member has lost its disk or is gone, its last writes may
+    /// exist nowhere else.
+    fn is_attainable(&self, peers: &Peers) -> bool {
+        let covers_target = |peer: &Peer| peer.sync_state.vector.covers_all(&self.vector);
+        peers
+            .get(&self.name)
+            .is_some_and(|peer| covers_target(peer) && peer.last_seen_at.elapsed() < TARGET_TIMEOUT)
     }
 }
 
 impl Core {
-    /// Has a new node take writes when it has its target.
-    pub fn end_sync(&self, replica: &Replica, target: &mut Option<Target>) {
-        if !self.around.mode.is_syncing() {
+    /// Completes the initial sync and enables writes if the target has been reached.
+    pub fn finish_sync_if_done(&self, replica: &Replica, target: &mut Option<Target>) {
+        if !self.env.mode.is_syncing() {
             return;
         }
         {
             let peers = self.peers.borrow();
-            *target = target.take().filter(|it| it.stands(&peers)).or_else(|| Target::draw(&peers));
+            *target = target
+                .take()
+                .filter(|it| it.is_attainable(&peers))
+                .or_else(|| Target::choose(&peers));
         }
         let vector = &replica.standing.vector;
-        let has_all = target.as_ref().is_some_and(|it| vector.covers_all(&it.vector));
-        if has_all && replica.before.is_none() {
-            log::info!("this node has the data of the others, and takes writes");
-            self.around.mode.set_normal();
+        let has_reached_target = target.as_ref().is_some_and(|it| vector.covers_all(&it.vector));
+        if has_reached_target && replica.before.is_none() {
+            log::info!("initial sync finished; accepting writes");
+            self.env.mode.set_normal();
         }
     }
 }
@@ -53,42 +61,42 @@ mod tests {
     use tokio::time::advance;
 
     use super::*;
-    use crate::actors::replica::wire::Head;
-    use crate::eventual::{Origin, Standing};
+    use crate::actors::replica::wire::MessageHeader;
+    use crate::eventual::{Origin, SyncState};
 
-    /// A member that has so many writes of the same node.
+    /// Records a member that has one origin's writes up to `revision`.
     fn note(peers: &mut Peers, name: &str, revision: u64) {
         let origin = Origin::new(1, 1);
-        let mut standing = Standing::default();
-        standing.vector.advance(origin, revision);
-        let head = Head {
+        let mut sync_state = SyncState::default();
+        sync_state.vector.advance(origin, revision);
+        let header = MessageHeader {
             from: name.to_owned(),
             origin,
-            standing,
+            standing: sync_state,
             is_returning: false,
             clock_ms: 0,
             list: 0,
             members: None,
             invites: false,
         };
-        peers.note(&head, 0);
+        peers.note(&header, 0);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_a_member_lost_or_took_along_is_not_waited_for() {
+    async fn target_is_dropped_if_its_member_loses_data_or_is_gone() {
         let mut peers = Peers::default();
-        assert!(Target::draw(&peers).is_none());
+        assert!(Target::choose(&peers).is_none());
         note(&mut peers, "a", 7);
-        let target = Target::draw(&peers).expect("a member answers");
+        let target = Target::choose(&peers).expect("a member is reachable");
         note(&mut peers, "a", 8);
-        assert!(target.stands(&peers), "it has more now");
+        assert!(target.is_attainable(&peers), "the member has more writes now");
         note(&mut peers, "a", 6);
-        assert!(!target.stands(&peers), "its disk is another one");
+        assert!(!target.is_attainable(&peers), "the member has lost writes");
 
-        let target = Target::draw(&peers).expect("a member answers");
-        advance(SILENCE / 2).await;
-        assert!(target.stands(&peers), "it may come back");
-        advance(SILENCE / 2).await;
-        assert!(!target.stands(&peers), "it is gone");
+        let target = Target::choose(&peers).expect("a member is reachable");
+        advance(TARGET_TIMEOUT / 2).await;
+        assert!(target.is_attainable(&peers), "the member may come back");
+        advance(TARGET_TIMEOUT / 2).await;
+        assert!(!target.is_attainable(&peers), "the member is gone");
     }
 }

@@ -1,146 +1,246 @@
-//! What nodes of an eventually consistent store say to each other.
+//! The messages between the nodes of an eventually consistent store.
 //!
 //! ```text
-//! version u8 · the question or the answer, as `codec` encodes it · keyed BLAKE3 of all before it
+//! version u8 · the request or response, as `codec` encodes it · keyed BLAKE3 of all bytes before it
 //! ```
 //!
-//! The key derives from the cluster secret; where there is none that is empty, so that "no secret" matches only "no secret". It
-//! keeps strangers out of a network that is trusted not to change what travels, as between the nodes of a Raft cluster.
+//! | version | release | request | response |
+//! |---|---|---|---|
+//! | 3 | 0.2 | [`SyncRequest`] | [`SyncReply`] |
+//! | 4 | 0.3 | `Envelope`, [`SyncRequest`] | `Response`, which contains the [`SyncReply`] |
 //!
-//! An answer proves the secret that its question proved. So a node that has the former secret alone still gives and gets data
-//! while the secret is being replaced.
+//! A response has the version of its request. Both carry the sender's version vector, taken from the
+//! same state as their data.
 //!
-//! Each question and each answer says how things stand where it comes from, from the same state as its data.
+//! The key of the BLAKE3 MAC is derived from the cluster secret, or from the empty string if there is none. The MAC
+//! keeps unauthenticated peers out, provided that the network is trusted not to modify messages. A response uses the
+//! secret of its request, so replication continues while the secret is being rotated.
+
+use std::net::IpAddr;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::actors::peer::handshake::Secret;
 use crate::codec::{self, CodecError};
-use crate::eventual::step::Carried;
-use crate::eventual::{Members, Origin, Standing, Vector};
-use crate::storage::kv::replica::Sum;
+use crate::eventual::step::ReplicatedRecord;
+use crate::eventual::{Members, Origin, StoreId, StoreIds, SyncState, Vector};
+use crate::storage::kv::replica::RangeChecksum;
 use crate::types::{Key, NEWEST_LEVEL, Revision};
 
-/// Raised when a message changes.
-const VERSION: u8 = 3;
+/// The message version. It must be incremented when a message changes.
+const VERSION: u8 = 4;
 
-/// Keeps the key apart from all else that the cluster secret is used for.
+/// The version of release 0.2.
+const LEGACY_VERSION: u8 = 3;
+
+/// The key derivation context, which separates this key from other uses of the cluster secret.
 const KEY_CONTEXT: &str = "ConureDB replica message 2";
 
-/// Who speaks, and how things stand there.
+/// The header of every message: the sender's identity and sync state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Head {
+pub struct MessageHeader {
     pub from: String,
-    /// Tells two nodes of one name apart.
+    /// The sender's current origin, which distinguishes two nodes with the same name.
     pub origin: Origin,
-    pub standing: Standing,
+    /// The sender's version vector and GC horizon.
+    pub standing: SyncState,
+    /// Whether the sender is in a full resync.
     pub is_returning: bool,
     pub clock_ms: u64,
-    /// A checksum of the list of members there.
+    /// The checksum of the sender's member list.
     pub list: u32,
-    /// The list itself, where the other has another one.
+    /// The member list itself, if the receiver's may differ.
     pub members: Option<Members>,
-    /// An operator wants the other among the members, also if it has left before.
+    /// Whether an operator has invited the receiver to join, even if it has left before.
     pub invites: bool,
 }
+#[doc(hidden)]
+pub use self::MessageHeader as Head;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Ask {
+pub enum SyncRequestBody {
+    /// A heartbeat, which carries only the header.
     Hello,
-    /// What the asker wrote itself in `(after, through]`: of each key the version that it has now.
-    Stream {
-        origin: Origin,
-        after: Revision,
-        through: Revision,
-        records: Vec<Carried>,
-    },
-    /// Versions behind a key that the asker's vector does not cover. One that returns asks for all of them, and for the values
-    /// of those that it did not have `before`.
+    /// The sender's own writes in `(after, through]`, as the current version of each key.
+    Stream { origin: Origin, after: Revision, through: Revision, records: Vec<ReplicatedRecord> },
+    /// Requests the next chunk of an anti-entropy scan: the versions after the key `after` that the sender's version
+    /// vector does not cover. A node in a full resync sets `before` to its version vector from before the resync. It
+    /// then receives all versions, but values only for those that `before` does not cover.
     Walk {
         after: Option<Key>,
         before: Option<Vector>,
-        /// The answer ends with the version that reaches so many bytes.
+        /// The size limit of the chunk: the response ends with the version that reaches it.
         most_bytes: usize,
     },
-    /// Which of these ranges, each from the end of the one before on, differ.
-    Compare {
-        after: Option<Key>,
-        sums: Vec<Sum>,
-    },
-    /// The versions between two keys, after those of the asker are taken.
-    Mend {
-        after: Option<Key>,
-        to: Option<Key>,
-        records: Vec<Carried>,
-    },
-    /// An operator wants the node to leave the others.
+    /// Requests the indexes of the ranges whose checksums differ. Each range starts after the last key of the previous
+    /// one.
+    Compare { after: Option<Key>, sums: Vec<RangeChecksum> },
+    /// Repairs the range `(after, to]`: the receiver merges `records` and returns its own versions.
+    Mend { after: Option<Key>, to: Option<Key>, records: Vec<ReplicatedRecord> },
+    /// Makes the receiver leave the store, at an operator's request.
     Leave,
 }
+#[doc(hidden)]
+pub use self::SyncRequestBody as Ask;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Told {
-    /// Nothing but how things stand.
+pub enum SyncReplyBody {
+    /// No payload: the header carries the sync state.
     Standing,
-    /// Versions in the order of their keys, and the last key that was looked at; nothing when there are no more.
-    Piece {
-        records: Vec<Carried>,
-        to: Option<Key>,
-    },
+    /// A chunk of versions in key order. `to` is the last key scanned, or `None` if the scan is complete.
+    Piece { records: Vec<ReplicatedRecord>, to: Option<Key> },
+    /// The indexes of the ranges whose checksums differ.
     Differ(Vec<u32>),
 }
+#[doc(hidden)]
+pub use self::SyncReplyBody as Told;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Question {
-    pub head: Head,
-    pub ask: Ask,
+pub struct SyncRequest {
+    pub head: MessageHeader,
+    /// The body of the request.
+    pub ask: SyncRequestBody,
 }
+#[doc(hidden)]
+pub use self::SyncRequest as Question;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Answer {
-    pub head: Head,
-    pub told: Told,
+pub struct SyncReply {
+    pub head: MessageHeader,
+    /// The body of the reply.
+    pub told: SyncReplyBody,
+}
+#[doc(hidden)]
+pub use self::SyncReply as Answer;
+
+/// The part of a request that decides whether it is admitted.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Envelope {
+    /// The IDs of the sender's store.
+    pub ids: StoreIds,
+    /// The node for which the request is meant. Any other member treats it as a hello.
+    pub to: Option<String>,
+    pub merge: Merge,
 }
 
-/// Why bytes are no message.
+impl Envelope {
+    pub fn is_for(&self, name: &str) -> bool {
+        self.to.as_ref().is_none_or(|to| to == name)
+    }
+}
+
+/// Whether, and on what grounds, a request may merge two stores.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Merge {
+    #[default]
+    Never,
+    /// The receiver is among the sender's seeds.
+    Seed,
+    /// An operator has called `POST /members/join`.
+    Join,
+    /// Both nodes must be members of the Raft cluster with this ID.
+    Cluster(u128),
+}
+
+impl Merge {
+    /// Returns whether the request also applies to a node that has left its store.
+    pub fn is_invitation(self) -> bool {
+        matches!(self, Merge::Join | Merge::Cluster(_))
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum Response {
+    Accepted {
+        ids: StoreIds,
+        /// The address from which the request came.
+        caller_ip: Option<IpAddr>,
+        reply: Box<SyncReply>,
+    },
+    /// The receiver belongs to another store, or to none yet.
+    Refused { name: String, store: Option<StoreId> },
+}
+
+/// The reason why bytes are not a valid message.
 #[derive(Debug, thiserror::Error)]
 pub enum WireError {
-    #[error("it is too short for a message of a node")]
+    #[error("invalid message: too short")]
     Short,
-    #[error("the node there speaks version {0}, this one {VERSION}: run the same release on both")]
+    #[error(
+        "message version mismatch: the other node speaks version {0}, this one {VERSION}: run the same release on both"
+    )]
     Version(u8),
-    #[error("it does not prove the cluster secret: give all nodes the same CONURE_CLUSTER_SECRET")]
+    #[error(
+        "message authentication failed: the cluster secrets differ; set the same CONURE_CLUSTER_SECRET on all nodes"
+    )]
+    /// The MAC does not match.
     Proof,
     #[error(transparent)]
     Codec(#[from] CodecError),
 }
 
-/// Sums are compared in constant time.
-fn prove(secret: &[u8], bytes: &[u8]) -> blake3::Hash {
+/// Computes the MAC of a message. The returned type compares in constant time.
+fn compute_mac(secret: &[u8], bytes: &[u8]) -> blake3::Hash {
     blake3::keyed_hash(&blake3::derive_key(KEY_CONTEXT, secret), bytes)
 }
 
+/// Encodes and authenticates a message of version 3.
 pub fn seal<T: Serialize>(secret: &[u8], message: &T) -> Result<Bytes, WireError> {
-    let mut bytes = vec![VERSION];
-    codec::encode_behind(message, &mut bytes)?;
-    let proof = prove(secret, &bytes);
-    bytes.extend_from_slice(proof.as_bytes());
-    Ok(bytes.into())
+    seal_in(LEGACY_VERSION, secret, message)
 }
 
-/// A message, and which of the secrets it proves.
+/// Decodes a message of version 3, and returns it with the secret that authenticates it.
 pub fn open<'s, T: DeserializeOwned>(
     secret: &'s Secret,
     bytes: &Bytes,
 ) -> Result<(T, &'s [u8]), WireError> {
-    let (said, proof) = bytes.split_last_chunk::<{ blake3::OUT_LEN }>().ok_or(WireError::Short)?;
-    let (&version, message) = said.split_first().ok_or(WireError::Short)?;
-    if version != VERSION {
+    open_in(LEGACY_VERSION, secret, bytes)
+}
+
+pub(super) fn seal_current<T: Serialize>(secret: &[u8], message: &T) -> Result<Bytes, WireError> {
+    seal_in(VERSION, secret, message)
+}
+
+pub(super) fn open_current<'s, T: DeserializeOwned>(
+    secret: &'s Secret,
+    bytes: &Bytes,
+) -> Result<(T, &'s [u8]), WireError> {
+    open_in(VERSION, secret, bytes)
+}
+
+/// Returns whether a sealed message has version 3.
+pub(super) fn is_legacy(sealed: &[u8]) -> bool {
+    sealed.first() == Some(&LEGACY_VERSION)
+}
+
+/// Returns whether an error is the one with which release 0.2 refuses the current version. That
+/// release has no error code for it.
+pub(super) fn is_legacy_refusal(error: &str) -> bool {
+    error.contains(&format!("speaks version {VERSION}, this one {LEGACY_VERSION}:"))
+}
+
+fn seal_in<T: Serialize>(version: u8, secret: &[u8], message: &T) -> Result<Bytes, WireError> {
+    let mut bytes = vec![version];
+    codec::encode_append(message, &mut bytes)?;
+    let mac = compute_mac(secret, &bytes);
+    bytes.extend_from_slice(mac.as_bytes());
+    Ok(bytes.into())
+}
+
+fn open_in<'s, T: DeserializeOwned>(
+    expected: u8,
+    secret: &'s Secret,
+    bytes: &Bytes,
+) -> Result<(T, &'s [u8]), WireError> {
+    let (signed, mac) = bytes.split_last_chunk::<{ blake3::OUT_LEN }>().ok_or(WireError::Short)?;
+    let (&version, message) = signed.split_first().ok_or(WireError::Short)?;
+    if version != expected {
         return Err(WireError::Version(version));
     }
-    let proven = secret.keys(NEWEST_LEVEL).find(|secret| prove(secret, said) == *proof);
-    let proven = proven.ok_or(WireError::Proof)?;
-    Ok((codec::decode_shared(&bytes.slice_ref(message))?, proven))
+    let key = secret.keys(NEWEST_LEVEL).find(|secret| compute_mac(secret, signed) == *mac);
+    let key = key.ok_or(WireError::Proof)?;
+    Ok((codec::decode_shared(&bytes.slice_ref(message))?, key))
 }
 
 #[cfg(test)]
@@ -148,20 +248,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_has_another_secret_or_speaks_another_version_is_refused_by_name() {
+    fn wrong_secret_or_version_is_rejected_with_a_reason() {
         let (ours, none) = (Secret::new("ours"), Secret::default());
-        let sealed = seal(ours.present(), &Told::Standing).expect("a short message");
-        assert_eq!(open::<Told>(&ours, &sealed).ok(), Some((Told::Standing, &b"ours"[..])));
-        assert!(matches!(open::<Told>(&none, &sealed), Err(WireError::Proof)));
+        let sealed = seal(ours.present(), &SyncReplyBody::Standing).unwrap();
+        assert_eq!(
+            open::<SyncReplyBody>(&ours, &sealed).ok(),
+            Some((SyncReplyBody::Standing, &b"ours"[..]))
+        );
+        assert!(matches!(open::<SyncReplyBody>(&none, &sealed), Err(WireError::Proof)));
         let mut newer = sealed.to_vec();
         newer[0] += 1;
-        let opened = open::<Told>(&ours, &newer.into());
-        assert!(matches!(opened, Err(WireError::Version(theirs)) if theirs == VERSION + 1));
+        let opened = open::<SyncReplyBody>(&ours, &newer.into());
+        assert!(matches!(opened, Err(WireError::Version(theirs)) if theirs == LEGACY_VERSION + 1));
         for at in 0..sealed.len() {
-            assert!(open::<Told>(&ours, &sealed.slice(..at)).is_err(), "cut at {at}");
+            assert!(
+                open::<SyncReplyBody>(&ours, &sealed.slice(..at)).is_err(),
+                "truncated at {at}"
+            );
             let mut changed = sealed.to_vec();
             changed[at] ^= 1;
-            assert!(open::<Told>(&ours, &changed.into()).is_err(), "changed at {at}");
+            assert!(open::<SyncReplyBody>(&ours, &changed.into()).is_err(), "changed at {at}");
         }
     }
 }

@@ -1,11 +1,11 @@
-//! The actor on a memory disk, in simulated time.
+//! Tests of the scrub actor on an in-memory disk, in simulated time.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::*;
-use crate::actors::messages::inside::{Apply, TakeSnapshot};
+use crate::actors::messages::internal::{Apply, TakeSnapshot};
 use crate::actors::space::Space;
 use crate::actors::storage::{CheckpointActor, Published};
 use crate::actors::{OnFatal, in_paused_time};
@@ -18,7 +18,7 @@ use crate::types::{Command, Condition, Key, Lifetime, LogId, Operation};
 const RATE: u64 = 100_000;
 
 fn entry(index: u64) -> Entry {
-    let key = Key::new(format!("key-{index}").into_bytes()).expect("a short key");
+    let key = Key::new(format!("key-{index}").into_bytes()).unwrap();
     let value = Bytes::from(vec![index as u8; 2_000]);
     let operation =
         Operation::Put { key, value, condition: Condition::None, lifetime: Lifetime::Unbounded };
@@ -26,86 +26,86 @@ fn entry(index: u64) -> Entry {
     Entry { id: LogId { term: 1, index }, payload: Payload::Command(command) }
 }
 
-/// A store of a megabyte and a half and a log of several segments, both durable, and the actors over them.
-async fn scrubbed(damage: impl Fn(&MemDisk), during: impl AsyncFn(&Metrics)) {
+/// Creates a durable store of 1.5 MB and a log of several segments, applies `corrupt`, and runs `during` while they are
+/// scrubbed.
+async fn run_scrub(corrupt: impl Fn(&MemDisk), during: impl AsyncFn(&Metrics)) {
     let disk = MemDisk::new();
     let options =
         LogOptions { segment_bytes: 64 << 10, max_payload_bytes: 9_000, ..LogOptions::default() };
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-    let (log, mut writer, _) = Log::open(shared.clone(), options).expect("an empty disk");
+    let (log, mut writer, _) = Log::open(shared.clone(), options).unwrap();
     let metrics = Arc::new(Metrics::new("test"));
     let on_fatal: OnFatal = Arc::new(|reason| panic!("{reason}"));
-    let kv =
-        Kv::open(shared.clone(), StoreOptions { cache_bytes: 64 << 20 }).expect("an empty disk");
-    let space = Space::open(shared, 1 << 10, metrics.clone()).expect("an empty disk");
+    let kv = Kv::open(shared.clone(), StoreOptions { cache_bytes: 64 << 20 }).unwrap();
+    let space = Space::open(shared, 1 << 10, metrics.clone()).unwrap();
     let (checkpoints, published) = (CheckpointActor.start(), Published::default());
     let space = Arc::new(space);
     let storage =
         StorageActor::new(kv, checkpoints, published, space, metrics.clone(), on_fatal).start();
     for index in 1..=300 {
         let payload = vec![index as u8; 1_000].into();
-        log.append(vec![LogEntry { id: LogId { term: 1, index }, payload }]).expect("room");
+        log.append(vec![LogEntry { id: LogId { term: 1, index }, payload }]).unwrap();
     }
-    writer.flush().expect("no I/O fails");
+    writer.flush().unwrap();
     let entries = (1..=300).map(entry).collect();
-    let applied = storage.send(Apply { life: 0, entries }).await.expect("the actor lives");
-    applied.expect("no I/O fails");
-    storage.send(TakeSnapshot).await.expect("the actor lives").expect("no I/O fails");
-    damage(&disk);
+    let applied = storage.send(Apply { life: 0, entries }).await.expect("the actor is running");
+    applied.unwrap();
+    storage.send(TakeSnapshot).await.expect("the actor is running").unwrap();
+    corrupt(&disk);
     let log = Arc::new(log);
     let current: CurrentLog = Arc::new(move || Some(log.clone()));
     ScrubActor::new(RATE, storage, current, metrics.clone()).start();
     during(&metrics).await;
 }
 
-async fn pass(metrics: &Metrics, number: u64) {
-    let limit = Instant::now() + 2 * PASS_EVERY;
+async fn wait_for_pass(metrics: &Metrics, number: u64) {
+    let deadline = Instant::now() + 2 * PASS_INTERVAL;
     while metrics.scrub_passes.get() < number {
-        assert!(Instant::now() < limit, "the pass does not end");
+        assert!(Instant::now() < deadline, "the pass did not finish");
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
 }
 
 #[cfg_attr(feature = "rocksdb", ignore = "the scrub does not read RocksDB")]
 #[test]
-fn a_pass_reads_everything_no_faster_than_the_rate_and_comes_once_a_day() {
-    in_paused_time(scrubbed(
+fn pass_is_complete_rate_limited_and_daily() {
+    in_paused_time(run_scrub(
         |_| {},
         async |metrics| {
-            let begun = Instant::now();
+            let started = Instant::now();
             while metrics.scrub_passes.get() == 0 {
-                tokio::time::sleep(LEAST_PAUSE).await;
-                let most = RATE as f64 * begun.elapsed().as_secs_f64() + STEP_BYTES as f64;
+                tokio::time::sleep(MIN_STEP_DELAY).await;
+                let max_bytes = RATE as f64 * started.elapsed().as_secs_f64() + STEP_BYTES as f64;
                 let read = metrics.scrub_bytes.get();
-                assert!(read as f64 <= most * 1.1, "{read} bytes in {:?}", begun.elapsed());
+                assert!(read as f64 <= max_bytes * 1.1, "{read} bytes in {:?}", started.elapsed());
             }
-            let (read, elapsed) = (metrics.scrub_bytes.get(), begun.elapsed());
+            let (read, elapsed) = (metrics.scrub_bytes.get(), started.elapsed());
             assert!((900_000..2_500_000).contains(&read), "{read} bytes");
             assert!(elapsed.as_secs_f64() >= 0.7 * read as f64 / RATE as f64, "{elapsed:?}");
             assert_eq!(metrics.scrub_damaged.get(), 0);
 
-            pass(metrics, 2).await;
-            assert!(begun.elapsed() >= PASS_EVERY, "{:?}", begun.elapsed());
+            wait_for_pass(metrics, 2).await;
+            assert!(started.elapsed() >= PASS_INTERVAL, "{:?}", started.elapsed());
         },
     ));
 }
 
 #[cfg_attr(feature = "rocksdb", ignore = "the scrub does not read RocksDB")]
 #[test]
-fn damage_of_a_page_that_is_cached_and_of_a_record_is_told_at_every_pass_and_stops_nobody() {
-    let damage = |disk: &MemDisk| {
+fn every_pass_reports_corruption_without_stopping_the_node() {
+    let corrupt = |disk: &MemDisk| {
         let contents = disk.contents();
         let find = |file: &str, pattern: &[u8]| {
             let found = contents[file].windows(pattern.len()).position(|bytes| bytes == pattern);
-            found.expect("it was written") as u64
+            found.expect("the pattern was written") as u64
         };
         disk.flip_bit(FILE, find(FILE, &[77; 500]), 3);
-        let segment = contents.keys().find(|name| name.ends_with(".seg")).expect("a segment");
+        let segment = contents.keys().find(|name| name.ends_with(".seg")).unwrap();
         disk.flip_bit(segment, find(segment, &[9; 500]), 0);
     };
-    in_paused_time(scrubbed(damage, async |metrics| {
+    in_paused_time(run_scrub(corrupt, async |metrics| {
         for number in 1..=2 {
-            pass(metrics, number).await;
+            wait_for_pass(metrics, number).await;
             assert_eq!(metrics.scrub_damaged.get(), 2, "after pass {number}");
         }
     }));

@@ -1,4 +1,4 @@
-//! Applies committed entries, and holds their answers back while the disk is behind.
+//! Application of committed entries, with backpressure while checkpoints lag behind.
 
 use std::io;
 use std::time::Duration;
@@ -9,18 +9,20 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::StorageActor;
-use crate::actors::messages::inside::{Apply, ApplyCommitted};
+use crate::actors::messages::internal::{Apply, ApplyCommitted};
 use crate::metrics::SLOW_APPLY_MS;
 use crate::types::Outcome;
 
-/// A checkpoint begins when dirty pages take this part of the pool, whether Raft asks for one or not.
-const CHECKPOINT_PART: u64 = 2;
+/// A checkpoint starts when dirty pages reach the size of the page cache divided by this, even if Raft has not
+/// requested one.
+const CHECKPOINT_DIVISOR: u64 = 2;
 
-/// While dirty pages take more than three quarters of the pool and a checkpoint is being written, a batch
-/// is answered only when that is done: whoever writes faster than the disk waits for it, and memory stays
-/// bounded.
-fn is_crowded(dirty_bytes: u64, pool_bytes: u64) -> bool {
-    dirty_bytes > pool_bytes / 4 * 3
+/// Returns whether dirty pages fill more than three quarters of the page cache.
+///
+/// If so, the response to a batch waits for the checkpoint in progress. This throttles writers that are faster than the
+/// disk, and bounds memory.
+fn needs_backpressure(dirty_bytes: u64, cache_limit_bytes: u64) -> bool {
+    dirty_bytes > cache_limit_bytes / 4 * 3
 }
 
 impl Handler<ApplyCommitted> for StorageActor {
@@ -44,19 +46,19 @@ impl Handler<Apply> for StorageActor {
     type Result = ResponseFuture<Result<Vec<Outcome>, io::Error>>;
 
     fn handle(&mut self, message: Apply, ctx: &mut Self::Context) -> Self::Result {
-        let applied = self.check_life(message.life).and_then(|()| {
-            let (begun, entries) = (Instant::now(), message.entries.len() as u64);
+        let applied = self.check_generation(message.life).and_then(|()| {
+            let (started, entries) = (Instant::now(), message.entries.len() as u64);
             let applied = self.kv.apply(message.entries).inspect(|_| {
-                self.count_applied(entries, begun.elapsed());
+                self.count_applied(entries, started.elapsed());
                 self.publish();
             });
             applied.map_err(|error| self.fatal(error))
         });
-        let crowded = applied.is_ok().then(|| self.bound_dirty_pages(ctx)).flatten();
-        self.save_level(ctx);
+        let backpressure = applied.is_ok().then(|| self.bound_dirty_pages(ctx)).flatten();
+        self.checkpoint_if_level_rose(ctx);
         Box::pin(async move {
-            if let Some(release) = crowded {
-                let _ = release.await; // an error, too: the sender is dropped
+            if let Some(release) = backpressure {
+                let _ = release.await; // dropping the sender also releases the batch
             }
             applied
         })
@@ -69,21 +71,23 @@ impl StorageActor {
         self.metrics.applied_entries.inc_by(entries);
         if elapsed >= Duration::from_millis(SLOW_APPLY_MS) {
             self.metrics.slow_applies.inc();
-            log::debug!("{entries} entries took {elapsed:?} to apply");
+            log::debug!("slow apply: {entries} entries took {elapsed:?}");
         }
     }
 
-    /// Begins a checkpoint in time, and returns what the batch just applied has to wait for.
+    /// Starts a checkpoint if too many pages are dirty. Returns a channel that the response to the current batch must
+    /// wait for, if any.
     fn bound_dirty_pages(&mut self, ctx: &mut Context<Self>) -> Option<oneshot::Receiver<()>> {
-        let (dirty_bytes, pool_bytes) = (self.kv.dirty_bytes(), self.kv.pool_bytes());
-        let most_bytes = pool_bytes.min(self.space.most_dirty_bytes());
-        if dirty_bytes >= most_bytes / CHECKPOINT_PART && !self.retrying {
+        let (dirty_bytes, cache_limit_bytes) = (self.kv.dirty_bytes(), self.kv.pool_bytes());
+        let max_bytes = cache_limit_bytes.min(self.space.max_dirty_bytes());
+        if dirty_bytes >= max_bytes / CHECKPOINT_DIVISOR && !self.is_retry_scheduled {
             self.checkpoint(ctx);
         }
-        let waits = is_crowded(dirty_bytes, pool_bytes) && self.kv.checkpoint_in_flight();
+        let waits =
+            needs_backpressure(dirty_bytes, cache_limit_bytes) && self.kv.checkpoint_in_flight();
         waits.then(|| {
             let (held, release) = oneshot::channel();
-            self.held.push(held);
+            self.held_batches.push(held);
             release
         })
     }

@@ -1,6 +1,8 @@
-//! A planted bug: a state that hides records as soon as their deadline has passed by the clock of the node that reads
-//! it. So a revision has another state on every node, and at every moment
+//! A planted bug: a view that hides records whose deadline has passed by the reading node's clock. The same revision
+//! then has different contents on different nodes and at different times
 //! ([`PlantedBug::ExpiryByLocalClock`](crate::planted_bugs::PlantedBug)).
+//!
+//! Only the feature `planted-bugs` uses it. It is compiled without the feature too, because it is released public API.
 
 use std::sync::Arc;
 
@@ -9,14 +11,14 @@ use crate::actors::messages::{
 };
 use crate::types::{Key, KeyRange, Lease, LeaseId, Record, Revision};
 
-/// See the module.
+/// A view that hides records whose deadline is at or before `now_ms`.
 pub struct HidingView {
     pub view: Arc<dyn View>,
     pub now_ms: u64,
 }
 
 impl HidingView {
-    fn shows(&self, record: &Record) -> bool {
+    fn is_visible(&self, record: &Record) -> bool {
         record.expires_at_ms().is_none_or(|deadline_ms| deadline_ms > self.now_ms)
     }
 }
@@ -27,12 +29,14 @@ impl View for HidingView {
     }
 
     fn get(&self, key: &Key) -> Result<Option<Record>, RequestError> {
-        Ok(self.view.get(key)?.filter(|record| self.shows(record)))
+        Ok(self.view.get(key)?.filter(|record| self.is_visible(record)))
     }
 
     fn scan(&self, range: &KeyRange, reverse: bool, keys_only: bool) -> Scan<'_> {
         let scan = self.view.scan(range, reverse, keys_only);
-        Box::new(scan.filter(|pair| pair.as_ref().map_or(true, |(_, record)| self.shows(record))))
+        Box::new(
+            scan.filter(|pair| pair.as_ref().map_or(true, |(_, record)| self.is_visible(record))),
+        )
     }
 
     fn in_passing(&self) -> Arc<dyn View> {

@@ -1,7 +1,7 @@
-//! Receiving a snapshot: piece by piece into a store beside the present one, which then takes its place.
+//! Snapshot reception. Chunks are written to a separate store, which then replaces the current one.
 //!
-//! One comes at a time; another that begins takes its place. What came whole waits, by the number of its transfer, until
-//! Raft installs it or gives it up.
+//! There is one transfer at a time, and a new one supersedes it. A complete snapshot is kept under its transfer number
+//! until Raft installs or discards it.
 
 use std::io;
 
@@ -9,29 +9,30 @@ use actix::prelude::*;
 use tokio::time::Instant;
 
 use super::StorageActor;
-use crate::actors::messages::inside::{
+use crate::actors::messages::internal::{
     BeginReceive, DropReceived, FinishReceive, Install, Receive,
 };
 use crate::storage::backup::{Import, ImportError};
 use crate::storage::kv::AppliedState;
 
-/// A snapshot that is coming.
+/// A snapshot transfer in progress.
 pub struct Receiving {
     transfer: u64,
     import: Import,
-    begun: Instant,
+    started: Instant,
 }
 
 impl StorageActor {
-    /// A snapshot that was coming does not come any more.
-    pub(super) fn give_up_receiving(&mut self) {
+    /// Abandons the transfer in progress, if any.
+    pub(super) fn abort_receiving(&mut self) {
         if self.receiving.take().is_some() {
             self.metrics.snapshot_receive_failures.inc();
         }
     }
 
-    /// Why a snapshot is not received. It may have the room that the reserve held when it comes again.
-    fn not_received(&self, error: ImportError) -> io::Error {
+    /// Converts a snapshot import error to an I/O error. If the disk is full, releases the reserve so that the retry
+    /// can use its space.
+    fn receive_error(&self, error: ImportError) -> io::Error {
         if error.is_disk_full() {
             self.space.note_full(&error);
         }
@@ -43,41 +44,43 @@ impl Handler<BeginReceive> for StorageActor {
     type Result = Result<u64, io::Error>;
 
     fn handle(&mut self, _: BeginReceive, _: &mut Self::Context) -> Self::Result {
-        // The one that was under way is dropped first: it uses disk space.
-        self.give_up_receiving();
-        self.transfers += 1;
-        let begun = Import::begin(&self.kv, self.transfers);
-        let import = begun.map_err(|error| self.not_received(error.into()))?;
-        let (transfer, begun) = (self.transfers, Instant::now());
-        self.receiving = Some(Receiving { transfer, import, begun });
-        Ok(self.transfers)
+        // Drop the previous transfer first, to free its disk space.
+        self.abort_receiving();
+        self.last_transfer += 1;
+        let created = Import::begin(&self.kv, self.last_transfer);
+        let import = created.map_err(|error| self.receive_error(error.into()))?;
+        let (transfer, started) = (self.last_transfer, Instant::now());
+        self.receiving = Some(Receiving { transfer, import, started });
+        Ok(self.last_transfer)
     }
 }
 
 fn no_transfer(transfer: u64) -> io::Error {
-    io::Error::other(format!("snapshot transfer {transfer} is not under way; begin again"))
+    io::Error::other(format!(
+        "snapshot transfer {transfer} is not in progress; restart the transfer"
+    ))
 }
 
 impl Handler<Receive> for StorageActor {
     type Result = Result<(), io::Error>;
 
     fn handle(&mut self, message: Receive, _: &mut Self::Context) -> Self::Result {
-        let coming = self.receiving.as_mut().filter(|it| it.transfer == message.transfer);
-        let coming = coming.ok_or_else(|| no_transfer(message.transfer))?;
-        // The answer was lost, and the sender gives the piece again.
-        if coming.import.has_just_taken(message.sequence) {
+        let receiving = self.receiving.as_mut().filter(|it| it.transfer == message.transfer);
+        let receiving = receiving.ok_or_else(|| no_transfer(message.transfer))?;
+        // The response was lost, and the sender is repeating the chunk.
+        if receiving.import.is_last_accepted(message.sequence) {
             return Ok(());
         }
-        let piece_bytes = message.piece.len() as u64;
-        match coming.import.take_piece(message.sequence, message.piece) {
+        let chunk_bytes = message.piece.len() as u64;
+        match receiving.import.apply_chunk(message.sequence, message.piece) {
             Ok(()) => {
-                self.metrics.snapshot_received_bytes.inc_by(piece_bytes);
+                self.metrics.snapshot_received_bytes.inc_by(chunk_bytes);
                 Ok(())
             }
             Err(error) => {
-                // What came so far takes room that may be the very reason.
-                self.give_up_receiving();
-                Err(self.not_received(error))
+                // The partial snapshot occupies space, which may be the cause of the error.
+                self.abort_receiving();
+                Err(self.receive_error(error))
             }
         }
     }
@@ -87,19 +90,19 @@ impl Handler<FinishReceive> for StorageActor {
     type Result = Result<AppliedState, io::Error>;
 
     fn handle(&mut self, message: FinishReceive, _: &mut Self::Context) -> Self::Result {
-        let mut came = self
+        let mut finished = self
             .receiving
-            .take_if(|coming| coming.transfer == message.transfer)
+            .take_if(|receiving| receiving.transfer == message.transfer)
             .ok_or_else(|| no_transfer(message.transfer))?;
-        match came.import.finish() {
+        match finished.import.finish() {
             Ok(state) => {
-                self.metrics.snapshot_receive.observe(came.begun.elapsed());
-                self.received.insert(came.transfer, came.import);
+                self.metrics.snapshot_receive.observe(finished.started.elapsed());
+                self.received.insert(finished.transfer, finished.import);
                 Ok(state)
             }
             Err(error) => {
                 self.metrics.snapshot_receive_failures.inc();
-                Err(self.not_received(error))
+                Err(self.receive_error(error))
             }
         }
     }
@@ -109,10 +112,10 @@ impl Handler<Install> for StorageActor {
     type Result = Result<(), io::Error>;
 
     fn handle(&mut self, message: Install, ctx: &mut Self::Context) -> Self::Result {
-        self.check_life(message.life)?;
+        self.check_generation(message.life)?;
         let import =
             self.received.remove(&message.transfer).ok_or_else(|| no_transfer(message.transfer))?;
-        self.file += 1;
+        self.file_generation += 1;
         self.end_compaction();
         let installed = import.install(&mut self.kv).map(|()| self.publish());
         self.count_keys(ctx);

@@ -1,4 +1,4 @@
-//! What readers get of the store.
+//! Implementations of `View` over pinned states of the store.
 
 use std::sync::Arc;
 
@@ -6,37 +6,39 @@ use crate::actors::messages::{
     ChangeId, History, LeaseKeys, Leases, NotKept, RequestError, Scan, Version, View,
 };
 use crate::eventual::Stamp;
-use crate::storage::kv::{KvSnapshot, PastError, Versions};
-use crate::types::{Key, KeyRange, Lease, LeaseId, Record, Revision};
+use crate::storage::kv::{HistoryError, KvSnapshot, Versions};
+use crate::types::{
+    Key, KeyRange, Lease, LeaseId, Operation, Outcome, Record, RequestId, Revision,
+};
 
-/// A pinned state, as the HTTP floor reads it.
+/// A pinned state, as the HTTP layer reads it.
 pub struct PinnedView(pub KvSnapshot);
 
-/// What a pinned state was before a change, which it is known to keep.
-struct PastView {
+/// A pinned state as it was before `change`, which is known to be retained.
+struct HistoricalView {
     state: KvSnapshot,
     change: ChangeId,
 }
 
-/// What became of a key.
+/// The versions of a key.
 struct PinnedHistory(Versions);
 
-fn unreadable(error: impl std::fmt::Display) -> RequestError {
+fn storage_error(error: impl std::fmt::Display) -> RequestError {
     RequestError::Storage { detail: error.to_string() }
 }
 
-fn before(state: &KvSnapshot, change: ChangeId) -> Result<Arc<dyn View>, NotKept> {
-    match state.check_past(change) {
-        Err(PastError::Trimmed { oldest }) => Err(NotKept::Trimmed { oldest }),
-        Err(PastError::Future { revision }) => Err(NotKept::Future { revision }),
-        _ if change == now(state) => Ok(Arc::new(PinnedView(state.clone()))),
-        _ => Ok(Arc::new(PastView { state: state.clone(), change })),
+fn view_before(state: &KvSnapshot, change: ChangeId) -> Result<Arc<dyn View>, NotKept> {
+    match state.check_history(change) {
+        Err(HistoryError::Trimmed { oldest }) => Err(NotKept::Trimmed { oldest }),
+        Err(HistoryError::Future { revision }) => Err(NotKept::Future { revision }),
+        _ if change == next_change(state) => Ok(Arc::new(PinnedView(state.clone()))),
+        _ => Ok(Arc::new(HistoricalView { state: state.clone(), change })),
     }
 }
 
-/// The change that comes next.
-fn now(state: &KvSnapshot) -> ChangeId {
-    ChangeId::behind(state.revision())
+/// Returns the id of the next change after `state`.
+fn next_change(state: &KvSnapshot) -> ChangeId {
+    ChangeId::after_revision(state.revision())
 }
 
 fn history(
@@ -44,16 +46,16 @@ fn history(
     key: &Key,
     change: ChangeId,
 ) -> Result<Box<dyn History>, RequestError> {
-    let versions = state.versions(key, change).map_err(unreadable)?;
+    let versions = state.versions(key, change).map_err(storage_error)?;
     Ok(Box::new(PinnedHistory(versions)))
 }
 
 fn leases(state: &KvSnapshot, after: Option<LeaseId>) -> Leases {
-    Box::new(state.leases(after).map(|lease| lease.map_err(unreadable)))
+    Box::new(state.leases(after).map(|lease| lease.map_err(storage_error)))
 }
 
 fn lease_keys(state: &KvSnapshot, id: LeaseId, after: Option<&Key>) -> LeaseKeys {
-    Box::new(state.lease_keys(id, after).map(|key| key.map_err(unreadable)))
+    Box::new(state.lease_keys(id, after).map(|key| key.map_err(storage_error)))
 }
 
 impl View for PinnedView {
@@ -62,15 +64,15 @@ impl View for PinnedView {
     }
 
     fn get(&self, key: &Key) -> Result<Option<Record>, RequestError> {
-        self.0.get(key).map_err(unreadable)
+        self.0.get(key).map_err(storage_error)
     }
 
     fn stamp(&self, key: &Key) -> Result<Option<Stamp>, RequestError> {
-        self.0.stamp(key).map_err(unreadable)
+        self.0.stamp(key).map_err(storage_error)
     }
 
     fn scan(&self, range: &KeyRange, reverse: bool, keys_only: bool) -> Scan<'_> {
-        Box::new(self.0.records(range, reverse, keys_only).map(|pair| pair.map_err(unreadable)))
+        Box::new(self.0.records(range, reverse, keys_only).map(|pair| pair.map_err(storage_error)))
     }
 
     fn in_passing(&self) -> Arc<dyn View> {
@@ -78,7 +80,7 @@ impl View for PinnedView {
     }
 
     fn before(&self, change: ChangeId) -> Result<Arc<dyn View>, NotKept> {
-        before(&self.0, change)
+        view_before(&self.0, change)
     }
 
     fn oldest_revision(&self) -> Revision {
@@ -86,11 +88,11 @@ impl View for PinnedView {
     }
 
     fn history(&self, key: &Key) -> Result<Box<dyn History>, RequestError> {
-        history(&self.0, key, now(&self.0))
+        history(&self.0, key, next_change(&self.0))
     }
 
     fn lease(&self, id: LeaseId) -> Result<Option<Lease>, RequestError> {
-        self.0.lease(id).map_err(unreadable)
+        self.0.lease(id).map_err(storage_error)
     }
 
     fn leases(&self, after: Option<LeaseId>) -> Leases {
@@ -100,32 +102,40 @@ impl View for PinnedView {
     fn lease_keys(&self, id: LeaseId, after: Option<&Key>) -> LeaseKeys {
         lease_keys(&self.0, id, after)
     }
+
+    fn session_outcome(
+        &self,
+        request_id: &RequestId,
+        operation: Option<&Operation>,
+    ) -> Result<Option<Outcome>, RequestError> {
+        self.0.session_outcome(request_id, operation).map_err(storage_error)
+    }
 }
 
-impl View for PastView {
+impl View for HistoricalView {
     fn revision(&self) -> Revision {
         self.change.revision - u64::from(self.change.ordinal == 0)
     }
 
     fn get(&self, key: &Key) -> Result<Option<Record>, RequestError> {
-        self.state.get_before(key, self.change).map_err(unreadable)
+        self.state.get_before(key, self.change).map_err(storage_error)
     }
 
     fn scan(&self, range: &KeyRange, reverse: bool, keys_only: bool) -> Scan<'_> {
         match self.state.records_before(range, self.change, reverse, keys_only) {
-            Ok(records) => Box::new(records.map(|pair| pair.map_err(unreadable))),
-            Err(error) => Box::new(std::iter::once(Err(unreadable(error)))),
+            Ok(records) => Box::new(records.map(|pair| pair.map_err(storage_error))),
+            Err(error) => Box::new(std::iter::once(Err(storage_error(error)))),
         }
     }
 
     fn in_passing(&self) -> Arc<dyn View> {
-        Arc::new(PastView { state: self.state.in_passing(), change: self.change })
+        Arc::new(HistoricalView { state: self.state.in_passing(), change: self.change })
     }
 
     fn before(&self, change: ChangeId) -> Result<Arc<dyn View>, NotKept> {
         match change > self.change {
             true => Err(NotKept::Future { revision: self.revision() }),
-            false => before(&self.state, change),
+            false => view_before(&self.state, change),
         }
     }
 
@@ -138,7 +148,7 @@ impl View for PastView {
     }
 
     fn lease(&self, id: LeaseId) -> Result<Option<Lease>, RequestError> {
-        self.state.lease(id).map_err(unreadable)
+        self.state.lease(id).map_err(storage_error)
     }
 
     fn leases(&self, after: Option<LeaseId>) -> Leases {
@@ -154,12 +164,12 @@ impl Iterator for PinnedHistory {
     type Item = Result<Version, RequestError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        Some(self.0.next()?.map_err(unreadable))
+        Some(self.0.next()?.map_err(storage_error))
     }
 }
 
 impl History for PinnedHistory {
     fn is_cut(&self) -> bool {
-        self.0.is_cut()
+        self.0.is_truncated()
     }
 }

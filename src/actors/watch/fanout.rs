@@ -1,48 +1,57 @@
-//! From the change index to mailboxes: each change is read once, matched once, and shared by all who want it.
+//! The fan-out from the change index to the mailboxes. Each change is read once, matched once, and shared by its watchers.
 //!
-//! Watchers of the same range are a group, found by key ([`super::index`]). A round walks the changes that any group
-//! wants; of others it reads no more than the key. It hands the events of some hundred changes to a group as one
-//! batch: what a watcher costs, it costs for each batch and not for each event.
+//! Watchers of the same range are the *members* of a *group*, and an interval tree finds the groups that watch a key
+//! ([`super::index`]). A round reads each change that some group watches, and only the key of any other change. It
+//! delivers the events of a few hundred changes as one batch, so the cost of a watcher is per batch rather than per
+//! event, and a watcher without events costs nothing.
 
 use std::cell::LazyCell;
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::WatcherId;
+use super::budget::MemoryUsage;
 use super::index::RangeIndex;
-use super::mailbox::Mailbox;
-use super::share::Held;
+use super::mailbox::{Mailbox, Span};
 use crate::actors::messages::{Batch, Event, RequestError};
-use crate::actors::storage::Ahead;
-use crate::storage::kv::{Change, ChangeId, ChangeStep, KvSnapshot, PastError};
+use crate::actors::storage::ClockOffset;
+use crate::storage::kv::{Change, ChangeId, ChangeStep, HistoryError, KvSnapshot};
 use crate::types::{KeyRange, Revision};
 
-/// Events, and bytes of them, after which a round hands out what it has.
+/// Events, and bytes of events, after which a round delivers what it has collected. A round that reaches either is *large*.
 const FLUSH_EVENTS: usize = 512;
 const FLUSH_BYTES: usize = 256 * 1024;
 
-/// Bytes of all events that wait for watchers. Beyond it the watcher is cut for whom most waits. What the wire makes
-/// of an event comes on top, about as much again.
-pub const MAX_HELD_BYTES: usize = 128 * 1024 * 1024;
+/// Maximum bytes queued for all watchers together. Above it, the watchers with the longest queues are disconnected. The encoded
+/// events take about as much again.
+pub const MAX_TOTAL_QUEUED_BYTES: usize = 128 * 1024 * 1024;
 
-/// Who gets batches.
+/// Memory of a slot in a mailbox, allowing for the queue's spare capacity.
+const SLOT_BYTES: usize = 48;
+
+/// An attached watcher.
 pub struct Member {
-    pub id: WatcherId,
-    pub previous: bool,
-    pub mailbox: Arc<Mailbox>,
+    wants_previous: bool,
+    mailbox: Arc<Mailbox>,
+    /// The revision up to which the member needs no batches, because it reads those events itself from a `Span` in its
+    /// mailbox.
+    span_end: Revision,
 }
 
-/// Those who watch the same range.
+/// The watchers of one range.
 struct Group {
     range: KeyRange,
-    members: Vec<Member>,
-    /// Events of this round that were not handed out yet.
+    members: BTreeMap<WatcherId, Member>,
+    /// The events of this round that were not delivered yet. `pending_from` is the position in the change index from
+    /// which a span would read the same events.
     pending: Vec<Arc<Event>>,
-    /// The revision of the last event, while more may come of it.
-    open: Option<Revision>,
+    pending_from: ChangeId,
+    /// The revision of the last delivered event while that revision is *open*: more of its events may follow.
+    open_revision: Option<Revision>,
 }
 
-/// Names a group in the index.
+/// The id of a group in the index.
 type GroupId = u64;
 
 /// All groups.
@@ -51,28 +60,35 @@ pub struct Fanout {
     index: RangeIndex<GroupId>,
     groups: BTreeMap<GroupId, Group>,
     last_group: GroupId,
-    /// Members that want what was there before.
-    wants_previous: usize,
-    held: Held,
+    /// The number of members that want previous records.
+    members_wanting_previous: usize,
+    memory: MemoryUsage,
+    /// Members that may have a span in their mailbox.
+    members_with_spans: BTreeMap<WatcherId, GroupId>,
 }
 
-/// What a round did.
+/// The result of a round.
 #[derive(Debug, Default)]
-pub struct Spread {
-    /// How often a stream was woken.
-    pub woken: u32,
-    /// How many watchers were cut.
-    pub cut: u64,
+pub struct DeliveryStats {
+    /// Deliveries to mailboxes.
+    pub deliveries: u32,
+    /// Watchers that were disconnected for being slow.
+    pub disconnected: u64,
 }
 
-/// A round under way.
-#[derive(Default)]
-struct Round {
-    /// Groups with pending events, and those that are open.
+/// A round in progress.
+struct Round<'a> {
+    state: &'a KvSnapshot,
+    /// Groups that have pending events or an open revision.
     touched: Vec<GroupId>,
+    /// Events, and their bytes, since the last flush.
     events: usize,
     len_bytes: usize,
-    spread: Spread,
+    is_large: bool,
+    total_bytes: usize,
+    /// Members whose mailbox overflowed.
+    slow: Vec<(GroupId, WatcherId)>,
+    stats: DeliveryStats,
 }
 
 impl Fanout {
@@ -80,157 +96,231 @@ impl Fanout {
         self.groups.is_empty()
     }
 
-    pub fn join(&mut self, range: &KeyRange, member: Member) {
-        let id = self.index.get(range).copied().unwrap_or_else(|| {
+    /// Returns whether any member may be reading from a span.
+    pub fn has_spans(&self) -> bool {
+        !self.members_with_spans.is_empty()
+    }
+
+    pub fn join(
+        &mut self,
+        range: &KeyRange,
+        id: WatcherId,
+        wants_previous: bool,
+        mailbox: Arc<Mailbox>,
+    ) {
+        let group_id = self.index.get(range).copied().unwrap_or_else(|| {
             self.last_group += 1;
             self.index.insert(range.clone(), self.last_group);
             self.last_group
         });
-        self.wants_previous += usize::from(member.previous);
-        let group = self.groups.entry(id).or_insert_with(|| Group::new(range.clone()));
-        group.members.push(member);
+        self.members_wanting_previous += usize::from(wants_previous);
+        let group = self.groups.entry(group_id).or_insert_with(|| Group::new(range.clone()));
+        group.members.insert(id, Member { wants_previous, mailbox, span_end: 0 });
     }
 
-    /// Does nothing for one who is not there.
+    /// Removes a watcher, if it is a member.
     pub fn leave(&mut self, range: &KeyRange, id: WatcherId) {
-        let Some(&group_id) = self.index.get(range) else { return };
-        let Some(group) = self.groups.get_mut(&group_id) else { return };
-        if let Some(at) = group.members.iter().position(|member| member.id == id) {
-            let member = group.members.swap_remove(at);
-            self.wants_previous -= usize::from(member.previous);
-        }
-        if group.members.is_empty() {
-            self.groups.remove(&group_id);
-            self.index.remove(range);
+        if let Some(&group_id) = self.index.get(range) {
+            self.remove(group_id, id);
         }
     }
 
     /// Ends the feeds of all members.
     pub fn end_all(&mut self, reason: &RequestError) {
-        let members = self.groups.values().flat_map(|group| &group.members);
+        let members = self.groups.values().flat_map(|group| group.members.values());
         members.for_each(|member| member.mailbox.end(reason.clone()));
-        let (held, last_group) = (self.held.clone(), self.last_group);
-        *self = Fanout { held, last_group, ..Fanout::default() };
+        let (memory, last_group) = (self.memory.clone(), self.last_group);
+        *self = Fanout { memory, last_group, ..Fanout::default() };
     }
 
-    /// Tells of all changes of `state` from `from` on.
-    pub fn spread(&mut self, state: &KvSnapshot, from: Revision) -> Result<Spread, PastError> {
+    /// Disconnects the members that have kept a span for too long, and returns their number.
+    pub fn disconnect_stalled(&mut self) -> u64 {
+        let mut disconnected = 0;
+        for (id, group_id) in std::mem::take(&mut self.members_with_spans) {
+            let member = self.groups.get(&group_id).and_then(|group| group.members.get(&id));
+            match member.and_then(|member| member.mailbox.is_stalled()) {
+                Some(true) => disconnected += self.disconnect(group_id, id),
+                Some(false) => drop(self.members_with_spans.insert(id, group_id)),
+                None => {}
+            }
+        }
+        disconnected
+    }
+
+    /// Delivers all changes of `state` from revision `from` on.
+    pub fn deliver(
+        &mut self,
+        state: &KvSnapshot,
+        from: Revision,
+    ) -> Result<DeliveryStats, HistoryError> {
         self.index.refresh();
-        let ahead = Ahead::of(state)?;
+        let clock_offset = ClockOffset::of(state)?;
         let from = ChangeId { revision: from, ordinal: 0 };
-        let mut walk = state.changes_from(from, self.wants_previous > 0)?;
-        let mut round = Round::default();
+        let mut changes = state.changes_from(from, self.members_wanting_previous > 0)?;
+        let mut round = Round::new(state);
         loop {
-            match walk.next_wanted(|key| self.index.holds(key))? {
-                ChangeStep::Change(change) => self.collect(change, ahead, &mut round),
+            // No watched change lies between this position and the next change that the iterator returns.
+            let at = changes.at();
+            match changes.next_wanted(|key| self.index.contains_key(key))? {
+                ChangeStep::Change(change) => self.collect(change, at, clock_offset, &mut round),
                 ChangeStep::Nothing => {}
                 ChangeStep::End => break,
             }
             if round.events >= FLUSH_EVENTS || round.len_bytes >= FLUSH_BYTES {
-                let through = walk.through(|key| self.index.holds(key));
+                round.is_large = true;
+                let through = changes.through(|key| self.index.contains_key(key));
                 self.flush(through?, &mut round);
             }
         }
         self.flush(state.revision(), &mut round);
-        self.sweep();
-        Ok(round.spread)
+        Ok(round.stats)
     }
 
-    fn collect(&mut self, change: Change, ahead: Ahead, round: &mut Round) {
+    fn collect(
+        &mut self,
+        change: Change,
+        at: ChangeId,
+        clock_offset: ClockOffset,
+        round: &mut Round<'_>,
+    ) {
         let Change { revision, key, kind, record, previous } = change;
-        let [record, previous] = [record, previous].map(|it| it.map(|it| ahead.record(it)));
+        let [record, previous] = [record, previous].map(|it| it.map(|it| clock_offset.record(it)));
         let event = Event::new(revision, kind, key, record, previous);
         let len_bytes = event.len_bytes();
-        let event = Arc::new(event.counted(self.held.share(len_bytes)));
+        let event = Arc::new(event.with_share(self.memory.share(len_bytes)));
         round.events += 1;
         round.len_bytes += len_bytes;
+        round.total_bytes += len_bytes;
         let groups = &mut self.groups;
         self.index.visit(event.key.as_bytes(), |id| {
             let Some(group) = groups.get_mut(id) else { return };
-            if group.pending.is_empty() && group.open.is_none() {
-                round.touched.push(*id);
+            if group.pending.is_empty() {
+                group.pending_from = at.max(ChangeId { revision, ordinal: 0 });
+                if group.open_revision.is_none() {
+                    round.touched.push(*id);
+                }
             }
             group.pending.push(event.clone());
         });
     }
 
-    /// Hands out what is pending: all of the revisions up to `through`, perhaps a part of the next.
-    fn flush(&mut self, through: Revision, round: &mut Round) {
+    /// Delivers the pending events: all revisions up to `through`, and possibly a part of the next.
+    fn flush(&mut self, through: Revision, round: &mut Round<'_>) {
         (round.events, round.len_bytes) = (0, 0);
-        let Fanout { groups, wants_previous, .. } = self;
-        let spread = &mut round.spread;
-        round.touched.retain(|id| {
-            let Some(group) = groups.get_mut(id) else { return false };
-            let events = std::mem::take(&mut group.pending);
-            let last = events.last().map(|event| event.revision).or(group.open);
-            group.open = last.filter(|last| *last > through);
-            // An empty batch says that an open revision is over.
-            if !events.is_empty() || group.open.is_none() {
-                group.deliver(events, through, spread, wants_previous);
-            }
-            group.open.is_some()
-        });
-        self.keep_to_budget(round);
-    }
-
-    /// Cuts those for whom most waits, until all that waits is within its bound.
-    fn keep_to_budget(&mut self, round: &mut Round) {
-        while self.held.bytes() > MAX_HELD_BYTES {
-            let members = self.groups.iter().flat_map(|(id, group)| {
-                let places = group.members.iter().enumerate();
-                places.map(|(at, member)| (member.mailbox.len_bytes(), *id, at))
-            });
-            let Some((1.., id, at)) = members.max_by_key(|(len_bytes, ..)| *len_bytes) else {
-                return;
-            };
-            let Some(group) = self.groups.get_mut(&id) else { return };
-            group.members.swap_remove(at).cut(&mut round.spread, &mut self.wants_previous);
+        let mut touched = std::mem::take(&mut round.touched);
+        touched.retain(|id| self.flush_group(*id, through, round));
+        round.touched = touched;
+        for (group_id, id) in std::mem::take(&mut round.slow) {
+            round.stats.disconnected += self.disconnect(group_id, id);
         }
+        self.enforce_budget(round);
+        // Groups whose members were all disconnected have left the index.
+        self.index.refresh();
     }
 
-    /// Forgets groups whose members were all cut.
-    fn sweep(&mut self) {
-        let index = &mut self.index;
-        self.groups.retain(|_, group| {
-            if group.members.is_empty() {
-                index.remove(&group.range);
-            }
-            !group.members.is_empty()
-        });
-    }
-}
-
-impl Group {
-    fn new(range: KeyRange) -> Group {
-        Group { range, members: Vec::new(), pending: Vec::new(), open: None }
-    }
-
-    fn deliver(
-        &mut self,
-        events: Vec<Arc<Event>>,
-        through: Revision,
-        spread: &mut Spread,
-        wants_previous: &mut usize,
-    ) {
+    /// Delivers the pending events of a group, and returns whether its last revision is still open.
+    fn flush_group(&mut self, group_id: GroupId, through: Revision, round: &mut Round<'_>) -> bool {
+        let Some(group) = self.groups.get_mut(&group_id) else { return false };
+        let events = std::mem::take(&mut group.pending);
+        let last = events.last().map(|event| event.revision).or(group.open_revision);
+        group.open_revision = last.filter(|last| *last > through);
+        // An empty batch is delivered only to report that an open revision is complete.
+        if events.is_empty() && group.open_revision.is_some() {
+            return true;
+        }
         let batch = |previous| {
             let events = events.clone();
             LazyCell::new(move || Arc::new(Batch::new(events, through, previous, false)))
         };
         let (plain, with_previous) = (batch(false), batch(true));
-        let slow = self.members.extract_if(.., |member| {
-            let batch = if member.previous { &with_previous } else { &plain };
-            spread.woken += 1;
-            member.mailbox.push(batch).is_err()
+        let batch_bytes = size_of::<Batch>() + size_of_val(&events[..]);
+        let slot_bytes = SLOT_BYTES + batch_bytes / group.members.len().max(1);
+        // Switch to spans early, so that a single large write cannot push the total over its limit.
+        let is_over_budget = round.total_bytes > MAX_TOTAL_QUEUED_BYTES / 4
+            && self.memory.bytes() > MAX_TOTAL_QUEUED_BYTES / 2;
+        let (state, from) = (round.state, group.pending_from);
+        for (id, member) in &mut group.members {
+            if member.span_end >= state.revision() {
+                continue;
+            }
+            let batch: &Arc<Batch> = if member.wants_previous { &with_previous } else { &plain };
+            let needs_span = round.is_large
+                && !events.is_empty()
+                && (is_over_budget || !member.mailbox.has_spare_capacity(batch));
+            round.stats.deliveries += 1;
+            if needs_span && member.mailbox.push_span(Span { state: state.clone(), from }).is_ok() {
+                member.span_end = state.revision();
+                self.members_with_spans.insert(*id, group_id);
+            } else if member.mailbox.push(batch, self.memory.share(slot_bytes)).is_err() {
+                round.slow.push((group_id, *id));
+            }
+        }
+        group.open_revision.is_some()
+    }
+
+    /// Disconnects the members with the longest queues until the total is within its limit.
+    fn enforce_budget(&mut self, round: &mut Round<'_>) {
+        if self.memory.bytes() <= MAX_TOTAL_QUEUED_BYTES {
+            return;
+        }
+        let members = self.groups.iter().flat_map(|(group_id, group)| {
+            group.members.iter().map(|(id, it)| (Reverse(it.mailbox.len_bytes()), *group_id, *id))
         });
-        let slow: Vec<Member> = slow.collect();
-        slow.into_iter().for_each(|member| member.cut(spread, wants_previous));
+        let mut members: Vec<_> = members.filter(|(Reverse(bytes), ..)| *bytes > 0).collect();
+        members.sort_unstable();
+        for (_, group_id, id) in members {
+            // Slightly below the limit, so that the next batch does not cause another scan.
+            if self.memory.bytes() <= MAX_TOTAL_QUEUED_BYTES - MAX_TOTAL_QUEUED_BYTES / 64 {
+                break;
+            }
+            round.stats.disconnected += self.disconnect(group_id, id);
+        }
+    }
+
+    /// Disconnects a slow member. Returns 1 if it was a member, and 0 otherwise.
+    fn disconnect(&mut self, group_id: GroupId, id: WatcherId) -> u64 {
+        let Some(member) = self.remove(group_id, id) else { return 0 };
+        member.mailbox.end(RequestError::SlowWatcher);
+        1
+    }
+
+    fn remove(&mut self, group_id: GroupId, id: WatcherId) -> Option<Member> {
+        let group = self.groups.get_mut(&group_id)?;
+        let member = group.members.remove(&id)?;
+        self.members_wanting_previous -= usize::from(member.wants_previous);
+        self.members_with_spans.remove(&id);
+        if group.members.is_empty() {
+            self.index.remove(&group.range);
+            self.groups.remove(&group_id);
+        }
+        Some(member)
     }
 }
 
-impl Member {
-    fn cut(self, spread: &mut Spread, wants_previous: &mut usize) {
-        *wants_previous -= usize::from(self.previous);
-        spread.cut += 1;
-        self.mailbox.end(RequestError::SlowWatcher);
+impl Group {
+    fn new(range: KeyRange) -> Group {
+        let (members, pending) = (BTreeMap::new(), Vec::new());
+        Group {
+            range,
+            members,
+            pending,
+            pending_from: ChangeId::after_revision(0),
+            open_revision: None,
+        }
+    }
+}
+
+impl<'a> Round<'a> {
+    fn new(state: &'a KvSnapshot) -> Round<'a> {
+        Round {
+            state,
+            touched: Vec::new(),
+            events: 0,
+            len_bytes: 0,
+            is_large: false,
+            total_bytes: 0,
+            slow: Vec::new(),
+            stats: DeliveryStats::default(),
+        }
     }
 }

@@ -1,64 +1,69 @@
-//! What a watcher reads: history from the change index, then its mailbox, as one stream.
+//! The events of one watcher: history from the change index, then its mailbox, as one stream.
 //!
 //! ```text
 //!   History ──▶ Attaching ──▶ Joining ──▶ Live
 //!   nearly caught up │  position p of the fan-out │  read up to p
 //! ```
 //!
-//! From `p` on all comes to the mailbox; what of it was read before, from a state newer than `p`, is left out. A watch
-//! that begins with a revision to come leaves out all below it by the same rule.
+//! All events after `p` arrive in the mailbox. Those that the feed has already read from a snapshot newer than `p` are skipped. A watch
+//! that starts after the current revision is live from the start, and skips earlier revisions by the same rule.
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use actix::Addr;
 use futures_util::Stream;
 use tokio::task::yield_now;
 use tokio::time::{Instant, Sleep, sleep};
 
-use super::mailbox::Mailbox;
-use super::{Attach, Detach, WatchActor, WatcherId, new_life, past_error};
-use crate::actors::messages::{Batch, Event, RequestError, Tell, Watch};
-use crate::actors::storage::Ahead;
+use super::mailbox::{Item, Mailbox, Span};
+use super::{Attach, Detach, WatchActor, WatcherId, history_error, store_reset_error};
+use crate::actors::messages::{Batch, Event, RequestError, Watch, WatchStream};
+use crate::actors::storage::ClockOffset;
 use crate::metrics::Metrics;
 use crate::storage::error::StorageError;
-use crate::storage::kv::{Change, ChangeId, ChangeStep, KvReader};
+use crate::storage::kv::{Change, ChangeId, ChangeStep, KvReader, KvSnapshot};
 use crate::types::Revision;
 
-/// Events, and bytes of them, that are read from history at a time. They are of one watcher alone.
-const PIECE_EVENTS: usize = 256;
-const PIECE_BYTES: usize = 64 * 1024;
+/// Events, and bytes of events, that a feed reads from history at a time. They are not shared with other watchers.
+const CHUNK_EVENTS: usize = 256;
+const CHUNK_BYTES: usize = 64 * 1024;
 
-/// A feed that lacks so few revisions asks to be attached: what comes while it reads them waits in its mailbox.
-const NEAR_REVISIONS: u64 = 1_024;
+/// A feed that is at most this many revisions behind requests attachment. Newer events wait in its mailbox while it
+/// catches up.
+const MAX_ATTACH_LAG: u64 = 1_024;
 
-/// What a feed is made of.
-pub struct Parts {
+/// The arguments of [`WatcherFeed::new`].
+pub struct FeedParams {
     pub id: WatcherId,
-    pub hub: Addr<WatchActor>,
+    pub actor: Addr<WatchActor>,
     pub mailbox: Arc<Mailbox>,
     pub reader: KvReader,
-    /// The life of the store that the watch began in.
-    pub life: u64,
+    /// The generation of the store in which the watch began.
+    pub generation: u64,
     pub metrics: Arc<Metrics>,
-    pub question: Watch,
-    /// The first revision to tell of.
+    pub request: Watch,
+    /// The first revision to deliver.
     pub next: Revision,
+    /// The oldest readable revision when the watch began.
+    pub oldest: Revision,
+    /// Whether the mailbox already receives all events from `next` on.
+    pub is_attached: bool,
 }
 
-/// See the module.
+/// The feed of one watcher.
 pub struct WatcherFeed {
-    parts: Parts,
+    params: FeedParams,
     stage: Stage,
-    /// The next change of the history.
-    at: ChangeId,
-    /// The last revision that all was told of.
+    /// The next change to read from history.
+    next_change: ChangeId,
+    /// All events up to this revision were delivered.
     through: Revision,
-    /// The revision of the last event: beyond `through` while more may come of it.
-    last_told: Revision,
-    silence: Option<Pin<Box<Sleep>>>,
-    is_over: bool,
+    /// The revision of the last event. It is above `through` while that revision is incomplete.
+    last_event_revision: Revision,
+    idle_timer: Option<Pin<Box<Sleep>>>,
+    is_finished: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -70,138 +75,163 @@ enum Stage {
 }
 
 impl WatcherFeed {
-    pub fn new(parts: Parts) -> WatcherFeed {
+    pub fn new(params: FeedParams) -> WatcherFeed {
         WatcherFeed {
-            stage: Stage::History,
-            at: ChangeId { revision: parts.next, ordinal: 0 },
-            through: parts.next - 1,
-            last_told: 0,
-            silence: None,
-            is_over: false,
-            parts,
+            stage: if params.is_attached { Stage::Live } else { Stage::History },
+            next_change: ChangeId { revision: params.next, ordinal: 0 },
+            through: params.next - 1,
+            last_event_revision: 0,
+            idle_timer: None,
+            is_finished: false,
+            params,
         }
     }
 
     fn poll_batch(&mut self, cx: &mut Context<'_>) -> Poll<Result<Arc<Batch>, RequestError>> {
         loop {
-            if let Some(reason) = self.parts.mailbox.ended() {
-                return Poll::Ready(Err(reason));
-            }
             match self.stage {
                 Stage::Live => return self.poll_live(cx),
-                Stage::Attaching => match self.parts.mailbox.poll_attached(cx) {
-                    Poll::Ready(position) => self.stage = Stage::Joining(position),
-                    Poll::Pending => return Poll::Pending,
-                },
+                Stage::Attaching => {
+                    self.stage = Stage::Joining(ready!(self.params.mailbox.poll_attached(cx))?);
+                }
                 Stage::Joining(position)
-                    if self.through >= position && self.is_whole(self.through) =>
+                    if self.through >= position && self.is_complete(self.through) =>
                 {
                     self.stage = Stage::Live;
                 }
                 Stage::History | Stage::Joining(_) => {
-                    let (piece, lack) = self.read_piece()?;
-                    if matches!(self.stage, Stage::History) && lack <= NEAR_REVISIONS {
-                        self.parts.hub.do_send(Attach(self.parts.id));
+                    let (chunk, lag) = self.read_history()?;
+                    if matches!(self.stage, Stage::History) && lag <= MAX_ATTACH_LAG {
+                        self.params.actor.do_send(Attach(self.params.id));
                         self.stage = Stage::Attaching;
                     }
-                    let ends_revision =
-                        !self.is_whole(self.through) && self.is_whole(piece.through);
-                    if !piece.events.is_empty() || ends_revision {
-                        return Poll::Ready(Ok(Arc::new(piece)));
+                    if let Some(chunk) = self.skip_if_empty(chunk) {
+                        return Poll::Ready(Ok(chunk));
                     }
-                    self.through = piece.through;
-                    if lack > NEAR_REVISIONS {
-                        // Nothing that is wanted so far. Others have their turn, and the runtime, which does not
-                        // look for what came from outside while a task wakes itself.
-                        let _ = pin!(yield_now()).poll(cx);
-                        return Poll::Pending;
+                    if lag > MAX_ATTACH_LAG {
+                        return yield_to_runtime(cx);
                     }
                 }
             }
         }
     }
 
-    /// The next events of the history, and how many revisions are left.
-    fn read_piece(&mut self) -> Result<(Batch, u64), RequestError> {
-        let Parts { reader, life, question, .. } = &self.parts;
-        let (present_life, state) = reader.snapshot_in_life();
-        if present_life != *life {
-            return Err(new_life());
+    /// Reads the next chunk from the newest snapshot. Also returns how many revisions are left.
+    fn read_history(&mut self) -> Result<(Batch, u64), RequestError> {
+        if let Some(reason) = self.params.mailbox.end_reason() {
+            return Err(reason);
         }
-        let unreadable = |error: StorageError| RequestError::Storage { detail: error.to_string() };
-        let (revision, ahead) = (state.revision(), Ahead::of(&state).map_err(unreadable)?);
+        let (generation, state) = self.params.reader.snapshot_with_generation();
+        if generation != self.params.generation {
+            return Err(store_reset_error());
+        }
+        let chunk = self.read_chunk(&state)?;
+        let lag = state.revision().saturating_sub(chunk.through);
+        Ok((chunk, lag))
+    }
+
+    /// Reads the events that `state` has from `self.next_change` on, up to the size of a chunk.
+    fn read_chunk(&mut self, state: &KvSnapshot) -> Result<Batch, RequestError> {
+        let Watch { range, previous, .. } = &self.params.request;
+        if self.next_change.revision > state.revision() {
+            return Ok(Batch::new(Vec::new(), self.through, *previous, true));
+        }
+        let storage_error =
+            |error: StorageError| RequestError::Storage { detail: error.to_string() };
+        let clock_offset = ClockOffset::of(state).map_err(storage_error)?;
+        let changes = state.changes_from(self.next_change, *previous);
+        let mut changes = changes.map_err(|error| history_error(error, state.revision()))?;
+        let wanted = |key: &[u8]| range.contains(key);
         let (mut events, mut len_bytes) = (Vec::new(), 0);
-        let mut through = self.through;
-        if self.at.revision <= revision {
-            let walk = state.changes_from(self.at, question.previous);
-            let mut walk = walk.map_err(|error| past_error(error, revision))?;
-            let wanted = |key: &[u8]| question.range.contains(key);
-            while events.len() < PIECE_EVENTS
-                && len_bytes < PIECE_BYTES
-                && let ChangeStep::Change(change) = walk.next_wanted(wanted).map_err(unreadable)?
-            {
-                let Change { revision, key, kind, record, previous } = change;
-                let [record, previous] = [record, previous].map(|it| it.map(|it| ahead.record(it)));
-                let event = Event::new(revision, kind, key, record, previous);
-                len_bytes += event.len_bytes();
-                events.push(Arc::new(event));
-            }
-            through = walk.through(wanted).map_err(unreadable)?;
-            self.at = walk.at();
+        while events.len() < CHUNK_EVENTS
+            && len_bytes < CHUNK_BYTES
+            && let ChangeStep::Change(change) =
+                changes.next_wanted(wanted).map_err(storage_error)?
+        {
+            let Change { revision, key, kind, record, previous } = change;
+            let [record, previous] =
+                [record, previous].map(|it| it.map(|it| clock_offset.record(it)));
+            let event = Event::new(revision, kind, key, record, previous);
+            len_bytes += event.len_bytes();
+            events.push(Arc::new(event));
         }
-        let piece = Batch::new(events, through, question.previous, true);
-        Ok((piece, revision.saturating_sub(through)))
+        let through = changes.through(wanted).map_err(storage_error)?;
+        self.next_change = changes.at();
+        // End between revisions if possible, so that the consumer need not buffer an incomplete one.
+        let complete = events.partition_point(|event| event.revision <= through);
+        if complete > 0 && complete < events.len() {
+            events.truncate(complete);
+            self.next_change = ChangeId::after_revision(through);
+        }
+        Ok(Batch::new(events, through, *previous, true))
+    }
+
+    /// Returns a chunk that has events or completes a revision. Otherwise only records the progress.
+    fn skip_if_empty(&mut self, chunk: Batch) -> Option<Arc<Batch>> {
+        let completes = !self.is_complete(self.through) && self.is_complete(chunk.through);
+        if chunk.events.is_empty() && !completes {
+            self.through = chunk.through;
+            return None;
+        }
+        Some(Arc::new(chunk))
     }
 
     fn poll_live(&mut self, cx: &mut Context<'_>) -> Poll<Result<Arc<Batch>, RequestError>> {
-        while let Poll::Ready(batch) = self.parts.mailbox.poll_next(cx) {
-            if let Some(batch) = self.without_told(batch?) {
-                return Poll::Ready(Ok(batch));
+        while let Poll::Ready(item) = self.params.mailbox.poll_next(cx) {
+            match item? {
+                Item::Batch(batch) => {
+                    if let Some(batch) = self.without_delivered(batch) {
+                        return Poll::Ready(Ok(batch));
+                    }
+                }
+                Item::Span(Span { state, from }) => {
+                    self.next_change = from.max(ChangeId::after_revision(self.through));
+                    let chunk = self.read_chunk(&state)?;
+                    self.params.mailbox.advance_span(self.next_change);
+                    let chunk = self.skip_if_empty(chunk);
+                    return chunk.map_or_else(|| yield_to_runtime(cx), |it| Poll::Ready(Ok(it)));
+                }
             }
         }
-        let Some(every) = self.parts.question.progress_every else { return Poll::Pending };
-        let silence = self.silence.get_or_insert_with(|| Box::pin(sleep(every)));
-        match silence.as_mut().poll(cx) {
-            Poll::Pending => Poll::Pending,
-            Poll::Ready(()) => {
-                let through = self.through.max(self.parts.mailbox.told());
-                let previous = self.parts.question.previous;
-                Poll::Ready(Ok(Arc::new(Batch::new(Vec::new(), through, previous, false))))
-            }
-        }
+        let Some(interval) = self.params.request.progress_every else { return Poll::Pending };
+        ready!(self.idle_timer.get_or_insert_with(|| Box::pin(sleep(interval))).as_mut().poll(cx));
+        let previous = self.params.request.previous;
+        Poll::Ready(Ok(Arc::new(Batch::new(Vec::new(), self.position(), previous, false))))
     }
 
-    /// A batch of the mailbox without what this feed has told, if something is left.
-    fn without_told(&mut self, batch: Arc<Batch>) -> Option<Arc<Batch>> {
+    /// Removes the events that the feed has already delivered. Returns `None` if nothing new is left.
+    fn without_delivered(&mut self, batch: Arc<Batch>) -> Option<Arc<Batch>> {
         let is_new = |event: &Arc<Event>| event.revision > self.through;
         if batch.events.first().is_some_and(is_new) {
             return Some(batch);
         }
         let events: Vec<_> = batch.events.iter().filter(|event| is_new(event)).cloned().collect();
         let through = batch.through.max(self.through);
-        if events.is_empty() && self.is_whole(self.through) == self.is_whole(through) {
-            self.through = through;
-            return None;
-        }
-        Some(Arc::new(Batch::new(events, through, batch.with_previous, false)))
+        self.skip_if_empty(Batch::new(events, through, batch.with_previous, false))
     }
 
-    /// Whether nothing comes any more of a revision that was told of, if all is told `through` there.
-    fn is_whole(&self, through: Revision) -> bool {
-        self.last_told <= through
+    /// Returns whether the revision of the last delivered event is at most `through`, and thus complete.
+    fn is_complete(&self, through: Revision) -> bool {
+        self.last_event_revision <= through
     }
 
-    /// Notes what is told with `batch`.
-    fn note(&mut self, batch: &Batch) {
+    fn note_delivered(&mut self, batch: &Batch) {
         self.through = batch.through;
-        self.last_told = batch.events.last().map_or(self.last_told, |last| last.revision);
-        self.parts.metrics.watch_events.inc_by(batch.events.len() as u64);
-        if let (Some(silence), Some(every)) =
-            (&mut self.silence, self.parts.question.progress_every)
+        self.last_event_revision =
+            batch.events.last().map_or(self.last_event_revision, |last| last.revision);
+        self.params.metrics.watch_events.inc_by(batch.events.len() as u64);
+        if let (Some(timer), Some(interval)) =
+            (&mut self.idle_timer, self.params.request.progress_every)
         {
-            silence.as_mut().reset(Instant::now() + every);
+            timer.as_mut().reset(Instant::now() + interval);
         }
     }
+}
+
+/// Lets other tasks run. A task that merely wakes itself would keep the runtime from polling its sockets.
+fn yield_to_runtime<T>(cx: &mut Context<'_>) -> Poll<T> {
+    let _ = pin!(yield_now()).poll(cx);
+    Poll::Pending
 }
 
 impl Stream for WatcherFeed {
@@ -209,31 +239,39 @@ impl Stream for WatcherFeed {
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let feed = self.get_mut();
-        if feed.is_over {
+        if feed.is_finished {
             return Poll::Ready(None);
         }
         let polled = feed.poll_batch(cx);
         match &polled {
-            Poll::Ready(Ok(batch)) => feed.note(batch),
-            Poll::Ready(Err(_)) => feed.is_over = true,
+            Poll::Ready(Ok(batch)) => feed.note_delivered(batch),
+            Poll::Ready(Err(_)) => feed.is_finished = true,
             Poll::Pending => {}
         }
         polled.map(Some)
     }
 }
 
-impl Tell for WatcherFeed {
+impl WatchStream for WatcherFeed {
     fn through(&self, cx: &mut Context<'_>) -> Revision {
-        self.parts.mailbox.wake_on_progress(cx);
+        self.params.mailbox.wake_on_progress(self.params.id, cx);
+        self.position()
+    }
+
+    fn position(&self) -> Revision {
         match self.stage {
-            Stage::Live => self.through.max(self.parts.mailbox.told()),
+            Stage::Live => self.through.max(self.params.mailbox.delivered()),
             Stage::History | Stage::Attaching | Stage::Joining(_) => self.through,
         }
+    }
+
+    fn oldest_revision(&self) -> Revision {
+        self.params.oldest
     }
 }
 
 impl Drop for WatcherFeed {
     fn drop(&mut self) {
-        self.parts.hub.do_send(Detach(self.parts.id));
+        self.params.actor.do_send(Detach(self.params.id));
     }
 }

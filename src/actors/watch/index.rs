@@ -1,12 +1,12 @@
-//! Which ranges a key is in: an interval tree in an array.
+//! An array-based interval tree, which finds the ranges that contain a key.
 //!
-//! Ranges are sorted by where they start. The middle one of any part of the array is the root of that part, and knows
-//! which range of the part reaches furthest; a search leaves out every part that ends below the key, and
-//! all that starts above it. So a search among `n` ranges of which `k` hold the key looks at about `k log n` of
-//! them at most, and at about `log n` when none does; memory is that of the ranges.
+//! Ranges are sorted by their start. The middle element of any slice is the root of that subtree, and records which
+//! range in the subtree has the greatest end. A search prunes subtrees that end below the key or start above it. With
+//! `n` ranges of which `k` contain the key, it visits at most about `k log n` ranges, and about `log n` if none
+//! matches. Memory is proportional to the number of ranges.
 //!
-//! Ranges come and go by an insertion into the array; how far they reach is computed anew before the next search
-//! ([`RangeIndex::refresh`]), once for all that came and went: some microseconds for a thousand.
+//! Ranges are inserted into and removed from the array directly. The greatest ends are recomputed once before the next
+//! search ([`RangeIndex::refresh`]), which takes a few microseconds per thousand ranges.
 
 use std::cmp::Ordering;
 
@@ -14,13 +14,13 @@ use bytes::Bytes;
 
 use crate::types::KeyRange;
 
-/// Ranges, each once, and what stands for them.
+/// A map from distinct ranges to values.
 #[derive(Default)]
 pub struct RangeIndex<T> {
     entries: Vec<(KeyRange, T)>,
-    /// For the root of each part: which entry of the part reaches furthest.
-    furthest: Vec<usize>,
-    /// Whether ranges came or went since `furthest` was computed.
+    /// For the root of each subtree, the index of the entry with the greatest end.
+    max_end: Vec<usize>,
+    /// Whether ranges were added or removed since `max_end` was computed.
     is_stale: bool,
 }
 
@@ -29,7 +29,7 @@ impl<T> RangeIndex<T> {
         self.find(range).ok().map(|at| &self.entries[at].1)
     }
 
-    /// Adds a range that is not there.
+    /// Adds a range, unless it is already present.
     pub fn insert(&mut self, range: KeyRange, value: T) {
         let Err(at) = self.find(&range) else { return };
         self.entries.insert(at, (range, value));
@@ -42,17 +42,17 @@ impl<T> RangeIndex<T> {
         self.is_stale = true;
     }
 
-    /// Makes the index ready for searches after it was changed.
+    /// Prepares the index for searches after a modification.
     pub fn refresh(&mut self) {
         if self.is_stale {
-            self.furthest = vec![0; self.entries.len()];
-            self.measure(0, self.entries.len());
+            self.max_end = vec![0; self.entries.len()];
+            self.compute_max_ends(0, self.entries.len());
             self.is_stale = false;
         }
     }
 
-    /// Whether a range holds `key`. The index must be fresh.
-    pub fn holds(&self, key: &[u8]) -> bool {
+    /// Returns whether any range contains `key`. The index must have been refreshed.
+    pub fn contains_key(&self, key: &[u8]) -> bool {
         let mut found = false;
         self.search(0, self.entries.len(), key, &mut |_| {
             found = true;
@@ -61,7 +61,7 @@ impl<T> RangeIndex<T> {
         found
     }
 
-    /// Visits what stands for the ranges that hold `key`. The index must be fresh.
+    /// Visits the values of the ranges that contain `key`. The index must have been refreshed.
     pub fn visit(&self, key: &[u8], mut visit: impl FnMut(&T)) {
         self.search(0, self.entries.len(), key, &mut |value| {
             visit(value);
@@ -71,25 +71,25 @@ impl<T> RangeIndex<T> {
 
     fn find(&self, range: &KeyRange) -> Result<usize, usize> {
         self.entries.binary_search_by(|(entry, _)| {
-            entry.start.cmp(&range.start).then_with(|| order_of_ends(&entry.end, &range.end))
+            entry.start.cmp(&range.start).then_with(|| compare_ends(&entry.end, &range.end))
         })
     }
 
-    fn measure(&mut self, from: usize, to: usize) -> Option<usize> {
+    fn compute_max_ends(&mut self, from: usize, to: usize) -> Option<usize> {
         if from == to {
             return None;
         }
         let root = from.midpoint(to);
-        let sides = [self.measure(from, root), self.measure(root + 1, to)];
-        let further = |a: usize, b: usize| {
-            let ends = order_of_ends(&self.entries[a].0.end, &self.entries[b].0.end);
+        let sides = [self.compute_max_ends(from, root), self.compute_max_ends(root + 1, to)];
+        let greater_end = |a: usize, b: usize| {
+            let ends = compare_ends(&self.entries[a].0.end, &self.entries[b].0.end);
             if ends == Ordering::Less { b } else { a }
         };
-        self.furthest[root] = sides.into_iter().flatten().fold(root, further);
-        Some(self.furthest[root])
+        self.max_end[root] = sides.into_iter().flatten().fold(root, greater_end);
+        Some(self.max_end[root])
     }
 
-    /// Says whether to go on.
+    /// Searches the subtree `from..to`. Returns `false` if `visit` stopped the search.
     fn search(
         &self,
         from: usize,
@@ -97,13 +97,13 @@ impl<T> RangeIndex<T> {
         key: &[u8],
         visit: &mut impl FnMut(&T) -> bool,
     ) -> bool {
-        debug_assert!(!self.is_stale, "a search in an index that was changed");
+        debug_assert!(!self.is_stale, "the index must be refreshed before a search");
         if from == to {
             return true;
         }
         let root = from.midpoint(to);
         let reaches = |at: usize| self.entries[at].0.end.as_ref().is_none_or(|end| key < &end[..]);
-        if !reaches(self.furthest[root]) {
+        if !reaches(self.max_end[root]) {
             return true;
         }
         let (range, value) = &self.entries[root];
@@ -113,8 +113,8 @@ impl<T> RangeIndex<T> {
     }
 }
 
-/// No end is above all.
-fn order_of_ends(a: &Option<Bytes>, b: &Option<Bytes>) -> Ordering {
+/// Compares two range ends. An unbounded end is the greatest.
+fn compare_ends(a: &Option<Bytes>, b: &Option<Bytes>) -> Ordering {
     match (a, b) {
         (Some(a), Some(b)) => a.cmp(b),
         (a, b) => b.is_some().cmp(&a.is_some()),
@@ -129,7 +129,8 @@ mod tests {
 
     use super::*;
 
-    /// Short byte strings of few bytes, so that ranges overlap; 0xff among them, where prefixes have no end.
+    /// Generates short strings over a small alphabet, so that ranges overlap. It includes 0xff, for prefixes without an
+    /// upper bound.
     fn bytes() -> impl Strategy<Value = Bytes> {
         let byte = prop::sample::select(vec![0, b'a', b'b', 0xff]);
         prop::collection::vec(byte, 0..4).prop_map(Bytes::from)
@@ -146,9 +147,9 @@ mod tests {
     }
 
     proptest! {
-        /// The model asks every range.
+        /// The model is a linear scan of all ranges.
         #[test]
-        fn a_search_finds_what_asking_each_range_finds(
+        fn search_matches_a_linear_scan(
             steps in prop::collection::vec((range(), prop::bool::weighted(0.7), bytes()), 1..60),
         ) {
             let mut index = RangeIndex::default();
@@ -167,13 +168,13 @@ mod tests {
                 let mut found = Vec::new();
                 index.visit(&key, |value| found.push(*value));
                 found.sort_unstable();
-                let holds = |start: &Bytes, end: &Option<Bytes>| {
+                let contains = |start: &Bytes, end: &Option<Bytes>| {
                     KeyRange { start: start.clone(), end: end.clone() }.contains(&key)
                 };
-                let asked = model.iter().filter(|((start, end), _)| holds(start, end));
-                let mut expected: Vec<usize> = asked.map(|(_, number)| *number).collect();
+                let matching = model.iter().filter(|((start, end), _)| contains(start, end));
+                let mut expected: Vec<usize> = matching.map(|(_, number)| *number).collect();
                 expected.sort_unstable();
-                prop_assert_eq!(index.holds(&key), !expected.is_empty());
+                prop_assert_eq!(index.contains_key(&key), !expected.is_empty());
                 prop_assert_eq!(found, expected);
             }
         }

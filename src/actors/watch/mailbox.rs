@@ -1,167 +1,284 @@
-//! Where batches wait for one watcher: a bounded queue between the fan-out and a feed.
+//! The bounded queue between the fan-out and the feed of one watcher.
 //!
-//! The fan-out never waits. A queue that would become too long is cut instead: what is in it is let go at once, and
-//! the feed ends with the reason.
+//! The fan-out never waits. Small writes are queued as batches, and a watcher whose queue overflows with them is slow:
+//! its queue is dropped and its feed ends. A large write could overflow any queue, so the part that does not fit is
+//! queued as a [`Span`], from which the feed reads the events itself, at the pace of its client.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
+use tokio::time::Instant;
+
+use super::WatcherId;
+use super::budget::Share;
 use super::position::Position;
 use crate::actors::messages::{Batch, RequestError};
+use crate::storage::kv::{ChangeId, KvSnapshot};
 use crate::types::Revision;
 
-/// Events that wait for one watcher at most: about a second of a busy store.
+/// Maximum events in a mailbox: about as many as a busy store produces in a second.
 pub const MAX_EVENTS: usize = 16_384;
 
-/// Bytes that wait for one watcher at most, unless one batch has more. They are shared with others who watch the
-/// same; all together have a bound of their own.
+/// Maximum bytes of events in a mailbox. Events are shared between watchers, and their total has a limit of its own.
 pub const MAX_BYTES: usize = 8 * 1024 * 1024;
 
-/// See the module.
+/// Maximum spans in a mailbox.
+const MAX_SPANS: usize = 64;
+
+/// The longest time for which a watcher with a span may read nothing. A span keeps the pages of its snapshot from being
+/// reused.
+pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The maximum lifetime of a span.
+const MAX_SPAN_AGE: Duration = Duration::from_secs(600);
+
+/// Queue capacity that an empty mailbox keeps.
+const IDLE_CAPACITY: usize = 4;
+
+/// The changes of a snapshot from `from` on. The snapshot keeps them readable even if history is trimmed.
+#[derive(Clone)]
+pub struct Span {
+    pub state: KvSnapshot,
+    pub from: ChangeId,
+}
+
+/// The next entry of a mailbox.
+pub enum Item {
+    Batch(Arc<Batch>),
+    /// Stays in the mailbox until [`Mailbox::advance_span`] reaches its end.
+    Span(Span),
+}
+
+enum Queued {
+    /// A batch of events. `_share` charges the memory of its queue slot to the watchers' budget.
+    Batch {
+        batch: Arc<Batch>,
+        _share: Share,
+    },
+    Span {
+        span: Box<Span>,
+        queued_at: Instant,
+    },
+}
+
+/// The queue of one watcher.
 pub struct Mailbox {
-    /// That of all mailboxes.
     position: Arc<Position>,
-    inside: Mutex<Inside>,
+    inner: Mutex<Inner>,
 }
 
 #[derive(Default)]
-struct Inside {
-    batches: VecDeque<Arc<Batch>>,
+struct Inner {
+    queue: VecDeque<Queued>,
     events: usize,
     len_bytes: usize,
-    attached: Option<Revision>,
-    end: Option<End>,
-    reader: Option<Waker>,
+    spans: usize,
+    /// When the feed last made progress, while there are spans.
+    read_at: Option<Instant>,
+    attached_at: Option<Revision>,
+    end: Option<Termination>,
+    waker: Option<Waker>,
 }
 
-struct End {
+struct Termination {
     reason: RequestError,
-    /// All up to here was told before.
-    told: Revision,
+    /// All events up to this revision were delivered.
+    delivered: Revision,
 }
 
-/// The queue has no room.
+/// The queue is full.
 #[derive(Debug)]
 pub struct Overflow;
 
 impl Mailbox {
     pub fn new(position: Arc<Position>) -> Mailbox {
-        Mailbox { position, inside: Mutex::default() }
+        Mailbox { position, inner: Mutex::default() }
     }
 
-    /// Adds a batch, which must come after those before it.
-    pub fn push(&self, batch: &Arc<Batch>) -> Result<(), Overflow> {
-        let mut inside = self.lock();
-        if inside.end.is_some() {
+    /// Returns whether the mailbox is empty, or at most half full with `batch`. The other half is reserved for small writes.
+    pub fn has_spare_capacity(&self, batch: &Batch) -> bool {
+        let inner = self.lock();
+        inner.queue.is_empty()
+            || inner.events + batch.events.len() <= MAX_EVENTS / 2
+                && inner.len_bytes + batch.len_bytes() <= MAX_BYTES / 2
+    }
+
+    /// Appends a batch.
+    pub fn push(&self, batch: &Arc<Batch>, share: Share) -> Result<(), Overflow> {
+        let mut inner = self.lock();
+        if inner.end.is_some() {
             return Ok(());
         }
-        let (events, len_bytes) = (batch.events.len(), batch.len_bytes());
-        let is_full =
-            inside.events + events > MAX_EVENTS || inside.len_bytes + len_bytes > MAX_BYTES;
-        if is_full && !inside.batches.is_empty() {
+        let (events, len_bytes) = weight(batch);
+        if inner.events + events > MAX_EVENTS || inner.len_bytes + len_bytes > MAX_BYTES {
             return Err(Overflow);
         }
-        inside.events += events;
-        inside.len_bytes += len_bytes;
-        inside.batches.push_back(batch.clone());
-        wake(inside);
+        inner.events += events;
+        inner.len_bytes += len_bytes;
+        inner.queue.push_back(Queued::Batch { batch: batch.clone(), _share: share });
+        wake(inner);
         Ok(())
     }
 
-    /// Ends the feed, without what waits.
+    /// Appends a span.
+    pub fn push_span(&self, span: Span) -> Result<(), Overflow> {
+        let mut inner = self.lock();
+        if inner.end.is_some() {
+            return Ok(());
+        }
+        if inner.spans == MAX_SPANS {
+            return Err(Overflow);
+        }
+        let queued_at = Instant::now();
+        inner.spans += 1;
+        inner.read_at.get_or_insert(queued_at);
+        inner.queue.push_back(Queued::Span { span: Box::new(span), queued_at });
+        wake(inner);
+        Ok(())
+    }
+
+    /// Records that the feed has read the first span up to `next`, and removes the span if that is its end.
+    pub fn advance_span(&self, next: ChangeId) {
+        let mut inner = self.lock();
+        let Some(Queued::Span { span, .. }) = inner.queue.front_mut() else { return };
+        span.from = next;
+        if next.revision > span.state.revision() {
+            inner.spans -= 1;
+            inner.pop();
+        }
+        inner.note_read();
+    }
+
+    /// Returns whether the watcher has kept a span for too long, or `None` if it has no span.
+    pub fn is_stalled(&self) -> Option<bool> {
+        let inner = self.lock();
+        let is_expired = |queued: &Queued| matches!(queued, Queued::Span { queued_at, .. } if queued_at.elapsed() >= MAX_SPAN_AGE);
+        Some(inner.read_at?.elapsed() >= STALL_TIMEOUT || inner.queue.iter().any(is_expired))
+    }
+
+    /// Ends the feed and drops the queue.
     pub fn end(&self, reason: RequestError) {
         let position = self.position.get();
-        let mut inside = self.lock();
-        let told = inside.told(position);
-        inside.batches.clear();
-        (inside.events, inside.len_bytes) = (0, 0);
-        inside.end.get_or_insert(End { reason, told });
-        wake(inside);
+        let mut inner = self.lock();
+        let delivered = inner.delivered(position);
+        inner.queue = VecDeque::new();
+        (inner.events, inner.len_bytes, inner.spans, inner.read_at) = (0, 0, 0, None);
+        inner.end.get_or_insert(Termination { reason, delivered });
+        wake(inner);
     }
 
-    /// Says that all behind `position` comes here from now on.
+    /// Announces that all events after `position` will be queued here.
     pub fn attach(&self, position: Revision) {
-        let mut inside = self.lock();
-        inside.attached = Some(position);
-        wake(inside);
+        let mut inner = self.lock();
+        inner.attached_at = Some(position);
+        wake(inner);
     }
 
-    /// Bytes that wait.
+    /// Returns the bytes of the queued events.
     pub fn len_bytes(&self) -> usize {
         self.lock().len_bytes
     }
 
-    /// Up to where there is nothing that is still to be taken, if the mailbox is attached.
-    pub fn told(&self) -> Revision {
-        // Read first: what the mailbox then does not hold is of revisions after it.
+    /// Returns the revision up to which all events have left the queue. The mailbox must be attached.
+    pub fn delivered(&self) -> Revision {
+        // Read the position before the queue: any event up to it is then either still queued or already delivered.
         let position = self.position.get();
-        self.lock().told(position)
+        self.lock().delivered(position)
     }
 
-    /// Wakes the task when [`Mailbox::told`] may have grown without a batch.
-    pub fn wake_on_progress(&self, cx: &mut Context<'_>) {
-        self.position.wake_later(cx);
+    /// Wakes the task when [`Mailbox::delivered`] may have advanced without a batch.
+    pub fn wake_on_progress(&self, id: WatcherId, cx: &mut Context<'_>) {
+        self.position.register_waker(id, cx);
     }
 
-    /// Why the feed has to end, if it has.
-    pub fn ended(&self) -> Option<RequestError> {
+    /// Returns why the feed must end, if it must.
+    pub fn end_reason(&self) -> Option<RequestError> {
         self.lock().end.as_ref().map(|end| end.reason.clone())
     }
 
-    /// See [`Mailbox::attach`]; the reader is woken when that comes.
-    pub fn poll_attached(&self, cx: &mut Context<'_>) -> Poll<Revision> {
-        let mut inside = self.lock();
-        let attached = inside.attached;
-        attached.map_or_else(|| wait(&mut inside, cx), Poll::Ready)
+    /// Waits for [`Mailbox::attach`] or [`Mailbox::end`].
+    pub fn poll_attached(&self, cx: &mut Context<'_>) -> Poll<Result<Revision, RequestError>> {
+        let mut inner = self.lock();
+        match (&inner.end, inner.attached_at) {
+            (Some(end), _) => Poll::Ready(Err(end.reason.clone())),
+            (None, Some(position)) => Poll::Ready(Ok(position)),
+            (None, None) => wait(&mut inner, cx),
+        }
     }
 
-    /// The next batch, or why there are no more.
-    pub fn poll_next(&self, cx: &mut Context<'_>) -> Poll<Result<Arc<Batch>, RequestError>> {
-        let mut inside = self.lock();
-        if let Some(end) = &inside.end {
+    /// Returns the next item, or why there are no more.
+    pub fn poll_next(&self, cx: &mut Context<'_>) -> Poll<Result<Item, RequestError>> {
+        let mut inner = self.lock();
+        if let Some(end) = &inner.end {
             return Poll::Ready(Err(end.reason.clone()));
         }
-        match inside.batches.pop_front() {
-            Some(batch) => {
-                inside.events -= batch.events.len();
-                inside.len_bytes -= batch.len_bytes();
-                Poll::Ready(Ok(batch))
+        let batch = match inner.queue.front() {
+            None => return wait(&mut inner, cx),
+            Some(Queued::Span { span, .. }) => {
+                return Poll::Ready(Ok(Item::Span((**span).clone())));
             }
-            None => wait(&mut inside, cx),
-        }
+            Some(Queued::Batch { batch, .. }) => batch.clone(),
+        };
+        let (events, len_bytes) = weight(&batch);
+        inner.events -= events;
+        inner.len_bytes -= len_bytes;
+        inner.pop();
+        inner.note_read();
+        Poll::Ready(Ok(Item::Batch(batch)))
     }
 
-    /// The mailbox is whole after every statement, so a panic elsewhere does not spoil it.
-    fn lock(&self) -> MutexGuard<'_, Inside> {
-        self.inside.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Ignores poisoning: the mailbox is consistent after every statement.
+    fn lock(&self) -> MutexGuard<'_, Inner> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Inside {
-    /// See [`Mailbox::told`]. `position` is that of all mailboxes, or one before.
-    fn told(&self, position: Revision) -> Revision {
-        match (&self.end, self.batches.front()) {
-            (Some(end), _) => end.told,
-            (None, Some(next)) => next.events.first().map_or(next.through, |it| it.revision - 1),
+impl Inner {
+    /// See [`Mailbox::delivered`]. `position` is the fan-out's current position or an earlier one.
+    fn delivered(&self, position: Revision) -> Revision {
+        match (&self.end, self.queue.front()) {
+            (Some(end), _) => end.delivered,
+            (None, Some(Queued::Span { span, .. })) => span.from.revision - 1,
+            (None, Some(Queued::Batch { batch, .. })) => {
+                batch.events.first().map_or(batch.through, |event| event.revision - 1)
+            }
             (None, None) => position,
         }
     }
+
+    fn pop(&mut self) {
+        self.queue.pop_front();
+        if self.queue.is_empty() {
+            self.queue.shrink_to(IDLE_CAPACITY);
+        }
+    }
+
+    fn note_read(&mut self) {
+        self.read_at = (self.spans > 0).then(Instant::now);
+    }
 }
 
-fn wait<T>(inside: &mut Inside, cx: &mut Context<'_>) -> Poll<T> {
-    match &mut inside.reader {
-        Some(reader) => reader.clone_from(cx.waker()),
+/// Returns the events and bytes that a batch counts for against a mailbox's limits. The bytes are capped at half of the
+/// limit, so that a single large batch cannot overflow a mailbox.
+fn weight(batch: &Batch) -> (usize, usize) {
+    (batch.events.len(), batch.len_bytes().min(MAX_BYTES / 2))
+}
+
+fn wait<T>(inner: &mut Inner, cx: &mut Context<'_>) -> Poll<T> {
+    match &mut inner.waker {
+        Some(waker) => waker.clone_from(cx.waker()),
         none => *none = Some(cx.waker().clone()),
     }
     Poll::Pending
 }
 
-/// Wakes the reader when the lock is free again.
-fn wake(mut inside: MutexGuard<'_, Inside>) {
-    let reader = inside.reader.take();
-    drop(inside);
-    if let Some(reader) = reader {
-        reader.wake();
+/// Releases the lock, then wakes the reader.
+fn wake(mut inner: MutexGuard<'_, Inner>) {
+    let waker = inner.waker.take();
+    drop(inner);
+    if let Some(waker) = waker {
+        waker.wake();
     }
 }

@@ -1,16 +1,19 @@
-//! How far the mailboxes are filled, for feeds of quiet ranges: nothing else tells them that time goes on.
+//! The position of the fan-out: the revision up to which all events have been queued in the mailboxes. A feed whose
+//! range has no events reports this revision as its progress.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Waker};
 
+use super::WatcherId;
 use crate::types::Revision;
 
-/// See the module.
+/// The position of the fan-out, shared with all mailboxes.
 pub struct Position {
     revision: AtomicU64,
-    /// Who wants to know when it changes.
-    waiting: Mutex<Vec<Waker>>,
+    /// The watchers to wake when it advances.
+    waiting: Mutex<BTreeMap<WatcherId, Waker>>,
 }
 
 impl Position {
@@ -18,7 +21,7 @@ impl Position {
         Position { revision: AtomicU64::new(revision), waiting: Mutex::default() }
     }
 
-    /// All of this revision, and of those before it, is in the mailboxes.
+    /// Returns the revision up to which all events are in the mailboxes.
     pub fn get(&self) -> Revision {
         self.revision.load(Ordering::Acquire)
     }
@@ -26,18 +29,20 @@ impl Position {
     pub fn advance(&self, revision: Revision) {
         self.revision.store(revision, Ordering::Release);
         let waiting = std::mem::take(&mut *self.waiting());
-        waiting.into_iter().for_each(Waker::wake);
+        waiting.into_values().for_each(Waker::wake);
     }
 
-    /// Wakes the task at the next change.
-    pub fn wake_later(&self, cx: &mut Context<'_>) {
-        let mut waiting = self.waiting();
-        if !waiting.iter().any(|waker| waker.will_wake(cx.waker())) {
-            waiting.push(cx.waker().clone());
-        }
+    /// Wakes the task at the next advance.
+    pub fn register_waker(&self, id: WatcherId, cx: &mut Context<'_>) {
+        self.waiting().insert(id, cx.waker().clone());
     }
 
-    fn waiting(&self) -> MutexGuard<'_, Vec<Waker>> {
+    /// Drops the waker of a watcher that is gone.
+    pub fn remove_waker(&self, id: WatcherId) {
+        self.waiting().remove(&id);
+    }
+
+    fn waiting(&self) -> MutexGuard<'_, BTreeMap<WatcherId, Waker>> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,5 +1,6 @@
-//! The actor and its feeds over a real store in memory, against what the store tells of its whole history.
+//! Tests of the watch actor and its feeds on an in-memory store, checked against the store's own history.
 
+mod large;
 mod progress;
 
 use bytes::Bytes;
@@ -16,16 +17,16 @@ use crate::storage::kv::{Entry, Kv, Payload};
 use crate::storage::store::StoreOptions;
 use crate::types::{Command, Condition, Key, Lifetime, LogId, Operation, Outcome};
 
-/// How long anything may take, in the paused time of the tests.
-const PATIENCE: Duration = Duration::from_secs(600);
+/// The timeout of every wait, in the tests' paused time.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 
-const PROGRESS_EVERY: Duration = Duration::from_secs(15);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(15);
 
-/// What happened: revision, key, kind, and the value that was put.
-type Told = (Revision, Bytes, ChangeKind, Option<Bytes>);
+/// A delivered event: revision, key, kind, and the value of a put.
+type Delivered = (Revision, Bytes, ChangeKind, Option<Bytes>);
 
-/// A store, and the actor that tells of it.
-struct World {
+/// A store and its watch actor.
+struct Fixture {
     kv: Kv,
     next_index: u64,
     applied: watch::Sender<u64>,
@@ -33,14 +34,14 @@ struct World {
     actor: Addr<WatchActor>,
 }
 
-impl World {
-    fn new() -> World {
+impl Fixture {
+    fn new() -> Fixture {
         let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
-        let kv = Kv::open(disk, StoreOptions { cache_bytes: 16 << 20 }).expect("an empty disk");
+        let kv = Kv::open(disk, StoreOptions { cache_bytes: 16 << 20 }).unwrap();
         let (applied, changes) = watch::channel(0);
         let metrics = Arc::new(Metrics::new("test"));
         let actor = WatchActor::new(kv.reader(), changes, metrics.clone()).start();
-        World { kv, next_index: 0, applied, metrics, actor }
+        Fixture { kv, next_index: 0, applied, metrics, actor }
     }
 
     fn apply(&mut self, operations: Vec<Operation>) -> Vec<Outcome> {
@@ -50,7 +51,7 @@ impl World {
         });
         let entries: Vec<Entry> = entries.collect();
         self.next_index += entries.len() as u64;
-        let outcomes = self.kv.apply(entries).expect("no I/O fails");
+        let outcomes = self.kv.apply(entries).unwrap();
         self.applied.send_replace(self.next_index);
         outcomes
     }
@@ -59,18 +60,18 @@ impl World {
         self.kv.reader().snapshot().revision()
     }
 
-    async fn ask(&self, question: Watch) -> Result<Watching, RequestError> {
-        self.actor.send(question).await.expect("the actor lives")
+    async fn try_watch(&self, request: Watch) -> Result<Watching, RequestError> {
+        self.actor.send(request).await.expect("the actor is running")
     }
 
     async fn watch(&self, range: KeyRange, from: Option<Revision>) -> Feed {
-        self.ask(question(range, from)).await.expect("a watch").feed
+        self.try_watch(watch_request(range, from)).await.unwrap().feed
     }
 
-    /// What a watch of `range` from `from` on must have told.
-    fn history(&self, range: &KeyRange, from: Revision) -> Vec<Told> {
-        let changes = self.kv.reader().snapshot().changes(from, false).expect("a kept revision");
-        let changes = changes.map(|change| change.expect("a read"));
+    /// Returns the events that a watch of `range` from revision `from` must deliver.
+    fn history(&self, range: &KeyRange, from: Revision) -> Vec<Delivered> {
+        let changes = self.kv.reader().snapshot().changes(from, false).unwrap();
+        let changes = changes.map(|change| change.unwrap());
         let wanted = changes.filter(|change| range.contains(change.key.as_bytes()));
         wanted
             .map(|it| (it.revision, it.key.into_bytes(), it.kind, it.record.map(|r| r.value)))
@@ -78,8 +79,8 @@ impl World {
     }
 }
 
-fn question(range: KeyRange, from: Option<Revision>) -> Watch {
-    Watch { range, from, previous: false, progress_every: Some(PROGRESS_EVERY) }
+fn watch_request(range: KeyRange, from: Option<Revision>) -> Watch {
+    Watch { range, from, previous: false, progress_every: Some(PROGRESS_INTERVAL) }
 }
 
 fn all() -> KeyRange {
@@ -87,7 +88,7 @@ fn all() -> KeyRange {
 }
 
 fn key(text: &str) -> Key {
-    Key::new(Bytes::copy_from_slice(text.as_bytes())).expect("a short key")
+    Key::new(Bytes::copy_from_slice(text.as_bytes())).unwrap()
 }
 
 fn put(text: &str, value: impl Into<Bytes>) -> Operation {
@@ -99,57 +100,60 @@ fn put(text: &str, value: impl Into<Bytes>) -> Operation {
     }
 }
 
-fn told_by(batch: &Batch) -> impl Iterator<Item = Told> + '_ {
+fn events_of(batch: &Batch) -> impl Iterator<Item = Delivered> + '_ {
     batch.events.iter().map(|it| {
         let value = it.record.as_ref().map(|record| record.value.clone());
         (it.revision, it.key.clone().into_bytes(), it.kind, value)
     })
 }
 
-/// What `feed` has at hand, and what comes until it has told all `through` a revision.
-async fn told_through(feed: &mut Feed, through: Revision) -> Vec<Told> {
-    let mut told = Vec::new();
+/// Collects the events of `feed` until revision `through` is complete.
+async fn collect_through(feed: &mut Feed, through: Revision) -> Vec<Delivered> {
+    let mut delivered = Vec::new();
     loop {
-        let batch = timeout(PATIENCE, feed.next()).await.expect("in time");
-        let batch = batch.expect("no end").expect("no error");
-        told.extend(told_by(&batch));
+        let batch = timeout(WAIT_TIMEOUT, feed.next()).await.expect("in time");
+        let batch = batch.unwrap().unwrap();
+        delivered.extend(events_of(&batch));
         if batch.through >= through {
-            return told;
+            return delivered;
         }
     }
 }
 
-async fn end_of(feed: &mut Feed) -> RequestError {
+async fn final_error(feed: &mut Feed) -> RequestError {
     loop {
-        match timeout(PATIENCE, feed.next()).await.expect("in time") {
+        match timeout(WAIT_TIMEOUT, feed.next()).await.expect("in time") {
             Some(Ok(_)) => {}
             Some(Err(reason)) => return reason,
-            None => panic!("it ended without a reason"),
+            None => panic!("the feed ended without an error"),
         }
     }
 }
 
-/// A watcher that resumes like a client that knows nothing but ids.
+/// A watcher that resumes by revision alone, as a real client does.
 struct Client {
     range: KeyRange,
     from: Revision,
     feed: Feed,
-    told: Vec<Told>,
+    delivered: Vec<Delivered>,
     through: Revision,
 }
 
 impl Client {
-    fn take(&mut self, batch: &Batch) {
-        assert!(batch.through >= self.through, "the position went back");
-        let is_new = |(revision, ..): &Told| *revision > self.through;
-        assert!(told_by(batch).all(|told| is_new(&told)), "a whole revision came again");
-        self.told.extend(told_by(batch));
+    fn receive(&mut self, batch: &Batch) {
+        assert!(batch.through >= self.through, "the position moved backwards");
+        let is_new = |(revision, ..): &Delivered| *revision > self.through;
+        assert!(
+            events_of(batch).all(|delivered| is_new(&delivered)),
+            "a completed revision was delivered again"
+        );
+        self.delivered.extend(events_of(batch));
         self.through = batch.through;
     }
 
-    async fn resume(&mut self, world: &World) {
-        self.told.retain(|(revision, ..)| *revision <= self.through);
-        self.feed = world.watch(self.range.clone(), Some(self.through + 1)).await;
+    async fn resume(&mut self, fixture: &Fixture) {
+        self.delivered.retain(|(revision, ..)| *revision <= self.through);
+        self.feed = fixture.watch(self.range.clone(), Some(self.through + 1)).await;
     }
 }
 
@@ -176,112 +180,117 @@ fn random_operation(rng: &mut StdRng) -> Operation {
     }
 }
 
-/// Watchers of overlapping ranges that begin anywhere, are slow or quick, and break off at random points.
+/// Runs fast and slow watchers of overlapping ranges, which start and resume at random points.
 async fn watch_at_random(seed: u64) {
     let mut rng = StdRng::seed_from_u64(seed);
-    let mut world = World::new();
+    let mut fixture = Fixture::new();
     let mut clients: Vec<Client> = Vec::new();
     for _ in 0..100 {
         let count = rng.random_range(1..60);
-        world.apply((0..count).map(|_| random_operation(&mut rng)).collect());
+        fixture.apply((0..count).map(|_| random_operation(&mut rng)).collect());
         if clients.len() < 20 {
             let range = random_range(&mut rng);
-            let from = rng.random_range(1..world.revision() + 20);
-            let feed = world.watch(range.clone(), Some(from)).await;
-            clients.push(Client { range, from, feed, told: Vec::new(), through: from - 1 });
+            let from = rng.random_range(1..fixture.revision() + 20);
+            let feed = fixture.watch(range.clone(), Some(from)).await;
+            clients.push(Client { range, from, feed, delivered: Vec::new(), through: from - 1 });
         }
         for client in &mut clients {
             for _ in 0..rng.random_range(0..6) {
                 match client.feed.next().now_or_never() {
-                    Some(batch) => client.take(&batch.expect("no end").expect("no error")),
+                    Some(batch) => client.receive(&batch.unwrap().unwrap()),
                     None => tokio::task::yield_now().await,
                 }
             }
             if rng.random_bool(0.05) {
-                client.resume(&world).await;
+                client.resume(&fixture).await;
             }
         }
     }
-    let last = world.revision();
+    let last = fixture.revision();
     for client in &mut clients {
         while client.through < last {
-            let batch = timeout(PATIENCE, client.feed.next()).await.expect("in time");
-            client.take(&batch.expect("no end").expect("no error"));
+            let batch = timeout(WAIT_TIMEOUT, client.feed.next()).await.expect("in time");
+            client.receive(&batch.unwrap().unwrap());
         }
-        assert_eq!(client.told, world.history(&client.range, client.from));
+        assert_eq!(client.delivered, fixture.history(&client.range, client.from));
     }
 }
 
 #[test]
-fn a_watch_tells_each_change_once_and_in_order_wherever_it_breaks_off() {
-    for seed in 0..10 {
+fn resumed_watch_delivers_each_change_once_and_in_order() {
+    for seed in 0..conure_harness::test_size(3, 10) {
         println!("seed {seed}");
         in_paused_time(watch_at_random(seed));
     }
 }
 
-/// A revision of more keys than a piece of history, or a batch, has.
+/// The revision has more keys than a history chunk or a batch holds.
 #[test]
-fn a_large_revision_has_one_end() {
+fn large_revision_completes_only_with_its_last_batch() {
     in_paused_time(async {
-        let mut world = World::new();
-        world.apply((0..3_000).map(|n| put(&format!("k{n:04}"), "v")).collect());
-        let mut live = world.watch(all(), None).await;
+        let mut fixture = Fixture::new();
+        fixture.apply((0..3_000).map(|n| put(&format!("k{n:04}"), "v")).collect());
+        let mut live = fixture.watch(all(), None).await;
         assert!(live.next().now_or_never().is_none());
         sleep(Duration::from_millis(1)).await;
-        world.apply(vec![Operation::DeleteRange { range: all() }]);
-        let deleted = world.revision();
-        let mut history = world.watch(all(), Some(deleted)).await;
+        fixture.apply(vec![Operation::DeleteRange { range: all() }]);
+        let deleted = fixture.revision();
+        let mut history = fixture.watch(all(), Some(deleted)).await;
         for feed in [&mut live, &mut history] {
-            let mut told = Vec::new();
-            while told.len() < 3_000 {
-                let batch = timeout(PATIENCE, feed.next()).await.expect("in time");
-                let batch = batch.expect("no end").expect("no error");
-                told.extend(told_by(&batch));
-                let is_last = told.len() == 3_000;
-                assert_eq!(batch.through >= deleted, is_last, "{} were told", told.len());
+            let mut delivered = Vec::new();
+            while delivered.len() < 3_000 {
+                let batch = timeout(WAIT_TIMEOUT, feed.next()).await.expect("in time");
+                let batch = batch.unwrap().unwrap();
+                delivered.extend(events_of(&batch));
+                let is_last = delivered.len() == 3_000;
+                assert_eq!(
+                    batch.through >= deleted,
+                    is_last,
+                    "{} events were delivered",
+                    delivered.len()
+                );
             }
-            assert_eq!(told, world.history(&all(), deleted));
+            assert_eq!(delivered, fixture.history(&all(), deleted));
         }
     });
 }
 
 #[test]
-fn a_slow_watcher_is_cut_while_others_go_on() {
+fn slow_watcher_is_disconnected_while_others_continue() {
     in_paused_time(async {
-        let mut world = World::new();
-        let (mut slow, mut quick) =
-            (world.watch(all(), None).await, world.watch(all(), None).await);
-        assert!(slow.next().now_or_never().is_none() && quick.next().now_or_never().is_none());
-        // Their places are taken when the actor has had its turn.
+        let mut fixture = Fixture::new();
+        let (mut slow, mut fast) =
+            (fixture.watch(all(), None).await, fixture.watch(all(), None).await);
+        assert!(slow.next().now_or_never().is_none() && fast.next().now_or_never().is_none());
+        // The feeds are attached once the actor has run.
         sleep(Duration::from_millis(1)).await;
-        assert!(slow.next().now_or_never().is_none() && quick.next().now_or_never().is_none());
-        let mut told = Vec::new();
+        assert!(slow.next().now_or_never().is_none() && fast.next().now_or_never().is_none());
+        let mut delivered = Vec::new();
         for round in 0..=mailbox::MAX_EVENTS / 100 {
-            world.apply((0..100).map(|n| put("k", format!("{round}.{n}"))).collect());
-            told.extend(told_through(&mut quick, world.revision()).await);
+            fixture.apply((0..100).map(|n| put("k", format!("{round}.{n}"))).collect());
+            delivered.extend(collect_through(&mut fast, fixture.revision()).await);
         }
-        assert_eq!(end_of(&mut slow).await, RequestError::SlowWatcher);
-        assert_eq!(told, world.history(&all(), 1));
-        assert_eq!((world.metrics.watchers_cut.get(), world.metrics.watchers.get()), (1, 2));
+        assert_eq!(final_error(&mut slow).await, RequestError::SlowWatcher);
+        assert_eq!(delivered, fixture.history(&all(), 1));
+        assert_eq!((fixture.metrics.watchers_cut.get(), fixture.metrics.watchers.get()), (1, 2));
         drop(slow);
-        let last = world.revision();
-        world.apply(vec![put("k", "after")]);
-        assert_eq!(told_through(&mut quick, last + 1).await.len(), 1);
-        assert_eq!(world.metrics.watchers.get(), 1);
+        let last = fixture.revision();
+        fixture.apply(vec![put("k", "after")]);
+        assert_eq!(collect_through(&mut fast, last + 1).await.len(), 1);
+        assert_eq!(fixture.metrics.watchers.get(), 1);
     });
 }
 
-/// Each of them is within its own bound.
+/// Each watcher stays within its own limit.
 #[test]
-fn what_waits_for_all_watchers_together_is_bounded() {
+fn total_queued_bytes_are_bounded() {
     in_paused_time(async {
-        let mut world = World::new();
+        let mut fixture = Fixture::new();
         let value = Bytes::from(vec![b'v'; 1 << 20]);
-        let count = fanout::MAX_HELD_BYTES / value.len() + 10;
+        let count = fanout::MAX_TOTAL_QUEUED_BYTES / value.len() + 10;
         let mut feeds = Vec::new();
         for n in 0..count {
-            let mut feed = world.watch(KeyRange::prefix(format!("{n:04}")), None).await;
+            let mut feed = fixture.watch(KeyRange::prefix(format!("{n:04}")), None).await;
             assert!(feed.next().now_or_never().is_none());
             feeds.push(feed);
         }
@@ -290,143 +299,150 @@ fn what_waits_for_all_watchers_together_is_bounded() {
             assert!(feed.next().now_or_never().is_none());
         }
         for n in 0..count {
-            world.apply(vec![put(&format!("{n:04}"), value.clone())]);
+            fixture.apply(vec![put(&format!("{n:04}"), value.clone())]);
             sleep(Duration::from_millis(5)).await;
         }
-        let cut = world.metrics.watchers_cut.get();
-        assert!((10..20).contains(&cut), "{cut} were cut");
-        let told = feeds.iter_mut().map(|feed| feed.next().now_or_never());
-        let told = told.filter(|batch| matches!(batch, Some(Some(Ok(_))))).count();
-        assert_eq!(told as u64, count as u64 - cut);
+        let disconnected = fixture.metrics.watchers_cut.get();
+        assert!((10..20).contains(&disconnected), "{disconnected} watchers were disconnected");
+        let delivered = feeds.iter_mut().map(|feed| feed.next().now_or_never());
+        let delivered = delivered.filter(|batch| matches!(batch, Some(Some(Ok(_))))).count();
+        assert_eq!(delivered as u64, count as u64 - disconnected);
     });
 }
 
 #[test]
-fn a_silent_watch_says_how_far_it_has_come() {
+fn idle_watch_reports_progress() {
     in_paused_time(async {
-        let mut world = World::new();
-        let mut feed = world.watch(KeyRange::prefix("quiet"), None).await;
+        let mut fixture = Fixture::new();
+        let started = tokio::time::Instant::now();
+        let mut feed = fixture.watch(KeyRange::prefix("quiet"), None).await;
         assert!(feed.next().now_or_never().is_none());
         sleep(Duration::from_millis(1)).await;
         assert!(feed.next().now_or_never().is_none());
-        world.apply(vec![put("loud", "1"), put("loud", "2")]);
-        let began = tokio::time::Instant::now();
-        let batch = feed.next().await.expect("no end").expect("no error");
-        assert!(began.elapsed() >= PROGRESS_EVERY && batch.events.is_empty());
+        fixture.apply(vec![put("loud", "1"), put("loud", "2")]);
+        let batch = feed.next().await.unwrap().unwrap();
+        assert!(started.elapsed() >= PROGRESS_INTERVAL && batch.events.is_empty());
         assert_eq!(batch.through, 2);
     });
 }
 
 #[test]
-fn a_watch_waits_for_a_revision_to_come() {
+fn watch_waits_for_a_future_revision() {
     in_paused_time(async {
-        let mut world = World::new();
-        world.apply(vec![put("a", "1")]);
-        let mut feed = world.watch(all(), Some(4)).await;
+        let mut fixture = Fixture::new();
+        fixture.apply(vec![put("a", "1")]);
+        let mut feed = fixture.watch(all(), Some(4)).await;
         for n in 2..5 {
-            assert!(feed.next().now_or_never().is_none(), "revision {n} is not there");
-            world.apply(vec![put("a", n.to_string())]);
+            assert!(feed.next().now_or_never().is_none(), "revision {n} does not exist yet");
+            fixture.apply(vec![put("a", n.to_string())]);
             sleep(Duration::from_millis(5)).await;
         }
-        assert_eq!(told_through(&mut feed, 4).await, world.history(&all(), 4));
+        assert_eq!(collect_through(&mut feed, 4).await, fixture.history(&all(), 4));
     });
 }
 
 #[test]
-fn what_is_trimmed_is_refused_and_ends_a_watch() {
+fn trimmed_revision_is_refused_and_ends_a_watch() {
     in_paused_time(async {
-        let mut world = World::new();
-        world.apply(vec![put("a", "1"); 10]);
-        let mut behind = world.watch(all(), Some(1)).await;
+        let mut fixture = Fixture::new();
+        fixture.apply(vec![put("a", "1"); 10]);
+        let mut behind = fixture.watch(all(), Some(1)).await;
         for _ in 0..8 {
-            world.apply(vec![put("a", "1"); 10_000]);
+            fixture.apply(vec![put("a", "1"); 10_000]);
         }
-        let state = world.kv.reader().snapshot();
+        let state = fixture.kv.reader().snapshot();
         let reason = RequestError::RevisionTrimmed {
             oldest: state.oldest_revision() + 1,
             revision: state.revision(),
         };
-        assert_eq!(end_of(&mut behind).await, reason);
-        let refused = world.ask(question(all(), Some(state.oldest_revision()))).await;
+        assert_eq!(final_error(&mut behind).await, reason);
+        let refused = fixture.try_watch(watch_request(all(), Some(state.oldest_revision()))).await;
         assert_eq!(refused.err(), Some(reason));
-        assert!(world.ask(question(all(), Some(state.oldest_revision() + 1))).await.is_ok());
+        assert!(
+            fixture
+                .try_watch(watch_request(all(), Some(state.oldest_revision() + 1)))
+                .await
+                .is_ok()
+        );
     });
 }
 
 #[test]
-fn who_waits_for_what_is_kept_resumes_at_a_node_that_was_far_behind() {
+fn watch_of_a_retained_revision_resumes_after_a_snapshot_install() {
     in_paused_time(async {
-        let mut world = World::new();
-        world.apply(vec![put("a", "1")]);
-        let mut ahead = world.watch(all(), Some(80_000)).await;
+        let mut fixture = Fixture::new();
+        fixture.apply(vec![put("a", "1")]);
+        let mut ahead = fixture.watch(all(), Some(80_000)).await;
         assert!(ahead.next().now_or_never().is_none());
         sleep(Duration::from_millis(5)).await;
-        // All at once, as a snapshot does it: the hub sees the last state only.
+        // Skip the intermediate states, as a snapshot install does: the actor sees only the last one.
+        fixture.kv.reader().watch_backlog().clear();
         for _ in 0..8 {
-            world.apply(vec![put("a", "1"); 10_000]);
+            fixture.apply(vec![put("a", "1"); 10_000]);
         }
-        assert!(world.kv.reader().snapshot().oldest_revision() > 1);
-        assert!(matches!(end_of(&mut ahead).await, RequestError::NotReady { .. }));
-        let mut resumed = world.watch(all(), Some(80_000)).await;
-        assert_eq!(told_through(&mut resumed, 80_001).await, world.history(&all(), 80_000));
+        assert!(fixture.kv.reader().snapshot().oldest_revision() > 1);
+        assert!(matches!(final_error(&mut ahead).await, RequestError::NotReady { .. }));
+        let mut resumed = fixture.watch(all(), Some(80_000)).await;
+        assert_eq!(collect_through(&mut resumed, 80_001).await, fixture.history(&all(), 80_000));
     });
 }
 
 #[test]
-fn a_watch_ends_with_the_life_of_the_store_and_with_the_node() {
+fn watch_ends_on_store_wipe_and_on_shutdown() {
     in_paused_time(async {
-        let mut world = World::new();
-        world.apply(vec![put("a", "1")]);
-        let mut live = world.watch(all(), None).await;
+        let mut fixture = Fixture::new();
+        fixture.apply(vec![put("a", "1")]);
+        let mut live = fixture.watch(all(), None).await;
         assert!(live.next().now_or_never().is_none());
         sleep(Duration::from_millis(1)).await;
-        let mut history = world.watch(all(), Some(1)).await;
-        world.kv.wipe().expect("no I/O fails");
-        world.applied.send_replace(0);
+        let mut history = fixture.watch(all(), Some(1)).await;
+        fixture.kv.wipe().unwrap();
+        fixture.applied.send_replace(0);
         for feed in [&mut live, &mut history] {
-            assert_eq!(end_of(feed).await, new_life());
+            assert_eq!(final_error(feed).await, store_reset_error());
             assert!(feed.next().await.is_none());
         }
-        let mut live = world.watch(all(), None).await;
-        let mut history = world.watch(all(), Some(1)).await;
+        let mut live = fixture.watch(all(), None).await;
+        let mut history = fixture.watch(all(), Some(1)).await;
         assert!(live.next().now_or_never().is_none());
-        world.actor.send(Close).await.expect("the actor lives");
+        fixture.actor.send(Close).await.expect("the actor is running");
         for feed in [&mut live, &mut history] {
-            assert_eq!(end_of(feed).await, closing());
+            assert_eq!(final_error(feed).await, shutdown_error());
         }
     });
 }
 
-/// Prefixes within prefixes: every change is of ten watches, nine of which are of that key's branch alone.
+/// The prefixes are nested, so every change matches several watches, most of them specific to its key's branch.
 #[test]
-fn a_thousand_watchers_of_overlapping_prefixes_are_told_what_is_theirs() {
+#[ignore = "long: compares 1,000 watches with the history"]
+fn thousand_overlapping_watchers_each_get_their_events() {
     in_paused_time(async {
-        let mut world = World::new();
+        let mut fixture = Fixture::new();
         let prefix = |n: usize| format!("{n:03}").chars().rev().collect::<String>();
         let mut feeds = Vec::new();
         for n in 0..1_000 {
             let prefix = prefix(n);
             let range = KeyRange::prefix(prefix[..n % 4].to_owned());
-            let mut feed = world.watch(range.clone(), None).await;
+            let mut feed = fixture.watch(range.clone(), None).await;
             assert!(feed.next().now_or_never().is_none());
             feeds.push((range, feed));
         }
         sleep(Duration::from_millis(50)).await;
         for round in 0..10 {
             let puts = (0..100).map(|n| put(&prefix((n * 37 + round) % 1_000), "v"));
-            world.apply(puts.collect());
+            fixture.apply(puts.collect());
         }
-        let last = world.revision();
+        let last = fixture.revision();
         for (range, feed) in &mut feeds {
-            let history = world.history(range, 1);
-            let mut told = Vec::new();
-            while told.len() < history.len() {
-                let batch = timeout(PATIENCE, feed.next()).await.expect("in time");
-                let batch = batch.expect("no end").expect("no error");
+            let history = fixture.history(range, 1);
+            let mut delivered = Vec::new();
+            while delivered.len() < history.len() {
+                let batch = timeout(WAIT_TIMEOUT, feed.next()).await.expect("in time");
+                let batch = batch.unwrap().unwrap();
                 assert!(batch.through <= last);
-                told.extend(told_by(&batch));
+                delivered.extend(events_of(&batch));
             }
-            assert_eq!(told, history);
+            assert_eq!(delivered, history);
         }
     });
 }

@@ -1,14 +1,14 @@
-//! `conure-db cert`: certificates for nodes and users, by a CA of one's own in a directory.
+//! `conure-db cert`: issues certificates for nodes and users from a private CA that is kept in a directory.
 //!
 //! ```text
-//! certs/ca.crt  ca.key        the CA; ca.key stays where it is made
-//!      /ca.key.former         the keys of those before it, which revoke what they have signed
-//!      /issued                which certificate was made for whom, so that all of a name are revoked
-//!      /crl.pem               those that were
-//!      /node1/                what node1 gets as its `tls_dir`: ca.crt, tls.crt, tls.key
+//! certs/ca.crt  ca.key        the CA; ca.key never leaves this machine
+//!      /ca.key.former         the keys of previous CAs, needed to revoke the certificates they signed
+//!      /issued                serial numbers and names, so that all certificates of a name can be revoked
+//!      /crl.pem               the certificate revocation lists
+//!      /node1/                the `tls_dir` of node1: ca.crt, tls.crt, tls.key
 //! ```
 //!
-//! Each machine has a directory of its own, so that nobody copies the key of the CA along with the rest.
+//! Each machine gets its own subdirectory, so that the CA's key is not copied along by accident.
 
 mod authority;
 
@@ -21,49 +21,50 @@ use std::process::ExitCode;
 use clap::Subcommand;
 use rustls::pki_types::ServerName;
 
-use self::authority::{Authority, Made, Whose};
+use self::authority::{Authority, IssuedCertificate, Subject};
 
-/// Make certificates, with which nodes encrypt what they say, and clients and nodes know whom they speak with
+/// Generate TLS certificates for nodes and users
 ///
-/// First the CA, then one certificate for each node, whose directory becomes `--tls-dir` on its machine.
+/// Create the CA first, then one certificate per node. Copy each node's directory to its machine and pass it as
+/// `--tls-dir`.
 #[derive(clap::Args)]
 pub struct Args {
     #[command(subcommand)]
-    what: What,
+    command: CertCommand,
 }
 
 #[derive(Subcommand)]
-enum What {
-    /// Make the CA that signs all others
+enum CertCommand {
+    /// Create the certificate authority (CA) that signs all other certificates
     Ca {
         #[command(flatten)]
         target: Target,
-        /// Make a new CA beside the one that there is, which stays trusted
+        /// Add a new CA for a rotation; the existing CA stays trusted
         #[arg(long)]
         add: bool,
     },
-    /// Make the certificate of a node
+    /// Issue a certificate for a node
     Node {
-        /// Name of the node, its node_id
+        /// Name of the node (its node_id)
         name: String,
-        /// Names and IP addresses at which others reach it; localhost is always among them
+        /// Host names and IP addresses at which the node is reached; localhost is always included
         hosts: Vec<String>,
-        /// For several nodes, as pods of one template are: whoever is at one of the hosts may use it
+        /// Issue one certificate that any node at one of the hosts may use, such as the pods of a StatefulSet
         #[arg(long)]
         shared: bool,
         #[command(flatten)]
         target: Target,
     },
-    /// Make the certificate by which a user signs in
+    /// Issue a client certificate with which a user authenticates
     User {
         /// Name of the user
         name: String,
         #[command(flatten)]
         target: Target,
     },
-    /// Revoke all certificates of a name, by a list for the nodes
+    /// Revoke all certificates of a node or user, by writing a revocation list (crl.pem) for the nodes
     Revoke {
-        /// Node or user
+        /// Name of the node or user
         name: String,
         /// Directory of the CA
         #[arg(long, value_name = "DIR", default_value = "certs")]
@@ -76,51 +77,60 @@ struct Target {
     /// Directory of the CA
     #[arg(long, value_name = "DIR", default_value = "certs")]
     dir: PathBuf,
-    /// Replace what is there
+    /// Overwrite existing files
     #[arg(long)]
     force: bool,
 }
 
-/// The keys of CAs that were replaced, the newest first.
-const FORMER_KEYS: &str = "ca.key.former";
+/// The file with the keys of previous CAs, newest first.
+const PREVIOUS_KEYS_FILE: &str = "ca.key.former";
 
-/// Why a certificate was not made.
+/// An error of `conure-db cert`.
 #[derive(Debug, thiserror::Error)]
 pub enum CertError {
-    #[error("cannot {doing} {}: {source}", .path.display())]
-    Io { doing: &'static str, path: PathBuf, source: io::Error },
-    #[error("{} is there already; --force replaces it", .0.display())]
+    #[error("cannot {action} {}: {source}", .path.display())]
+    Io { action: &'static str, path: PathBuf, source: io::Error },
+    #[error("{} already exists; use --force to replace it", .0.display())]
     Exists(PathBuf),
     #[error(
-        "there is a CA in {}: --add makes another one beside it, and --force one in its place, with which no certificate of \
-         before counts", .0.display()
+        "a CA already exists in {}; use --add to add a second one, or --force to replace it and invalidate \
+         all certificates that it signed", .0.display()
     )]
-    HasAuthority(PathBuf),
-    #[error("there is no CA in {}: `conure-db cert ca --dir {}` makes one", .0.display(), .0.display())]
+    AuthorityExists(PathBuf),
+    #[error("no CA found in {}; create one with `conure-db cert ca --dir {}`", .0.display(), .0.display())]
     NoAuthority(PathBuf),
-    #[error("{0:?} is no name of a node or a user: 1 to 64 of A-Z a-z 0-9 . _ -")]
-    Name(String),
+    #[error("invalid node or user name {0:?}: expected 1 to 64 characters from A-Z a-z 0-9 . _ -")]
+    InvalidName(String),
     #[error(
-        "{0:?} is no host: name it as others do, such as node1.example or 10.0.0.1, without a port"
+        "invalid host {0:?}: expected a host name or IP address without a port, such as node1.example or 10.0.0.1"
     )]
-    Host(String),
-    #[error("no certificate was made for {name} in {}", .dir.display())]
+    InvalidHost(String),
+    #[error(
+        "the wildcard {0} would match no host: it needs at least two labels after `*.`, such as {0}.default.svc; or list \
+         each host"
+    )]
+    ShortWildcard(String),
+    #[error("no certificate was issued for {name} in {}", .dir.display())]
     NotIssued { name: String, dir: PathBuf },
     #[error("{}: {source}", .path.display())]
     Certificate { path: PathBuf, source: rcgen::Error },
 }
 
 pub fn run(args: &Args) -> ExitCode {
-    let done = match &args.what {
-        What::Ca { target, add } => make_authority(target, *add),
-        What::Node { name, hosts, shared: false, target } => make(target, name, Whose::Node, hosts),
-        What::Node { name, hosts, shared: true, target } => make(target, name, Whose::Nodes, hosts),
-        What::User { name, target } => make(target, name, Whose::User, &[]),
-        What::Revoke { name, dir } => revoke(dir, name),
+    let result = match &args.command {
+        CertCommand::Ca { target, add } => create_authority(target, *add),
+        CertCommand::Node { name, hosts, shared: false, target } => {
+            issue(target, name, Subject::Node, hosts)
+        }
+        CertCommand::Node { name, hosts, shared: true, target } => {
+            issue(target, name, Subject::SharedByNodes, hosts)
+        }
+        CertCommand::User { name, target } => issue(target, name, Subject::User, &[]),
+        CertCommand::Revoke { name, dir } => revoke(dir, name),
     };
-    match done {
-        Ok(said) => {
-            println!("{said}");
+    match result {
+        Ok(message) => {
+            println!("{message}");
             ExitCode::SUCCESS
         }
         Err(error) => {
@@ -130,36 +140,36 @@ pub fn run(args: &Args) -> ExitCode {
     }
 }
 
-/// Makes a CA in a directory, and below it one for each of these nodes of this machine.
-pub fn make_all(dir: &Path, nodes: &[&str]) -> Result<(), CertError> {
+/// Creates a CA in `dir`, and a subdirectory with a certificate for each of these local nodes.
+pub fn create_all(dir: &Path, nodes: &[&str]) -> Result<(), CertError> {
     let target = Target { dir: dir.to_owned(), force: false };
-    make_authority(&target, false)?;
-    nodes.iter().try_for_each(|name| make(&target, name, Whose::Node, &[]).map(drop))
+    create_authority(&target, false)?;
+    nodes.iter().try_for_each(|name| issue(&target, name, Subject::Node, &[]).map(drop))
 }
 
-fn make_authority(target: &Target, add: bool) -> Result<String, CertError> {
+fn create_authority(target: &Target, add: bool) -> Result<String, CertError> {
     let (dir, crt, key) = (&target.dir, target.dir.join("ca.crt"), target.dir.join("ca.key"));
     if key.exists() && !target.force && !add {
-        return Err(CertError::HasAuthority(dir.clone()));
+        return Err(CertError::AuthorityExists(dir.clone()));
     }
-    let (made, until) = Authority::make()?;
-    let mut trusted = made.certificate;
+    let (authority_cert, expiry_date) = Authority::create()?;
+    let mut trusted = authority_cert.certificate;
     if add && crt.exists() {
-        // By the former keys their certificates can still be revoked.
-        write(&dir.join(FORMER_KEYS), &authority::keys(dir)?, Access::Owner)?;
+        // Keep the previous keys, so that the certificates they signed can still be revoked.
+        write(&dir.join(PREVIOUS_KEYS_FILE), &authority::keys(dir)?, ReadableBy::Owner)?;
         trusted.push_str(&read(&crt)?);
     }
-    fs::create_dir_all(dir).map_err(io_at("make", dir))?;
-    write(&key, &made.key, Access::Owner)?;
-    write(&crt, &trusted, Access::All)?;
+    fs::create_dir_all(dir).map_err(io_error("create", dir))?;
+    write(&key, &authority_cert.key, ReadableBy::Owner)?;
+    write(&crt, &trusted, ReadableBy::All)?;
     Ok(match add {
         true => format!(
-            "{} has the new CA and the former one. Put it into the tls_dir of every node, and give it to clients; then make new \
-             certificates with `conure-db cert node NAME HOST … --force`",
+            "{} now contains the new CA and the previous one. Copy it into the tls_dir of every node and to \
+             all clients, then reissue the certificates with `conure-db cert node NAME HOST … --force`",
             crt.display()
         ),
         false => format!(
-            "{} is the CA until {until}. Keep {} where nobody else reads it. Next: `conure-db cert node NAME HOST … --dir {}`",
+            "Created the CA {}, valid until {expiry_date}. Keep {} secret. Next: `conure-db cert node NAME HOST … --dir {}`",
             crt.display(),
             key.display(),
             dir.display()
@@ -167,61 +177,75 @@ fn make_authority(target: &Target, add: bool) -> Result<String, CertError> {
     })
 }
 
-fn make(target: &Target, name: &str, whose: Whose, hosts: &[String]) -> Result<String, CertError> {
+fn issue(
+    target: &Target,
+    name: &str,
+    subject: Subject,
+    hosts: &[String],
+) -> Result<String, CertError> {
     if !conuredb::types::is_node_name(name) {
-        return Err(CertError::Name(name.to_owned()));
+        return Err(CertError::InvalidName(name.to_owned()));
     }
     let is_host = |host: &&String| {
         let host = host.strip_prefix("*.").unwrap_or(host);
         ServerName::try_from(host).is_ok()
     };
     if let Some(host) = hosts.iter().find(|host| !is_host(host)) {
-        return Err(CertError::Host(host.clone()));
+        return Err(CertError::InvalidHost(host.clone()));
     }
-    let (dir, home) = (&target.dir, target.dir.join(name));
-    let crt = home.join("tls.crt");
+    let is_short = |host: &&String| {
+        host.strip_prefix("*.").is_some_and(|domain| !domain.trim_end_matches('.').contains('.'))
+    };
+    if let Some(host) = hosts.iter().find(is_short) {
+        return Err(CertError::ShortWildcard(host.clone()));
+    }
+    let (dir, cert_dir) = (&target.dir, target.dir.join(name));
+    let crt = cert_dir.join("tls.crt");
     if crt.exists() && !target.force {
         return Err(CertError::Exists(crt));
     }
-    let Made { certificate, key, until, serial } =
-        Authority::open(dir)?.sign(name, whose, hosts)?;
+    let IssuedCertificate { certificate, key, expiry_date, serial } =
+        Authority::open(dir)?.sign(name, subject, hosts)?;
     let issued = dir.join("issued");
-    let mut list = read_if_there(&issued)?;
+    let mut list = read_if_exists(&issued)?;
     list.push_str(&format!("{serial} {name}\n"));
-    write(&issued, &list, Access::All)?;
-    fs::create_dir_all(&home).map_err(io_at("make", &home))?;
-    write(&home.join("ca.crt"), &read(&dir.join("ca.crt"))?, Access::All)?;
-    write(&home.join("tls.key"), &key, Access::Owner)?;
-    write(&crt, &certificate, Access::All)?;
-    Ok(match whose {
-        Whose::Node => format!(
-            "{} is for {name} until {until}. Copy it to the machine of {name}, and start the node with --tls-dir",
-            home.display()
+    write(&issued, &list, ReadableBy::All)?;
+    fs::create_dir_all(&cert_dir).map_err(io_error("create", &cert_dir))?;
+    write(&cert_dir.join("ca.crt"), &read(&dir.join("ca.crt"))?, ReadableBy::All)?;
+    write(&cert_dir.join("tls.key"), &key, ReadableBy::Owner)?;
+    write(&crt, &certificate, ReadableBy::All)?;
+    Ok(match subject {
+        Subject::Node => format!(
+            "Created {} for node {name}, valid until {expiry_date}. Copy it to the machine of {name}, and start the \
+             node with --tls-dir",
+            cert_dir.display()
         ),
-        Whose::Nodes => format!(
-            "{} is for the nodes at {} until {until}. Give it to each as its --tls-dir",
-            home.display(),
+        Subject::SharedByNodes => format!(
+            "Created {} for the nodes at {}, valid until {expiry_date}. Pass it to each of them as --tls-dir",
+            cert_dir.display(),
             hosts.join(", ")
         ),
-        Whose::User => format!("{} is for {name} until {until}", home.display()),
+        Subject::User => {
+            format!("Created {} for user {name}, valid until {expiry_date}", cert_dir.display())
+        }
     })
 }
 
 fn revoke(dir: &Path, name: &str) -> Result<String, CertError> {
-    let list = read_if_there(&dir.join("issued"))?;
+    let list = read_if_exists(&dir.join("issued"))?;
     let serial_of = |line: &str| {
-        let (serial, of) = line.split_once(' ')?;
-        (of == name).then(|| serial.to_owned())
+        let (serial, issued_to) = line.split_once(' ')?;
+        (issued_to == name).then(|| serial.to_owned())
     };
     let serials: Vec<String> = list.lines().filter_map(serial_of).collect();
     if serials.is_empty() {
         return Err(CertError::NotIssued { name: name.to_owned(), dir: dir.to_owned() });
     }
     let path = dir.join("crl.pem");
-    let revoked = authority::revoke(dir, &serials, &read_if_there(&path)?)?;
-    write(&path, &revoked, Access::All)?;
+    let revoked = authority::revoke(dir, &serials, &read_if_exists(&path)?)?;
+    write(&path, &revoked, ReadableBy::All)?;
     Ok(format!(
-        "{} revokes {} of {name}. Put it into the tls_dir of every node, which reads it within seconds",
+        "{} revokes {} of {name}. Copy it into the tls_dir of every node; nodes reload it within seconds",
         path.display(),
         match serials.len() {
             1 => "the certificate".to_owned(),
@@ -230,40 +254,41 @@ fn revoke(dir: &Path, name: &str) -> Result<String, CertError> {
     ))
 }
 
-fn io_at<'a>(doing: &'static str, path: &'a Path) -> impl Fn(io::Error) -> CertError + 'a {
-    move |source| CertError::Io { doing, path: path.to_owned(), source }
+fn io_error<'a>(action: &'static str, path: &'a Path) -> impl Fn(io::Error) -> CertError + 'a {
+    move |source| CertError::Io { action, path: path.to_owned(), source }
 }
 
 fn read(path: &Path) -> Result<String, CertError> {
-    fs::read_to_string(path).map_err(io_at("read", path))
+    fs::read_to_string(path).map_err(io_error("read", path))
 }
 
-/// The text of a file; none of one that was not made yet.
-fn read_if_there(path: &Path) -> Result<String, CertError> {
+/// Reads a file, or returns an empty string if it does not exist.
+fn read_if_exists(path: &Path) -> Result<String, CertError> {
     if path.exists() { read(path) } else { Ok(String::new()) }
 }
 
-/// Who may read a file.
-enum Access {
+/// The read permissions of a file.
+enum ReadableBy {
     Owner,
     All,
 }
 
-/// Replaces a file as a whole: a node may be reading it.
-fn write(path: &Path, text: &str, access: Access) -> Result<(), CertError> {
-    let mode = match access {
-        Access::Owner => 0o600,
-        Access::All => 0o644,
+/// Replaces a file atomically, since a node may be reading it.
+fn write(path: &Path, text: &str, readable_by: ReadableBy) -> Result<(), CertError> {
+    let mode = match readable_by {
+        ReadableBy::Owner => 0o600,
+        ReadableBy::All => 0o644,
     };
-    let beside = path.with_added_extension("new");
+    let temporary = path.with_added_extension("new");
     let written = (|| {
-        if beside.exists() {
-            fs::remove_file(&beside)?;
+        if temporary.exists() {
+            fs::remove_file(&temporary)?;
         }
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&beside)?;
+        let mut file =
+            OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
-        fs::rename(&beside, path)
+        fs::rename(&temporary, path)
     })();
-    written.map_err(io_at("write", path))
+    written.map_err(io_error("write", path))
 }

@@ -1,4 +1,4 @@
-//! `conure-db check`: is this data directory sound, and if not, what of it is damaged?
+//! `conure-db check`: verifies a data directory and reports any corruption.
 
 use std::io::{self, Write};
 use std::process::ExitCode;
@@ -7,39 +7,43 @@ use conuredb::storage::inspect::survey::{Finding, StoreSurvey, Survey, survey};
 use conuredb::types::LogId;
 use serde_json::{Value, json};
 
-use crate::offline::{DataDir, Failure, Verdict, count, or, say, size, span, tree_name, vote};
+use crate::offline::{
+    DataDir, Failure, Verdict, display_or, format_count, format_key_span, format_size, format_vote,
+    run_tool, tree_name,
+};
 
-/// Check a data directory: every page, every log record
+/// Check a stopped node's data directory for corruption
 ///
-/// Exits with 0 when all is sound, 1 when something is damaged, 2 when the directory cannot be opened.
+/// Verifies every page and every log record. Exit codes: 0 if the data is intact, 1 if it is corrupt, 2 if the
+/// directory cannot be opened.
 #[derive(clap::Args)]
 pub struct Args {
     #[command(flatten)]
     dir: DataDir,
-    /// Print one JSON object
+    /// Print the result as one JSON object
     #[arg(long)]
     json: bool,
 }
 
 pub fn run(args: &Args) -> ExitCode {
-    say(|out| {
-        let surveyed = args.dir.open().map_err(Failure::unopened).and_then(|disk| {
+    run_tool(|out| {
+        let surveyed = args.dir.open().map_err(Failure::cannot_open).and_then(|disk| {
             let surveyed = survey(&disk);
-            surveyed.map_err(Failure::unopened)
+            surveyed.map_err(Failure::cannot_open)
         });
         let survey = match surveyed {
-            Err(Failure::Unopened(reason)) if args.json => {
+            Err(Failure::CannotOpen(reason)) if args.json => {
                 writeln!(out, "{}", json!({ "status": "unopened", "error": reason }))?;
-                return Err(Failure::Unopened(reason));
+                return Err(Failure::CannotOpen(reason));
             }
             surveyed => surveyed?,
         };
         if args.json {
-            writeln!(out, "{}", object(&survey))?;
+            writeln!(out, "{}", to_json(&survey))?;
         } else {
             print(out, &survey, &args.dir.data_dir.display().to_string())?;
         }
-        Ok(if survey.findings.is_empty() { Verdict::Sound } else { Verdict::Damaged })
+        Ok(if survey.findings.is_empty() { Verdict::Intact } else { Verdict::Corrupt })
     })
 }
 
@@ -54,22 +58,22 @@ fn print(out: &mut dyn Write, survey: &Survey, directory: &str) -> io::Result<()
     }
     print_log(out, survey)?;
     match &survey.store {
-        None => writeln!(out, "store     none that can be opened")?,
+        None => writeln!(out, "store     missing or cannot be opened")?,
         Some(store) => print_store(out, store)?,
     }
     for finding in &survey.findings {
-        writeln!(out, "DAMAGED   {}", sentence(finding))?;
+        writeln!(out, "DAMAGED   {}", format_finding(finding))?;
     }
     if survey.unlisted > 0 {
-        writeln!(out, "DAMAGED   and {} more places in the store", survey.unlisted)?;
+        writeln!(out, "DAMAGED   and {} more findings in the store", survey.unlisted)?;
     }
     if survey.findings.is_empty() {
         return writeln!(out, "{directory} is sound");
     }
     writeln!(
         out,
-        "{directory} is damaged. Check the disk; then move the directory away and let the node join its cluster \
-         again with an empty one, or restore a backup"
+        "{directory} is damaged. Check the disk. Then move the directory away and let the node rejoin its \
+         cluster with an empty one, or restore a backup"
     )
 }
 
@@ -79,30 +83,31 @@ fn print_log(out: &mut dyn Write, survey: &Survey) -> io::Result<()> {
     let records: u64 = log.segments.iter().map(|segment| segment.records).sum();
     writeln!(
         out,
-        "log       {}, {}, {records} records, {}",
-        count(log.segments.len(), "segment"),
-        size(bytes),
-        count(log.spares, "spare")
+        "log       {}, {}, {}, {}",
+        format_count(log.segments.len(), "segment"),
+        format_size(bytes),
+        format_count(records, "record"),
+        format_count(log.spares, "spare")
     )?;
     writeln!(
         out,
         "          first entry {}, last {}, purged {}, vote {}",
-        or(log.first_index, "none"),
-        or(log.state.last, "none"),
-        or(log.state.purged, "none"),
-        or(log.state.vote.as_deref().map(vote), "none")
+        display_or(log.first_index, "none"),
+        display_or(log.state.last, "none"),
+        display_or(log.state.purged, "none"),
+        display_or(log.state.vote.as_deref().map(format_vote), "none")
     )?;
     if !log.leftover.is_empty() {
         writeln!(
             out,
             "          to be removed at the next start: {}",
-            count(log.leftover.len(), "purged segment")
+            format_count(log.leftover.len(), "purged segment")
         )?;
     }
     if let Some(torn) = &log.torn {
         writeln!(
             out,
-            "          {} is torn at byte {}: the next start cuts off what was never acknowledged",
+            "          {} has a torn write at byte {}: the next start truncates it; it was never acknowledged",
             torn.segment, torn.offset
         )?;
     }
@@ -113,18 +118,18 @@ fn print_store(out: &mut dyn Write, store: &StoreSurvey) -> io::Result<()> {
     writeln!(
         out,
         "store     {} of {} live, {} free; checkpoint {}, transaction {}",
-        or(live_bytes(store).map(size), "an unknown part"),
-        size(store.file_bytes),
-        or(store.free_bytes.map(size), "an unknown part"),
+        display_or(live_bytes(store).map(format_size), "an unknown part"),
+        format_size(store.file_bytes),
+        display_or(store.free_bytes.map(format_size), "an unknown part"),
         store.meta.sequence,
         store.meta.root.txn
     )?;
     writeln!(
         out,
         "          applied {}, revision {}, {}",
-        or(store.metadata.applied, "nothing"),
+        display_or(store.metadata.applied, "nothing"),
         store.metadata.revision,
-        count(store.metadata.sessions, "session")
+        format_count(store.metadata.sessions, "session")
     )?;
     writeln!(
         out,
@@ -151,25 +156,26 @@ fn live_bytes(store: &StoreSurvey) -> Option<u64> {
     store.free_bytes.map(|free| store.end_bytes() - free)
 }
 
-/// Where, which part of what, and what is wrong with it.
-fn sentence(finding: &Finding) -> String {
-    let mut place = format!("{}, byte {}", finding.file, finding.offset);
+/// Formats a finding: its location, the affected data, and the problem.
+fn format_finding(finding: &Finding) -> String {
+    let mut location = format!("{}, byte {}", finding.file, finding.offset);
     if let Some(page) = finding.page {
-        place += &format!(", page {page}");
+        location += &format!(", page {page}");
     }
     if let Some((tree, keys)) = &finding.tree {
-        place += &format!(", tree {} {}, {}", tree.index(), tree_name(*tree), span(keys));
+        location +=
+            &format!(", tree {} {}, {}", tree.index(), tree_name(*tree), format_key_span(keys));
     }
     if let Some(entry) = finding.entry {
-        place += &format!(", entry {entry}");
+        location += &format!(", entry {entry}");
     }
-    format!("{place}: {}", finding.problem)
+    format!("{location}: {}", finding.problem)
 }
 
-fn object(survey: &Survey) -> Value {
+fn to_json(survey: &Survey) -> Value {
     json!({
         "status": if survey.findings.is_empty() { "sound" } else { "damaged" },
-        "findings": survey.findings.iter().map(finding_object).collect::<Vec<_>>(),
+        "findings": survey.findings.iter().map(finding_json).collect::<Vec<_>>(),
         "unlisted_findings": survey.unlisted,
         "identity": survey.identity.as_ref().map(|identity| json!({
             "name": identity.name,
@@ -177,12 +183,12 @@ fn object(survey: &Survey) -> Value {
             "cluster_id": identity.cluster_id.to_string(),
             "standing": format!("{:?}", identity.standing).to_lowercase(),
         })),
-        "log": log_object(survey),
-        "store": survey.store.as_ref().map(store_object),
+        "log": log_json(survey),
+        "store": survey.store.as_ref().map(store_json),
     })
 }
 
-fn finding_object(finding: &Finding) -> Value {
+fn finding_json(finding: &Finding) -> Value {
     let text = |bytes: &[u8]| bytes.escape_ascii().to_string();
     json!({
         "file": finding.file,
@@ -198,7 +204,7 @@ fn finding_object(finding: &Finding) -> Value {
     })
 }
 
-fn log_object(survey: &Survey) -> Value {
+fn log_json(survey: &Survey) -> Value {
     let log = &survey.log;
     json!({
         "segments": log.segments.iter().map(|segment| json!({
@@ -212,12 +218,12 @@ fn log_object(survey: &Survey) -> Value {
         "first_index": log.first_index,
         "last": log_id(log.state.last),
         "purged": log_id(log.state.purged),
-        "vote": log.state.vote.as_deref().map(vote),
+        "vote": log.state.vote.as_deref().map(format_vote),
         "torn": log.torn.as_ref().map(|torn| json!({ "file": torn.segment, "offset": torn.offset })),
     })
 }
 
-fn store_object(store: &StoreSurvey) -> Value {
+fn store_json(store: &StoreSurvey) -> Value {
     let trees = store.trees.iter().filter(|(_, tree, _)| tree.root.is_some());
     json!({
         "file_bytes": store.file_bytes,

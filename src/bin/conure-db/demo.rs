@@ -1,15 +1,15 @@
-//! `conure-db demo`: a cluster to play with, in this process, and a shell on it.
+//! `conure-db demo`: runs a cluster inside this process for experiments, with a shell connected to it.
 //!
 //! ```text
-//! cluster    the nodes, each on a thread with an actix system of its own; kill and start
-//! links      the network between them, which can be cut by pair
-//! commands   what the shell can do to them: nodes, kill, start, partition, heal
-//! journal    their log, a file
+//! cluster    the nodes, each on its own thread with its own actix system; kill and start
+//! links      the network between them, which can be partitioned pair by pair
+//! commands   additional shell commands: nodes, kill, start, partition, heal
+//! journal    the log file of all nodes
 //! ```
 //!
-//! The nodes are those that `conure-db` runs, on real files and real sockets of this machine's loopback; a kill drops
-//! one where it stands (`actors::node`). However the demo ends, but for SIGKILL, it takes its data with it unless
-//! `--keep` says otherwise.
+//! The nodes are the same as those that `conure-db` runs, with real files and real loopback sockets. The `kill` command
+//! stops a node abruptly, as a crash would (see `actors::node`). On every exit except by SIGKILL, the demo removes its
+//! data unless `--keep` is given.
 
 mod cluster;
 mod commands;
@@ -31,36 +31,36 @@ use tokio::signal::unix::{SignalKind, signal};
 use cluster::Cluster;
 use commands::Commands;
 
-/// How long the shell looks for a node that answers: all may have been killed.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// Time for which the shell keeps trying to reach a node. All of them may have been killed.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a command may take: a write to a node that was cut off waits for that node to give it up (5 s) before
-/// another one is asked.
-const TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout of a command. A write to a partitioned node waits for that node to time out (5 s) before another node is
+/// tried.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What a shell's exit status adds to the number of the signal that ended a program.
-const BY_SIGNAL: i32 = 128;
+/// Offset that Unix shells add to a signal number to form the exit status.
+const SIGNAL_EXIT_BASE: i32 = 128;
 
-/// Run a cluster of several nodes here, with a shell to kill and part them
+/// Run a local demo cluster, with a shell to kill and partition nodes
 #[derive(clap::Args)]
 pub struct Args {
-    /// Nodes of the cluster, 1 to 9
+    /// Number of nodes, 1 to 9
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=9))]
     nodes: u8,
 
-    /// Keep the data when the demo ends, and close the nodes in order
+    /// Shut the nodes down gracefully and keep their data on exit
     #[arg(long)]
     keep: bool,
 
-    /// Make certificates, and have the nodes speak TLS with clients and with each other
+    /// Generate certificates, and use TLS between nodes and for clients
     #[arg(long)]
     tls: bool,
 
-    /// Open no shell; run until Ctrl-C or SIGTERM
+    /// Do not open a shell; run until Ctrl-C or SIGTERM
     #[arg(long)]
     no_shell: bool,
 
-    /// What the nodes log, into a file beside their data
+    /// Log filter of the nodes; the log file is next to their data
     #[arg(long, value_name = "FILTER", default_value = "info")]
     log_level: String,
 }
@@ -77,47 +77,50 @@ pub fn run(args: &Args) -> ExitCode {
 
 fn demo(args: &Args) -> Result<ExitCode, String> {
     let failed = |what: &'static str| move |error: io::Error| format!("{what}: {error}");
-    let home = tempfile::Builder::new().prefix("conure-demo-").tempdir();
-    let home =
-        home.map_err(failed("cannot make a temporary directory (TMPDIR names its place)"))?;
-    let path_of_log = home.path().join("log");
-    let log =
-        journal::open(&path_of_log, &args.log_level).map_err(failed("cannot open the log"))?;
+    let temp_dir = tempfile::Builder::new().prefix("conure-demo-").tempdir();
+    let temp_dir = temp_dir.map_err(failed(
+        "cannot create a temporary directory (set TMPDIR to choose its location)",
+    ))?;
+    let log_path = temp_dir.path().join("log");
+    let log = journal::open(&log_path, &args.log_level).map_err(failed("cannot open the log"))?;
     let cluster =
-        Cluster::new(args.nodes.into(), home.path(), log).map_err(failed("no free port"))?;
-    let cluster = if args.tls { cluster.with_tls(&home.path().join("certs"))? } else { cluster };
+        Cluster::new(args.nodes.into(), temp_dir.path(), log).map_err(failed("no free port"))?;
+    let cluster =
+        if args.tls { cluster.with_tls(&temp_dir.path().join("certs"))? } else { cluster };
     let cluster = Arc::new(cluster);
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     let runtime = runtime.map_err(failed("cannot start threads"))?;
 
-    let is_prompt = Arc::new(AtomicBool::new(false));
-    let ending = Arc::new(Ending {
+    let is_interactive = Arc::new(AtomicBool::new(false));
+    let cleanup = Arc::new(Cleanup {
         cluster: cluster.clone(),
-        home: Mutex::new(Some(home)),
+        temp_dir: Mutex::new(Some(temp_dir)),
         keep: args.keep,
     });
-    runtime.spawn(end_by_signal(ending.clone(), is_prompt.clone()));
+    runtime.spawn(exit_on_signal(cleanup.clone(), is_interactive.clone()));
 
-    let done = runtime.block_on(start_all(&cluster)).and_then(|()| {
-        let told = tell_of(&cluster, &path_of_log.display().to_string());
+    let result = runtime.block_on(start_all(&cluster)).and_then(|()| {
+        let summary = describe(&cluster, &log_path.display().to_string());
         match args.no_shell {
             true => {
-                println!("{told}");
-                io::stdout().flush().map_err(failed("cannot write"))?;
+                println!("{summary}");
+                io::stdout().flush().map_err(failed("cannot write to standard output"))?;
                 // A signal ends the process.
                 runtime.block_on(std::future::pending::<()>());
                 Ok(ExitCode::SUCCESS)
             }
             false => {
-                eprintln!("{told}\nAlso: nodes, kill ID, start ID, partition ID [ID], heal.");
-                is_prompt.store(shell::is_interactive(), Ordering::Relaxed);
+                eprintln!(
+                    "{summary}\nDemo commands: nodes, kill ID, start ID, partition ID [ID], heal."
+                );
+                is_interactive.store(shell::is_interactive(), Ordering::Relaxed);
                 open_shell(&runtime, &cluster)
             }
         }
     });
-    runtime.block_on(ending.end());
-    done
+    runtime.block_on(cleanup.run());
+    result
 }
 
 async fn start_all(cluster: &Cluster) -> Result<(), String> {
@@ -125,11 +128,11 @@ async fn start_all(cluster: &Cluster) -> Result<(), String> {
     for number in 0..cluster.count() {
         cluster.start(number).await?;
     }
-    cluster.formed().await
+    cluster.wait_until_formed().await
 }
 
-/// Where everything is.
-fn tell_of(cluster: &Cluster, log: &str) -> String {
+/// Describes the nodes' URLs and directories and the path of the log.
+fn describe(cluster: &Cluster, log: &str) -> String {
     let mut text = String::new();
     for number in 0..cluster.count() {
         let (name, url) = (cluster.name(number), cluster.url(number));
@@ -143,8 +146,8 @@ fn tell_of(cluster: &Cluster, log: &str) -> String {
 
 fn open_shell(runtime: &Runtime, cluster: &Arc<Cluster>) -> Result<ExitCode, String> {
     let options = ClientOptions {
-        patience: PATIENCE,
-        timeout: TIMEOUT,
+        patience: RECONNECT_TIMEOUT,
+        timeout: COMMAND_TIMEOUT,
         ..ClientOptions::new(rand::random())
     };
     let client = cluster.client(options)?;
@@ -157,46 +160,55 @@ fn open_shell(runtime: &Runtime, cluster: &Arc<Cluster>) -> Result<ExitCode, Str
     })
 }
 
-/// Tells the person. After a hangup there is nobody left to tell, and the demo has to end all the same.
+/// Prints to standard error, ignoring errors: after a hangup the terminal is gone, and the demo must still shut down.
 fn note(text: &str) {
     let _ = writeln!(io::stderr(), "{text}");
 }
 
-/// What is done once, however the demo ends.
-struct Ending {
+/// The cleanup that runs once, however the demo exits.
+struct Cleanup {
     cluster: Arc<Cluster>,
-    /// Taken by whoever ends the demo.
-    home: Mutex<Option<TempDir>>,
+    /// Taken by the first caller of `run`.
+    temp_dir: Mutex<Option<TempDir>>,
     keep: bool,
 }
 
-impl Ending {
-    /// Ends the nodes and removes their data. Where that is being done already, waits for the end of the process.
-    async fn end(&self) {
-        let home = self.home.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let Some(home) = home else { return std::future::pending().await };
+impl Cleanup {
+    /// Stops the nodes and removes their data, unless it is to be kept. If cleanup is already in progress, waits for
+    /// the process to exit.
+    async fn run(&self) {
+        let temp_dir = self.temp_dir.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let Some(temp_dir) = temp_dir else { return std::future::pending().await };
         if self.keep {
             self.cluster.close_all().await;
-            let path = home.keep();
-            note(&format!("the data is kept: conure-db check --data-dir {}/node1", path.display()));
+            let path = temp_dir.keep();
+            note(&format!(
+                "the data was kept; check it with: conure-db check --data-dir {}/node1",
+                path.display()
+            ));
             return;
         }
         self.cluster.kill_all().await;
-        let path = home.path().to_owned();
-        if let Err(error) = home.close() {
-            note(&format!("conure-db: {} is left behind: {error}", path.display()));
+        let path = temp_dir.path().to_owned();
+        if let Err(error) = temp_dir.close() {
+            note(&format!("conure-db: failed to remove {}: {error}", path.display()));
         }
     }
 }
 
-/// Ends the demo when a signal asks for it. At a prompt SIGINT is the terminal's Ctrl-C, which ends a command.
-async fn end_by_signal(ending: Arc<Ending>, is_prompt: Arc<AtomicBool>) {
-    let by = |kind: SignalKind| (signal(kind), kind.as_raw_value());
-    let ((interrupt, int), (terminate, term), (hangup, hup)) =
-        (by(SignalKind::interrupt()), by(SignalKind::terminate()), by(SignalKind::hangup()));
+/// Shuts the demo down on a signal. At the prompt, SIGINT is the terminal's Ctrl-C and only interrupts a command.
+async fn exit_on_signal(cleanup: Arc<Cleanup>, is_interactive: Arc<AtomicBool>) {
+    let listen = |kind: SignalKind| (signal(kind), kind.as_raw_value());
+    let ((interrupt, int), (terminate, term), (hangup, hup)) = (
+        listen(SignalKind::interrupt()),
+        listen(SignalKind::terminate()),
+        listen(SignalKind::hangup()),
+    );
     let (Ok(mut interrupt), Ok(mut terminate), Ok(mut hangup)) = (interrupt, terminate, hangup)
     else {
-        log::error!("cannot wait for signals: a signal leaves the data behind");
+        log::error!(
+            "failed to install signal handlers; the data will not be removed if a signal ends the demo"
+        );
         return;
     };
     let number = loop {
@@ -205,11 +217,11 @@ async fn end_by_signal(ending: Arc<Ending>, is_prompt: Arc<AtomicBool>) {
             _ = terminate.recv() => term,
             _ = hangup.recv() => hup,
         };
-        if number != int || !is_prompt.load(Ordering::Relaxed) {
+        if number != int || !is_interactive.load(Ordering::Relaxed) {
             break number;
         }
     };
-    ending.end().await;
+    cleanup.run().await;
     shell::restore_terminal();
-    std::process::exit(BY_SIGNAL + number);
+    std::process::exit(SIGNAL_EXIT_BASE + number);
 }

@@ -1,50 +1,59 @@
-//! Nodes of an eventually consistent store: one of its own (`kvs`), or one beside a node of a Raft cluster, whose members
-//! it follows (`eventual: true`).
+//! Nodes of an eventually consistent store: either standalone (`kvs`), or alongside a node of a Raft cluster whose
+//! membership the store follows (`eventual: true`).
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use actix::Arbiter;
 use conuredb::actors::messages::GetMembers;
-use conuredb::actors::messages::replica::{AddReplica, GetReplicas, Leave, Replicas};
+use conuredb::actors::messages::replica::{
+    FollowCluster, GetLives, GetReplicas, Leave, ReplicaAdmin, Replicas,
+};
 use conuredb::actors::messages::{Gateway, Members};
 use conuredb::actors::node::{Environment, Node, NodeOptions, Threads};
 use conuredb::actors::peer::handshake::Secret;
-use conuredb::actors::peer::net::Nowhere;
+use conuredb::actors::peer::net::NoNetwork;
 use conuredb::actors::replica::ReplicaOptions;
 use conuredb::config::kvs::KvsConfig;
 use conuredb::config::{Config, HttpAddr};
 use conuredb::metrics::Metrics;
-use conuredb::os::courier::HttpCourier;
+use conuredb::os::replica_transport::HttpTransport;
 use conuredb::os::tls::Tls;
 use conuredb::os::{OsClock, OsRandom, process};
 use conuredb::storage::disk::Disk;
 use conuredb::storage::store::StoreOptions;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
-use crate::serve::{node_options, runtime_of};
+use crate::serve::{enforce_explicit_history_limits, node_options, runtime_of};
 
-/// Keys and values of one message to another node.
-const PIECE_BYTES: usize = 4 << 20;
+/// Size limit for the keys and values in one message to another node.
+const MAX_CHUNK_BYTES: usize = 4 << 20;
 
-/// Memory for the pages of a store beside another one.
+/// Page cache size of a store that runs alongside a Raft node.
 const CACHE_BYTES: usize = 32 << 20;
 
-/// How often the members of the Raft cluster are looked at.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// Interval for polling the membership of the Raft cluster.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// For so many looks in a row the leader has to miss a node among its members before that has to leave.
-const PATIENCE: u32 = 30;
+/// Number of consecutive polls in which a replica must be absent from the Raft cluster's membership before the Raft
+/// leader removes it from the eventually consistent store.
+const MAX_ABSENT_POLLS: u32 = 30;
 
-/// A node's part among the others.
-pub struct EventualPart {
+/// Maximum time for which a starting node delays serving requests until replication has started. If that takes longer,
+/// the node serves requests anyway, and reports that it is `syncing`.
+const START_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The replication settings of an eventually consistent node.
+pub struct EventualSettings {
     pub replica: ReplicaOptions,
     pub is_read_only: bool,
+    /// Warnings to log once logging is set up.
+    pub warnings: Vec<String>,
 }
 
-impl EventualPart {
-    /// That of a node with this configuration file.
-    pub fn of(config: KvsConfig) -> EventualPart {
+impl EventualSettings {
+    /// Builds the settings from a KVS configuration file.
+    pub fn from_config(config: KvsConfig) -> EventualSettings {
         let replica = ReplicaOptions {
             address: config.address(),
             name: config.node_id,
@@ -54,25 +63,33 @@ impl EventualPart {
             proof_pause: config.sync_interval,
             walk_pause: config.catchup_interval,
             patience: config.bootstrap_max_age,
-            piece_bytes: PIECE_BYTES,
+            piece_bytes: MAX_CHUNK_BYTES,
             piece_pause: (config.throttle_delay, config.fetch_delay),
         };
-        EventualPart { replica, is_read_only: config.read_only }
+        EventualSettings { replica, is_read_only: config.read_only, warnings: Vec::new() }
+    }
+
+    /// Returns the replica's options, with the advertised address if one is set.
+    pub fn into_replica_options(self, config: &Config) -> ReplicaOptions {
+        let advertised = config.http_advertise_addr.as_ref().map(replica_address);
+        ReplicaOptions { address: advertised.unwrap_or(self.replica.address), ..self.replica }
     }
 }
 
-/// What differs in the options of such a node.
-pub fn alone(mut options: NodeOptions) -> NodeOptions {
+/// Adapts the node options for an eventually consistent node, which stores its data in a private single-node Raft
+/// cluster.
+pub fn single_node_options(mut options: NodeOptions) -> NodeOptions {
     options.is_eventual = true;
-    // Nobody else leads, or hears of it.
+    // The timing can be slow: there is no other candidate and no follower.
     options.timing.heartbeat_interval = Duration::from_secs(1);
     options.timing.election_timeout_min = Duration::from_secs(2);
     options.timing.election_timeout_max = Duration::from_secs(3);
     options
 }
 
-/// Has a node speak with the others, at this path of their addresses.
-pub fn speak(
+/// Starts replication, which sends its requests to the URL path `path` of other nodes. Waits until the node accepts
+/// writes, or knows that it must fetch the data of its seeds first.
+pub async fn start_replication(
     node: &mut Node,
     options: &NodeOptions,
     replica: ReplicaOptions,
@@ -80,36 +97,40 @@ pub fn speak(
     tls: Option<&Arc<Tls>>,
 ) -> Result<(), String> {
     let replica = ReplicaOptions { secret: options.secret.clone(), ..replica };
-    let courier = Arc::new(HttpCourier::new(path, tls)?);
-    node.start_replica(replica, courier, Arc::new(OsClock), Arc::new(OsRandom));
+    let transport = Arc::new(HttpTransport::new(path, tls)?);
+    node.start_replica(replica, transport, Arc::new(OsClock), Arc::new(OsRandom));
+    if let Some(replicas) = node.gateway().replica {
+        // `GetLives` is answered only once replication has started. Its result is not needed.
+        let _ = timeout(START_TIMEOUT, replicas.lives.send(GetLives)).await;
+    }
     Ok(())
 }
 
-/// The eventually consistent side of a node of a Raft cluster.
-pub struct Beside {
+/// The eventually consistent store that runs alongside a Raft node.
+pub struct CompanionStore {
     pub node: Node,
     pub metrics: Arc<Metrics>,
     consensus: Arbiter,
 }
 
-impl Beside {
-    /// Starts it on a disk of its own.
+impl CompanionStore {
+    /// Starts the store on its own disk.
     pub async fn start(
         config: &Config,
         disk: Arc<dyn Disk>,
-        around: &Environment,
+        env: &Environment,
         cluster: Gateway,
         tls: Option<&Arc<Tls>>,
-    ) -> Result<Beside, String> {
+    ) -> Result<CompanionStore, String> {
         let metrics = Arc::new(Metrics::new(env!("CARGO_PKG_VERSION")));
         metrics.sample_by(process::sampler(disk.clone()));
         let consensus = Arbiter::new();
-        let around = Environment {
+        let env = Environment {
             disk,
-            network: Arc::new(Nowhere),
+            network: Arc::new(NoNetwork),
             runtime: runtime_of(&consensus).await?,
             metrics: metrics.clone(),
-            ..around.clone()
+            ..env.clone()
         };
         let options = NodeOptions {
             founds: true,
@@ -117,18 +138,20 @@ impl Beside {
             cluster: Vec::new(),
             store: StoreOptions { cache_bytes: CACHE_BYTES },
             threads: Threads::Dedicated { consensus: consensus.handle() },
-            ..alone(node_options(config, consensus.handle()))
+            ..single_node_options(node_options(config, consensus.handle()))
         };
         let mut node =
-            Node::start(options.clone(), around).await.map_err(|error| error.to_string())?;
-        let EventualPart { replica, .. } = EventualPart::of(KvsConfig::of(&config.node_id));
+            Node::start(options.clone(), env).await.map_err(|error| error.to_string())?;
+        enforce_explicit_history_limits(&node, config);
+        let EventualSettings { replica, .. } =
+            EventualSettings::from_config(KvsConfig::for_host(&config.node_id));
         let replica =
             ReplicaOptions { address: replica_address(&config.http_advertise()), ..replica };
-        speak(&mut node, &options, replica, "/eventual/members/sync", tls)?;
-        if let Some(replicas) = node.gateway().replica {
-            actix::spawn(follow(cluster, replicas, config.node_id.clone()));
+        start_replication(&mut node, &options, replica, "/eventual/members/sync", tls).await?;
+        if let Some((replicas, admin)) = node.gateway().replica.zip(node.replica_admin()) {
+            actix::spawn(follow_membership(cluster, replicas, admin, config.node_id.clone()));
         }
-        Ok(Beside { node, metrics, consensus })
+        Ok(CompanionStore { node, metrics, consensus })
     }
 
     pub async fn close(self) {
@@ -137,45 +160,48 @@ impl Beside {
     }
 }
 
-/// As nodes of such a store name each other: a host and a port, or a URL of HTTPS.
-fn replica_address(of: &HttpAddr) -> String {
-    if of.is_https { of.to_string() } else { of.at.to_string() }
+/// Formats an address as replicas refer to each other: `host:port`, or an HTTPS URL.
+fn replica_address(address: &HttpAddr) -> String {
+    if address.is_https { address.to_string() } else { address.at.to_string() }
 }
 
-/// Has the members of the Raft cluster, and no others, be those of the store.
-async fn follow(cluster: Gateway, replicas: Replicas, own: String) {
-    let mut missed = std::collections::BTreeMap::new();
+/// Keeps the store's membership equal to that of the Raft cluster.
+async fn follow_membership(
+    cluster: Gateway,
+    replicas: Replicas,
+    admin: ReplicaAdmin,
+    own_name: String,
+) {
+    let mut absent_polls = std::collections::BTreeMap::new();
     loop {
-        sleep(LOOK_EVERY).await;
-        let (members, known) =
+        sleep(POLL_INTERVAL).await;
+        let (members, known_replicas) =
             (cluster.members.send(GetMembers), replicas.members.send(GetReplicas));
-        let (Ok(Members { leader, members }), Ok(known)) = tokio::join!(members, known) else {
+        let (Ok(Members { leader, members }), Ok(known_replicas)) =
+            tokio::join!(members, known_replicas)
+        else {
             return;
         };
-        let is_in = |name: &String| members.iter().any(|member| member.name == *name);
-        if !is_in(&own) {
+        let is_member = |name: &String| members.iter().any(|member| member.name == *name);
+        if !is_member(&own_name) {
             continue;
         }
-        for member in members.iter().filter(|it| it.name != own) {
-            if !known.iter().any(|replica| replica.name == member.name && !replica.is_missing)
-                && let Ok(address) = member.http_addr.parse()
-            {
-                // One that does not answer is asked again.
-                let address = replica_address(&address);
-                let _ = replicas.add.send(AddReplica { address }).await;
-            }
-        }
-        if leader.is_none_or(|leader| leader.name != own) {
-            missed.clear();
+        let others = members.iter().filter(|member| member.name != own_name).filter_map(|member| {
+            Some((member.name.clone(), replica_address(&member.http_addr.parse().ok()?)))
+        });
+        let cluster = (cluster.state)().cluster_id;
+        let _ = admin.follow.send(FollowCluster { cluster, members: others.collect() }).await;
+        if leader.is_none_or(|leader| leader.name != own_name) {
+            absent_polls.clear();
             continue;
         }
-        for replica in known.iter().filter(|replica| !is_in(&replica.name)) {
-            let looks: &mut u32 = missed.entry(replica.name.clone()).or_default();
-            *looks += 1;
-            if *looks >= PATIENCE {
+        for replica in known_replicas.iter().filter(|replica| !is_member(&replica.name)) {
+            let polls: &mut u32 = absent_polls.entry(replica.name.clone()).or_default();
+            *polls += 1;
+            if *polls >= MAX_ABSENT_POLLS {
                 let _ = replicas.leave.send(Leave { name: Some(replica.name.clone()) }).await;
             }
         }
-        missed.retain(|name, _| !is_in(name));
+        absent_polls.retain(|name, _| !is_member(name));
     }
 }

@@ -1,36 +1,36 @@
-//! `conure-db restore --from-etcd`: a data directory made of what etcd held.
+//! `conure-db restore --from-etcd`, and the detection of etcd's data directories.
 
 use std::fs::{File, TryLockError};
-use std::io::Write;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use conuredb::storage::backup::etcd::{EtcdError, FromEtcd, restore_etcd};
 use conuredb::storage::backup::restore::{NewNode, RestoreError};
 use conuredb::storage::bolt::read::BoltError;
-use conuredb::storage::disk::{Disk, FileDisk};
 use conuredb::storage::store::StoreOptions;
+use conuredb::storage::{identity, kv};
 
-use crate::backup::{RestoreArgs, damaged, new_node, unopened, word};
-use crate::offline::{Failure, Verdict, count};
+use crate::backup::{
+    RestoreArgs, format_finding, new_node, read_error, report_bad_input, shell_quote,
+};
+use crate::offline::{Failure, Verdict, format_count, open_target};
 
-/// Where an etcd has its database, from its data directory and from the one inside.
-const DATABASES: [&str; 3] = ["member/snap/db", "snap/db", "db"];
+/// The path of etcd's database file relative to each directory that the user may give: etcd's data directory, `member`,
+/// or `member/snap`.
+const DATABASE_PATHS: [&str; 3] = ["member/snap/db", "snap/db", "db"];
 
-pub fn run(args: &RestoreArgs, given: &Path, out: &mut dyn Write) -> Result<Verdict, Failure> {
-    let path = database(given).map_err(Failure::Unopened)?;
-    let file = open(&path).map_err(Failure::Unopened)?;
-    if args.data_dir.join(DATABASES[0]).exists() {
-        let taken = args.data_dir.display();
-        let why = format!("{taken} is the data directory of an etcd: name a new one by --data-dir");
-        return Err(Failure::Unopened(why));
-    }
-    let disk: Arc<dyn Disk> = Arc::new(FileDisk::open(&args.data_dir).map_err(Failure::unopened)?);
+/// Relative paths whose existence identifies etcd's data directory, or its `member` subdirectory.
+const MARKERS: [&str; 3] = ["member/snap", "member/wal", "snap/db"];
+
+pub fn run(args: &RestoreArgs, source: &Path, out: &mut dyn Write) -> Result<Verdict, Failure> {
+    let path = find_database(source).map_err(Failure::CannotOpen)?;
+    let file = open(&path).map_err(Failure::CannotOpen)?;
+    let disk = open_target(&args.data_dir)?;
     let node = new_node(&args.node_id)?;
     match restore_etcd(&disk, StoreOptions::default(), &node, file) {
-        Ok(new) => {
-            out.write_all(restored(args, &path, &node, &new).as_bytes())?;
-            Ok(Verdict::Sound)
+        Ok(outcome) => {
+            out.write_all(describe_restore(args, &path, &node, &outcome).as_bytes())?;
+            Ok(Verdict::Intact)
         }
         Err(RestoreError::Etcd(error))
             if !matches!(
@@ -38,63 +38,89 @@ pub fn run(args: &RestoreArgs, given: &Path, out: &mut dyn Write) -> Result<Verd
                 EtcdError::Misfits(_) | EtcdError::File(BoltError::Read { .. })
             ) =>
         {
-            damaged(args, &path, &error, out)
+            let is_other_format = matches!(
+                error,
+                EtcdError::OfConure | EtcdError::File(BoltError::Foreign | BoltError::Packed(_))
+            );
+            report_bad_input(args, &format_finding(&path, &error, is_other_format), out)
         }
-        Err(error) => Err(Failure::unopened(error)),
+        Err(error) => Err(Failure::cannot_open(error)),
     }
 }
 
-/// The file that is meant: of a data directory the database in it.
-fn database(given: &Path) -> Result<PathBuf, String> {
-    if !given.is_dir() {
-        return Ok(given.to_owned());
+/// Returns whether `directory` holds etcd's files.
+pub fn is_etcd_directory(directory: &Path) -> bool {
+    MARKERS.iter().any(|marker| directory.join(marker).exists())
+}
+
+/// Fails if `directory` holds etcd's files and no ConureDB data: a node would serve an empty store there.
+pub fn reject_etcd_directory(directory: &Path) -> io::Result<()> {
+    if !is_etcd_directory(directory) || holds_node(directory) {
+        return Ok(());
     }
-    let inside = DATABASES.iter().map(|name| given.join(name)).find(|path| path.is_file());
-    inside.ok_or_else(|| {
+    Err(io::Error::other(format!(
+        "{} is an etcd data directory, which ConureDB cannot use in place. Stop etcd, import its data with \
+         `conure-db restore --from-etcd {} --data-dir NEW_DIR`, and use NEW_DIR",
+        directory.display(),
+        shell_quote(directory)
+    )))
+}
+
+/// Returns whether `directory` holds the identity or the store of a node.
+pub fn holds_node(directory: &Path) -> bool {
+    [identity::FILE, kv::FILE].iter().any(|name| directory.join(name).exists())
+}
+
+/// Returns `source`, or the database in it if it is a directory.
+fn find_database(source: &Path) -> Result<PathBuf, String> {
+    if !source.is_dir() {
+        return Ok(source.to_owned());
+    }
+    let database = DATABASE_PATHS.iter().map(|name| source.join(name)).find(|path| path.is_file());
+    database.ok_or_else(|| {
         format!(
-            "{} is a directory without {}: name the file that `etcdctl snapshot save` made, or the data directory of an etcd",
-            given.display(),
-            DATABASES[0]
+            "the directory {} does not contain {}; give a file from `etcdctl snapshot save`, or an etcd data directory",
+            source.display(),
+            DATABASE_PATHS[0]
         )
     })
 }
 
-/// Opens the file, and keeps an etcd from writing to it: one that runs has locked its database.
+/// Opens and locks the file. A running etcd holds an exclusive lock on its database.
 fn open(path: &Path) -> Result<File, String> {
     if path == "-" || path.metadata().is_ok_and(|it| !it.is_file()) {
-        return Err(
-            "a snapshot of etcd is not read from a pipe: save it to a file first".to_owned()
-        );
+        return Err("cannot read an etcd snapshot from a pipe; save it to a file first".to_owned());
     }
-    let file = File::open(path).map_err(|error| unopened(path, error))?;
+    let file = File::open(path).map_err(|error| read_error(path, error))?;
     match file.try_lock_shared() {
         Err(TryLockError::WouldBlock) => Err(format!(
-            "{} is in use by an etcd: stop it first, or take the file that `etcdctl snapshot save` makes",
+            "{} is in use by etcd; stop etcd first, or use a file from `etcdctl snapshot save`",
             path.display()
         )),
-        // Some file systems know no locks.
+        // Some file systems do not support locks.
         Ok(()) | Err(TryLockError::Error(_)) => Ok(file),
     }
 }
 
-fn restored(args: &RestoreArgs, from: &Path, node: &NewNode, new: &FromEtcd) -> String {
-    let FromEtcd { revision, keys, leases, had_users, has_sum } = new;
-    let unchecked = "          the file has no checksum: that of a stopped etcd has none, a saved snapshot would have one\n";
-    let users = "          \
-        one had to sign in to that etcd, and its users are not taken over: EVERYBODY may read and write the new store.\n          \
-        Make an admin before others can reach it: conuresh user add NAME --admin\n";
+fn describe_restore(args: &RestoreArgs, from: &Path, node: &NewNode, outcome: &FromEtcd) -> String {
+    let FromEtcd { revision, keys, leases, had_users, has_sum } = outcome;
+    let no_checksum_note = "          the file has no checksum: this is normal for a data directory, but a saved snapshot has one\n";
+    let users_warning = "          \
+        etcd had authentication enabled, but users are not imported: ANYONE can read and write the new store.\n          \
+        Create an administrator before clients can reach it: conuresh user add NAME --admin\n";
     format!(
-        "restored  {} and {} of {}\n          into {}, as {} of the new cluster {}\n          its revisions go on behind \
-         {revision}; earlier ones count as compacted\n{}{}start it with: conure-db --node-id {} --data-dir {}\n",
-        count(keys, "key"),
-        count(leases, "lease"),
+        "restored  {} and {} of {}\n          into {}, as {} of the new cluster {}\n          at revision {revision}; \
+         earlier revisions are compacted\n{}{}          stop etcd before you start the node: later writes to etcd \
+         are not imported\nstart it with: conure-db --node-id {} --data-dir {}\n",
+        format_count(keys, "key"),
+        format_count(leases, "lease"),
         from.display(),
         args.data_dir.display(),
         node.name,
         node.cluster_id,
-        if *has_sum { "" } else { unchecked },
-        if *had_users { users } else { "" },
+        if *has_sum { "" } else { no_checksum_note },
+        if *had_users { users_warning } else { "" },
         node.name,
-        word(&args.data_dir),
+        shell_quote(&args.data_dir),
     )
 }

@@ -1,4 +1,4 @@
-//! What a node listens on for clients, with which certificate, and who could reach it.
+//! The client listeners of a node: their sockets, their certificates, and warnings about their exposure.
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -8,141 +8,193 @@ use conuredb::etcd::{Etcd, EtcdOptions, Server};
 use conuredb::frontend::Frontend;
 use conuredb::frontend::tls::ClientTls;
 use conuredb::http::Socket;
-use conuredb::os::tls::Tls;
+use conuredb::os::tls::{NodeCertificates, Tls};
 use conuredb::os::{files, net};
 
-/// The sockets of HTTP.
+/// The sockets on which a node serves clients.
 pub struct Listeners {
     pub all: Vec<Socket>,
-    /// That of the bare-key API.
+    /// The address of the bare-key API.
     pub bare_addr: Option<SocketAddr>,
     /// The socket of etcd's API.
     pub etcd: Option<TcpListener>,
 }
 
 impl Listeners {
-    /// One for the whole API.
+    /// Serves the whole HTTP API on a single socket.
     pub fn only(listener: TcpListener, tls: Option<&Arc<Tls>>) -> Listeners {
         Listeners {
-            all: vec![Socket { listener, tls: tls.map(for_clients) }],
+            all: vec![Socket { listener, tls: tls.map(client_tls) }],
             bare_addr: None,
             etcd: None,
         }
     }
 }
 
-/// The certificates of a node that has some. They have to be for the hosts at which it says that it is.
+/// Loads the node's certificates, if it has any. They must cover the hosts that the node advertises.
 pub fn open_tls(config: &Config, is_eventual: bool) -> Result<Option<Arc<Tls>>, String> {
     let Some(dir) = &config.tls_dir else { return Ok(None) };
     let mut hosts = vec![config.http_advertise().at.host];
-    let raft = config.raft_advertise().host;
-    if !is_eventual && !hosts.contains(&raft) {
-        hosts.push(raft);
+    let raft_host = config.raft_advertise().host;
+    if !is_eventual && !hosts.contains(&raft_host) {
+        hosts.push(raft_host);
     }
     if let Some(url) =
         config.etcd_advertise().filter(|url| url.is_https && !hosts.contains(&url.at.host))
     {
         hosts.push(url.at.host);
     }
-    let tls = Tls::open(dir.clone(), hosts, &config.node_id);
+    let node_certificates = if config.client_cert_auth {
+        NodeCertificates::Presented
+    } else if is_eventual || config.eventual {
+        NodeCertificates::Accepted
+    } else {
+        NodeCertificates::Rejected
+    };
+    let tls = Tls::open_with(dir.clone(), hosts, &config.node_id, node_certificates);
     tls.map(Some).map_err(|error| format!("tls_dir: {error}"))
 }
 
-/// Says who could do what, if that is more than one may think. `has_users` is whether clients have to sign in.
-pub fn tell_openness(config: &Config, is_eventual: bool, has_users: bool) {
-    if let Some(on) = config.reachable_http() {
-        let port = config.http_addr.port;
-        match has_users {
-            true => log::warn!(
-                "passwords, tokens and values go to {on} unencrypted; tls_dir with https_addr encrypts them, and \
-                 --http-addr 127.0.0.1:{port} keeps the rest to this machine"
-            ),
-            false if is_eventual => log::warn!(
-                "everybody who reaches {on} can read and change everything; --http-addr 127.0.0.1:{port} keeps it to this \
-                 machine"
-            ),
-            false => log::warn!(
-                "everybody who reaches {on} can read and change everything, since nobody has to sign in; `conuresh user \
-                 add` changes that, and --http-addr 127.0.0.1:{port} keeps it to this machine"
-            ),
-        }
+/// Warns about listeners that other hosts can reach without authentication or encryption.
+pub fn warn_about_exposure(config: &Config, is_eventual: bool, has_users: bool) {
+    if !config.client_cert_auth {
+        warn_about_open_http(config, is_eventual, has_users);
     }
-    if let Some(on) = config.reachable_etcd() {
-        let keep = format!("--etcd-addr 127.0.0.1:{} keeps it to this machine", on.port);
+    if config.raft_addr.is_wildcard() && config.raft_advertise_addr.is_none() && !is_eventual {
+        log::warn!(
+            "raft_advertise_addr is not set, so this node advertises {}; set it before you add nodes on other hosts",
+            config.raft_advertise()
+        );
+    }
+    if let Some(addr) = config.reachable_etcd().filter(|_| !config.client_cert_auth) {
+        let restrict_hint =
+            format!("`--etcd-addr 127.0.0.1:{}` restricts it to this host", addr.port);
         match (has_users, &config.tls_dir) {
             (false, _) => log::warn!(
-                "everybody who reaches {on} can read and change everything by etcd's API; {keep}"
+                "anyone who can reach {addr} can read and change all data through the etcd API; {restrict_hint}"
             ),
             (true, None) => log::warn!(
-                "passwords, tokens and values go to {on} unencrypted; tls_dir encrypts them, and {keep}"
+                "passwords, tokens and values are sent to {addr} unencrypted; tls_dir encrypts them, and {restrict_hint}"
             ),
             (true, Some(_)) => {}
         }
     }
     if has_users && config.cluster_secret.is_none() {
-        let more = match config.eventual {
-            true => ", and the eventually consistent store takes nothing from others",
+        let suffix = match config.eventual {
+            true => ", and the eventually consistent store rejects replication from other nodes",
             false => "",
         };
         log::warn!(
-            "there are users and no cluster secret, so no new node is let in{more}; set the same cluster_secret_file on all \
-             nodes"
+            "authentication is enabled but no cluster secret is set, so new nodes cannot join{suffix}; set the \
+             same cluster_secret_file on all nodes"
         );
     }
-    let proves_nothing = config.cluster_secret.is_none() && config.tls_dir.is_none();
-    if !is_eventual && proves_nothing && !config.raft_addr.is_loopback() {
+    let peers_unauthenticated =
+        config.cluster_secret.is_none() && (config.tls_dir.is_none() || config.tls_mixed);
+    if !is_eventual && peers_unauthenticated && !config.raft_addr.is_loopback() {
         log::warn!(
-            "everybody who reaches {} can speak as a node; set the same cluster_secret_file on all nodes, or tls_dir",
+            "anyone who can reach {} can impersonate a node; set the same cluster_secret_file on all nodes, or set tls_dir",
             config.raft_addr
         );
     }
 }
 
-fn for_clients(tls: &Arc<Tls>) -> ClientTls {
-    let judging = tls.clone();
-    ClientTls { config: tls.https(), judge: Arc::new(move |chain| judging.takes_client(chain)) }
+/// Warns about each HTTP listener, and names the setting that restricts it in the node's mode.
+fn warn_about_open_http(config: &Config, is_eventual: bool, has_users: bool) {
+    let full_api = Some(&config.http_addr).filter(|_| !config.serves_only_bare());
+    let listeners = [
+        ("--http-addr", full_api),
+        ("--https-addr", config.https_addr.as_ref()),
+        ("--bare-http-addr", config.bare_http_addr.as_ref()),
+    ];
+    for (flag, addr) in listeners {
+        let Some(addr) = addr.filter(|addr| !addr.is_loopback()) else { continue };
+        let local = format!("127.0.0.1:{}", addr.port);
+        let setting = match flag {
+            _ if !is_eventual => format!("{flag} {local}"),
+            // KVS mode has no flags.
+            "--http-addr" => "bind_address: 127.0.0.1".to_owned(),
+            _ => format!("CONURE_{}={local}", flag[2..].replace('-', "_").to_uppercase()),
+        };
+        let restrict_hint = format!("`{setting}` restricts it to this host");
+        if !has_users {
+            let can_add_users = !is_eventual && full_api.is_some();
+            let add_user_hint =
+                if can_add_users { "`conuresh user add` enables authentication, and " } else { "" };
+            log::warn!(
+                "anyone who can reach {addr} can read and change all data; {add_user_hint}{restrict_hint}"
+            );
+        } else if flag != "--https-addr" {
+            log::warn!(
+                "passwords, tokens and values are sent to {addr} unencrypted; tls_dir adds an HTTPS port, and {restrict_hint}"
+            );
+        }
+    }
 }
 
-/// Binds what HTTP is to be served on.
-pub fn listen(config: &Config, tls: Option<&Arc<Tls>>) -> Result<Listeners, String> {
+fn client_tls(tls: &Arc<Tls>) -> ClientTls {
+    let verifier = tls.clone();
+    ClientTls {
+        config: tls.https(),
+        judge: Arc::new(move |chain| verifier.still_trusts_client(chain)),
+    }
+}
+
+/// Binds the sockets for HTTP and for etcd's API.
+pub fn listen(
+    config: &Config,
+    tls: Option<&Arc<Tls>>,
+    is_eventual: bool,
+) -> Result<Listeners, String> {
+    // An eventually consistent (KVS) node and the bare-key API have no separate HTTPS port, so their one port must use
+    // TLS when client certificates are required.
+    let tls_if_required = || tls.filter(|_| config.client_cert_auth).map(client_tls);
     let mut all = Vec::new();
     if !config.serves_only_bare() {
-        all.push(Socket { listener: bind("http_addr", &config.http_addr)?, tls: None });
+        all.push(Socket {
+            listener: bind("http_addr", &config.http_addr)?,
+            tls: tls_if_required().filter(|_| is_eventual),
+        });
     }
-    if let (Some(on), Some(tls)) = (&config.https_addr, tls) {
-        all.push(Socket { listener: bind("https_addr", on)?, tls: Some(for_clients(tls)) });
+    if let (Some(addr), Some(tls)) = (&config.https_addr, tls) {
+        all.push(Socket { listener: bind("https_addr", addr)?, tls: Some(client_tls(tls)) });
     }
     let mut bare_addr = None;
     if let Some(bare) = &config.bare_http_addr {
         let listener = bind("bare_http_addr", bare)?;
         bare_addr = Some(listener.local_addr().map_err(|error| error.to_string())?);
-        all.push(Socket { listener, tls: None });
+        all.push(Socket { listener, tls: tls_if_required() });
     }
     Ok(Listeners { all, bare_addr, etcd: listen_for_etcd(config)? })
 }
 
-/// Binds what etcd's API is to be served on. Where nobody has asked for it, the node goes on without it if it cannot.
+/// Binds the socket for etcd's API. If that fails and the API was not explicitly requested, the node continues without
+/// it.
 fn listen_for_etcd(config: &Config) -> Result<Option<TcpListener>, String> {
-    let Some(on) = &config.etcd_addr else { return Ok(None) };
-    let bound = match config.is_taken_from_etcd() {
-        // By a listener that comes later.
-        true => Err(format!("port {} is another one of this node's", on.port)),
-        false => bind("etcd_addr", on),
+    let Some(addr) = &config.etcd_addr else { return Ok(None) };
+    let bound = match config.is_etcd_port_taken() {
+        // Another listener of this node is configured on this port and has priority.
+        true => Err(format!("port {} is used by another listener of this node", addr.port)),
+        false => bind("etcd_addr", addr),
     };
     match bound {
         Ok(listener) => Ok(Some(listener)),
-        Err(why) if config.insists_on_etcd() => Err(why),
+        Err(why) if config.requires_etcd() => Err(why),
         Err(why) => {
-            log::info!("{} does not serve etcd's API: {why}", config.node_id);
+            log::warn!(
+                "{} is not serving the etcd API: {why}. etcd clients that connect to {addr} will not reach this node",
+                config.node_id
+            );
             Ok(None)
         }
     }
 }
 
-/// How many connections etcd's API takes at a time. HTTP has the rest of the files that this process may open.
+/// Returns the connection limit of etcd's API: at most a quarter of the file descriptors available for clients. HTTP
+/// gets the rest.
 pub fn etcd_connections(config: &Config) -> usize {
-    let of_files = files::connections(files::raise()) / 4;
-    config.etcd_addr.as_ref().map_or(0, |_| config.limits.max_connections.min(of_files))
+    let descriptor_share = files::connections(files::raise()) / 4;
+    config.etcd_addr.as_ref().map_or(0, |_| config.limits.max_connections.min(descriptor_share))
 }
 
 /// Serves etcd's API on this socket.
@@ -154,31 +206,31 @@ pub fn serve_etcd(
     threads: usize,
 ) -> Result<Server, String> {
     let url = config.etcd_advertise().map(|url| url.to_string()).unwrap_or_default();
-    let on = socket.local_addr().map_err(|error| error.to_string())?;
+    let addr = socket.local_addr().map_err(|error| error.to_string())?;
     let options = EtcdOptions {
         url: url.clone(),
         max_connections: etcd_connections(config),
         peers_have_tls: config.tls_dir.is_some(),
         election_timeout: config.raft.election_timeout_max,
     };
-    let server = Server::start(Etcd::new(frontend, options, tls.map(for_clients)), socket, threads);
+    let server = Server::start(Etcd::new(frontend, options, tls.map(client_tls)), socket, threads);
     let server = server.map_err(|error| format!("etcd_addr: {error}"))?;
-    log::info!("{} serves etcd's API on {on}, as {url}", config.node_id);
+    log::info!("{} serves the etcd API on {addr}, advertised as {url}", config.node_id);
     Ok(server)
 }
 
-/// Binds the first of the addresses that a setting stands for.
-fn bind(key: &str, on: &HostPort) -> Result<TcpListener, String> {
-    let mut last = None;
-    for address in on.listen_on() {
+/// Binds the first usable address that a setting expands to.
+fn bind(key: &str, addr: &HostPort) -> Result<TcpListener, String> {
+    let mut last_error = None;
+    for address in addr.listen_on() {
         match net::bind(&address) {
             Ok(listener) => return Ok(listener),
             Err(error) => {
-                last = Some(format!(
-                    "{key}: cannot listen on {address}: {error}; name an address of this machine that is free"
+                last_error = Some(format!(
+                    "{key}: cannot listen on {address}: {error}; choose a free address of this machine"
                 ));
             }
         }
     }
-    Err(last.unwrap_or_else(|| format!("{key}: no address")))
+    Err(last_error.unwrap_or_else(|| format!("{key}: no address")))
 }

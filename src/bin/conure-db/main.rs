@@ -1,56 +1,66 @@
-//! `conure-db`: a node, and what looks into a node's data while it does not run.
+//! `conure-db`: the server, and the offline tools for a stopped node's data.
 //!
 //! ```text
-//! serve     without a subcommand: reads the settings, runs a node
-//! check     says whether a data directory is sound, and what of it is not
-//! inspect   shows what its files hold     inspect/page   one page     inspect/log   segments and records
-//! offline   the data directory of the two, opened so that nothing changes
-//! backup    verify-backup and restore: a backup checked, and made a data directory again     from_etcd   one of etcd
-//! cert      certificates for nodes and users
-//! recover   a cluster of one node from a survivor, when the quorum is lost for good
-//! metastore a node with the flags, files and API of metaStore
-//! eventual  such a node, alone or beside one of a Raft cluster
-//! kvs       a node of an eventually consistent store, with the file and the API of KVS
-//! demo      several nodes in this process, and a shell that kills and parts them
+//! serve             reads the settings and runs a node (the default without a subcommand)
+//! listen            binds the client ports of a node
+//! etcd_port         keeps the etcd port open only while the node is a cluster member
+//! directory_checks  refuses to start a node on the wrong kind of data directory
+//! options           derives the node options that depend on the machine's memory
+//! check             verifies a data directory and reports corruption
+//! inspect           dumps the pages and log records of a data directory
+//! offline           opens a data directory read-only for the offline tools
+//! backup            verifies and restores backups
+//! from_etcd         restores from an etcd snapshot
+//! cert              issues certificates for nodes and users
+//! recover           builds a single-node cluster from a survivor after a permanent loss of quorum
+//! metastore         runs a node with the flags, files and API of metaStore, another key-value store
+//! kvs               runs a node with the configuration file and API of KVS, an eventually consistent store
+//! eventual          starts an eventually consistent store, standalone or alongside a Raft node
+//! demo              runs several nodes in this process, with a shell that kills and partitions them
 //! ```
 //!
-//! Exit status of a node: 0 after an ordered close, 1 when it could not start or had to stop, 2 for bad
-//! settings. Of the others: 0 sound or done, 1 damaged, 2 what they need cannot be opened or is not there.
-#![allow(clippy::disallowed_methods)] // a binary is the outermost layer
+//! A node exits with 0 after a graceful shutdown, 1 if it could not start or had to stop, and 2 for invalid settings.
+//! The other subcommands exit with 0 if the data is intact or the work is done, 1 on corruption, and 2 if their input
+//! is missing or cannot be opened.
+// Only library code must be deterministic; a binary may use the OS directly.
+#![allow(clippy::disallowed_methods)]
 
 mod backup;
 mod cert;
 mod check;
 mod demo;
+mod directory_checks;
+mod etcd_port;
 mod eventual;
 mod from_etcd;
 mod inspect;
-mod kinds;
 mod kvs;
 mod listen;
 mod metastore;
 mod offline;
+mod options;
 mod recover;
 mod serve;
 
 use std::process::ExitCode;
 
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use conuredb::config::Cli;
+use conuredb::os::flags::ignore_empty_variables;
 use conuredb::os::heap::{self, Allocator};
-use conuredb::os::pages::{Completions, Man};
+use conuredb::os::manpages::{Completions, Man};
 use conuredb::storage::engine;
 
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;
 
-/// Those of a node (docs/ARCHITECTURE.md), and a few that come and go.
+/// The expected number of threads: those of a node (docs/ARCHITECTURE.md), plus a few short-lived ones.
 const THREADS: usize = 16;
 
-/// A node of ConureDB, a distributed key-value store.
+/// Run a node of ConureDB, a distributed key-value store.
 ///
-/// Settings come from defaults, overruled by the file, by the environment (CONURE_NODE_ID,
-/// CONURE_LIMITS__MAX_VALUE_BYTES) and by flags, in this order.
+/// Settings come from four sources, each overriding the previous ones: the defaults, the configuration file,
+/// environment variables (such as CONURE_NODE_ID or CONURE_LIMITS__MAX_VALUE_BYTES), and flags.
 #[derive(Parser)]
 #[command(name = "conure-db", version)]
 struct Program {
@@ -78,13 +88,22 @@ enum Command {
 fn main() -> ExitCode {
     heap::begin_with_small_pages(THREADS);
     heap::keep_freed_memory();
-    // The demo's prompt runs programs under locks.
+    // The demo's shell supports `lock`, which starts this binary again as the guard process that supervises the
+    // program under the lock.
     if let Some(code) = conuredb::shell::guard() {
         return code;
     }
-    let code = run(Program::parse_from(kvs::arguments(metastore::arguments(std::env::args_os()))));
+    let code = run(parse());
     engine::before_exit();
     code
+}
+
+/// Parses the arguments of this process, and exits if they are invalid.
+fn parse() -> Program {
+    let arguments = kvs::insert_subcommand(metastore::arguments(std::env::args_os()));
+    let command = metastore::with_usage(ignore_empty_variables(Program::command()), &arguments);
+    Program::from_arg_matches(&command.get_matches_from(arguments))
+        .unwrap_or_else(|error| error.exit())
 }
 
 fn run(program: Program) -> ExitCode {
@@ -92,7 +111,7 @@ fn run(program: Program) -> ExitCode {
         None => serve::run(&program.node),
         Some(_) if program.node.has_flags() => {
             eprintln!(
-                "conure-db: flags of a node stand without a subcommand; those of one, behind it"
+                "conure-db: node flags cannot be combined with a subcommand; put the subcommand's own flags after its name"
             );
             ExitCode::from(2)
         }
@@ -105,7 +124,7 @@ fn run(program: Program) -> ExitCode {
         Some(Command::Metastore(args)) => metastore::run(&args),
         Some(Command::Kvs(args)) => kvs::run(&args),
         Some(Command::Demo(args)) => demo::run(&args),
-        Some(Command::Completions(wanted)) => wanted.run(Program::command()),
-        Some(Command::Man(wanted)) => wanted.run(Program::command()),
+        Some(Command::Completions(args)) => args.run(Program::command()),
+        Some(Command::Man(args)) => args.run(Program::command()),
     }
 }

@@ -1,4 +1,4 @@
-//! metaStore mode: its flags, as settings of a node.
+//! metaStore mode: a drop-in replacement for the key-value store metaStore. Translates its flags into node settings.
 //!
 //! | flag | setting |
 //! |---|---|
@@ -6,12 +6,12 @@
 //! | `--cluster URLS` | `cluster` |
 //! | `--port N` | `bare_http_addr`, on every interface |
 //! | `--join` | `join` |
-//! | `--rocksdb` | none: in a program that has RocksDB, the directory is another one |
+//! | `--rocksdb` | none; in a build with RocksDB it selects a different directory |
 //!
-//! What the mode itself brings (directories, memory, the end after a removal) is overruled by the environment and by
+//! The mode's own defaults (directories, memory, exiting after removal) can be overridden by the environment and by
 //! `--set`.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -22,43 +22,46 @@ use conuredb::storage::engine::IS_ROCKSDB;
 
 use crate::serve;
 
-/// The program's name that stands for the subcommand.
+/// The binary name that implies the subcommand.
 const NAME: &str = "metaStore";
 
-const HOW_TO_BUILD: &str = r"this program has no RocksDB in it. On Debian these two commands make one that has:
+const HOW_TO_BUILD: &str = r"this binary was built without RocksDB. To build it with RocksDB on Debian, run:
     apt install librocksdb-dev libclang-dev
     ROCKSDB_LIB_DIR=/usr/lib/$(uname -m)-linux-gnu ROCKSDB_INCLUDE_DIR=/usr/include \
         cargo build --release --features rocksdb
-Without --rocksdb the state is in ConureDB's own file";
+Without --rocksdb, the state is stored in ConureDB's own database file";
 
-/// A node with the commands, files and bare-key API of metaStore.
+/// Run a node compatible with metaStore, another key-value store: same flags, directories and `/KEY` API
 ///
-/// The log is in ./metaStore-N, the state in ./metaStore-N-snap; with --rocksdb both are in ./data/N. A program that is
-/// called metaStore, by a link say, does the same without the subcommand.
+/// The log is stored in ./metaStore-N and the state in ./metaStore-N-snap; with --rocksdb, both are in ./data/N. If the
+/// binary is named metaStore, for example through a symbolic link, this subcommand is implied.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Number of this node: its URL is the one at this place of --cluster
+    /// ID of this node: the position of its URL in --cluster, starting at 1
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     id: u64,
-    /// URLs at which the nodes reach each other, with commas between, the same list on each
+    /// Comma-separated peer URLs of all nodes, identical on every node
     #[arg(long, value_name = "URLS", default_value = "http://127.0.0.1:9021")]
     cluster: String,
-    /// Port on which keys are served
+    /// Port of the bare-key API
     #[arg(long, value_name = "N", default_value_t = 9121)]
     port: u16,
-    /// Join a cluster that runs, and never found one
+    /// Join an existing cluster; never bootstrap a new one
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true")]
     join: bool,
-    /// Keep the state in RocksDB, if this program has it
+    /// Store the state in RocksDB; requires a binary built with the rocksdb feature
     #[arg(long = "rocksdb", value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true")]
     in_rocksdb: bool,
-    /// Where to serve the whole HTTP API, for conuresh and metrics [default: nowhere]
+    /// Listen address of the full HTTP API, for conuresh and metrics [default: disabled]
     #[arg(long, value_name = "HOST:PORT")]
     http_addr: Option<String>,
-    /// Print the settings in force, with where each came from, and exit
+    /// Listen address of the bare-key API, instead of --port on all interfaces
+    #[arg(long, value_name = "HOST:PORT")]
+    bare_http_addr: Option<String>,
+    /// Print the effective settings and their sources, then exit
     #[arg(long)]
     check_config: bool,
-    /// Any setting of a node by its key, such as storage.cache_bytes=1GiB; repeatable
+    /// Set any node setting by its key, such as storage.cache_bytes=1GiB; repeatable
     #[arg(long, value_name = "KEY=VALUE", value_parser = conuredb::config::cli::key_and_value)]
     set: Vec<(String, String)>,
 }
@@ -73,24 +76,36 @@ pub fn run(args: &Args) -> ExitCode {
     }
 }
 
-/// The arguments of this process. Under the name of metaStore the subcommand is understood, and flags may have one dash,
-/// as those of Go programs do.
-pub fn arguments(given: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
-    let mut given = given.into_iter();
-    let program = given.next().unwrap_or_else(|| "conure-db".into());
-    if Path::new(&program).file_name().is_none_or(|name| name != NAME) {
-        return [program].into_iter().chain(given).collect();
+/// Returns the process arguments. If the binary is named `metaStore`, the subcommand is implied, and flags may have a
+/// single dash as in Go programs.
+pub fn arguments(args: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
+    let mut args = args.into_iter();
+    let program = args.next().unwrap_or_else(|| "conure-db".into());
+    if !is_metastore(&program) {
+        return [program].into_iter().chain(args).collect();
     }
     let known = Args::augment_args(clap::Command::new(NAME));
     let names: Vec<&str> = known.get_arguments().filter_map(|flag| flag.get_long()).collect();
-    let dashed = given.map(|word| {
+    let normalized = args.map(|word| {
         let name = word.to_str().and_then(|text| text.strip_prefix('-')).unwrap_or_default();
         match names.contains(&name.split('=').next().unwrap_or_default()) {
             true => format!("--{name}").into(),
             false => word,
         }
     });
-    [program, "metastore".into()].into_iter().chain(dashed).collect()
+    [program, "metastore".into()].into_iter().chain(normalized).collect()
+}
+
+/// Leaves the implied subcommand out of the usage line if the program is called metaStore.
+pub fn with_usage(command: clap::Command, arguments: &[OsString]) -> clap::Command {
+    if !arguments.first().is_some_and(|program| is_metastore(program)) {
+        return command;
+    }
+    command.mut_subcommand("metastore", |mode| mode.override_usage(format!("{NAME} [OPTIONS]")))
+}
+
+fn is_metastore(program: &OsStr) -> bool {
+    Path::new(program).file_name().is_some_and(|name| name == NAME)
 }
 
 fn settings(args: &Args) -> Result<Cli, String> {
@@ -100,41 +115,45 @@ fn settings(args: &Args) -> Result<Cli, String> {
     let urls = args.cluster.split(',').map(str::trim).filter(|url| !url.is_empty());
     let cluster: Vec<&str> =
         urls.map(|url| url.strip_prefix("http://").unwrap_or(url).trim_end_matches('/')).collect();
-    let place = usize::try_from(args.id).unwrap_or(usize::MAX) - 1;
-    let own = cluster.get(place).ok_or_else(|| {
+    let index = usize::try_from(args.id).unwrap_or(usize::MAX) - 1;
+    let own_raft_addr = cluster.get(index).ok_or_else(|| {
         let count = cluster.len();
-        format!("--id {} means the URL at that place of --cluster, which has {count}", args.id)
+        format!(
+            "--id {} is out of range: it selects a URL of --cluster, which has {count}",
+            args.id
+        )
     })?;
-    let bare = format!(":{}", args.port);
-    let mut of_mode = vec![
+    let bare_addr = args.bare_http_addr.clone().unwrap_or_else(|| format!(":{}", args.port));
+    let mut mode_defaults = vec![
         ("storage.cache_bytes", cache_bytes().to_string()),
         ("exit_when_removed", "true".into()),
         ("etcd_addr", "none".into()),
     ];
     if args.in_rocksdb {
-        of_mode.push(("data_dir", format!("./data/{}", args.id)));
+        mode_defaults.push(("data_dir", format!("./data/{}", args.id)));
     } else {
-        of_mode.push(("data_dir", format!("./{NAME}-{}-snap", args.id)));
-        of_mode.push(("storage.log_dir", format!("./{NAME}-{}", args.id)));
+        mode_defaults.push(("data_dir", format!("./{NAME}-{}-snap", args.id)));
+        mode_defaults.push(("storage.log_dir", format!("./{NAME}-{}", args.id)));
     }
     Ok(Cli {
         check_config: args.check_config,
         node_id: Some(args.id.to_string()),
-        raft_addr: Some((*own).to_owned()),
-        http_addr: Some(args.http_addr.clone().unwrap_or_else(|| bare.clone())),
-        bare_http_addr: Some(bare),
+        raft_addr: Some((*own_raft_addr).to_owned()),
+        http_addr: Some(args.http_addr.clone().unwrap_or_else(|| bare_addr.clone())),
+        bare_http_addr: Some(bare_addr),
         cluster: Some(cluster.join(",")),
         join: args.join.then(|| "true".into()),
         set: args.set.clone(),
-        defaults: of_mode.into_iter().map(|(key, text)| (key.into(), text)).collect(),
+        defaults: mode_defaults.into_iter().map(|(key, text)| (key.into(), text)).collect(),
         ..Cli::default()
     })
 }
 
-/// Room for all of the state, in half of the memory: what is not used takes none.
+/// Returns the cache size, half of the machine's memory, so that the whole state is likely to fit. Unused cache takes
+/// no memory.
 fn cache_bytes() -> u64 {
-    const LEAST: u64 = 128 << 20;
-    process::memory_bytes().map_or(LEAST, |bytes| (bytes / 2).max(LEAST))
+    const MIN_BYTES: u64 = 128 << 20;
+    process::memory_bytes().map_or(MIN_BYTES, |bytes| (bytes / 2).max(MIN_BYTES))
 }
 
 #[cfg(test)]
@@ -155,22 +174,22 @@ mod tests {
     }
 
     #[test]
-    fn the_nth_url_is_that_of_the_nth_node() {
+    fn id_selects_url_from_cluster() {
         let list = "--cluster http://127.0.0.1:12379,http://127.0.0.1:22379/, --port 22380";
-        let cli = cli(&format!("--id 2 {list}")).expect("a node");
+        let cli = cli(&format!("--id 2 {list}")).unwrap();
         assert_eq!(cli.raft_addr.as_deref(), Some("127.0.0.1:22379"));
         assert_eq!(cli.cluster.as_deref(), Some("127.0.0.1:12379,127.0.0.1:22379"));
         assert_eq!((cli.http_addr, cli.join), (cli.bare_http_addr, None));
     }
 
     #[test]
-    fn a_number_without_a_url_is_refused() {
+    fn id_without_url_is_refused() {
         assert!(cli("--id 2").is_err_and(|why| why.contains("which has 1")));
         assert!(cli("--id 0").is_err());
     }
 
     #[test]
-    fn a_program_without_rocksdb_says_how_to_make_one_with_it() {
+    fn build_without_rocksdb_prints_build_instructions() {
         let cli = cli("--id 1 --rocksdb");
         assert_eq!(cli.is_ok(), IS_ROCKSDB);
         match cli {
@@ -180,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn the_name_of_the_program_stands_for_the_subcommand() {
+    fn binary_name_implies_subcommand() {
         let words = |line: &str| arguments(line.split(' ').map(OsString::from)).join(" ".as_ref());
         assert_eq!(
             words("./metaStore -id 1 --port=2 -join"),

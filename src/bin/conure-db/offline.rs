@@ -1,8 +1,8 @@
-//! The data directory of a node that does not run, opened so that nothing in it can change.
+//! Shared code of the offline tools: read-only access to a stopped node's data directory, exit codes and formatting.
 
 use std::fmt;
 use std::io::{self, BufWriter, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 
@@ -11,37 +11,55 @@ use clap::builder::{OsStringValueParser, TypedValueParser};
 use conuredb::actors::raft::types::Vote;
 use conuredb::codec;
 use conuredb::storage::TreeId;
-use conuredb::storage::disk::{self, Disk};
+use conuredb::storage::disk::{self, Disk, FileDisk};
 use conuredb::storage::inspect::KeySpan;
 use conuredb::storage::kv;
 
-/// What the two subcommands have in common.
+use crate::from_etcd;
+
+/// The data directory argument of `check` and `inspect`.
 #[derive(Args)]
 pub struct DataDir {
-    /// Data directory of a node that is stopped
+    /// Data directory of a stopped node
     #[arg(long, value_name = "DIR", env = "CONURE_DATA_DIR", default_value = "./data", value_parser = data_dir())]
     pub data_dir: PathBuf,
 }
 
 impl DataDir {
-    /// Fails when there is no such directory, or a node runs on it.
     pub fn open(&self) -> io::Result<Arc<dyn Disk>> {
-        disk::open_node_read_only(&self.data_dir).map_err(|error| match error.kind() {
-            // It is no use to give this command a directory of its own, as a node is told to.
-            io::ErrorKind::ResourceBusy => {
-                let runs =
-                    format!("{} is in use by a node: stop it first", self.data_dir.display());
-                io::Error::new(io::ErrorKind::ResourceBusy, runs)
-            }
-            _ => error,
-        })
+        open_stopped(&self.data_dir)
     }
 }
 
-/// Reads a data directory as a node reads the setting, so that both mean the same one.
+/// Opens a data directory for reading. Fails if it does not exist, or a node is running on it.
+pub fn open_stopped(directory: &Path) -> io::Result<Arc<dyn Disk>> {
+    from_etcd::reject_etcd_directory(directory)?;
+    disk::open_node_read_only(directory).map_err(|error| match error.kind() {
+        // The original error is meant for a starting node, and advises it to use another directory.
+        io::ErrorKind::ResourceBusy => {
+            let message =
+                format!("{} is in use by a running node; stop the node first", directory.display());
+            io::Error::new(io::ErrorKind::ResourceBusy, message)
+        }
+        _ => error,
+    })
+}
+
+/// Creates and locks the data directory that a restore or a recovery fills.
+pub fn open_target(directory: &Path) -> Result<Arc<dyn Disk>, Failure> {
+    if from_etcd::is_etcd_directory(directory) {
+        let shown_path = directory.display();
+        let message =
+            format!("{shown_path} is an etcd data directory; restore into a new directory");
+        return Err(Failure::CannotOpen(message));
+    }
+    Ok(Arc::new(FileDisk::open(directory).map_err(Failure::cannot_open)?))
+}
+
+/// Parses a data directory as a node parses the setting, so that both resolve to the same path.
 pub fn data_dir() -> impl TypedValueParser<Value = PathBuf> {
-    OsStringValueParser::new().try_map(|given| {
-        let Some(text) = given.to_str() else { return Ok(PathBuf::from(given)) };
+    OsStringValueParser::new().try_map(|argument| {
+        let Some(text) = argument.to_str() else { return Ok(PathBuf::from(argument)) };
         let (path, warnings) = conuredb::config::data_dir(text)?;
         for warning in warnings {
             eprintln!("conure-db: warning: the data directory {warning}");
@@ -50,25 +68,26 @@ pub fn data_dir() -> impl TypedValueParser<Value = PathBuf> {
     })
 }
 
-/// How a subcommand ended.
+/// The outcome of a subcommand: exit status 0 for `Intact`, and 1 for `Corrupt`. A dry run of `recover` also returns
+/// `Corrupt`, only to exit with status 1.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    Sound,
-    Damaged,
+    Intact,
+    Corrupt,
 }
 
-/// Why it did not get to a verdict.
+/// An error that prevented a verdict.
 #[derive(Debug)]
 pub enum Failure {
-    /// The directory cannot be opened, or does not hold what was asked for.
-    Unopened(String),
-    /// Nobody reads what is said.
+    /// The directory cannot be opened, or does not contain the requested item.
+    CannotOpen(String),
+    /// Writing to standard output failed.
     Output(io::Error),
 }
 
 impl Failure {
-    pub fn unopened(error: impl fmt::Display) -> Failure {
-        Failure::Unopened(error.to_string())
+    pub fn cannot_open(error: impl fmt::Display) -> Failure {
+        Failure::CannotOpen(error.to_string())
     }
 }
 
@@ -78,40 +97,40 @@ impl From<io::Error> for Failure {
     }
 }
 
-/// Lets a subcommand write to standard output, and makes its end an exit status.
-pub fn say(work: impl FnOnce(&mut dyn Write) -> Result<Verdict, Failure>) -> ExitCode {
+/// Runs a subcommand with buffered standard output, and converts its result to an exit status.
+pub fn run_tool(tool: impl FnOnce(&mut dyn Write) -> Result<Verdict, Failure>) -> ExitCode {
     let mut out = BufWriter::new(io::stdout().lock());
-    let ended = work(&mut out).and_then(|verdict| {
+    let result = tool(&mut out).and_then(|verdict| {
         out.flush()?;
         Ok(verdict)
     });
-    match ended {
-        Ok(Verdict::Sound) => ExitCode::SUCCESS,
-        Ok(Verdict::Damaged) => ExitCode::from(1),
-        Err(Failure::Unopened(reason)) => {
+    match result {
+        Ok(Verdict::Intact) => ExitCode::SUCCESS,
+        Ok(Verdict::Corrupt) => ExitCode::from(1),
+        Err(Failure::CannotOpen(reason)) => {
             eprintln!("conure-db: {reason}");
             ExitCode::from(2)
         }
-        // Whoever reads has seen enough, as `head` has.
+        // The reader closed the pipe, as `head` does.
         Err(Failure::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => {
             ExitCode::SUCCESS
         }
         Err(Failure::Output(error)) => {
-            eprintln!("conure-db: cannot write: {error}");
+            eprintln!("conure-db: cannot write to standard output: {error}");
             ExitCode::from(2)
         }
     }
 }
 
-/// How many there are of something.
-pub fn count(number: impl fmt::Display, what: &str) -> String {
+/// Formats a number with a noun in the singular or plural.
+pub fn format_count(number: impl fmt::Display, noun: &str) -> String {
     let number = number.to_string();
-    let ending = if number == "1" { "" } else { "s" };
-    format!("{number} {what}{ending}")
+    let suffix = if number == "1" { "" } else { "s" };
+    format!("{number} {noun}{suffix}")
 }
 
-/// Bytes as a person reads them.
-pub fn size(bytes: u64) -> String {
+/// Formats a size for humans.
+pub fn format_size(bytes: u64) -> String {
     match bytes {
         0..1_024 => format!("{bytes} B"),
         1_024..1_048_576 => format!("{:.1} KiB", bytes as f64 / 1024.0),
@@ -119,7 +138,7 @@ pub fn size(bytes: u64) -> String {
     }
 }
 
-/// Bytes of any kind between quotation marks.
+/// Formats arbitrary bytes as an escaped, quoted string.
 pub fn quoted(bytes: &[u8]) -> String {
     format!("\"{}\"", bytes.escape_ascii())
 }
@@ -128,28 +147,30 @@ pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// What a tree is called.
+/// Returns the name of a tree.
 pub fn tree_name(id: TreeId) -> &'static str {
     kv::tree_name(id).unwrap_or("unused")
 }
 
-pub fn span(keys: &KeySpan) -> String {
+pub fn format_key_span(keys: &KeySpan) -> String {
     match (keys.only(), &keys.high) {
         (Some(key), _) => format!("key {}", quoted(key)),
-        (None, Some(high)) => format!("keys from {} to below {}", quoted(&keys.low), quoted(high)),
-        (None, None) => format!("keys from {} on", quoted(&keys.low)),
+        (None, Some(high)) => {
+            format!("keys from {} up to but excluding {}", quoted(&keys.low), quoted(high))
+        }
+        (None, None) => format!("keys from {} onward", quoted(&keys.low)),
     }
 }
 
-/// The vote, which is Raft's own.
-pub fn vote(bytes: &[u8]) -> String {
+/// Formats an encoded Raft vote, in hexadecimal if it cannot be decoded.
+pub fn format_vote(bytes: &[u8]) -> String {
     match codec::decode::<Vote>(bytes) {
         Ok(vote) => vote.to_string(),
         Err(_) => hex(bytes),
     }
 }
 
-/// Something, or what stands for nothing.
-pub fn or<T: fmt::Display>(value: Option<T>, nothing: &str) -> String {
-    value.map_or_else(|| nothing.to_owned(), |value| value.to_string())
+/// Formats a value, or returns `fallback` for `None`.
+pub fn display_or<T: fmt::Display>(value: Option<T>, fallback: &str) -> String {
+    value.map_or_else(|| fallback.to_owned(), |value| value.to_string())
 }

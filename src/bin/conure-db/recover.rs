@@ -1,4 +1,4 @@
-//! `conure-db recover`: a new cluster of one node, from what a survivor of a lost quorum holds.
+//! `conure-db recover`: builds a new single-node cluster from the data of a node that survived a loss of quorum.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -8,61 +8,67 @@ use conuredb::actors::raft::members::recover::Survivor;
 use conuredb::env::Clock;
 use conuredb::os::OsClock;
 use conuredb::storage::backup::restore::{NewNode, Restored, restore};
-use conuredb::storage::disk::{Disk, FileDisk, OverlayDisk, open_node_read_only};
+use conuredb::storage::disk::{Disk, OverlayDisk};
 use conuredb::storage::store::StoreOptions;
 
-use crate::backup::{begins_with, how_to_start, new_node};
-use crate::offline::{Failure, Verdict, count, data_dir, or, say};
+use crate::backup::{new_node, next_revision_line, start_instructions};
+use crate::offline::{
+    Failure, Verdict, data_dir, display_or, format_count, open_stopped, open_target, run_tool,
+};
 
-/// Make a new cluster of one node from a survivor, when the quorum of the old one is lost for good
+/// Rebuild a single-node cluster from a surviving node after a permanent loss of quorum
 ///
-/// Reads the data directory of a node that is stopped, of all survivors best the one that is furthest (run this without
-/// --quorum-is-lost on each and compare the last entries), and makes another directory for a cluster with an id of its own. The
-/// survivor's directory stays as it is, and may be a copy on a disk that can only be read. What the old cluster acknowledged
-/// and this node had not received is missing; what this node received and nobody acknowledged may be there. Nodes of the old cluster and the new one refuse each other.
+/// Reads the data directory of a stopped node, and creates a new directory for a cluster with a new ID. Choose the
+/// survivor with the most recent log: run this command without --quorum-is-lost on each one, and compare their last
+/// entries. The survivor's directory is not modified, and may be a copy on a read-only disk.
 ///
-/// Exits with 0 when it is done, 1 when only what would be done was told, 2 when something is in the way.
+/// Writes that the old cluster acknowledged but this node had not received are lost. Writes that this node received but
+/// that were never acknowledged may be present. Nodes of the old and the new cluster reject each other.
+///
+/// Exit codes: 0 on success, 1 after a dry run (without --quorum-is-lost), 2 on an error.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Data directory of the survivor
+    /// Data directory of the surviving node
     #[arg(long, value_name = "DIR", env = "CONURE_DATA_DIR", default_value = "./data", value_parser = data_dir())]
     data_dir: PathBuf,
-    /// Data directory to make; empty or missing
+    /// Data directory to create; must be empty or not exist
     #[arg(long, value_name = "DIR")]
     into: PathBuf,
-    /// Says that a majority of the voters is gone and will not come back
+    /// Confirm that a majority of the voters is permanently lost; without this flag, nothing is written
     #[arg(long)]
     quorum_is_lost: bool,
 }
 
 pub fn run(args: &Args) -> ExitCode {
-    say(|out| {
-        let found = open_node_read_only(&args.data_dir).map_err(Failure::unopened)?;
-        // What a crash left is finished in memory: the directory may be all that is left of a cluster.
-        let disk = OverlayDisk::new(found).map_err(Failure::unopened)?;
+    run_tool(|out| {
+        let source = open_stopped(&args.data_dir).map_err(Failure::cannot_open)?;
+        // Run crash recovery on an in-memory overlay, so that the directory is not modified: it may hold the only
+        // remaining copy of the cluster's data.
+        let disk = OverlayDisk::new(source).map_err(Failure::cannot_open)?;
         let disk: Arc<dyn Disk> = Arc::new(disk);
-        let survivor = Survivor::open(&disk).map_err(Failure::unopened)?;
+        let survivor = Survivor::open(&disk).map_err(Failure::cannot_open)?;
         out.write_all(describe(&survivor).as_bytes())?;
         if !args.quorum_is_lost {
             writeln!(
                 out,
-                "nothing was done: say --quorum-is-lost when a majority of the voters is gone for good"
+                "dry run, nothing was written; pass --quorum-is-lost if a majority of the voters is permanently lost"
             )?;
-            return Ok(Verdict::Damaged);
+            // Nothing is corrupt. This verdict only selects exit status 1.
+            return Ok(Verdict::Corrupt);
         }
         let node = new_node(&survivor.identity.name)?;
-        let into: Arc<dyn Disk> = Arc::new(FileDisk::open(&args.into).map_err(Failure::unopened)?);
+        let into = open_target(&args.into)?;
         let last = survivor.last;
         let backup = survivor.into_backup(OsClock.unix_ms());
-        let new =
-            restore(&into, StoreOptions::default(), &node, backup).map_err(Failure::unopened)?;
-        out.write_all(recovered(args, &node, &new).as_bytes())?;
+        let outcome =
+            restore(&into, StoreOptions::default(), &node, backup).map_err(Failure::cannot_open)?;
+        out.write_all(describe_recovery(args, &node, &outcome).as_bytes())?;
         writeln!(
             out,
-            "MISSING   what the old cluster acknowledged after entry {last} and this node had not received; nothing \
-             here tells how much that is"
+            "MISSING   any writes that the old cluster acknowledged after entry {last}; this node cannot \
+             determine how many there are"
         )?;
-        Ok(Verdict::Sound)
+        Ok(Verdict::Intact)
     })
 }
 
@@ -76,31 +82,30 @@ fn describe(survivor: &Survivor) -> String {
         })
         .collect();
     format!(
-        "survivor  {} of cluster {}, whose members were {}\n          checkpoint {}, {} in the log behind it, the last \
-         is {}\n",
+        "survivor  {} of cluster {}, whose members were {}\n          checkpoint {}, {} in the log after it, last entry {}\n",
         identity.name,
         identity.cluster_id,
-        or((!members.is_empty()).then(|| members.join(", ")), "not known"),
-        or(survivor.checkpoint, "none"),
-        count(survivor.replayed, "record"),
+        display_or((!members.is_empty()).then(|| members.join(", ")), "unknown"),
+        display_or(survivor.checkpoint, "none"),
+        format_count(survivor.replayed, "record"),
         survivor.last,
     )
 }
 
-fn recovered(args: &Args, node: &NewNode, new: &Restored) -> String {
+fn describe_recovery(args: &Args, node: &NewNode, outcome: &Restored) -> String {
     let directory = args.into.display();
-    let others = match new.is_eventual {
+    let join_hint = match outcome.is_eventual {
         true => "",
         false => {
-            "          let others join with empty directories: --seeds http://this-node:8081\n"
+            "          join the other nodes with empty data directories: --seeds http://this-node:8081\n"
         }
     };
     format!(
-        "recovered revision {} into {directory}, as {} of the new cluster {}\n{}          {}\n{others}",
-        new.about.revision,
+        "recovered revision {} into {directory}, as {} of the new cluster {}\n{}          {}\n{join_hint}",
+        outcome.about.revision,
         node.name,
         node.cluster_id,
-        begins_with(new),
-        how_to_start(node, &args.into, new),
+        next_revision_line(outcome),
+        start_instructions(node, &args.into, outcome),
     )
 }

@@ -1,8 +1,9 @@
-//! One node: wired to this machine ([`Serving`]), and run until a signal ([`run`]).
+//! Runs one node: [`RunningNode`] connects it to the real disk, network and clock, and [`run`] runs it until a signal
+//! arrives.
 //!
-//! Threads: the main one runs the actix system (membership and the HTTP actor), HTTP workers
-//! serve requests, one runs Raft and the peer connections, and the log, storage, checkpoint, watch and scrub
-//! actors have a thread each (docs/DESIGN.md, "Consensus has one thread").
+//! Threads: the main thread runs the actix system (the membership and HTTP actors), HTTP workers serve requests, one
+//! thread runs Raft and the peer connections, and the log, storage, checkpoint, watch and scrub actors have a thread
+//! each (docs/design/consensus.md, "Threading model").
 
 use std::io::{self, IsTerminal};
 use std::process::ExitCode;
@@ -13,15 +14,13 @@ use actix_web::dev::ServerHandle;
 use conuredb::actors::OnFatal;
 use conuredb::actors::http::HttpActor;
 use conuredb::actors::membership::autopilot::Rules;
-use conuredb::actors::messages::inside::Close;
+use conuredb::actors::messages::internal::Close;
 use conuredb::actors::node::{Environment, Node, NodeOptions, Threads};
 use conuredb::actors::peer::handshake::Secret;
-use conuredb::actors::peer::net::{Network, Nowhere};
+use conuredb::actors::peer::net::{Network, NoNetwork};
 use conuredb::actors::raft::context::{RaftTiming, USUAL_CHECKPOINT_ENTRIES};
 use conuredb::codec::MAX_ENCODED_BYTES;
 use conuredb::config::{self, Cli, Config};
-use conuredb::env::Random;
-use conuredb::etcd;
 use conuredb::frontend::Frontend;
 use conuredb::http;
 use conuredb::logs::LogSwitch;
@@ -34,28 +33,32 @@ use conuredb::storage::disk::{self, Disk};
 use conuredb::storage::log::LogOptions;
 use conuredb::storage::store::StoreOptions;
 use conuredb::threads;
-use conuredb::types::{NEWEST_LEVEL, Retention, hash_of};
+use conuredb::types::{NEWEST_LEVEL, Retention};
 use tokio::runtime::Handle;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-use crate::eventual::{Beside, EventualPart, alone, speak};
-use crate::listen::{Listeners, etcd_connections, listen, open_tls, serve_etcd, tell_openness};
+use crate::etcd_port::EtcdPort;
+use crate::eventual::{CompanionStore, EventualSettings, single_node_options, start_replication};
+use crate::listen::{
+    Listeners, etcd_connections, listen, open_tls, serve_etcd, warn_about_exposure,
+};
+use crate::options::{cache_bytes, http_options};
 
-/// Where a data directory has the eventually consistent store.
-pub const BESIDE: &str = "eventual";
+/// The subdirectory of a data directory that holds the eventually consistent store.
+pub const EVENTUAL_DIR: &str = "eventual";
 
-/// Threads that parse requests and build replies, for HTTP and for etcd's API each.
+/// Number of threads that parse requests and build responses, for each of HTTP and etcd's API.
 const HTTP_WORKERS: usize = 2;
 
-/// Runs a node with the settings that the flags and what else there is amount to.
+/// Runs a node with the settings from the flags, the environment and the configuration file.
 pub fn run(cli: &Cli) -> ExitCode {
-    run_in_part(cli, None)
+    run_with_mode(cli, None)
 }
 
-/// The same, of a node that may be one of an eventually consistent store.
-pub fn run_in_part(cli: &Cli, eventual: Option<EventualPart>) -> ExitCode {
+/// Like `run`, but as a node of an eventually consistent store if `eventual` is given.
+pub fn run_with_mode(cli: &Cli, eventual: Option<EventualSettings>) -> ExitCode {
     let config = match Config::load(cli) {
         Ok(config) => config,
         Err(errors) => {
@@ -90,131 +93,140 @@ pub fn run_in_part(cli: &Cli, eventual: Option<EventualPart>) -> ExitCode {
     }
 }
 
-/// The runtime of an arbiter's thread.
+/// Returns the runtime of an arbiter's thread.
 pub async fn runtime_of(arbiter: &Arbiter) -> Result<Handle, String> {
     let (sender, runtime) = oneshot::channel();
     arbiter.spawn_fn(move || {
         threads::name(c"consensus");
         drop(sender.send(Handle::current()));
     });
-    runtime.await.map_err(|_| "cannot start the thread for consensus".to_owned())
+    runtime.await.map_err(|_| "cannot start the consensus thread".to_owned())
 }
 
 async fn serve(
     mut config: Config,
     log: LogSwitch,
-    eventual: Option<EventualPart>,
+    eventual: Option<EventualSettings>,
 ) -> Result<(), String> {
-    let say = |error: &dyn std::fmt::Display| error.to_string();
-    for warning in &config.warnings {
+    let to_message = |error: &dyn std::fmt::Display| error.to_string();
+    for warning in config.warnings.iter().chain(eventual.iter().flat_map(|it| &it.warnings)) {
         log::warn!("{warning}");
     }
-    let (files, most) = (files::raise(), config.limits.max_connections);
-    config.limits.max_connections = most.min(files::connections(files) - etcd_connections(&config));
-    if config.limits.max_connections < most {
+    let (file_limit, configured) = (files::raise(), config.limits.max_connections);
+    config.limits.max_connections =
+        configured.min(files::connections(file_limit) - etcd_connections(&config));
+    if config.limits.max_connections < configured {
         log::warn!(
-            "limits.max_connections is {most}, and this process may open {files} files: {} connections are taken at a time; \
-             raise the limit (LimitNOFILE= of systemd, ulimit -Hn) or lower the setting",
+            "limits.max_connections is {configured}, but the open file limit of {file_limit} allows only {} connections; \
+             raise the limit (LimitNOFILE= in systemd, ulimit -Hn) or lower the setting",
             config.limits.max_connections
         );
     }
-    // In full: what a relative path means depends on where the node was started.
+    // Use absolute paths: the meaning of a relative one depends on where the node was started.
     let directory = std::path::absolute(&config.data_dir).unwrap_or(config.data_dir.clone());
     let log_dir = config.storage.log_dir.as_deref();
-    let log_dir = log_dir.map(std::path::absolute).transpose().map_err(|error| say(&error))?;
+    let log_dir =
+        log_dir.map(std::path::absolute).transpose().map_err(|error| to_message(&error))?;
     let is_eventual = eventual.is_some();
-    crate::kinds::check(&directory, is_eventual).map_err(|error| say(&error))?;
+    crate::directory_checks::check_not_etcd(&directory, log_dir.as_deref(), is_eventual)
+        .map_err(|error| to_message(&error))?;
+    crate::directory_checks::check_not_other_kind(&directory, is_eventual)
+        .map_err(|error| to_message(&error))?;
     let tls = open_tls(&config, is_eventual)?;
-    let place = NodeSetup {
-        disk: disk::open_node(&directory, log_dir.as_deref()).map_err(|error| say(&error))?,
-        http: listen(&config, tls.as_ref())?,
+    let setup = NodeSetup {
+        disk: disk::open_node(&directory, log_dir.as_deref())
+            .map_err(|error| to_message(&error))?,
+        http: listen(&config, tls.as_ref(), is_eventual)?,
         log,
         network: match (&eventual, &tls) {
-            (Some(_), _) => Arc::new(Nowhere),
+            (Some(_), _) => Arc::new(NoNetwork),
             (None, Some(tls)) => Arc::new(TlsNetwork::new(tls, config.tls_mixed)),
             (None, None) => Arc::new(TcpNetwork),
         },
         tls,
         eventual,
-        beside: match config.eventual {
-            true => {
-                Some(disk::open_node(&directory.join(BESIDE), None).map_err(|error| say(&error))?)
-            }
+        companion_disk: match config.eventual {
+            true => Some(
+                disk::open_node(&directory.join(EVENTUAL_DIR), None)
+                    .map_err(|error| to_message(&error))?,
+            ),
             false => None,
         },
         on_fatal: Arc::new(|reason| {
-            log::error!(
-                "this node stops, since it could not keep its promises otherwise: {reason}"
-            );
+            log::error!("fatal error, stopping the node: {reason}");
             std::process::exit(1);
         }),
     };
-    let serving = Serving::start(&config, place).await?;
-    tell_openness(&config, is_eventual, serving.has_users() || config.admin_token.is_some());
+    let running = RunningNode::start(&config, setup).await?;
+    warn_about_exposure(&config, is_eventual, running.has_users() || config.admin_token.is_some());
     if let Some(bare) = &config.bare_http_addr {
         log::info!("{} serves the bare-key API on {bare}", config.node_id);
     }
     if !config.serves_only_bare() {
-        let (on, advertised) = (&config.http_addr, config.http_advertise());
-        log::info!("{} serves HTTP on {on}, as {advertised}", config.node_id);
+        let (addr, advertised) = (&config.http_addr, config.http_advertise());
+        if is_eventual && config.http_advertise_addr.is_none() {
+            log::info!("{} serves HTTP on {addr}", config.node_id);
+        } else {
+            log::info!("{} serves HTTP on {addr}, advertised as {advertised}", config.node_id);
+        }
         if let Some(https) = &config.https_addr {
             log::info!("{} serves HTTPS on {https}", config.node_id);
         }
     }
 
     tokio::select! {
-        signal = wait_for_end() => signal.map_err(|error| format!("cannot wait for signals: {error}"))?,
-        () = serving.node.until_removed(), if config.exit_when_removed => {
-            log::info!("this node was removed from its cluster, and is set to end then");
+        signal = wait_for_shutdown_signal() => signal.map_err(|error| format!("failed to install signal handlers: {error}"))?,
+        () = running.node.until_removed(), if config.exit_when_removed => {
+            log::info!("this node was removed from its cluster; exiting because exit_when_removed is set");
         }
     }
-    log::info!("closing: requests under way are answered, then the state is written");
-    serving.close().await;
-    log::info!("closed");
+    log::info!("shutting down: completing requests in flight, then persisting the state");
+    running.close().await;
+    log::info!("shutdown complete");
     Ok(())
 }
 
-/// Where a node is put: what it owns of this machine, and who hears of its end.
+/// The resources of a node on this machine, and its handler for fatal errors.
 pub struct NodeSetup {
     pub disk: Arc<dyn Disk>,
     pub http: Listeners,
-    /// The log of this process.
+    /// The process-wide logger.
     pub log: LogSwitch,
     pub network: Arc<dyn Network>,
     pub tls: Option<Arc<Tls>>,
-    pub eventual: Option<EventualPart>,
-    /// That of the eventually consistent store beside the node's own.
-    pub beside: Option<Arc<dyn Disk>>,
+    pub eventual: Option<EventualSettings>,
+    /// The disk of the eventually consistent store that runs alongside the node's own.
+    pub companion_disk: Option<Arc<dyn Disk>>,
     pub on_fatal: OnFatal,
 }
 
-/// A node that serves, with the threads under it.
-pub struct Serving {
+/// A running node with its servers and threads.
+pub struct RunningNode {
     node: Node,
     http: Addr<HttpActor>,
     server: ServerHandle,
-    /// Resolves when the server has ended.
-    serving: JoinHandle<io::Result<()>>,
-    etcd: Option<etcd::Server>,
+    /// Resolves when the server has stopped.
+    server_task: JoinHandle<io::Result<()>>,
+    etcd: Option<EtcdPort>,
     consensus: Arbiter,
-    beside: Option<Beside>,
+    companion: Option<CompanionStore>,
 }
 
-impl Serving {
+impl RunningNode {
     /// Starts a node in the actix system of this thread.
-    pub async fn start(config: &Config, place: NodeSetup) -> Result<Serving, String> {
-        let say = |error: &dyn std::fmt::Display| error.to_string();
-        let disk = place.disk;
+    pub async fn start(config: &Config, setup: NodeSetup) -> Result<RunningNode, String> {
+        let to_message = |error: &dyn std::fmt::Display| error.to_string();
+        let disk = setup.disk;
         let metrics = Arc::new(Metrics::new(env!("CARGO_PKG_VERSION")));
         metrics.sample_by(process::sampler(disk.clone()));
         let consensus = Arbiter::new();
-        let around = Environment {
+        let env = Environment {
             disk,
-            network: place.network,
+            network: setup.network,
             clock: Arc::new(OsClock),
             random: Arc::new(OsRandom),
             seeds: Arc::new(HttpSeeds {
-                tls: place.tls.clone(),
+                tls: setup.tls.clone(),
                 secret: config
                     .cluster_secret
                     .as_ref()
@@ -222,60 +234,64 @@ impl Serving {
             }),
             runtime: runtime_of(&consensus).await?,
             metrics: metrics.clone(),
-            on_fatal: place.on_fatal,
+            on_fatal: setup.on_fatal,
         };
         let options = node_options(config, consensus.handle());
-        let options = if place.eventual.is_some() { alone(options) } else { options };
-        let etcd_url = place.http.etcd.as_ref().and(config.etcd_advertise());
+        let options = if setup.eventual.is_some() { single_node_options(options) } else { options };
+        let etcd_url = setup.http.etcd.as_ref().and(config.etcd_advertise());
         let options = NodeOptions { etcd_url: etcd_url.map(|url| url.to_string()), ..options };
-        let is_read_only = place.eventual.as_ref().is_some_and(|part| part.is_read_only);
-        let started = Node::start(options.clone(), around.clone()).await;
-        let mut node = started.map_err(|error| say(&error))?;
+        let is_read_only = setup.eventual.as_ref().is_some_and(|settings| settings.is_read_only);
+        let started = Node::start(options.clone(), env.clone()).await;
+        let mut node = started.map_err(|error| to_message(&error))?;
+        enforce_explicit_history_limits(&node, config);
         node.start_scrub(config.storage.scrub_bytes_per_second);
-        if let Some(part) = place.eventual {
-            speak(&mut node, &options, part.replica, "/members/sync", place.tls.as_ref())?;
+        if let Some(settings) = setup.eventual {
+            let replica = settings.into_replica_options(config);
+            start_replication(&mut node, &options, replica, "/members/sync", setup.tls.as_ref())
+                .await?;
         }
-        let beside = match place.beside {
+        let companion = match setup.companion_disk {
             Some(disk) => Some(
-                Beside::start(config, disk, &around, node.gateway(), place.tls.as_ref()).await?,
+                CompanionStore::start(config, disk, &env, node.gateway(), setup.tls.as_ref())
+                    .await?,
             ),
             None => None,
         };
 
-        if let Some(tls) = &place.tls {
+        if let Some(tls) = &setup.tls {
             actix::spawn(tls.clone().follow(metrics.clone()));
         }
-        let bare_addr = place.http.bare_addr;
+        let bare_addr = setup.http.bare_addr;
         let options =
-            http::HttpOptions { bare_addr, is_read_only, ..http_options(config, place.log) };
+            http::HttpOptions { bare_addr, is_read_only, ..http_options(config, setup.log) };
         let frontend = Arc::new(Frontend::new(node.gateway(), metrics, options.clone()));
-        let etcd = match place.http.etcd {
-            Some(socket) => Some(serve_etcd(
-                config,
-                socket,
-                place.tls.as_ref(),
-                frontend.clone(),
-                HTTP_WORKERS,
-            )?),
-            None => None,
-        };
-        let mut state = http::State::of(frontend);
-        if let Some(beside) = &beside {
+        let etcd = setup.http.etcd.map(|socket| {
+            let (config, tls, frontend) = (config.clone(), setup.tls.clone(), frontend.clone());
+            EtcdPort::open(socket, node.identity(), move |socket| {
+                serve_etcd(&config, socket, tls.as_ref(), frontend.clone(), HTTP_WORKERS)
+            })
+        });
+        let etcd = etcd.transpose()?;
+        let mut state = http::State::from_frontend(frontend);
+        if let Some(companion) = &companion {
             let options = http::HttpOptions { takes_any_bytes: true, bare_addr: None, ..options };
-            let (gateway, metrics) = (beside.node.gateway(), beside.metrics.clone());
+            let (gateway, metrics) = (companion.node.gateway(), companion.metrics.clone());
             state = state.with_eventual(Frontend::new(gateway, metrics, options));
         }
-        let server =
-            http::server(state, place.http.all, HTTP_WORKERS).map_err(|error| say(&error))?;
+        let companion_admin =
+            companion.as_ref().and_then(|companion| companion.node.replica_admin());
+        let state = state.with_replica_admins(node.replica_admin(), companion_admin);
+        let server = http::server(state, setup.http.all, HTTP_WORKERS)
+            .map_err(|error| to_message(&error))?;
         let handle = server.handle();
-        Ok(Serving {
+        Ok(RunningNode {
             node,
             http: HttpActor::new(handle.clone()).start(),
             server: handle,
-            serving: actix::spawn(server),
+            server_task: actix::spawn(server),
             etcd,
             consensus,
-            beside,
+            companion,
         })
     }
 
@@ -283,11 +299,11 @@ impl Serving {
         !self.node.gateway().security.access().is_open()
     }
 
-    /// Closes in order: requests are answered, the lead is handed over, the state is written.
+    /// Shuts down gracefully: completes the requests in flight, transfers leadership, and persists the state.
     pub async fn close(self) {
         self.node.end_watches().await;
-        if let Some(beside) = &self.beside {
-            beside.node.end_watches().await;
+        if let Some(companion) = &self.companion {
+            companion.node.end_watches().await;
         }
         let etcd = async {
             if let Some(etcd) = self.etcd {
@@ -295,46 +311,47 @@ impl Serving {
             }
         };
         let _ = tokio::join!(self.http.send(Close), etcd);
-        let _ = self.serving.await;
-        if let Some(beside) = self.beside {
-            beside.close().await;
+        let _ = self.server_task.await;
+        if let Some(companion) = self.companion {
+            companion.close().await;
         }
         self.node.close().await;
         self.consensus.stop();
     }
 
-    /// Ends the node as the death of its process would: its ports close, its threads stop where they are. The actix
-    /// system of this thread has to end after it, and with it what is left: the HTTP workers and membership.
+    /// Stops the node as if its process had died: its ports close and its threads stop abruptly. The caller must then
+    /// stop this thread's actix system, which stops the rest: the HTTP workers and the membership actor.
     pub async fn kill(self) {
         self.consensus.stop();
         drop(self.etcd);
         let threads = self.node.kill();
         self.server.stop(false).await;
-        let _ = self.serving.await;
+        let _ = self.server_task.await;
         for thread in threads.into_iter().chain([self.consensus]) {
-            // It fails for a thread that panicked, which then has ended as well.
+            // The join fails if the thread panicked, in which case it has also exited.
             let _ = thread.join();
         }
     }
 }
 
-/// Waits for a signal that ends the node. SIGHUP says to a program at a terminal that this is gone; to a service it says to
-/// open its log again, or to read its settings, of which a node does neither.
-async fn wait_for_end() -> io::Result<()> {
+/// Waits for a shutdown signal. If the node runs on a terminal, SIGHUP means that the terminal is gone, and shuts the
+/// node down. For a service, SIGHUP conventionally means to reopen the log or reload the settings; a node does neither,
+/// and ignores the signal.
+async fn wait_for_shutdown_signal() -> io::Result<()> {
     let is_service = !io::stdin().is_terminal() && !io::stderr().is_terminal();
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut hangup = signal(SignalKind::hangup())?;
     loop {
         tokio::select! {
-            _ = terminate.recv() => log::info!("SIGTERM"),
-            _ = interrupt.recv() => log::info!("ctrl-c"),
+            _ = terminate.recv() => log::info!("received SIGTERM"),
+            _ = interrupt.recv() => log::info!("received SIGINT (Ctrl-C)"),
             _ = hangup.recv() => {
                 if is_service {
-                    log::info!("SIGHUP has no effect: settings are read at the start, the log goes to standard error");
+                    log::info!("ignoring SIGHUP: settings are read only at startup, and the log goes to standard error");
                     continue;
                 }
-                log::info!("SIGHUP: the terminal is gone");
+                log::info!("received SIGHUP: the terminal was closed");
             }
         }
         return Ok(());
@@ -347,14 +364,14 @@ pub fn node_options(config: &Config, consensus: ArbiterHandle) -> NodeOptions {
         raft_addr: config.raft_addr.to_string(),
         raft_advertise_addr: Some(config.raft_advertise().to_string()),
         http_advertise_addr: config.http_advertise().to_string(),
-        // Known when it is listened for.
+        // Set later, once the port is bound.
         etcd_url: None,
         founds: config.bootstrap.unwrap_or(!config.join && config.seeds.is_empty()),
         seeds: config.seeds.iter().map(ToString::to_string).collect(),
         is_eventual: false,
         cluster: config.cluster.iter().map(ToString::to_string).collect(),
         secret: match &config.former_cluster_secret {
-            Some(former) => secret(config.cluster_secret.as_ref()).after(secret(Some(former))),
+            Some(previous) => secret(config.cluster_secret.as_ref()).after(secret(Some(previous))),
             None => secret(config.cluster_secret.as_ref()),
         },
         newest_level: NEWEST_LEVEL,
@@ -376,7 +393,8 @@ pub fn node_options(config: &Config, consensus: ArbiterHandle) -> NodeOptions {
         store: StoreOptions { cache_bytes: cache_bytes(config.storage.cache_bytes) },
         log: LogOptions {
             segment_bytes: config.storage.log_segment_bytes,
-            // Not what this node accepts from clients: peers may be set to accept more.
+            // This is not `limits.max_value_bytes`, because the log also holds entries from peers, which may be
+            // configured to accept larger values.
             max_payload_bytes: MAX_ENCODED_BYTES,
             nonce: rand::random(),
             ..LogOptions::default()
@@ -392,44 +410,18 @@ pub fn node_options(config: &Config, consensus: ArbiterHandle) -> NodeOptions {
     }
 }
 
-fn secret(given: Option<&config::Secret>) -> Secret {
-    given.map_or_else(Secret::default, |given| {
-        Secret::new(given.expose().to_vec()).as_given(given.expose_literal().to_vec())
+/// Turns the history limits that the operator set explicitly into hard limits, even if they equal the defaults.
+pub fn enforce_explicit_history_limits(node: &Node, config: &Config) {
+    let is_set = |key: &str| config.origins.contains_key(key);
+    node.fix_history_limits(
+        is_set("storage.history_max_changes"),
+        is_set("storage.history_max_bytes"),
+    );
+}
+
+fn secret(configured_secret: Option<&config::Secret>) -> Secret {
+    configured_secret.map_or_else(Secret::default, |configured_secret| {
+        Secret::new(configured_secret.expose().to_vec())
+            .as_given(configured_secret.expose_literal().to_vec())
     })
-}
-
-/// The memory for pages. What is not used takes none, so by default it is a part of what there is.
-fn cache_bytes(set: usize) -> usize {
-    const UNKNOWN: u64 = 512 << 20;
-    let part = process::memory_bytes().unwrap_or(UNKNOWN) / 4;
-    if set == 0 { part as usize } else { set }
-}
-
-fn http_options(config: &Config, log: LogSwitch) -> http::HttpOptions {
-    http::HttpOptions {
-        node_name: config.node_id.clone(),
-        mode: "cluster".into(),
-        follower_mode: config.follower_mode,
-        log,
-        audit: config.audit,
-        slow_request: config.log_slow_request,
-        origins: config.http_origins.clone(),
-        hosts: config.http_hosts.clone(),
-        is_reachable: config.reachable_http().or(config.reachable_etcd()).is_some(),
-        admin_token: config
-            .admin_token
-            .as_ref()
-            .map(|token| hash_of(&String::from_utf8_lossy(token.expose()))),
-        node_secrets: [&config.cluster_secret, &config.former_cluster_secret]
-            .into_iter()
-            .flatten()
-            .map(|secret| secret.expose().to_vec().into())
-            .collect(),
-        request_id_base: OsRandom.next_u64(),
-        lease_reads: !config.raft.lease_clock_drift.is_zero(),
-        limits: config.limits.clone(),
-        timeouts: config.timeouts.clone(),
-        barrier_timeout: config.barrier_timeout,
-        ..http::HttpOptions::default()
-    }
 }

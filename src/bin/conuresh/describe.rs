@@ -1,13 +1,12 @@
-//! The shell's commands as `clap` would have them: it parses none of them, and completions and manual pages are made
-//! from its description.
+//! Describes the shell's commands to `clap`, only to generate completions and man pages. `clap` does not parse them.
 
 use clap::{Arg, ArgAction, Command, CommandFactory};
 use conuredb::shell::{COMMANDS, Opt, Spec};
 
 use super::Cli;
 
-/// The program with all commands of the shell.
-pub fn whole() -> Command {
+/// Returns the `clap` description of the binary, including all shell commands.
+pub fn full_command() -> Command {
     let program = Cli::command().mut_arg("command", |arg| arg.hide(true));
     let program =
         program.mut_arg("output", |arg| arg.global(true)).after_help(super::shell::exit::CODES);
@@ -42,10 +41,10 @@ mod tests {
 
     #[test]
     fn every_command_and_option_is_described() {
-        let whole = whole();
-        whole.clone().debug_assert();
+        let program = full_command();
+        program.clone().debug_assert();
         for spec in COMMANDS {
-            let command = whole.find_subcommand(spec.name).expect(spec.name);
+            let command = program.find_subcommand(spec.name).expect(spec.name);
             assert_eq!(command.get_arguments().count(), spec.options.len() + 1, "{}", spec.name);
         }
     }

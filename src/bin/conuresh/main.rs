@@ -1,6 +1,7 @@
-//! The shell's command line. What it does is in `conuredb::shell`; here stands what belongs to a
-//! process: flags, the runtime, and the only randomness, which names this client's writes.
-#![allow(clippy::disallowed_methods)] // a binary is the outermost layer
+//! The `conuresh` binary. The shell itself is in `conuredb::shell`; this file has the process-level parts: the flags,
+//! the runtime, and the source of randomness for the client id and for generated passwords.
+// Only library code must be deterministic; a binary may use the OS directly.
+#![allow(clippy::disallowed_methods)]
 
 mod describe;
 
@@ -10,41 +11,42 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use conuredb::client::{Client, ClientOptions, Credentials, Tls};
+use conuredb::os::flags::ignore_empty_variables;
 use conuredb::os::heap::{self, Allocator};
-use conuredb::os::pages::{Completions, Man};
+use conuredb::os::manpages::{Completions, Man};
 use conuredb::os::tls::{TlsError, read_ca, read_identity};
 use conuredb::shell::{self, Output, Shell, Vocabulary, exit::Failure, tokens};
 use conuredb::text;
 
-/// An import or an export allocates several times for each key.
+/// A custom allocator, because an import or export allocates several times per key.
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;
 
-/// The shell's own, and those that read and write files for it.
+/// The expected number of threads: the shell's own, and those that do its file I/O.
 const THREADS: usize = 4;
 
-/// How long to look for a server where none listens: enough for a node that is being restarted, and
-/// not too long for a person who forgot to start one.
-const PATIENCE: Duration = Duration::from_secs(2);
+/// Time for which to retry when no server is listening: long enough for a node restart, but not too long for a user who
+/// forgot to start one.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A shell for ConureDB.
+/// The command-line shell for ConureDB.
 ///
-/// With a command, does that one and exits. Without one, reads commands from standard input, one a
-/// line; at a terminal it is a prompt with history and completion.
+/// With a command, runs it and exits. Without one, reads commands from standard input, one per line. On a terminal,
+/// opens an interactive prompt with history and tab completion.
 #[derive(Parser)]
 #[command(
     name = "conuresh",
     version,
     after_help = after_help(),
     disable_help_subcommand = true,
-    subcommand_help_heading = "About this program",
-    subcommand_value_name = "PAGES",
+    subcommand_help_heading = "Documentation",
+    subcommand_value_name = "DOC_COMMAND",
     args_conflicts_with_subcommands = true
 )]
 struct Cli {
-    /// Servers of one cluster; repeatable, or with commas between
+    /// URLs of the servers of one cluster; comma-separated or repeated
     #[arg(
         long,
         value_name = "URL",
@@ -54,49 +56,49 @@ struct Cli {
     )]
     server: Vec<String>,
 
-    /// Work on the eventually consistent store that the servers have beside the cluster's
+    /// Use the servers' eventually consistent store instead of the Raft store
     #[arg(long)]
     eventual: bool,
 
-    /// File with the certificates that sign the servers' (ca.crt), where the system does not know them
+    /// CA certificate file (ca.crt) for verifying servers whose CA the system does not trust
     #[arg(long, value_name = "FILE", env = "CONURE_CA")]
     ca: Option<PathBuf>,
 
-    /// File with the certificate by which you sign in
+    /// Client certificate file to authenticate with
     #[arg(long, value_name = "FILE", env = "CONURE_CERT", requires = "key")]
     cert: Option<PathBuf>,
 
-    /// File with its key
+    /// Private key file of the client certificate
     #[arg(long, value_name = "FILE", env = "CONURE_KEY", requires = "cert")]
     key: Option<PathBuf>,
 
-    /// File with the token by which you sign in; else it is that in CONURE_TOKEN, or the one that `login` has kept
+    /// File with the token to authenticate with [default: CONURE_TOKEN, or else the token saved by `login`]
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
 
-    /// How long a command may take, with all retries
+    /// Timeout of a command, including all retries
     #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = conuredb::text::duration)]
     timeout: Duration,
 
-    /// The form of answers: table at a terminal, else plain
-    #[arg(short, long, value_name = "FORM", value_enum)]
+    /// Output format [default: table on a terminal, otherwise plain]
+    #[arg(short, long, value_name = "FORMAT", value_enum)]
     output: Option<Output>,
 
-    /// In commands from a pipe, stop at the first that fails
+    /// Stop at the first failing command when reading commands from a pipe
     #[arg(short = 'e', long)]
     exit_on_error: bool,
 
-    /// One command and its arguments; all that follows the command belongs to it
+    /// Command to run; all words after it are its arguments
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "COMMAND")]
     command: Vec<OsString>,
 
     #[command(subcommand)]
-    pages: Option<Pages>,
+    pages: Option<DocCommand>,
 }
 
-/// What talks to no server.
+/// Subcommands that do not contact a server.
 #[derive(Subcommand)]
-enum Pages {
+enum DocCommand {
     Completions(Completions),
     Man(Man),
 }
@@ -105,15 +107,15 @@ fn after_help() -> String {
     format!("{}\n{}", shell::overview(), shell::exit::CODES)
 }
 
-/// The certificates that the flags name. An empty variable is none.
+/// Reads the certificates that the flags name.
 fn tls(cli: &Cli) -> Result<Tls, TlsError> {
-    let [ca, certificate, key] = [&cli.ca, &cli.cert, &cli.key]
-        .map(|path| path.as_deref().filter(|path| !path.as_os_str().is_empty()));
+    let [ca, certificate, key] = [&cli.ca, &cli.cert, &cli.key].map(Option::as_deref);
     let identity = certificate.zip(key).map(|(certificate, key)| read_identity(certificate, key));
     Ok(Tls { ca: ca.map(read_ca).transpose()?, identity: identity.transpose()? })
 }
 
-/// By which token to sign in, if by one. Whoever names a certificate is not taken for whoever `login` has kept.
+/// Returns the token to authenticate with, if any. With a client certificate, the token stored by `login` is ignored,
+/// so that requests run as the certificate's user.
 fn token(
     file: Option<&Path>,
     has_certificate: bool,
@@ -124,12 +126,12 @@ fn token(
         let read = std::fs::read_to_string(path);
         let path = path.to_owned();
         let text = read.map_err(|source| Failure::File { doing: "read", path, source })?;
-        let empty = || Failure::Extra("--token-file names a file without a token".to_owned());
+        let empty = || Failure::Extra("the file given to --token-file is empty".to_owned());
         return token_in(&text).map(Some).ok_or_else(empty);
     }
-    let given = std::env::var("CONURE_TOKEN").ok().and_then(|text| token_in(&text));
-    let kept = || if has_certificate { None } else { tokens::kept(&client.servers()) };
-    Ok(given.or_else(kept))
+    let from_env = std::env::var("CONURE_TOKEN").ok().and_then(|text| token_in(&text));
+    let saved = || if has_certificate { None } else { tokens::load(&client.servers()) };
+    Ok(from_env.or_else(saved))
 }
 
 fn main() -> ExitCode {
@@ -137,27 +139,27 @@ fn main() -> ExitCode {
     if let Some(code) = shell::guard() {
         return code;
     }
-    let cli = Cli::parse();
+    let matches = ignore_empty_variables(Cli::command()).get_matches();
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     match &cli.pages {
-        Some(Pages::Completions(wanted)) => return wanted.run(describe::whole()),
-        Some(Pages::Man(wanted)) => return wanted.run(describe::whole()),
+        Some(DocCommand::Completions(args)) => return args.run(describe::full_command()),
+        Some(DocCommand::Man(args)) => return args.run(describe::full_command()),
         None => {}
     }
     let mut options = ClientOptions::new(rand::random());
     options.timeout = cli.timeout;
-    options.patience = PATIENCE;
+    options.patience = RECONNECT_TIMEOUT;
     options.tls = match tls(&cli) {
         Ok(tls) => tls,
         Err(error) => return shell::fail(Failure::Extra(error.to_string())),
     };
-    // An empty CONURE_SERVER, or a comma at the end, is no server.
+    // Allows a trailing comma.
     let servers: Vec<String> =
         cli.server.into_iter().filter(|server| !server.trim().is_empty()).collect();
     let has_certificate = options.tls.identity.is_some();
     if has_certificate && !servers.iter().any(|server| server.trim().starts_with("https://")) {
-        let why =
-            "a certificate signs you in at a server with https:// alone; name one by --server";
-        return shell::fail(Failure::Extra(why.to_owned()));
+        let message = "a client certificate requires an https:// server; give one with --server";
+        return shell::fail(Failure::Extra(message.to_owned()));
     }
     let client = match Client::new(servers, options) {
         Ok(client) if cli.eventual => client.eventual(),
@@ -165,7 +167,7 @@ fn main() -> ExitCode {
         Err(error) => return shell::fail(error.into()),
     };
     let client = match token(cli.token_file.as_deref(), has_certificate, &client) {
-        Ok(Some(token)) => client.signed_in(&Credentials::Token(token)),
+        Ok(Some(token)) => client.with_credentials(&Credentials::Token(token)),
         Ok(None) => client,
         Err(failure) => return shell::fail(failure),
     };
@@ -184,7 +186,7 @@ fn main() -> ExitCode {
     } else {
         shell.lines(cli.exit_on_error)
     };
-    // Requests in the background (the members') have no use any more.
+    // Do not wait for background requests for the member list.
     runtime.shutdown_background();
     code
 }

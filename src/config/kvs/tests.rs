@@ -1,4 +1,4 @@
-//! `config.yaml` as people write and save it.
+//! Tests of `config.yaml` as users write it and editors save it.
 
 use super::*;
 
@@ -6,23 +6,23 @@ fn read(text: &str) -> Result<KvsConfig, String> {
     KvsConfig::parse("node1.yaml", text, "host.lan").map_err(|errors| errors.to_string())
 }
 
-/// As the original's documents have them.
+/// An example from the documentation of the original KVS.
 const NODE3: &str = "# node3.yaml\nnode_id: \"node3\" \nport: 8083\nseed_nodes: [\"127.0.0.1:8081\", \
                          \"127.0.0.1:8082\"]  # Multiple seeds for reliability\n";
 
 #[test]
-fn what_is_written_is_read_as_the_defaults() {
-    let first = KvsConfig::of("my host\n");
+fn default_file_round_trips() {
+    let first = KvsConfig::for_host("my host\n");
     assert_eq!(first.node_id, "my-host");
     assert_eq!(read(&first.to_yaml()), Ok(first.clone()));
     assert_eq!(first.to_yaml().lines().filter(|line| !line.starts_with('#')).count(), 14);
     assert_eq!(read("node_id: 7").map(|it| it.node_id), Ok("7".to_owned()));
-    assert_eq!(read(""), Ok(KvsConfig::of("host.lan")));
+    assert_eq!(read(""), Ok(KvsConfig::for_host("host.lan")));
 }
 
 #[test]
-fn a_file_is_read_however_people_save_it() {
-    let plain = read(NODE3).expect("a good file");
+fn file_tolerates_editor_variations() {
+    let plain = read(NODE3).unwrap();
     assert_eq!((&*plain.node_id, plain.port, plain.seed_nodes.len()), ("node3", 8083, 2));
     for saved in [
         format!("\u{feff}{NODE3}"),
@@ -39,22 +39,22 @@ fn a_file_is_read_however_people_save_it() {
 }
 
 #[test]
-fn a_mistake_is_named_with_its_remedy() {
-    for (text, told) in [
+fn errors_include_remedy() {
+    for (text, expected) in [
         ("node_name: a", "did you mean \"node_id\"?"),
-        ("port: 80800", "out of 1 to 65535; give it a number from 1 to 65535"),
-        ("node_id: a b", "1 to 64 of A-Z a-z 0-9 . _ -"),
-        ("seed_nodes: [\"node1\"]", "has \"node1\""),
+        ("port: 80800", "outside the range 1 to 65535; expected a number from 1 to 65535"),
+        ("node_id: a b", "1 to 64 characters from A-Z a-z 0-9 . _ -"),
+        ("seed_nodes: [\"node1\"]", "has the invalid address \"node1\""),
         ("log_level: loud", "debug, info, warn or error"),
         ("port: 1\nPORT: 2", "given twice"),
-        ("My first node\nport: 1", "line 1 has no key: remove it, or put # before it"),
+        ("My first node\nport: 1", "line 1 has no key: remove it, or comment it out with #"),
         ("port:\t1\nseed_nodes:\n\t- a:1", "line 3"),
         ("node_id: 007", "is 7 without quotes"),
-        ("node_id: ..", "no directory of its own"),
-        ("gossip_interval_min: 9\ngossip_interval_max: 5", "is 5s; give it seconds from 1"),
-        ("http_hosts: [a.example]", "but the variable CONURE_HTTP_HOSTS"),
+        ("node_id: ..", "not a valid directory name"),
+        ("gossip_interval_min: 9\ngossip_interval_max: 5", "is 5s; expected seconds from 1"),
+        ("http_hosts: [a.example]", "use the environment variable CONURE_HTTP_HOSTS"),
     ] {
         let errors = read(text).expect_err(text);
-        assert!(errors.contains(told) && errors.contains("node1.yaml"), "{text}: {errors}");
+        assert!(errors.contains(expected) && errors.contains("node1.yaml"), "{text}: {errors}");
     }
 }

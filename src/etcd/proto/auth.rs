@@ -1,10 +1,10 @@
-//! Of the service `Auth`.
+//! The messages of the `Auth` service.
 
 use bytes::Bytes;
 use prost::Message;
 
 use super::ResponseHeader;
-use crate::etcd::json::messages;
+use crate::etcd::encoding::json::messages;
 
 messages! {
     #[derive(Clone, PartialEq, Message)]
@@ -23,11 +23,11 @@ messages! {
         pub token: String,
     }
 
-    /// What asks for all there is, or to switch the login.
+    /// The empty request of the calls that list users or roles, and that enable, disable or query authentication.
     #[derive(Clone, PartialEq, Message)]
     pub struct AuthRequest {}
 
-    /// What a change is answered with.
+    /// The response to any change.
     #[derive(Clone, PartialEq, Message)]
     pub struct AuthResponse {
         #[prost(message, optional, tag = "1")]
@@ -60,7 +60,7 @@ messages! {
         pub options: Option<UserAddOptions>,
     }
 
-    /// Names a user, or a role that is to be added.
+    /// A request with the name of a user, or of a role to add.
     #[derive(Clone, PartialEq, Message)]
     pub struct AuthNameRequest {
         #[prost(string, tag = "1")]
@@ -107,7 +107,7 @@ messages! {
         pub role: String,
     }
 
-    /// Names a role.
+    /// A request with the name of a role.
     #[derive(Clone, PartialEq, Message)]
     pub struct AuthRoleRequest {
         #[prost(string, tag = "1")]

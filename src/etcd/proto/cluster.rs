@@ -1,10 +1,10 @@
-//! Of the services `Cluster`, `Maintenance` and `Health`.
+//! The messages of the `Cluster`, `Maintenance` and `Health` services.
 
 use bytes::Bytes;
 use prost::Message;
 
 use super::ResponseHeader;
-use crate::etcd::json::messages;
+use crate::etcd::encoding::json::messages;
 
 messages! {
     #[derive(Clone, PartialEq, Message)]
@@ -73,7 +73,7 @@ messages! {
         pub peer_urls: Vec<String>,
     }
 
-    /// The answer to a removal, a promotion and an update.
+    /// The response to `MemberRemove`, `MemberPromote` and `MemberUpdate`.
     #[derive(Clone, PartialEq, Message)]
     pub struct MembersResponse {
         #[prost(message, optional, tag = "1")]
@@ -173,7 +173,7 @@ messages! {
     pub struct SnapshotResponse {
         #[prost(message, optional, tag = "1")]
         pub header: Option<ResponseHeader>,
-        /// Of the file, behind this piece.
+        /// The bytes of the file that remain after this chunk.
         #[prost(uint64, tag = "2")]
         pub remaining_bytes: u64,
         #[prost(bytes = "bytes", tag = "3")]
@@ -183,7 +183,7 @@ messages! {
     #[derive(Clone, PartialEq, Message)]
     pub struct DefragmentRequest {}
 
-    /// Alone with the next it has no header, as of etcd.
+    /// An empty response. As in etcd, neither this nor `MoveLeaderResponse` has a header.
     #[derive(Clone, PartialEq, Message)]
     pub struct DefragmentResponse {}
 
@@ -196,7 +196,7 @@ messages! {
     #[derive(Clone, PartialEq, Message)]
     pub struct MoveLeaderResponse {}
 
-    /// Of `grpc.health.v1`, as the next.
+    /// The request of the standard gRPC health service, `grpc.health.v1`.
     #[derive(Clone, PartialEq, Message)]
     pub struct HealthCheckRequest {
         #[prost(string, tag = "1")]

@@ -1,11 +1,11 @@
-//! Of the service `KV`.
+//! The messages of the `KV` service.
 
 use bytes::Bytes;
 use prost::Message;
 
 use super::ResponseHeader;
 pub use crate::actors::messages::KeyValue;
-use crate::etcd::json::{fields, messages};
+use crate::etcd::encoding::json::{fields, messages};
 
 fields!(KeyValue { key, create_revision, mod_revision, version, value, lease });
 
@@ -124,7 +124,7 @@ messages! {
         pub responses: Vec<ResponseOp>,
     }
 
-    /// One of them is set.
+    /// An operation of a transaction. Exactly one field is set.
     #[derive(Clone, PartialEq, Message)]
     pub struct RequestOp {
         #[prost(message, optional, tag = "1")]
@@ -137,7 +137,7 @@ messages! {
         pub request_txn: Option<TxnRequest>,
     }
 
-    /// One of them is set.
+    /// The result of an operation of a transaction. Exactly one field is set.
     #[derive(Clone, PartialEq, Message)]
     pub struct ResponseOp {
         #[prost(message, optional, tag = "1")]
@@ -155,7 +155,7 @@ messages! {
         /// EQUAL, GREATER, LESS, NOT_EQUAL.
         #[prost(int32, tag = "1")]
         pub result: i32,
-        /// VERSION, CREATE, MOD, VALUE, LEASE. One of the five that follow is set.
+        /// VERSION, CREATE, MOD, VALUE, LEASE. Selects which of the five optional fields is the operand.
         #[prost(int32, tag = "2")]
         pub target: i32,
         #[prost(bytes = "bytes", tag = "3")]

@@ -1,10 +1,10 @@
-//! Of the service `Lease`.
+//! The messages of the `Lease` service.
 
 use bytes::Bytes;
 use prost::Message;
 
 use super::ResponseHeader;
-use crate::etcd::json::messages;
+use crate::etcd::encoding::json::messages;
 
 messages! {
     #[derive(Clone, PartialEq, Message)]

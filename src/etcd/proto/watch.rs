@@ -1,13 +1,13 @@
-//! Of the service `Watch`.
+//! The messages of the `Watch` service.
 
 use bytes::Bytes;
 use prost::Message;
 
 use super::{KeyValue, ResponseHeader};
-use crate::etcd::json::messages;
+use crate::etcd::encoding::json::messages;
 
 messages! {
-    /// One of them is set.
+    /// A request on a watch stream. Exactly one field is set.
     #[derive(Clone, PartialEq, Message)]
     pub struct WatchRequest {
         #[prost(message, optional, tag = "1")]

@@ -1,10 +1,11 @@
-//! One watch: from the batches of its feed to replies.
+//! A single watch: turns its feed, the stream of event batches from the node, into responses.
 //!
-//! A reply tells of whole revisions. So an event waits here until nothing more can come of its revision.
+//! A response contains whole revisions, so events are buffered until their revision is complete. The exception is a
+//! response that is sent in fragments, which starts as soon as its first fragment is full. That happens if the client
+//! enabled fragments, and also if a revision is too large to buffer.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 
 use prost::Message;
@@ -12,263 +13,405 @@ use tokio::time::{Duration, Instant};
 use tonic::Status;
 
 use crate::actors::messages::{Batch, ChangeKind, Event, Feed, RequestError, Watch, Watching};
-use crate::etcd::call::Call;
-use crate::etcd::error::{EtcdError, of_node, of_overload};
+use crate::etcd::error::{EtcdError, from_node_error};
 use crate::etcd::proto::{self, KeyValue, WatchCreateRequest, WatchResponse};
-use crate::frontend::admission::{Hold, Permit};
-use crate::frontend::node;
+use crate::etcd::rpc::call::Call;
+use crate::frontend::admission::{MemoryHold, Permit};
+use crate::knobs;
 use crate::types::{KeyRange, Revision};
 
-/// Silence after which a watch that wants it is told how far it has come.
-const PROGRESS_EVERY: Duration = Duration::from_secs(5);
+/// Idle time after which a watch with `progress_notify` receives a progress notification.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Most bytes of events in a piece of a reply that may be cut: clients that ask for it take messages below 2 MiB.
-const PIECE_BYTES: usize = 2 * 1024 * 1024 - 1024;
+/// Maximum bytes of events in a fragment. Clients that enable fragments accept messages below 2 MiB.
+const FRAGMENT_BYTES: usize = 2 * 1024 * 1024 - 1024;
 
-/// What an event takes in a reply beside its own bytes.
+/// Maximum bytes that are buffered for one revision. gRPC messages are limited to 2 GiB.
+const MAX_BUFFERED_BYTES: usize = 1024 * 1024 * 1024;
+
+/// Upper bound of the protobuf tag and length that precede an event.
 const EVENT_FRAME_BYTES: usize = 6;
+
+/// Batches that one poll consumes before it yields to other tasks.
+const BATCHES_PER_POLL: usize = 16;
 
 const PUT: i32 = 0;
 const DELETE: i32 = 1;
 
-/// A reply, and up to where all was told when it has been sent.
-pub struct Told {
-    pub through: Revision,
-    pub reply: WatchResponse,
+/// A response without its header and watch ID.
+pub struct Response {
+    /// The revision for the header.
+    pub revision: Revision,
+    pub message: WatchResponse,
 }
 
-impl Told {
-    pub fn progress(through: Revision) -> Told {
-        Told { through, reply: WatchResponse::default() }
+impl Response {
+    pub fn progress(revision: Revision) -> Response {
+        Response { revision, message: WatchResponse::default() }
     }
 
-    pub fn canceled(through: Revision, why: Status) -> Told {
-        let cancel_reason = why.message().to_owned();
-        let reply = WatchResponse { canceled: true, cancel_reason, ..WatchResponse::default() };
-        Told { through, reply }
+    pub fn canceled(revision: Revision, reason: Status) -> Response {
+        let cancel_reason = reason.message().to_owned();
+        let message = WatchResponse { canceled: true, cancel_reason, ..WatchResponse::default() };
+        Response { revision, message }
     }
 }
 
-type Asking = Pin<Box<dyn Future<Output = Result<Watching, RequestError>> + Send>>;
+/// The revisions that the next response of a watch may have, as set by the stream to which the watch belongs.
+#[derive(Clone, Copy)]
+pub struct Window {
+    /// Progress notifications below this revision are postponed.
+    pub min_progress: Revision,
+    /// Events above this revision are postponed.
+    pub max_event: Revision,
+}
+
+type Subscription = Pin<Box<dyn Future<Output = Result<Watching, RequestError>> + Send>>;
 
 enum Source {
-    Asking(Asking),
+    Subscribing(Subscription),
     Feed(Feed),
+    /// The watch is over. Holds its last response until that is sent.
+    Canceled(Option<Box<Response>>),
 }
 
-/// See the module.
+/// The state of one watch.
 pub struct Watcher {
     waker: Waker,
-    question: Watch,
-    /// Kinds of events that are left out.
-    filters: Vec<i32>,
-    /// Whether a long reply may come in pieces.
-    in_pieces: bool,
+    request: Watch,
+    omits_puts: bool,
+    omits_deletes: bool,
+    allows_fragments: bool,
     source: Source,
-    /// All up to here was told.
-    through: Revision,
-    /// Events of a revision of which more may come.
-    held: Vec<Arc<Event>>,
-    held_bytes: usize,
-    /// Covers them.
-    hold: Hold,
-    /// What is to be told next.
-    replies: VecDeque<Told>,
-    told_at: Instant,
+    /// The store's revision when the watch began. `None` until then.
+    created_revision: Option<Revision>,
+    /// The oldest revision in the history when the watch began.
+    compacted_revision: Revision,
+    /// The feed has delivered all events up to this revision.
+    received_through: Revision,
+    /// The revision of the last event from the feed, and how many events of that revision it delivered.
+    last_event: (Revision, usize),
+    /// The number of events to skip, because the feed that replaced a failed one delivers them a second time.
+    duplicates: usize,
+    buffer: VecDeque<proto::Event>,
+    buffer_bytes: usize,
+    /// While a response is being sent in fragments, the last revision that it covers.
+    fragmenting_through: Option<Revision>,
+    is_progress_due: bool,
+    sent_at: Instant,
     _permit: Permit,
 }
 
-fn ask(question: &Watch, call: &Arc<Call>) -> Source {
-    let (question, call) = (question.clone(), call.clone());
-    Source::Asking(Box::pin(async move { node::watch(question, call.frontend()).await }))
-}
-
 impl Watcher {
+    /// Creates a watch that starts at `from`, or after the current revision.
     pub fn new(
-        call: &Arc<Call>,
+        call: &Call,
         range: KeyRange,
-        from: Revision,
-        request: &WatchCreateRequest,
+        from: Option<Revision>,
+        create: &WatchCreateRequest,
         permit: Permit,
         waker: Waker,
     ) -> Watcher {
-        let question = Watch {
-            range,
-            from: Some(from),
-            previous: request.prev_kv,
-            progress_every: request.progress_notify.then_some(PROGRESS_EVERY),
-        };
+        let progress_every = create.progress_notify.then_some(PROGRESS_INTERVAL);
+        let request = Watch { range, from, previous: create.prev_kv, progress_every };
         Watcher {
             waker,
-            source: ask(&question, call),
-            question,
-            filters: request.filters.clone(),
-            in_pieces: request.fragment,
-            through: from - 1,
-            held: Vec::new(),
-            held_bytes: 0,
-            hold: call.frontend().admission.hold(),
-            replies: VecDeque::new(),
-            told_at: Instant::now(),
+            source: subscribe(&request, call),
+            request,
+            omits_puts: create.filters.contains(&PUT),
+            omits_deletes: create.filters.contains(&DELETE),
+            allows_fragments: create.fragment,
+            created_revision: None,
+            compacted_revision: 0,
+            received_through: from.map_or(0, |from| from - 1),
+            last_event: (0, 0),
+            duplicates: 0,
+            buffer: VecDeque::new(),
+            buffer_bytes: 0,
+            fragmenting_through: None,
+            is_progress_due: false,
+            sent_at: Instant::now(),
             _permit: permit,
         }
     }
 
     pub fn range(&self) -> &KeyRange {
-        &self.question.range
+        &self.request.range
     }
 
-    /// Up to where all was told by replies.
-    pub fn through(&self) -> Revision {
-        self.through
-    }
-
-    /// The same, counting what there was nothing to tell of. The task is woken when that may be more.
-    pub fn through_now(&self, cx: &mut Context<'_>) -> Revision {
-        match &self.source {
-            Source::Feed(feed) if self.replies.is_empty() && self.held.is_empty() => {
-                self.through.max(feed.through(cx))
-            }
-            _ => self.through,
-        }
-    }
-
-    /// Ends the watch: the next reply is the last one.
-    pub fn cancel(&mut self, why: Status) {
-        self.replies = [Told::canceled(self.through, why)].into();
+    /// Schedules the watch to be polled.
+    pub fn wake(&self) {
         self.waker.wake_by_ref();
     }
 
-    /// The next reply. An error ends the stream.
-    pub fn poll_next(&mut self, call: &Arc<Call>) -> Poll<Result<Told, Status>> {
-        let waker = self.waker.clone();
-        let cx = &mut Context::from_waker(&waker);
-        loop {
-            if let Some(told) = self.replies.pop_front() {
-                (self.through, self.told_at) = (told.through, Instant::now());
-                if self.replies.is_empty() {
-                    // Thousands of watches that are silent again keep no room for what they have said.
-                    self.replies = VecDeque::new();
-                }
-                // There may be more.
-                waker.wake();
-                return Poll::Ready(Ok(told));
-            }
-            match &mut self.source {
-                Source::Asking(asking) => match ready!(asking.as_mut().poll(cx)) {
-                    Ok(watching) => self.source = Source::Feed(watching.feed),
-                    // It tells nobody anything any more. Another node may.
-                    Err(RequestError::NotReady { .. }) => {
-                        return Poll::Ready(Err(EtcdError::Stopped.into()));
-                    }
-                    Err(error) => self.end(error)?,
-                },
-                Source::Feed(feed) => match ready!(feed.as_mut().poll_next(cx)) {
-                    Some(Ok(batch)) => self.take(&batch, call)?,
-                    // What was missed is in the past.
-                    Some(Err(RequestError::SlowWatcher | RequestError::NotReady { .. })) | None => {
-                        self.through = self.through.max(feed.through(cx));
-                        (self.held, self.held_bytes) = (Vec::new(), 0);
-                        self.hold.release();
-                        self.question.from = Some(self.through + 1);
-                        self.source = ask(&self.question, call);
-                    }
-                    Some(Err(error)) => self.end(error)?,
-                },
-            }
-        }
-    }
-
-    /// Has the last reply say why there are no more, unless it is of this node that there are none.
-    fn end(&mut self, error: RequestError) -> Result<(), Status> {
-        let mut last = match error {
-            RequestError::RevisionTrimmed { .. } | RequestError::Forbidden { .. } => {
-                Told::canceled(self.through, of_node(error.clone()))
-            }
-            error => return Err(of_node(error)),
+    /// Returns the revision up to which all events have been sent.
+    pub fn position(&self) -> Revision {
+        let sent = match (&self.source, self.buffer.front()) {
+            (_, Some(next)) => self.received_through.min(revision_of(next) - 1),
+            (Source::Feed(feed), None) => self.received_through.max(feed.position()),
+            (_, None) => self.received_through,
         };
-        if let RequestError::RevisionTrimmed { oldest, .. } = error {
-            last.reply.compact_revision = oldest as i64;
-        }
-        self.replies.push_back(last);
-        Ok(())
+        self.fragmenting_through.map_or(sent, |incomplete| sent.min(incomplete - 1))
     }
 
-    fn take(&mut self, batch: &Batch, call: &Arc<Call>) -> Result<(), Status> {
-        self.held.extend(batch.events.iter().cloned());
-        self.held_bytes += batch.len_bytes();
-        let whole = self.held.partition_point(|event| event.revision <= batch.through);
-        let mut events = Vec::new();
-        for event in self.held.drain(..whole) {
-            self.held_bytes -= event.len_bytes();
-            if !self.filters.contains(&kind(&event)) {
-                events.push(message(&event, self.question.previous));
+    /// Returns [`Watcher::position`], and wakes the watch when the node applies further writes.
+    pub fn poll_position(&self) -> Revision {
+        if let Source::Feed(feed) = &self.source {
+            // Called to register the waker. The position that it returns is read again below.
+            feed.through(&mut Context::from_waker(&self.waker));
+        }
+        self.position()
+    }
+
+    /// Returns whether some fragments of a response have been sent, but not the last one.
+    pub fn is_fragmenting(&self) -> bool {
+        self.fragmenting_through.is_some()
+    }
+
+    /// Returns whether the watch has buffered events that `window` does not postpone.
+    pub fn is_buffering(&self, window: Window) -> bool {
+        self.buffer.front().is_some_and(|next| revision_of(next) <= window.max_event)
+    }
+
+    /// Cancels the watch. It must not be in the middle of a fragmented response.
+    pub fn cancel(&mut self, reason: Status) {
+        self.finish(Response::canceled(self.position(), reason));
+    }
+
+    /// Waits until the node has registered the watch, and returns the store's revision at that time.
+    ///
+    /// # Errors
+    /// Fails if the node cannot serve watches. The error ends the stream.
+    pub fn poll_created(&mut self, call: &Call) -> Poll<Result<Revision, Status>> {
+        if self.created_revision.is_none() {
+            ready!(self.poll_subscription())?;
+        }
+        Poll::Ready(Ok(*self.created_revision.get_or_insert_with(|| call.state().revision)))
+    }
+
+    /// Returns the next response. `hold` is charged for a revision that is being buffered.
+    ///
+    /// # Errors
+    /// Fails if the node cannot serve watches. The error ends the stream.
+    pub fn poll_next(
+        &mut self,
+        call: &Call,
+        window: Window,
+        hold: &mut MemoryHold,
+    ) -> Poll<Result<Response, Status>> {
+        let waker = self.waker.clone();
+        for _ in 0..BATCHES_PER_POLL {
+            if let Some(response) = self.take_events(window, hold) {
+                (self.sent_at, self.is_progress_due) = (Instant::now(), false);
+                self.wake();
+                return Poll::Ready(Ok(response));
+            }
+            if !self.buffer.is_empty() && !self.is_buffering(window) {
+                return Poll::Pending;
+            }
+            let feed = match &mut self.source {
+                Source::Feed(feed) => feed,
+                Source::Canceled(last) => {
+                    return last.take().map_or(Poll::Pending, |last| Poll::Ready(Ok(*last)));
+                }
+                Source::Subscribing(_) => {
+                    ready!(self.poll_subscription())?;
+                    continue;
+                }
+            };
+            match feed.as_mut().poll_next(&mut Context::from_waker(&waker)) {
+                Poll::Pending => return self.poll_progress(call, window).map(Ok),
+                Poll::Ready(Some(Ok(batch))) => self.buffer_events(&batch),
+                Poll::Ready(
+                    Some(Err(RequestError::SlowWatcher | RequestError::NotReady { .. })) | None,
+                ) => {
+                    self.received_through = self.received_through.max(feed.position());
+                    self.duplicates = if self.last_event.0 > self.received_through {
+                        self.last_event.1
+                    } else {
+                        0
+                    };
+                    self.request.from = Some(self.received_through + 1);
+                    self.source = subscribe(&self.request, call);
+                }
+                Poll::Ready(Some(Err(error))) => self.fail(error)?,
             }
         }
-        if self.held.is_empty() {
-            self.held = Vec::new();
-            self.hold.release();
+        self.wake();
+        Poll::Pending
+    }
+
+    fn poll_subscription(&mut self) -> Poll<Result<(), Status>> {
+        let Source::Subscribing(subscription) = &mut self.source else {
+            return Poll::Ready(Ok(()));
+        };
+        let subscribed = ready!(subscription.as_mut().poll(&mut Context::from_waker(&self.waker)));
+        Poll::Ready(match subscribed {
+            Ok(Watching { revision, next, feed }) => {
+                if self.created_revision.is_none() {
+                    (self.created_revision, self.compacted_revision) =
+                        (Some(revision), feed.oldest_revision());
+                }
+                self.received_through = next - 1;
+                self.source = Source::Feed(feed);
+                Ok(())
+            }
+            // The client resumes at another node.
+            Err(RequestError::NotReady { .. }) => Err(EtcdError::Stopped.into()),
+            Err(error) => self.fail(error),
+        })
+    }
+
+    /// Cancels the watch if its revision has been trimmed from the history. Returns any other error, which ends the
+    /// stream.
+    fn fail(&mut self, error: RequestError) -> Result<(), Status> {
+        let RequestError::RevisionTrimmed { oldest, .. } = error else {
+            return Err(from_node_error(error));
+        };
+        if self.is_fragmenting() {
+            return Err(Status::unavailable(
+                "a fragmented watch response cannot be completed because its revision was compacted; reconnect",
+            ));
         }
-        self.hold.grow(self.held_bytes).map_err(of_overload)?;
-        if events.is_empty() && !self.owes_progress(batch, call) {
-            self.through = batch.through;
-            return Ok(());
-        }
-        let mut pieces = if self.in_pieces { cut(events) } else { vec![events] };
-        let last = pieces.pop().unwrap_or_default();
-        let reply = |events, fragment| WatchResponse { events, fragment, ..Default::default() };
-        let before = self.through;
-        let told = pieces.into_iter().map(|it| Told { through: before, reply: reply(it, true) });
-        self.replies.extend(told);
-        self.replies.push_back(Told { through: batch.through, reply: reply(last, false) });
+        let mut last = Response::canceled(self.position(), from_node_error(error));
+        last.message.compact_revision = oldest as i64;
+        self.finish(last);
         Ok(())
     }
 
-    /// Whether an empty reply is due: after a silence, which events that are left out do not break.
-    fn owes_progress(&self, batch: &Batch, call: &Arc<Call>) -> bool {
-        let is_silent = |every| batch.events.is_empty() || self.told_at.elapsed() >= every;
-        // It says nothing of revisions that are still to come.
-        self.question.progress_every.is_some_and(is_silent)
-            && batch.through <= call.state().revision
+    fn finish(&mut self, last: Response) {
+        self.received_through = last.revision;
+        (self.buffer, self.buffer_bytes) = (VecDeque::new(), 0);
+        self.source = Source::Canceled(Some(Box::new(last)));
+        self.wake();
+    }
+
+    fn buffer_events(&mut self, batch: &Batch) {
+        for event in &batch.events {
+            if self.duplicates > 0 {
+                self.duplicates -= 1;
+                continue;
+            }
+            let earlier = if self.last_event.0 == event.revision { self.last_event.1 } else { 0 };
+            self.last_event = (event.revision, earlier + 1);
+            let is_put = event.kind == ChangeKind::Put;
+            let is_omitted = if is_put { self.omits_puts } else { self.omits_deletes };
+            if is_omitted {
+                continue;
+            }
+            // Like etcd, omit the previous value of a put at or below the revision to which the history was compacted.
+            // Kubernetes relies on that.
+            let is_compacted = is_put && event.revision <= self.compacted_revision;
+            let event = encode(event, self.request.previous && !is_compacted);
+            self.buffer_bytes += framed_len(&event);
+            self.buffer.push_back(event);
+        }
+        self.received_through = self.received_through.max(batch.through);
+        // The feed sends an empty batch when it is idle. Filtered events do not count as activity.
+        let is_idle = |interval| batch.events.is_empty() || self.sent_at.elapsed() >= interval;
+        self.is_progress_due |= self.request.progress_every.is_some_and(is_idle);
+    }
+
+    /// Removes the events of the next response or fragment from the buffer, if there are enough.
+    fn take_events(&mut self, window: Window, hold: &mut MemoryHold) -> Option<Response> {
+        let first = revision_of(self.buffer.front()?);
+        let through = self
+            .fragmenting_through
+            .unwrap_or(self.received_through.max(first).min(window.max_event));
+        let available = self.buffer.partition_point(|event| revision_of(event) <= through);
+        let is_complete = through <= self.received_through;
+        let memory_bytes = self.buffer_bytes + self.buffer.len() * size_of::<proto::Event>();
+        let may_split = self.allows_fragments
+            || self.is_fragmenting()
+            || !is_complete && (memory_bytes > MAX_BUFFERED_BYTES || !hold.try_grow(memory_bytes));
+        let count = if may_split { self.fragment_len().min(available) } else { available };
+        let fragment = count < available;
+        if count == 0 || !fragment && !is_complete {
+            return None;
+        }
+        let events: Vec<_> = self.buffer.drain(..count).collect();
+        if self.buffer.is_empty() {
+            // Thousands of idle watches must not each keep an allocation.
+            (self.buffer, self.buffer_bytes) = (VecDeque::new(), 0);
+        } else {
+            self.buffer_bytes -= events.iter().map(framed_len).sum::<usize>();
+        }
+        self.fragmenting_through = fragment.then_some(through);
+        let message = WatchResponse { events, fragment, ..WatchResponse::default() };
+        Some(Response { revision: through, message })
+    }
+
+    /// Returns how many buffered events fit into a fragment. An oversized event is a fragment of its own.
+    fn fragment_len(&self) -> usize {
+        let max_bytes = knobs::get().fragment_bytes.unwrap_or(FRAGMENT_BYTES);
+        if self.buffer_bytes <= max_bytes {
+            return self.buffer.len();
+        }
+        let mut len_bytes = 0;
+        let fits = |event: &&proto::Event| {
+            len_bytes += framed_len(event);
+            len_bytes <= max_bytes
+        };
+        self.buffer.iter().take_while(fits).count().max(1)
+    }
+
+    /// Returns a progress notification if one is due and its revision is not below that of an earlier response of the
+    /// stream.
+    fn poll_progress(&mut self, call: &Call, window: Window) -> Poll<Response> {
+        if !self.is_progress_due || !self.buffer.is_empty() {
+            return Poll::Pending;
+        }
+        if self.position() < window.min_progress && self.poll_position() < window.min_progress {
+            return Poll::Pending;
+        }
+        self.is_progress_due = false;
+        let position = self.position();
+        // A watch that waits for a future revision has no progress to report.
+        if position > call.state().revision {
+            return Poll::Pending;
+        }
+        self.sent_at = Instant::now();
+        Poll::Ready(Response::progress(position.min(window.max_event)))
     }
 }
 
-fn kind(event: &Event) -> i32 {
-    match event.kind {
-        ChangeKind::Put => PUT,
-        ChangeKind::Delete | ChangeKind::Expire => DELETE,
+/// Requests a feed. There is no timeout: the watch actor may be busy with a large write, which must not end the stream.
+fn subscribe(request: &Watch, call: &Call) -> Source {
+    let closing = || RequestError::NotReady { reason: "the node is shutting down".to_owned() };
+    // A watch without a start revision must begin after the writes that this member has acknowledged.
+    if let Some(acknowledged) = call.unapplied_revision().filter(|_| request.from.is_none()) {
+        let (request, call) = (request.clone(), call.for_next_request());
+        return Source::Subscribing(Box::pin(async move {
+            let applied = call.wait_for_revision(acknowledged).await;
+            applied.map_err(|status| RequestError::NoLeader { reason: status.message().into() })?;
+            call.frontend().gateway.watch.send(request).await.map_err(|_| closing())?
+        }));
     }
+    // actix applies a mailbox's limit per sender, so a fresh clone of the recipient queues the request at once.
+    let response = call.frontend().gateway.watch.clone().send(request.clone());
+    Source::Subscribing(Box::pin(async move { response.await.map_err(|_| closing())? }))
 }
 
-/// An event as clients of etcd know it. Values are shared, and not copied.
-fn message(event: &Event, with_previous: bool) -> proto::Event {
-    let Event { key, record, previous, revision, .. } = event;
-    let gone = || KeyValue {
+fn revision_of(event: &proto::Event) -> Revision {
+    event.kv.as_ref().map_or(0, |kv| kv.mod_revision as Revision)
+}
+
+fn framed_len(event: &proto::Event) -> usize {
+    event.encoded_len() + EVENT_FRAME_BYTES
+}
+
+/// Converts an event to its etcd form. Values are shared, not copied.
+fn encode(event: &Event, with_previous: bool) -> proto::Event {
+    let Event { key, record, previous, revision, kind, .. } = event;
+    let tombstone = || KeyValue {
         key: key.clone().into_bytes(),
         mod_revision: *revision as i64,
         ..KeyValue::default()
     };
-    let of = |record| KeyValue::of(key.clone().into_bytes(), record);
+    let to_key_value = |record| KeyValue::of(key.clone().into_bytes(), record);
     proto::Event {
-        r#type: kind(event),
-        kv: Some(record.clone().map_or_else(gone, of)),
-        prev_kv: previous.clone().filter(|_| with_previous).map(of),
+        r#type: if *kind == ChangeKind::Put { PUT } else { DELETE },
+        kv: Some(record.clone().map_or_else(tombstone, to_key_value)),
+        prev_kv: previous.clone().filter(|_| with_previous).map(to_key_value),
     }
-}
-
-/// Cuts events where they would exceed a piece. One that does so alone is a piece of its own.
-fn cut(events: Vec<proto::Event>) -> Vec<Vec<proto::Event>> {
-    let (mut pieces, mut room) = (vec![Vec::new()], PIECE_BYTES);
-    for event in events {
-        let len_bytes = event.encoded_len() + EVENT_FRAME_BYTES;
-        match pieces.last_mut() {
-            Some(piece) if piece.is_empty() || len_bytes <= room => piece.push(event),
-            _ => {
-                pieces.push(vec![event]);
-                room = PIECE_BYTES;
-            }
-        }
-        room = room.saturating_sub(len_bytes);
-    }
-    pieces
 }

@@ -1,10 +1,10 @@
-//! The table as OpenAPI 3.1: what `GET /openapi.json` answers.
+//! Generates the OpenAPI 3.1 document that `GET /openapi.json` serves.
 //!
-//! Two things the format has no words for stand beside it: the schema of a stream's items (`x-item-schema`, which
-//! OpenAPI 3.2 calls `itemSchema`), and that a `{key}` in a path may hold slashes.
+//! Two things that the format cannot express are documented alongside it: the schema of a stream's items
+//! (`x-item-schema`, which OpenAPI 3.2 calls `itemSchema`), and that a `{key}` in a path may contain slashes.
 //!
-//! Some generators know one form of an answer, and take the first that stands there. So JSON stands last of several: a
-//! client that says nothing of what it takes gets another one.
+//! Some client generators support one media type per response and use the first one listed. JSON is therefore listed
+//! last: where a response has several types, a client that sends no `Accept` header does not receive JSON.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -14,14 +14,14 @@ use serde::{Serialize, Serializer};
 use serde_json::{Map, Value, json};
 
 use super::parameters::{
-    EVERY, Header, LOCATION, Parameter, REQUEST_ID, RETRY_AFTER, WWW_AUTHENTICATE,
+    COMMON_HEADERS, Header, LOCATION, Parameter, REQUEST_ID, RETRY_AFTER, WWW_AUTHENTICATE,
 };
 use super::{Content, Operation, Path, Success, Verb, schemas, table};
 use crate::http::error::Code;
 
 pub const PROBLEM: &str = "application/problem+json";
 
-/// The document, made once.
+/// The encoded document, built on first use.
 pub static DOCUMENT: LazyLock<Bytes> = LazyLock::new(|| encode(&document()));
 
 pub fn encode(document: &Value) -> Bytes {
@@ -30,7 +30,7 @@ pub fn encode(document: &Value) -> Bytes {
     text.into()
 }
 
-/// A document whose objects have the field `application/json`, if they have one, behind the others.
+/// A serializer that writes the field `application/json` last in every object that has one.
 struct JsonLast<'a>(&'a Value);
 
 impl Serialize for JsonLast<'_> {
@@ -52,15 +52,15 @@ pub fn document() -> Value {
     let mut paths = Map::new();
     for resource in table::resources() {
         let mut item = Map::new();
-        if let Path::Around { parameter, .. } = resource.path {
+        if let Path::Parameterized { parameter, .. } = resource.path {
             item.insert("parameters".to_owned(), json!([path_parameter(parameter)]));
         }
-        for it in resource.operations {
-            let spelt = operation(it);
-            if it.verb == Verb::Get {
-                item.insert("head".to_owned(), head(&spelt));
+        for op in resource.operations {
+            let object = operation(op);
+            if op.verb == Verb::Get {
+                item.insert("head".to_owned(), head_operation(&object));
             }
-            item.insert(it.verb.name().to_owned(), spelt);
+            item.insert(op.verb.name().to_owned(), object);
         }
         paths.insert(resource.path.template(), item.into());
     }
@@ -71,65 +71,69 @@ pub fn document() -> Value {
             "title": "ConureDB",
             "version": env!("CARGO_PKG_VERSION"),
             "summary": "A distributed key-value store.",
-            "description": ABOUT,
+            "description": API_DESCRIPTION,
             "license": { "name": "MIT", "identifier": "MIT" },
         },
         "servers": [{ "url": "/" }],
         "tags": [
-            { "name": "keys", "description": "Keys, ranges, transactions, changes." },
-            { "name": "leases", "description": "Times to live that keys share." },
-            { "name": "access", "description": "Who may do what." },
-            { "name": "upkeep", "description": "Copies of the store, and the size of its file." },
-            { "name": "cluster", "description": "Who belongs to it and who leads." },
-            { "name": "node", "description": "What one node knows of itself." },
+            { "name": "keys", "description": "Keys, ranges, transactions and watches." },
+            { "name": "leases", "description": "Leases: TTLs that are shared by many keys." },
+            { "name": "access", "description": "Authentication, users, roles and tokens." },
+            { "name": "upkeep", "description": "Maintenance: backups and compaction of the database file." },
+            { "name": "cluster", "description": "Cluster membership and leadership." },
+            { "name": "node", "description": "Status, health, metrics and logging of a single node." },
         ],
         "paths": paths,
         "components": { "schemas": schemas::all() },
     })
 }
 
-const ABOUT: &str = "Any node answers any request. Keys and values are bytes: in paths and queries they are \
-    percent-encoded and never normalized (in queries `+` is a space, and `%2B` the plus sign), in JSON they stand as \
-    base64 under a name that ends in _base64 when they are no UTF-8. Unknown and repeated parameters are refused. Any path that is not listed is answered with 404 \
-    `not_found`, any other method with 405 `method_not_allowed` and `Allow`.";
+const API_DESCRIPTION: &str = "Any node serves any request. Keys and values are bytes. In paths and queries they are percent-encoded and \
+    never normalized (in a query, `+` is a space and `%2B` is a plus sign). In JSON, bytes that are not valid \
+    UTF-8 are sent as base64, in a field whose name ends in _base64. Unknown and repeated parameters are \
+    rejected. An unlisted path returns 404 `not_found`, and an unlisted method returns 405 \
+    `method_not_allowed` with an `Allow` header.";
 
-fn path_parameter(it: &Parameter) -> Value {
+fn path_parameter(parameter: &Parameter) -> Value {
     json!({
-        "name": it.name,
+        "name": parameter.name,
         "in": "path",
         "required": true,
-        "description": it.about,
-        "schema": it.kind.schema(),
+        "description": parameter.description,
+        "schema": parameter.kind.schema(),
     })
 }
 
-fn operation(it: &Operation) -> Value {
-    let mut spelt = Map::new();
-    let mut add = |name: &str, value: Value| drop(spelt.insert(name.to_owned(), value));
-    add("operationId", it.id.into());
-    add("summary", it.summary.into());
-    add("tags", json!([it.tag]));
-    let mut parameters: Vec<Value> = distinct(it.parameters).into_iter().map(query).collect();
-    parameters.extend(it.headers.iter().chain([&REQUEST_ID]).map(request_header));
+fn operation(op: &Operation) -> Value {
+    let mut object = Map::new();
+    let mut add = |name: &str, value: Value| drop(object.insert(name.to_owned(), value));
+    add("operationId", op.id.into());
+    add("summary", op.summary.into());
+    add("tags", json!([op.tag]));
+    let mut parameters: Vec<Value> =
+        distinct(op.parameters).into_iter().map(query_parameter).collect();
+    parameters.extend(op.headers.iter().chain([&REQUEST_ID]).map(request_header));
     add("parameters", parameters.into());
-    if let Some(body) = &it.body {
+    if let Some(body) = &op.body {
         let content: Map<String, Value> = body
             .content
             .iter()
-            .map(|(media_type, schema)| ((*media_type).to_owned(), json!({ "schema": to(schema) })))
+            .map(|(media_type, schema)| {
+                ((*media_type).to_owned(), json!({ "schema": schema_ref(schema) }))
+            })
             .collect();
-        let about = body.about;
+        let description = body.description;
         add(
             "requestBody",
-            json!({ "description": about, "required": body.is_required, "content": content }),
+            json!({ "description": description, "required": body.is_required, "content": content }),
         );
     }
-    add("responses", responses(it).into());
-    spelt.into()
+    add("responses", responses(op).into());
+    object.into()
 }
 
-/// The same request answered without a body.
-fn head(get: &Value) -> Value {
+/// Derives the HEAD operation from a GET by removing the response bodies.
+fn head_operation(get: &Value) -> Value {
     let mut head = get.clone();
     head["operationId"] =
         format!("{}Head", head["operationId"].as_str().unwrap_or_default()).into();
@@ -141,7 +145,7 @@ fn head(get: &Value) -> Value {
     head
 }
 
-/// The parameters of several lists, each name once.
+/// Merges parameter lists, keeping the first parameter of each name.
 fn distinct(lists: &[&'static [Parameter]]) -> Vec<&'static Parameter> {
     let mut all: Vec<&Parameter> = Vec::new();
     for parameter in lists.iter().copied().flatten() {
@@ -152,66 +156,71 @@ fn distinct(lists: &[&'static [Parameter]]) -> Vec<&'static Parameter> {
     all
 }
 
-pub fn query(it: &Parameter) -> Value {
+pub fn query_parameter(parameter: &Parameter) -> Value {
     json!({
-        "name": it.name,
+        "name": parameter.name,
         "in": "query",
-        "description": it.about,
-        "allowEmptyValue": matches!(it.kind, super::parameters::Kind::Bytes | super::parameters::Kind::Flag),
-        "schema": it.kind.schema(),
+        "description": parameter.description,
+        "allowEmptyValue": matches!(parameter.kind, super::parameters::Kind::Bytes | super::parameters::Kind::Flag),
+        "schema": parameter.kind.schema(),
     })
 }
 
-fn request_header(it: &Header) -> Value {
-    json!({ "name": it.name, "in": "header", "description": it.about, "schema": it.shape.schema() })
+fn request_header(header: &Header) -> Value {
+    json!({ "name": header.name, "in": "header", "description": header.description, "schema": header.format.schema() })
 }
 
 fn response_headers(headers: &[&Header]) -> Value {
-    let spelt = |it: &&Header| {
-        let (required, schema) = (it.is_required, it.shape.schema());
-        let header = json!({ "description": it.about, "required": required, "schema": schema });
-        (it.name.to_owned(), header)
+    let describe = |spec: &&Header| {
+        let (required, schema) = (spec.is_required, spec.format.schema());
+        let header =
+            json!({ "description": spec.description, "required": required, "schema": schema });
+        (spec.name.to_owned(), header)
     };
-    headers.iter().map(spelt).collect::<Map<String, Value>>().into()
+    headers.iter().map(describe).collect::<Map<String, Value>>().into()
 }
 
-pub fn to(schema: &str) -> Value {
+pub fn schema_ref(schema: &str) -> Value {
     json!({ "$ref": format!("#/components/schemas/{schema}") })
 }
 
-fn responses(it: &Operation) -> Map<String, Value> {
-    let successes = it.answers.iter().map(|answer| (answer.status, success(answer)));
+fn responses(op: &Operation) -> Map<String, Value> {
+    let successes =
+        op.responses.iter().map(|response| (response.status, success_response(response)));
     let mut by_status: BTreeMap<u16, Vec<Code>> = BTreeMap::new();
-    for code in it.codes() {
+    for code in op.codes() {
         by_status.entry(code.status_number()).or_default().push(code);
     }
-    let problems = by_status.into_iter().map(|(status, codes)| (status, problem(status, &codes)));
+    let problems =
+        by_status.into_iter().map(|(status, codes)| (status, problem_response(status, &codes)));
     successes.chain(problems).map(|(status, value)| (status.to_string(), value)).collect()
 }
 
-fn success(it: &Success) -> Value {
-    let headers: Vec<&Header> = EVERY.iter().chain(it.headers).collect();
-    let mut response = json!({ "description": it.about, "headers": response_headers(&headers) });
-    if !it.content.is_empty() {
-        response["content"] = it.content.iter().map(media).collect::<Map<String, Value>>().into();
+fn success_response(spec: &Success) -> Value {
+    let headers: Vec<&Header> = COMMON_HEADERS.iter().chain(spec.headers).collect();
+    let mut response =
+        json!({ "description": spec.description, "headers": response_headers(&headers) });
+    if !spec.content.is_empty() {
+        response["content"] =
+            spec.content.iter().map(media_type_entry).collect::<Map<String, Value>>().into();
     }
     response
 }
 
-fn media(it: &Content) -> (String, Value) {
-    let mut value = json!({ "schema": to(it.schema) });
-    if let Some(item) = it.item {
-        value["x-item-schema"] = to(item);
+fn media_type_entry(content: &Content) -> (String, Value) {
+    let mut value = json!({ "schema": schema_ref(content.schema) });
+    if let Some(item) = content.item {
+        value["x-item-schema"] = schema_ref(item);
     }
-    (it.media_type.to_owned(), value)
+    (content.media_type.to_owned(), value)
 }
 
-/// The answer of a status that says what went wrong: one of these codes.
-fn problem(status: u16, codes: &[Code]) -> Value {
+/// Describes the error response with `status`, which has one of `codes`.
+fn problem_response(status: u16, codes: &[Code]) -> Value {
     let names: Vec<&str> = codes.iter().map(|code| code.name()).collect();
     let titles: Vec<String> =
         codes.iter().map(|code| format!("`{}`: {}.", code.name(), code.title())).collect();
-    let mut headers: Vec<&Header> = EVERY.iter().collect();
+    let mut headers: Vec<&Header> = COMMON_HEADERS.iter().collect();
     match status {
         307 => headers.push(&LOCATION),
         401 => headers.push(&WWW_AUTHENTICATE),
@@ -221,7 +230,7 @@ fn problem(status: u16, codes: &[Code]) -> Value {
     headers.extend(codes.iter().flat_map(|code| code.headers()));
     let schema = json!({
         "allOf": [
-            to("Problem"),
+            schema_ref("Problem"),
             {
                 "properties": {
                     "status": { "type": "integer", "enum": [status] },
@@ -242,29 +251,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_sent_to_those_who_ask_for_no_form_stands_first() {
+    fn default_media_type_is_listed_first() {
         let content =
             json!({ "content": { "application/json": [1], "text/plain": { "a": null } } });
-        let text = serde_json::to_string(&JsonLast(&content)).expect("a document");
+        let text = serde_json::to_string(&JsonLast(&content)).unwrap();
         assert_eq!(text, r#"{"content":{"text/plain":{"a":null},"application/json":[1]}}"#);
         assert_eq!(serde_json::from_slice::<Value>(&DOCUMENT).expect("JSON"), document());
     }
 
-    /// Generators of clients leave out what holds an array without one.
+    /// Client generators skip any type that contains an array without an `items` schema.
     #[test]
-    fn every_array_says_what_it_holds() {
-        fn look(at: &Value, path: &str) {
-            if at["type"] == "array" {
-                assert!(at["items"].is_object(), "{path}: {at}");
+    fn every_array_has_an_items_schema() {
+        fn check(value: &Value, path: &str) {
+            if value["type"] == "array" {
+                assert!(value["items"].is_object(), "{path}: {value}");
             }
-            match at {
-                Value::Array(items) => items.iter().for_each(|item| look(item, path)),
+            match value {
+                Value::Array(items) => items.iter().for_each(|item| check(item, path)),
                 Value::Object(fields) => {
-                    fields.iter().for_each(|(name, field)| look(field, &format!("{path}/{name}")));
+                    fields.iter().for_each(|(name, field)| check(field, &format!("{path}/{name}")));
                 }
                 _ => {}
             }
         }
-        look(&document(), "");
+        check(&document(), "");
     }
 }

@@ -1,7 +1,6 @@
-//! What stands in queries and headers: names, what their values may be, what they mean.
+//! Query parameters and headers: their names, types and descriptions.
 //!
-//! Handlers read a query by one of the lists here, so that what is refused as unknown and what is documented
-//! are the same.
+//! Handlers parse a query with one of these lists, so the accepted parameters are exactly the documented ones.
 
 use serde_json::{Value, json};
 
@@ -12,26 +11,26 @@ use crate::types::{MAX_CLIENT_BYTES, MAX_KEY_BYTES};
 pub struct Parameter {
     pub name: &'static str,
     pub kind: Kind,
-    pub about: &'static str,
+    pub description: &'static str,
 }
 
-/// What a value may be.
+/// The type of a parameter's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// A key, percent-encoded: any bytes, at least one.
     Key,
     /// A bound of a range, or another text: any bytes.
     Bytes,
-    /// On without a value.
+    /// A boolean, true if given without a value.
     Flag,
-    /// A number from 1 up.
+    /// A positive integer.
     Count,
     Revision,
-    /// With its unit.
+    /// A duration with its unit.
     Duration,
-    /// The id of a lease.
+    /// A lease ID.
     Lease,
-    /// How a read is ordered after writes.
+    /// The consistency level of a read.
     Consistency,
 }
 
@@ -52,45 +51,55 @@ impl Kind {
     }
 }
 
-const fn parameter(name: &'static str, kind: Kind, about: &'static str) -> Parameter {
-    Parameter { name, kind, about }
+const fn parameter(name: &'static str, kind: Kind, description: &'static str) -> Parameter {
+    Parameter { name, kind, description }
 }
 
 pub const KEY: Parameter = parameter("key", Kind::Key, "The key, percent-encoded.");
-pub const PREFIX: Parameter =
-    parameter("prefix", Kind::Bytes, "Keys that begin with this; empty for all keys.");
-pub const START: Parameter = parameter("start", Kind::Bytes, "Keys from this one on.");
-pub const END: Parameter = parameter("end", Kind::Bytes, "Keys below this one.");
+pub const PREFIX: Parameter = parameter(
+    "prefix",
+    Kind::Bytes,
+    "Selects the keys with this prefix. An empty prefix selects all keys.",
+);
+pub const START: Parameter = parameter("start", Kind::Bytes, "The start of the range (inclusive).");
+pub const END: Parameter = parameter("end", Kind::Bytes, "The end of the range (exclusive).");
 pub const LIMIT: Parameter =
-    parameter("limit", Kind::Count, "At most so many entries; 100 unless told.");
-pub const CURSOR: Parameter =
-    parameter("cursor", Kind::Bytes, "The next page: `next` of the page before, unchanged.");
+    parameter("limit", Kind::Count, "The maximum number of entries. Default: 100.");
+pub const CURSOR: Parameter = parameter(
+    "cursor",
+    Kind::Bytes,
+    "Requests the next page. Pass the `next` value of the previous page unchanged.",
+);
 pub const REVISION: Parameter =
-    parameter("revision", Kind::Revision, "The state right after this revision.");
+    parameter("revision", Kind::Revision, "Reads the store as of this revision.");
 pub const CONSISTENCY: Parameter = parameter(
     "consistency",
     Kind::Consistency,
-    "With lease: without a question to the other nodes while the leader's lease holds, where the node is set to that.",
+    "With `lease`, the leader serves the read without contacting a quorum while its read lease is valid. \
+     Lease reads must be enabled on the node.",
 );
 pub const STALE: Parameter =
-    parameter("stale", Kind::Flag, "Answer from this node's own state, without asking the leader.");
-pub const MAX_STALE: Parameter =
-    parameter("max_stale", Kind::Duration, "With stale: refuse what may be older than this.");
+    parameter("stale", Kind::Flag, "Reads this node's local state without contacting the leader.");
+pub const MAX_STALE: Parameter = parameter(
+    "max_stale",
+    Kind::Duration,
+    "With `stale`, fails the read if the local state may be older than this.",
+);
 pub const REDIRECT: Parameter = parameter(
     "redirect",
     Kind::Flag,
-    "A node that does not lead answers 307 and the leader's URL instead of asking the leader itself.",
+    "Makes a follower respond with 307 and the leader's URL instead of forwarding the request.",
 );
 
 pub const KEY_IN_PATH: Parameter = parameter(
     "key",
     Kind::Key,
-    "Any bytes, percent-encoded; all of the rest of the path belongs to it, slashes too.",
+    "The key: any bytes, percent-encoded. It is the entire rest of the path, including slashes.",
 );
 pub const LEASE_IN_PATH: Parameter =
-    parameter("lease", Kind::Lease, "The lease, as it was named when it was granted.");
+    parameter("lease", Kind::Lease, "The lease ID, as returned by the grant.");
 
-/// The parameter that names a key where the path does not.
+/// The parameter that names a key if the path does not.
 pub const ONE_KEY: &[Parameter] = &[KEY];
 
 pub const READ_KEY: &[Parameter] = &[
@@ -99,44 +108,49 @@ pub const READ_KEY: &[Parameter] = &[
     MAX_STALE,
     REDIRECT,
     REVISION,
-    parameter("history", Kind::Flag, "What became of the key, newest first."),
+    parameter("history", Kind::Flag, "Returns the versions of the key, newest first."),
     LIMIT,
 ];
 
 pub const PUT_KEY: &[Parameter] = &[
-    parameter("value", Kind::Bytes, "The value, where there is no body."),
-    parameter("ttl", Kind::Duration, "The key expires after this, from 1ms to 100 years."),
-    parameter("lease", Kind::Lease, "The key ends with this lease; not with ttl."),
+    parameter("value", Kind::Bytes, "The value, if the request has no body."),
+    parameter("ttl", Kind::Duration, "The TTL of the key, from 1ms to 100 years."),
+    parameter(
+        "lease",
+        Kind::Lease,
+        "Attaches the key to this lease. Cannot be combined with `ttl`.",
+    ),
     REDIRECT,
 ];
 
 pub const DELETE_KEY: &[Parameter] = &[REDIRECT];
 
-/// Of a KVS node, which has nobody to pass requests on to.
-pub const GET_PATH: &[Parameter] =
-    &[parameter("after", Kind::Bytes, "Waits until this node has that version, or a later one.")];
-pub const PUT_PATH: &[Parameter] =
-    &[parameter("ttl", Kind::Duration, "The key expires after this, from 1ms to 100 years.")];
-pub const DELETE_PATH: &[Parameter] = &[];
+/// The parameters of GET, PUT and DELETE on `/kv/{path}` in the KVS API. They lack `redirect`, because a KVS node never
+/// forwards requests.
+pub const KVS_GET: &[Parameter] =
+    &[parameter("after", Kind::Bytes, "Waits until this node has this version or a later one.")];
+pub const KVS_PUT: &[Parameter] =
+    &[parameter("ttl", Kind::Duration, "The TTL of the key, from 1ms to 100 years.")];
+pub const KVS_DELETE: &[Parameter] = &[];
 
-/// What any of these asks for is a range, unless a key is named too.
+/// The parameters that make a request a range request, unless it also has `key`.
 pub const RANGE: &[Parameter] = &[
     PREFIX,
     START,
     END,
     CURSOR,
     LIMIT,
-    parameter("reverse", Kind::Flag, "Last key first."),
-    parameter("keys_only", Kind::Flag, "No values."),
-    parameter("count_only", Kind::Flag, "No entries: `count` says how many keys there are."),
+    parameter("reverse", Kind::Flag, "Returns keys in descending order."),
+    parameter("keys_only", Kind::Flag, "Omits the values."),
+    parameter("count_only", Kind::Flag, "Returns only the number of keys, in `count`."),
     parameter(
         "delimiter",
         Kind::Bytes,
-        "Keys that share all up to the next delimiter after the prefix become one common prefix.",
+        "Groups keys that are equal up to the first delimiter after the prefix into one common prefix.",
     ),
 ];
 
-/// How a range is read.
+/// The revision and consistency options of a range read.
 pub const READ_RANGE: &[Parameter] = &[REVISION, CONSISTENCY, STALE, MAX_STALE, REDIRECT];
 
 pub const DELETE_RANGE: &[Parameter] = &[PREFIX, START, END, REDIRECT];
@@ -148,15 +162,15 @@ pub const WATCH: &[Parameter] = &[
     PREFIX,
     START,
     END,
-    parameter("from_revision", Kind::Count, "Begin with this revision."),
-    parameter("prev", Kind::Flag, "Tell the record that was there before, too."),
+    parameter("from_revision", Kind::Count, "Starts the watch at this revision."),
+    parameter("prev", Kind::Flag, "Includes the previous record in each event."),
 ];
 
 pub const GRANT: &[Parameter] = &[
     parameter(
         "ttl",
         Kind::Duration,
-        "How long it lasts without a keepalive, from 1s to 100 years.",
+        "The time after which the lease expires without a keepalive, from 1s to 100 years.",
     ),
     REDIRECT,
 ];
@@ -167,123 +181,170 @@ pub const READ_LEASES: &[Parameter] = &[LIMIT, CURSOR, CONSISTENCY, STALE, MAX_S
 
 pub const BACKUP: &[Parameter] = &[CONSISTENCY, STALE, MAX_STALE, REDIRECT];
 
-pub const READYZ: &[Parameter] = &[parameter("verbose", Kind::Flag, "Say more.")];
+pub const READYZ: &[Parameter] = &[parameter("verbose", Kind::Flag, "Returns details as JSON.")];
 
-/// A header of a request or an answer.
+/// A request or response header.
 #[derive(Debug)]
 pub struct Header {
     pub name: &'static str,
-    pub about: &'static str,
-    /// Whether every such answer has it.
+    pub description: &'static str,
+    /// Whether the response always has this header.
     pub is_required: bool,
-    pub shape: Shape,
+    pub format: HeaderFormat,
 }
 
-/// What a header's value looks like.
+/// The format of a header's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Shape {
+pub enum HeaderFormat {
     Text,
-    /// Matches this expression.
+    /// Text that matches this regular expression.
     Pattern(&'static str),
     Number,
 }
 
-impl Shape {
+impl HeaderFormat {
     pub fn schema(self) -> Value {
         match self {
-            Shape::Text => json!({ "type": "string" }),
-            Shape::Pattern(pattern) => json!({ "type": "string", "pattern": pattern }),
-            Shape::Number => json!({ "type": "integer", "minimum": 0 }),
+            HeaderFormat::Text => json!({ "type": "string" }),
+            HeaderFormat::Pattern(pattern) => json!({ "type": "string", "pattern": pattern }),
+            HeaderFormat::Number => json!({ "type": "integer", "minimum": 0 }),
         }
     }
 }
 
-const fn header(name: &'static str, shape: Shape, about: &'static str) -> Header {
-    Header { name, about, is_required: false, shape }
+const fn header(name: &'static str, format: HeaderFormat, description: &'static str) -> Header {
+    Header { name, description, is_required: false, format }
 }
 
-const fn always(name: &'static str, shape: Shape, about: &'static str) -> Header {
-    Header { name, about, is_required: true, shape }
+const fn required_header(
+    name: &'static str,
+    format: HeaderFormat,
+    description: &'static str,
+) -> Header {
+    Header { name, description, is_required: true, format }
 }
 
 pub const IF_MATCH: Header = header(
     "If-Match",
-    Shape::Pattern(r#"^(\*|"[0-9]+(-json)?")$"#),
-    "Only if this revision wrote the key last; `*`: only if the key exists.",
+    HeaderFormat::Pattern(r#"^(\*|"[0-9]+(-json)?")$"#),
+    "Proceeds only if the key was last modified at this revision or, with `*`, if the key exists.",
 );
-pub const ONLY_NEW: Header =
-    header("If-None-Match", Shape::Pattern(r"^\*$"), "`*`: only if the key does not exist.");
-pub const KNOWN: Header =
-    header("If-None-Match", Shape::Text, "304 when one of these tags is that of the answer.");
+pub const IF_NONE_MATCH_WRITE: Header = header(
+    "If-None-Match",
+    HeaderFormat::Pattern(r"^\*$"),
+    "With `*`, proceeds only if the key does not exist.",
+);
+pub const IF_NONE_MATCH_READ: Header = header(
+    "If-None-Match",
+    HeaderFormat::Text,
+    "Returns 304 if one of these entity tags matches the response.",
+);
 pub const IDEMPOTENCY_KEY: Header = header(
     "Idempotency-Key",
-    // As many bytes as MAX_CLIENT_BYTES says; a test compares.
-    Shape::Pattern("^[!-~]{1,128}:[0-9]{1,20}$"),
-    "`<client>:<sequence>`: a write that is sent again takes effect once.",
+    // The 128 is `MAX_CLIENT_BYTES`, as asserted below.
+    HeaderFormat::Pattern("^[!-~]{1,128}:[0-9]{1,20}$"),
+    "`<client>:<sequence>`. A write that is retried with the same key is applied only once.",
 );
 const _: () =
-    assert!(MAX_CLIENT_BYTES == 128, "the pattern of Idempotency-Key says another number");
+    assert!(MAX_CLIENT_BYTES == 128, "the Idempotency-Key pattern must match MAX_CLIENT_BYTES");
 pub const LAST_EVENT_ID: Header = header(
     "Last-Event-ID",
-    Shape::Pattern(r"^([0-9a-f]+\.)?[0-9]*$"),
-    "Go on behind this event; goes before from_revision.",
+    HeaderFormat::Pattern(r"^([0-9a-f]+\.)?[0-9]*$"),
+    "Resumes the watch after this event. Takes precedence over `from_revision`.",
 );
 
 pub const ETAG: Header = header(
     "ETag",
-    Shape::Pattern(r#"^"[0-9]+(-json)?"$"#),
-    "The revision that wrote the key last, and the form.",
+    HeaderFormat::Pattern(r#"^"[0-9]+(-json)?"$"#),
+    "The revision at which the key was last modified, with the suffix `-json` for the JSON representation.",
 );
-pub const STORE_REVISION: Header = always(
+pub const STORE_REVISION: Header = required_header(
     "X-Conure-Revision",
-    Shape::Number,
-    "The revision of the store at which this was answered.",
+    HeaderFormat::Number,
+    "The store revision at which the request was served.",
 );
-/// As [`STORE_REVISION`], where only some of the answers have it.
-pub const STORE_REVISION_IF_ANY: Header = Header { is_required: false, ..STORE_REVISION };
+/// [`STORE_REVISION`] for responses in which it is optional.
+pub const OPTIONAL_STORE_REVISION: Header = Header { is_required: false, ..STORE_REVISION };
 pub const STALE_MS: Header = header(
     "X-Conure-Stale-Ms",
-    Shape::Number,
-    "Of a stale read: how many milliseconds old the state can be.",
+    HeaderFormat::Number,
+    "For a stale read, the maximum age of the state in milliseconds.",
 );
 pub const TTL: Header =
-    header("X-Conure-Ttl", Shape::Pattern("^[0-9]+ms$"), "How long the key has still to live.");
-pub const LEASE: Header =
-    header("X-Conure-Lease", Shape::Pattern("^[0-9a-f]{16}$"), "The lease that the key ends with.");
-pub const APPLIED_INDEX: Header =
-    always("X-Conure-Applied-Index", Shape::Number, "How much of the log is in it.");
-pub const CLUSTER_ID: Header =
-    always("X-Conure-Cluster-Id", Shape::Pattern("^[0-9a-f]{32}$"), "The cluster that it is of.");
+    header("X-Conure-Ttl", HeaderFormat::Pattern("^[0-9]+ms$"), "The remaining TTL of the key.");
+pub const LEASE: Header = header(
+    "X-Conure-Lease",
+    HeaderFormat::Pattern("^[0-9a-f]{16}$"),
+    "The lease to which the key is attached.",
+);
+pub const APPLIED_INDEX: Header = required_header(
+    "X-Conure-Applied-Index",
+    HeaderFormat::Number,
+    "The index of the last log entry that the backup includes.",
+);
+pub const CLUSTER_ID: Header = required_header(
+    "X-Conure-Cluster-Id",
+    HeaderFormat::Pattern("^[0-9a-f]{32}$"),
+    "The ID of the cluster from which the backup was taken.",
+);
 pub const CONTENT_DISPOSITION: Header =
-    always("Content-Disposition", Shape::Text, "A name for the file.");
+    required_header("Content-Disposition", HeaderFormat::Text, "A suggested file name.");
 pub const DELETED: Header =
-    always("X-Conure-Deleted", Shape::Number, "How many keys were removed.");
-pub const VARY: Header = header("Vary", Shape::Text, "What the form of the answer depends on.");
-pub const UNBUFFERED: Header =
-    header("X-Accel-Buffering", Shape::Text, "Has a proxy pass events on as they come.");
+    required_header("X-Conure-Deleted", HeaderFormat::Number, "The number of deleted keys.");
+pub const VARY: Header =
+    header("Vary", HeaderFormat::Text, "The request headers that select the representation.");
+pub const UNBUFFERED: Header = header(
+    "X-Accel-Buffering",
+    HeaderFormat::Text,
+    "Disables buffering in proxies, so that events are delivered immediately.",
+);
 
-/// Of every answer.
-pub const EVERY: &[Header] = &[
-    always("X-Conure-Served-By", Shape::Text, "The node that answered."),
-    always("Cache-Control", Shape::Text, "`private, no-cache`: ask every time."),
-    always("Content-Security-Policy", Shape::Text, "A value that a browser shows can do nothing."),
-    always("Cross-Origin-Resource-Policy", Shape::Text, "No page of another site can embed it."),
-    always("X-Content-Type-Options", Shape::Text, "`nosniff`: it is of the type that it says."),
-    always(
+/// The headers of every response.
+pub const COMMON_HEADERS: &[Header] = &[
+    required_header("X-Conure-Served-By", HeaderFormat::Text, "The node that served the request."),
+    required_header(
+        "Cache-Control",
+        HeaderFormat::Text,
+        "`private, no-cache`: caches must revalidate every time.",
+    ),
+    required_header(
+        "Content-Security-Policy",
+        HeaderFormat::Text,
+        "Prevents a browser from executing a value as active content.",
+    ),
+    required_header(
+        "Cross-Origin-Resource-Policy",
+        HeaderFormat::Text,
+        "Prevents other sites from embedding the response.",
+    ),
+    required_header(
+        "X-Content-Type-Options",
+        HeaderFormat::Text,
+        "`nosniff`: disables MIME type sniffing.",
+    ),
+    required_header(
         "X-Request-Id",
-        Shape::Text,
-        "The id of the request: the one it brought, or one made for it.",
+        HeaderFormat::Text,
+        "The request ID: the one that the client sent, or a generated one.",
     ),
 ];
 
-/// Of every request.
+/// A header that every request may have.
 pub const REQUEST_ID: Header = header(
     "X-Request-Id",
-    Shape::Text,
-    "An id for the logs: 1 to 128 letters, digits and `-_.:/+=@~`. Another one is replaced.",
+    HeaderFormat::Text,
+    "A request ID for the logs: 1 to 128 letters, digits and `-_.:/+=@~`. An invalid ID is replaced.",
 );
 
-pub const LOCATION: Header = always("Location", Shape::Text, "The same target at the leader.");
-pub const RETRY_AFTER: Header = always("Retry-After", Shape::Number, "Seconds to wait.");
-pub const WWW_AUTHENTICATE: Header =
-    always("WWW-Authenticate", Shape::Text, "Bearer: a token is wanted.");
+pub const LOCATION: Header =
+    required_header("Location", HeaderFormat::Text, "The URL of the same request on the leader.");
+pub const RETRY_AFTER: Header = required_header(
+    "Retry-After",
+    HeaderFormat::Number,
+    "The number of seconds to wait before retrying.",
+);
+pub const WWW_AUTHENTICATE: Header = required_header(
+    "WWW-Authenticate",
+    HeaderFormat::Text,
+    "`Bearer`: the request requires a token.",
+);

@@ -1,13 +1,13 @@
-//! The documents of bodies, as JSON Schema 2020-12.
+//! The schemas of request and response bodies, in JSON Schema 2020-12.
 //!
-//! They are strict: a field that stands in no schema is against the contract, so that the tests notice when a
-//! document grows and this file does not.
+//! The schemas are strict: an undeclared field violates the contract, so the tests fail if a document gains a field and
+//! this file does not.
 
 use serde_json::{Map, Value, json};
 
 type Fields = Vec<(&'static str, Value)>;
 
-/// [`Fields`] for [`object`]: `name: schema`, or `name?: schema` for one that may be missing.
+/// Builds [`Fields`] for [`object`]: `name: schema`, or `name?: schema` for an optional field.
 macro_rules! fields {
     (@ [$($done:tt)*]) => { vec![$($done)*] };
     (@ [$($done:tt)*] $name:ident: $schema:expr $(, $($rest:tt)*)?) => {
@@ -28,7 +28,7 @@ fn reference(name: &str) -> Value {
     json!({ "$ref": format!("#/components/schemas/{name}") })
 }
 
-/// An object with these fields and no others; names that end in `?` may be missing.
+/// Returns the schema of an object with only these fields. Names that end in `?` are optional.
 fn object<'n>(fields: impl IntoIterator<Item = (&'n str, Value)>) -> Value {
     let (mut properties, mut required) = (Map::new(), Vec::new());
     for (name, schema) in fields {
@@ -64,7 +64,7 @@ fn base64() -> Value {
     json!({ "type": "string", "contentEncoding": "base64" })
 }
 
-/// As leases are named in answers.
+/// Returns the schema of a lease ID in responses.
 fn lease_id() -> Value {
     json!({ "type": "string", "pattern": "^[0-9a-f]{16}$" })
 }
@@ -85,11 +85,11 @@ fn or_null(schema: Value) -> Value {
     json!({ "anyOf": [schema, { "type": "null" }] })
 }
 
-/// Bytes stand under one of two names, which says how they are spelt.
-fn spelt(mut schema: Value, name: &str) -> Value {
-    let spelling = |name: String| json!({ "required": [name] });
+/// Requires exactly one of the fields `name` and `name_base64`, the two encodings of bytes.
+fn require_one_encoding(mut schema: Value, name: &str) -> Value {
+    let requires = |name: String| json!({ "required": [name] });
     let either =
-        json!({ "oneOf": [spelling(name.to_owned()), spelling(format!("{name}_base64"))] });
+        json!({ "oneOf": [requires(name.to_owned()), requires(format!("{name}_base64"))] });
     let all = schema
         .as_object_mut()
         .and_then(|schema| schema.entry("allOf").or_insert_with(|| json!([])).as_array_mut());
@@ -99,7 +99,7 @@ fn spelt(mut schema: Value, name: &str) -> Value {
     schema
 }
 
-/// What is told of a record.
+/// Returns the fields of a record.
 fn record() -> Fields {
     fields! {
         value?: text(), value_base64?: base64(),
@@ -110,7 +110,7 @@ fn record() -> Fields {
 
 fn item() -> Value {
     let key = fields! { key?: text(), key_base64?: base64() };
-    spelt(object(key.into_iter().chain(record())), "key")
+    require_one_encoding(object(key.into_iter().chain(record())), "key")
 }
 
 fn version() -> Value {
@@ -127,10 +127,10 @@ fn event() -> Value {
         mod_revision: number(), create_revision?: number(), version?: number(),
         expires_at_ms?: number(), lease?: lease_id(), previous?: or_null(reference("Previous")),
     });
-    spelt(change, "key")
+    require_one_encoding(change, "key")
 }
 
-/// An error (RFC 9457). What is beside the first eight depends on `code`.
+/// Returns the schema of a problem document (RFC 9457). The fields after the first eight depend on `code`.
 fn problem() -> Value {
     object(fields! {
         type: text(), title: text(), status: number(), detail: text(), code: text(),
@@ -142,7 +142,7 @@ fn problem() -> Value {
     })
 }
 
-/// All of them, by name.
+/// Returns all schemas by name.
 pub fn all() -> Map<String, Value> {
     let mut schemas = Map::new();
     let mut add = |name: &str, schema| drop(schemas.insert(name.to_owned(), schema));
@@ -151,7 +151,7 @@ pub fn all() -> Map<String, Value> {
     add("Item", item());
     add("Version", version());
     let prefix = object(fields! { prefix?: text(), prefix_base64?: base64() });
-    add("CommonPrefix", spelt(prefix, "prefix"));
+    add("CommonPrefix", require_one_encoding(prefix, "prefix"));
     let page = fields! {
         items: list(reference("Item")), common_prefixes?: list(reference("CommonPrefix")),
         next: or_null(text()), revision: number(),
@@ -167,22 +167,25 @@ pub fn all() -> Map<String, Value> {
         oldest_revision: number(), revision: number(),
     };
     add("History", object(history));
-    let readings = ["Item", "History"].map(reference);
-    add("ReadKey", json!({ "oneOf": readings }));
-    let readings = ["Item", "Page", "Count", "History"].map(reference);
-    add("Read", json!({ "oneOf": readings }));
-    add("Lines", json!({ "type": "string", "description": "A JSON document a line." }));
+    let variants = ["Item", "History"].map(reference);
+    add("ReadKey", json!({ "oneOf": variants }));
+    let variants = ["Item", "Page", "Count", "History"].map(reference);
+    add("Read", json!({ "oneOf": variants }));
+    add(
+        "Lines",
+        json!({ "type": "string", "description": "Newline-delimited JSON: one document per line." }),
+    );
     let failed = object(fields! { error: reference("Problem") });
     add("Line", json!({ "oneOf": [reference("Item"), reference("CommonPrefix"), failed] }));
     let written = fields! { revision: number(), create_revision: number(), version: number() };
     add("Written", object(written));
     add("Deleted", object(fields! { deleted: number(), revision: number() }));
     add("Events", json!({ "type": "string", "description": "Server-sent events." }));
-    add("Previous", spelt(object(record()), "value"));
+    add("Previous", require_one_encoding(object(record()), "value"));
     add("Event", event());
     add("EventData", json!({ "anyOf": [reference("Event"), reference("Problem")] }));
     add("Metrics", json!({ "type": "string", "description": "OpenMetrics 1.0." }));
-    add("LogFilter", json!({ "type": "string", "examples": ["info,conuredb::storage=debug"] }));
+    add("LogFilter", json!({ "type": "string", "examples": ["info,conuredb::http=debug"] }));
     add("LogLevel", object(fields! { filter: text() }));
     add("OpenApi", json!({ "type": "object", "required": ["openapi", "info", "paths"] }));
     add("Problem", problem());

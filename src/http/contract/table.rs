@@ -1,26 +1,26 @@
-//! The resources of the contract, by what they are about, and what their operations have in common.
+//! The resources of the contract, grouped by topic, and the definitions that their operations share.
 
 mod access;
 mod cluster;
 mod keys;
 mod leases;
+mod maintenance;
 mod node;
-mod upkeep;
 
 use super::{Body, Content, Endpoint, Operation, Resource, Success, Verb};
 use crate::http::error::Code;
 
-/// All resources. Those that are asked for most stand first: the router looks through them in order.
+/// Returns all resources. The router searches them in order, so the most frequently requested come first.
 pub fn resources() -> impl Iterator<Item = &'static Resource> {
-    let by_subject = [
+    let by_topic = [
         keys::RESOURCES,
         leases::RESOURCES,
         cluster::RESOURCES,
         access::RESOURCES,
-        upkeep::RESOURCES,
+        maintenance::RESOURCES,
         node::RESOURCES,
     ];
-    by_subject.into_iter().flatten()
+    by_topic.into_iter().flatten()
 }
 
 pub const JSON: &str = "application/json";
@@ -33,28 +33,28 @@ pub const fn content(media_type: &'static str, schema: &'static str) -> Content 
 
 pub const OK: Content = content(TEXT, "Ok");
 
-/// An answer that is one document.
-pub const fn document(about: &'static str, content: &'static [Content]) -> Success {
-    Success { status: 200, about, headers: &[], content }
+/// Describes a 200 response that consists of one document.
+pub const fn document(description: &'static str, content: &'static [Content]) -> Success {
+    Success { status: 200, description, headers: &[], content }
 }
 
 pub const fn json_body(schema: &'static [(&'static str, &'static str)]) -> Option<Body> {
     Some(Body {
-        about: "Read as JSON, whatever its media type.",
+        description: "Parsed as JSON regardless of the media type.",
         is_required: true,
         content: schema,
     })
 }
 
-/// What every request may be told.
-pub const ALWAYS: &[Code] =
+/// The errors that any request may produce.
+pub const COMMON_ERRORS: &[Code] =
     &[Code::BadParameter, Code::CrossOrigin, Code::UnknownHost, Code::HeadTooLarge];
 
-/// What is wrong with a body.
-pub const BODIES: &[Code] = &[Code::BadBody, Code::RequestTimeout, Code::ValueTooLarge];
+/// The errors from reading a request body.
+pub const BODY_ERRORS: &[Code] = &[Code::BadBody, Code::RequestTimeout, Code::ValueTooLarge];
 
-/// Why no state can be had to read from.
-pub const READS: &[Code] = &[
+/// The errors from obtaining a snapshot to read.
+pub const READ_ERRORS: &[Code] = &[
     Code::NotLeader,
     Code::Overloaded,
     Code::NoLeader,
@@ -64,8 +64,8 @@ pub const READS: &[Code] = &[
     Code::StorageFailed,
 ];
 
-/// Why a write was not carried out, or is not known to be.
-pub const WRITES: &[Code] = &[
+/// The errors of a write that failed or has an unknown outcome.
+pub const WRITE_ERRORS: &[Code] = &[
     Code::NotLeader,
     Code::Superseded,
     Code::KeyReused,
@@ -79,18 +79,18 @@ pub const WRITES: &[Code] = &[
     Code::Internal,
 ];
 
-/// What a write that may name a lease may be told of it.
-pub const OF_LEASES: &[Code] = &[Code::LeaseNotFound, Code::LeaseLimit];
+/// The errors of a write that may name a lease.
+pub const LEASE_ERRORS: &[Code] = &[Code::LeaseNotFound, Code::LeaseLimit];
 
-/// The node does not answer; it closes.
-pub const FROM_MEMORY: &[Code] = &[Code::NotReady];
+/// The only error of a request that the node serves from memory: the node does not respond, as during a shutdown.
+pub const STATUS_ERRORS: &[Code] = &[Code::NotReady];
 
-/// A document about the node or the cluster.
-pub const fn about(
+/// Describes a GET of a document about the node or the cluster.
+pub const fn get_operation(
     endpoint: Endpoint,
     id: &'static str,
     summary: &'static str,
-    answers: &'static [Success],
+    responses: &'static [Success],
     problems: &'static [&'static [Code]],
 ) -> Operation {
     Operation {
@@ -102,7 +102,7 @@ pub const fn about(
         parameters: &[],
         headers: &[],
         body: None,
-        answers,
+        responses,
         problems,
     }
 }

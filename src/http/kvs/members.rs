@@ -1,4 +1,4 @@
-//! Who belongs to an eventually consistent store: `/members…` and `/health`.
+//! The membership endpoints of an eventually consistent store, `/members…`, and `/health`.
 
 use std::collections::BTreeMap;
 
@@ -9,19 +9,20 @@ use serde::{Deserialize, Serialize};
 
 use crate::actors::messages::RequestError;
 use crate::actors::messages::replica::{
-    AddReplica, Exchange, GetDigest, GetReplicas, Leave, ReplicaMember, Replicas,
+    AddReplica, Exchange, GetDigest, GetReplicas, JoinReplica, Leave, ReplicaMember, Replicas,
 };
 use crate::codec::MAX_ENCODED_BYTES;
-use crate::http::body::{Cap, RequestBody};
-use crate::http::cluster::{address_of, decode, parse, receive};
-use crate::http::error::{Answer, Code, Problem};
-use crate::http::node::{self, lost_change};
-use crate::http::reply::Reply;
+use crate::http::admin::cluster::{parse_address, parse_json, read_body, read_json};
+use crate::http::error::{Code, HandlerResult, Problem};
+use crate::http::node::{self, outcome_unknown};
+use crate::http::protocol::body::{RequestBody, SizeLimit};
+use crate::http::protocol::reply::Reply;
+use crate::http::protocol::target::Params;
 use crate::http::route::method_not_allowed;
-use crate::http::{State, gate, target::Params};
+use crate::http::{State, access_control};
 use crate::text;
 
-/// A member, as the original KVS spells it.
+/// A member, in the JSON format of the original KVS.
 #[derive(Debug, Serialize, Deserialize)]
 struct Member {
     id: String,
@@ -33,20 +34,21 @@ struct Member {
 }
 
 #[derive(Deserialize)]
-struct Left {
+struct LeaveRequest {
     id: Option<String>,
     #[serde(flatten)]
     others: BTreeMap<String, IgnoredAny>,
 }
 
-impl Left {
-    /// Who is to leave. Without a name it is this node, which a misspelt field must not send away.
+impl LeaveRequest {
+    /// Returns the name of the node that should leave, or `None` for this node. A body that has other fields but no
+    /// `id` is an error, so that a misspelled `id` cannot make this node leave.
     fn name(self) -> Result<Option<String>, Problem> {
         match (self.id, self.others.into_keys().next()) {
             (None, Some(field)) => Err(Problem::new(
                 Code::BadBody,
                 format!(
-                    r#"the body has {field:?} and no "id"; name the node as in {LEFT}, or send no body to have this one leave"#
+                    r#"the body has the field {field:?} but no "id"; specify the node as in {LEAVE_EXAMPLE}, or send no body to remove this node"#
                 ),
             )),
             (id, _) => Ok(id),
@@ -54,7 +56,7 @@ impl Left {
     }
 }
 
-const LEFT: &str = r#"{"id":"node2"}"#;
+const LEAVE_EXAMPLE: &str = r#"{"id":"node2"}"#;
 
 #[derive(Serialize)]
 struct Health<'a> {
@@ -71,55 +73,57 @@ struct Digest {
     vector: String,
 }
 
-pub async fn answer(
-    rest: &str,
+pub async fn handle(
+    subpath: &str,
     replicas: &Replicas,
     request: &HttpRequest,
     body: &mut RequestBody,
     state: &State,
-) -> Answer {
+) -> HandlerResult {
     Params::parse(request.uri().query(), &[])?;
     let is_get = [Method::GET, Method::HEAD].contains(request.method());
-    match (rest, is_get, request.method() == Method::POST) {
-        ("", true, _) => listed(replicas).await,
+    match (subpath, is_get, request.method() == Method::POST) {
+        ("", true, _) => list_members(replicas).await,
         ("digest", true, _) => digest(replicas, request, state).await,
         ("join", _, true) => {
             let member: Member =
-                parse(body, state, r#"{"id":"node2","address":"127.0.0.1:8082"}"#).await?;
-            add(&member, replicas, request, state).await?;
-            listed(replicas).await
+                read_json(body, state, r#"{"id":"node2","address":"127.0.0.1:8082"}"#).await?;
+            add(&member, true, replicas, request, state).await?;
+            list_members(replicas).await
         }
         ("leave", _, true) => leave(replicas, request, body, state).await,
         ("gossip", _, true) => {
-            let told: Vec<Member> =
-                parse(body, state, r#"[{"id":"node2","address":"127.0.0.1:8082"}]"#).await?;
+            let gossiped: Vec<Member> =
+                read_json(body, state, r#"[{"id":"node2","address":"127.0.0.1:8082"}]"#).await?;
             let known = members(replicas).await?;
-            for member in told.iter().filter(|it| !known.iter().any(|known| known.name == it.id)) {
-                // Who does not answer is no member.
-                let _ = add(member, replicas, request, state).await;
+            for member in
+                gossiped.iter().filter(|member| !known.iter().any(|known| known.name == member.id))
+            {
+                // A node that does not respond, or belongs to another store, is skipped.
+                let _ = add(member, false, replicas, request, state).await;
             }
-            listed(replicas).await
+            list_members(replicas).await
         }
-        ("sync", _, true) => exchange(replicas, request, body, state).await,
+        ("sync", _, true) => handle_sync(replicas, request, body, state).await,
         ("" | "digest", ..) => Err(method_not_allowed("GET, HEAD")),
         ("join" | "leave" | "gossip" | "sync", ..) => Err(method_not_allowed("POST")),
         _ => Err(Problem::new(
             Code::NotFound,
-            "there are /members/, and join, leave, gossip and digest below it",
+            "unknown path; valid paths are /members/, /members/join, /members/leave, /members/gossip and /members/digest",
         )),
     }
 }
 
-fn closing() -> Problem {
-    Problem::new(Code::NotReady, "the node is closing")
+fn shutting_down() -> Problem {
+    Problem::new(Code::NotReady, "the node is shutting down")
 }
 
 async fn members(replicas: &Replicas) -> Result<Vec<ReplicaMember>, Problem> {
-    let all = replicas.members.send(GetReplicas).await.map_err(|_| closing())?;
+    let all = replicas.members.send(GetReplicas).await.map_err(|_| shutting_down())?;
     Ok(all.into_iter().filter(|member| !member.is_missing).collect())
 }
 
-async fn listed(replicas: &Replicas) -> Answer {
+async fn list_members(replicas: &Replicas) -> HandlerResult {
     let members = members(replicas).await?.into_iter().map(|member| Member {
         id: member.name,
         address: member.address,
@@ -129,7 +133,7 @@ async fn listed(replicas: &Replicas) -> Answer {
     Ok(Reply::json(&members.collect::<Vec<_>>()))
 }
 
-pub async fn health(replicas: &Replicas, state: &State) -> Answer {
+pub async fn health(replicas: &Replicas, state: &State) -> HandlerResult {
     let mode = match (replicas.mode.is_syncing(), state.options.is_read_only) {
         (true, _) => "syncing",
         (false, true) => "read-only",
@@ -142,14 +146,23 @@ pub async fn health(replicas: &Replicas, state: &State) -> Answer {
 
 async fn add(
     member: &Member,
+    merges_stores: bool,
     replicas: &Replicas,
     request: &HttpRequest,
     state: &State,
 ) -> Result<(), Problem> {
-    let address = address_of("address", &member.address)?;
-    let (limit, permit) = (state.options.join_timeout, state.admission.admin()?);
-    let adding = AddReplica { address };
-    let added = node::ask(&replicas.add, adding, limit, permit, lost_change).await;
+    let address = parse_address("address", &member.address)?;
+    let (timeout, permit) = (state.options.join_timeout, state.admission.admin()?);
+    let added = match &state.replica_admin {
+        Some(admin) => {
+            let join = JoinReplica { name: member.id.clone(), address, merges_stores };
+            node::call(&admin.join, join, timeout, permit, outcome_unknown).await
+        }
+        None => {
+            node::call(&replicas.add, AddReplica { address }, timeout, permit, outcome_unknown)
+                .await
+        }
+    };
     added.map(drop).map_err(|error| Problem::from_node(error, request))
 }
 
@@ -158,46 +171,49 @@ async fn leave(
     request: &HttpRequest,
     body: &mut RequestBody,
     state: &State,
-) -> Answer {
-    let sent = receive(body, state).await?;
-    let name = match text::without_mark(&sent) {
+) -> HandlerResult {
+    let bytes = read_body(body, state).await?;
+    let name = match text::without_mark(&bytes) {
         [] => None,
-        sent => decode::<Option<Left>>(sent, LEFT)?.map_or(Ok(None), Left::name)?,
+        bytes => parse_json::<Option<LeaveRequest>>(bytes, LEAVE_EXAMPLE)?
+            .map_or(Ok(None), LeaveRequest::name)?,
     };
-    // It waits for half a minute until another node has everything.
-    let (limit, permit) = (2 * state.options.join_timeout, state.admission.admin()?);
-    let left = node::ask(&replicas.leave, Leave { name }, limit, permit, lost_change).await;
-    left.map(|_| Reply::no_content()).map_err(|error| Problem::from_node(error, request))
+    // A leaving node waits up to 30 s for another member to receive all of its data.
+    let (timeout, permit) = (2 * state.options.join_timeout, state.admission.admin()?);
+    let result =
+        node::call(&replicas.leave, Leave { name }, timeout, permit, outcome_unknown).await;
+    result.map(|_| Reply::no_content()).map_err(|error| Problem::from_node(error, request))
 }
 
-async fn digest(replicas: &Replicas, request: &HttpRequest, state: &State) -> Answer {
-    let (limit, permit) = (state.options.join_timeout, state.admission.admin()?);
-    let found = node::ask(&replicas.digest, GetDigest, limit, permit, lost_change).await;
-    let (found, _) = found.map_err(|error| Problem::from_node(error, request))?;
-    Ok(Reply::json(&Digest { keys: found.keys, digest: found.digest, vector: found.vector }))
+async fn digest(replicas: &Replicas, request: &HttpRequest, state: &State) -> HandlerResult {
+    let (timeout, permit) = (state.options.join_timeout, state.admission.admin()?);
+    let digest = node::call(&replicas.digest, GetDigest, timeout, permit, outcome_unknown).await;
+    let (digest, _) = digest.map_err(|error| Problem::from_node(error, request))?;
+    Ok(Reply::json(&Digest { keys: digest.keys, digest: digest.digest, vector: digest.vector }))
 }
 
-/// `POST /members/sync`: what nodes say to each other.
-async fn exchange(
+/// `POST /members/sync`: handles a replication message from another node.
+async fn handle_sync(
     replicas: &Replicas,
     request: &HttpRequest,
     body: &mut RequestBody,
     state: &State,
-) -> Answer {
-    // What nodes say is sealed by their secret. Without one, anybody could say it.
-    if state.options.node_secrets.is_empty() && !gate::is_open(state) {
+) -> HandlerResult {
+    // These messages are authenticated with the cluster secret. Without one, any client could forge them.
+    if state.options.node_secrets.is_empty() && !access_control::is_auth_disabled(state) {
         return Err(Problem::new(
             Code::Forbidden,
-            "there are users here, and nodes prove nothing: set the same cluster_secret_file on all nodes",
+            "replication refused: authentication is enabled, but this node has no cluster secret; set the \
+             same cluster_secret_file on all nodes",
         ));
     }
     let mut hold = state.admission.member_hold();
-    let limit = state.options.timeouts.request;
-    let question = body.read(Cap::fixed(MAX_ENCODED_BYTES), limit, &mut hold).await?;
+    let timeout = state.options.timeouts.request;
+    let payload = body.read(SizeLimit::fixed(MAX_ENCODED_BYTES), timeout, &mut hold).await?;
     let from = request.peer_addr().map(|address| address.ip());
-    let asked = Exchange { question, from };
-    let lost = |reason| RequestError::NotReady { reason };
-    let answer = node::ask(&replicas.exchange, asked, limit, hold, lost).await;
-    let (answer, hold) = answer.map_err(|error| Problem::from_node(error, request))?;
-    Ok(Reply::new(StatusCode::OK, "application/octet-stream", answer).holding(hold))
+    let message = Exchange { question: payload, from };
+    let no_response = |reason| RequestError::NotReady { reason };
+    let response = node::call(&replicas.exchange, message, timeout, hold, no_response).await;
+    let (response, hold) = response.map_err(|error| Problem::from_node(error, request))?;
+    Ok(Reply::new(StatusCode::OK, "application/octet-stream", response).holding(hold))
 }

@@ -1,4 +1,4 @@
-//! `/kv/{path}` on a node of an eventually consistent store: JSON documents, whose versions are named by UUIDs.
+//! `/kv/{path}` on a node of an eventually consistent store: JSON documents whose versions are identified by UUIDs.
 
 use std::time::Duration;
 
@@ -11,27 +11,28 @@ use serde::de::IgnoredAny;
 use crate::actors::messages::replica::{AwaitVersion, Dot, Replicas, Stamp};
 use crate::actors::messages::{Consistency, Read, RequestError};
 use crate::http::admission::Permit;
-use crate::http::body::RequestBody;
-use crate::http::contract::parameters::{DELETE_PATH, GET_PATH, PUT_PATH};
-use crate::http::error::{Answer, Code, Problem};
-use crate::http::reply::Reply;
+use crate::http::contract::parameters::{KVS_DELETE, KVS_GET, KVS_PUT};
+use crate::http::error::{Code, HandlerResult, Problem};
+use crate::http::protocol::body::RequestBody;
+use crate::http::protocol::headers;
+use crate::http::protocol::reply::Reply;
+use crate::http::protocol::target::{self, Params};
 use crate::http::route::method_not_allowed;
-use crate::http::target::{self, Params};
-use crate::http::{State, headers, kv, node};
+use crate::http::{State, kv, node};
 use crate::text;
 use crate::types::{Condition, Key, Operation, Outcome, Record, Revision};
 
-/// How long `?after=` waits.
-const PATIENCE: Duration = Duration::from_secs(3);
+/// The timeout of `?after=`.
+const AFTER_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub async fn answer(
-    raw: &str,
+pub async fn handle(
+    raw_key: &str,
     replicas: &Replicas,
     request: &HttpRequest,
     body: &mut RequestBody,
     state: &State,
-) -> Answer {
-    let key = target::key_of_path(raw)?;
+) -> HandlerResult {
+    let key = target::key_from_path(raw_key)?;
     match *request.method() {
         Method::GET | Method::HEAD => get(key, replicas, request, state).await,
         Method::PUT => put(key, replicas, request, body, state).await,
@@ -40,7 +41,7 @@ pub async fn answer(
     }
 }
 
-/// What a client is told of a version that it wrote.
+/// The response to a put, which identifies the new version.
 #[derive(Serialize)]
 struct Written {
     uuid: String,
@@ -53,86 +54,102 @@ async fn put(
     request: &HttpRequest,
     body: &mut RequestBody,
     state: &State,
-) -> Answer {
-    let params = Params::parse(request.uri().query(), &[PUT_PATH])?;
+) -> HandlerResult {
+    let params = Params::parse(request.uri().query(), &[KVS_PUT])?;
     let condition = condition(&key, replicas, request, state).await?;
-    let kv::Received { lifetime, request_id, sent, hold } =
-        kv::receive(&params, request, body, state).await?;
+    let kv::PutRequest { lifetime, request_id, body_bytes, hold } =
+        kv::receive_put(&params, request, body, state).await?;
     let is_json = !state.options.takes_any_bytes;
-    let value = if is_json { sent.slice_ref(text::without_mark(&sent)) } else { sent };
+    let value =
+        if is_json { body_bytes.slice_ref(text::without_mark(&body_bytes)) } else { body_bytes };
     if is_json {
         check_json(&value)?;
     }
     let operation = Operation::Put { key, value, condition, lifetime };
-    match kv::carry_out(operation, request_id, true, hold, request, state).await? {
+    match kv::execute_write(operation, request_id, true, hold, request, state).await? {
         Outcome::Stamped { stamp, .. } => {
+            // `stamp.name` is the dot that identifies the version. This API presents it as a UUID.
             let uuid = stamp.name.to_string();
             let etag = etag(&uuid);
             Ok(Reply::json(&Written { uuid, timestamp: stamp.time.ms() })
                 .header(header::ETAG, etag))
         }
-        outcome => Err(kv::not_written(outcome)),
+        outcome => Err(kv::outcome_to_problem(outcome)),
     }
 }
 
 fn check_json(body: &[u8]) -> Result<(), Problem> {
-    let refused = |error: &dyn std::fmt::Display| {
-        let why = format!("the body is no JSON: {error}; PUT /kv?key= takes any bytes");
-        Problem::new(Code::BadBody, why)
+    let invalid_json = |error: &dyn std::fmt::Display| {
+        let detail = format!(
+            "the body is not valid JSON: {error}; to store arbitrary bytes, use PUT /kv?key="
+        );
+        Problem::new(Code::BadBody, detail)
     };
-    // The parser does not look into strings that it skips.
-    let text = std::str::from_utf8(body).map_err(|error| refused(&error))?;
-    serde_json::from_str::<IgnoredAny>(text).map(drop).map_err(|error| refused(&error))
+    // The parser does not validate the UTF-8 of strings that it skips.
+    let text = std::str::from_utf8(body).map_err(|error| invalid_json(&error))?;
+    serde_json::from_str::<IgnoredAny>(text).map(drop).map_err(|error| invalid_json(&error))
 }
 
-/// The condition of a write, which holds at this node alone. A version that `If-Match` names stands for its revision here.
+/// Returns the condition of a write, which is evaluated on this node only. A version UUID in `If-Match` is translated
+/// to its local revision.
 async fn condition(
     key: &Key,
     replicas: &Replicas,
     request: &HttpRequest,
     state: &State,
 ) -> Result<Condition, Problem> {
-    let Some(wanted) = headers::sole_if_match(request.headers())?.and_then(version_of) else {
+    let Some(expected) = headers::sole_if_match(request.headers())?.and_then(parse_version_tag)
+    else {
         return headers::write_condition(request.headers());
     };
-    let Found { version, revision, .. } = find(key, replicas, request, state).await?;
+    let LocalVersion { version, revision, .. } =
+        read_local_version(key, replicas, request, state).await?;
     match version {
-        Some((record, Some(stamp))) if stamp.name == wanted => {
+        Some((record, Some(stamp))) if stamp.name == expected => {
             Ok(Condition::ModRevision(record.mod_revision))
         }
         other => {
-            let failed = Problem::condition_failed(other.map(|(it, _)| it.mod_revision), revision);
-            // An earlier attempt may have replaced the version. The log would know it by its revision, which is gone with it.
-            let may_be_repeated = headers::request_id(request.headers())?.is_some();
-            Err(if may_be_repeated { failed.outcome_unknown() } else { failed })
+            let problem =
+                Problem::condition_failed(other.map(|(record, _)| record.mod_revision), revision);
+            // An earlier attempt of this same write may have replaced the expected version. The state machine could
+            // tell, but it recognizes a retry only by an identical condition. That condition holds the revision of the
+            // replaced version, which can no longer be looked up. So the outcome of a possible retry is unknown.
+            let may_be_retry = headers::idempotency_key(request.headers())?.is_some();
+            Err(if may_be_retry { problem.outcome_unknown() } else { problem })
         }
     }
 }
 
-async fn delete(key: Key, replicas: &Replicas, request: &HttpRequest, state: &State) -> Answer {
-    Params::parse(request.uri().query(), &[DELETE_PATH])?;
+async fn delete(
+    key: Key,
+    replicas: &Replicas,
+    request: &HttpRequest,
+    state: &State,
+) -> HandlerResult {
+    Params::parse(request.uri().query(), &[KVS_DELETE])?;
     let condition = condition(&key, replicas, request, state).await?;
-    let request_id = headers::request_id(request.headers())?;
+    let request_id = headers::idempotency_key(request.headers())?;
     let (operation, hold) = (Operation::Delete { key, condition }, state.admission.hold());
-    match kv::carry_out(operation, request_id, true, hold, request, state).await? {
+    match kv::execute_write(operation, request_id, true, hold, request, state).await? {
         Outcome::Stamped { stamp, .. } => {
             Ok(Reply::no_content().header(header::ETAG, etag(&stamp.name.to_string())))
         }
-        outcome => Err(kv::not_written(outcome)),
+        outcome => Err(kv::outcome_to_problem(outcome)),
     }
 }
 
-async fn get(key: Key, replicas: &Replicas, request: &HttpRequest, state: &State) -> Answer {
-    let params = Params::parse(request.uri().query(), &[GET_PATH])?;
+async fn get(key: Key, replicas: &Replicas, request: &HttpRequest, state: &State) -> HandlerResult {
+    let params = Params::parse(request.uri().query(), &[KVS_GET])?;
     if let Some(after) = params.bytes("after") {
         await_version(&key, &after, replicas, request, state).await?;
     }
-    let Found { version, revision, _permit } = find(&key, replicas, request, state).await?;
+    let LocalVersion { version, revision, _permit } =
+        read_local_version(&key, replicas, request, state).await?;
     let (record, stamp) = version.ok_or_else(|| kv::not_found(revision, state))?;
-    let name = stamp.map(|stamp| stamp.name);
-    let etag = name.map(|name| etag(&name.to_string()));
-    let is_it = |tag: &str| name.is_some() && version_of(tag) == name;
-    let reply = match headers::lists(request.headers(), is_it) {
+    let dot = stamp.map(|stamp| stamp.name);
+    let etag = dot.map(|dot| etag(&dot.to_string()));
+    let is_match = |tag: &str| dot.is_some() && parse_version_tag(tag) == dot;
+    let reply = match headers::if_none_match_contains(request.headers(), is_match) {
         true => Reply::not_modified(),
         false => {
             let mut hold = state.admission.hold();
@@ -150,35 +167,36 @@ async fn get(key: Key, replicas: &Replicas, request: &HttpRequest, state: &State
     })
 }
 
-/// What this node has of a key, at one of its revisions.
-struct Found {
+/// The local version of a key, and the store revision at which it was read.
+struct LocalVersion {
     version: Option<(Record, Option<Stamp>)>,
     revision: Revision,
     _permit: Permit,
 }
 
-async fn find(
+async fn read_local_version(
     key: &Key,
     replicas: &Replicas,
     request: &HttpRequest,
     state: &State,
-) -> Result<Found, Problem> {
-    // The log of this node is its own: what it has applied is all that it has acknowledged, unless it is still starting.
+) -> Result<LocalVersion, Problem> {
+    // A KVS node commits writes to its own log, so its applied state includes every write that it has acknowledged,
+    // unless the node is still starting.
     let consistency = match replicas.mode.is_syncing() {
         true => Consistency::Linearizable,
         false => Consistency::Stale { max_stale: None },
     };
-    let question = Read { consistency, timeout: state.options.barrier_timeout, forward: false };
-    let (read, _permit) = node::read(question, request, state).await?;
-    let failed = |error| Problem::from_node(error, request);
-    let version = match read.view.get(key).map_err(failed)? {
-        Some(record) => Some((record, read.view.stamp(key).map_err(failed)?)),
+    let query = Read { consistency, timeout: state.options.barrier_timeout, forward: false };
+    let (read, _permit) = node::read(query, request, state).await?;
+    let to_problem = |error| Problem::from_node(error, request);
+    let version = match read.view.get(key).map_err(to_problem)? {
+        Some(record) => Some((record, read.view.stamp(key).map_err(to_problem)?)),
         None => None,
     };
-    Ok(Found { version, revision: read.view.revision(), _permit })
+    Ok(LocalVersion { version, revision: read.view.revision(), _permit })
 }
 
-/// Waits until this node has a version, or a later one.
+/// Waits until this node has the version `after` or a later one.
 async fn await_version(
     key: &Key,
     after: &[u8],
@@ -188,14 +206,15 @@ async fn await_version(
 ) -> Result<(), Problem> {
     let version = String::from_utf8_lossy(after).trim_matches('"').parse::<Dot>();
     let version = version.map_err(|error| Problem::parameter("after", error))?;
-    let wanted = AwaitVersion { key: key.clone(), version, timeout: PATIENCE };
+    let message = AwaitVersion { key: key.clone(), version, timeout: AFTER_TIMEOUT };
     let permit = state.admission.read()?;
-    let lost = |reason| RequestError::NotReady { reason };
-    let waited = node::ask(&replicas.wait, wanted, PATIENCE, permit, lost).await;
-    match waited {
+    let no_response = |reason| RequestError::NotReady { reason };
+    let result = node::call(&replicas.wait, message, AFTER_TIMEOUT, permit, no_response).await;
+    match result {
         Err(RequestError::TimedOut { .. }) => {
-            let why = format!("version {version} of this key has not arrived here within 3 s");
-            Err(Problem::new(Code::TooStale, why))
+            let detail =
+                format!("version {version} of this key was not replicated to this node within 3 s");
+            Err(Problem::new(Code::TooStale, detail))
         }
         Err(error) => Err(Problem::from_node(error, request)),
         Ok(_) => Ok(()),
@@ -206,7 +225,7 @@ fn etag(uuid: &str) -> HeaderValue {
     HeaderValue::from_str(&format!("\"{uuid}\"")).expect("a UUID is visible ASCII")
 }
 
-/// The version that an entity tag names.
-fn version_of(tag: &str) -> Option<Dot> {
+/// Parses the version UUID in an entity tag.
+fn parse_version_tag(tag: &str) -> Option<Dot> {
     tag.strip_prefix('"')?.strip_suffix('"')?.parse().ok()
 }

@@ -1,7 +1,7 @@
-//! Where a watch can go on, as the `id` of an event says it.
+//! The resume position of a watch, sent as the `id` of an event.
 //!
-//! It is a revision. Each node of an eventually consistent store counts its own revisions, so there the id names the life of
-//! the node, too, in hexadecimal digits: `1a2b3c.41`. No other node takes that for a position of its own.
+//! A position is a revision. Each node of an eventually consistent store counts its own revisions, so on such a node
+//! the ID also includes the node's origin in hexadecimal: `1a2b3c.41`. No other node accepts such a position.
 
 use std::fmt;
 use std::str::FromStr;
@@ -11,40 +11,40 @@ use crate::types::Revision;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Position {
-    pub life: Option<Origin>,
-    /// All up to this one was told.
+    pub origin: Option<Origin>,
+    /// The revision up to which all events have been delivered.
     pub revision: Revision,
 }
 
 impl fmt::Display for Position {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Some(life) = self.life {
-            write!(f, "{:x}.", life.number())?;
+        if let Some(origin) = self.origin {
+            write!(f, "{:x}.", origin.number())?;
         }
         write!(f, "{}", self.revision)
     }
 }
 
-/// No position that [`Position`] spells.
+/// The error for text that is not a valid [`Position`].
 #[derive(Debug, PartialEq, Eq)]
-pub struct NoPosition;
+pub struct InvalidPosition;
 
 impl FromStr for Position {
-    type Err = NoPosition;
+    type Err = InvalidPosition;
 
-    fn from_str(text: &str) -> Result<Position, NoPosition> {
-        let (life, revision) = match text.split_once('.') {
-            Some((life, revision)) => (Some(life), revision),
+    fn from_str(text: &str) -> Result<Position, InvalidPosition> {
+        let (origin, revision) = match text.split_once('.') {
+            Some((origin, revision)) => (Some(origin), revision),
             None => (None, text),
         };
-        // `parse` would take a sign.
-        let is_plain = |digits: &str| digits.bytes().all(|byte| byte.is_ascii_hexdigit());
-        if !is_plain(revision) || !life.is_none_or(is_plain) {
-            return Err(NoPosition);
+        // `parse` would accept a sign.
+        let is_hex = |digits: &str| digits.bytes().all(|byte| byte.is_ascii_hexdigit());
+        if !is_hex(revision) || !origin.is_none_or(is_hex) {
+            return Err(InvalidPosition);
         }
-        let life = life.map(|life| u64::from_str_radix(life, 16)).transpose();
-        let life = life.map_err(|_| NoPosition)?.map(Origin::from_number);
-        Ok(Position { life, revision: revision.parse().map_err(|_| NoPosition)? })
+        let origin = origin.map(|origin| u64::from_str_radix(origin, 16)).transpose();
+        let origin = origin.map_err(|_| InvalidPosition)?.map(Origin::from_number);
+        Ok(Position { origin, revision: revision.parse().map_err(|_| InvalidPosition)? })
     }
 }
 
@@ -53,13 +53,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_position_is_read_as_it_is_spelt() {
-        let life = Some(Origin::new(1_798_044_532_651, 77));
-        for position in [Position { life: None, revision: 41 }, Position { life, revision: 7 }] {
+    fn position_round_trips_through_text() {
+        let origin = Some(Origin::new(1_798_044_532_651, 77));
+        for position in [Position { origin: None, revision: 41 }, Position { origin, revision: 7 }]
+        {
             assert_eq!(position.to_string().parse(), Ok(position));
         }
         for bad in ["", "x", "+1", "1.", ".1", "1.+1", "1.2.3", "-1", "a", "1.f", " 1"] {
-            assert_eq!(bad.parse::<Position>(), Err(NoPosition), "{bad}");
+            assert_eq!(bad.parse::<Position>(), Err(InvalidPosition), "{bad}");
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The body of a watch: takes batches from the feed as fast as the socket takes them.
+//! The response body of a watch. It pulls batches from the watch's feed (its stream of event batches) as fast as the
+//! socket accepts them.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -9,75 +10,99 @@ use std::task::{Context, Poll, ready};
 use actix_web::body::{BodySize, MessageBody};
 use bytes::Bytes;
 
-use super::super::admission::{Hold, Permit};
+use super::super::admission::{MemoryHold, Permit};
 use super::super::error::Problem;
 use super::position::Position;
 use super::wire;
 use crate::actors::messages::replica::Origin;
 use crate::actors::messages::{Batch, Feed, RequestError, Watching};
+use crate::frontend::Frontend;
+use crate::frontend::access_control::{self, StreamAuth};
+use crate::types::KeyRange;
 
-/// What goes to the socket at a time: a large event is not copied whole into the connection's buffer.
+/// The size of one write to the socket, so that a large event is not copied whole into the connection's buffer.
 const SLICE_BYTES: usize = 32 * 1024;
 
-pub type Revoked = Pin<Box<dyn Future<Output = RequestError>>>;
+/// The client's permission to read the watched range.
+pub struct WatchPermission {
+    auth: StreamAuth,
+    range: KeyRange,
+    /// Resolves when the permission is revoked, which closes an idle watch.
+    revoked: Pin<Box<dyn Future<Output = RequestError>>>,
+}
 
-/// See the module.
+impl WatchPermission {
+    /// Tracks the permission of the current request's client.
+    pub fn new(frontend: &Frontend, range: KeyRange) -> WatchPermission {
+        let revoked = Box::pin(access_control::revocation(frontend, range.clone()));
+        WatchPermission { auth: StreamAuth::capture(frontend), range, revoked }
+    }
+}
+
+/// The server-sent event stream of one watch.
 pub struct EventStream {
     feed: Feed,
-    /// What is on its way; the batch that it is of stays counted until it is gone.
+    /// The encoded parts that have not been sent yet. Until they are sent, the batch from which they were encoded is
+    /// kept in `batch`, so that it still counts against the memory limits.
     parts: VecDeque<Bytes>,
     batch: Option<Arc<Batch>>,
-    /// All up to here was told.
-    at: Position,
-    is_over: bool,
-    /// Resolves when whoever watches may do so no more.
-    revoked: Revoked,
-    /// Covers a batch that is of this watcher alone.
-    hold: Hold,
+    /// The position up to which all events have been delivered.
+    position: Position,
+    is_finished: bool,
+    permission: WatchPermission,
+    /// The byte budget reserved for a batch that is not shared with other watchers.
+    hold: MemoryHold,
     _permit: Permit,
 }
 
 impl EventStream {
-    /// `life` is that of the node, where positions name it.
+    /// Creates the stream. `origin` is the node's origin, if positions include one.
     pub fn new(
         watching: Watching,
-        life: Option<Origin>,
-        revoked: Revoked,
+        origin: Option<Origin>,
+        permission: WatchPermission,
         permit: Permit,
-        hold: Hold,
+        hold: MemoryHold,
     ) -> EventStream {
-        let at = Position { life, revision: watching.next - 1 };
+        let position = Position { origin, revision: watching.next - 1 };
         EventStream {
             feed: watching.feed,
-            parts: [wire::head(at)].into(),
+            parts: [wire::preamble(position)].into(),
             batch: None,
-            at,
-            is_over: false,
-            revoked,
+            position,
+            is_finished: false,
+            permission,
             hold,
             _permit: permit,
         }
     }
 
-    fn take(&mut self, batch: Arc<Batch>) {
+    fn enqueue(&mut self, batch: Arc<Batch>) {
+        // The permission is checked after the batch was read, so the access rules are at least as new as the batch's
+        // events.
+        if let Err(refusal) = self.permission.auth.check_read(&self.permission.range) {
+            return self.fail(Problem::without_request(refusal));
+        }
+        // `is_own`: the batch was read for this watcher alone, so no other budget covers it.
         if batch.is_own
             && let Err(problem) = self.hold.grow(batch.len_bytes())
         {
-            return self.end(problem.into());
+            return self.fail(problem.into());
         }
-        self.at.revision = batch.through;
+        self.position.revision = batch.through;
         if batch.events.is_empty() {
-            self.parts.push_back(wire::heartbeat(self.at));
+            self.parts.push_back(wire::heartbeat(self.position));
         } else {
-            let life = self.at.life;
-            self.parts.extend(batch.wire(|batch| wire::parts(batch, life)).iter().cloned());
+            let origin = self.position.origin;
+            self.parts
+                .extend(batch.wire(|batch| wire::encode_batch(batch, origin)).iter().cloned());
         }
         self.batch = Some(batch);
     }
 
-    fn end(&mut self, problem: Problem) {
-        self.is_over = true;
-        self.parts.push_back(wire::error(problem, self.at));
+    fn fail(&mut self, problem: Problem) {
+        self.is_finished = true;
+        self.parts.push_back(wire::error(problem, self.position));
     }
 }
 
@@ -99,24 +124,24 @@ impl MessageBody for EventStream {
                 if part.is_empty() {
                     stream.parts.pop_front();
                 }
-                // An empty chunk would end the body.
+                // An empty chunk would terminate the body.
                 if !slice.is_empty() {
                     return Poll::Ready(Some(Ok(slice)));
                 }
             }
             stream.batch = None;
             stream.hold.release();
-            if stream.is_over {
+            if stream.is_finished {
                 return Poll::Ready(None);
             }
-            if let Poll::Ready(refusal) = stream.revoked.as_mut().poll(cx) {
-                stream.end(Problem::in_stream(refusal));
+            if let Poll::Ready(refusal) = stream.permission.revoked.as_mut().poll(cx) {
+                stream.fail(Problem::without_request(refusal));
                 continue;
             }
             match ready!(stream.feed.as_mut().poll_next(cx)) {
-                Some(Ok(batch)) => stream.take(batch),
-                Some(Err(error)) => stream.end(Problem::in_stream(error)),
-                None => stream.is_over = true,
+                Some(Ok(batch)) => stream.enqueue(batch),
+                Some(Err(error)) => stream.fail(Problem::without_request(error)),
+                None => stream.is_finished = true,
             }
         }
     }

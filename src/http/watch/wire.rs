@@ -1,4 +1,5 @@
-//! Events as text. What watchers share is spelt once: an event without its `id`, and a batch of them.
+//! Encoding of watch events. The encoding of an event (without its `id`) and that of a batch are cached, so they are
+//! computed only once however many watchers receive them.
 
 use bytes::Bytes;
 
@@ -8,36 +9,38 @@ use crate::actors::messages::replica::Origin;
 use crate::actors::messages::{Batch, Event};
 use crate::api::item::Entry;
 
-/// How long a browser waits before it connects again, in milliseconds.
+/// The delay before a browser reconnects, in milliseconds.
 const RETRY_MS: u32 = 1_000;
 
-/// Small events are joined to parts of about this size; a larger one is a part of its own, and is not copied.
+/// The approximate size of the parts into which small events are concatenated. A larger event is a part of its own and
+/// is not copied.
 const PART_BYTES: usize = 32 * 1024;
 
-/// What a stream begins with.
-pub fn head(at: Position) -> Bytes {
-    format!("retry: {RETRY_MS}\nid: {at}\n\n").into()
+/// Encodes the preamble of a stream.
+pub fn preamble(position: Position) -> Bytes {
+    format!("retry: {RETRY_MS}\nid: {position}\n\n").into()
 }
 
-/// A sign of life that says how far the watch has come.
-pub fn heartbeat(at: Position) -> Bytes {
-    format!(": heartbeat\nid: {at}\n\n").into()
+/// Encodes a heartbeat that reports the watch's progress.
+pub fn heartbeat(position: Position) -> Bytes {
+    format!(": heartbeat\nid: {position}\n\n").into()
 }
 
-/// Why the stream ends here, and where to go on.
-pub fn error(problem: Problem, at: Position) -> Bytes {
-    let document = problem.with("resume_from", at.revision + 1).document();
+/// Encodes the error that closes a stream, with the revision to resume from.
+pub fn error(problem: Problem, position: Position) -> Bytes {
+    let document = problem.with("resume_from", position.revision + 1).document();
     format!("event: error\ndata: {document}\n\n").into()
 }
 
-/// The events of a batch, in parts. An `id` follows the last event of each revision that is whole; `life` is that of the node,
-/// where an id names it.
-pub fn parts(batch: &Batch, life: Option<Origin>) -> Vec<Bytes> {
+/// Encodes the events of a batch as parts. An `id` follows the last event of each complete revision. `origin` is the
+/// node's origin, if IDs include one.
+pub fn encode_batch(batch: &Batch, origin: Option<Origin>) -> Vec<Bytes> {
     let (mut parts, mut part) = (Vec::new(), Vec::new());
     let following = batch.events.iter().skip(1).map(|event| event.revision);
     let following = following.map(Some).chain([None]);
     for (event, next) in batch.events.iter().zip(following) {
-        let text = event.wire(batch.with_previous, |event| spell(event, batch.with_previous));
+        let text =
+            event.wire(batch.with_previous, |event| encode_event(event, batch.with_previous));
         if text.len() >= PART_BYTES {
             parts.extend([Bytes::from(std::mem::take(&mut part)), text]);
         } else {
@@ -45,8 +48,8 @@ pub fn parts(batch: &Batch, life: Option<Origin>) -> Vec<Bytes> {
         }
         let is_last = next != Some(event.revision) && event.revision <= batch.through;
         if is_last {
-            let at = Position { life, revision: event.revision };
-            part.extend_from_slice(format!("id: {at}\n").as_bytes());
+            let position = Position { origin, revision: event.revision };
+            part.extend_from_slice(format!("id: {position}\n").as_bytes());
         }
         part.push(b'\n');
         if part.len() >= PART_BYTES {
@@ -57,22 +60,22 @@ pub fn parts(batch: &Batch, life: Option<Origin>) -> Vec<Bytes> {
     parts
 }
 
-/// An event without its `id` and the empty line that ends it.
-fn spell(event: &Event, with_previous: bool) -> Bytes {
+/// Encodes an event without its `id` and the terminating blank line.
+fn encode_event(event: &Event, with_previous: bool) -> Bytes {
     let mut text = format!("event: {}\ndata: ", event.kind.name()).into_bytes();
     serde_json::to_writer(&mut text, &entry(event, with_previous))
-        .expect("memory takes every write, and names are text");
+        .expect("writing to memory cannot fail, and field names are strings");
     text.push(b'\n');
     text.into()
 }
 
 fn entry(event: &Event, with_previous: bool) -> Entry<'_> {
-    let of_record = |record| Entry::of_record(record).with_value(&record.value);
+    let record_entry = |record| Entry::of_record(record).with_value(&record.value);
     let Event { key, record, revision, previous, .. } = event;
-    let gone = || Entry { mod_revision: Some(*revision), ..Entry::default() };
-    let mut entry = record.as_ref().map_or_else(gone, of_record).with_key(key.as_bytes());
-    // Its key is the event's.
-    entry.previous = with_previous.then(|| previous.as_ref().map(of_record).map(Box::new));
+    let deleted = || Entry { mod_revision: Some(*revision), ..Entry::default() };
+    let mut entry = record.as_ref().map_or_else(deleted, record_entry).with_key(key.as_bytes());
+    // The previous record omits the key, which is that of the event.
+    entry.previous = with_previous.then(|| previous.as_ref().map(record_entry).map(Box::new));
     entry
 }
 
@@ -82,23 +85,23 @@ mod tests {
 
     use super::*;
     use crate::actors::messages::ChangeKind;
-    use crate::types::{End, Key, Record, Revision};
+    use crate::types::{Expiry, Key, Record, Revision};
 
     fn put(revision: Revision, key: &'static [u8], value: Vec<u8>) -> Arc<Event> {
         let record = Record {
             create_revision: revision,
             mod_revision: revision,
             version: 1,
-            end: End::Never,
+            end: Expiry::Never,
             value: value.into(),
         };
-        let key = Key::new(key).expect("a key");
+        let key = Key::new(key).unwrap();
         Arc::new(Event::new(revision, ChangeKind::Put, key, Some(record), None))
     }
 
     fn text(events: Vec<Arc<Event>>, through: Revision) -> String {
         let batch = Batch::new(events, through, false, false);
-        String::from_utf8(parts(&batch, None).concat()).expect("text")
+        String::from_utf8(encode_batch(&batch, None).concat()).expect("text")
     }
 
     fn ids(text: &str) -> Vec<&str> {
@@ -107,34 +110,37 @@ mod tests {
     }
 
     #[test]
-    fn an_id_stands_where_a_watch_can_be_resumed_and_nowhere_else() {
+    fn id_appears_only_at_resume_points() {
         let events = || vec![put(3, b"a", vec![]), put(4, b"a", vec![]), put(4, b"b", vec![])];
         assert_eq!(ids(&text(events(), 4)), ["3", "", "4"]);
-        assert_eq!(ids(&text(events(), 3)), ["3", "", ""], "more may come of revision 4");
+        assert_eq!(ids(&text(events(), 3)), ["3", "", ""], "revision 4 may have more events");
     }
 
     #[test]
-    fn an_event_is_spelt_as_documented() {
+    fn event_encoding_matches_the_docs() {
         assert_eq!(
             text(vec![put(7, b"k", b"two\nlines".to_vec())], 7),
             "event: put\ndata: {\"key\":\"k\",\"value\":\"two\\nlines\",\"mod_revision\":7,\
              \"create_revision\":7,\"version\":1}\nid: 7\n\n"
         );
-        let key = Key::new(&b"\xff"[..]).expect("a key");
-        let gone = Event::new(8, ChangeKind::Delete, key, None, None);
-        let batch = Batch::new(vec![Arc::new(gone)], 8, true, false);
+        let key = Key::new(&b"\xff"[..]).unwrap();
+        let deleted = Event::new(8, ChangeKind::Delete, key, None, None);
+        let batch = Batch::new(vec![Arc::new(deleted)], 8, true, false);
         assert_eq!(
-            parts(&batch, None).concat(),
+            encode_batch(&batch, None).concat(),
             b"event: delete\ndata: {\"key_base64\":\"/w==\",\"mod_revision\":8,\"previous\":null}\nid: 8\n\n"
         );
     }
 
     #[test]
-    fn a_large_event_is_a_part_of_its_own_and_shared() {
+    fn large_event_is_a_separate_shared_part() {
         let events = vec![put(1, b"a", vec![]), put(2, b"b", vec![b'x'; 3 * PART_BYTES])];
-        let large = events[1].wire(false, |event| spell(event, false));
+        let large = events[1].wire(false, |event| encode_event(event, false));
         let batch = Batch::new(events, 2, false, false);
-        let parts = parts(&batch, None);
-        assert!(parts.iter().any(|part| part.as_ptr() == large.as_ptr()), "it was copied");
+        let parts = encode_batch(&batch, None);
+        assert!(
+            parts.iter().any(|part| part.as_ptr() == large.as_ptr()),
+            "the event must not be copied"
+        );
     }
 }

@@ -1,8 +1,8 @@
-//! The directory of a node's certificates: `ca.crt`, `tls.crt`, `tls.key`, and `crl.pem` if there is one. These are the
-//! names in a TLS secret of Kubernetes.
+//! A node's certificate directory: `ca.crt`, `tls.crt`, `tls.key` and, optionally, `crl.pem`. These are the names in a
+//! Kubernetes TLS secret.
 //!
-//! They are read as people have them: with line ends of Windows, a byte-order mark or blanks before the lines, the chain in
-//! any order, the key in PKCS#8, PKCS#1 or SEC1.
+//! Parsing is lenient. It accepts Windows line endings, a byte-order mark, indented lines, a chain in any order, and a
+//! key in PKCS#8, PKCS#1 or SEC1.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,22 +11,24 @@ use std::sync::Arc;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
+use x509_parser::extensions::GeneralName;
 use x509_parser::parse_x509_certificate;
 
 use super::provider;
-use super::trust::{Refusal, Trust, Use};
+use super::trust::{CertRole, Refusal, Trust};
+use super::user::identity_pem;
 use crate::text::{self, NotText};
 
 const CA: &str = "ca.crt";
 const CERTIFICATE: &str = "tls.crt";
 const KEY: &str = "tls.key";
-const REVOKED: &str = "crl.pem";
+const CRL: &str = "crl.pem";
 
-/// Why a directory of certificates is not used.
+/// The reason why certificate files cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     #[error(
-        "cannot read {}: {source}; `tls_dir` holds ca.crt, tls.crt and tls.key, and `conure-db cert` makes them",
+        "cannot read {}: {source}; `tls_dir` must contain ca.crt, tls.crt and tls.key, which `conure-db cert` generates",
         .path.display()
     )]
     Unreadable { path: PathBuf, source: io::Error },
@@ -37,66 +39,86 @@ pub enum TlsError {
     #[error("the certificate in {} {refusal}", .path.display())]
     Refused { path: PathBuf, refusal: Refusal },
     #[error(
-        "the certificate in {} is not for {host}, where others reach this node: make one that is, by \
-         `conure-db cert node {node} {host}`, or change raft_advertise_addr and http_advertise_addr",
+        "the certificate in {} is not for {host}, which this node advertises; issue one with `conure-db cert \
+         node {node} {host}`, or change raft_advertise_addr and http_advertise_addr",
         .path.display()
     )]
     OtherHost { path: PathBuf, host: String, node: String },
 }
 
-/// What a certificate has to be for.
+/// The names for which a node's certificate must be valid.
 pub struct Names {
     pub hosts: Vec<String>,
     pub node: String,
 }
 
-/// What a directory holds.
+/// The parsed contents of a certificate directory.
 pub struct Files {
     dir: PathBuf,
-    /// The texts of the four files, by which a change is seen.
+    /// The contents of the four files, kept to detect changes.
     texts: [String; 4],
-    pub own: Arc<CertifiedKey>,
+    pub certified_key: Arc<CertifiedKey>,
     pub trust: Trust,
-    /// When the certificate ends, in seconds since 1970.
+    /// The earliest expiry among the certificate, its issuers and the CA, in seconds since 1970.
     pub expires_at: u64,
+    /// The subject of the certificate that expires then.
+    pub first_to_expire: String,
 }
 
 impl Files {
     pub fn read(dir: &Path) -> Result<Files, TlsError> {
-        Files::of(dir, [read(dir, CA)?, read(dir, CERTIFICATE)?, read(dir, KEY)?, revoked(dir)?])
+        Files::parse(
+            dir,
+            [read(dir, CA)?, read(dir, CERTIFICATE)?, read(dir, KEY)?, read_crl(dir)?],
+        )
     }
 
-    /// The same with the list of revoked certificates that the directory has now, if that is a new one. Whoever it names counts no
-    /// more, though another file there cannot be used.
-    pub fn revoking_anew(&self) -> Result<Option<Files>, TlsError> {
-        let ([ca, certificate, key, former], list) = (&self.texts, revoked(&self.dir)?);
-        if list.is_empty() || list == *former {
+    /// Returns these files with the directory's current revocation list, if that has changed. Revocations thus take
+    /// effect even while another file in the directory is invalid.
+    pub fn with_current_crl(&self) -> Result<Option<Files>, TlsError> {
+        let ([ca, certificate, key, previous], list) = (&self.texts, read_crl(&self.dir)?);
+        if list.is_empty() || list == *previous {
             return Ok(None);
         }
-        Files::of(&self.dir, [ca.clone(), certificate.clone(), key.clone(), list]).map(Some)
+        Files::parse(&self.dir, [ca.clone(), certificate.clone(), key.clone(), list]).map(Some)
     }
 
-    fn of(dir: &Path, texts: [String; 4]) -> Result<Files, TlsError> {
+    fn parse(dir: &Path, texts: [String; 4]) -> Result<Files, TlsError> {
         let bad = |file: &str, problem: String| TlsError::Bad { path: dir.join(file), problem };
         let [ca, chain, key, crl] = &texts;
         let trusted = certificates(ca).map_err(|problem| bad(CA, problem))?;
         let crls = CertificateRevocationListDer::pem_slice_iter(crl.as_bytes());
-        let crls =
-            crls.collect::<Result<Vec<_>, _>>().map_err(|why| bad(REVOKED, damaged(&why)))?;
-        let trust = Trust::in_signers(&trusted).map_err(|why| bad(CA, why.to_string()))?;
-        let trust = trust.without(&crls).map_err(|why| bad(REVOKED, why.to_string()))?;
-        let (_, own) = paired((&dir.join(CERTIFICATE), chain), (&dir.join(KEY), key))?;
-        let (expires_at, own) = (end_of(&own), Arc::new(own));
-        Ok(Files { dir: dir.to_owned(), texts, own, trust, expires_at })
+        let crls = crls.collect::<Result<Vec<_>, _>>().map_err(|why| bad(CRL, corrupt(&why)))?;
+        let trust = Trust::with_anchors(&trusted).map_err(|why| bad(CA, why.to_string()))?;
+        let trust = trust.with_revocation_lists(&crls).map_err(|why| bad(CRL, why.to_string()))?;
+        let (_, certified_key) =
+            parse_key_pair((&dir.join(CERTIFICATE), chain), (&dir.join(KEY), key))?;
+        let (expires_at, first_to_expire) =
+            first_expiry(&certified_key.cert, &trusted).unwrap_or_default();
+        Ok(Files {
+            dir: dir.to_owned(),
+            texts,
+            certified_key: Arc::new(certified_key),
+            trust,
+            expires_at,
+            first_to_expire,
+        })
     }
 
-    /// The same, if the certificate is good for a node with these names.
-    pub fn checked(self, names: &Names) -> Result<Files, TlsError> {
+    /// Checks that the certificate is valid for a node with these names.
+    pub fn validate(self, names: &Names) -> Result<Files, TlsError> {
         let path = || self.dir.join(CERTIFICATE);
         let refused = |refusal| TlsError::Refused { path: path(), refusal };
-        self.trust.check(&self.own.cert, Use::Server).map_err(refused)?;
+        self.trust.check(&self.certified_key.cert, CertRole::Server).map_err(refused)?;
         for host in &names.hosts {
-            if self.trust.check_host(&self.own.cert, host).is_err() {
+            if self.trust.check_host(&self.certified_key.cert, host).is_err() {
+                if let Some(wildcard) = short_wildcard(&self.certified_key.cert[0], host) {
+                    let problem = format!(
+                        "is not valid for {host}: the wildcard {wildcard} is too short; use a name with at least two labels \
+                         after `*.`, such as {wildcard}.default.svc, or list each host"
+                    );
+                    return Err(TlsError::Bad { path: path(), problem });
+                }
                 let (host, node) = (host.clone(), names.node.clone());
                 return Err(TlsError::OtherHost { path: path(), host, node });
             }
@@ -108,63 +130,104 @@ impl Files {
         self.texts == other.texts
     }
 
+    /// Returns the certificate chain and the private key as PEM.
+    pub fn identity_pem(&self) -> Option<Vec<u8>> {
+        Some(identity_pem(&self.certified_key.cert, &private_key(&self.texts[2]).ok()?))
+    }
+
     pub fn ca_pem(&self) -> &[u8] {
         self.texts[0].as_bytes()
     }
 }
 
-/// A file and its text.
-type Read<'a> = (&'a Path, &'a str);
+/// The path and contents of a file.
+type PemFile<'a> = (&'a Path, &'a str);
 
-/// A key, and the same with its certificates as TLS sends them.
-pub(super) fn paired(
-    (chain_path, chain): Read<'_>,
-    (key_path, key): Read<'_>,
+/// Parses a private key and its certificate chain. Returns the key, and the key paired with the chain in TLS order.
+pub(super) fn parse_key_pair(
+    (chain_path, chain): PemFile<'_>,
+    (key_path, key): PemFile<'_>,
 ) -> Result<(PrivateKeyDer<'static>, CertifiedKey), TlsError> {
     let bad = |path: &Path, problem: String| TlsError::Bad { path: path.to_owned(), problem };
-    let secret = private_key(key).map_err(|problem| bad(key_path, problem))?;
-    let key = provider().key_provider.load_private_key(secret.clone_key());
-    let key =
-        key.map_err(|why| bad(key_path, format!("holds a key that cannot be used: {why}")))?;
+    let private_key_der = private_key(key).map_err(|problem| bad(key_path, problem))?;
+    let key = provider().key_provider.load_private_key(private_key_der.clone_key());
+    let key = key.map_err(|why| bad(key_path, format!("contains an unusable key: {why}")))?;
     let chain = certificates(chain).map_err(|problem| bad(chain_path, problem))?;
-    let is_its = |certificate: &CertificateDer<'static>| {
+    let matches_key = |certificate: &CertificateDer<'static>| {
         CertifiedKey::new(vec![certificate.clone()], key.clone()).keys_match().is_ok()
     };
-    let Some(first) = chain.iter().position(is_its) else {
+    let Some(first) = chain.iter().position(matches_key) else {
         let name = chain_path.file_name().unwrap_or_default().display();
-        return Err(bad(key_path, format!("is not the key of a certificate in {name}")));
+        return Err(bad(key_path, format!("does not match any certificate in {name}")));
     };
-    Ok((secret, CertifiedKey::new(ordered(chain, first), key)))
+    Ok((private_key_der, CertifiedKey::new(order_chain(chain, first), key)))
 }
 
-/// When a certificate ends, in seconds since 1970.
-pub(super) fn end_of(own: &CertifiedKey) -> u64 {
-    parse_x509_certificate(&own.cert[0])
+/// Returns the expiry of the leaf certificate, in seconds since 1970.
+pub(super) fn leaf_expiry(certified_key: &CertifiedKey) -> u64 {
+    parse_x509_certificate(&certified_key.cert[0])
         .map_or(0, |(_, it)| it.validity().not_after.timestamp().cast_unsigned())
+}
+
+/// Follows the issuers of a chain's leaf up to the root, and returns the earliest expiry with its subject. Of several
+/// certificates for one issuer, as after a renewal of the CA, the one that expires last is followed.
+fn first_expiry(
+    chain: &[CertificateDer<'_>],
+    trusted: &[CertificateDer<'_>],
+) -> Option<(u64, String)> {
+    let (_, mut current) = parse_x509_certificate(chain.first()?).ok()?;
+    let issuers = chain[1..].iter().chain(trusted);
+    let mut issuers: Vec<_> =
+        issuers.filter_map(|der| Some(parse_x509_certificate(der).ok()?.1)).collect();
+    issuers.sort_by_key(|issuer| issuer.validity().not_after.timestamp());
+    let mut expiries = Vec::new();
+    loop {
+        let expires_at = current.validity().not_after.timestamp().cast_unsigned();
+        expiries.push((expires_at, current.subject().to_string()));
+        let issuer = current.issuer().as_raw();
+        let next = issuers.iter().rposition(|it| it.subject().as_raw() == issuer);
+        match next.filter(|_| current.subject().as_raw() != issuer) {
+            Some(next) => current = issuers.remove(next),
+            None => return expiries.into_iter().min(),
+        }
+    }
+}
+
+/// Returns the certificate's wildcard for `host` if it has only one label after the `*.`. Such a wildcard never
+/// matches.
+fn short_wildcard(certificate: &CertificateDer<'_>, host: &str) -> Option<String> {
+    let (_, domain) = host.split_once('.').filter(|(_, domain)| !domain.contains('.'))?;
+    let wildcard = format!("*.{domain}");
+    let (_, certificate) = parse_x509_certificate(certificate).ok()?;
+    let names = &certificate.subject_alternative_name().ok()??.value.general_names;
+    let is_listed =
+        names.iter().any(|it| matches!(it, GeneralName::DNSName(it) if *it == wildcard));
+    is_listed.then_some(wildcard)
 }
 
 fn read(dir: &Path, name: &str) -> Result<String, TlsError> {
     let path = dir.join(name);
     match std::fs::read(&path) {
-        Ok(bytes) => text_of(&bytes, &path),
+        Ok(bytes) => decode_text(&bytes, &path),
         Err(source) => Err(TlsError::Unreadable { path, source }),
     }
 }
 
-/// The text of a file, its lines without what stands around them.
-pub(super) fn text_of(bytes: &[u8], path: &Path) -> Result<String, TlsError> {
+/// Decodes a file as text and trims each line.
+pub(super) fn decode_text(bytes: &[u8], path: &Path) -> Result<String, TlsError> {
     let text = text::decode_saved(bytes);
     let text = text.map_err(|source| TlsError::NotText { path: path.to_owned(), source })?;
     Ok(text.lines().map(text::trimmed).collect::<Vec<_>>().join("\n"))
 }
 
-/// The lists of those that count no more. A file without any would revoke nobody, whatever it was meant for.
-fn revoked(dir: &Path) -> Result<String, TlsError> {
-    match read(dir, REVOKED) {
+/// Reads the revocation lists, or returns an empty string if the file is missing. A file without any list is an error,
+/// since it would silently revoke nothing.
+fn read_crl(dir: &Path) -> Result<String, TlsError> {
+    match read(dir, CRL) {
         Ok(text) if !text.contains("BEGIN X509 CRL") => {
             let problem =
-                "holds no list of revoked certificates: it begins with -----BEGIN X509 CRL-----";
-            Err(TlsError::Bad { path: dir.join(REVOKED), problem: problem.to_owned() })
+                "contains no certificate revocation list: expected -----BEGIN X509 CRL-----";
+            Err(TlsError::Bad { path: dir.join(CRL), problem: problem.to_owned() })
         }
         Err(TlsError::Unreadable { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
             Ok(String::new())
@@ -173,36 +236,38 @@ fn revoked(dir: &Path) -> Result<String, TlsError> {
     }
 }
 
-fn damaged(why: &impl std::fmt::Display) -> String {
-    format!("is damaged: {why}")
+fn corrupt(why: &impl std::fmt::Display) -> String {
+    format!("is corrupt: {why}")
 }
 
 pub(super) fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, String> {
     let read = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>();
-    match read.map_err(|why| damaged(&why))? {
+    match read.map_err(|why| corrupt(&why))? {
         none if none.is_empty() => {
-            Err("holds no certificate: it begins with -----BEGIN CERTIFICATE-----".to_owned())
+            Err("contains no certificate: expected -----BEGIN CERTIFICATE-----".to_owned())
         }
         certificates => Ok(certificates),
     }
 }
 
 fn private_key(pem: &str) -> Result<PrivateKeyDer<'static>, String> {
-    // As OpenSSL marks both kinds of them.
+    // OpenSSL marks both formats of encrypted keys with this word.
     if pem.contains("ENCRYPTED") {
-        return Err("is locked by a password: `openssl pkey -in tls.key -out unlocked.key` asks for it and writes the key \
-                    without"
+        return Err("is encrypted with a password; decrypt it with `openssl pkey -in tls.key -out unlocked.key`"
             .to_owned());
     }
     let mut keys = PrivateKeyDer::pem_slice_iter(pem.as_bytes());
     match keys.next() {
-        Some(read) => read.map_err(|why| damaged(&why)),
-        None => Err("holds no private key: it begins with -----BEGIN PRIVATE KEY-----".to_owned()),
+        Some(read) => read.map_err(|why| corrupt(&why)),
+        None => Err("contains no private key: expected -----BEGIN PRIVATE KEY-----".to_owned()),
     }
 }
 
-/// The chain from the certificate at `first` upwards, each signed by the next, as TLS sends it.
-fn ordered(mut others: Vec<CertificateDer<'static>>, first: usize) -> Vec<CertificateDer<'static>> {
+/// Orders a chain as TLS sends it: the certificate at `first`, then each issuer in turn.
+fn order_chain(
+    mut others: Vec<CertificateDer<'static>>,
+    first: usize,
+) -> Vec<CertificateDer<'static>> {
     let mut chain = vec![others.remove(first)];
     while let Some(next) = chain.last().and_then(|last| issuer_among(&others, last)) {
         chain.push(others.remove(next));
@@ -210,10 +275,10 @@ fn ordered(mut others: Vec<CertificateDer<'static>>, first: usize) -> Vec<Certif
     chain
 }
 
-fn issuer_among(others: &[CertificateDer<'_>], of: &CertificateDer<'_>) -> Option<usize> {
-    let (_, of) = parse_x509_certificate(of).ok()?;
+fn issuer_among(others: &[CertificateDer<'_>], certificate: &CertificateDer<'_>) -> Option<usize> {
+    let (_, certificate) = parse_x509_certificate(certificate).ok()?;
     others.iter().position(|other| {
         parse_x509_certificate(other)
-            .is_ok_and(|(_, other)| other.subject().as_raw() == of.issuer().as_raw())
+            .is_ok_and(|(_, other)| other.subject().as_raw() == certificate.issuer().as_raw())
     })
 }

@@ -1,10 +1,11 @@
-//! TLS between nodes: both ends show a certificate.
+//! Mutual TLS between nodes.
 //!
-//! While a cluster changes over, a node may take both. A handshake of the peers' protocol begins with the length of a short
-//! frame, whose third byte is zero, and a record of TLS never has a zero there.
+//! While a cluster migrates to TLS, a node may accept both plaintext and TLS connections on one port. The third byte
+//! tells them apart. A plaintext connection begins with the length prefix of a short handshake frame, whose third byte
+//! is zero, whereas a TLS record never has a zero there.
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -16,63 +17,62 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::Tls;
 use super::socket::Socket;
-use super::trust::nodes_of;
+use super::trust::node_names;
 use crate::actors::peer::net::{Certificate, Incoming, Listener, Network, Opened, Stream};
 use crate::config::HostPort;
 use crate::os::net;
 
-/// Bytes by which TLS is told from the peers' protocol.
-const TELLING_BYTES: usize = 3;
+/// The number of bytes that distinguish TLS from the plaintext peer protocol.
+const PEEK_BYTES: usize = 3;
 
-/// The pause before these are looked for again. They come in one packet.
-const PAUSE: Duration = Duration::from_millis(1);
+/// The delay before peeking for those bytes again. They normally arrive in one packet.
+const PEEK_INTERVAL: Duration = Duration::from_millis(1);
 
-/// See the module.
+/// The peer network over TLS.
 #[derive(Clone)]
 pub struct TlsNetwork {
     tls: Arc<Tls>,
     connector: TlsConnector,
-    acceptor: TlsAcceptor,
     is_mixed: bool,
 }
 
 impl TlsNetwork {
-    /// `is_mixed`: whether nodes without TLS are spoken with, too.
+    /// Creates the network. With `is_mixed`, it also communicates with nodes that have no TLS.
     pub fn new(tls: &Arc<Tls>, is_mixed: bool) -> TlsNetwork {
         TlsNetwork {
             tls: tls.clone(),
-            connector: Arc::new(tls.caller()).into(),
-            acceptor: Arc::new(tls.answerer()).into(),
+            connector: Arc::new(tls.peer_client_config()).into(),
             is_mixed,
         }
     }
 
-    /// Listens on a socket that is bound already. To be called within a runtime.
+    /// Listens on an already bound socket. Must be called within a runtime.
     pub fn listen_on(&self, socket: std::net::TcpListener) -> io::Result<Box<dyn Listener>> {
         socket.set_nonblocking(true)?;
         Ok(self.listener(TcpListener::from_std(socket)?))
     }
 
     fn listener(&self, socket: TcpListener) -> Box<dyn Listener> {
-        let (tls, acceptor, is_mixed) = (self.tls.clone(), self.acceptor.clone(), self.is_mixed);
-        Box::new(TlsListener { socket, tls, acceptor, is_mixed })
+        Box::new(TlsListener { socket, tls: self.tls.clone(), is_mixed: self.is_mixed })
     }
 }
 
-/// The host of `host:port`, as certificates name it.
+/// Returns the host of `host:port`, in the form used in certificates.
 fn host_of(address: &str) -> io::Result<String> {
     let parsed = address.parse::<HostPort>();
     parsed.map(|it| it.host).map_err(|why| io::Error::other(format!("{address}: {why}")))
 }
 
-/// What this side found wrong, without what the library says around it.
-fn plainly(error: io::Error) -> io::Error {
+/// Replaces a rustls handshake error with a plain description of the cause.
+fn describe_handshake_error(error: io::Error) -> io::Error {
     let cause = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
     match cause {
         Some(rustls::Error::General(why)) => io::Error::other(why.clone()),
-        Some(rustls::Error::NoCertificatesPresented) => io::Error::other("it shows no certificate"),
+        Some(rustls::Error::NoCertificatesPresented) => {
+            io::Error::other("the peer presented no certificate")
+        }
         None if error.kind() == io::ErrorKind::UnexpectedEof => {
-            let why = "it left during the handshake: does it trust this node's certificate?";
+            let why = "the peer closed the connection during the TLS handshake; check that it trusts this node's certificate";
             io::Error::new(error.kind(), why)
         }
         _ => error,
@@ -91,7 +91,7 @@ impl Network for TlsNetwork {
                 Err(_) if is_mixed => {
                     Ok(Box::new(net::connect(&address).await?) as Box<dyn Stream>)
                 }
-                Err(error) => Err(plainly(error)),
+                Err(error) => Err(describe_handshake_error(error)),
             }
         })
     }
@@ -113,7 +113,6 @@ impl Network for TlsNetwork {
 struct TlsListener {
     socket: TcpListener,
     tls: Arc<Tls>,
-    acceptor: TlsAcceptor,
     is_mixed: bool,
 }
 
@@ -122,9 +121,7 @@ impl Listener for TlsListener {
         Box::pin(async {
             let (stream, from) = self.socket.accept().await?;
             stream.set_nodelay(true)?;
-            let (tls, acceptor, is_mixed) =
-                (self.tls.clone(), self.acceptor.clone(), self.is_mixed);
-            let opening = Box::pin(open(stream, tls, acceptor, is_mixed));
+            let opening = Box::pin(open(stream, self.tls.clone(), self.is_mixed));
             Ok(Incoming { from: from.to_string(), opening })
         })
     }
@@ -134,54 +131,61 @@ impl Listener for TlsListener {
     }
 }
 
-async fn open(
-    stream: TcpStream,
-    tls: Arc<Tls>,
-    acceptor: TlsAcceptor,
-    is_mixed: bool,
-) -> io::Result<Opened> {
-    match (is_plain(&stream).await?, is_mixed) {
+async fn open(stream: TcpStream, tls: Arc<Tls>, is_mixed: bool) -> io::Result<Opened> {
+    match (is_plaintext(&stream).await?, is_mixed) {
         (true, true) => return Ok(Opened::plain(Box::new(stream))),
         (true, false) => {
             return Err(io::Error::other(
-                "it speaks no TLS: set tls_dir there, and tls_mixed on both while the cluster changes over",
+                "the peer does not use TLS; set tls_dir on it, and tls_mixed on both nodes while the cluster migrates",
             ));
         }
         (false, _) => {}
     }
-    let stream = acceptor.accept(Socket::new(stream)).await.map_err(plainly)?;
-    let shown = stream.get_ref().1.peer_certificates().unwrap_or_default();
-    let chain = shown.iter().map(|it| it.clone().into_owned()).collect();
-    let certificate = Box::new(Shown { chain, tls });
+    let rejection = Arc::new(OnceLock::new());
+    let acceptor =
+        TlsAcceptor::from(Arc::new(tls.peer_server_config_reporting_to(rejection.clone())));
+    let stream = acceptor.accept(Socket::new(stream)).await.map_err(|error| {
+        rejection.get().map_or_else(
+            || describe_handshake_error(error),
+            |reason| io::Error::other(reason.clone()),
+        )
+    })?;
+    let presented = stream.get_ref().1.peer_certificates().unwrap_or_default();
+    let chain = presented.iter().map(|it| it.clone().into_owned()).collect();
+    let certificate = Box::new(PeerCertificate { chain, tls });
     Ok(Opened { stream: Box::new(stream), certificate: Some(certificate) })
 }
 
-async fn is_plain(stream: &TcpStream) -> io::Result<bool> {
-    let mut first = [0; TELLING_BYTES];
+async fn is_plaintext(stream: &TcpStream) -> io::Result<bool> {
+    let mut first = [0; PEEK_BYTES];
     loop {
         match stream.peek(&mut first).await? {
             0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-            TELLING_BYTES => return Ok(first[TELLING_BYTES - 1] == 0),
-            _ => sleep(PAUSE).await,
+            PEEK_BYTES => return Ok(first[PEEK_BYTES - 1] == 0),
+            _ => sleep(PEEK_INTERVAL).await,
         }
     }
 }
 
-/// What a caller showed.
-struct Shown {
+/// The certificate chain that a connecting peer presented.
+struct PeerCertificate {
     chain: Vec<CertificateDer<'static>>,
     tls: Arc<Tls>,
 }
 
-impl Certificate for Shown {
+impl Certificate for PeerCertificate {
     fn check(&self, name: &str, address: &str) -> Result<(), String> {
         let host = host_of(address).map_err(|error| error.to_string())?;
-        let judged = self.tls.files.load().trust.check_host(&self.chain, &host);
-        judged.map_err(|refusal| format!("its certificate {refusal} than {host}"))?;
-        let nodes = self.chain.first().map(nodes_of).unwrap_or_default();
+        let verified = self.tls.files.load().trust.check_host(&self.chain, &host);
+        verified
+            .map_err(|refusal| format!("the peer's certificate {refusal} (expected {host})"))?;
+        let nodes = self.chain.first().map(node_names).unwrap_or_default();
         match nodes.is_empty() || nodes.iter().any(|node| node == name) {
             true => Ok(()),
-            false => Err(format!("its certificate is that of {}, not of {name}", nodes.join(", "))),
+            false => Err(format!(
+                "the peer's certificate was issued for {}, not for {name}",
+                nodes.join(", ")
+            )),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The socket below a connection of TLS.
+//! The socket below a TLS connection.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -6,25 +6,25 @@ use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
 
-/// What is read at a time: an entry of the log takes one call of the system or a few.
+/// The size of the read buffer: large enough to read a typical log entry with one or a few system calls.
 const READ_BYTES: usize = 64 << 10;
 
-/// Spares calls of the system that rustls would make.
+/// A socket wrapper that reduces the system call overhead of rustls.
 ///
-/// * It reads 4 KiB at a time, so this reads ahead.
-/// * It hands over a list of records, which takes `writev`, and that costs the kernel 0.35 us more than `send`. In most lists
-///   there is one.
+/// * rustls reads 4 KiB at a time, so this wrapper reads ahead.
+/// * rustls writes a list of records with `writev`, which costs the kernel 0.35 us more than `send`. Most lists have a
+///   single record, which this wrapper sends with a plain write.
 pub struct Socket<S>(BufReader<S>);
 
 impl<S: AsyncRead> Socket<S> {
-    /// One for long messages.
+    /// Creates a socket with read-ahead, for long messages.
     pub fn new(stream: S) -> Socket<S> {
         Socket(BufReader::with_capacity(READ_BYTES, stream))
     }
 
-    /// One for short messages, which reads nothing ahead.
+    /// Creates a socket without read-ahead, for short messages.
     pub fn unbuffered(stream: S) -> Socket<S> {
-        // A read that is longer than the buffer goes past it.
+        // A read that is larger than the buffer bypasses it.
         Socket(BufReader::with_capacity(1, stream))
     }
 }

@@ -1,11 +1,12 @@
-//! Whose certificates are trusted, and for what.
+//! Verification of certificate chains.
 //!
-//! A node that calls is judged as the one that answers is: its certificate has to be that of a server, for the host at which
-//! the node says that it is. So the certificate of a user is never a node's, though the same CA signed both, and public
-//! CAs, which sign none for callers, will do.
+//! A node that connects to another is verified in the same way as the node that accepts the connection: it must present
+//! a server certificate for the host that it advertises. A user's certificate therefore never passes as a node's, even
+//! if the same CA signed both. This also lets nodes use public CAs, which issue no client certificates.
 
 use std::fmt;
 
+use rustls::CertificateError;
 use rustls::pki_types::{
     CertificateDer, CertificateRevocationListDer, ServerName, TrustAnchor, UnixTime,
 };
@@ -18,115 +19,201 @@ use x509_parser::parse_x509_certificate;
 
 use super::provider;
 
-/// What the name of a node begins with in a certificate.
+/// The prefix of the URI that names a node in a certificate.
 pub const NODE_URN: &str = "urn:conuredb:node:";
 
-/// In whose place a certificate is shown.
+/// The role in which a certificate is presented.
 #[derive(Clone, Copy, Debug)]
-pub enum Use {
-    /// A node's, whether it calls or answers.
+pub enum CertRole {
+    /// A node, whether it connects or accepts.
     Server,
-    /// That of somebody who asks a node.
+    /// A client of a node.
     Client,
 }
 
-/// Why a certificate does not count; reads on after "the certificate".
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refusal(String);
+/// The reason why a certificate is rejected. The text continues "the certificate …".
+#[derive(Clone, Debug, PartialEq)]
+pub struct Refusal {
+    reason: String,
+    /// Selects the TLS alert.
+    pub(super) cause: CertificateError,
+}
+
+impl Eq for Refusal {}
+
+impl Refusal {
+    pub(super) fn new(cause: CertificateError) -> Refusal {
+        let reason = match cause {
+            CertificateError::Expired => "has expired, or one of its issuers has",
+            CertificateError::NotValidYet => "is not valid yet; check the system clock",
+            CertificateError::NotValidForName => "is for another host",
+            CertificateError::Revoked => "was revoked",
+            CertificateError::InvalidPurpose => {
+                "is not valid for this purpose (extended key usage)"
+            }
+            CertificateError::UnknownIssuer => {
+                "is not signed by any CA in ca.crt, or an intermediate certificate is missing"
+            }
+            CertificateError::BadSignature => {
+                "has an invalid signature, or uses an unsupported algorithm: supported are RSA with 2048 to 8192 bits, \
+                 Ed25519, and ECDSA P-256 or P-384 with SHA-256 or SHA-384"
+            }
+            _ => "cannot be used",
+        };
+        Refusal { reason: reason.to_owned(), cause }
+    }
+
+    fn malformed(reason: impl Into<String>) -> Refusal {
+        Refusal { reason: reason.into(), cause: CertificateError::BadEncoding }
+    }
+}
 
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
+        f.write_str(&self.reason)
     }
 }
 
 impl From<Error> for Refusal {
     fn from(error: Error) -> Refusal {
-        let why = match error {
-            Error::CertExpired { .. } => "has expired",
-            Error::CertNotValidYet { .. } => "is not valid yet: is the clock right?",
-            Error::CertNotValidForName(_) => "is for another host",
-            Error::CertRevoked => "was revoked",
-            Error::CaUsedAsEndEntity => "is that of a CA itself: have the CA sign one",
-            Error::RequiredEkuNotFoundContext(_) => "is for another use (extended key usage)",
-            Error::UnknownIssuer => {
-                "is signed by none of ca.crt, or a certificate between is missing"
+        Refusal::new(match error {
+            Error::CertExpired { .. } => CertificateError::Expired,
+            Error::CertNotValidYet { .. } => CertificateError::NotValidYet,
+            Error::CertNotValidForName(_) => CertificateError::NotValidForName,
+            Error::CertRevoked => CertificateError::Revoked,
+            Error::RequiredEkuNotFoundContext(_) => CertificateError::InvalidPurpose,
+            Error::UnknownIssuer => CertificateError::UnknownIssuer,
+            Error::InvalidSignatureForPublicKey
+            | Error::UnsupportedSignatureAlgorithmContext(_)
+            | Error::UnsupportedSignatureAlgorithmForPublicKeyContext(_) => {
+                CertificateError::BadSignature
             }
-            other => return Refusal(format!("cannot be used: {other:?}")),
-        };
-        Refusal(why.to_owned())
+            Error::CaUsedAsEndEntity => {
+                return Refusal::malformed(
+                    "is a CA certificate; use a certificate signed by the CA instead",
+                );
+            }
+            Error::UnsupportedCertVersion => {
+                return Refusal::malformed(
+                    "is not X.509 version 3: sign it again with an extension, such as extendedKeyUsage in the -extfile \
+                     of `openssl x509 -req`",
+                );
+            }
+            other => return Refusal::malformed(format!("cannot be used: {other:?}")),
+        })
     }
 }
 
-/// See the module.
+/// The trust anchors and revocation lists.
 pub struct Trust {
     anchors: Vec<TrustAnchor<'static>>,
-    revoked: Vec<CertRevocationList<'static>>,
+    revocation_lists: Vec<CertRevocationList<'static>>,
 }
 
 impl Trust {
-    /// Trusts what these have signed.
-    pub fn in_signers(signers: &[CertificateDer<'_>]) -> Result<Trust, Refusal> {
+    /// Creates a trust store with `signers` as its anchors.
+    pub fn with_anchors(signers: &[CertificateDer<'_>]) -> Result<Trust, Refusal> {
         let anchor = |it| anchor_from_trusted_cert(it).map(|anchor| anchor.to_owned());
         let anchors = signers.iter().map(anchor).collect::<Result<_, _>>()?;
-        Ok(Trust { anchors, revoked: Vec::new() })
+        Ok(Trust { anchors, revocation_lists: Vec::new() })
     }
 
-    /// The same, but for what these lists name.
-    pub fn without(self, lists: &[CertificateRevocationListDer<'_>]) -> Result<Trust, Refusal> {
+    /// Sets the revocation lists.
+    pub fn with_revocation_lists(
+        self,
+        lists: &[CertificateRevocationListDer<'_>],
+    ) -> Result<Trust, Refusal> {
         let list = |it: &CertificateRevocationListDer<'_>| {
             OwnedCertRevocationList::from_der(it).map(CertRevocationList::from)
         };
-        let revoked = lists.iter().map(list).collect::<Result<_, _>>()?;
-        Ok(Trust { revoked, ..self })
+        let revocation_lists = lists.iter().map(list).collect::<Result<_, _>>()?;
+        Ok(Trust { revocation_lists, ..self })
     }
 
-    /// Whether a chain, whose first certificate counts, leads to a trusted one and is for this use.
-    pub fn check(&self, chain: &[CertificateDer<'_>], used: Use) -> Result<(), Refusal> {
-        let (first, between) = chain.split_first().ok_or_else(missing)?;
-        let usage = match used {
-            Use::Server => KeyUsage::server_auth(),
-            Use::Client => KeyUsage::client_auth(),
+    /// Checks that a chain, leaf first, leads to a trust anchor and is valid for `role`.
+    pub fn check(&self, chain: &[CertificateDer<'_>], role: CertRole) -> Result<(), Refusal> {
+        let (leaf, intermediates) = chain.split_first().ok_or_else(missing)?;
+        Ok(self.verify(leaf, intermediates, role, UnixTime::now())?)
+    }
+
+    /// Returns whether a chain is trusted, ignoring expiry. An expired chain is verified as of its last valid moment,
+    /// against the current revocation lists.
+    pub fn trusts_despite_expiry(&self, chain: &[CertificateDer<'_>], role: CertRole) -> bool {
+        let Some((leaf, intermediates)) = chain.split_first() else { return false };
+        let mut at = UnixTime::now();
+        loop {
+            match self.verify(leaf, intermediates, role, at) {
+                Err(Error::CertExpired { not_after, .. }) if not_after < at => at = not_after,
+                verified => return verified.is_ok(),
+            }
+        }
+    }
+
+    fn verify(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        role: CertRole,
+        at: UnixTime,
+    ) -> Result<(), Error> {
+        let usage = match role {
+            CertRole::Server => KeyUsage::server_auth(),
+            CertRole::Client => KeyUsage::client_auth(),
         };
-        let lists: Vec<&CertRevocationList<'_>> = self.revoked.iter().collect();
+        let lists: Vec<&CertRevocationList<'_>> = self.revocation_lists.iter().collect();
         let revocation = RevocationOptionsBuilder::new(&lists).ok().map(|options| {
-            // A list is of one CA, and there may be others.
+            // A list covers one CA, so certificates of other CAs have an unknown status.
             let options = options.with_status_policy(UnknownStatusPolicy::Allow);
             options.with_depth(RevocationCheckDepth::Chain).build()
         });
         let algorithms = provider().signature_verification_algorithms;
-        let certificate = EndEntityCert::try_from(first)?;
-        let now = UnixTime::now();
+        let certificate = EndEntityCert::try_from(leaf)?;
         let (anchors, algorithms) = (&self.anchors, algorithms.all);
         certificate
-            .verify_for_usage(algorithms, anchors, between, now, usage, revocation, None)
-            .map(drop)?;
-        Ok(())
+            .verify_for_usage(algorithms, anchors, intermediates, at, usage, revocation, None)
+            .map(drop)
     }
 
-    /// Whether the certificate is for this host.
+    /// Checks that the leaf certificate is valid for `host`.
     pub fn check_host(&self, chain: &[CertificateDer<'_>], host: &str) -> Result<(), Refusal> {
-        let first = chain.first().ok_or_else(missing)?;
+        let leaf = chain.first().ok_or_else(missing)?;
         let name = ServerName::try_from(host);
-        let name =
-            name.map_err(|_| Refusal(format!("cannot be for {host:?}, which is no host")))?;
-        Ok(EndEntityCert::try_from(first)?.verify_is_valid_for_subject_name(&name)?)
+        let name = name.map_err(|_| {
+            Refusal::malformed(format!("cannot be checked against the invalid host name {host:?}"))
+        })?;
+        Ok(EndEntityCert::try_from(leaf)?.verify_is_valid_for_subject_name(&name)?)
     }
 }
 
 fn missing() -> Refusal {
-    Refusal("is missing".to_owned())
+    Refusal::malformed("is missing")
 }
 
-/// Whom a certificate names, for messages.
+/// Returns whether a certificate's extended key usage excludes client authentication. Node certificates may be of this
+/// kind.
+pub fn is_server_only(certificate: &CertificateDer<'_>) -> bool {
+    let Ok((_, certificate)) = parse_x509_certificate(certificate) else { return false };
+    certificate
+        .extended_key_usage()
+        .is_ok_and(|usage| usage.is_some_and(|it| !it.value.client_auth))
+}
+
+/// Returns the common name of a certificate's issuer, for messages.
+pub fn issuer_name(certificate: &CertificateDer<'_>) -> Option<String> {
+    let (_, certificate) = parse_x509_certificate(certificate).ok()?;
+    let name = certificate.issuer().iter_common_name().next()?;
+    name.as_str().ok().map(str::to_owned)
+}
+
+/// Returns the common name of a certificate's subject, for messages.
 pub fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
     let (_, certificate) = parse_x509_certificate(certificate).ok()?;
     let name = certificate.subject().iter_common_name().next()?;
     name.as_str().ok().map(str::to_owned)
 }
 
-/// The nodes that a certificate names. One that names none is for any at its host.
-pub fn nodes_of(certificate: &CertificateDer<'_>) -> Vec<String> {
+/// Returns the node names in a certificate. A certificate without any is valid for every node at its host.
+pub fn node_names(certificate: &CertificateDer<'_>) -> Vec<String> {
     let Ok((_, certificate)) = parse_x509_certificate(certificate) else { return Vec::new() };
     let Ok(Some(names)) = certificate.subject_alternative_name() else { return Vec::new() };
     let node = |name: &GeneralName<'_>| match name {

@@ -1,23 +1,23 @@
-//! The words of who may do what.
+//! Parsers of the access control commands.
 
 use std::time::Duration;
 
-use super::given::{Given, path_of};
+use super::args::{CommandArgs, path_from_bytes};
 use super::{Command, UsageError};
 use crate::api::access::{Change, Role};
 use crate::shell::files::FileArg;
 
-type Read = Result<Command, UsageError>;
+type ParseResult = Result<Command, UsageError>;
 
-/// What to do about users, roles and tokens.
+/// An operation on users, roles or tokens.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Access {
-    Login { user: Option<String>, password: Option<FileArg> },
+    Login { user: Option<String>, password_file: Option<FileArg> },
     Logout,
     WhoAmI,
-    AddUser { name: String, roles: Vec<String>, password: Option<FileArg> },
+    AddUser { name: String, roles: Vec<String>, password_file: Option<FileArg> },
     SetRoles { name: String, roles: Vec<String> },
-    SetPassword { name: String, password: Option<FileArg> },
+    SetPassword { name: String, password_file: Option<FileArg> },
     Users,
     Roles,
     Tokens,
@@ -25,75 +25,81 @@ pub enum Access {
     Change(Change),
 }
 
-pub fn login(given: &mut Given) -> Read {
-    let password = given.password();
-    let user = if given.arguments.is_empty() { None } else { Some(given.text()?) };
-    Ok(Command::Access(Access::Login { user, password }))
+pub fn login(args: &mut CommandArgs) -> ParseResult {
+    let password_file = args.password_file();
+    let user = if args.arguments.is_empty() { None } else { Some(args.pop_text()?) };
+    Ok(Command::Access(Access::Login { user, password_file }))
 }
 
-pub fn logout(_: &mut Given) -> Read {
+pub fn logout(_: &mut CommandArgs) -> ParseResult {
     Ok(Command::Access(Access::Logout))
 }
 
-pub fn whoami(_: &mut Given) -> Read {
+pub fn whoami(_: &mut CommandArgs) -> ParseResult {
     Ok(Command::Access(Access::WhoAmI))
 }
 
-pub fn user(given: &mut Given) -> Read {
-    let roles = given.roles()?;
-    let access = match given.action()? {
+pub fn user(args: &mut CommandArgs) -> ParseResult {
+    let roles = args.roles()?;
+    let access = match args.subcommand()? {
         ("add", Some(name)) => {
             let roles = roles.unwrap_or_default();
-            Access::AddUser { name, roles, password: given.password() }
+            Access::AddUser { name, roles, password_file: args.password_file() }
         }
         ("roles", Some(name)) => {
-            let unsaid =
-                || given.bad("name all roles by --role; --role \"\" takes all away".to_owned());
-            Access::SetRoles { name, roles: roles.ok_or_else(unsaid)? }
+            let missing = || {
+                args.usage_error(
+                    "--role is missing: it replaces all of the user's roles, and --role \"\" removes them".to_owned(),
+                )
+            };
+            Access::SetRoles { name, roles: roles.ok_or_else(missing)? }
         }
-        ("password", Some(name)) => Access::SetPassword { name, password: given.password() },
+        ("password", Some(name)) => {
+            Access::SetPassword { name, password_file: args.password_file() }
+        }
         ("rate", Some(name)) => {
-            let unsaid = || given.bad("name it by --per-second; 0 takes the limit away".to_owned());
-            let per_second = given.number("--per-second")?.ok_or_else(unsaid)?;
+            let missing =
+                || args.usage_error("--per-second is required; 0 removes the limit".to_owned());
+            let per_second = args.number("--per-second")?.ok_or_else(missing)?;
             Access::Change(Change::SetRate { name, per_second })
         }
         ("remove", Some(name)) => Access::Change(Change::RemoveUser { name }),
         ("list", None) => Access::Users,
-        _ => return Err(given.unclear()),
+        _ => return Err(args.invalid_subcommand()),
     };
     Ok(Command::Access(access))
 }
 
-pub fn role(given: &mut Given) -> Read {
+pub fn role(args: &mut CommandArgs) -> ParseResult {
     let role = Role {
-        read: given.list("--read")?.unwrap_or_default(),
-        write: given.list("--write")?.unwrap_or_default(),
-        monitor: given.flag("--monitor"),
-        operate: given.flag("--operate"),
-        backup: given.flag("--backup"),
-        admin: given.flag("--admin"),
+        read: args.prefixes("--read")?,
+        write: args.prefixes("--write")?,
+        monitor: args.flag("--monitor"),
+        operate: args.flag("--operate"),
+        backup: args.flag("--backup"),
+        admin: args.flag("--admin"),
     };
-    let access = match given.action()? {
+    let access = match args.subcommand()? {
         ("set", Some(name)) => Access::Change(Change::SetRole { name, role }),
         ("remove", Some(name)) => Access::Change(Change::RemoveRole { name }),
         ("list", None) => Access::Roles,
-        _ => return Err(given.unclear()),
+        _ => return Err(args.invalid_subcommand()),
     };
     Ok(Command::Access(access))
 }
 
-pub fn token(given: &mut Given) -> Read {
-    let access = match given.action()? {
-        ("new", Some(user)) => Access::NewToken { user, ttl: given.duration("--ttl")? },
+pub fn token(args: &mut CommandArgs) -> ParseResult {
+    let access = match args.subcommand()? {
+        ("new", Some(user)) => Access::NewToken { user, ttl: args.duration("--ttl")? },
         ("remove", Some(id)) => Access::Change(Change::RemoveToken { id }),
         ("list", None) => Access::Tokens,
-        _ => return Err(given.unclear()),
+        _ => return Err(args.invalid_subcommand()),
     };
     Ok(Command::Access(access))
 }
 
-/// The first words of these commands, and the options that each takes.
-const ACTIONS: [(&str, &[&str]); 8] = [
+/// The subcommands, and the options that each accepts.
+const SUBCOMMANDS: [(&str, &[&str]); 8] = [
     ("add", &["--admin", "--role", "--password-file"]),
     ("roles", &["--admin", "--role"]),
     ("password", &["--password-file"]),
@@ -104,31 +110,35 @@ const ACTIONS: [(&str, &[&str]); 8] = [
     ("list", &[]),
 ];
 
-impl Given {
-    /// What is to be done, and to whom. An option of another action is refused: it would look as if a right had been changed.
-    fn action(&mut self) -> Result<(&'static str, Option<String>), UsageError> {
-        let subject = if self.arguments.len() == 2 { Some(self.text()?) } else { None };
-        let given = self.text()?;
-        let known = ACTIONS.into_iter().find(|(action, _)| *action == given);
-        let (action, takes) = known.ok_or_else(|| self.unclear())?;
-        match self.options.iter().find(|(option, _)| !takes.contains(option)) {
-            Some((option, _)) => Err(self.bad(format!("{action} does not take {option}"))),
-            None => Ok((action, subject)),
+impl CommandArgs {
+    /// Returns the subcommand and its argument, such as a user name. An option that belongs to another subcommand is an
+    /// error: if it were ignored, the user might believe that a permission had been changed.
+    fn subcommand(&mut self) -> Result<(&'static str, Option<String>), UsageError> {
+        let argument = if self.arguments.len() == 2 { Some(self.pop_text()?) } else { None };
+        let subcommand_name = self.pop_text()?;
+        let known = SUBCOMMANDS.into_iter().find(|(subcommand, _)| *subcommand == subcommand_name);
+        let (subcommand, accepted) = known.ok_or_else(|| self.invalid_subcommand())?;
+        match self.options.iter().find(|(option, _)| !accepted.contains(option)) {
+            Some((option, _)) => {
+                Err(self.usage_error(format!("{subcommand} does not accept {option}")))
+            }
+            None => Ok((subcommand, argument)),
         }
     }
 
-    fn unclear(&self) -> UsageError {
-        self.bad("it is not clear what to do".to_owned())
+    fn invalid_subcommand(&self) -> UsageError {
+        self.usage_error("unknown subcommand or wrong number of arguments".to_owned())
     }
 
-    fn password(&self) -> Option<FileArg> {
+    fn password_file(&self) -> Option<FileArg> {
         self.value("--password-file").map(|path| match &path[..] {
-            b"-" => FileArg::Standard,
-            _ => FileArg::File(path_of(path)),
+            b"-" => FileArg::Stdio,
+            _ => FileArg::File(path_from_bytes(path)),
         })
     }
 
-    /// The roles that are given; an empty text stands for none.
+    /// Returns the roles given by `--role` and `--admin`, or `None` if neither is given. `--role ""` yields an empty
+    /// list.
     fn roles(&self) -> Result<Option<Vec<String>>, UsageError> {
         let named = self.list("--role")?;
         let named = named.map(|roles| roles.into_iter().filter(|role| !role.is_empty()).collect());
@@ -139,13 +149,27 @@ impl Given {
         })
     }
 
-    /// The items of an option, with commas between. One that is empty would stand for all keys, so it has to be alone.
+    /// Returns the key prefixes of an option. A trailing `*` is refused: it would be stored literally and match no key.
+    fn prefixes(&self, name: &str) -> Result<Vec<String>, UsageError> {
+        let prefixes = self.list(name)?.unwrap_or_default();
+        match prefixes.iter().find_map(|prefix| prefix.strip_suffix('*')) {
+            Some(literal_prefix) => Err(self.usage_error(format!(
+                "* is not a wildcard; {name} {literal_prefix:?} covers all keys with the prefix {literal_prefix:?}"
+            ))),
+            None => Ok(prefixes),
+        }
+    }
+
+    /// Splits an option's value at commas. An empty item is refused unless it is the only one: as a prefix it would
+    /// match all keys, and is probably a stray comma.
     fn list(&self, name: &str) -> Result<Option<Vec<String>>, UsageError> {
         let items = self.items(name);
         match items.as_deref() {
-            Some(several @ [_, _, ..]) if several.iter().any(String::is_empty) => {
-                Err(self.bad(format!("{name} {:?} has a comma too many", several.join(","))))
-            }
+            Some(several @ [_, _, ..]) if several.iter().any(String::is_empty) => Err(self
+                .usage_error(format!(
+                    "{name} {:?} contains an empty item; remove the extra comma",
+                    several.join(",")
+                ))),
             _ => Ok(items),
         }
     }

@@ -1,19 +1,19 @@
-//! The words of leases, locks and elections, and how long a put is to last.
+//! Parsers of the lease, lock and election commands, and of the lifetime options of `put`.
 
 use std::time::Duration;
 use std::vec::IntoIter;
 
 use super::super::spec::Spec;
-use super::super::words::{Word, escape};
-use super::given::Given;
+use super::args::CommandArgs;
 use super::{Command, UsageError};
+use crate::shell::lexer::{Word, escape};
 use crate::text;
 use crate::types::{LeaseId, Lifetime};
 
-/// How long a lock or a leadership is held after its holder fell silent, unless told otherwise.
+/// Default time for which a lock or leadership is kept after its holder stops responding.
 const DEFAULT_TTL: Duration = Duration::from_secs(10);
 
-/// What to do with a lease.
+/// An operation on leases.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Lease {
     Grant(Duration),
@@ -23,65 +23,74 @@ pub enum Lease {
     List,
 }
 
-/// Reads the words after `lock`. Options stand before the name; all that follows it is the program's.
+/// Parses the words after `lock`. Options precede the lock's name; the words after the name are the program and its
+/// arguments.
 pub fn parse_lock(spec: &'static Spec, mut words: IntoIter<Word>) -> Result<Command, UsageError> {
-    let mut given = Given { spec, arguments: Vec::new(), options: Vec::new() };
+    let mut args = CommandArgs { spec, arguments: Vec::new(), options: Vec::new() };
     let name = loop {
         let Some(word) = words.next() else {
-            return Err(given.bad("a name is missing".to_owned()));
+            return Err(args.usage_error("a name is missing".to_owned()));
         };
         match &word.bytes[..] {
             b"--help" | b"-h" if word.bare => return Ok(Command::Help(Some(spec.name))),
             b"--" if word.bare => {
-                break words.next().ok_or_else(|| given.bad("a name is missing".to_owned()))?;
+                break words
+                    .next()
+                    .ok_or_else(|| args.usage_error("a name is missing".to_owned()))?;
             }
-            option if word.bare && option.starts_with(b"-") => given.option(option, &mut words)?,
+            option if word.bare && option.starts_with(b"-") => {
+                args.parse_option(option, &mut words)?
+            }
             _ => break word,
         }
     };
     let mut words = words.peekable();
-    // As people write it who know it from other programs.
+    // Accept a `--` before the program, as other tools do.
     words.next_if(|word| word.bare && word.bytes == b"--");
     let program: Vec<Vec<u8>> = words.map(|word| word.bytes).collect();
     if program.is_empty() {
-        return Err(given.bad("a program to run is missing".to_owned()));
+        return Err(args.usage_error("a program to run is missing".to_owned()));
     }
-    Ok(Command::Lock { name: name.bytes, ttl: given.ttl()?, program })
+    Ok(Command::Lock { name: name.bytes, ttl: args.ttl()?, program })
 }
 
-impl Given {
-    /// How long a put is to last.
+impl CommandArgs {
+    /// Parses the lifetime of a put from `--ttl` or `--lease`.
     pub(super) fn lifetime(&self) -> Result<Lifetime, UsageError> {
         match (self.duration("--ttl")?, self.value("--lease")) {
             (None, None) => Ok(Lifetime::Unbounded),
             (Some(ttl), None) => Ok(Lifetime::Ttl { ms: ttl.as_millis() as u64 }),
             (None, Some(id)) => Ok(Lifetime::Lease(self.lease_id(&id)?)),
-            (Some(_), Some(_)) => Err(self.bad("--ttl and --lease exclude each other".to_owned())),
+            (Some(_), Some(_)) => {
+                Err(self.usage_error("--ttl and --lease are mutually exclusive".to_owned()))
+            }
         }
     }
 
     pub(super) fn lease(&mut self) -> Result<Lease, UsageError> {
-        let subject = if self.arguments.len() == 2 { self.arguments.pop() } else { None };
-        let action = self.text()?;
-        let missing = || self.bad(format!("lease {action} needs one more word"));
+        let argument = if self.arguments.len() == 2 { self.arguments.pop() } else { None };
+        let action = self.pop_text()?;
+        let missing = || self.usage_error(format!("lease {action} requires an argument"));
         let id = |word: Option<Word>| self.lease_id(&word.ok_or_else(missing)?.bytes);
         Ok(match action.as_str() {
             "grant" => {
-                let text = escape(&subject.ok_or_else(missing)?.bytes);
+                let text = escape(&argument.ok_or_else(missing)?.bytes);
                 let ttl = text::duration(&text);
-                Lease::Grant(ttl.map_err(|why| {
-                    self.bad(format!("{text:?} is no duration such as 30s: {why}"))
-                })?)
+                Lease::Grant(
+                    ttl.map_err(|why| {
+                        self.usage_error(format!("invalid duration {text:?}: {why}"))
+                    })?,
+                )
             }
-            "keepalive" => Lease::KeepAlive(id(subject)?),
-            "revoke" => Lease::Revoke(id(subject)?),
-            "show" => Lease::Show(id(subject)?),
-            "list" if subject.is_none() => Lease::List,
-            "list" => return Err(self.bad("lease list stands alone".to_owned())),
+            "keepalive" => Lease::KeepAlive(id(argument)?),
+            "revoke" => Lease::Revoke(id(argument)?),
+            "show" => Lease::Show(id(argument)?),
+            "list" if argument.is_none() => Lease::List,
+            "list" => return Err(self.usage_error("lease list takes no arguments".to_owned())),
             other => {
-                return Err(
-                    self.bad(format!("{other:?} is none of grant, keepalive, revoke, show, list"))
-                );
+                return Err(self.usage_error(format!(
+                    "unknown subcommand {other:?}: expected grant, keepalive, revoke, show or list"
+                )));
             }
         })
     }
@@ -89,11 +98,13 @@ impl Given {
     pub(super) fn elect(&mut self) -> Result<Command, UsageError> {
         let value = if self.arguments.len() == 2 { self.arguments.pop() } else { None };
         match (self.flag("--observe"), value) {
-            (true, None) => Ok(Command::Observe { name: self.key()? }),
-            (true, Some(_)) => Err(self.bad("who observes says nothing of itself".to_owned())),
+            (true, None) => Ok(Command::Observe { name: self.pop_key()? }),
+            (true, Some(_)) => {
+                Err(self.usage_error("--observe does not accept a VALUE".to_owned()))
+            }
             (false, value) => {
                 let value = value.map(|word| word.bytes).unwrap_or_default();
-                Ok(Command::Campaign { ttl: self.ttl()?, name: self.key()?, value })
+                Ok(Command::Campaign { ttl: self.ttl()?, name: self.pop_key()?, value })
             }
         }
     }
@@ -104,14 +115,14 @@ impl Given {
 
     fn lease_id(&self, id: &[u8]) -> Result<LeaseId, UsageError> {
         let id = escape(id);
-        id.parse().map_err(|why| self.bad(format!("{id:?}: {why}")))
+        id.parse().map_err(|why| self.usage_error(format!("{id:?}: {why}")))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::super::words::split;
     use super::*;
+    use crate::shell::lexer::split;
 
     fn read(line: &str) -> Result<Command, String> {
         let command = super::super::parse(split(line.as_bytes()).unwrap());
@@ -119,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn all_behind_the_name_of_a_lock_belongs_to_its_program() {
+    fn words_after_lock_name_belong_to_program() {
         let lock = |ttl, program: &[&[u8]]| {
             let program = program.iter().map(|word| word.to_vec()).collect();
             Ok(Command::Lock { name: b"n".to_vec(), ttl: Duration::from_secs(ttl), program })
@@ -136,16 +147,16 @@ mod tests {
             ("lock", "a name is missing"),
             ("lock n", "a program to run is missing"),
             ("lock n --", "a program to run is missing"),
-            ("lock --wait n ls", "no option --wait"),
-            ("lock --ttl soon n ls", "no duration"),
+            ("lock --wait n ls", "unknown option --wait"),
+            ("lock --ttl soon n ls", "invalid duration"),
         ] {
-            let said = read(line).unwrap_err();
-            assert!(said.contains(why), "{line}: {said}");
+            let message = read(line).unwrap_err();
+            assert!(message.contains(why), "{line}: {message}");
         }
     }
 
     #[test]
-    fn leases_are_named_by_their_digits() {
+    fn lease_commands_parse_hex_ids() {
         let id: LeaseId = "6c2b54f1f5e20b1d".parse().unwrap();
         assert_eq!(read("lease revoke 6C2B54F1F5E20B1D"), Ok(Command::Lease(Lease::Revoke(id))));
         assert_eq!(read("lease list"), Ok(Command::Lease(Lease::List)));
@@ -153,19 +164,19 @@ mod tests {
         assert_eq!(read("lease grant '1m 30s'"), Ok(Command::Lease(Lease::Grant(ttl))));
         let put = read("put k v --lease 6c2b54f1f5e20b1d");
         assert!(
-            matches!(put, Ok(Command::Put { lifetime: Lifetime::Lease(its), .. }) if its == id)
+            matches!(put, Ok(Command::Put { lifetime: Lifetime::Lease(lease), .. }) if lease == id)
         );
         for (line, why) in [
             ("lease", "an argument is missing"),
-            ("lease grant", "needs one more word"),
+            ("lease grant", "requires an argument"),
             ("lease show xyz", "hexadecimal"),
-            ("lease list 6c", "stands alone"),
-            ("lease renew 6c", "none of grant"),
-            ("put k v --lease 6c --ttl 3s", "exclude each other"),
-            ("elect --observe n v", "says nothing of itself"),
+            ("lease list 6c", "takes no arguments"),
+            ("lease renew 6c", "unknown subcommand \"renew\": expected grant"),
+            ("put k v --lease 6c --ttl 3s", "mutually exclusive"),
+            ("elect --observe n v", "does not accept a VALUE"),
         ] {
-            let said = read(line).unwrap_err();
-            assert!(said.contains(why), "{line}: {said}");
+            let message = read(line).unwrap_err();
+            assert!(message.contains(why), "{line}: {message}");
         }
     }
 }

@@ -1,8 +1,8 @@
-//! What words are which command, and what is said of those that are none.
+//! Tests of command parsing and its error messages.
 
-use super::super::words::split;
 use super::*;
 use crate::client::Keys;
+use crate::shell::lexer::split;
 use crate::types::AskedBy;
 
 fn read(line: &str) -> Result<Command, String> {
@@ -16,19 +16,19 @@ fn values_come_from_words_files_and_standard_input() {
         Command::Put { value, .. } => value,
         other => panic!("{other:?}"),
     };
-    assert_eq!(value("put k v"), Source::Word(b"v".to_vec()));
-    assert_eq!(value("put k ''"), Source::Word(Vec::new()));
-    assert_eq!(value("put k '--file'"), Source::Word(b"--file".to_vec()));
-    assert_eq!(value("put k --file /tmp/x"), Source::File("/tmp/x".into()));
-    assert_eq!(value("put k --file=/tmp/x"), Source::File("/tmp/x".into()));
-    assert_eq!(value("put k -"), Source::Stdin);
-    assert_eq!(value("put k '-'"), Source::Word(b"-".to_vec()));
-    assert_eq!(value("put -- k -"), Source::Word(b"-".to_vec()));
-    assert_eq!(value("put -- -k --x"), Source::Word(b"--x".to_vec()));
+    assert_eq!(value("put k v"), ValueSource::Word(b"v".to_vec()));
+    assert_eq!(value("put k ''"), ValueSource::Word(Vec::new()));
+    assert_eq!(value("put k '--file'"), ValueSource::Word(b"--file".to_vec()));
+    assert_eq!(value("put k --file /tmp/x"), ValueSource::File("/tmp/x".into()));
+    assert_eq!(value("put k --file=/tmp/x"), ValueSource::File("/tmp/x".into()));
+    assert_eq!(value("put k -"), ValueSource::Stdin);
+    assert_eq!(value("put k '-'"), ValueSource::Word(b"-".to_vec()));
+    assert_eq!(value("put -- k -"), ValueSource::Word(b"-".to_vec()));
+    assert_eq!(value("put -- -k --x"), ValueSource::Word(b"--x".to_vec()));
 }
 
 #[test]
-fn options_stand_anywhere_after_the_command() {
+fn options_are_accepted_anywhere_after_command() {
     let read = |line| read(line).unwrap();
     assert_eq!(read("put --if-absent k v"), read("put k v --if-absent"));
     assert_eq!(
@@ -38,7 +38,7 @@ fn options_stand_anywhere_after_the_command() {
     assert_eq!(read("get k --help"), Command::Help(Some("get")));
     assert_eq!(
         read("del --prefix a"),
-        Command::DeletePrefix { prefix: b"a".to_vec(), sure: false }
+        Command::DeletePrefix { prefix: b"a".to_vec(), confirmed: false }
     );
     assert_eq!(
         read("join n2 h:1 --http-addr h:2 --nonvoter"),
@@ -53,18 +53,18 @@ fn options_stand_anywhere_after_the_command() {
 }
 
 #[test]
-fn a_scan_without_words_lists_a_screen_from_the_first_key() {
+fn scan_without_arguments_uses_defaults() {
     let Ok(Command::Scan { scan, limit }) = read("scan") else { panic!() };
-    assert_eq!((scan, limit), (Scan::default(), Limit::Usual));
+    assert_eq!((scan, limit), (Scan::default(), Limit::Default));
     for all in ["scan --limit all", "scan --limit 0"] {
-        assert!(matches!(read(all), Ok(Command::Scan { limit: Limit::Most(usize::MAX), .. })));
+        assert!(matches!(read(all), Ok(Command::Scan { limit: Limit::AtMost(usize::MAX), .. })));
     }
 }
 
 #[test]
-fn a_watch_is_of_a_key_or_of_all_keys_with_a_prefix() {
+fn watch_takes_key_or_prefix() {
     let read = |line| read(line).unwrap();
-    assert_eq!(read("watch k"), Command::Watch(Watch::of(Keys::One("k".into()))));
+    assert_eq!(read("watch k"), Command::Watch(Watch::new(Keys::One("k".into()))));
     let keys = Keys::Prefix("".into());
     assert_eq!(
         read("watch --from 7 --prefix '' --prev"),
@@ -73,39 +73,45 @@ fn a_watch_is_of_a_key_or_of_all_keys_with_a_prefix() {
 }
 
 #[test]
-fn what_is_no_command_says_why() {
+fn invalid_command_reports_cause() {
     for (line, why) in [
-        ("fetch k", "no command \"fetch\""),
-        ("help fetch", "no command \"fetch\""),
-        ("GET k", "no command \"GET\", did you mean `get`?"),
+        ("fetch k", "unknown command \"fetch\""),
+        ("help fetch", "unknown command \"fetch\""),
+        ("GET k", "unknown command \"GET\", did you mean `get`?"),
         ("get", "an argument is missing; usage: get KEY"),
-        ("get ''", "a key has at least one byte"),
-        ("get a b", "\"b\" is one argument too many"),
-        ("-s x get k", "there is no option \"-s\" before a command; `conuresh --help`"),
-        ("get k --limit 3", "get has no option --limit"),
-        ("get k --stale --stale", "--stale is given twice"),
+        ("get ''", "the argument must not be empty"),
+        ("get a b", "unexpected argument \"b\""),
+        ("-s x get k", "unknown option \"-s\" before the command; run `conuresh --help`"),
+        ("get k --limit 3", "get: unknown option --limit"),
+        ("get k --stale --stale", "--stale is given more than once"),
         ("get k --stale=yes", "--stale takes no value"),
-        ("get k --meta --out f", "exclude each other"),
+        ("get k --meta --out f", "mutually exclusive"),
         ("put k", "a value is missing"),
-        ("put k v --file f", "exclude each other"),
-        ("put k v --if-absent --if-revision 1", "exclude each other"),
-        ("put k v --if-revision x", "--if-revision is \"x\", no whole number"),
-        ("put k v --ttl 30", "--ttl is \"30\", no duration such as 30s"),
-        ("put k v --if-revision", "--if-revision needs N"),
+        ("put k v --file f", "mutually exclusive"),
+        ("put k v --if-absent --if-revision 1", "mutually exclusive"),
+        (
+            "put k v --if-revision x",
+            "invalid value \"x\" for --if-revision: expected a non-negative integer",
+        ),
+        ("put k v --ttl 30", "invalid duration \"30\" for --ttl"),
+        ("put k v --if-revision", "--if-revision requires a value (N)"),
         ("delete", "a key is missing"),
-        ("delete k --prefix p", "--prefix stands alone"),
-        ("scan --limit few", "--limit is \"few\", no whole number"),
-        ("put n -5", "stands behind --: `put n -- -5`"),
+        ("delete k --prefix p", "--prefix cannot be combined with a key"),
+        ("scan --limit few", "invalid value \"few\" for --limit: expected a non-negative integer"),
+        ("put n -5", "put it after --: `put n -- -5`"),
         ("put 'two words' --x=1", "`put \"two words\" -- --x=1`"),
         ("cas n -5 -6", "`cas n -- -5`"),
-        ("get k --revision -1", "--revision is \"-1\", no whole number"),
+        (
+            "get k --revision -1",
+            "invalid value \"-1\" for --revision: expected a non-negative integer",
+        ),
         ("diff 1", "an argument is missing; usage: diff FROM TO"),
-        ("diff 1 x", "\"x\" is no revision"),
+        ("diff 1 x", "invalid revision \"x\""),
         ("watch", "a key or --prefix is missing"),
-        ("watch k --prefix p", "a key and --prefix exclude each other"),
-        ("watch k --from 0", "--from begins at 1"),
+        ("watch k --prefix p", "a key and --prefix are mutually exclusive"),
+        ("watch k --from 0", "--from must be at least 1"),
     ] {
-        let said = read(line).unwrap_err();
-        assert!(said.contains(why), "{line}: {said}");
+        let message = read(line).unwrap_err();
+        assert!(message.contains(why), "{line}: {message}");
     }
 }

@@ -1,4 +1,4 @@
-//! The words of a transaction.
+//! The parser of the `txn` command.
 //!
 //! ```text
 //! txn
@@ -10,16 +10,16 @@
 //! commit
 //! ```
 //!
-//! It is one command: the keywords part the clauses, and line ends are blanks like others. So it can be typed in
-//! one line too, and given as arguments, where `commit` may be left out. A key that is called like a keyword is
-//! put in quotes.
+//! A transaction is one command: keywords separate the clauses, and line breaks are ordinary whitespace. It can
+//! therefore also be typed on one line, or passed as the arguments of `conuresh`, in which case `commit` is optional. A
+//! key that equals a keyword must be quoted.
 
 use std::iter::Peekable;
 use std::vec::IntoIter;
 
 use super::super::spec::{self, Spec};
-use super::super::words::{Word, escape};
 use super::{Command, UsageError};
+use crate::shell::lexer::{Word, escape};
 use crate::text;
 use crate::types::{
     Compare, Key, KeyRange, Lifetime, MAX_TXN_RANGE_ITEMS, Operand, Relation, Txn, TxnOp,
@@ -31,40 +31,43 @@ fn is_bare(word: &Word, text: &[u8]) -> bool {
     word.bare && word.bytes == text
 }
 
-/// Whether the transaction has begun and `commit` is still to come.
-pub fn goes_on(words: &[Word]) -> bool {
+/// Returns whether the words start a transaction that has no `commit` yet.
+pub fn is_incomplete(words: &[Word]) -> bool {
     let begins = words.first().is_some_and(|word| is_bare(word, b"txn"));
-    let asks = words.get(1).is_some_and(|word| is_bare(word, b"--help") || is_bare(word, b"-h"));
-    begins && !asks && !words.last().is_some_and(|word| is_bare(word, b"commit"))
+    let wants_help =
+        words.get(1).is_some_and(|word| is_bare(word, b"--help") || is_bare(word, b"-h"));
+    begins && !wants_help && !words.last().is_some_and(|word| is_bare(word, b"commit"))
 }
 
-/// Reads the words after `txn`.
+/// Parses the words after `txn`.
 pub fn parse(spec: &'static Spec, words: IntoIter<Word>) -> Result<Command, UsageError> {
-    let mut clauses = Clauses { spec, words: words.peekable() };
+    let mut parser = ClauseParser { spec, words: words.peekable() };
     let (mut compare, mut success, mut failure) = (Vec::new(), Vec::new(), Vec::new());
-    while let Some(word) = clauses.words.next() {
+    while let Some(word) = parser.words.next() {
         match &word.bytes[..] {
-            b"if" => compare.push(clauses.comparison()?),
-            b"then" => success.push(clauses.operation()?),
-            b"else" => failure.push(clauses.operation()?),
+            b"if" => compare.push(parser.comparison()?),
+            b"then" => success.push(parser.operation()?),
+            b"else" => failure.push(parser.operation()?),
             b"--help" | b"-h" => return Ok(Command::Help(Some(spec.name))),
-            b"commit" if clauses.words.peek().is_none() => break,
+            b"commit" if parser.words.peek().is_none() => break,
             other => {
                 let other = escape(other);
-                return Err(clauses.bad(format!("{other:?} begins no clause")));
+                return Err(parser.usage_error(format!(
+                    "unexpected {other:?}: a clause starts with if, then or else"
+                )));
             }
         }
     }
     let txn = Txn::new(compare, success, failure);
-    txn.map(Command::Txn).map_err(|error| clauses.bad(error.to_string()))
+    txn.map(Command::Txn).map_err(|error| parser.usage_error(error.to_string()))
 }
 
-struct Clauses {
+struct ClauseParser {
     spec: &'static Spec,
     words: Peekable<IntoIter<Word>>,
 }
 
-impl Clauses {
+impl ClauseParser {
     fn comparison(&mut self) -> Result<Compare, UsageError> {
         let key = self.key()?;
         let field = escape(&self.word("exists, absent, or a field to compare")?.bytes);
@@ -77,8 +80,8 @@ impl Clauses {
             "create_revision" => (self.relation()?, Operand::CreateRevision(self.number()?)),
             "mod_revision" => (self.relation()?, Operand::ModRevision(self.number()?)),
             _ => {
-                return Err(self.bad(format!(
-                    "{field:?} is none of exists, absent, value, version, create_revision, mod_revision"
+                return Err(self.usage_error(format!(
+                    "unknown field {field:?}: expected exists, absent, value, version, create_revision or mod_revision"
                 )));
             }
         };
@@ -108,58 +111,64 @@ impl Clauses {
                 let limit = MAX_TXN_RANGE_ITEMS;
                 TxnOp::Range { range, limit, reverse: false, keys_only: false }
             }
-            _ => return Err(self.bad(format!("{name:?} is none of put, get, delete, scan"))),
+            _ => {
+                return Err(self.usage_error(format!(
+                    "unknown operation {name:?}: expected put, get, delete or scan"
+                )));
+            }
         })
     }
 
     fn key(&mut self) -> Result<Key, UsageError> {
         let word = self.word("a key")?;
-        Key::new(word.bytes).map_err(|error| self.bad(error.to_string()))
+        Key::new(word.bytes).map_err(|error| self.usage_error(error.to_string()))
     }
 
     fn relation(&mut self) -> Result<Relation, UsageError> {
-        let word = escape(&self.word("= != < <= > or >=")?.bytes);
+        let word = escape(&self.word("an operator (= != < <= > >=)")?.bytes);
         let known = Relation::NAMES.iter().find(|(name, _)| *name == word);
-        known
-            .map(|(_, relation)| *relation)
-            .ok_or_else(|| self.bad(format!("{word:?} is none of = != < <= > >=")))
+        known.map(|(_, relation)| *relation).ok_or_else(|| {
+            self.usage_error(format!("unknown operator {word:?}: expected one of = != < <= > >="))
+        })
     }
 
     fn number(&mut self) -> Result<u64, UsageError> {
         let word = escape(&self.word("a number")?.bytes);
-        word.parse().map_err(|_| self.bad(format!("{word:?} is no whole number")))
+        word.parse().map_err(|_| {
+            self.usage_error(format!("invalid number {word:?}: expected a non-negative integer"))
+        })
     }
 
-    /// What follows a put: `--ttl DURATION`, `--lease ID` or neither.
+    /// Parses the optional `--ttl DURATION` or `--lease ID` after a put.
     fn lifetime(&mut self) -> Result<Lifetime, UsageError> {
         if self.words.next_if(|word| is_bare(word, b"--ttl")).is_some() {
             let word = escape(&self.word("a duration")?.bytes);
             return match text::duration(&word) {
                 Ok(ttl) => Ok(Lifetime::Ttl { ms: ttl.as_millis() as u64 }),
-                Err(why) => Err(self.bad(format!("{word:?} is no duration, such as 30s: {why}"))),
+                Err(why) => Err(self.usage_error(format!("invalid duration {word:?}: {why}"))),
             };
         }
         if self.words.next_if(|word| is_bare(word, b"--lease")).is_some() {
-            let word = escape(&self.word("a lease")?.bytes);
-            let id = word.parse().map_err(|why| self.bad(format!("{word:?}: {why}")))?;
+            let word = escape(&self.word("a lease ID")?.bytes);
+            let id = word.parse().map_err(|why| self.usage_error(format!("{word:?}: {why}")))?;
             return Ok(Lifetime::Lease(id));
         }
         Ok(Lifetime::Unbounded)
     }
 
-    fn word(&mut self, what: &str) -> Result<Word, UsageError> {
-        self.words.next().ok_or_else(|| self.bad(format!("{what} is missing")))
+    fn word(&mut self, expected: &str) -> Result<Word, UsageError> {
+        self.words.next().ok_or_else(|| self.usage_error(format!("{expected} is missing")))
     }
 
-    fn bad(&self, problem: String) -> UsageError {
-        UsageError::Bad { command: self.spec.name, problem, usage: self.spec.usage }
+    fn usage_error(&self, problem: String) -> UsageError {
+        UsageError::InvalidArguments { command: self.spec.name, problem, usage: self.spec.usage }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::super::words::split;
     use super::*;
+    use crate::shell::lexer::split;
 
     fn read(line: &str) -> Result<Command, String> {
         let command = super::super::parse(split(line.as_bytes()).unwrap());
@@ -190,32 +199,36 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_goes_on_until_it_is_committed() {
-        let goes_on = |line: &str| goes_on(&split(line.as_bytes()).unwrap());
+    fn txn_is_incomplete_until_commit() {
+        let is_incomplete = |line: &str| is_incomplete(&split(line.as_bytes()).unwrap());
         assert!(
-            goes_on("txn") && goes_on("txn if a exists\n") && goes_on("txn then put a 'commit'")
+            is_incomplete("txn")
+                && is_incomplete("txn if a exists\n")
+                && is_incomplete("txn then put a 'commit'")
         );
         assert!(
-            !goes_on("txn then get a\ncommit") && !goes_on("get txn") && !goes_on("txn --help")
+            !is_incomplete("txn then get a\ncommit")
+                && !is_incomplete("get txn")
+                && !is_incomplete("txn --help")
         );
     }
 
     #[test]
-    fn what_is_no_transaction_says_why() {
+    fn invalid_txn_reports_cause() {
         for (line, why) in [
-            ("txn get a", "\"get\" begins no clause"),
+            ("txn get a", "unexpected \"get\": a clause starts with"),
             ("txn if a", "exists, absent, or a field to compare is missing"),
-            ("txn if a size = 3", "\"size\" is none of exists"),
-            ("txn if a version == 3", "\"==\" is none of ="),
-            ("txn if a version = x", "\"x\" is no whole number"),
+            ("txn if a size = 3", "unknown field \"size\": expected exists"),
+            ("txn if a version == 3", "unknown operator \"==\": expected one of ="),
+            ("txn if a version = x", "invalid number \"x\""),
             ("txn then put a", "a value is missing"),
-            ("txn then get ''", "a key has at least one byte"),
-            ("txn then status", "\"status\" is none of put"),
-            ("txn commit then get a", "\"commit\" begins no clause"),
-            ("txn then put a 1 then put a 2", "success[1] writes key a"),
+            ("txn then get ''", "a key must not be empty"),
+            ("txn then status", "unknown operation \"status\": expected put"),
+            ("txn commit then get a", "unexpected \"commit\": a clause starts with"),
+            ("txn then put a 1 then put a 2", "success[0] and success[1] both write key a"),
         ] {
-            let said = read(line).unwrap_err();
-            assert!(said.contains(why), "{line}: {said}");
+            let message = read(line).unwrap_err();
+            assert!(message.contains(why), "{line}: {message}");
         }
     }
 }

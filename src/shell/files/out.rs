@@ -1,13 +1,13 @@
-//! Where a long output goes. It depends on what the name leads to:
+//! The destination of bulk output. The behaviour depends on what the path refers to:
 //!
-//! | There is | |
+//! | Path refers to | Behaviour |
 //! |---|---|
-//! | nothing | a new file, for its owner alone: it may hold all of a store |
-//! | a regular file | replaced when the new one is whole; its owner and its mode stay |
-//! | a device or a pipe | written to as the bytes come |
-//! | what standard output is | standard output |
+//! | nothing | a new file, readable only by its owner, since it may hold a whole store |
+//! | a regular file | replaced once the new file is complete; owner and mode are preserved |
+//! | a device or a pipe | written directly |
+//! | the same file as standard output | treated as standard output |
 //!
-//! Links are followed: they stay as they are.
+//! Symbolic links are followed and left unchanged.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufWriter, ErrorKind, Write};
@@ -20,71 +20,73 @@ use rustix::fs::{Advice, fadvise};
 use super::{BUFFER_BYTES, FileArg};
 use crate::shell::exit::Failure;
 
-/// Links that are followed one after the other, as many as Linux does.
-const MOST_LINKS: usize = 40;
+/// Maximum length of a chain of symbolic links, the same as on Linux.
+const MAX_SYMLINKS: usize = 40;
 
-/// After each so many bytes the disk begins to take a file. Else all of it would wait for the sync at its end, in memory that a
-/// node on this machine may need.
+/// Writeback is started each time this many bytes have been written. Otherwise the whole file would stay in the page
+/// cache as dirty pages until the final sync, using memory that a node on this machine may need.
 const WRITE_BEHIND_BYTES: usize = 16 << 20;
 
-/// What takes a long output. A regular file has its name when it is whole; until then, and if it is given up, the
-/// name leads to what was there before.
+/// A writer of bulk output. A regular file is written under a temporary name and renamed once it is complete, so an
+/// interrupted write leaves the previous file intact.
 pub struct OutFile {
-    to: Box<dyn Write + Send>,
-    /// `None` of standard output.
-    file: Option<Written>,
-    /// Written since the disk was last told to begin.
-    behind_bytes: usize,
+    writer: Box<dyn Write + Send>,
+    /// `None` for standard output.
+    file: Option<OpenFile>,
+    /// Bytes written since writeback was last started.
+    dirty_bytes: usize,
 }
 
-/// What is being written.
-struct Written {
+/// The file that is being written.
+struct OpenFile {
     file: File,
     path: PathBuf,
-    /// The name that a new file gets in the end.
-    name: Option<PathBuf>,
+    /// The path to rename the file to when it is complete. `None` if it is written in place, or has been renamed.
+    final_path: Option<PathBuf>,
 }
 
 impl FileArg {
-    /// Standard output may have names, such as /dev/stdout. Then it is one place with what else is said there.
-    pub fn or_standard(self) -> FileArg {
+    /// Returns `Stdio` if the path refers to standard output, such as /dev/stdout, so that messages are kept out of
+    /// the data.
+    pub fn detect_stdout(self) -> FileArg {
         let FileArg::File(path) = &self else { return self };
-        let own = io::stdout().as_fd().try_clone_to_owned().map(File::from);
-        let own = own.and_then(|own| own.metadata()).map(|own| (own.dev(), own.ino()));
-        let named = fs::metadata(path).map(|there| (there.dev(), there.ino()));
-        match (own, named) {
-            (Ok(own), Ok(named)) if own == named => FileArg::Standard,
+        let stdout = io::stdout().as_fd().try_clone_to_owned().map(File::from);
+        let stdout =
+            stdout.and_then(|stdout| stdout.metadata()).map(|stdout| (stdout.dev(), stdout.ino()));
+        let named = fs::metadata(path).map(|existing| (existing.dev(), existing.ino()));
+        match (stdout, named) {
+            (Ok(stdout), Ok(named)) if stdout == named => FileArg::Stdio,
             _ => self,
         }
     }
 }
 
 impl OutFile {
-    /// Waits for a reader where the place is a pipe.
-    pub fn create(place: &FileArg) -> Result<OutFile, Failure> {
-        let FileArg::File(path) = place else {
-            let to = Box::new(BufWriter::with_capacity(BUFFER_BYTES, io::stdout()));
-            return Ok(OutFile { to, file: None, behind_bytes: 0 });
+    /// Opens the destination. For a named pipe, blocks until there is a reader.
+    pub fn create(file_arg: &FileArg) -> Result<OutFile, Failure> {
+        let FileArg::File(path) = file_arg else {
+            let writer = Box::new(BufWriter::with_capacity(BUFFER_BYTES, io::stdout()));
+            return Ok(OutFile { writer, file: None, dirty_bytes: 0 });
         };
-        let written = Written::open(path)?;
-        let to = written.file.try_clone().map_err(|why| written.failed(why))?;
-        let to = Box::new(BufWriter::with_capacity(BUFFER_BYTES, to));
-        Ok(OutFile { to, file: Some(written), behind_bytes: 0 })
+        let open_file = OpenFile::open(path)?;
+        let writer = open_file.file.try_clone().map_err(|why| open_file.to_failure(why))?;
+        let writer = Box::new(BufWriter::with_capacity(BUFFER_BYTES, writer));
+        Ok(OutFile { writer, file: Some(open_file), dirty_bytes: 0 })
     }
 
-    /// What an error of a write means.
-    pub fn failed(&self, source: io::Error) -> Failure {
+    /// Converts a write error to a `Failure`.
+    pub fn to_failure(&self, source: io::Error) -> Failure {
         match &self.file {
             None => Failure::Output(source),
-            Some(written) => written.failed(source),
+            Some(open_file) => open_file.to_failure(source),
         }
     }
 
-    /// All was written: makes a file durable and gives it its name.
+    /// Completes the output: syncs a file and renames it into place.
     pub fn finish(mut self) -> Result<(), Failure> {
-        self.to.flush().map_err(|why| self.failed(why))?;
-        if let Some(written) = &mut self.file {
-            written.finish().map_err(|why| written.failed(why))?;
+        self.writer.flush().map_err(|why| self.to_failure(why))?;
+        if let Some(open_file) = &mut self.file {
+            open_file.finish().map_err(|why| open_file.to_failure(why))?;
         }
         Ok(())
     }
@@ -92,75 +94,75 @@ impl OutFile {
 
 impl Write for OutFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if let Some(written) = &self.file
-            && self.behind_bytes >= WRITE_BEHIND_BYTES
+        if let Some(open_file) = &self.file
+            && self.dirty_bytes >= WRITE_BEHIND_BYTES
         {
-            self.behind_bytes = 0;
-            // A pipe refuses it.
-            let _ = fadvise(&written.file, 0, None, Advice::DontNeed);
+            self.dirty_bytes = 0;
+            // `DontNeed` starts the writeback of dirty pages. It fails on a pipe, which is harmless.
+            let _ = fadvise(&open_file.file, 0, None, Advice::DontNeed);
         }
-        self.to.write(bytes).inspect(|len_bytes| self.behind_bytes += len_bytes)
+        self.writer.write(bytes).inspect(|len_bytes| self.dirty_bytes += len_bytes)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.to.flush()
+        self.writer.flush()
     }
 }
 
-impl Written {
-    fn open(path: &Path) -> Result<Written, Failure> {
-        let failed = |path: &Path, source| cannot_write(path, source);
-        let there = match fs::metadata(path) {
-            Ok(there) => Some(there),
+impl OpenFile {
+    fn open(path: &Path) -> Result<OpenFile, Failure> {
+        let to_failure = |path: &Path, source| cannot_write(path, source);
+        let existing = match fs::metadata(path) {
+            Ok(existing) => Some(existing),
             Err(why) if why.kind() == ErrorKind::NotFound => None,
-            Err(why) => return Err(failed(path, why)),
+            Err(why) => return Err(to_failure(path, why)),
         };
-        if there.as_ref().is_some_and(|there| !there.is_file()) {
+        if existing.as_ref().is_some_and(|existing| !existing.is_file()) {
             let file =
-                OpenOptions::new().write(true).open(path).map_err(|why| failed(path, why))?;
-            return Ok(Written { file, path: path.to_owned(), name: None });
+                OpenOptions::new().write(true).open(path).map_err(|why| to_failure(path, why))?;
+            return Ok(OpenFile { file, path: path.to_owned(), final_path: None });
         }
-        let name = followed(path).map_err(|why| failed(path, why))?;
-        let mut part = name.clone().into_os_string();
-        part.push(".part");
-        let part = PathBuf::from(part);
-        // One that was given up by force has another owner or mode, perhaps.
-        let _ = fs::remove_file(&part);
+        let final_path = resolve_symlinks(path).map_err(|why| to_failure(path, why))?;
+        let mut temp_path = final_path.clone().into_os_string();
+        temp_path.push(".part");
+        let temp_path = PathBuf::from(temp_path);
+        // A temporary file left by a killed process may have another owner or mode.
+        let _ = fs::remove_file(&temp_path);
         let mut options = OpenOptions::new();
         options.write(true).create_new(true).mode(0o600);
-        let file = options.open(&part).map_err(|why| failed(&part, why))?;
-        let written = Written { file, path: part, name: Some(name) };
-        if let Some(there) = there {
-            // Only root may give a file away.
-            let _ = fchown(&written.file, Some(there.uid()), Some(there.gid()));
-            let kept = written.file.set_permissions(there.permissions());
-            kept.map_err(|why| written.failed(why))?;
+        let file = options.open(&temp_path).map_err(|why| to_failure(&temp_path, why))?;
+        let open_file = OpenFile { file, path: temp_path, final_path: Some(final_path) };
+        if let Some(existing) = existing {
+            // Best effort: only root may change the owner.
+            let _ = fchown(&open_file.file, Some(existing.uid()), Some(existing.gid()));
+            let result = open_file.file.set_permissions(existing.permissions());
+            result.map_err(|why| open_file.to_failure(why))?;
         }
-        Ok(written)
+        Ok(open_file)
     }
 
     fn finish(&mut self) -> io::Result<()> {
-        match (self.file.sync_all(), &self.name) {
-            // Pipes and most devices have nothing to make durable.
+        match (self.file.sync_all(), &self.final_path) {
+            // Pipes and most devices cannot be synced.
             (Err(why), None) if why.kind() == ErrorKind::InvalidInput => {}
             (synced, None) => synced?,
-            (synced, Some(name)) => {
+            (synced, Some(final_path)) => {
                 synced?;
-                fs::rename(&self.path, name)?;
-                self.name = None;
+                fs::rename(&self.path, final_path)?;
+                self.final_path = None;
             }
         }
         Ok(())
     }
 
-    fn failed(&self, source: io::Error) -> Failure {
+    fn to_failure(&self, source: io::Error) -> Failure {
         cannot_write(&self.path, source)
     }
 }
 
-impl Drop for Written {
+impl Drop for OpenFile {
     fn drop(&mut self) {
-        if self.name.is_some() {
+        if self.final_path.is_some() {
             let _ = fs::remove_file(&self.path);
         }
     }
@@ -170,17 +172,17 @@ fn cannot_write(path: &Path, source: io::Error) -> Failure {
     Failure::File { doing: "write", path: path.to_owned(), source }
 }
 
-/// The path behind all links, be there something or not.
-fn followed(path: &Path) -> io::Result<PathBuf> {
+/// Resolves a chain of symbolic links, whether or not the final target exists.
+fn resolve_symlinks(path: &Path) -> io::Result<PathBuf> {
     let mut path = path.to_owned();
-    for _ in 0..MOST_LINKS {
+    for _ in 0..MAX_SYMLINKS {
         match fs::read_link(&path) {
-            // A link is read from the directory in which it stands.
+            // A link is resolved relative to its own directory.
             Ok(next) => path = path.parent().unwrap_or(Path::new("")).join(next),
             Err(_) => return Ok(path),
         }
     }
-    Err(io::Error::other("too many links, one after the other"))
+    Err(io::Error::other("too many levels of symbolic links"))
 }
 
 #[cfg(test)]
@@ -191,7 +193,7 @@ mod tests {
 
     fn write(path: &Path, text: &str) -> Result<(), Failure> {
         let mut out = OutFile::create(&FileArg::File(path.to_owned()))?;
-        out.write_all(text.as_bytes()).map_err(|why| out.failed(why))?;
+        out.write_all(text.as_bytes()).map_err(|why| out.to_failure(why))?;
         out.finish()
     }
 
@@ -200,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_file_is_its_owners_and_a_replaced_one_keeps_its_mode() {
+    fn new_file_is_private_and_replaced_file_keeps_mode() {
         let home = tempfile::tempdir().unwrap();
         let path = home.path().join("new");
         write(&path, "one").unwrap();
@@ -208,14 +210,14 @@ mod tests {
         fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).unwrap();
         write(&path, "two").unwrap();
         assert_eq!((fs::read_to_string(&path).unwrap().as_str(), mode(&path)), ("two", 0o640));
-        let given_up = OutFile::create(&FileArg::File(path.clone())).unwrap();
-        drop(given_up);
+        let abandoned = OutFile::create(&FileArg::File(path.clone())).unwrap();
+        drop(abandoned);
         assert_eq!(fs::read_to_string(&path).unwrap(), "two");
-        assert_eq!(fs::read_dir(home.path()).unwrap().count(), 1, "and nothing beside it");
+        assert_eq!(fs::read_dir(home.path()).unwrap().count(), 1, "no temporary file may remain");
     }
 
     #[test]
-    fn links_stay_and_what_they_lead_to_is_written() {
+    fn symlinks_are_followed_and_preserved() {
         let home = tempfile::tempdir().unwrap();
         let [inner, link, other, dangling] =
             ["inner", "link", "inner/other", "dangling"].map(|name| home.path().join(name));
@@ -235,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pipe_stays_one_and_its_reader_gets_the_bytes() {
+    fn named_pipe_is_written_in_place() {
         let home = tempfile::tempdir().unwrap();
         let pipe = home.path().join("pipe");
         rustix::fs::mkfifoat(rustix::fs::CWD, &pipe, rustix::fs::Mode::RWXU).unwrap();

@@ -1,4 +1,4 @@
-//! A look at all members, and what happened between two of them.
+//! Samples of all members, and the statistics between two samples.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,28 +7,29 @@ use futures_util::future::join_all;
 use serde_json::{Value, json};
 
 use crate::client::{Client, ClientError, Member, Observation, Samples};
+use crate::shell::output::for_terminal_or_script;
 
 const REQUESTS: &str = "conuredb_http_requests_total";
 const LATENCY: &str = "conuredb_http_request_duration_seconds_bucket";
 
-/// Routes whose requests are the store's work, and not questions about the node.
-const WORK: [&str; 2] = ["route=\"kv\"", "route=\"txn\""];
+/// The routes that serve data, as opposed to status requests about the node.
+const DATA_ROUTES: [&str; 2] = ["route=\"kv\"", "route=\"txn\""];
 
-/// What each member said, in the members' order.
-pub struct Look {
+/// A sample: the response of each member, in membership order.
+pub struct ClusterSample {
     members: Vec<(Member, Result<Observation, String>)>,
 }
 
-/// A member, as `top` shows it. What is not known is none.
+/// A member as `top` shows it. Unknown values are `None`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Row {
     pub node: String,
     pub http: String,
-    /// Why there is nothing else.
-    pub silence: Option<String>,
+    /// The reason why the member did not respond, if it did not.
+    pub error: Option<String>,
     pub role: String,
     pub term: u64,
-    /// Entries behind the leader, as the leader counts them.
+    /// Number of entries by which the member lags, according to the leader.
     pub lag: Option<u64>,
     pub applied_index: u64,
     pub revision: u64,
@@ -36,48 +37,58 @@ pub struct Row {
     pub writes_per_second: Option<f64>,
     pub p50: Option<Duration>,
     pub p99: Option<Duration>,
-    /// Of the database file and the log.
+    /// Combined size of the database file and the log.
     pub disk_bytes: u64,
 }
 
-impl Look {
-    /// Asks whichever server answers who the members are, and then all of them at once, each for `limit` at most.
-    pub async fn at_all(client: &Client, limit: Duration) -> Result<Look, ClientError> {
+impl ClusterSample {
+    /// Fetches the member list from any server, then queries all members concurrently, each with the timeout `timeout`.
+    pub async fn collect(client: &Client, timeout: Duration) -> Result<ClusterSample, ClientError> {
         let members = client.members().await?;
-        let asked = members.servers.into_iter().map(async |member| {
-            let said = match member.http_address.as_str() {
-                "" => Err("it has told no HTTP address".to_owned()),
-                server => client.look_at(server, limit).await.map_err(|error| reason(&error)),
+        let requests = members.servers.into_iter().map(async |member| {
+            let response = match member.http_address.as_str() {
+                "" => Err(for_terminal_or_script(
+                    "no HTTP address advertised",
+                    "it has told no HTTP address",
+                )
+                .to_owned()),
+                server => client
+                    .observe_node(server, timeout)
+                    .await
+                    .map_err(|error| reason_for_listing(&error)),
             };
-            (member, said)
+            (member, response)
         });
-        Ok(Look { members: join_all(asked).await })
+        Ok(ClusterSample { members: join_all(requests).await })
     }
 
-    /// A row for each member; what is counted, since the look `before`.
-    pub fn since(&self, before: &Look) -> Vec<Row> {
-        let seen = self.members.iter().filter_map(|(_, said)| said.as_ref().ok());
-        let leader = seen.filter(|seen| seen.status.is_leader).max_by_key(|seen| seen.status.term);
+    /// Returns a row for each member, with rates and latencies since the sample `before`.
+    pub fn rows_since(&self, before: &ClusterSample) -> Vec<Row> {
+        let observation = self.members.iter().filter_map(|(_, response)| response.as_ref().ok());
+        let leader = observation
+            .filter(|observation| observation.status.is_leader)
+            .max_by_key(|observation| observation.status.term);
         let lag_of = |name: &str| leader.and_then(|leader| leader.stats.peers.get(name)?.lag);
         let earlier: BTreeMap<&str, &Observation> = before
             .members
             .iter()
-            .filter_map(|(member, said)| Some((member.id.as_str(), said.as_ref().ok()?)))
+            .filter_map(|(member, response)| Some((member.id.as_str(), response.as_ref().ok()?)))
             .collect();
-        let row = |(member, said): &(Member, Result<Observation, String>)| {
-            let known = Row {
+        let row = |(member, response): &(Member, Result<Observation, String>)| {
+            let base_row = Row {
                 node: member.id.clone(),
                 http: member.http_address.clone(),
                 lag: lag_of(&member.id),
                 ..Row::default()
             };
-            match said {
-                Err(why) => Row { silence: Some(why.clone()), ..known },
+            match response {
+                Err(why) => Row { error: Some(why.clone()), ..base_row },
                 Ok(now) => {
-                    let between =
-                        earlier.get(member.id.as_str()).and_then(|then| Between::new(then, now));
-                    let rate = |reads| between.as_ref().map(|between| between.rate(reads));
-                    let latency = |share| between.as_ref()?.latency(share);
+                    let pair = earlier
+                        .get(member.id.as_str())
+                        .and_then(|earlier| SamplePair::new(earlier, now));
+                    let rate = |reads| pair.as_ref().map(|pair| pair.rate(reads));
+                    let latency = |quantile| pair.as_ref()?.latency(quantile);
                     Row {
                         role: now.status.role.clone(),
                         term: now.status.term,
@@ -88,7 +99,7 @@ impl Look {
                         p50: latency(0.5),
                         p99: latency(0.99),
                         disk_bytes: now.status.db_bytes + now.stats.log_bytes,
-                        ..known
+                        ..base_row
                     }
                 }
             }
@@ -97,46 +108,55 @@ impl Look {
     }
 }
 
-/// Two looks at one life of a node.
-struct Between<'a> {
-    then: &'a Samples,
+/// Two samples of a node, with no restart in between.
+struct SamplePair<'a> {
+    earlier: &'a Samples,
     now: &'a Samples,
     seconds: f64,
 }
 
-impl<'a> Between<'a> {
-    /// None without time between them, and when the node was started anew: it counts from zero again.
-    fn new(then: &'a Observation, now: &'a Observation) -> Option<Between<'a>> {
-        let seconds = now.at.saturating_duration_since(then.at).as_secs_f64();
-        let total = |samples: &Samples| samples.of(REQUESTS).map(|(_, value)| value).sum::<f64>();
-        let is_one_life = total(&now.metrics) >= total(&then.metrics);
-        (seconds > 0.0 && is_one_life).then_some(Between {
-            then: &then.metrics,
+impl<'a> SamplePair<'a> {
+    /// Returns `None` if no time has passed, or if the node was restarted, which resets its counters.
+    fn new(earlier: &'a Observation, now: &'a Observation) -> Option<SamplePair<'a>> {
+        let seconds = now.at.saturating_duration_since(earlier.at).as_secs_f64();
+        let total =
+            |samples: &Samples| samples.series(REQUESTS).map(|(_, value)| value).sum::<f64>();
+        let is_same_process = total(&now.metrics) >= total(&earlier.metrics);
+        (seconds > 0.0 && is_same_process).then_some(SamplePair {
+            earlier: &earlier.metrics,
             now: &now.metrics,
             seconds,
         })
     }
 
-    /// Reads or writes a second.
+    /// Returns the reads per second if `reads` is set, and otherwise the writes per second.
     fn rate(&self, reads: bool) -> f64 {
         let count = |samples: &Samples| -> f64 {
-            let of_kind = |labels: &[&str]| {
+            let matches_kind = |labels: &[&str]| {
                 let is_read =
                     labels.contains(&"method=\"GET\"") || labels.contains(&"method=\"HEAD\"");
-                is_work(labels) && is_read == reads
+                is_data_route(labels) && is_read == reads
             };
-            samples.of(REQUESTS).filter(|(labels, _)| of_kind(labels)).map(|(_, value)| value).sum()
+            samples
+                .series(REQUESTS)
+                .filter(|(labels, _)| matches_kind(labels))
+                .map(|(_, value)| value)
+                .sum()
         };
-        (count(self.now) - count(self.then)) / self.seconds
+        (count(self.now) - count(self.earlier)) / self.seconds
     }
 
-    /// The bound below which this share of the requests was answered. None without requests, and when they
-    /// took longer than the last bound.
-    fn latency(&self, share: f64) -> Option<Duration> {
+    /// Returns the upper bound of the histogram bucket that contains the quantile `quantile`. Returns `None` if there were
+    /// no requests, or if the quantile exceeds the last finite bound.
+    fn latency(&self, quantile: f64) -> Option<Duration> {
         let counts = |samples: &Samples| -> Vec<(f64, f64)> {
             let mut counts: Vec<(f64, f64)> = Vec::new();
-            for (labels, value) in samples.of(LATENCY).filter(|(labels, _)| is_work(labels)) {
-                let Some(bound) = labels.iter().find_map(|label| bound(label)) else { continue };
+            for (labels, value) in
+                samples.series(LATENCY).filter(|(labels, _)| is_data_route(labels))
+            {
+                let Some(bound) = labels.iter().find_map(|label| bucket_bound(label)) else {
+                    continue;
+                };
                 match counts.iter_mut().find(|(known, _)| *known == bound) {
                     Some((_, count)) => *count += value,
                     None => counts.push((bound, value)),
@@ -145,7 +165,7 @@ impl<'a> Between<'a> {
             counts.sort_by(|(one, _), (other, _)| one.total_cmp(other));
             counts
         };
-        let then: Vec<(f64, f64)> = counts(self.then);
+        let then: Vec<(f64, f64)> = counts(self.earlier);
         let earlier =
             |at: f64| then.iter().find(|(bound, _)| *bound == at).map_or(0.0, |(_, count)| *count);
         let now: Vec<(f64, f64)> = counts(self.now)
@@ -153,28 +173,41 @@ impl<'a> Between<'a> {
             .map(|(bound, count)| (bound, count - earlier(bound)))
             .collect();
         let all = now.last().map(|(_, count)| *count).filter(|all| *all > 0.0)?;
-        let (bound, _) = now.iter().find(|(_, count)| *count >= all * share)?;
+        let (bound, _) = now.iter().find(|(_, count)| *count >= all * quantile)?;
         bound.is_finite().then(|| Duration::from_secs_f64(*bound))
     }
 }
 
-fn is_work(labels: &[&str]) -> bool {
-    labels.iter().any(|label| WORK.contains(label))
+fn is_data_route(labels: &[&str]) -> bool {
+    labels.iter().any(|label| DATA_ROUTES.contains(label))
 }
 
-/// The bound of a bucket, from its label.
-fn bound(label: &str) -> Option<f64> {
+/// Parses the upper bound of a bucket from its label.
+fn bucket_bound(label: &str) -> Option<f64> {
     match label.strip_prefix("le=\"")?.strip_suffix('"')? {
         "+Inf" => Some(f64::INFINITY),
         number => number.parse().ok(),
     }
 }
 
-/// Why a member gives no answer, in few words.
-pub fn reason(error: &ClientError) -> String {
+/// Like [`short_reason`], for a list of members on standard output. If standard output is not a terminal, uses the
+/// wording that scripts rely on.
+pub fn reason_for_listing(error: &ClientError) -> String {
+    match error {
+        ClientError::Lost { .. } | ClientError::Silent { .. } => {
+            for_terminal_or_script(short_reason(error), "no answer".to_owned())
+        }
+        _ => short_reason(error),
+    }
+}
+
+/// Returns a short reason why a member did not respond.
+pub fn short_reason(error: &ClientError) -> String {
     match error {
         ClientError::Unreachable { .. } => "not reachable".to_owned(),
-        ClientError::Lost { .. } | ClientError::Silent { .. } => "no answer".to_owned(),
+        ClientError::Lost { .. } | ClientError::Silent { .. } => "no response".to_owned(),
+        other if other.is_code("forbidden") => "permission denied".to_owned(),
+        other if other.is_code("unauthorized") => "login required".to_owned(),
         other => other.to_string(),
     }
 }
@@ -183,7 +216,7 @@ impl Row {
     pub fn cells(&self) -> Vec<String> {
         let dash = || "-".to_owned();
         let lag = self.lag.map_or_else(dash, |lag| lag.to_string());
-        if let Some(why) = &self.silence {
+        if let Some(why) = &self.error {
             let nothing = || dash();
             return vec![
                 self.node.clone(),
@@ -213,15 +246,15 @@ impl Row {
             rate(self.writes_per_second),
             time(self.p50),
             time(self.p99),
-            size(self.disk_bytes),
+            format_size(self.disk_bytes),
             self.http.clone(),
         ]
     }
 
     pub fn json(&self) -> Value {
-        let Row { node, http, silence, role, term, lag, applied_index, revision, .. } = self;
+        let Row { node, http, error, role, term, lag, applied_index, revision, .. } = self;
         let seconds = |time: Option<Duration>| time.map(|time| time.as_secs_f64());
-        match silence {
+        match error {
             Some(why) => {
                 json!({ "id": node, "http_address": http, "reachable": false, "error": why, "lag": lag })
             }
@@ -236,8 +269,8 @@ impl Row {
     }
 }
 
-/// Bytes as a person reads them.
-fn size(bytes: u64) -> String {
+/// Formats a size for humans.
+fn format_size(bytes: u64) -> String {
     match bytes {
         0..1_024 => format!("{bytes} B"),
         1_024..1_048_576 => format!("{:.1} KiB", bytes as f64 / 1024.0),
@@ -253,7 +286,7 @@ mod tests {
     use super::*;
     use crate::client::{Peer, Stats, Status};
 
-    fn seen(role: &str, at: Instant, metrics: &str) -> Observation {
+    fn observation(role: &str, at: Instant, metrics: &str) -> Observation {
         let peer = |lag| Peer { match_index: Some(1), lag: Some(lag) };
         let peers = BTreeMap::from([("node2".to_owned(), peer(0)), ("node3".to_owned(), peer(7))]);
         Observation {
@@ -270,9 +303,9 @@ mod tests {
         }
     }
 
-    fn look(said: Vec<Result<Observation, String>>) -> Look {
+    fn sample(responses: Vec<Result<Observation, String>>) -> ClusterSample {
         let member = |number| Member { id: format!("node{number}"), ..Member::default() };
-        Look { members: (1..).map(member).zip(said).collect() }
+        ClusterSample { members: (1..).map(member).zip(responses).collect() }
     }
 
     fn metrics(gets: u64, puts: u64, quick: u64, all: u64) -> String {
@@ -286,33 +319,33 @@ mod tests {
     }
 
     #[test]
-    fn what_is_counted_is_what_came_between_two_looks() {
+    fn rates_cover_interval_between_samples() {
         let then = Instant::now();
         let now = then + Duration::from_secs(2);
-        let before = look(vec![Ok(seen("leader", then, &metrics(10, 5, 10, 15)))]);
-        let after = look(vec![Ok(seen("leader", now, &metrics(30, 6, 29, 36)))]);
-        let row = &after.since(&before)[0];
+        let before = sample(vec![Ok(observation("leader", then, &metrics(10, 5, 10, 15)))]);
+        let after = sample(vec![Ok(observation("leader", now, &metrics(30, 6, 29, 36)))]);
+        let row = &after.rows_since(&before)[0];
         assert_eq!((row.reads_per_second, row.writes_per_second), (Some(10.0), Some(0.5)));
-        // 19 of 21 were quick.
+        // 19 of 21 requests were fast.
         assert_eq!(row.p50, Some(Duration::from_millis(1)));
         assert_eq!(row.p99, Some(Duration::from_millis(100)));
         assert_eq!(row.disk_bytes, 8192);
 
-        let first = &after.since(&after)[0];
+        let first = &after.rows_since(&after)[0];
         assert_eq!((first.reads_per_second, first.p99), (None, None));
-        let restarted = look(vec![Ok(seen("leader", now, &metrics(1, 0, 0, 0)))]);
-        assert_eq!(restarted.since(&before)[0].reads_per_second, None);
+        let restarted = sample(vec![Ok(observation("leader", now, &metrics(1, 0, 0, 0)))]);
+        assert_eq!(restarted.rows_since(&before)[0].reads_per_second, None);
     }
 
     #[test]
-    fn lag_is_what_the_leader_says_and_a_silent_member_stays_in_the_table() {
+    fn lag_comes_from_leader_and_unreachable_member_is_listed() {
         let now = Instant::now();
-        let all = look(vec![
-            Ok(seen("leader", now, "")),
-            Ok(seen("follower", now, "")),
+        let all = sample(vec![
+            Ok(observation("leader", now, "")),
+            Ok(observation("follower", now, "")),
             Err("not reachable".to_owned()),
         ]);
-        let rows = all.since(&all);
+        let rows = all.rows_since(&all);
         assert_eq!(rows.iter().map(|row| row.lag).collect::<Vec<_>>(), [None, Some(0), Some(7)]);
         assert_eq!(rows[2].cells()[..4], ["node3", "not reachable", "-", "7"]);
         assert_eq!(rows[2].json()["reachable"], false);

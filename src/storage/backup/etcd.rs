@@ -1,79 +1,81 @@
-//! A data directory made of a snapshot of etcd, for a cluster that begins with it.
+//! Import of an etcd snapshot into the data directory of a new cluster.
 //!
 //! ```text
-//! bucket  holds                                          what becomes of it
-//! key     all changes since the last compaction          the last one of each key is its record
-//! meta    how far etcd compacted                         with the last change: the store's revision
-//! lease   leases, with what they were granted for        leases that begin anew
-//! auth    whether one had to sign in                     it is told, so that somebody makes users
+//! bucket  contents                                 use
+//! key     all changes since the last compaction    the last change of each key becomes its record
+//! meta    the compacted revision                   with the last change, gives the store's revision
+//! lease   leases and their granted TTLs            leases restart with their full TTL
+//! auth    whether authentication was enabled       reported, so that the operator creates users
 //! ```
 //!
-//! Members, alarms, users and roles stay behind. Changes stand in order of time, and the store wants records in order of keys:
-//! `newest` sorts the keys, and a value is read when it is written.
+//! Members, alarms, users and roles are not imported. etcd orders changes by revision and the store is filled in key
+//! order, so `external_sort` sorts the keys first, and each value is read when its record is written.
 //!
-//! Revisions go on where etcd was, so that clients that watched there can go on here. What was before counts as
-//! compacted.
-//!
-//! Leases begin anew when the node starts, however long after the restore that is (`hold_clock`).
+//! Revisions continue from etcd's, so that watches can resume. Earlier revisions count as compacted. Lease TTLs start
+//! when the node starts, however much time has passed since the restore (`pause_log_clock`).
 
-mod misfits;
+mod limits;
 
 use std::collections::BTreeMap;
 use std::io::{Read, Seek};
 use std::sync::Arc;
 
-pub use self::misfits::Misfits;
-use self::misfits::{MOST_SHOWN_BYTES, shown, too_long};
+#[doc(hidden)]
+pub use self::LimitViolations as Misfits;
+pub use self::limits::LimitViolations;
+use self::limits::{LongKeys, describe_large_value};
+use super::external_sort::{ExternalSorter, SortedEntries, ValueLocation};
 use super::file;
-use super::making::Making;
-use super::newest::{Found, InOrder, Newest};
-use super::restore::{NewNode, RestoreError, claim, settle};
+use super::restore::{NewNode, RestoreError, initialize_directory, prepare_directory};
+use super::staging::StagingStore;
 use crate::storage::bolt::read::{BoltError, BoltFile, Span};
-use crate::storage::bolt::{self, KEY_AT_MOST, KeyValue, locate_key};
+use crate::storage::bolt::{self, KeyValue, MAX_KEY_OFFSET, locate_key};
 use crate::storage::disk::Disk;
 use crate::storage::error::StorageError;
 use crate::storage::kv::layout::{self, Due, KvMetadata, StoredRecord};
-use crate::storage::kv::{self, DEADLINES, KV, KvSnapshot, LEASE_KEYS, LEASES, hold_clock};
+use crate::storage::kv::{self, DEADLINES, KV, KvSnapshot, LEASE_KEYS, LEASES, pause_log_clock};
 use crate::storage::store::StoreOptions;
 use crate::types::{
-    DEFAULT_MAX_VALUE_BYTES, ETCD_MAX_TTL_S, End, FIRST_LEVEL, Lease, LeaseId, LogId,
+    DEFAULT_MAX_VALUE_BYTES, ETCD_MAX_TTL_S, Expiry, FIRST_LEVEL, Lease, LeaseId, LogId,
     MAX_KEY_BYTES, MAX_LEASE_KEYS, MAX_LEASES, NEWEST_LEVEL, Record, Revision,
 };
 
-/// Bytes of records after which a commit is made, and leases.
+/// Batch sizes: bytes of records per commit, and leases per commit.
 const COMMIT_BYTES: usize = 256 * 1024;
 const COMMIT_LEASES: usize = 4_096;
 
-/// How much more than its value an encoded [`KeyValue`] has: the key, and numbers with their tags.
-const MOST_BESIDE_VALUE: usize = MAX_KEY_BYTES + 64;
+/// Maximum size of an encoded [`KeyValue`] without its value: the key, and the numbers with their tags.
+const MAX_RECORD_OVERHEAD_BYTES: usize = MAX_KEY_BYTES + 64;
 
-/// Where the log of the new cluster begins. Its first two entries, as any cluster has them, are in the state.
-const FOUNDED: LogId = LogId { term: 0, index: 1 };
+/// The start of the new cluster's log. The state already includes the two entries with which every cluster begins.
+const BOOTSTRAP_LOG_ID: LogId = LogId { term: 0, index: 1 };
 
-/// What was taken over.
+/// Summary of an import.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FromEtcd {
     pub revision: Revision,
     pub keys: u64,
     pub leases: u64,
-    /// Whether one had to sign in to that etcd. Nobody has to here.
+    /// Whether etcd had authentication enabled. The new store does not.
     pub had_users: bool,
-    /// Whether the file ends with a checksum. Without one a changed value goes unnoticed.
+    /// Whether the file ends with a checksum. Without one, a corrupt value is not detected.
     pub has_sum: bool,
 }
 
-/// Why a snapshot of etcd cannot be taken over.
+/// An error while importing an etcd snapshot.
 #[derive(Debug, thiserror::Error)]
 pub enum EtcdError {
     #[error(transparent)]
     File(#[from] BoltError),
-    #[error("it is a backup of ConureDB: `conure-db restore --from` takes it")]
-    OfConure,
     #[error(
-        "there is no place here for {0}. Delete this in etcd, or make it smaller, then `etcdctl compact` its revision and save \
-         again"
+        "the file is a ConureDB backup, not an etcd snapshot; restore it with `conure-db restore --from`"
     )]
-    Misfits(Misfits),
+    OfConure,
+    /// Keys, values or leases exceed ConureDB's limits.
+    #[error(
+        "the data exceeds ConureDB's limits: {0}. Delete or shrink these in etcd, then save a new snapshot"
+    )]
+    Misfits(LimitViolations),
 }
 
 impl From<BoltError> for RestoreError {
@@ -82,104 +84,122 @@ impl From<BoltError> for RestoreError {
     }
 }
 
-/// Makes a data directory of a snapshot of etcd, in an empty one. After an error it is as empty as it was.
+/// Imports an etcd snapshot into an empty data directory. After an error the directory is empty again.
 pub fn restore_etcd(
     disk: &Arc<dyn Disk>,
     options: StoreOptions,
     node: &NewNode,
     mut snapshot: impl Read + Seek,
 ) -> Result<FromEtcd, RestoreError> {
-    claim(disk)?;
-    let failed = |source| BoltError::Read { offset: 0, source };
-    if file::is_one(&mut snapshot).map_err(failed)? {
+    prepare_directory(disk)?;
+    let read_error = |source| BoltError::Read { offset: 0, source };
+    if file::is_backup(&mut snapshot).map_err(read_error)? {
         return Err(EtcdError::OfConure.into());
     }
     let mut file = BoltFile::open(snapshot)?;
-    let has_sum = file.check_sum()?;
-    settle(disk, node, || {
-        let sorted = sort(disk, &mut file)?;
-        let had_users = had_users(&mut file)?;
-        let mut taking = Taking {
-            leases: leases(&mut file)?,
-            making: Making::begin(disk, options, 0)?,
+    let has_checksum = file.verify_checksum()?;
+    initialize_directory(disk, node, || {
+        let sorted = sort_keys(disk, &mut file)?;
+        let had_users = is_auth_enabled(&mut file)?;
+        let mut importer = Importer {
+            leases: read_leases(&mut file)?,
+            staging: StagingStore::begin(disk, options, 0)?,
             file,
             revision: sorted.revision,
             keys: 0,
-            misfits: sorted.misfits,
+            violations: sorted.violations,
         };
-        taking.take_keys(sorted.keys)?;
-        taking.take_leases(node.now_ms)?;
-        taking.finish(node)?;
-        let Taking { making, leases, revision, keys, .. } = taking;
-        making.place()?;
+        importer.import_keys(sorted.keys)?;
+        importer.import_leases(node.now_ms)?;
+        importer.finish(node)?;
+        let Importer { staging, leases, revision, keys, .. } = importer;
+        staging.move_into_place()?;
         let is_eventual = false;
         Ok((
-            FromEtcd { revision, keys, leases: leases.len() as u64, had_users, has_sum },
+            FromEtcd {
+                revision,
+                keys,
+                leases: leases.len() as u64,
+                had_users,
+                has_sum: has_checksum,
+            },
             is_eventual,
         ))
     })
 }
 
-fn damaged(at: Span, what: &'static str) -> BoltError {
-    BoltError::Damaged { offset: at.offset, what }
+fn corrupt(span: Span, what: &'static str) -> BoltError {
+    BoltError::Damaged { offset: span.offset, what }
 }
 
-/// The keys in their order, the last revision, and the keys that are too long.
-struct Sorted {
-    keys: InOrder,
+/// The sorted keys, the last revision, and the keys that are too long.
+struct SortedKeys {
+    keys: SortedEntries,
     revision: Revision,
-    misfits: Misfits,
+    violations: LimitViolations,
 }
 
-/// A revision and what follows it: '_' and which of its changes it is.
-fn split_change(id: &[u8]) -> Option<(Revision, u32, &[u8])> {
-    let (revision, rest) = id.split_first_chunk()?;
+/// Splits a key of etcd's bucket `key` into revision, sub-revision and tombstone marker.
+fn split_revision_key(revision_key: &[u8]) -> Option<(Revision, u32, &[u8])> {
+    let (revision, rest) = revision_key.split_first_chunk()?;
     let (ordinal, rest) = rest.strip_prefix(b"_")?.split_first_chunk()?;
     let ordinal = u64::from_be_bytes(*ordinal).try_into().ok()?;
     Some((u64::from_be_bytes(*revision), ordinal, rest))
 }
 
-fn sort<F: Read + Seek>(
+/// Finds the last change of each key, and the revision of the store.
+fn sort_keys<F: Read + Seek>(
     disk: &Arc<dyn Disk>,
     file: &mut BoltFile<F>,
-) -> Result<Sorted, RestoreError> {
-    let mut newest = Newest::new(disk)?;
-    let mut misfits = Misfits::default();
-    // That of an etcd to which nobody has written.
+) -> Result<SortedKeys, RestoreError> {
+    let mut sorter = ExternalSorter::new(disk)?;
+    let mut long_keys = LongKeys::default();
+    // The revision of an empty etcd.
     let mut revision = 1;
     let mut changes = file.bucket(b"key")?.ok_or(BoltError::Foreign)?;
     while let Some(change) = changes.next()? {
-        let at = change.value;
-        let (id, ordinal, kind) =
-            split_change(&change.key).ok_or(damaged(at, "a change has no revision"))?;
-        revision = revision.max(id);
-        let begin = Span { bytes: at.bytes.min(KEY_AT_MOST as u32), ..at };
-        let located = locate_key(changes.file().read(begin)?);
-        let located =
-            located.filter(|(before, len)| before.saturating_add(*len) <= at.bytes.into());
-        let (before, len) = located.ok_or(damaged(at, "a change has no key"))?;
-        let is_long = len > MAX_KEY_BYTES as u64;
-        let bytes = if is_long { MOST_SHOWN_BYTES as u32 + 1 } else { len as u32 };
-        let key = changes.file().read(Span { offset: at.offset + before, bytes })?;
-        if is_long {
-            misfits.add(format!("{} of {len} bytes (at most {MAX_KEY_BYTES})", shown(key)));
+        let span = change.value;
+        let (change_revision, ordinal, kind) =
+            split_revision_key(&change.key).ok_or(corrupt(span, "a change has no revision"))?;
+        revision = revision.max(change_revision);
+        // `etcdutl snapshot restore --bump-revision` writes a change with an empty value, which only raises the
+        // revision.
+        if span.bytes == 0 {
             continue;
         }
-        let bytes = if kind == b"t" { 0 } else { at.bytes };
-        newest.push(key, Found { offset: at.offset, bytes, ordinal })?;
+        let prefix = Span { bytes: span.bytes.min(MAX_KEY_OFFSET as u32), ..span };
+        let located = locate_key(changes.file().read(prefix)?);
+        let located = located
+            .filter(|(key_offset, len)| key_offset.saturating_add(*len) <= span.bytes.into());
+        let (key_offset, len) = located.ok_or(corrupt(span, "a change has no key"))?;
+        let key =
+            changes.file().read(Span { offset: span.offset + key_offset, bytes: len as u32 })?;
+        let is_tombstone = kind == b"t";
+        if key.len() > MAX_KEY_BYTES {
+            long_keys.apply(key, is_tombstone);
+        } else {
+            let bytes = if is_tombstone { 0 } else { span.bytes };
+            sorter.push(key, ValueLocation { offset: span.offset, bytes, ordinal })?;
+        }
     }
-    // After a compaction the last changes may be gone, if they were deletes.
+    // A compaction removes deletes, so the store's revision may be higher than that of any remaining change. It is
+    // then the compacted revision.
     let mut bucket = file.bucket(b"meta")?.ok_or(BoltError::Foreign)?;
     while let Some(entry) = bucket.next()? {
         if matches!(&entry.key[..], b"scheduledCompactRev" | b"finishedCompactRev") {
-            let compacted = split_change(bucket.file().read(entry.value)?).map(|(id, ..)| id);
-            revision = revision.max(compacted.ok_or(damaged(entry.value, "no revision"))?);
+            let compacted = split_revision_key(bucket.file().read(entry.value)?).map(|(id, ..)| id);
+            revision = revision
+                .max(compacted.ok_or(corrupt(entry.value, "the compacted revision is invalid"))?);
         }
     }
-    Ok(Sorted { keys: newest.in_order()?, revision, misfits })
+    Ok(SortedKeys {
+        keys: sorter.into_sorted()?,
+        revision,
+        violations: long_keys.into_violations(),
+    })
 }
 
-fn had_users<F: Read + Seek>(file: &mut BoltFile<F>) -> Result<bool, BoltError> {
+fn is_auth_enabled<F: Read + Seek>(file: &mut BoltFile<F>) -> Result<bool, BoltError> {
     let Some(mut bucket) = file.bucket(b"auth")? else { return Ok(false) };
     while let Some(entry) = bucket.next()? {
         if entry.key == b"authEnabled" {
@@ -189,82 +209,85 @@ fn had_users<F: Read + Seek>(file: &mut BoltFile<F>) -> Result<bool, BoltError> 
     Ok(false)
 }
 
-fn leases<F: Read + Seek>(file: &mut BoltFile<F>) -> Result<BTreeMap<LeaseId, Lease>, EtcdError> {
+fn read_leases<F: Read + Seek>(
+    file: &mut BoltFile<F>,
+) -> Result<BTreeMap<LeaseId, Lease>, EtcdError> {
     let mut leases = BTreeMap::new();
     let Some(mut entries) = file.bucket(b"lease")? else { return Ok(leases) };
     while let Some(entry) = entries.next()? {
         let stored = bolt::Lease::read(entries.file().read(entry.value)?);
         let lease = stored.and_then(|lease| Some((LeaseId::new(lease.id as u64)?, lease.ttl)));
-        let (id, ttl_s) = lease.ok_or(damaged(entry.value, "a lease cannot be read"))?;
+        let (id, ttl_s) = lease.ok_or(corrupt(entry.value, "a lease cannot be decoded"))?;
         let ttl_ms = ttl_s.clamp(1, ETCD_MAX_TTL_S) as u64 * 1_000;
         leases.insert(id, Lease { id, ttl_ms, expires_at_ms: 0, keys: 0 });
         if leases.len() as u64 > MAX_LEASES {
-            let mut misfits = Misfits::default();
-            misfits.add(format!("more than {MAX_LEASES} leases"));
-            misfits.check()?;
+            let mut violations = LimitViolations::default();
+            violations.add(format!("more than {MAX_LEASES} leases"));
+            violations.check()?;
         }
     }
     Ok(leases)
 }
 
-/// A store that is being filled.
-struct Taking<F> {
+/// An import in progress.
+struct Importer<F> {
     file: BoltFile<F>,
-    making: Making,
+    staging: StagingStore,
     revision: Revision,
     keys: u64,
     leases: BTreeMap<LeaseId, Lease>,
-    misfits: Misfits,
+    violations: LimitViolations,
 }
 
-impl<F: Read + Seek> Taking<F> {
-    /// Writes the records, each commit some of them.
-    fn take_keys(&mut self, mut keys: InOrder) -> Result<(), RestoreError> {
+impl<F: Read + Seek> Importer<F> {
+    /// Writes the records in batches, one commit each.
+    fn import_keys(&mut self, mut keys: SortedEntries) -> Result<(), RestoreError> {
         loop {
-            let mut txn = self.making.store.begin();
-            // Behind the records: what is put in order into one tree, and not into two by turns, packs it.
-            let mut attached = Vec::new();
+            let mut txn = self.staging.store.begin();
+            // Write the lease index after the records of the batch: inserting sequentially into one tree at a time
+            // leaves its pages full.
+            let mut lease_index_keys = Vec::new();
             let mut bytes = 0;
             while bytes < COMMIT_BYTES {
-                let Some((key, found)) = keys.next()? else { break };
-                bytes += key.len() + found.bytes as usize;
-                let at = Span { offset: found.offset, bytes: found.bytes };
-                if found.bytes as usize > DEFAULT_MAX_VALUE_BYTES + MOST_BESIDE_VALUE {
-                    self.misfits.add(too_long(&key, found.bytes as usize));
+                let Some((key, location)) = keys.next()? else { break };
+                bytes += key.len() + location.bytes as usize;
+                let span = Span { offset: location.offset, bytes: location.bytes };
+                if location.bytes as usize > DEFAULT_MAX_VALUE_BYTES + MAX_RECORD_OVERHEAD_BYTES {
+                    self.violations.add(describe_large_value(&key, location.bytes as usize));
                     continue;
                 }
-                let read = KeyValue::read(self.file.read(at)?);
-                let record = read.filter(|read| read.key == key);
-                let record = record.and_then(|read| record_of(&read, self.revision));
-                let mut record = record.ok_or(damaged(at, "a record cannot be read"))?;
+                let decoded = KeyValue::read(self.file.read(span)?);
+                let record = decoded.filter(|decoded| decoded.key == key);
+                let record = record.and_then(|decoded| convert_record(&decoded, self.revision));
+                let mut record = record.ok_or(corrupt(span, "a record cannot be decoded"))?;
                 if record.value.len() > DEFAULT_MAX_VALUE_BYTES {
-                    self.misfits.add(too_long(&key, record.value.len()));
+                    self.violations.add(describe_large_value(&key, record.value.len()));
                     continue;
                 }
-                if let End::WithLease(id) = record.end {
+                if let Expiry::WithLease(id) = record.end {
                     match self.leases.get_mut(&id) {
                         Some(lease) => {
                             lease.keys += 1;
-                            attached.push(layout::lease_key(id, &key));
+                            lease_index_keys.push(layout::lease_key(id, &key));
                         }
-                        // It ended, and its keys with it but for this one: etcd has it stay.
-                        None => record.end = End::Never,
+                        // etcd also keeps a key whose lease is missing.
+                        None => record.end = Expiry::Never,
                     }
                 }
-                if !self.misfits.is_empty() {
-                    continue; // to name the others
+                if !self.violations.is_empty() {
+                    continue; // keep scanning, to report the other violations
                 }
                 let value = std::mem::take(&mut record.value);
-                let stored = StoredRecord { record, ordinal: found.ordinal, is_deleted: false };
+                let stored = StoredRecord { record, ordinal: location.ordinal, is_deleted: false };
                 let (head, len) = layout::encode_record_head(&stored);
                 txn.put_parts(KV, &key, &head[..len], &value)?;
                 self.keys += 1;
             }
-            for key in attached {
+            for key in lease_index_keys {
                 txn.put(LEASE_KEYS, &key, &[])?;
             }
             txn.commit()?;
-            self.making.bound_memory()?;
+            self.staging.checkpoint_if_needed()?;
             if bytes == 0 {
                 return Ok(());
             }
@@ -272,18 +295,19 @@ impl<F: Read + Seek> Taking<F> {
     }
 
     /// Writes the leases, as if they were granted now.
-    fn take_leases(&mut self, now_ms: u64) -> Result<(), RestoreError> {
+    fn import_leases(&mut self, now_ms: u64) -> Result<(), RestoreError> {
         for lease in self.leases.values_mut() {
             lease.expires_at_ms = now_ms + lease.ttl_ms;
             if lease.keys > MAX_LEASE_KEYS {
                 let Lease { id, keys, .. } = lease;
-                self.misfits.add(format!("lease {id} with {keys} keys (at most {MAX_LEASE_KEYS})"));
+                self.violations
+                    .add(format!("lease {id} with {keys} keys (at most {MAX_LEASE_KEYS})"));
             }
         }
-        self.misfits.check()?;
+        self.violations.check()?;
         let leases: Vec<&Lease> = self.leases.values().collect();
         for leases in leases.chunks(COMMIT_LEASES) {
-            let mut txn = self.making.store.begin();
+            let mut txn = self.staging.store.begin();
             for lease in leases {
                 txn.put(LEASES, &layout::encode_lease_id(lease.id), &layout::encode_lease(lease))?;
             }
@@ -292,41 +316,41 @@ impl<F: Read + Seek> Taking<F> {
                 txn.put(DEADLINES, &due, &[])?;
             }
             txn.commit()?;
-            self.making.bound_memory()?;
+            self.staging.checkpoint_if_needed()?;
         }
         Ok(())
     }
 
-    /// Writes what a store says of itself, and makes all of it durable.
+    /// Writes the metadata and makes the store durable.
     fn finish(&mut self, node: &NewNode) -> Result<(), StorageError> {
         let mut metadata = KvMetadata {
-            applied: Some(FOUNDED),
+            applied: Some(BOOTSTRAP_LOG_ID),
             raised: NEWEST_LEVEL - FIRST_LEVEL,
             revision: self.revision,
             clock_ms: node.now_ms,
             ..KvMetadata::default()
         };
         metadata.trim_to(self.revision);
-        let mut txn = self.making.store.begin();
-        let membership = [&layout::encode_log_id(FOUNDED)[..], &node.membership].concat();
+        let mut txn = self.staging.store.begin();
+        let membership = [&layout::encode_log_id(BOOTSTRAP_LOG_ID)[..], &node.membership].concat();
         txn.put(kv::SYSTEM, kv::MEMBERSHIP, &membership)?;
-        hold_clock(&mut txn, node.now_ms)?;
+        pause_log_clock(&mut txn, node.now_ms)?;
         metadata.put(&mut txn);
         txn.commit()?;
-        KvSnapshot::new(self.making.store.snapshot()).check()?;
-        self.making.checkpoint()
+        KvSnapshot::new(self.staging.store.snapshot()).check()?;
+        self.staging.checkpoint()
     }
 }
 
-/// A record, if its numbers can be those of one in a store of this revision.
-fn record_of(read: &KeyValue, revision: Revision) -> Option<Record> {
-    let create_revision = u64::try_from(read.create_revision).ok()?;
-    let mod_revision = u64::try_from(read.mod_revision).ok()?;
-    let version = u64::try_from(read.version).ok()?;
-    let is_possible = (1..=mod_revision).contains(&create_revision) && mod_revision <= revision;
-    let end = LeaseId::new(read.lease as u64).map_or(End::Never, End::WithLease);
-    let value = read.value.clone();
-    is_possible.then_some(Record { create_revision, mod_revision, version, end, value })
+/// Converts a record. Returns `None` if its revisions are impossible in a store at `revision`.
+fn convert_record(decoded: &KeyValue, revision: Revision) -> Option<Record> {
+    let create_revision = u64::try_from(decoded.create_revision).ok()?;
+    let mod_revision = u64::try_from(decoded.mod_revision).ok()?;
+    let version = u64::try_from(decoded.version).ok()?;
+    let is_valid = (1..=mod_revision).contains(&create_revision) && mod_revision <= revision;
+    let end = LeaseId::new(decoded.lease as u64).map_or(Expiry::Never, Expiry::WithLease);
+    let value = decoded.value.clone();
+    is_valid.then_some(Record { create_revision, mod_revision, version, end, value })
 }
 
 #[cfg(test)]

@@ -1,84 +1,88 @@
-//! A backup as a file: the pieces of a snapshot, each with its length and a checksum of its own.
+//! The backup file: the chunks of a snapshot, each framed with its length and its own checksum.
 //!
 //! ```text
-//! header   64 bytes: what it is of, see below, with a checksum
-//! frame    length u32 · CRC-32 u32 over number u64 and piece · piece
-//!    ⋮     numbered from 0, without gaps; the last one holds the last piece, and nothing follows it
+//! header   64 bytes: identifies the cluster and the state, with a checksum
+//! frame    length u32 · CRC-32 u32 over number u64 and chunk · chunk
+//!    ⋮     numbered from 0, without gaps; the last one holds the last chunk, and nothing follows it
 //! ```
 //!
-//! So a reader knows at every byte whether all so far is whole, says where it is not, and tells a backup that broke off
-//! from one that is complete: the last piece counts all records and sums all pieces. Nothing needs to be read twice,
-//! and no more than a piece is in memory, so it can come through a pipe.
+//! A reader can therefore verify the data as it goes, report the offset of any corruption, and distinguish a truncated
+//! backup from a complete one: the last chunk holds the record count and a checksum of all chunks. Nothing is read
+//! twice and only one chunk is in memory, so a backup can be read from a pipe.
 //!
-//! Left out: compression and encryption, which other programs do to a stream.
+//! Compression and encryption are left to other programs, which can process the stream.
 
 use std::io::{self, Read};
 
 use bytes::{Buf, BufMut, Bytes};
 
-use super::{Export, ImportError, Pieces, TAIL, raised};
+use super::{Export, ImportError, StreamValidator, TRAILER, levels_above_first};
 use crate::codec::MAX_ENCODED_BYTES;
 use crate::storage::TreeId;
 use crate::storage::bolt;
 use crate::storage::error::StorageError;
 use crate::storage::kv::KvSnapshot;
 use crate::storage::kv::layout::KvMetadata;
-use crate::storage::root::TREES;
+use crate::storage::store::root::TREES;
 use crate::types::{ClusterId, FIRST_LEVEL, LogId, NEWEST_LEVEL, Revision};
 
 const MAGIC: [u8; 8] = *b"CONUREBK";
 
-/// The version of a backup of the first level; one of a higher level has as many more.
+/// Backup version for a state at the first protocol level. Each higher level adds one.
 pub const FIRST_VERSION: u8 = 1;
 pub const NEWEST_VERSION: u8 = FIRST_VERSION + (NEWEST_LEVEL - FIRST_LEVEL) as u8;
 
 const HEADER_BYTES: usize = 64;
-const FRAME_BYTES: usize = 4 + 4;
+const FRAME_HEADER_BYTES: usize = 4 + 4;
 
-/// Longest piece that is taken: what a message between nodes may have, and pieces are such messages.
-const MAX_PIECE_BYTES: usize = MAX_ENCODED_BYTES;
+/// Maximum size of a chunk: that of a message between nodes, since chunks are also sent as messages.
+const MAX_CHUNK_BYTES: usize = MAX_ENCODED_BYTES;
 
-/// How many bytes of a file that is no backup are told.
-const FOREIGN_BYTES: usize = 8;
+/// The number of leading bytes that the error message shows if a file is not a backup.
+const PREVIEW_BYTES: usize = 8;
 
-/// What a backup says of itself.
+/// The header of a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct About {
-    /// The cluster that it was taken of.
+pub struct BackupHeader {
+    /// The cluster that was backed up.
     pub cluster_id: ClusterId,
     pub revision: Revision,
-    /// The last log entry whose effect it holds.
+    /// The last log entry applied to the state.
     pub applied: LogId,
-    /// When it was taken, by the clock of the node that was asked.
+    /// The time of the backup, by the clock of the node that served it.
     pub taken_at_ms: u64,
 }
+#[doc(hidden)]
+pub use self::BackupHeader as About;
 
-/// Why bytes are no backup.
+/// An error while reading a backup.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    #[error("cannot read it at byte {offset}: {source}")]
+    #[error("cannot read the backup at byte {offset}: {source}")]
     Read { offset: u64, source: io::Error },
-    #[error("it is a snapshot of etcd: `conure-db restore --from-etcd` takes it")]
+    #[error(
+        "the file is an etcd snapshot, not a ConureDB backup; import it with `conure-db restore --from-etcd`"
+    )]
     OfEtcd,
-    #[error("it is no backup of ConureDB: it begins with {found}")]
+    #[error("not a ConureDB backup: the file begins with {found}")]
     Foreign { found: String },
     #[error(
-        "it has format version {found}, this release reads {FIRST_VERSION} to {NEWEST_VERSION}"
+        "unsupported backup format version {found}; this release reads versions {FIRST_VERSION} to {NEWEST_VERSION}"
     )]
     Version { found: u8 },
-    #[error("it is damaged at byte {offset}: {what}; take another copy of it")]
+    #[error("backup is corrupt at byte {offset}: {what}; use another copy")]
     Damaged { offset: u64, what: String },
-    #[error("it ends at byte {offset}, before its end: it broke off when it was taken or copied")]
+    #[error("backup is truncated at byte {offset}; copy it again or take a new one")]
     Truncated { offset: u64 },
-    #[error("something follows it from byte {offset} on, where it should end")]
+    #[error("unexpected data after the end of the backup, at byte {offset}")]
     Trailing { offset: u64 },
-    /// It is whole, and what it is to become cannot be written.
+    /// The backup is intact, but writing the restored store failed.
     #[error(transparent)]
     Storage(StorageError),
 }
 
-impl About {
-    /// Reference of the fields: docs/FORMAT.md, "backup".
+impl BackupHeader {
+    /// Encodes the header. See "backup" in docs/FORMAT.md for the fields.
     fn encode(&self, version: u8) -> [u8; HEADER_BYTES] {
         let mut header = [0; HEADER_BYTES];
         let mut out = &mut header[..];
@@ -94,21 +98,21 @@ impl About {
         header
     }
 
-    fn decode(header: &[u8; HEADER_BYTES]) -> Result<About, BackupError> {
-        let damaged = |what: &str| BackupError::Damaged { offset: 0, what: what.to_owned() };
+    fn decode(header: &[u8; HEADER_BYTES]) -> Result<BackupHeader, BackupError> {
+        let corrupt = |what: &str| BackupError::Damaged { offset: 0, what: what.to_owned() };
         if header[..8] != MAGIC {
-            return Err(foreign(header));
+            return Err(wrong_format_error(header));
         }
-        let (summed, mut crc) = header.split_at(HEADER_BYTES - 4);
-        // The version is looked at first: another one may have its checksum elsewhere.
+        let (checksummed, mut crc) = header.split_at(HEADER_BYTES - 4);
+        // Check the version first: another version may store its checksum elsewhere.
         if !(FIRST_VERSION..=NEWEST_VERSION).contains(&header[8]) {
             return Err(BackupError::Version { found: header[8] });
         }
-        if crc32fast::hash(summed) != crc.get_u32_le() {
-            return Err(damaged("the checksum of its header does not match"));
+        if crc32fast::hash(checksummed) != crc.get_u32_le() {
+            return Err(corrupt("header checksum mismatch"));
         }
-        let mut fields = &summed[12..];
-        Ok(About {
+        let mut fields = &checksummed[12..];
+        Ok(BackupHeader {
             cluster_id: ClusterId(fields.get_u128_le()),
             revision: fields.get_u64_le(),
             applied: LogId { term: fields.get_u64_le(), index: fields.get_u64_le() },
@@ -117,212 +121,242 @@ impl About {
     }
 }
 
-/// Whether this begins as a backup does.
-pub(super) fn is_one(from: impl Read) -> io::Result<bool> {
-    let mut begin = Vec::new();
-    from.take(MAGIC.len() as u64).read_to_end(&mut begin)?;
-    Ok(begin == MAGIC)
+/// Returns whether the input starts with the magic number of a backup.
+pub(super) fn is_backup(input: impl Read) -> io::Result<bool> {
+    let mut magic = Vec::new();
+    input.take(MAGIC.len() as u64).read_to_end(&mut magic)?;
+    Ok(magic == MAGIC)
 }
 
-fn foreign(bytes: &[u8]) -> BackupError {
-    if bolt::is_begun_by(bytes) {
+fn wrong_format_error(bytes: &[u8]) -> BackupError {
+    if bolt::has_magic(bytes) {
         return BackupError::OfEtcd;
     }
-    let shown = &bytes[..bytes.len().min(FOREIGN_BYTES)];
-    BackupError::Foreign { found: format!("\"{}\"", shown.escape_ascii()) }
+    let preview = &bytes[..bytes.len().min(PREVIEW_BYTES)];
+    BackupError::Foreign { found: format!("\"{}\"", preview.escape_ascii()) }
 }
 
-fn checksum(number: u64, piece: &[u8]) -> u32 {
+fn checksum(number: u64, chunk: &[u8]) -> u32 {
     let mut crc = crc32fast::Hasher::new();
     crc.update(&number.to_le_bytes());
-    crc.update(piece);
+    crc.update(chunk);
     crc.finalize()
 }
 
-/// Makes a backup of a pinned state, chunk by chunk.
+/// Produces a backup of a pinned state incrementally.
 pub struct Backup {
-    about: About,
+    backup_header: BackupHeader,
     export: Export,
-    header: Option<Bytes>,
-    /// The piece whose frame was begun.
-    piece: Option<Bytes>,
-    number: u64,
+    encoded_header: Option<Bytes>,
+    /// The snapshot chunk whose frame header was just returned.
+    chunk: Option<Bytes>,
+    next_frame_number: u64,
 }
 
 impl Backup {
-    /// A backup of this state, if it holds anything at all of a log.
+    /// Starts a backup of this state. Returns `None` if the state has not applied any log entry.
     pub fn new(state: KvSnapshot, cluster_id: ClusterId, taken_at_ms: u64) -> Option<Backup> {
         let (applied, revision) = (state.applied()?, state.revision());
-        let about = About { cluster_id, revision, applied, taken_at_ms };
-        let header = Some(Bytes::copy_from_slice(&about.encode(FIRST_VERSION + raised(&state))));
-        Some(Backup { about, export: Export::new(state), header, piece: None, number: 0 })
+        let about = BackupHeader { cluster_id, revision, applied, taken_at_ms };
+        let header =
+            Some(Bytes::copy_from_slice(&about.encode(FIRST_VERSION + levels_above_first(&state))));
+        Some(Backup {
+            backup_header: about,
+            export: Export::new(state),
+            encoded_header: header,
+            chunk: None,
+            next_frame_number: 0,
+        })
     }
 
-    pub fn about(&self) -> &About {
-        &self.about
+    /// Returns the header of the backup.
+    pub fn about(&self) -> &BackupHeader {
+        &self.backup_header
     }
 
-    /// The bytes that come next, never none of them; `None` at the end.
+    /// Returns the next part of the file (its header, a frame header or a snapshot chunk), or `None` at the end. A part
+    /// is never empty.
     pub fn next_chunk(&mut self) -> Result<Option<Bytes>, StorageError> {
-        if let Some(begun) = self.header.take().or_else(|| self.piece.take()) {
-            return Ok(Some(begun));
+        if let Some(pending) = self.encoded_header.take().or_else(|| self.chunk.take()) {
+            return Ok(Some(pending));
         }
-        let Some(piece) = self.export.next_piece()? else { return Ok(None) };
-        let mut frame = Vec::with_capacity(FRAME_BYTES);
-        frame.put_u32_le(piece.len() as u32);
-        frame.put_u32_le(checksum(self.number, &piece));
-        self.piece = Some(piece.into());
-        self.number += 1;
+        let Some(chunk) = self.export.next_chunk()? else { return Ok(None) };
+        let mut frame = Vec::with_capacity(FRAME_HEADER_BYTES);
+        frame.put_u32_le(chunk.len() as u32);
+        frame.put_u32_le(checksum(self.next_frame_number, &chunk));
+        self.chunk = Some(chunk.into());
+        self.next_frame_number += 1;
         Ok(Some(frame.into()))
     }
 }
 
-/// Reads a backup, and checks everything that it reads.
+/// Reads a backup and verifies everything that it reads.
 pub struct BackupReader<R> {
-    from: R,
-    about: About,
+    input: R,
+    backup_header: BackupHeader,
     /// Bytes read so far.
     offset: u64,
-    number: u64,
-    has_ended: bool,
+    next_frame_number: u64,
+    has_read_last: bool,
 }
 
 impl<R: Read> BackupReader<R> {
     /// Reads the header.
-    pub fn open(mut from: R) -> Result<BackupReader<R>, BackupError> {
+    pub fn open(mut input: R) -> Result<BackupReader<R>, BackupError> {
         let mut header = Vec::with_capacity(HEADER_BYTES);
-        take(&mut from, HEADER_BYTES, &mut header, 0)?;
-        let Some(whole) = header.first_chunk() else {
+        read_up_to(&mut input, HEADER_BYTES, &mut header, 0)?;
+        let Some(header_bytes) = header.first_chunk() else {
             return match header.starts_with(&MAGIC) || MAGIC.starts_with(&header) {
                 true => Err(BackupError::Truncated { offset: header.len() as u64 }),
-                false => Err(foreign(&header)),
+                false => Err(wrong_format_error(&header)),
             };
         };
-        let about = About::decode(whole)?;
+        let about = BackupHeader::decode(header_bytes)?;
         let offset = HEADER_BYTES as u64;
-        Ok(BackupReader { from, about, offset, number: 0, has_ended: false })
+        Ok(BackupReader {
+            input,
+            backup_header: about,
+            offset,
+            next_frame_number: 0,
+            has_read_last: false,
+        })
     }
 
-    pub fn about(&self) -> &About {
-        &self.about
+    /// Returns the header of the backup.
+    pub fn about(&self) -> &BackupHeader {
+        &self.backup_header
     }
 
-    /// The next piece; `None` at the end, where nothing may follow.
-    fn next_piece(&mut self) -> Result<Option<Bytes>, BackupError> {
-        let mut frame = Vec::with_capacity(FRAME_BYTES);
-        let begin = self.offset;
-        self.take(FRAME_BYTES, &mut frame)?;
-        if self.has_ended {
+    /// Returns the next chunk, or `None` after the last one. Trailing data is an error.
+    fn next_chunk(&mut self) -> Result<Option<Bytes>, BackupError> {
+        let mut frame = Vec::with_capacity(FRAME_HEADER_BYTES);
+        let frame_offset = self.offset;
+        self.read_up_to(FRAME_HEADER_BYTES, &mut frame)?;
+        if self.has_read_last {
             return match frame.is_empty() {
                 true => Ok(None),
-                false => Err(BackupError::Trailing { offset: begin }),
+                false => Err(BackupError::Trailing { offset: frame_offset }),
             };
         }
-        let Some(mut head) = frame.first_chunk::<FRAME_BYTES>().map(|head| &head[..]) else {
+        let Some(mut frame_header) =
+            frame.first_chunk::<FRAME_HEADER_BYTES>().map(|frame_header| &frame_header[..])
+        else {
             return Err(BackupError::Truncated { offset: self.offset });
         };
-        let (len, crc) = (head.get_u32_le() as usize, head.get_u32_le());
-        if len == 0 || len > MAX_PIECE_BYTES {
-            let what = format!("a piece of {len} bytes, where it has 1 to {MAX_PIECE_BYTES}");
-            return Err(BackupError::Damaged { offset: begin, what });
+        let (len, crc) = (frame_header.get_u32_le() as usize, frame_header.get_u32_le());
+        if len == 0 || len > MAX_CHUNK_BYTES {
+            let what = format!("invalid chunk length {len} (must be 1 to {MAX_CHUNK_BYTES} bytes)");
+            return Err(BackupError::Damaged { offset: frame_offset, what });
         }
-        // It grows with what really comes: the length is not known to be right yet.
-        let mut piece = Vec::new();
-        self.take(len, &mut piece)?;
-        if piece.len() < len {
+        // Grow the buffer as data arrives: the length has not been verified yet.
+        let mut chunk = Vec::new();
+        self.read_up_to(len, &mut chunk)?;
+        if chunk.len() < len {
             return Err(BackupError::Truncated { offset: self.offset });
         }
-        if checksum(self.number, &piece) != crc {
-            let what = format!("the checksum of the {len} bytes behind does not match");
-            return Err(BackupError::Damaged { offset: begin, what });
+        if checksum(self.next_frame_number, &chunk) != crc {
+            let what = format!("checksum mismatch in a chunk of {len} bytes");
+            return Err(BackupError::Damaged { offset: frame_offset, what });
         }
-        self.number += 1;
-        self.has_ended = piece[0] == TAIL;
-        Ok(Some(piece.into()))
+        self.next_frame_number += 1;
+        self.has_read_last = chunk[0] == TRAILER;
+        Ok(Some(chunk.into()))
     }
 
-    /// Reads so many bytes, or as many as there are.
-    fn take(&mut self, len: usize, into: &mut Vec<u8>) -> Result<(), BackupError> {
-        self.offset += take(&mut self.from, len, into, self.offset)?;
+    /// Reads `len` bytes, or fewer if the input ends.
+    fn read_up_to(&mut self, len: usize, buffer: &mut Vec<u8>) -> Result<(), BackupError> {
+        self.offset += read_up_to(&mut self.input, len, buffer, self.offset)?;
         Ok(())
     }
 
-    /// Hands on each piece with its number, and says at the end whether all of them make what the header tells.
-    pub fn each_piece(
+    /// Passes each chunk with its number to `on_chunk`, and checks that the last chunk matches the header.
+    pub fn for_each_chunk(
         &mut self,
-        mut each: impl FnMut(u64, Bytes) -> Result<(), ImportError>,
+        mut on_chunk: impl FnMut(u64, Bytes) -> Result<(), ImportError>,
     ) -> Result<(), BackupError> {
         loop {
-            let (begin, number) = (self.offset, self.number);
-            let Some(piece) = self.next_piece()? else { return Ok(()) };
-            if self.has_ended {
-                self.check_agreed(&piece, begin)?;
+            let (frame_offset, number) = (self.offset, self.next_frame_number);
+            let Some(chunk) = self.next_chunk()? else { return Ok(()) };
+            if self.has_read_last {
+                self.check_trailer(&chunk, frame_offset)?;
             }
-            each(number, piece).map_err(|error| match error {
+            on_chunk(number, chunk).map_err(|error| match error {
                 ImportError::Storage(error) => BackupError::Storage(error),
-                error => BackupError::Damaged { offset: begin, what: error.to_string() },
+                error => BackupError::Damaged { offset: frame_offset, what: error.to_string() },
             })?;
         }
     }
 
-    /// The metadata of the last piece is what the header says.
-    fn check_agreed(&self, tail: &[u8], offset: u64) -> Result<(), BackupError> {
-        let metadata = tail.get(1 + 8..).and_then(|metadata| metadata.first_chunk());
+    #[doc(hidden)]
+    pub fn each_piece(
+        &mut self,
+        on_chunk: impl FnMut(u64, Bytes) -> Result<(), ImportError>,
+    ) -> Result<(), BackupError> {
+        self.for_each_chunk(on_chunk)
+    }
+
+    /// Checks that the metadata in the last chunk matches the header.
+    fn check_trailer(&self, trailer: &[u8], offset: u64) -> Result<(), BackupError> {
+        let metadata = trailer.get(1 + 8..).and_then(|metadata| metadata.first_chunk());
         let metadata = metadata.map(KvMetadata::decode);
-        let About { revision, applied, .. } = self.about;
+        let BackupHeader { revision, applied, .. } = self.backup_header;
         match metadata.is_some_and(|it| it.revision == revision && it.applied == Some(applied)) {
             true => Ok(()),
             false => {
-                let what = "its end is of another state than its header".to_owned();
+                let what = "the metadata in the last chunk does not match the header".to_owned();
                 Err(BackupError::Damaged { offset, what })
             }
         }
     }
 }
 
-fn take(
-    from: &mut impl Read,
+fn read_up_to(
+    input: &mut impl Read,
     len: usize,
-    into: &mut Vec<u8>,
+    buffer: &mut Vec<u8>,
     offset: u64,
 ) -> Result<u64, BackupError> {
-    let read = from.by_ref().take(len as u64).read_to_end(into);
-    let failed = |source| BackupError::Read { offset: offset + into.len() as u64, source };
-    read.map(|len| len as u64).map_err(failed)
+    let read = input.by_ref().take(len as u64).read_to_end(buffer);
+    let read_error = |source| BackupError::Read { offset: offset + buffer.len() as u64, source };
+    read.map(|len| len as u64).map_err(read_error)
 }
 
-/// What a backup holds, all of which was read.
+/// A summary of a backup that was read to its end.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Contents {
-    pub about: About,
+    /// The header of the backup.
+    pub about: BackupHeader,
+    /// The size of the file.
     pub bytes: u64,
+    /// The number of chunks.
     pub pieces: u64,
-    /// Entries of each tree, by its number.
+    /// Number of entries in each tree, indexed by tree number.
     pub trees: [u64; TREES],
 }
 
 impl Contents {
-    /// Entries of all trees.
+    /// Returns the total number of entries in all trees.
     pub fn records(&self) -> u64 {
         self.trees.iter().sum()
     }
 
-    /// The entries of a tree.
+    /// Returns the number of entries in a tree.
     pub fn entries(&self, tree: TreeId) -> u64 {
         self.trees[tree.index()]
     }
 }
 
-/// Reads all of a backup and checks it.
-pub fn verify(from: impl Read) -> Result<Contents, BackupError> {
-    let mut reader = BackupReader::open(from)?;
-    let (mut pieces, mut trees) = (Pieces::default(), [0; TREES]);
-    reader.each_piece(|_, piece| {
-        pieces.take(&piece, |record| {
+/// Reads and verifies a whole backup.
+pub fn verify(input: impl Read) -> Result<Contents, BackupError> {
+    let mut reader = BackupReader::open(input)?;
+    let (mut validator, mut trees) = (StreamValidator::default(), [0; TREES]);
+    reader.for_each_chunk(|_, chunk| {
+        validator.accept(&chunk, |record| {
             trees[record.tree.index()] += 1;
             Ok(())
         })
     })?;
-    let BackupReader { about, offset: bytes, number: pieces, .. } = reader;
+    let BackupReader { backup_header: about, offset: bytes, next_frame_number: pieces, .. } =
+        reader;
     Ok(Contents { about, bytes, pieces, trees })
 }

@@ -1,14 +1,15 @@
-//! A store made of the pieces of a snapshot.
+//! Builds a store from the chunks of a snapshot.
 //!
-//! Each piece is a commit of a store in the making (`making`). The result is compact, since keys come in order.
+//! Each chunk is one commit to a store under construction ([`StagingStore`]). The result is compact, since keys arrive in
+//! order.
 
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 
-use super::making::Making;
 use super::revisions::first_revision;
-use super::{ImportError, Pieces, Record};
+use super::staging::StagingStore;
+use super::{ImportError, Record, StreamValidator};
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::TreeId;
 use crate::storage::disk::Disk;
@@ -18,86 +19,99 @@ use crate::storage::kv::{self, AppliedState, Kv, KvSnapshot};
 use crate::storage::store::StoreOptions;
 use crate::types::{LogId, Revision};
 
-/// Builds a store from pieces. Dropping it gives up and removes its file.
+/// A snapshot import in progress. Dropping it aborts the import and removes its file.
 pub struct Import {
-    making: Making,
-    pieces: Pieces,
-    /// Whether only the present is taken over.
-    leaves_the_past: bool,
+    staging: StagingStore,
+    validator: StreamValidator,
+    /// Whether to skip the history and import only the current state.
+    skips_history: bool,
 }
 
 impl Import {
-    /// Whether what came is of an eventually consistent store.
+    /// Returns whether the imported state is that of an eventually consistent store.
     pub fn is_eventual(&self) -> Result<bool, StorageError> {
-        Ok(KvSnapshot::new(self.making.store.snapshot()).replica()?.is_some())
+        Ok(KvSnapshot::new(self.staging.store.snapshot()).replica()?.is_some())
     }
 
-    /// Begins a transfer; `number` names its file.
+    /// Begins an import; `number` is part of the name of its temporary file.
     pub fn begin(kv: &Kv, number: u64) -> Result<Import, StorageError> {
-        Import::on(kv.disk(), kv.options().clone(), number)
+        Import::new(kv.disk(), kv.options().clone(), number)
     }
 
-    /// Begins the store of a new life, for a directory that no [`Kv`] is open in. [`Import::begin_anew`] ends it.
-    pub(super) fn of_new_life(
+    /// Begins an import without history, for a restore into a directory in which no [`Kv`] is open. Call
+    /// [`Import::start_new_log`] after the last chunk.
+    pub(super) fn for_restore(
         disk: &Arc<dyn Disk>,
         options: StoreOptions,
     ) -> Result<Import, StorageError> {
-        let mut import = Import::on(disk, options, 0)?;
-        import.leaves_the_past = true;
+        let mut import = Import::new(disk, options, 0)?;
+        import.skips_history = true;
         Ok(import)
     }
 
-    fn on(
+    fn new(
         disk: &Arc<dyn Disk>,
         options: StoreOptions,
         number: u64,
     ) -> Result<Import, StorageError> {
-        let making = Making::begin(disk, options, number)?;
-        Ok(Import { making, pieces: Pieces::default(), leaves_the_past: false })
+        let staging = StagingStore::begin(disk, options, number)?;
+        Ok(Import { staging, validator: StreamValidator::default(), skips_history: false })
     }
 
-    /// Whether this piece was the last one taken.
+    /// Returns whether `sequence` is the number of the most recently accepted chunk.
+    pub fn is_last_accepted(&self, sequence: u64) -> bool {
+        sequence + 1 == self.validator.sequence
+    }
+
+    #[doc(hidden)]
     pub fn has_just_taken(&self, sequence: u64) -> bool {
-        sequence + 1 == self.pieces.sequence
+        self.is_last_accepted(sequence)
     }
 
-    /// Takes the next piece.
-    pub fn take_piece(&mut self, sequence: u64, piece: Bytes) -> Result<(), ImportError> {
-        if sequence != self.pieces.sequence {
+    /// Applies the next chunk.
+    pub fn apply_chunk(&mut self, sequence: u64, chunk: Bytes) -> Result<(), ImportError> {
+        if sequence != self.validator.sequence {
             return Err(ImportError::OutOfOrder {
-                expected: self.pieces.sequence,
+                expected: self.validator.sequence,
                 found: sequence,
             });
         }
-        let mut txn = self.making.store.begin();
-        let leaves_the_past = self.leaves_the_past;
-        self.pieces.take(&piece, |record| {
+        let mut txn = self.staging.store.begin();
+        let skips_history = self.skips_history;
+        self.validator.accept(&chunk, |record| {
             let Record { tree, key, head, body } = record;
-            if is_left_out(tree) || leaves_the_past && kv::is_past(tree, key, head.chain(body))? {
+            if is_omitted_by_planted_bug(tree)
+                || skips_history && kv::is_history_entry(tree, key, head.chain(body))?
+            {
                 return Ok(());
             }
             txn.put_parts(tree, key, head, body).map(drop)
         })?;
-        if let Some(metadata) = self.pieces.metadata {
+        if let Some(metadata) = self.validator.metadata {
             KvMetadata::decode(&metadata).put(&mut txn);
         }
         txn.commit()?;
-        self.making.bound_memory()?;
+        self.staging.checkpoint_if_needed()?;
         Ok(())
     }
 
-    /// Makes the received state the beginning of a log of its own: what was applied has its effect and no place any
-    /// more, and the first entry of the new log is thought to be this membership. Its revisions, too, begin anew
-    /// (`super::anew`). Returns the first.
-    pub(super) fn begin_anew(
+    #[doc(hidden)]
+    pub fn take_piece(&mut self, sequence: u64, chunk: Bytes) -> Result<(), ImportError> {
+        self.apply_chunk(sequence, chunk)
+    }
+
+    /// Makes the imported state the start of a new log. Applied entries keep their effect but lose their log position,
+    /// and `membership` is treated as the first entry of the new log. Revisions also restart (`super::revisions`).
+    /// Returns the first revision.
+    pub(super) fn start_new_log(
         &mut self,
         membership: &[u8],
         now_ms: u64,
     ) -> Result<Revision, StorageError> {
-        KvSnapshot::new(self.making.store.snapshot()).check()?;
-        let mut txn = self.making.store.begin();
+        KvSnapshot::new(self.staging.store.snapshot()).check()?;
+        let mut txn = self.staging.store.begin();
         let mut metadata = KvMetadata::decode(txn.metadata());
-        // Behind all indexes that the state holds; before every term that will be.
+        // The index is above all indexes in the state, and the term is below all future terms.
         let id = LogId { term: 0, index: metadata.applied.map_or(0, |last| last.index + 1) };
         metadata.applied = Some(id);
         metadata.revision = first_revision(metadata.revision, now_ms);
@@ -110,31 +124,31 @@ impl Import {
         Ok(metadata.revision)
     }
 
-    /// Makes the received state durable and says what it holds of the log.
+    /// Makes the imported state durable, and returns its last applied entry and membership.
     pub fn finish(&mut self) -> Result<AppliedState, ImportError> {
-        if self.pieces.metadata.is_none() {
+        if self.validator.metadata.is_none() {
             return Err(ImportError::Unfinished);
         }
-        let state = KvSnapshot::new(self.making.store.snapshot());
+        let state = KvSnapshot::new(self.staging.store.snapshot());
         state.check()?;
-        self.making.checkpoint()?;
+        self.staging.checkpoint()?;
         Ok(state.applied_state()?)
     }
 
-    /// Puts the received state where there is none.
-    pub(super) fn place(self) -> Result<(), StorageError> {
-        self.making.place()
+    /// Renames the imported store into place, in a directory that has no store.
+    pub(super) fn move_into_place(self) -> Result<(), StorageError> {
+        self.staging.move_into_place()
     }
 
-    /// Puts the received state in place of the present one.
+    /// Replaces the current store with the imported one.
     pub fn install(self, kv: &mut Kv) -> Result<(), StorageError> {
-        self.place()?;
+        self.move_into_place()?;
         kv.reopen()
     }
 }
 
-/// Whether a planted bug leaves a tree out of what is installed.
-fn is_left_out(tree: TreeId) -> bool {
+/// Returns whether a planted bug omits this tree from the installed snapshot.
+fn is_omitted_by_planted_bug(tree: TreeId) -> bool {
     planted(PlantedBug::SnapshotWithoutMembership) && tree == kv::SYSTEM
-        || planted(PlantedBug::SessionsNotInSnapshot) && kv::is_of_sessions(tree)
+        || planted(PlantedBug::SessionsNotInSnapshot) && kv::is_session_tree(tree)
 }

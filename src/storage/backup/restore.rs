@@ -1,23 +1,23 @@
-//! A data directory made of a backup, for a cluster that begins with it.
+//! Restores a backup into the data directory of a new cluster.
 //!
-//! The directory gets an identity of its own and a store with the present that the backup holds: records, their revisions
-//! and deadlines, sessions. What it does not keep is
+//! The directory gets a new identity and a store with the current state from the backup: records, their revisions and
+//! deadlines, and sessions. It does not keep:
 //!
-//! * the past: revisions begin anew, far above all that clients may remember (`anew`);
-//! * the log that led there, and who belonged to the cluster: the new one has one member, this node, and its log begins
-//!   behind the last index that the state holds. So a node that joins it later gets a snapshot, as it has to: no log
-//!   tells what the backup held.
+//! * The history. Revisions restart far above any that clients may remember (`revisions`).
+//! * The log and the membership. The new cluster has this node as its only member, and its log starts after the last
+//!   index in the state. A node that joins later therefore gets a snapshot, as it must: no log contains the data of the
+//!   backup.
 //!
-//! Sessions stay, since a client may still repeat a write of before: it gets the outcome that is in the state, and a
-//! write that came after the backup is done again. Deadlines stay as they are, so what would have expired meanwhile
-//! does so at once.
+//! Sessions are kept because a client may still retry an earlier write. It gets the outcome recorded in the state, or,
+//! if the write came after the backup, the write is executed again. A key whose TTL has run out in the meantime expires
+//! immediately; a lease keeps its remaining time.
 //!
 //! # Order of writes
 //!
 //! ```text
-//! identity says "restoring"   no node starts here; the next restore begins by removing what this one left
-//! the store, whole, synced and named
-//! identity says "founder"     the directory is one of a node like others
+//! 1. identity "restoring"   a node refuses to start; the next restore first removes what this one left
+//! 2. the store              complete, synced and renamed into place
+//! 3. identity "founder"     the directory is now an ordinary data directory
 //! ```
 
 use std::io::{self, Read};
@@ -26,7 +26,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::etcd::EtcdError;
-use super::file::{About, BackupError, BackupReader};
+use super::file::{BackupError, BackupHeader, BackupReader};
 use super::{Import, ImportError};
 use crate::storage::disk::Disk;
 use crate::storage::error::StorageError;
@@ -34,40 +34,40 @@ use crate::storage::identity::{self, Identity, IdentityError, Standing};
 use crate::storage::store::StoreOptions;
 use crate::types::{ClusterId, NodeId, Revision};
 
-/// Who the restored directory shall be.
+/// The identity of the restored node.
 #[derive(Debug, Clone)]
 pub struct NewNode {
     pub name: String,
     pub node_id: NodeId,
     pub cluster_id: ClusterId,
-    /// The membership entry that has this node alone; opaque here.
+    /// The encoded membership entry with this node as the only member. Opaque here.
     pub membership: Bytes,
-    /// The time, by which its revisions are told from those of other stores that the same backup is restored to.
+    /// The current time, which separates this store's revisions from those of other restores of the same backup.
     pub now_ms: u64,
 }
 
-/// What was restored.
+/// The result of a restore.
 #[derive(Debug, Clone, Copy)]
 pub struct Restored {
-    /// The backup.
-    pub about: About,
-    /// The revision that the new store begins with. None before it is read any more.
+    /// The header of the backup.
+    pub about: BackupHeader,
+    /// The first revision of the new store. Earlier revisions can no longer be read.
     pub revision: Revision,
-    /// Whether the backup is of a KVS node, which the directory then is too.
+    /// Whether the backup is of an eventually consistent (KVS) node, in which case the restored node is one too.
     pub is_eventual: bool,
 }
 
-/// Why a backup was not restored.
+/// An error while restoring a backup.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
     #[error(
-        "{directory} is not empty, it holds {found}: a backup is restored into an empty directory, so that nothing \
-         is lost; move what is there away, or name another directory"
+        "{directory} is not empty (it contains {found}); to prevent data loss, a backup can only be restored \
+         into an empty directory. Move the contents away, or choose another directory"
     )]
     NotEmpty { directory: String, found: String },
-    #[error("the backup cannot be restored: {0}")]
+    #[error("cannot restore the backup: {0}")]
     Backup(#[from] BackupError),
-    #[error("the snapshot of etcd cannot be taken over: {0}")]
+    #[error("cannot import the etcd snapshot: {0}")]
     Etcd(#[from] EtcdError),
     #[error(transparent)]
     Identity(#[from] IdentityError),
@@ -77,23 +77,24 @@ pub enum RestoreError {
     Directory { directory: String, source: io::Error },
 }
 
-/// Restores a backup into an empty directory. After an error the directory is as empty as it was.
+/// Restores a backup into an empty directory. After an error the directory is empty again.
 pub fn restore(
     disk: &Arc<dyn Disk>,
     options: StoreOptions,
     node: &NewNode,
     backup: impl Read,
 ) -> Result<Restored, RestoreError> {
-    claim(disk)?;
+    prepare_directory(disk)?;
     let mut reader = BackupReader::open(backup).map_err(RestoreError::Backup)?;
-    settle(disk, node, || {
+    initialize_directory(disk, node, || {
         let (revision, is_eventual) = build(disk, options, node, &mut reader)?;
         Ok((Restored { about: *reader.about(), revision, is_eventual }, is_eventual))
     })
 }
 
-/// Makes a directory that was claimed one of this node. `build` makes its store, and says whether that is eventually consistent.
-pub(super) fn settle<T>(
+/// Turns a directory that [`prepare_directory`] has emptied into the data directory of `node`. `build` creates the store and also
+/// returns whether it is eventually consistent.
+pub(super) fn initialize_directory<T>(
     disk: &Arc<dyn Disk>,
     node: &NewNode,
     build: impl FnOnce() -> Result<(T, bool), RestoreError>,
@@ -105,55 +106,58 @@ pub(super) fn settle<T>(
         standing: Standing::Restoring,
         is_eventual: false,
     };
-    let made = identity.store(disk).map_err(RestoreError::Identity).and_then(|()| {
-        let (made, is_eventual) = build()?;
+    let result = identity.store(disk).map_err(RestoreError::Identity).and_then(|()| {
+        let (built, is_eventual) = build()?;
         identity.is_eventual = is_eventual;
         identity.standing = Standing::Founder;
         identity.store(disk)?;
-        Ok(made)
+        Ok(built)
     });
-    if made.is_err() {
-        // If that fails as well, the identity still says what the directory is.
+    if result.is_err() {
+        // If the cleanup fails too, the identity file remains and tells the next restore what the directory holds.
         let _ = clear(disk, |_| true);
     }
-    made
+    result
 }
 
-/// Sees to it that nothing is in the directory but what an unfinished restore left, and removes that.
-pub(super) fn claim(disk: &Arc<dyn Disk>) -> Result<(), RestoreError> {
-    let directory = |source| RestoreError::Directory { directory: disk.locate(""), source };
-    let names = disk.list().map_err(directory)?;
-    // An identity that was being written and has not got its name yet says nothing.
+/// Checks that the directory is empty or holds only the leftovers of an unfinished restore, and removes those.
+pub(super) fn prepare_directory(disk: &Arc<dyn Disk>) -> Result<(), RestoreError> {
+    let directory_error = |source| RestoreError::Directory { directory: disk.locate(""), source };
+    let names = disk.list().map_err(directory_error)?;
+    // Ignore an identity file that was being written and has not been renamed into place.
     let found = names.iter().find(|name| *name != identity::NEW_FILE);
     let Some(found) = found else { return Ok(()) };
-    let standing = Identity::load(disk).ok().flatten().map(|identity| identity.standing);
-    if standing != Some(Standing::Restoring) {
+    let status = Identity::load(disk).ok().flatten().map(|identity| identity.standing);
+    if status != Some(Standing::Restoring) {
         let (directory, found) = (disk.locate(""), found.clone());
         return Err(RestoreError::NotEmpty { directory, found });
     }
-    clear(disk, |name| name != identity::FILE).map_err(directory)
+    clear(disk, |name| name != identity::FILE).map_err(directory_error)
 }
 
-fn clear(disk: &Arc<dyn Disk>, goes: impl Fn(&str) -> bool) -> io::Result<()> {
-    // The identity last: as long as it is there, it says what the rest is.
-    let (last, first): (Vec<String>, Vec<String>) =
-        disk.list()?.into_iter().filter(|name| goes(name)).partition(|name| name == identity::FILE);
+fn clear(disk: &Arc<dyn Disk>, should_remove: impl Fn(&str) -> bool) -> io::Result<()> {
+    // Remove the identity file last: while it exists, it identifies the other files as leftovers.
+    let (last, first): (Vec<String>, Vec<String>) = disk
+        .list()?
+        .into_iter()
+        .filter(|name| should_remove(name))
+        .partition(|name| name == identity::FILE);
     first.iter().try_for_each(|name| disk.remove(name))?;
     disk.sync_dir()?;
     last.iter().try_for_each(|name| disk.remove(name))?;
     disk.sync_dir()
 }
 
-/// Makes the store; says with which revision it begins, and whether it is eventually consistent.
+/// Builds the store. Returns its first revision and whether it is eventually consistent.
 fn build(
     disk: &Arc<dyn Disk>,
     options: StoreOptions,
     node: &NewNode,
     reader: &mut BackupReader<impl Read>,
 ) -> Result<(Revision, bool), RestoreError> {
-    let mut import = Import::of_new_life(disk, options)?;
-    reader.each_piece(|number, piece| import.take_piece(number, piece))?;
-    let revision = import.begin_anew(&node.membership, node.now_ms)?;
+    let mut import = Import::for_restore(disk, options)?;
+    reader.for_each_chunk(|number, chunk| import.apply_chunk(number, chunk))?;
+    let revision = import.start_new_log(&node.membership, node.now_ms)?;
     import.finish().map_err(|error| match error {
         ImportError::Storage(error) => RestoreError::Storage(error),
         error => {
@@ -162,6 +166,6 @@ fn build(
         }
     })?;
     let is_eventual = import.is_eventual()?;
-    import.place()?;
+    import.move_into_place()?;
     Ok((revision, is_eventual))
 }

@@ -1,47 +1,48 @@
-//! Where the revisions of a restored store begin, and what of the backup is not taken over.
+//! The first revision of a restored store.
 //!
-//! People and programs remember revisions of the store that the backup is of, also those that came after the backup: as
-//! entity tags, cursors, positions of watches, fencing tokens. The restored store must never give one of them to another
-//! write. So it begins far above them, and all before its first revision counts as trimmed: who asks for one of these is
-//! told so. Records keep their revisions, since they are the very records that were written then.
+//! Users and programs remember revisions of the original store, including ones written after the backup, as entity
+//! tags, cursors, watch positions and fencing tokens. The restored store must never assign one of them to another
+//! write. It therefore starts far above them, and a request for an earlier revision fails as if that revision had been
+//! trimmed. Records keep their original revisions, which still identify the same writes.
 //!
-//! Two stores restored from one backup know nothing of each other. What sets them apart is the clock: the first
-//! revision counts [`REVISIONS_PER_MS`] since [`EPOCH_MS`], which is more than any store writes, so that none catches
-//! up with one that is restored later.
+//! Two stores restored from the same backup know nothing of each other, so the wall clock separates their revisions:
+//! the first revision is at least [`REVISIONS_PER_MS`] times the milliseconds since [`EPOCH_MS`]. No store writes that
+//! fast, so none catches up with a store that is restored later. The guarantee thus depends on the wall clock at the
+//! time of the restore:
 //!
 //! ```text
-//! clock         what holds
-//! right         no revision that was ever given out comes again, and later ones are greater
-//! behind        the same, for the cluster that the backup is of: it would have to write [`GAP`] revisions after the
-//!               backup. Two stores restored from one backup may share revisions if both clocks were behind
-//! far ahead     the same as behind; and a store that is restored later, by a right clock, begins lower
+//! clock       guarantee
+//! correct     no revision that was ever assigned is reused, and later ones are greater
+//! behind      the same with respect to the original cluster, unless it wrote `GAP` revisions after the
+//!             backup. Two stores restored from one backup may share revisions if both clocks were behind
+//! far ahead   as for "behind"; also, a store restored later with a correct clock starts lower
 //! ```
 
 use crate::planted_bugs::{PlantedBug, planted};
-use crate::storage::page::MAX_TXN as MAX_REVISION;
+use crate::storage::pages::page::MAX_TXN as MAX_REVISION;
 use crate::types::Revision;
 
-/// The beginning of 2026, milliseconds since 1970.
+/// The start of 2026, in milliseconds since the Unix epoch.
 const EPOCH_MS: u64 = 1_767_225_600_000;
 
-/// About as many as the state machine makes where nothing else is done (`apply100_nosync` in docs/BENCHMARKS.md); by way of
-/// clients, a quorum and its disks it is a fraction of that. Revisions have 48 bits, which last until 2061.
+/// About the peak write rate of the state machine alone (`apply100_nosync` in docs/BENCHMARKS.md). With clients, a
+/// quorum and disks the rate is a fraction of that. Revisions have 48 bits, which last until 2061.
 const REVISIONS_PER_MS: u64 = 250;
 
-/// What the cluster may have written since the backup was taken.
+/// Allowance for the revisions that the original cluster may have written since the backup.
 const GAP: u64 = 1_000_000_000_000;
 
-/// The revision with which a store begins that is restored now from a backup of revision `last`.
+/// Returns the first revision of a store that is restored at `now_ms` from a backup at revision `last`.
 pub(super) fn first_revision(last: Revision, now_ms: u64) -> Revision {
     if planted(PlantedBug::RestoreGoesOn) {
         return last;
     }
-    // Half of what is left at most, so that there is always room for another restore.
-    let beyond = last + GAP.min((MAX_REVISION - last) / 2);
+    // Skip at most half of the remaining revisions, so that another restore is always possible.
+    let by_gap = last + GAP.min((MAX_REVISION - last) / 2);
     let by_clock = now_ms.saturating_sub(EPOCH_MS).saturating_mul(REVISIONS_PER_MS);
     match by_clock < MAX_REVISION {
-        true => beyond.max(by_clock),
-        false => beyond,
+        true => by_gap.max(by_clock),
+        false => by_gap,
     }
 }
 
@@ -52,15 +53,15 @@ mod tests {
     const NOW_MS: u64 = EPOCH_MS + 30_000_000_000;
 
     #[test]
-    fn a_later_restore_begins_where_no_earlier_one_can_have_come() {
+    fn later_restore_starts_above_any_revision_of_an_earlier_one() {
         let first = first_revision(42, NOW_MS);
         let later = first_revision(42, NOW_MS + 60_000);
         assert!(later - first >= 200_000 * 60, "{first}, {later}");
-        assert!(later < 1 << 53, "a JavaScript number holds it");
+        assert!(later < 1 << 53, "the revision must fit into a JavaScript number");
     }
 
     #[test]
-    fn a_restored_store_is_far_beyond_its_backup_whatever_the_clock_says() {
+    fn first_revision_exceeds_the_backup_by_the_gap_for_any_clock() {
         for now_ms in [0, EPOCH_MS, NOW_MS, 4 * EPOCH_MS, u64::MAX] {
             for last in [0, 42, 1 << 40, first_revision(42, NOW_MS)] {
                 let first = first_revision(last, now_ms);
@@ -70,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn three_hundred_restores_one_from_the_other_leave_room_for_writes() {
+    fn repeated_restores_leave_revisions_for_writes() {
         let mut last = 0;
         for _ in 0..300 {
             last = first_revision(last, 0);

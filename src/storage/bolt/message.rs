@@ -1,4 +1,4 @@
-//! What etcd keeps in its buckets `key` and `lease`.
+//! The protobuf messages that etcd stores in its buckets `key` and `lease`.
 
 use bytes::Bytes;
 use prost::encoding::{WireType, decode_key, decode_varint};
@@ -6,7 +6,7 @@ use prost::{Message, length_delimiter_len};
 
 use crate::types::Record;
 
-/// A key as a revision left it. Of a deleted one the key alone is there.
+/// A key as of one revision. For a deletion only the key is set.
 #[derive(Clone, PartialEq, Message)]
 pub struct KeyValue {
     #[prost(bytes = "bytes", tag = "1")]
@@ -23,7 +23,7 @@ pub struct KeyValue {
     pub lease: i64,
 }
 
-/// A lease, with what it was granted for in seconds.
+/// A lease and its granted TTL in seconds.
 #[derive(Clone, PartialEq, Message)]
 pub struct Lease {
     #[prost(int64, tag = "1")]
@@ -33,7 +33,7 @@ pub struct Lease {
 }
 
 impl KeyValue {
-    /// A record as etcd has it, which knows no deadlines but those of leases.
+    /// Converts a record to etcd's form, which has no deadlines other than those of leases.
     pub fn of(key: Bytes, record: Record) -> KeyValue {
         KeyValue {
             key,
@@ -45,7 +45,7 @@ impl KeyValue {
         }
     }
 
-    /// The length of that, by the record without its value, and the value's length.
+    /// Returns the encoded size of a converted record, given the record without its value and the value's length.
     pub fn len_bytes(key: &[u8], record: &Record, value_bytes: usize) -> usize {
         let field_bytes = |len_bytes| match len_bytes {
             0 => 0,
@@ -59,8 +59,8 @@ impl KeyValue {
         KeyValue::decode(bytes).ok()
     }
 
-    pub fn write(&self, into: &mut Vec<u8>) {
-        self.encode_raw(into);
+    pub fn write(&self, buffer: &mut Vec<u8>) {
+        self.encode_raw(buffer);
     }
 }
 
@@ -74,35 +74,39 @@ impl Lease {
     }
 }
 
-/// Bytes before the key of a [`KeyValue`], at most.
-pub const KEY_AT_MOST: usize = 1 + 10;
+/// Maximum number of bytes before the key in an encoded [`KeyValue`].
+pub const MAX_KEY_OFFSET: usize = 1 + 10;
 
-/// How long the key of an encoded [`KeyValue`] is, and how many bytes come before it: the key is its first field. Needs the first
-/// [`KEY_AT_MOST`] bytes.
+/// Returns the offset and length of the key, the first field of an encoded [`KeyValue`]. Needs only the first
+/// [`MAX_KEY_OFFSET`] bytes.
 pub fn locate_key(mut encoded: &[u8]) -> Option<(u64, u64)> {
-    let all = encoded.len();
+    let total_len = encoded.len();
     let field = decode_key(&mut encoded).ok()?;
     let len = decode_varint(&mut encoded).ok()?;
-    (field == (1, WireType::LengthDelimited)).then_some(((all - encoded.len()) as u64, len))
+    (field == (1, WireType::LengthDelimited)).then_some(((total_len - encoded.len()) as u64, len))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::{End, LeaseId};
+    use crate::types::{Expiry, LeaseId};
 
     #[test]
-    fn the_length_of_a_record_is_known_without_its_value() {
-        let ends = [End::Never, End::At { ms: 7 }, End::WithLease(LeaseId::new(u64::MAX).unwrap())];
-        for (end, value_bytes) in ends.into_iter().zip([0, 127, 70_000]) {
+    fn record_length_is_computed_without_its_value() {
+        let expiries = [
+            Expiry::Never,
+            Expiry::At { ms: 7 },
+            Expiry::WithLease(LeaseId::new(u64::MAX).unwrap()),
+        ];
+        for (end, value_bytes) in expiries.into_iter().zip([0, 127, 70_000]) {
             let (create_revision, mod_revision) = (300, u64::MAX >> 20);
             let record =
                 Record { create_revision, mod_revision, version: 1, end, value: Bytes::new() };
-            let told = KeyValue::len_bytes(b"a key", &record, value_bytes);
+            let predicted = KeyValue::len_bytes(b"a key", &record, value_bytes);
             let whole = Record { value: vec![7; value_bytes].into(), ..record };
-            let mut made = Vec::new();
-            KeyValue::of("a key".into(), whole).write(&mut made);
-            assert_eq!(made.len(), told, "{value_bytes} bytes");
+            let mut encoded = Vec::new();
+            KeyValue::of("a key".into(), whole).write(&mut encoded);
+            assert_eq!(encoded.len(), predicted, "{value_bytes} bytes");
         }
     }
 }

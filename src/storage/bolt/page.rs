@@ -1,4 +1,4 @@
-//! What the pages of a bbolt file consist of.
+//! The page structures of a bbolt file.
 
 use zerocopy::little_endian::{U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
@@ -6,24 +6,24 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 pub const MAGIC: u32 = 0xED0C_DAED;
 pub const VERSION: u32 = 2;
 
-/// What a page is: flags of its header.
+/// Page types, stored in the flags of the header.
 pub const BRANCH: u16 = 0x01;
 pub const LEAF: u16 = 0x02;
 pub const META: u16 = 0x04;
 pub const FREE_LIST: u16 = 0x10;
 
-/// The flag of a leaf's element whose value is a bucket.
+/// Flags a leaf element whose value is a bucket.
 pub const IS_BUCKET: u32 = 0x01;
 
-/// What each page begins with.
+/// The header of every page.
 #[derive(Debug, Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
 #[repr(C)]
 pub struct Header {
     pub page: U64,
     pub flags: U16,
-    /// Elements of the page.
+    /// Number of elements in the page.
     pub count: U16,
-    /// Pages behind this one that belong to it.
+    /// Number of overflow pages that follow this one.
     pub overflow: U32,
 }
 
@@ -51,12 +51,12 @@ pub struct BranchElement {
 #[derive(Debug, Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
 #[repr(C)]
 pub struct Bucket {
-    /// 0 where the bucket's page follows in the same value.
+    /// The root page, or 0 for an inline bucket, whose page follows in the same value.
     pub root: U64,
     pub sequence: U64,
 }
 
-/// What follows the header of a meta page.
+/// The body of a meta page.
 #[derive(Debug, Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
 #[repr(C)]
 pub struct Meta {
@@ -65,26 +65,26 @@ pub struct Meta {
     pub page_bytes: U32,
     pub flags: U32,
     pub root: Bucket,
-    /// The page of the free list, or `u64::MAX` where none is written.
+    /// The page of the free list, or `u64::MAX` if none is stored.
     pub free_list: U64,
-    /// Pages of the file.
+    /// Number of pages in the file.
     pub pages: U64,
     pub transaction: U64,
-    /// Of all bytes before.
+    /// Checksum of all preceding fields.
     pub checksum: U64,
 }
 
 impl Meta {
-    /// What `checksum` has to be.
+    /// Computes the expected value of `checksum`.
     pub fn sum(&self) -> u64 {
         let bytes = self.as_bytes();
-        fnv(&bytes[..bytes.len() - size_of::<U64>()])
+        fnv1a(&bytes[..bytes.len() - size_of::<U64>()])
     }
 }
 
-/// FNV-1a with 64 bits.
-fn fnv(bytes: &[u8]) -> u64 {
-    let add = |sum: u64, byte: &u8| (sum ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01B3);
+/// Computes the 64-bit FNV-1a hash.
+fn fnv1a(bytes: &[u8]) -> u64 {
+    let add = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01B3);
     bytes.iter().fold(0xCBF2_9CE4_8422_2325, add)
 }
 
@@ -92,11 +92,11 @@ fn fnv(bytes: &[u8]) -> u64 {
 mod tests {
     use super::*;
 
-    /// By the test vectors of the algorithm.
+    /// Uses the published test vectors of FNV.
     #[test]
-    fn sums_are_those_of_fnv() {
-        assert_eq!(fnv(b""), 0xCBF2_9CE4_8422_2325);
-        assert_eq!(fnv(b"a"), 0xAF63_DC4C_8601_EC8C);
-        assert_eq!(fnv(b"foobar"), 0x8594_4171_F739_67E8);
+    fn fnv_matches_published_test_vectors() {
+        assert_eq!(fnv1a(b""), 0xCBF2_9CE4_8422_2325);
+        assert_eq!(fnv1a(b"a"), 0xAF63_DC4C_8601_EC8C);
+        assert_eq!(fnv1a(b"foobar"), 0x8594_4171_F739_67E8);
     }
 }

@@ -1,17 +1,17 @@
-//! Writes the file that an etcd of a pinned state would have, front to back.
+//! Streams a pinned state as the bbolt file that etcd would have for it.
 //!
 //! ```text
-//! page 0, 1      meta pages, both of the same trees
+//! page 0, 1      meta pages, both for the same trees
 //! page 2         an empty free list
 //! page 3 …       the tree of each bucket, children first
-//! last page      the root tree, which names the buckets
+//! last page      the root tree, which lists the buckets
 //! ```
 //!
-//! The first pages tell where the root is, and the receiver of the file wants to know its length before. So the trees
-//! are built twice from the same state: once to count their pages, and once to write them (`Walk`). In memory are a page and what
-//! [`ByChange`] sorts.
+//! The first pages refer to the root, and the receiver needs the length of the file in advance. The trees are therefore
+//! built twice from the same state: once to count their pages and once to write them (`TreeBuilder`). Memory holds one page
+//! and the sort buffer of [`ByChange`].
 //!
-//! etcd finds the store compacted at the revision of the state: each key has its present version alone.
+//! To etcd, the store appears compacted at the revision of the state: each key has only its current version.
 
 #[cfg(test)]
 mod tests;
@@ -27,99 +27,99 @@ use super::page::{Bucket, FREE_LIST, IS_BUCKET, MAGIC, META, Meta, VERSION};
 use crate::storage::bolt;
 use crate::storage::error::StorageError;
 use crate::storage::kv::KvSnapshot;
-use crate::storage::kv::by_change::{ByChange, Placed};
+use crate::storage::kv::by_change::{ByChange, MeasuredRecord};
 use crate::types::{Lease, LogId};
 
 pub const PAGE_BYTES: usize = 4096;
 
-/// About how much is handed out at a time.
+/// Approximate size of a chunk of output.
 const CHUNK_BYTES: usize = 256 * 1024;
 
 const FREE_LIST_PAGE: u64 = 2;
 
-/// What a bucket has.
+/// The contents of a bucket.
 #[derive(Clone, Copy)]
-enum Holds {
-    Nothing,
+enum BucketContents {
+    Empty,
     Records,
     Leases,
-    /// How far the state has come.
-    Progress,
+    /// The applied log position and the compacted revision.
+    Metadata,
 }
 
-/// In the order of their names.
-const BUCKETS: [(&str, Holds); 10] = [
-    ("alarm", Holds::Nothing),
-    ("auth", Holds::Nothing),
-    ("authRoles", Holds::Nothing),
-    ("authUsers", Holds::Nothing),
-    ("cluster", Holds::Nothing),
-    ("key", Holds::Records),
-    ("lease", Holds::Leases),
-    ("members", Holds::Nothing),
-    ("members_removed", Holds::Nothing),
-    ("meta", Holds::Progress),
+/// All buckets, sorted by name.
+const BUCKETS: [(&str, BucketContents); 10] = [
+    ("alarm", BucketContents::Empty),
+    ("auth", BucketContents::Empty),
+    ("authRoles", BucketContents::Empty),
+    ("authUsers", BucketContents::Empty),
+    ("cluster", BucketContents::Empty),
+    ("key", BucketContents::Records),
+    ("lease", BucketContents::Leases),
+    ("members", BucketContents::Empty),
+    ("members_removed", BucketContents::Empty),
+    ("meta", BucketContents::Metadata),
 ];
 
-/// The file, chunk by chunk.
+/// A bbolt file that is produced chunk by chunk.
 pub struct File {
-    walk: Walk,
+    builder: TreeBuilder,
     pages: u64,
     next: Part,
 }
 
-/// What comes next.
+/// The part of the file to produce next.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Part {
-    Head,
+    Header,
     Trees,
-    Nothing,
+    Done,
 }
 
 impl File {
-    /// Counts the pages, which takes as long as to read all keys.
+    /// Counts the pages, which takes as long as reading all keys.
     pub fn new(state: &KvSnapshot) -> Result<File, StorageError> {
         let state = state.in_passing();
-        let mut counting = Walk::new(state.clone(), None);
+        let mut counting = TreeBuilder::new(state.clone(), None);
         while counting.step()? {}
-        let walk = Walk::new(state, Some(Vec::new()));
-        Ok(File { walk, pages: counting.pages.next, next: Part::Head })
+        let builder = TreeBuilder::new(state, Some(Vec::new()));
+        Ok(File { builder, pages: counting.pages.next, next: Part::Header })
     }
 
     pub fn len_bytes(&self) -> u64 {
         self.pages * PAGE_BYTES as u64
     }
 
-    /// The bytes that come next, whole pages; `None` at the end.
+    /// Returns the next chunk, which consists of whole pages, or `None` at the end.
     pub fn next_chunk(&mut self) -> Result<Option<Vec<u8>>, StorageError> {
         match self.next {
-            Part::Head => {
+            Part::Header => {
                 self.next = Part::Trees;
-                Ok(Some(head(self.pages)))
+                Ok(Some(header_pages(self.pages)))
             }
-            Part::Trees => self.trees().map(Some),
-            Part::Nothing => Ok(None),
+            Part::Trees => self.next_tree_pages().map(Some),
+            Part::Done => Ok(None),
         }
     }
 
-    fn trees(&mut self) -> Result<Vec<u8>, StorageError> {
-        while self.walk.pages.made_bytes() < CHUNK_BYTES {
-            if self.walk.step()? {
+    fn next_tree_pages(&mut self) -> Result<Vec<u8>, StorageError> {
+        while self.builder.pages.buffered_bytes() < CHUNK_BYTES {
+            if self.builder.step()? {
                 continue;
             }
-            if self.walk.pages.next != self.pages {
-                let what = "a file for etcd has another length than was counted";
+            if self.builder.pages.next != self.pages {
+                let what = "the etcd snapshot has a different length than was computed";
                 return Err(StorageError::BadValue { what });
             }
-            self.next = Part::Nothing;
+            self.next = Part::Done;
             break;
         }
-        Ok(self.walk.pages.take())
+        Ok(self.builder.pages.take())
     }
 }
 
-/// The pages before the trees.
-fn head(page_count: u64) -> Vec<u8> {
+/// Builds the pages that precede the trees.
+fn header_pages(page_count: u64) -> Vec<u8> {
     let mut pages = Pages::new(0, Some(Vec::new()));
     for transaction in 0..2_u64 {
         let mut meta = Meta {
@@ -141,45 +141,45 @@ fn head(page_count: u64) -> Vec<u8> {
 }
 
 /// Builds all trees, entry by entry.
-struct Walk {
+struct TreeBuilder {
     state: KvSnapshot,
     pages: Pages,
-    buckets: slice::Iter<'static, (&'static str, Holds)>,
+    buckets: slice::Iter<'static, (&'static str, BucketContents)>,
     /// The bucket that is being filled.
-    open: Option<(&'static str, Tree, Entries)>,
-    /// Names those that are done.
+    current: Option<(&'static str, Tree, Entries)>,
+    /// The root tree, which lists the finished buckets.
     root: Tree,
 }
 
 enum Entries {
     Records(Box<ByChange>),
     Leases(Box<dyn Iterator<Item = Result<Lease, StorageError>> + Send>),
-    Few(std::vec::IntoIter<(&'static str, Vec<u8>)>),
+    Fixed(std::vec::IntoIter<(&'static str, Vec<u8>)>),
 }
 
-impl Walk {
-    fn new(state: KvSnapshot, made: Option<Vec<u8>>) -> Walk {
-        let pages = Pages::new(FREE_LIST_PAGE + 1, made);
-        let (buckets, open, root) = (BUCKETS.iter(), None, Tree::default());
-        Walk { state, pages, buckets, open, root }
+impl TreeBuilder {
+    fn new(state: KvSnapshot, buffer: Option<Vec<u8>>) -> TreeBuilder {
+        let pages = Pages::new(FREE_LIST_PAGE + 1, buffer);
+        let (buckets, current, root) = (BUCKETS.iter(), None, Tree::default());
+        TreeBuilder { state, pages, buckets, current, root }
     }
 
-    /// Goes on by an entry; says whether there is more.
+    /// Processes one entry. Returns whether there is more to do.
     fn step(&mut self) -> Result<bool, StorageError> {
-        let Some((_, tree, entries)) = &mut self.open else {
-            return Ok(self.open_next());
+        let Some((_, tree, entries)) = &mut self.current else {
+            return Ok(self.open_next_bucket());
         };
-        let is_made = self.pages.are_made();
+        let is_writing = self.pages.is_writing();
         let pages = &mut self.pages;
         match entries {
             Entries::Records(records) => {
-                if let Some(placed) = records.next().transpose()? {
-                    let Placed { change, key, len_bytes } = placed;
-                    let name = revision_key(change.revision, change.ordinal);
-                    let value = tree.put(pages, 0, &name, len_bytes);
-                    if is_made {
+                if let Some(measured) = records.next().transpose()? {
+                    let MeasuredRecord { change, key, len_bytes } = measured;
+                    let change_key = revision_key(change.revision, change.ordinal);
+                    let value = tree.put(pages, 0, &change_key, len_bytes);
+                    if is_writing {
                         let record = self.state.get(&key)?;
-                        let what = "a record is not where it was found";
+                        let what = "a record is missing from its expected location";
                         let record = record.ok_or(StorageError::BadValue { what })?;
                         KeyValue::of(key.into_bytes(), record).write(value);
                     }
@@ -195,36 +195,38 @@ impl Walk {
                     return Ok(true);
                 }
             }
-            Entries::Few(few) => {
-                if let Some((name, value)) = few.next() {
+            Entries::Fixed(fixed) => {
+                if let Some((name, value)) = fixed.next() {
                     tree.put(pages, 0, name.as_bytes(), value.len()).extend(value);
                     return Ok(true);
                 }
             }
         }
-        self.end_bucket();
+        self.finish_bucket();
         Ok(true)
     }
 
-    /// Begins the next bucket, or ends the file.
-    fn open_next(&mut self) -> bool {
-        let Some((name, holds)) = self.buckets.next() else {
-            std::mem::take(&mut self.root).end(&mut self.pages);
+    /// Starts the next bucket, or finishes the file and returns `false`.
+    fn open_next_bucket(&mut self) -> bool {
+        let Some((name, contents)) = self.buckets.next() else {
+            std::mem::take(&mut self.root).finish(&mut self.pages);
             return false;
         };
-        let entries = match holds {
-            Holds::Nothing => Entries::Few(Vec::new().into_iter()),
-            Holds::Progress => Entries::Few(progress(&self.state).into_iter()),
-            Holds::Leases => Entries::Leases(Box::new(self.state.leases(None))),
-            Holds::Records => Entries::Records(Box::new(self.state.by_change(KeyValue::len_bytes))),
+        let entries = match contents {
+            BucketContents::Empty => Entries::Fixed(Vec::new().into_iter()),
+            BucketContents::Metadata => Entries::Fixed(meta_entries(&self.state).into_iter()),
+            BucketContents::Leases => Entries::Leases(Box::new(self.state.leases(None))),
+            BucketContents::Records => {
+                Entries::Records(Box::new(self.state.by_change(KeyValue::len_bytes)))
+            }
         };
-        self.open = Some((name, Tree::default(), entries));
+        self.current = Some((name, Tree::default(), entries));
         true
     }
 
-    fn end_bucket(&mut self) {
-        let Some((name, tree, _)) = self.open.take() else { return };
-        let bucket = Bucket { root: tree.end(&mut self.pages).into(), sequence: 0.into() };
+    fn finish_bucket(&mut self) {
+        let Some((name, tree, _)) = self.current.take() else { return };
+        let bucket = Bucket { root: tree.finish(&mut self.pages).into(), sequence: 0.into() };
         let value = bucket.as_bytes();
         self.root
             .put(&mut self.pages, IS_BUCKET, name.as_bytes(), value.len())
@@ -232,14 +234,14 @@ impl Walk {
     }
 }
 
-/// How etcd calls a change in its keys.
+/// Encodes a revision and sub-revision as etcd does in the bucket `key`.
 fn revision_key(revision: u64, ordinal: u32) -> Vec<u8> {
     [&revision.to_be_bytes()[..], b"_", &u64::from(ordinal).to_be_bytes()].concat()
 }
 
-/// What etcd reads when it starts: the last entry of the log that the state holds, and where the past begins. Its next write gets
-/// the revision behind that, also where what was written last is deleted.
-fn progress(state: &KvSnapshot) -> Vec<(&'static str, Vec<u8>)> {
+/// Returns the metadata that etcd reads at startup: the last applied log entry and the compacted revision. etcd's next
+/// write then gets the following revision, even if the most recently written key has been deleted.
+fn meta_entries(state: &KvSnapshot) -> Vec<(&'static str, Vec<u8>)> {
     let LogId { term, index } = state.applied().unwrap_or(LogId { term: 0, index: 0 });
     let compacted = revision_key(state.revision(), 0);
     vec![

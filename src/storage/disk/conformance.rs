@@ -1,4 +1,4 @@
-//! What every disk answers: the same tests for the real one, the memory disk, one over another and two side by side.
+//! Conformance tests, run against all four implementations of `Disk`.
 
 use std::io::ErrorKind;
 
@@ -16,7 +16,7 @@ fn on_every_disk(test: impl Fn(&dyn Disk)) {
 }
 
 #[test]
-fn a_write_is_read_at_once_and_beyond_the_end_fills_with_zeros() {
+fn write_past_end_zero_fills_the_gap() {
     on_every_disk(|disk| {
         let file = disk.open("a").unwrap();
         file.write_at(3, b"xyz").unwrap();
@@ -29,7 +29,7 @@ fn a_write_is_read_at_once_and_beyond_the_end_fills_with_zeros() {
 }
 
 #[test]
-fn a_read_beyond_the_end_is_an_unexpected_eof() {
+fn read_past_end_is_unexpected_eof() {
     on_every_disk(|disk| {
         let file = disk.open("a").unwrap();
         file.write_at(0, b"abc").unwrap();
@@ -40,7 +40,7 @@ fn a_read_beyond_the_end_is_an_unexpected_eof() {
 }
 
 #[test]
-fn a_cut_file_grows_again_with_zeros() {
+fn truncated_file_extends_with_zeros() {
     on_every_disk(|disk| {
         let file = disk.open("a").unwrap();
         file.write_at(0, b"abcdef").unwrap();
@@ -54,7 +54,7 @@ fn a_cut_file_grows_again_with_zeros() {
 }
 
 #[test]
-fn allocation_grows_a_file_and_keeps_its_content() {
+fn allocate_extends_file_and_keeps_contents() {
     on_every_disk(|disk| {
         let file = disk.open("a").unwrap();
         file.write_at(0, b"abc").unwrap();
@@ -70,7 +70,7 @@ fn allocation_grows_a_file_and_keeps_its_content() {
 }
 
 #[test]
-fn names_are_listed_sorted_renamed_over_others_and_removed() {
+fn list_rename_and_remove() {
     on_every_disk(|disk| {
         for name in ["b", "a", "c"] {
             disk.open(name).unwrap().write_at(0, name.as_bytes()).unwrap();
@@ -89,7 +89,7 @@ fn names_are_listed_sorted_renamed_over_others_and_removed() {
 }
 
 #[test]
-fn a_handle_follows_its_file_through_rename_and_removal() {
+fn handle_survives_rename_and_removal() {
     on_every_disk(|disk| {
         let file = disk.open("a").unwrap();
         file.write_at(0, b"1").unwrap();
@@ -116,6 +116,6 @@ fn only_plain_names_are_accepted() {
 }
 
 #[test]
-fn there_is_room_on_an_empty_disk() {
+fn empty_disk_has_free_space() {
     on_every_disk(|disk| assert!(disk.free_bytes().unwrap() > 0));
 }

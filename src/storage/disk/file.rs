@@ -1,19 +1,19 @@
-//! A real directory.
+//! A disk backed by a real directory.
 //!
-//! One process owns the directory while a [`FileDisk`] or any file opened through it lives: an
-//! exclusive lock (`flock`) on the file `LOCK` says so. The kernel drops the lock with the process, so
-//! there is never a stale one to remove; the file itself stays and means nothing.
+//! One process owns the directory as long as a [`FileDisk`] or any file opened through it exists, enforced by an
+//! exclusive lock (`flock`) on the file `LOCK`. The kernel releases the lock when the process exits, so there is never
+//! a stale lock to remove; the file itself remains and has no meaning.
 //!
-//! A directory can also be opened to be looked at ([`FileDisk::open_read_only`]): nothing is made, not even
-//! `LOCK`, the lock is shared with others who look, and whatever would change something is refused.
+//! A directory can also be opened read-only ([`FileDisk::open_read_only`]). Nothing is then created, not even `LOCK`,
+//! the lock is shared with other readers, and every modification fails.
 //!
-//! Every error names the path and what was tried, and keeps the [`io::ErrorKind`] of the system's
-//! error, which callers match on (`StorageFull`, `UnexpectedEof`).
+//! Every error includes the path and the operation, and keeps the [`io::ErrorKind`] of the OS error, which callers
+//! match on (`StorageFull`, `UnexpectedEof`).
 //!
-//! Left out: direct I/O. Buffered writes followed by `fdatasync` give the same promise, and the page
-//! cache serves the readers that follow.
+//! Direct I/O is not used. Buffered writes followed by `fdatasync` give the same guarantee, and the page cache serves
+//! subsequent reads.
 
-// The outermost layer: this is where real files begin, everything above sees only `Disk`.
+// This is the layer that accesses real files; everything above it uses only `Disk`.
 #![allow(clippy::disallowed_methods)]
 
 use std::fs::{self, File, TryLockError};
@@ -27,31 +27,41 @@ use rustix::io::Errno;
 
 use super::{Disk, DiskFile, LOCK_NAME, check_name};
 
-/// Zeros are written in pieces of this size where the file system cannot reserve blocks: 1 MiB keeps
-/// the number of calls low and the buffer small.
+/// Chunk size for writing zeros where the file system cannot reserve blocks. 1 MiB keeps the number of calls low and
+/// the buffer small.
 const ZEROS_BYTES: usize = 1024 * 1024;
 
-/// Who may read keys and values: the user that the node runs as. What is there already keeps its mode.
+/// Only the user that runs the node may read keys and values. Existing files and directories keep their mode.
 const DIRECTORY_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
 
-/// What it means that a directory cannot be synced.
-const NO_SYNC: &str = "its file system cannot make the names of files durable, as folders shared with Windows or macOS \
-                       cannot: keep the data on a disk of this machine, or in a volume of the container system";
+/// The error message for a file system that cannot sync directories.
+const DIR_SYNC_UNSUPPORTED: &str = "the file system does not support syncing directories, which is typical of folders shared with a Windows \
+    or macOS host; keep the data on a local disk or in a container volume";
 
 /// A directory on a real file system, locked for this process.
 pub struct FileDisk {
     directory: Arc<Directory>,
 }
 
-/// The locked directory; open files share it, so that the lock outlives the last of them.
+/// The locked directory. Open files share it, so the lock is held until the last of them is closed.
 struct Directory {
     path: PathBuf,
-    /// Open on the directory itself, for its fsync.
+    /// A handle on the directory itself, for fsync.
     handle: File,
-    /// None in a directory that has no `LOCK`, and is only looked at.
-    _lock: Option<File>,
+    /// `None` if the directory was opened read-only and has no `LOCK` file.
+    lock: Option<File>,
     is_read_only: bool,
+}
+
+impl Drop for Directory {
+    /// Releases the lock explicitly. Merely closing the file would not release it while a child process, between `fork`
+    /// and `exec`, has a copy of the descriptor.
+    fn drop(&mut self) {
+        if let Some(lock) = &self.lock {
+            let _ = lock.unlock();
+        }
+    }
 }
 
 struct OpenFile {
@@ -67,7 +77,7 @@ impl FileDisk {
     /// one) holds the lock.
     pub fn open(path: impl Into<PathBuf>) -> io::Result<FileDisk> {
         let path = path.into();
-        create_directory(&path).map_err(|error| explain("create directory", &path, error))?;
+        create_directory(&path).map_err(|error| with_context("create directory", &path, error))?;
         let lock_path = path.join(LOCK_NAME);
         let lock = File::options()
             .create(true)
@@ -75,40 +85,41 @@ impl FileDisk {
             .write(true)
             .mode(FILE_MODE)
             .open(&lock_path)
-            .map_err(|error| explain("open", &lock_path, error))?;
+            .map_err(|error| with_context("open", &lock_path, error))?;
         match lock.try_lock() {
             Ok(()) => {}
-            Err(TryLockError::WouldBlock) => return Err(in_use(&path)),
-            Err(TryLockError::Error(error)) => return Err(explain("lock", &lock_path, error)),
+            Err(TryLockError::WouldBlock) => return Err(in_use_error(&path)),
+            Err(TryLockError::Error(error)) => return Err(with_context("lock", &lock_path, error)),
         }
-        FileDisk::in_directory(path, Some(lock), false)
+        FileDisk::from_parts(path, Some(lock), false)
     }
 
-    /// Opens the directory at `path` to look at it. Fails with [`io::ErrorKind::ResourceBusy`] while
-    /// somebody works in it, and keeps such a one out as long as it lives.
+    /// Opens the directory at `path` read-only. Fails with [`io::ErrorKind::ResourceBusy`] while a writer has it open,
+    /// and keeps writers out as long as the disk exists.
     pub fn open_read_only(path: impl Into<PathBuf>) -> io::Result<FileDisk> {
         let path = path.into();
         let lock_path = path.join(LOCK_NAME);
         let lock = match File::open(&lock_path) {
-            // Whoever works in a directory has made the file: nobody does.
+            // Every writer creates the lock file, so there is no writer.
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            opened => Some(opened.map_err(|error| explain("open", &lock_path, error))?),
+            opened => Some(opened.map_err(|error| with_context("open", &lock_path, error))?),
         };
         match lock.as_ref().map_or(Ok(()), File::try_lock_shared) {
-            Ok(()) => FileDisk::in_directory(path, lock, true),
-            Err(TryLockError::WouldBlock) => Err(in_use(&path)),
-            Err(TryLockError::Error(error)) => Err(explain("lock", &lock_path, error)),
+            Ok(()) => FileDisk::from_parts(path, lock, true),
+            Err(TryLockError::WouldBlock) => Err(in_use_error(&path)),
+            Err(TryLockError::Error(error)) => Err(with_context("lock", &lock_path, error)),
         }
     }
 
-    fn in_directory(path: PathBuf, lock: Option<File>, is_read_only: bool) -> io::Result<FileDisk> {
-        let handle = File::open(&path).map_err(|error| explain("open directory", &path, error))?;
-        Ok(FileDisk { directory: Arc::new(Directory { path, handle, _lock: lock, is_read_only }) })
+    fn from_parts(path: PathBuf, lock: Option<File>, is_read_only: bool) -> io::Result<FileDisk> {
+        let handle =
+            File::open(&path).map_err(|error| with_context("open directory", &path, error))?;
+        Ok(FileDisk { directory: Arc::new(Directory { path, handle, lock, is_read_only }) })
     }
 
-    fn refuse_read_only(&self, action: &'static str, path: &Path) -> io::Result<()> {
+    fn check_writable(&self, action: &'static str, path: &Path) -> io::Result<()> {
         match self.directory.is_read_only {
-            true => Err(explain(action, path, io::ErrorKind::ReadOnlyFilesystem.into())),
+            true => Err(with_context(action, path, io::ErrorKind::ReadOnlyFilesystem.into())),
             false => Ok(()),
         }
     }
@@ -130,16 +141,19 @@ impl Disk for FileDisk {
             .write(is_writable)
             .mode(FILE_MODE)
             .open(&path)
-            .map_err(|error| explain("open", &path, error))?;
+            .map_err(|error| with_context("open", &path, error))?;
         Ok(Arc::new(OpenFile { directory: self.directory.clone(), name: name.to_owned(), file }))
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
         let path = &self.directory.path;
         let names = || -> io::Result<Vec<String>> {
-            let (there, opened) = (fs::metadata(path)?, self.directory.handle.metadata()?);
-            if (there.dev(), there.ino()) != (opened.dev(), opened.ino()) {
-                return Err(io::Error::new(io::ErrorKind::NotFound, "another directory is there"));
+            let (current, opened) = (fs::metadata(path)?, self.directory.handle.metadata()?);
+            if (current.dev(), current.ino()) != (opened.dev(), opened.ino()) {
+                return Err(io::Error::new(
+                    io::ErrorKind::NotFound,
+                    "the directory was replaced while it was in use",
+                ));
             }
             let mut names = Vec::new();
             for entry in fs::read_dir(path)? {
@@ -147,7 +161,7 @@ impl Disk for FileDisk {
                 if !entry.file_type()?.is_file() {
                     continue;
                 }
-                // A name that is not UTF-8 was not made here and cannot be opened here.
+                // A name that is not UTF-8 was not created through this type, and cannot be opened through it.
                 if let Ok(name) = entry.file_name().into_string()
                     && name != LOCK_NAME
                 {
@@ -157,33 +171,34 @@ impl Disk for FileDisk {
             names.sort();
             Ok(names)
         };
-        names().map_err(|error| explain("list directory", path, error))
+        names().map_err(|error| with_context("list directory", path, error))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let (from, to) = (self.path_of(from)?, self.path_of(to)?);
-        self.refuse_read_only("rename", &from)?;
-        fs::rename(&from, &to).map_err(|error| explain("rename", &from, error))
+        self.check_writable("rename", &from)?;
+        fs::rename(&from, &to).map_err(|error| with_context("rename", &from, error))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
         let path = self.path_of(name)?;
-        self.refuse_read_only("remove", &path)?;
-        fs::remove_file(&path).map_err(|error| explain("remove", &path, error))
+        self.check_writable("remove", &path)?;
+        fs::remove_file(&path).map_err(|error| with_context("remove", &path, error))
     }
 
     fn sync_dir(&self) -> io::Result<()> {
         let directory = &self.directory;
-        self.refuse_read_only("sync directory", &directory.path)?;
+        self.check_writable("sync directory", &directory.path)?;
         sync_directory(&directory.handle)
-            .map_err(|error| explain("sync directory", &directory.path, error))
+            .map_err(|error| with_context("sync directory", &directory.path, error))
     }
 
     fn free_bytes(&self) -> io::Result<u64> {
         let directory = &self.directory;
         let stat = fstatvfs(&directory.handle).map_err(io::Error::from);
-        let stat = stat.map_err(|error| explain("ask for room on", &directory.path, error))?;
-        // For whoever is not root.
+        let stat =
+            stat.map_err(|error| with_context("query the free space of", &directory.path, error))?;
+        // The blocks available to unprivileged users.
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
     }
 
@@ -201,21 +216,21 @@ impl Disk for FileDisk {
 }
 
 impl OpenFile {
-    /// Adds to an error which file it is about and what was tried.
-    fn explain(&self, action: &'static str, error: io::Error) -> io::Error {
-        explain(action, &self.directory.path.join(&self.name), error)
+    /// Adds the path and the operation to an error.
+    fn with_context(&self, action: &'static str, error: io::Error) -> io::Error {
+        with_context(action, &self.directory.path.join(&self.name), error)
     }
 
-    /// Grows the file to `len` with written zeros, for file systems that cannot reserve blocks.
+    /// Extends the file to `len` by writing zeros, for file systems that cannot reserve blocks.
     ///
-    /// Holes below the present length stay holes: filling them would race with writers.
+    /// Holes below the current length are left alone: filling them would race with writers.
     fn write_zeros_up_to(&self, len: u64) -> io::Result<()> {
         let zeros = vec![0; ZEROS_BYTES];
         let mut end = self.file.metadata()?.len();
         while end < len {
-            let piece = (len - end).min(ZEROS_BYTES as u64) as usize;
-            self.file.write_all_at(&zeros[..piece], end)?;
-            end += piece as u64;
+            let chunk = (len - end).min(ZEROS_BYTES as u64) as usize;
+            self.file.write_all_at(&zeros[..chunk], end)?;
+            end += chunk as u64;
         }
         Ok(())
     }
@@ -223,45 +238,46 @@ impl OpenFile {
 
 impl DiskFile for OpenFile {
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
-        self.file.read_exact_at(buf, offset).map_err(|error| self.explain("read", error))
+        self.file.read_exact_at(buf, offset).map_err(|error| self.with_context("read", error))
     }
 
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.file.write_all_at(data, offset).map_err(|error| self.explain("write", error))
+        self.file.write_all_at(data, offset).map_err(|error| self.with_context("write", error))
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.file.sync_data().map_err(|error| self.explain("sync", error))
+        self.file.sync_data().map_err(|error| self.with_context("sync", error))
     }
 
     fn len(&self) -> io::Result<u64> {
-        let metadata = self.file.metadata().map_err(|error| self.explain("inspect", error))?;
+        let metadata = self.file.metadata().map_err(|error| self.with_context("stat", error))?;
         Ok(metadata.len())
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.file.set_len(len).map_err(|error| self.explain("resize", error))
+        self.file.set_len(len).map_err(|error| self.with_context("resize", error))
     }
 
     fn allocate(&self, len: u64) -> io::Result<()> {
-        // Not what is there: ZFS refuses a length that is not free, though the file has it.
-        let present = self.len()?;
-        if len <= present {
+        // Allocate only the new range: ZFS rejects a range larger than the free space, even if the file already has
+        // those blocks.
+        let current_len = self.len()?;
+        if len <= current_len {
             return Ok(());
         }
         let reserved = loop {
-            match fallocate(&self.file, FallocateFlags::empty(), present, len - present) {
+            match fallocate(&self.file, FallocateFlags::empty(), current_len, len - current_len) {
                 Err(Errno::INTR) => {}
                 Err(Errno::OPNOTSUPP | Errno::NOSYS) => break self.write_zeros_up_to(len),
                 result => break result.map_err(io::Error::from),
             }
         };
-        reserved.map_err(|error| self.explain("allocate", error))
+        reserved.map_err(|error| self.with_context("allocate", error))
     }
 }
 
-/// Creates the directory and its missing parents, durably: a name lives in its parent, so each
-/// parent of a new one is synced.
+/// Durably creates the directory and its missing parents. A directory entry is stored in the parent, so the parent of
+/// each new directory is synced.
 fn create_directory(path: &Path) -> io::Result<()> {
     if path.is_dir() {
         return Ok(());
@@ -278,15 +294,15 @@ fn create_directory(path: &Path) -> io::Result<()> {
     sync_directory(&File::open(parent)?)
 }
 
-/// Makes the names in a directory durable.
+/// Makes the entries of a directory durable.
 fn sync_directory(directory: &File) -> io::Result<()> {
     directory.sync_all().map_err(|error| match Errno::from_io_error(&error) {
-        Some(Errno::INVAL) => io::Error::new(io::ErrorKind::Unsupported, NO_SYNC),
+        Some(Errno::INVAL) => io::Error::new(io::ErrorKind::Unsupported, DIR_SYNC_UNSUPPORTED),
         _ => error,
     })
 }
 
-fn in_use(path: &Path) -> io::Error {
+fn in_use_error(path: &Path) -> io::Error {
     let message = format!(
         "data directory {} is in use by another process: stop that process, or give this one a \
          directory of its own",
@@ -295,7 +311,7 @@ fn in_use(path: &Path) -> io::Error {
     io::Error::new(io::ErrorKind::ResourceBusy, message)
 }
 
-/// An error of the system with its place.
+/// An OS error with the operation and the path.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {action} {}: {source}", path.display())]
 struct PathError {
@@ -304,7 +320,7 @@ struct PathError {
     source: io::Error,
 }
 
-fn explain(action: &'static str, path: &Path, source: io::Error) -> io::Error {
+fn with_context(action: &'static str, path: &Path, source: io::Error) -> io::Error {
     let kind = source.kind();
     io::Error::new(kind, PathError { action, path: path.to_owned(), source })
 }
@@ -314,38 +330,38 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_open_of_a_directory_fails_until_the_last_file_of_the_first_is_closed() {
-        let temporary = tempfile::tempdir().unwrap();
-        let path = temporary.path().join("new/data");
+    fn lock_is_held_until_last_file_closes() {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let path = temp_dir.path().join("new/data");
         let disk = FileDisk::open(&path).unwrap();
         let file = disk.open("a").unwrap();
 
-        let refused = FileDisk::open(&path).err().expect("the directory is locked");
-        assert_eq!(refused.kind(), io::ErrorKind::ResourceBusy);
-        assert!(refused.to_string().contains(path.to_str().unwrap()), "{refused}");
+        let error = FileDisk::open(&path).err().expect("the directory is locked");
+        assert_eq!(error.kind(), io::ErrorKind::ResourceBusy);
+        assert!(error.to_string().contains(path.to_str().unwrap()), "{error}");
 
         drop(disk);
-        assert!(FileDisk::open(&path).is_err(), "an open file keeps the lock");
+        assert!(FileDisk::open(&path).is_err(), "an open file must keep the lock");
         drop(file);
         assert!(FileDisk::open(&path).is_ok());
     }
 
     #[test]
-    fn who_looks_changes_nothing_and_keeps_out_who_works() {
-        let temporary = tempfile::tempdir().unwrap();
-        let path = temporary.path().join("data");
-        let absent = FileDisk::open_read_only(&path).err().expect("there is no directory");
+    fn read_only_open_rejects_writes_and_excludes_writers() {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let path = temp_dir.path().join("data");
+        let absent = FileDisk::open_read_only(&path).err().expect("the directory does not exist");
         assert_eq!(absent.kind(), io::ErrorKind::NotFound);
 
-        let working = FileDisk::open(&path).unwrap();
-        working.open("a").unwrap().write_at(0, b"kept").unwrap();
-        let refused = FileDisk::open_read_only(&path).err().expect("somebody works there");
-        assert_eq!(refused.kind(), io::ErrorKind::ResourceBusy);
-        drop(working);
+        let writer = FileDisk::open(&path).unwrap();
+        writer.open("a").unwrap().write_at(0, b"kept").unwrap();
+        let error = FileDisk::open_read_only(&path).err().expect("a writer holds the lock");
+        assert_eq!(error.kind(), io::ErrorKind::ResourceBusy);
+        drop(writer);
 
         let disk = FileDisk::open_read_only(&path).unwrap();
-        assert!(FileDisk::open_read_only(&path).is_ok(), "others may look as well");
-        assert!(FileDisk::open(&path).is_err(), "somebody looks");
+        assert!(FileDisk::open_read_only(&path).is_ok(), "readers must share the lock");
+        assert!(FileDisk::open(&path).is_err(), "a reader must exclude writers");
         let file = disk.open("a").unwrap();
         let mut bytes = [0; 4];
         file.read_at(0, &mut bytes).unwrap();
@@ -359,11 +375,11 @@ mod tests {
     }
 
     #[test]
-    fn keys_and_values_are_for_the_user_of_the_node_alone() {
+    fn files_are_accessible_to_owner_only() {
         use std::os::unix::fs::PermissionsExt;
 
-        let temporary = tempfile::tempdir().unwrap();
-        let path = temporary.path().join("data");
+        let temp_dir = tempfile::tempdir().unwrap();
+        let path = temp_dir.path().join("data");
         let disk = FileDisk::open(&path).unwrap();
         disk.open("a").unwrap();
         for (path, mode) in
@@ -375,26 +391,35 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_cannot_be_synced_is_told_from_a_broken_disk() {
-        // As in a folder that a virtual machine shares with its host.
+    fn unsupported_directory_sync_has_its_own_error() {
+        // `/proc` rejects the sync, like a folder that a virtual machine shares with its host.
         let error = sync_directory(&File::open("/proc").unwrap()).unwrap_err();
-        assert!(error.to_string().contains("keep the data on a disk of this machine"), "{error}");
+        assert!(error.to_string().contains("keep the data on a local disk"), "{error}");
+    }
+
+    #[test]
+    fn lock_is_released_while_a_forked_child_has_its_descriptor() {
+        let temporary = tempfile::tempdir().unwrap();
+        let disk = FileDisk::open(temporary.path()).unwrap();
+        let _inherited = disk.directory.lock.as_ref().unwrap().try_clone().unwrap();
+        drop(disk);
+        FileDisk::open(temporary.path()).unwrap();
     }
 
     #[test]
     fn errors_name_the_path_and_keep_their_kind() {
-        let temporary = tempfile::tempdir().unwrap();
-        let disk = FileDisk::open(temporary.path()).unwrap();
+        let temp_dir = tempfile::tempdir().unwrap();
+        let disk = FileDisk::open(temp_dir.path()).unwrap();
         let error = disk.remove("absent").unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::NotFound);
         assert!(error.to_string().contains(&disk.locate("absent")), "{error}");
     }
 
     #[test]
-    fn growing_by_written_zeros_keeps_what_is_there() {
-        let temporary = tempfile::tempdir().unwrap();
-        let disk = FileDisk::open(temporary.path()).unwrap();
-        let path = temporary.path().join("a");
+    fn zero_fill_preserves_contents() {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let disk = FileDisk::open(temp_dir.path()).unwrap();
+        let path = temp_dir.path().join("a");
         let file = File::options().create_new(true).read(true).write(true).open(path).unwrap();
         let file = OpenFile { directory: disk.directory.clone(), name: "a".to_owned(), file };
         file.write_at(0, b"kept").unwrap();

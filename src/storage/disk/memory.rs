@@ -1,27 +1,26 @@
-//! A disk in memory that can lose power, fail and fill up: for whole simulated nodes and for tests.
+//! An in-memory disk that can lose power, fail and fill up, for simulated nodes and for tests.
 //!
-//! It keeps the promises of [`super`] and not one more. What was not synced is at the mercy of
-//! [`MemDisk::crash`], which draws from the generator it is given, so that a seed replays the damage:
-//! `image.rs` says what a power cut may do to the content of a file, `names.rs` what it may do to the
-//! directory.
+//! It gives exactly the guarantees of [`super`] and no more. [`MemDisk::crash`] decides what happens to unsynced data,
+//! using the random generator that it is given, so a seed reproduces the result. `image.rs` specifies what a power cut
+//! may do to the contents of a file, and `names.rs` what it may do to the directory.
 //!
-//! A crash returns a new handle and fences the old ones: every call through a disk or a file of before
-//! the crash fails, so a simulated node that was killed in the middle of its work cannot write to the
-//! disk of its successor.
+//! A crash returns a new handle and fences the old ones: every call through a disk or file handle from before the crash
+//! fails. A simulated node that was killed mid-operation therefore cannot write to the disk after the node has
+//! restarted.
 //!
-//! To visit every boundary a workload has: run it once and read [`MemDisk::calls`]; then, for every
-//! `n` below that, run it on a fresh disk after [`MemDisk::cut_power_after`]`(n)`, crash, recover and
-//! check. Several disks with the same content come from [`MemDisk::contents`] and
-//! [`MemDisk::from_contents`], and several with the same unsynced changes, to be crashed each in its own way, from
-//! [`MemDisk::fork`].
+//! To test every crash point of a workload, run it once and read [`MemDisk::calls`]. Then, for every `n` below that
+//! count, run it on a fresh disk after [`MemDisk::cut_power_after`]`(n)`, crash, recover and check. Use
+//! [`MemDisk::contents`] and [`MemDisk::from_contents`] to get several disks with the same contents, and
+//! [`MemDisk::fork`] to get several with the same unsynced changes, each to be crashed differently.
 //!
-//! Left out: holes but for those of [`DiskFile::stretch`] (a file that grows otherwise takes its full length of the
-//! capacity), and the lock that keeps two processes apart, since here the simulation decides who runs.
+//! Not modelled: holes other than those of [`DiskFile::stretch`] (a file extended in any other way counts against the
+//! capacity with its full length), and the lock between processes, since the simulation decides which process runs.
 
-mod beside;
 mod faults;
+mod file;
 mod image;
 mod names;
+mod real_dir;
 #[cfg(test)]
 mod tests;
 
@@ -33,49 +32,44 @@ use rand::{Rng, RngCore};
 
 pub use self::faults::{Calls, Fault};
 
-use self::beside::Beside;
 use self::faults::Faults;
+use self::file::MemFile;
 use self::image::FileImage;
 use self::names::{Inode, NameChange, Names};
+use self::real_dir::RealDir;
 use super::{Disk, DiskFile, check_name};
 
 /// A handle on a disk in memory; clones share the disk.
 #[derive(Clone)]
 pub struct MemDisk {
     state: Arc<Mutex<State>>,
-    /// The power-on this handle belongs to; calls through an earlier one are refused.
-    power_on: u64,
+    /// The power cycle that this handle belongs to. Calls through a handle from an earlier cycle fail.
+    power_cycle: u64,
 }
 
-/// What of the unsynced survives a power cut.
+/// Selects the unsynced changes that survive a power cut.
 pub enum PowerCut<'a> {
-    /// Nothing.
+    /// None of them.
     KeepNone,
-    /// All of it, as if the power went just after a sync that nobody was told of.
+    /// All of them, as if the power failed just after a sync that was never acknowledged.
     KeepAll,
-    /// Any mixture, torn sectors included, by this generator.
+    /// Any mixture, including torn sectors, chosen by this generator.
     ByChance(&'a mut dyn RngCore),
 }
 
 struct State {
-    power_on: u64,
+    power_cycle: u64,
     names: Names,
-    /// The directory is gone, with all that is still made in it.
+    /// Whether the directory was deleted. Files created in it afterwards are lost as well.
     is_deleted: bool,
     capacity_bytes: Option<u64>,
     copies_on_write: bool,
     /// Calls since the power came on.
     calls: u64,
-    /// The number of the call at which the power goes, this one included.
+    /// The number of the first call that fails because the power is off.
     power_off_at: Option<u64>,
     faults: Faults,
-    beside: Beside,
-}
-
-struct MemFile {
-    disk: MemDisk,
-    name: String,
-    inode: Inode,
+    real_dir: RealDir,
 }
 
 impl Default for MemDisk {
@@ -85,19 +79,19 @@ impl Default for MemDisk {
 }
 
 impl MemDisk {
-    /// An empty disk without a limit.
+    /// Creates an empty disk with unlimited capacity.
     pub fn new() -> MemDisk {
         MemDisk::from_contents(BTreeMap::new())
     }
 
-    /// A disk that durably holds these files.
+    /// Creates a disk that durably holds these files.
     pub fn from_contents(contents: BTreeMap<String, Vec<u8>>) -> MemDisk {
         let names: BTreeMap<String, Inode> = contents
             .into_iter()
             .map(|(name, content)| (name, Arc::new(Mutex::new(FileImage::durable(content)))))
             .collect();
         let state = State {
-            power_on: 0,
+            power_cycle: 0,
             names: Names::durable(names),
             is_deleted: false,
             capacity_bytes: None,
@@ -105,25 +99,25 @@ impl MemDisk {
             calls: 0,
             power_off_at: None,
             faults: Faults::default(),
-            beside: Beside::default(),
+            real_dir: RealDir::default(),
         };
-        MemDisk { state: Arc::new(Mutex::new(state)), power_on: 0 }
+        MemDisk { state: Arc::new(Mutex::new(state)), power_cycle: 0 }
     }
 
-    /// Another disk in the same state, what was not synced included. They share nothing but memory that
-    /// neither has changed yet, so a fork is cheap; files that are open stay with this one.
+    /// Returns an independent disk in the same state, including unsynced changes. Memory is shared copy-on-write, so a
+    /// fork is cheap. Open files stay with this disk.
     pub fn fork(&self) -> MemDisk {
         let state = self.lock();
         let copy = State {
             names: state.names.fork(),
             faults: state.faults.clone(),
-            beside: state.beside.fork(),
+            real_dir: state.real_dir.fork(),
             ..*state
         };
-        MemDisk { state: Arc::new(Mutex::new(copy)), power_on: self.power_on }
+        MemDisk { state: Arc::new(Mutex::new(copy)), power_cycle: self.power_cycle }
     }
 
-    /// All files as reads see them now.
+    /// Returns the contents of all files as reads currently see them.
     pub fn contents(&self) -> BTreeMap<String, Vec<u8>> {
         let state = self.lock();
         state
@@ -134,10 +128,9 @@ impl MemDisk {
             .collect()
     }
 
-    /// Cuts the power and restores it: what was not synced is decided by `cut`, planned faults are
-    /// forgotten, and this handle, its clones and their files are of no use any more. The returned
-    /// handle is.
-    #[must_use = "handles of before the crash are fenced"]
+    /// Cuts the power and restores it, and returns a new handle. `cut` selects the unsynced changes that survive.
+    /// Planned faults are cleared, and this handle, its clones and their files are fenced.
+    #[must_use = "handles from before the crash are fenced"]
     pub fn crash(&self, mut cut: PowerCut<'_>) -> MemDisk {
         let mut state = self.lock();
         state.names.crash(&mut cut);
@@ -145,116 +138,123 @@ impl MemDisk {
             image(inode).crash(&mut cut);
         }
         state.restart();
-        MemDisk { state: self.state.clone(), power_on: state.power_on }
+        MemDisk { state: self.state.clone(), power_cycle: state.power_cycle }
     }
 
-    /// Fences the old handles as [`MemDisk::crash`] does and changes nothing else: the process died, the
-    /// system and what it holds of the unsynced did not. Planned faults are forgotten.
-    #[must_use = "handles of before are fenced"]
-    pub fn outlive(&self) -> MemDisk {
+    /// Simulates a process crash: fences the old handles like [`MemDisk::crash`], but the OS survives and keeps the
+    /// unsynced changes. Planned faults are cleared.
+    #[must_use = "handles from before the restart are fenced"]
+    pub fn restart_process(&self) -> MemDisk {
         let mut state = self.lock();
         state.restart();
-        MemDisk { state: self.state.clone(), power_on: state.power_on }
+        MemDisk { state: self.state.clone(), power_cycle: state.power_cycle }
     }
 
-    /// Forgets the faults that are planned and have not happened, a power cut among them.
+    #[doc(hidden)]
+    pub fn outlive(&self) -> MemDisk {
+        self.restart_process()
+    }
+
+    /// Clears all pending faults, including a planned power cut.
     pub fn clear_faults(&self) {
         let mut state = self.lock();
         state.power_off_at = None;
         state.faults = Faults::default();
     }
 
-    /// Takes the directory away under whoever uses it, who can go on, as after an unmount. That it is gone shows in
-    /// [`Disk::list`]; [`MemDisk::crash`] and [`MemDisk::outlive`] leave an empty one.
+    /// Deletes the directory while it is in use. Existing handles keep working, as after a lazy unmount, but
+    /// [`Disk::list`] fails and so reveals the deletion. After [`MemDisk::crash`] or [`MemDisk::restart_process`] the
+    /// directory is empty.
     pub fn delete_directory(&self) {
         self.lock().is_deleted = true;
     }
 
-    /// Whether the directory was deleted under whoever uses it.
+    /// Returns whether the directory was deleted while in use.
     pub fn is_deleted(&self) -> bool {
         self.lock().is_deleted
     }
 
-    /// How many calls this disk and its files answered since the power came on.
+    /// Returns the number of calls to this disk and its files since the power came on.
     pub fn calls(&self) -> u64 {
         self.lock().calls
     }
 
-    /// After so many more calls the power goes: every further call fails and has no effect, until
-    /// [`MemDisk::crash`]. Replaces what an earlier call of this said.
+    /// Cuts the power after `calls` more calls: every later call fails without effect, until [`MemDisk::crash`].
+    /// Replaces any earlier setting.
     pub fn cut_power_after(&self, calls: u64) {
         let mut state = self.lock();
         state.power_off_at = Some(state.calls.saturating_add(calls));
     }
 
-    /// The `nth` of the coming `calls` fails, once; 0 is the next one.
+    /// Makes the `nth` upcoming call of kind `calls` fail, once; 0 is the next one.
     pub fn fail(&self, calls: Calls, nth: u64, fault: Fault) {
         self.lock().faults.plan(calls, nth, fault);
     }
 
-    /// How many faults are planned and have not happened.
+    /// Returns the number of planned faults that have not fired yet.
     pub fn faults_left(&self) -> usize {
-        self.lock().faults.left()
+        self.lock().faults.remaining()
     }
 
-    /// Limits the sum of all lengths; what would exceed it fails with [`io::ErrorKind::StorageFull`].
+    /// Limits the total length of all files. A call that would exceed it fails with [`io::ErrorKind::StorageFull`].
     pub fn set_capacity(&self, capacity_bytes: Option<u64>) {
         self.lock().capacity_bytes = capacity_bytes;
     }
 
-    /// From now on a write takes as much room as it is long, into the file's own blocks, too, and gives back what it replaces:
-    /// as btrfs and ZFS write.
+    /// Switches to copy-on-write behaviour, as in btrfs and ZFS: a write needs free space for its full length even when
+    /// it overwrites existing blocks, and then frees the blocks that it replaces.
     pub fn copy_on_write(&self) {
         self.lock().copies_on_write = true;
     }
 
-    /// Flips one bit of a file on the medium, and in what reads see of it. Nothing happens beyond its
-    /// end or when there is no such file.
+    /// Flips one bit of a file, in both its durable contents and the contents that reads return. Does nothing if the
+    /// offset is past the end or the file does not exist.
     pub fn flip_bit(&self, name: &str, offset: u64, bit: u8) {
         if let Some(inode) = self.lock().names.live().get(name) {
             image(inode).flip_bit(offset, bit);
         }
     }
 
-    /// Counts a call; refuses it when the handle is fenced, the power is off or a fault is due.
-    fn begin(&self, calls: Calls, name: &str) -> io::Result<MutexGuard<'_, State>> {
-        match self.begin_or_fault(calls, name)? {
+    /// Counts a call. Fails if the handle is fenced, the power is off or a fault is due.
+    fn begin_call(&self, calls: Calls, name: &str) -> io::Result<MutexGuard<'_, State>> {
+        match self.begin_call_or_fault(calls, name)? {
             (state, None) => Ok(state),
             (_, Some(fault)) => Err(fault.error(name)),
         }
     }
 
-    /// As [`MemDisk::begin`], for the calls that have a part of their effect when a fault is due.
-    fn begin_or_fault(
+    /// Like [`MemDisk::begin_call`], but returns a due fault instead of failing, for calls that have a partial effect
+    /// when they fail.
+    fn begin_call_or_fault(
         &self,
         calls: Calls,
         name: &str,
     ) -> io::Result<(MutexGuard<'_, State>, Option<Fault>)> {
         let mut state = self.lock();
-        let fenced = state.power_on != self.power_on;
+        let fenced = state.power_cycle != self.power_cycle;
         if fenced || state.power_off_at.is_some_and(|at| state.calls >= at) {
-            let message = format!("{name}: the memory disk lost its power");
+            let message = format!("{name}: the memory disk lost power");
             return Err(io::Error::new(io::ErrorKind::NotConnected, message));
         }
         state.calls += 1;
-        let fault = state.faults.due(calls);
+        let fault = state.faults.take_due(calls);
         Ok((state, fault))
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no call panics while it holds the disk")
+        self.state.lock().expect("a thread panicked while holding the memory disk's lock")
     }
 }
 
 impl Disk for MemDisk {
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         check_name(name)?;
-        let mut state = self.begin(Calls::Names, name)?;
+        let mut state = self.begin_call(Calls::Names, name)?;
         let inode = match state.names.live().get(name) {
             Some(inode) => inode.clone(),
             None => {
                 let inode = Inode::default();
-                let change = NameChange::Name { name: name.to_owned(), inode: inode.clone() };
+                let change = NameChange::SetName { name: name.to_owned(), inode: inode.clone() };
                 state.names.change(change);
                 inode
             }
@@ -263,9 +263,9 @@ impl Disk for MemDisk {
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
-        let state = self.begin(Calls::Names, "list")?;
+        let state = self.begin_call(Calls::Names, "list")?;
         if state.is_deleted {
-            return Err(io::Error::new(io::ErrorKind::NotFound, "there is no such directory"));
+            return Err(io::Error::new(io::ErrorKind::NotFound, "no such directory"));
         }
         Ok(state.names.live().keys().cloned().collect())
     }
@@ -273,33 +273,33 @@ impl Disk for MemDisk {
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         check_name(from)?;
         check_name(to)?;
-        let mut state = self.begin(Calls::Names, from)?;
-        let inode = state.named(from)?;
-        state.names.change(NameChange::Name { name: to.to_owned(), inode });
+        let mut state = self.begin_call(Calls::Names, from)?;
+        let inode = state.lookup(from)?;
+        state.names.change(NameChange::SetName { name: to.to_owned(), inode });
         Ok(())
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
         check_name(name)?;
-        let mut state = self.begin(Calls::Names, name)?;
-        let inode = state.named(name)?;
+        let mut state = self.begin_call(Calls::Names, name)?;
+        let inode = state.lookup(name)?;
         state.names.change(NameChange::Remove { inode });
         Ok(())
     }
 
     fn sync_dir(&self) -> io::Result<()> {
-        let mut state = self.begin(Calls::Sync, "directory")?;
+        let mut state = self.begin_call(Calls::Sync, "directory")?;
         state.names.sync();
         Ok(())
     }
 
     #[cfg(feature = "rocksdb")]
     fn directory(&self) -> io::Result<std::path::PathBuf> {
-        self.begin(Calls::Names, "directory")?.beside.path()
+        self.begin_call(Calls::Names, "directory")?.real_dir.path()
     }
 
     fn free_bytes(&self) -> io::Result<u64> {
-        Ok(self.begin(Calls::Names, "free bytes")?.free_bytes())
+        Ok(self.begin_call(Calls::Names, "free bytes")?.free_bytes())
     }
 
     fn locate(&self, name: &str) -> String {
@@ -307,106 +307,8 @@ impl Disk for MemDisk {
     }
 }
 
-impl MemFile {
-    /// Grows the file to `len` when it is shorter and the disk has room.
-    fn grow(&self, state: &State, len: u64) -> io::Result<()> {
-        let free_bytes = state.free_bytes();
-        let mut file = image(&self.inode);
-        if len.saturating_sub(file.len()) > free_bytes {
-            return Err(storage_full(&self.name));
-        }
-        if len > file.len() {
-            file.set_len(len);
-        }
-        Ok(())
-    }
-}
-
-impl DiskFile for MemFile {
-    fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
-        let _state = self.disk.begin(Calls::Read, &self.name)?;
-        let file = image(&self.inode);
-        let start = offset.min(file.len()) as usize;
-        let Some(content) = file.live()[start..].get(..buf.len()) else {
-            let message = format!("{}: read beyond the end", self.name);
-            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, message));
-        };
-        buf.copy_from_slice(content);
-        Ok(())
-    }
-
-    fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        let (state, fault) = self.disk.begin_or_fault(Calls::Write, &self.name)?;
-        let free_bytes = state.free_bytes();
-        let mut file = image(&self.inode);
-        if let Some(fault) = fault {
-            file.write(offset, &data[..data.len() / 2]);
-            return Err(fault.error(&self.name));
-        }
-        let free_bytes = free_bytes
-            .checked_sub(file.hole_bytes(offset..offset + data.len() as u64))
-            .ok_or_else(|| storage_full(&self.name))?;
-        let room = match state.copies_on_write {
-            true => free_bytes,
-            false => file.len().saturating_add(free_bytes).saturating_sub(offset),
-        };
-        let fits = room.min(data.len() as u64) as usize;
-        file.write(offset, &data[..fits]);
-        if fits < data.len() {
-            return Err(storage_full(&self.name));
-        }
-        Ok(())
-    }
-
-    fn sync_data(&self) -> io::Result<()> {
-        let (_state, fault) = self.disk.begin_or_fault(Calls::Sync, &self.name)?;
-        let mut file = image(&self.inode);
-        match fault {
-            None => {
-                file.sync();
-                Ok(())
-            }
-            Some(fault) => {
-                if fault == Fault::SyncForgets {
-                    file.forget_unsynced();
-                }
-                Err(fault.error(&self.name))
-            }
-        }
-    }
-
-    fn len(&self) -> io::Result<u64> {
-        let _state = self.disk.begin(Calls::Read, &self.name)?;
-        Ok(image(&self.inode).len())
-    }
-
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        let state = self.disk.begin(Calls::Write, &self.name)?;
-        self.grow(&state, len)?;
-        let mut file = image(&self.inode);
-        if len < file.len() {
-            file.set_len(len);
-        }
-        Ok(())
-    }
-
-    fn allocate(&self, len: u64) -> io::Result<()> {
-        let state = self.disk.begin(Calls::Allocate, &self.name)?;
-        self.grow(&state, len)
-    }
-
-    fn stretch(&self, len: u64) -> io::Result<()> {
-        let _state = self.disk.begin(Calls::Write, &self.name)?;
-        let mut file = image(&self.inode);
-        if len > file.len() {
-            file.stretch(len);
-        }
-        Ok(())
-    }
-}
-
 impl State {
-    /// A new power-on: handles of before are fenced, nothing is planned.
+    /// Starts a new power cycle: fences the old handles and clears planned faults.
     fn restart(&mut self) {
         self.calls = 0;
         self.power_off_at = None;
@@ -414,19 +316,19 @@ impl State {
         if std::mem::take(&mut self.is_deleted) {
             self.names = Names::durable(BTreeMap::new());
         }
-        self.beside.crash();
-        self.power_on += 1;
+        self.real_dir.crash();
+        self.power_cycle += 1;
     }
 
-    fn named(&self, name: &str) -> io::Result<Inode> {
+    fn lookup(&self, name: &str) -> io::Result<Inode> {
         let missing = || io::Error::new(io::ErrorKind::NotFound, format!("{name}: no such file"));
         self.names.live().get(name).cloned().ok_or_else(missing)
     }
 
-    /// What files may still grow by. No file may be locked.
+    /// Returns the free space. The caller must not hold the lock of any file.
     fn free_bytes(&self) -> u64 {
         let used_bytes =
-            || self.names.live().values().map(|inode| image(inode).taken_bytes()).sum();
+            || self.names.live().values().map(|inode| image(inode).allocated_bytes()).sum();
         self.capacity_bytes.map_or(u64::MAX, |capacity| capacity.saturating_sub(used_bytes()))
     }
 }
@@ -442,7 +344,7 @@ impl PowerCut<'_> {
 }
 
 fn image(inode: &Inode) -> MutexGuard<'_, FileImage> {
-    inode.lock().expect("no call panics while it holds a file")
+    inode.lock().expect("a thread panicked while holding a memory file's lock")
 }
 
 fn storage_full(name: &str) -> io::Error {

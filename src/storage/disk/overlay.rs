@@ -1,10 +1,11 @@
-//! A disk whose changes stay in memory. Through it a directory can be opened as a node opens it, and is not changed.
+//! A copy-on-write overlay that keeps all changes in memory, so that a directory can be opened as a node would open it
+//! without being modified.
 //!
-//! Files are those of the disk below until they are written; of one that is, the blocks that changed are kept here. It
-//! forgets them with its last handle, so nothing is ever durable, and a sync has nothing to do.
+//! Reads go to the underlying disk, except for blocks that were written, which are kept here. They are discarded with
+//! the last handle, so nothing is ever durable and a sync is a no-op.
 //!
-//! RocksDB opens its files by itself, so it gets a real directory elsewhere, with links to them. It never writes into a file
-//! that is there, but replaces and removes them, which only changes links.
+//! RocksDB opens its own files, so it gets a separate real directory with symbolic links to the original files. RocksDB
+//! never writes to an existing file. It only replaces and removes files, which here affects only the links.
 
 #[cfg(feature = "rocksdb")]
 mod links;
@@ -17,40 +18,40 @@ use super::{Disk, DiskFile, check_name};
 
 const BLOCK_BYTES: usize = 4096;
 
-/// See the module.
+/// A disk that reads from another disk and keeps its changes in memory.
 pub struct OverlayDisk {
-    below: Arc<dyn Disk>,
+    base: Arc<dyn Disk>,
     files: Mutex<BTreeMap<String, Arc<OverlayFile>>>,
     #[cfg(feature = "rocksdb")]
     links: tempfile::TempDir,
 }
 
 struct OverlayFile {
-    /// None for a file that was made here.
-    below: Option<Arc<dyn DiskFile>>,
+    /// `None` for a file that was created in the overlay.
+    base: Option<Arc<dyn DiskFile>>,
     changes: Mutex<Changes>,
 }
 
 struct Changes {
     len: u64,
-    /// Up to here what is not in `blocks` is in the file below; behind it there are zeros.
-    below_len: u64,
+    /// Up to this offset, data that is not in `blocks` comes from the underlying file. Beyond it, such data is zero.
+    base_len: u64,
     blocks: BTreeMap<u64, Box<[u8; BLOCK_BYTES]>>,
 }
 
 impl OverlayDisk {
-    /// A disk with all that is on the one below, which is only read.
-    pub fn new(below: Arc<dyn Disk>) -> io::Result<OverlayDisk> {
+    /// Creates an overlay on `base`, which is only read.
+    pub fn new(base: Arc<dyn Disk>) -> io::Result<OverlayDisk> {
         let mut files = BTreeMap::new();
-        for name in below.list()? {
-            let file = below.open(&name)?;
+        for name in base.list()? {
+            let file = base.open(&name)?;
             let len = file.len()?;
             files.insert(name, Arc::new(OverlayFile::new(Some(file), len)));
         }
         Ok(OverlayDisk {
             #[cfg(feature = "rocksdb")]
-            links: links::to_folders(&*below)?,
-            below,
+            links: links::to_folders(&*base)?,
+            base,
             files: Mutex::new(files),
         })
     }
@@ -60,15 +61,15 @@ impl OverlayDisk {
     }
 }
 
-fn missing(name: &str) -> io::Error {
+fn not_found(name: &str) -> io::Error {
     io::Error::new(io::ErrorKind::NotFound, format!("{name}: no such file"))
 }
 
 impl Disk for OverlayDisk {
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         check_name(name)?;
-        let make = || Arc::new(OverlayFile::new(None, 0));
-        Ok(self.lock().entry(name.to_owned()).or_insert_with(make).clone())
+        let create = || Arc::new(OverlayFile::new(None, 0));
+        Ok(self.lock().entry(name.to_owned()).or_insert_with(create).clone())
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
@@ -78,13 +79,13 @@ impl Disk for OverlayDisk {
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         check_name(to)?;
         let mut files = self.lock();
-        let file = files.remove(from).ok_or_else(|| missing(from))?;
+        let file = files.remove(from).ok_or_else(|| not_found(from))?;
         files.insert(to.to_owned(), file);
         Ok(())
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        self.lock().remove(name).map(drop).ok_or_else(|| missing(name))
+        self.lock().remove(name).map(drop).ok_or_else(|| not_found(name))
     }
 
     fn sync_dir(&self) -> io::Result<()> {
@@ -92,7 +93,7 @@ impl Disk for OverlayDisk {
     }
 
     fn free_bytes(&self) -> io::Result<u64> {
-        self.below.free_bytes()
+        self.base.free_bytes()
     }
 
     #[cfg(feature = "rocksdb")]
@@ -101,39 +102,39 @@ impl Disk for OverlayDisk {
     }
 
     fn locate(&self, name: &str) -> String {
-        self.below.locate(name)
+        self.base.locate(name)
     }
 }
 
 impl OverlayFile {
-    fn new(below: Option<Arc<dyn DiskFile>>, len: u64) -> OverlayFile {
-        let changes = Changes { len, below_len: len, blocks: BTreeMap::new() };
-        OverlayFile { below, changes: Mutex::new(changes) }
+    fn new(base: Option<Arc<dyn DiskFile>>, len: u64) -> OverlayFile {
+        let changes = Changes { len, base_len: len, blocks: BTreeMap::new() };
+        OverlayFile { base, changes: Mutex::new(changes) }
     }
 
     fn lock(&self) -> MutexGuard<'_, Changes> {
         self.changes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Reads what the file below has of a piece, and zeros behind that.
-    fn read_below(&self, changes: &Changes, offset: u64, buf: &mut [u8]) -> io::Result<()> {
-        let there = changes.below_len.saturating_sub(offset).min(buf.len() as u64) as usize;
-        let (there, rest) = buf.split_at_mut(there);
+    /// Reads a range from the underlying file, filling the part beyond its end with zeros.
+    fn read_base(&self, changes: &Changes, offset: u64, buf: &mut [u8]) -> io::Result<()> {
+        let available = changes.base_len.saturating_sub(offset).min(buf.len() as u64) as usize;
+        let (from_base, rest) = buf.split_at_mut(available);
         rest.fill(0);
-        match &self.below {
-            Some(below) if !there.is_empty() => below.read_at(offset, there),
+        match &self.base {
+            Some(base) if !from_base.is_empty() => base.read_at(offset, from_base),
             _ => Ok(()),
         }
     }
 }
 
-/// The blocks that a piece touches: the number of each, where the piece begins in it, and how much of it that is.
+/// Yields the blocks that a byte range touches: the block number, the offset within the block, and the length.
 fn blocks(mut offset: u64, mut len: usize) -> impl Iterator<Item = (u64, usize, usize)> {
     std::iter::from_fn(move || {
         let (number, start) = (offset / BLOCK_BYTES as u64, offset as usize % BLOCK_BYTES);
-        let part = len.min(BLOCK_BYTES - start);
-        (offset, len) = (offset + part as u64, len - part);
-        (part > 0).then_some((number, start, part))
+        let chunk_len = len.min(BLOCK_BYTES - start);
+        (offset, len) = (offset + chunk_len as u64, len - chunk_len);
+        (chunk_len > 0).then_some((number, start, chunk_len))
     })
 }
 
@@ -144,14 +145,17 @@ impl DiskFile for OverlayFile {
             return Ok(());
         }
         if offset.saturating_add(buf.len() as u64) > changes.len {
-            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "read beyond the end"));
+            return Err(io::Error::new(
+                io::ErrorKind::UnexpectedEof,
+                "read past the end of the file",
+            ));
         }
-        self.read_below(&changes, offset, buf)?;
+        self.read_base(&changes, offset, buf)?;
         let mut rest = buf;
-        for (number, start, part) in blocks(offset, rest.len()) {
-            let (piece, after) = rest.split_at_mut(part);
+        for (number, start, chunk_len) in blocks(offset, rest.len()) {
+            let (chunk, after) = rest.split_at_mut(chunk_len);
             if let Some(block) = changes.blocks.get(&number) {
-                piece.copy_from_slice(&block[start..start + part]);
+                chunk.copy_from_slice(&block[start..start + chunk_len]);
             }
             rest = after;
         }
@@ -161,15 +165,15 @@ impl DiskFile for OverlayFile {
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         let mut changes = self.lock();
         let mut rest = data;
-        for (number, start, part) in blocks(offset, data.len()) {
+        for (number, start, chunk_len) in blocks(offset, data.len()) {
             if !changes.blocks.contains_key(&number) {
                 let mut block = Box::new([0; BLOCK_BYTES]);
-                self.read_below(&changes, number * BLOCK_BYTES as u64, &mut block[..])?;
+                self.read_base(&changes, number * BLOCK_BYTES as u64, &mut block[..])?;
                 changes.blocks.insert(number, block);
             }
-            let (piece, after) = rest.split_at(part);
-            let block = changes.blocks.get_mut(&number).expect("it was made");
-            block[start..start + part].copy_from_slice(piece);
+            let (chunk, after) = rest.split_at(chunk_len);
+            let block = changes.blocks.get_mut(&number).expect("the block was just inserted");
+            block[start..start + chunk_len].copy_from_slice(chunk);
             rest = after;
         }
         changes.len = changes.len.max(offset + data.len() as u64);
@@ -187,12 +191,12 @@ impl DiskFile for OverlayFile {
     fn set_len(&self, len: u64) -> io::Result<()> {
         let mut changes = self.lock();
         if len < changes.len {
-            let (last, kept) = (len / BLOCK_BYTES as u64, len as usize % BLOCK_BYTES);
+            let (last, kept_bytes) = (len / BLOCK_BYTES as u64, len as usize % BLOCK_BYTES);
             changes.blocks.split_off(&(last + 1));
             if let Some(block) = changes.blocks.get_mut(&last) {
-                block[kept..].fill(0);
+                block[kept_bytes..].fill(0);
             }
-            changes.below_len = changes.below_len.min(len);
+            changes.base_len = changes.base_len.min(len);
         }
         changes.len = len;
         Ok(())
@@ -211,12 +215,12 @@ mod tests {
     use crate::storage::disk::MemDisk;
 
     #[test]
-    fn what_is_changed_above_shows_there_and_never_below() {
+    fn overlay_changes_never_reach_the_base_disk() {
         let content = (0..10_000_u32).map(|at| at as u8).collect::<Vec<u8>>();
         let files = BTreeMap::from([("a".to_owned(), content.clone()), ("b".into(), vec![1])]);
-        let below = MemDisk::from_contents(files);
-        let before = below.contents();
-        let disk = OverlayDisk::new(Arc::new(below.clone())).unwrap();
+        let base = MemDisk::from_contents(files);
+        let before = base.contents();
+        let disk = OverlayDisk::new(Arc::new(base.clone())).unwrap();
         let (file, mut model) = (disk.open("a").unwrap(), content);
         file.write_at(4_000, &[7; 200]).unwrap();
         model[4_000..4_200].fill(7);
@@ -231,6 +235,6 @@ mod tests {
         disk.remove("b").unwrap();
         disk.rename("a", "c").unwrap();
         assert_eq!(disk.list().unwrap(), ["c"]);
-        assert_eq!(below.contents(), before);
+        assert_eq!(base.contents(), before);
     }
 }

@@ -1,53 +1,53 @@
-//! One page, decoded as far as its bytes allow.
+//! Best-effort decoding of a single page.
 
 use super::{PageKind, PageRef, StoreFile};
+use crate::storage::btree::node::{MAX_NODE_PAGES, Node, Payload};
 use crate::storage::error::StorageError;
-use crate::storage::freemap::{Freemap, GROUP_PAGES};
-use crate::storage::meta::{META_PAGES, Meta, MetaError};
-use crate::storage::node::{MAX_NODE_PAGES, Node, Payload};
-use crate::storage::page::{self, PAGE_BYTES};
+use crate::storage::pages::freemap::{Freemap, GROUP_PAGES};
+use crate::storage::pages::meta::{META_PAGES, Meta, MetaError};
+use crate::storage::pages::page::{self, PAGE_BYTES};
 
-/// A page and what it holds.
+/// A decoded page.
 #[derive(Debug)]
 pub struct PageDump {
     pub number: u64,
-    /// Offset in the file, and bytes that were read there.
+    /// The file offset, and the number of bytes read there.
     pub offset: u64,
     pub len_bytes: usize,
-    /// Whether the durable root or its map of free space has it; `None` when the map cannot be read.
+    /// Whether the page belongs to the durable root or its free map; `None` if the map is unreadable.
     pub is_live: Option<bool>,
     pub content: Content,
 }
 
-/// What a page holds.
+/// The contents of a page.
 #[derive(Debug)]
 pub enum Content {
     Meta {
         meta: Result<Box<Meta>, MetaError>,
+        /// Whether this is the current meta page: the valid one with the higher checkpoint sequence.
         in_force: bool,
     },
-    /// A page with a header. `body` tells what is behind it, unless `damage` made it unreadable.
+    /// A page with a header. `body` is `None` if corruption made the contents unreadable.
     Extent {
         kind: Option<PageKind>,
         reference: PageRef,
         checksum: Checksum,
+        /// A description of the corruption, if any was found.
         damage: Option<String>,
         body: Option<Body>,
     },
-    /// Bytes that begin with no page's header: free, or the middle of a longer page.
-    Other {
-        first_bytes: Vec<u8>,
-    },
+    /// Bytes without a page header: a free page, or the middle of an extent.
+    Other { first_bytes: Vec<u8> },
 }
 
-/// The checksum that a page stores, and that of its bytes.
+/// The stored and the computed checksum of a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Checksum {
     pub stored: u32,
     pub computed: u32,
 }
 
-/// What is behind a page's header.
+/// The contents of a page after its header.
 #[derive(Debug)]
 pub enum Body {
     Node(NodeDump),
@@ -55,11 +55,13 @@ pub enum Body {
         len_bytes: usize,
         first_bytes: Vec<u8>,
     },
-    /// The map root: for each group its map page and how many of its pages are free.
+    /// The root of the free map: the map page and the free page count of each group of pages.
     MapRoot(Vec<(Option<PageRef>, u32)>),
-    /// A map page, and the numbers of the pages that it is about, if the map root names it.
+    /// The bitmap of one group of the free map. `pages` is the range of page numbers that it covers, or `None` if the
+    /// current map root does not reference this page.
     MapGroup {
         pages: Option<std::ops::Range<u64>>,
+        /// Number of live pages in the group.
         live: u32,
     },
 }
@@ -74,21 +76,22 @@ pub struct NodeDump {
     pub cells: Vec<CellDump>,
 }
 
-/// A cell, with its whole key.
+/// A cell, with its full key.
 #[derive(Debug)]
 pub struct CellDump {
     pub offset: usize,
     pub key: Vec<u8>,
-    pub carries: Carried,
+    /// The payload of the cell.
+    pub carries: CellPayload,
 }
 
-/// What a cell carries beside its key.
+/// The payload of a cell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Carried {
+pub enum CellPayload {
     Value {
         len_bytes: usize,
     },
-    /// A value of which `head_bytes` are in the leaf and the rest on `page`.
+    /// A value of which `head_bytes` are in the leaf and the rest in the overflow page `page`.
     LongValue {
         len_bytes: usize,
         head_bytes: usize,
@@ -96,21 +99,23 @@ pub enum Carried {
     },
     Child(PageRef),
 }
+#[doc(hidden)]
+pub use self::CellPayload as Carried;
 
-/// Bytes of a value, or of what is no page, that are shown.
-const FIRST_BYTES: usize = 64;
+/// Number of bytes shown of a value or of a page without a header.
+const PREVIEW_BYTES: usize = 64;
 
 impl StoreFile {
-    /// Reads page `number`; `None` behind the end of the file.
+    /// Reads page `number`. Returns `None` beyond the end of the file.
     pub fn page(&self, number: u64) -> Result<Option<PageDump>, StorageError> {
         let offset = number.saturating_mul(PAGE_BYTES as u64);
-        let in_file = self.len_bytes().saturating_sub(offset) / PAGE_BYTES as u64;
-        if in_file == 0 {
+        let pages_left = self.len_bytes().saturating_sub(offset) / PAGE_BYTES as u64;
+        if pages_left == 0 {
             return Ok(None);
         }
         let mut bytes = self.read(offset, PAGE_BYTES)?;
         if number < META_PAGES {
-            let content = self.meta_content(&bytes);
+            let content = self.decode_meta(&bytes);
             return Ok(Some(PageDump {
                 number,
                 offset,
@@ -122,14 +127,14 @@ impl StoreFile {
         let content = if page::has_magic(&bytes) {
             let span = page::reference(&bytes).span;
             let is_node = matches!(page::kind_of(&bytes), Some(PageKind::Leaf | PageKind::Branch));
-            let most = if is_node { MAX_NODE_PAGES.into() } else { in_file };
-            // A damaged header may tell any span.
-            if (1..=most.min(in_file)).contains(&u64::from(span)) {
+            let max_span = if is_node { MAX_NODE_PAGES.into() } else { pages_left };
+            // A corrupt header may contain any span.
+            if (1..=max_span.min(pages_left)).contains(&u64::from(span)) {
                 bytes = self.read(offset, span as usize * PAGE_BYTES)?;
             }
-            self.extent(number, &bytes)
+            self.decode_extent(number, &bytes)
         } else {
-            Content::Other { first_bytes: bytes[..FIRST_BYTES].to_vec() }
+            Content::Other { first_bytes: bytes[..PREVIEW_BYTES].to_vec() }
         };
         let is_live = self.is_live(number);
         Ok(Some(PageDump { number, offset, len_bytes: bytes.len(), is_live, content }))
@@ -146,32 +151,32 @@ impl StoreFile {
         Ok(bytes)
     }
 
-    fn meta_content(&self, bytes: &[u8]) -> Content {
+    fn decode_meta(&self, bytes: &[u8]) -> Content {
         let meta = Meta::decode(bytes).map(Box::new);
-        let in_force = meta.as_ref().is_ok_and(|meta| self.meta().is_ok_and(|it| it == **meta));
-        Content::Meta { meta, in_force }
+        let is_current = meta.as_ref().is_ok_and(|meta| self.meta().is_ok_and(|it| it == **meta));
+        Content::Meta { meta, in_force: is_current }
     }
 
-    fn extent(&self, number: u64, bytes: &[u8]) -> Content {
+    fn decode_extent(&self, number: u64, bytes: &[u8]) -> Content {
         let reference = page::reference(bytes);
         let kind = page::kind_of(bytes);
         let at = PageRef { number, span: (bytes.len() / PAGE_BYTES) as u32, ..reference };
-        let mut damage = page::verify(bytes, at)
+        let mut corruption = page::verify(bytes, at)
             .err()
-            .map(|wrong| format!("expected {}, found {}", wrong.expected, wrong.found));
-        let body = match self.body(kind, reference, bytes) {
+            .map(|mismatch| format!("expected {}, found {}", mismatch.expected, mismatch.found));
+        let body = match self.decode_body(kind, reference, bytes) {
             Ok(body) => body,
             Err(found) => {
-                damage.get_or_insert(found);
+                corruption.get_or_insert(found);
                 None
             }
         };
         let checksum =
             Checksum { stored: page::stored_checksum(bytes), computed: page::checksum(bytes) };
-        Content::Extent { kind, reference, checksum, damage, body }
+        Content::Extent { kind, reference, checksum, damage: corruption, body }
     }
 
-    fn body(
+    fn decode_body(
         &self,
         kind: Option<PageKind>,
         at: PageRef,
@@ -190,7 +195,7 @@ impl StoreFile {
             }
             Some(PageKind::Value) => {
                 let payload = payload()?;
-                let first_bytes = payload[..payload.len().min(FIRST_BYTES)].to_vec();
+                let first_bytes = payload[..payload.len().min(PREVIEW_BYTES)].to_vec();
                 Body::Value { len_bytes: payload.len(), first_bytes }
             }
             Some(PageKind::Map) => {
@@ -201,14 +206,14 @@ impl StoreFile {
                 };
                 match map {
                     Some(map) => Body::MapRoot(map.groups().collect()),
-                    None => self.map_group(&meta, at, payload()?),
+                    None => self.decode_map_group(&meta, at, payload()?),
                 }
             }
         }))
     }
 
-    fn map_group(&self, meta: &Meta, at: PageRef, payload: &[u8]) -> Body {
-        let map = self.map(meta).ok();
+    fn decode_map_group(&self, meta: &Meta, at: PageRef, payload: &[u8]) -> Body {
+        let map = self.free_map(meta).ok();
         let group = map.and_then(|map| map.groups().position(|(page, _)| page == Some(at)));
         let first = group.map(|group| group as u64 * GROUP_PAGES);
         Body::MapGroup {
@@ -219,16 +224,18 @@ impl StoreFile {
 }
 
 fn dump_node(bytes: &[u8]) -> NodeDump {
-    let node = Node::of(bytes);
+    let node = Node::new(bytes);
     let cells = (0..node.count()).map(|slot| CellDump {
         offset: node.cell_offset(slot),
         key: node.key(slot),
         carries: match node.payload(slot) {
-            Payload::Inline(value) => Carried::Value { len_bytes: value.len() },
-            Payload::Outline { head, len_bytes, page } => {
-                Carried::LongValue { len_bytes: len_bytes as usize, head_bytes: head.len(), page }
-            }
-            Payload::Child(page) => Carried::Child(page),
+            Payload::Inline(value) => CellPayload::Value { len_bytes: value.len() },
+            Payload::Overflow { head, len_bytes, page } => CellPayload::LongValue {
+                len_bytes: len_bytes as usize,
+                head_bytes: head.len(),
+                page,
+            },
+            Payload::Child(page) => CellPayload::Child(page),
         },
     });
     NodeDump {

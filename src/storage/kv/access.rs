@@ -1,35 +1,37 @@
-//! Users, roles and tokens, under one name in the system's tree; and whose leases are.
+//! Users, roles, tokens and lease ownership.
 //!
-//! The table is small and changes seldom, so it is kept in memory and written as a whole. The owner of a lease stands beside it,
-//! written when somebody who has signed in is granted one.
+//! The access table is small and rarely changes, so it is cached in memory and written as a single entry of the system
+//! tree. The owner of a lease is a separate entry, written when an authenticated user is granted the lease.
 
 use std::sync::Arc;
 
 use super::batch::Batch;
 use super::layout::{self, BadBytes};
-use super::{Kv, SYSTEM, bad};
+use super::{Kv, LEASE_KEYS, SYSTEM, bad_value, leases};
 use crate::codec;
 use crate::storage::engine::Snapshot;
 use crate::storage::error::StorageError;
-use crate::types::{Access, AccessChange, KeyRange, LeaseId, NotOwner, Outcome};
+use crate::types::{Access, AccessChange, KeyRange, LEASE_LEVEL, LeaseId, NotOwner, Outcome};
 
-const ACCESS: &[u8] = b"access";
+const ACCESS_KEY: &[u8] = b"access";
 
-/// Stands before the id of a lease.
-const OWNER: &[u8] = b"lease-owner/";
+/// The key prefix of owner entries. The lease id follows it.
+const OWNER_PREFIX: &[u8] = b"lease-owner/";
 
-pub(super) fn stored(state: &Snapshot) -> Result<Arc<Access>, StorageError> {
-    let Some(bytes) = state.get(SYSTEM, ACCESS)? else { return Ok(Arc::default()) };
+pub(super) fn load(state: &Snapshot) -> Result<Arc<Access>, StorageError> {
+    let Some(bytes) = state.get(SYSTEM, ACCESS_KEY)? else { return Ok(Arc::default()) };
     let decoded = codec::decode(&bytes);
-    decoded.map(Arc::new).map_err(|_| bad(BadBytes("the users and their rights cannot be read")))
+    decoded
+        .map(Arc::new)
+        .map_err(|_| bad_value(BadBytes("the access table (users and roles) cannot be decoded")))
 }
 
 fn owner_key(id: LeaseId) -> Vec<u8> {
-    [OWNER, &layout::encode_lease_id(id)].concat()
+    [OWNER_PREFIX, &layout::encode_lease_id(id)].concat()
 }
 
 impl Kv {
-    /// Who may do what in the present state.
+    /// Returns the current users and permissions.
     pub fn access(&self) -> &Arc<Access> {
         &self.access
     }
@@ -37,24 +39,28 @@ impl Kv {
 
 impl Batch<'_> {
     pub(super) fn change_access(&mut self, change: &AccessChange) -> Result<Outcome, StorageError> {
-        let now_ms = self.metadata.clock_ms;
+        let (now_ms, level) = (self.metadata.clock_ms, self.metadata.level());
         let before = self.access.clone();
-        if let Err(refusal) = Arc::make_mut(&mut self.access).change(change, now_ms) {
+        if let Err(refusal) = Arc::make_mut(&mut self.access).change_at(change, now_ms, level) {
             return Ok(Outcome::AccessRefused(refusal));
         }
         let encoded = codec::encode(&*self.access);
-        let encoded = encoded.map_err(|_| bad(BadBytes("the users cannot be encoded")))?;
-        self.txn.put(SYSTEM, ACCESS, &encoded)?;
-        if let Some(removed) = before.users.keys().find(|it| !self.access.users.contains_key(*it)) {
-            self.disown_all_of(removed)?;
+        let encoded = encoded.map_err(|_| {
+            bad_value(BadBytes("the access table (users and roles) cannot be encoded"))
+        })?;
+        self.txn.put(SYSTEM, ACCESS_KEY, &encoded)?;
+        if let Some(removed) =
+            before.users.keys().find(|name| !self.access.users.contains_key(*name))
+        {
+            self.clear_leases_owned_by(removed)?;
         }
         Ok(Outcome::None)
     }
 
-    /// The leases of a user who was removed are nobody's: a later user of that name is somebody else.
-    fn disown_all_of(&mut self, user: &str) -> Result<(), StorageError> {
+    /// Clears the ownership of a removed user's leases, so that a later user of the same name does not inherit them.
+    fn clear_leases_owned_by(&mut self, user: &str) -> Result<(), StorageError> {
         let mut keys = Vec::new();
-        for entry in self.txn.range(SYSTEM, KeyRange::prefix(OWNER))? {
+        for entry in self.txn.range(SYSTEM, KeyRange::prefix(OWNER_PREFIX))? {
             let (key, owner) = entry?;
             if owner == user.as_bytes() {
                 keys.push(key);
@@ -63,29 +69,43 @@ impl Batch<'_> {
         keys.iter().try_for_each(|key| self.txn.delete(SYSTEM, key).map(drop))
     }
 
-    /// Notes whose a new lease is.
-    pub(super) fn own(&mut self, id: LeaseId) -> Result<(), StorageError> {
+    /// Records the caller as the owner of a new lease.
+    pub(super) fn set_lease_owner(&mut self, id: LeaseId) -> Result<(), StorageError> {
         if let Some(caller) = self.caller {
             self.txn.put(SYSTEM, &owner_key(id), caller.user.as_bytes())?;
         }
         Ok(())
     }
 
-    /// Forgets it with the lease.
-    pub(super) fn disown(&mut self, id: LeaseId) -> Result<(), StorageError> {
+    /// Removes the owner entry of a lease that is being removed.
+    pub(super) fn clear_lease_owner(&mut self, id: LeaseId) -> Result<(), StorageError> {
         if self.access.epoch > 0 {
             self.txn.delete(SYSTEM, &owner_key(id))?;
         }
         Ok(())
     }
 
-    /// Why the caller may not use a lease: it is somebody else's.
-    pub(super) fn refuses_lease(&self, id: LeaseId) -> Result<Option<Outcome>, StorageError> {
+    /// Returns the refusal if the caller may not renew or revoke a lease, or attach keys to it.
+    ///
+    /// These operations are allowed to admins, to the user who was granted the lease and, from [`LEASE_LEVEL`] on, to
+    /// every user who may write all its keys.
+    pub(super) fn check_lease_access(&self, id: LeaseId) -> Result<Option<Outcome>, StorageError> {
         let Some(caller) = self.caller.filter(|caller| !caller.is_admin) else {
             return Ok(None);
         };
         let owner = self.txn.get(SYSTEM, &owner_key(id))?;
-        let is_owner = owner.is_some_and(|owner| owner == caller.user.as_bytes());
-        Ok((!is_owner).then_some(Outcome::NotOwner(NotOwner(id))))
+        let is_allowed = owner.is_some_and(|owner| owner == caller.user.as_bytes())
+            || self.metadata.level() >= LEASE_LEVEL && self.may_write_keys(&caller.user, id)?;
+        Ok((!is_allowed).then_some(Outcome::NotOwner(NotOwner(id))))
+    }
+
+    fn may_write_keys(&self, user: &str, id: LeaseId) -> Result<bool, StorageError> {
+        let Some(permissions) = self.access.permissions_of(user) else { return Ok(false) };
+        for entry in self.txn.range(LEASE_KEYS, leases::lease_key_bounds(id))?.keys() {
+            if !permissions.may_write_key(&leases::attached_key(&entry?)?) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 }

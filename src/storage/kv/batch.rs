@@ -1,81 +1,84 @@
-//! One commit in the making: what each command does to the records.
+//! A commit in progress, and the effect of each command on the records.
 //!
-//! A write finds the key's present record once, puts the new one, and appends a change that holds the
-//! present one (`super::history`). A deleted key leaves a tombstone, so that the past of a key is always
-//! found from what tree 0 has of it; conditions, counts and reads take a tombstone for nothing.
+//! A write looks up the key's current record once, stores the new record, and appends a change that holds the replaced
+//! one (`super::history`). A deleted key leaves a tombstone, so that its history stays reachable from its entry in the
+//! `KV` tree. Conditions, counts and reads treat a tombstone as an absent key.
 //!
-//! A delete of a range holds [`RANGE_BATCH_KEYS`] keys at a time, and writes tombstones as single deletes do,
-//! unless it alone has more than the past may hold. Then none of it could be kept whole, and a revision of which
-//! a part is gone cannot be read: so the past ends with it, and it removes the records themselves.
+//! A range delete holds [`RANGE_BATCH_KEYS`] keys at a time, and writes tombstones and changes as single deletes do. If
+//! history cannot record it ([`Policy::can_record`]), it removes the records directly and discards all history.
 
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::change::{self, ChangeBuffer, ChangeId, ChangeKind, Value, change_len};
-use super::history::{Deleted, Kept};
+use super::change::{self, ChangeBuffer, ChangeId, ChangeKind, ReplacedValue, change_len};
+use super::history::{DeletedKey, HistorySize};
 use super::layout::{self, BadBytes, KvMetadata, StoredRecord};
 use super::replica::Replica;
-use super::retention::{Policy, RETAIN_TRIMS};
-use super::{Entry, KV, MEMBERSHIP, Payload, SYSTEM, bad, incarnations, sessions};
+use super::retention::{MAX_TRIMS_PER_RETAIN, Policy};
+use super::{Entry, KV, MEMBERSHIP, Payload, SYSTEM, bad_value, incarnations, sessions};
 use crate::eventual::Stamp;
 use crate::planted_bugs::{PlantedBug, planted};
-use crate::storage::cursor::Bounds;
 use crate::storage::engine::{Present, WriteTxn};
 use crate::storage::error::StorageError;
-use crate::storage::txn::PREFETCH_KEYS;
+use crate::storage::store::cursor::Bounds;
+use crate::storage::store::txn::PREFETCH_KEYS;
 use crate::types::{
-    Access, Caller, Condition, End, EtcdState, Key, KeyRange, Lifetime, Operation, Outcome, Record,
-    Revision,
+    Access, Caller, Condition, EtcdState, Expiry, Key, KeyRange, Lifetime, Operation, Outcome,
+    Record, Revision,
 };
 
-/// Keys that a delete of a range collects before it deletes them: a mebibyte of the longest.
+/// Keys that a range delete holds in memory at a time: 1 MiB with the longest keys.
 const RANGE_BATCH_KEYS: usize = 256;
 
 pub(super) struct Batch<'a> {
     pub(super) txn: WriteTxn<'a>,
     pub(super) metadata: KvMetadata,
     pub(super) policy: Policy,
-    /// By how many tombstones there are more than when their count began.
-    pub(super) tombstones: i64,
-    pub(super) command: Progress,
-    /// The change that goes to the log next.
+    /// The revision before the log entry that is being applied.
+    pub(super) revision_before_entry: Revision,
+    /// The highest revision of which this commit removed a change, or 0.
+    pub(super) trimmed_through: Revision,
+    /// Tombstones added minus tombstones removed since counting began (`super::tombstones`).
+    pub(super) tombstones_added: i64,
+    pub(super) command: CommandProgress,
+    /// The next change to append to history.
     pub(super) change: ChangeBuffer,
-    /// What the node knows of others, in an eventually consistent store, and whether that was changed.
+    /// The replication state of an eventually consistent store, and whether this commit modified it.
     pub(super) replica: Option<Replica>,
     pub(super) is_replica_changed: bool,
     pub(super) access: Arc<Access>,
-    /// Whose command is being applied, if somebody has signed in for it.
+    /// The authenticated user of the current command, if any.
     pub(super) caller: Option<&'a Caller>,
     pub(super) etcd: Arc<EtcdState>,
 }
 
-/// What the command that is being applied did so far.
+/// The effects of the current command so far.
 #[derive(Default)]
-pub(super) struct Progress {
-    /// Whether it has a revision; it takes one with its first write.
+pub(super) struct CommandProgress {
+    /// Whether the command has a revision. It takes one with its first write.
     has_revision: bool,
     /// The ordinal of its next change.
     next_ordinal: u32,
-    /// That of its next stamp.
+    /// The ordinal of its next dot, in an eventually consistent store.
     pub(super) next_dot: u16,
-    /// The changes that it made.
-    pub(super) made: Kept,
+    /// The amount of history that it added.
+    pub(super) added: HistorySize,
 }
 
 impl<'a> Batch<'a> {
-    /// Has the processor fetch what the first of these entries will need.
+    /// Prefetches the data for the first few of `entries` into the CPU cache.
     pub(super) fn prefetch(&self, entries: &[Entry]) -> Result<(), StorageError> {
         self.prefetch_keys(entries.iter().filter_map(|entry| match &entry.payload {
             Payload::Command(command) | Payload::Judged { command, .. } => {
-                only_key(&command.operation)
+                single_key(&command.operation)
             }
             Payload::Blank | Payload::Membership { .. } => None,
         }))
     }
 
-    /// The same for writes of the first of these keys.
+    /// Prefetches the data for writes to the first few of `keys`.
     pub(super) fn prefetch_keys<'k>(
         &self,
         keys: impl Iterator<Item = &'k Key>,
@@ -89,36 +92,37 @@ impl<'a> Batch<'a> {
     }
 
     pub(super) fn apply_entry(&mut self, entry: &'a Entry) -> Result<Outcome, StorageError> {
-        let (command, judged) = match &entry.payload {
-            Payload::Blank => return Ok(Outcome::None),
+        let (command, authorization) = match &entry.payload {
+            Payload::Blank => return self.stop_lease_clock().map(|()| Outcome::None),
             Payload::Membership { entry: membership, members } => {
                 let value = [&layout::encode_log_id(entry.id)[..], membership].concat();
                 self.txn.put(SYSTEM, MEMBERSHIP, &value)?;
-                incarnations::note(&mut self.txn, members)?;
-                self.forget_etcd_urls(members)?;
+                incarnations::record_membership(&mut self.txn, members)?;
+                self.prune_etcd_urls(members)?;
                 return Ok(Outcome::None);
             }
             Payload::Command(command) => (command, None),
             Payload::Judged { epoch, caller, command } => (command, Some((*epoch, caller))),
         };
-        // Nodes that write apart have no clock but that on the wall, which may be set back.
-        self.metadata.clock_ms = match self.replica {
-            Some(_) => command.time_ms,
-            None => self.metadata.clock_ms.max(command.time_ms),
-        };
+        // An eventually consistent node has no log clock. It uses the wall clock, which may be set back.
+        match self.replica {
+            Some(_) => self.metadata.clock_ms = command.time_ms,
+            None => self.advance_clocks(command.time_ms)?,
+        }
         let operation = &command.operation;
-        let is_outdated = match judged {
+        let is_authorization_outdated = match authorization {
             Some((epoch, _)) => {
                 epoch != self.access.epoch && !planted(PlantedBug::FormerRulesCount)
             }
-            // Of whoever asked before one had to sign in.
-            None => !self.access.is_open() && operation.is_of_clients(),
+            // Without authorization, a client operation was admitted before authentication was enabled.
+            None => !self.access.is_open() && operation.is_client_operation(),
         };
-        // Before a session keeps what came of it: it is judged anew, and sent again under the same name.
-        if is_outdated {
+        // Return before a session records the outcome: the command is authorized again and resubmitted with the same
+        // request id.
+        if is_authorization_outdated {
             return Ok(Outcome::Outdated);
         }
-        self.caller = judged.map(|(_, caller)| caller);
+        self.caller = authorization.map(|(_, caller)| caller);
         let Some(request_id) = &command.request_id else {
             return self.apply_operation(operation);
         };
@@ -128,20 +132,29 @@ impl<'a> Batch<'a> {
         }
         let outcome = self.apply_operation(operation)?;
         let count = &mut self.metadata.sessions;
-        sessions::remember(&mut self.txn, count, request_id, entry.id.index, digest, &outcome)?;
+        sessions::record_outcome(
+            &mut self.txn,
+            count,
+            request_id,
+            entry.id.index,
+            digest,
+            &outcome,
+        )?;
         Ok(outcome)
     }
 
-    /// Trims after each command rather than once a commit: commits hold different numbers of
-    /// commands on different nodes, and what is left must be the same.
+    /// Applies one operation and trims history.
+    ///
+    /// Trimming runs after each command rather than once per commit, because nodes group commands into commits
+    /// differently and must still reach the same state.
     fn apply_operation(&mut self, operation: &Operation) -> Result<Outcome, StorageError> {
-        self.command = Progress::default();
-        if self.is_foreign(operation) {
+        self.command = CommandProgress::default();
+        if self.is_unsupported(operation) {
             return Ok(Outcome::None);
         }
         let outcome = match operation {
             Operation::Put { key, value, condition, lifetime } => {
-                match self.refuses([(key, *lifetime)].into_iter())? {
+                match self.check_leases([(key, *lifetime)].into_iter())? {
                     Some(refusal) => Ok(refusal),
                     None if self.replica.is_some() => {
                         self.put_stamped(key, value, *lifetime, *condition)
@@ -156,71 +169,74 @@ impl<'a> Batch<'a> {
             }
             Operation::Txn(txn) => self.transact(txn),
             Operation::Expire => self.expire(),
-            Operation::Retain(retention) => self.retain(retention),
+            Operation::Retain(retention) => self.set_retention(retention),
+            Operation::BoundHistory(bounds) => self.set_history_bounds(bounds),
             Operation::LeaseGrant { ttl_ms } => self.grant_lease(None, *ttl_ms),
             Operation::LeaseGrantAs { id, ttl_ms } => self.grant_lease(Some(*id), *ttl_ms),
             Operation::LeaseKeepAlive { id } => self.keep_lease_alive(*id),
+            Operation::LeaseKeepAliveBatch { ids } => self.keep_leases_alive(ids),
+            Operation::Tick => Ok(Outcome::None),
             Operation::LeaseRevoke { id } => self.revoke_lease(*id),
-            Operation::Raise { level } => Ok(self.raise(*level)),
-            Operation::ClockAhead { ms } => self.note_ahead(*ms),
+            Operation::Raise { level } => Ok(self.raise_level(*level)),
+            Operation::ClockAhead { ms } => self.set_clock_offset(*ms),
             Operation::Replica(step) => self.step(step),
             Operation::Access(change) => self.change_access(change),
             Operation::Compact { revision } => Ok(self.compact(*revision)),
-            // Judged once; nobody makes one of another.
+            // `Payload::from` has already removed the authorization wrapper, and wrappers are never nested.
             Operation::Judged(_) => Ok(Outcome::Outdated),
             Operation::Nested(part) => self.transact_nested(part),
-            Operation::EtcdUrl { node_id, url } => self.note_etcd_url(*node_id, url.as_ref()),
+            Operation::EtcdUrl { node_id, url } => self.set_etcd_url(*node_id, url.as_ref()),
             Operation::SetAlarm { alarm, is_on } => self.set_alarm(*alarm, *is_on),
         }?;
         let outcome = self.stamp_delete(operation, outcome)?;
         let is_retain = matches!(operation, Operation::Retain(_));
-        self.trim(if is_retain { RETAIN_TRIMS } else { 0 })?;
+        self.trim(if is_retain { MAX_TRIMS_PER_RETAIN } else { 0 })?;
         Ok(outcome)
     }
 
-    /// The id of the next change of the command that is being applied.
-    fn coming_change(&self) -> ChangeId {
-        ChangeId { revision: self.coming_revision(), ordinal: self.command.next_ordinal }
+    /// Returns the id of the current command's next change.
+    fn next_change_id(&self) -> ChangeId {
+        ChangeId { revision: self.command_revision(), ordinal: self.command.next_ordinal }
     }
 
-    /// The revision of the command that is being applied, once it has one.
-    pub(super) fn coming_revision(&self) -> Revision {
+    /// Returns the revision that the current command has, or will take with its first write.
+    pub(super) fn command_revision(&self) -> Revision {
         self.metadata.revision + u64::from(!self.command.has_revision)
     }
 
-    /// The command takes a revision, if it has none yet.
-    pub(super) fn take_revision(&mut self) {
+    /// Assigns a revision to the current command, unless it has one.
+    pub(super) fn assign_revision(&mut self) {
         self.metadata.revision += u64::from(!self.command.has_revision);
         self.command.has_revision = true;
     }
 
-    /// The command makes its next change.
-    fn take_change(&mut self) -> ChangeId {
-        let id = self.coming_change();
-        self.take_revision();
+    /// Allocates the id of the current command's next change.
+    fn allocate_change_id(&mut self) -> ChangeId {
+        let id = self.next_change_id();
+        self.assign_revision();
         self.command.next_ordinal += 1;
         id
     }
 
-    /// What tree 0 has of a key.
-    pub(super) fn stored(&self, key: &[u8]) -> Result<Option<StoredRecord>, StorageError> {
+    /// Returns the record or tombstone of `key`.
+    pub(super) fn get_stored(&self, key: &[u8]) -> Result<Option<StoredRecord>, StorageError> {
         let stored = self.txn.get_stored(KV, key)?;
-        stored.map(|bytes| layout::decode_record(bytes).map_err(bad)).transpose()
+        stored.map(|bytes| layout::decode_record(bytes).map_err(bad_value)).transpose()
     }
 
-    /// The same, unless it is a tombstone.
-    pub(super) fn present(&self, key: &[u8]) -> Result<Option<StoredRecord>, StorageError> {
-        Ok(self.stored(key)?.filter(|stored| !stored.is_deleted))
+    /// Returns the record of `key`, unless it is a tombstone.
+    pub(super) fn get_live(&self, key: &[u8]) -> Result<Option<StoredRecord>, StorageError> {
+        Ok(self.get_stored(key)?.filter(|stored| !stored.is_deleted))
     }
 
-    /// What tree 0 has of a key, without its value.
-    pub(super) fn head(&self, key: &[u8]) -> Result<Option<StoredRecord>, StorageError> {
-        let read = |mut head: &[u8]| layout::decode_record_head(&mut head).map_err(bad);
+    /// Returns the record or tombstone of `key`, without its value.
+    pub(super) fn get_head(&self, key: &[u8]) -> Result<Option<StoredRecord>, StorageError> {
+        let read = |mut head: &[u8]| layout::decode_record_head(&mut head).map_err(bad_value);
         self.txn.read_head(KV, key, read)?.transpose()
     }
 
-    /// Puts a value, if the condition holds of what the key has. A lease that it names takes it
-    /// ([`Batch::refuses`]).
+    /// Stores a value if `condition` holds for the key. The caller must have checked that the lease, if any, accepts
+    /// the key ([`Batch::check_leases`]).
     pub(super) fn put(
         &mut self,
         key: &Key,
@@ -228,39 +244,44 @@ impl<'a> Batch<'a> {
         lifetime: Lifetime,
         condition: Condition,
     ) -> Result<Outcome, StorageError> {
-        self.put_until(key, value, self.end_of(lifetime), condition, None)
+        self.put_with_expiry(key, value, self.expiry_for(lifetime), condition, None)
     }
 
-    /// The same, of what ends then; in an eventually consistent store the version has a stamp.
-    pub(super) fn put_until(
+    /// Stores a value with the expiry `expiry` if `condition` holds. An eventually consistent store passes the version's
+    /// `stamp`.
+    pub(super) fn put_with_expiry(
         &mut self,
         key: &Key,
         value: &Bytes,
-        end: End,
+        expiry: Expiry,
         condition: Condition,
         stamp: Option<&Stamp>,
     ) -> Result<Outcome, StorageError> {
-        let ChangeId { revision, ordinal } = self.coming_change();
+        let ChangeId { revision, ordinal } = self.next_change_id();
         let Batch { txn, metadata, change, .. } = self;
         let mut outcome = Outcome::None;
-        let (mut former_end, mut was_deleted) = (End::Never, false);
-        let kept = txn.replace(KV, key.as_bytes(), value, |present, head| {
-            let stored =
-                present.as_ref().map(|present| lend(key.as_bytes(), present)).transpose()?;
-            let live = stored.as_ref().map(|(stored, _)| stored).filter(|it| !it.is_deleted);
+        let (mut old_expiry, mut was_deleted) = (Expiry::Never, false);
+        let kept_body = txn.replace(KV, key.as_bytes(), value, |existing, head| {
+            let stored = existing
+                .as_ref()
+                .map(|existing| decode_replaced(key.as_bytes(), existing))
+                .transpose()?;
+            let live =
+                stored.as_ref().map(|(stored, _)| stored).filter(|stored| !stored.is_deleted);
             let current = live.map(|live| live.record.mod_revision);
             if !condition.holds(current) {
                 outcome = Outcome::ConditionFailed { current, revision: metadata.revision };
                 return Ok(false);
             }
-            former_end = live.map_or(End::Never, |live| live.record.end);
+            old_expiry = live.map_or(Expiry::Never, |live| live.record.end);
             was_deleted = stored.is_some() && live.is_none();
             let create_revision = live.map_or(revision, |live| live.record.create_revision);
             let version = live.map_or(1, |live| live.record.version + 1);
             let value = Bytes::new();
-            let record = Record { create_revision, mod_revision: revision, version, end, value };
-            let made = StoredRecord { record, ordinal, is_deleted: false };
-            let (bytes, len) = layout::encode_record_head(&made);
+            let record =
+                Record { create_revision, mod_revision: revision, version, end: expiry, value };
+            let new_record = StoredRecord { record, ordinal, is_deleted: false };
+            let (bytes, len) = layout::encode_record_head(&new_record);
             head.extend_from_slice(&bytes[..len]);
             if let Some(stamp) = stamp {
                 layout::add_stamp(head, stamp);
@@ -271,67 +292,62 @@ impl<'a> Batch<'a> {
             Ok(true)
         })?;
         if let Outcome::Put { .. } = outcome {
-            self.tombstones -= i64::from(was_deleted);
-            let id = self.take_change();
-            self.move_end(key.as_bytes(), former_end, end)?;
-            self.log(id, kept)?;
+            self.tombstones_added -= i64::from(was_deleted);
+            let id = self.allocate_change_id();
+            self.update_expiry_indexes(key.as_bytes(), old_expiry, expiry)?;
+            self.append_change(id, kept_body)?;
         }
         Ok(outcome)
     }
 
     fn delete(&mut self, key: &Key, condition: Condition) -> Result<Outcome, StorageError> {
-        let present = self.head(key.as_bytes())?.and_then(StoredRecord::live);
-        let current = present.as_ref().map(|record| record.mod_revision);
+        let existing = self.get_head(key.as_bytes())?.and_then(StoredRecord::live);
+        let current = existing.as_ref().map(|record| record.mod_revision);
         if !condition.holds(current) {
             return Ok(Outcome::ConditionFailed { current, revision: self.metadata.revision });
         }
-        let count = u64::from(self.bury(ChangeKind::Delete, key.as_bytes())?);
+        let count = u64::from(self.replace_with_tombstone(ChangeKind::Delete, key.as_bytes())?);
         Ok(Outcome::Deleted { count, revision: self.metadata.revision })
     }
 
-    /// Deletes the keys of a range; says how many there were.
+    /// Deletes the keys of a range and returns their number.
     pub(super) fn delete_range(&mut self, range: &KeyRange) -> Result<u64, StorageError> {
-        let extent = self.measure(range)?;
-        let count = extent.count;
-        if self.is_beyond_past(&extent) {
-            self.take_revision();
-            self.drop_ends(range)?;
+        let size = self.measure_range(range)?;
+        let count = size.count;
+        if !self.policy.can_record(&size, self.metadata.level()) {
+            self.assign_revision();
+            self.unindex_range(range)?;
             let removed = self.txn.delete_range(KV, range.clone())?;
-            self.tombstones -= (removed - count) as i64;
-            self.forget()?;
+            self.tombstones_added -= (removed - count) as i64;
+            self.discard_history()?;
         } else if count > 0 {
-            self.bury_range(range)?;
+            self.tombstone_range(range)?;
         }
         Ok(count)
     }
 
-    /// Whether the past cannot hold so many changes.
-    pub(super) fn is_beyond_past(&self, extent: &Extent) -> bool {
-        let retention = &self.policy.retention;
-        extent.count > retention.changes || extent.change_bytes > retention.bytes
-    }
-
-    /// How many records a range has, and how long their changes would be.
-    pub(super) fn measure(&self, range: &KeyRange) -> Result<Extent, StorageError> {
-        let mut extent = Extent::default();
+    /// Counts the live records of a range, and the size of the changes that would replace them.
+    pub(super) fn measure_range(&self, range: &KeyRange) -> Result<WriteSize, StorageError> {
+        let mut size = WriteSize::default();
         if range.is_empty() {
-            return Ok(extent);
+            return Ok(size);
         }
-        let damaged = self.txn.range(KV, range.clone())?.visit(|entry| {
+        let failure = self.txn.range(KV, range.clone())?.visit(|entry| {
             match layout::decode_record_head(&mut entry.head()) {
                 Ok(stored) if stored.is_deleted => ControlFlow::Continue(()),
                 Ok(_) => {
-                    extent.count += 1;
-                    extent.change_bytes += change_len(entry.key, entry.value_len());
+                    size.count += 1;
+                    size.change_bytes += change_len(entry.key, entry.value_len());
+                    size.disk_bytes += change::disk_cost(entry.key, entry.value_len());
                     ControlFlow::Continue(())
                 }
-                Err(damage) => ControlFlow::Break(damage),
+                Err(error) => ControlFlow::Break(error),
             }
         })?;
-        damaged.map_or(Ok(extent), |damage| Err(bad(damage)))
+        failure.map_or(Ok(size), |error| Err(bad_value(error)))
     }
 
-    fn bury_range(&mut self, range: &KeyRange) -> Result<(), StorageError> {
+    fn tombstone_range(&mut self, range: &KeyRange) -> Result<(), StorageError> {
         let mut bounds = Bounds::from(range.clone());
         loop {
             let range = self.txn.range(KV, bounds.clone())?;
@@ -339,79 +355,89 @@ impl<'a> Batch<'a> {
             let Some(last) = keys.last() else { return Ok(()) };
             bounds.start = Bound::Excluded(last.clone());
             for key in &keys {
-                self.bury(ChangeKind::Delete, key)?;
+                self.replace_with_tombstone(ChangeKind::Delete, key)?;
             }
         }
     }
 
-    /// Puts a tombstone in place of a record; says whether there was one.
-    pub(super) fn bury(&mut self, why: ChangeKind, key: &[u8]) -> Result<bool, StorageError> {
-        self.keep_stamp(key)?;
-        let ChangeId { revision, ordinal } = self.coming_change();
+    /// Replaces a record with a tombstone. Returns whether the record existed.
+    pub(super) fn replace_with_tombstone(
+        &mut self,
+        kind: ChangeKind,
+        key: &[u8],
+    ) -> Result<bool, StorageError> {
+        self.copy_stamp_to_tombstones(key)?;
+        let ChangeId { revision, ordinal } = self.next_change_id();
         let Batch { txn, change, .. } = self;
-        let mut former_end = None;
-        let kept = txn.replace(KV, key, &[], |present, head| {
-            let stored = present.as_ref().map(|present| lend(key, present)).transpose()?;
+        let mut old_expiry = None;
+        let kept_body = txn.replace(KV, key, &[], |existing, head| {
+            let stored =
+                existing.as_ref().map(|existing| decode_replaced(key, existing)).transpose()?;
             let Some((stored, value)) = stored.filter(|(stored, _)| !stored.is_deleted) else {
                 return Ok(false);
             };
             let (bytes, len) =
                 layout::encode_record_head(&StoredRecord::tombstone(revision, ordinal));
             head.extend_from_slice(&bytes[..len]);
-            former_end = Some(stored.record.end);
-            change.encode(why, key, Some((&stored, value)));
+            old_expiry = Some(stored.record.end);
+            change.encode(kind, key, Some((&stored, value)));
             Ok(true)
         })?;
-        let Some(former_end) = former_end else { return Ok(false) };
-        self.tombstones += 1;
-        let id = self.take_change();
-        self.move_end(key, former_end, End::Never)?;
-        self.log(id, kept)?;
+        let Some(old_expiry) = old_expiry else { return Ok(false) };
+        self.tombstones_added += 1;
+        let id = self.allocate_change_id();
+        self.update_expiry_indexes(key, old_expiry, Expiry::Never)?;
+        self.append_change(id, kept_body)?;
         Ok(true)
     }
 
     /// Removes the tombstone that a delete left, if it is still there.
-    pub(super) fn clear_away(&mut self, deleted: &Deleted) -> Result<(), StorageError> {
-        let Deleted { id, key } = deleted;
-        let found = self.head(key)?;
-        let is_its = |it: StoredRecord| it.is_deleted && it.record.mod_revision == id.revision;
-        if found.is_some_and(is_its) {
+    pub(super) fn remove_tombstone(&mut self, deleted: &DeletedKey) -> Result<(), StorageError> {
+        let DeletedKey { id, key } = deleted;
+        let found = self.get_head(key)?;
+        let is_from_this_delete =
+            |stored: StoredRecord| stored.is_deleted && stored.record.mod_revision == id.revision;
+        if found.is_some_and(is_from_this_delete) {
             self.txn.delete(KV, key)?;
-            self.tombstones -= 1;
+            self.tombstones_added -= 1;
         }
         Ok(())
     }
 }
 
-/// The key of an operation that writes one.
-fn only_key(operation: &Operation) -> Option<&Key> {
+/// Returns the key of a single-key write.
+fn single_key(operation: &Operation) -> Option<&Key> {
     match operation {
         Operation::Put { key, .. } | Operation::Delete { key, .. } => Some(key),
         _ => None,
     }
 }
 
-/// Decodes what a key has, and lends its value to the change that will hold it.
-fn lend<'a>(
+/// Decodes a key's current record, and borrows its value for the change that will hold it.
+fn decode_replaced<'a>(
     key: &[u8],
-    present: &'a Present<'_>,
-) -> Result<(StoredRecord, Value<'a>), StorageError> {
-    let mut near = present.head();
-    let stored = layout::decode_record_head(&mut near).map_err(bad)?;
-    if near.is_empty() && change::lies_near(key) && present.keep_body() {
-        return Ok((stored, Value::Kept));
+    existing: &'a Present<'_>,
+) -> Result<(StoredRecord, ReplacedValue<'a>), StorageError> {
+    let mut inline = existing.head();
+    let stored = layout::decode_record_head(&mut inline).map_err(bad_value)?;
+    if inline.is_empty() && change::key_fits_head(key) && existing.keep_body() {
+        return Ok((stored, ReplacedValue::Moved));
     }
-    let far = present.body()?;
-    match (near.is_empty(), far.is_empty()) {
-        (_, true) => Ok((stored, Value::Near(near))),
-        (true, false) => Ok((stored, Value::Far(far))),
-        (false, false) => Err(bad(BadBytes("a record is cut in its value"))),
+    let overflow = existing.body()?;
+    match (inline.is_empty(), overflow.is_empty()) {
+        (_, true) => Ok((stored, ReplacedValue::Inline(inline))),
+        (true, false) => Ok((stored, ReplacedValue::Overflow(overflow))),
+        (false, false) => {
+            Err(bad_value(BadBytes("a record's value is split between its head and its body")))
+        }
     }
 }
 
-/// What a write of a range is up to.
+/// The size of a write to a range.
 #[derive(Default)]
-pub(super) struct Extent {
+pub(super) struct WriteSize {
     pub count: u64,
     pub change_bytes: u64,
+    /// An estimate of the additional disk space that its changes need.
+    pub disk_bytes: u64,
 }

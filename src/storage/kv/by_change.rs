@@ -1,8 +1,8 @@
-//! The records in the order of the changes that made them.
+//! Iteration over all records in the order of their last modification.
 //!
-//! No tree has them so: the index of changes ends with the past that is kept. So they are sorted, as many at a time as fit
-//! into `ROUND_BYTES`. Each round walks over the heads of all records and keeps those that come next. A store of 400,000 keys
-//! of 30 bytes takes one round.
+//! No tree has this order, because the change index covers only retained history. The records are therefore sorted in
+//! rounds of at most `ROUND_BYTES`. Each round scans the heads of all records and keeps the earliest ones that have not
+//! been returned yet. A store with 400,000 keys of 30 bytes takes one round.
 
 use std::cmp::Reverse;
 use std::ops::ControlFlow;
@@ -12,127 +12,139 @@ use bytes::Bytes;
 use super::change::ChangeId;
 use super::layout::{self, BadBytes};
 use super::view::KvSnapshot;
-use super::{KV, bad};
+use super::{KV, bad_value};
 use crate::storage::error::StorageError;
 use crate::types::{Key, Record};
 
-/// What a round may keep: keys, and a [`Waiting`] for each.
+/// The memory limit of a round, which holds keys and a [`SortEntry`] for each.
 const ROUND_BYTES: usize = 32 * 1024 * 1024;
 
-/// Says how long something made of a record will be, by its key, the record without its value, and the value's length.
+/// A function that computes a record's encoded size from its key, the record without its value, and the length of the
+/// value.
 pub type Measure = fn(&[u8], &Record, usize) -> usize;
 
-/// A record's key, and what `Measure` said of it.
+/// A record's key and last change, with the size that `Measure` returned.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Placed {
+pub struct MeasuredRecord {
     pub change: ChangeId,
     pub key: Key,
     pub len_bytes: usize,
 }
+#[doc(hidden)]
+pub use self::MeasuredRecord as Placed;
 
-/// Walks them. Ends after the first error.
+/// An iterator over records in change order. It stops after the first error.
 pub struct ByChange {
     state: KvSnapshot,
     measure: Measure,
     pub(super) round_bytes: usize,
-    /// Those of this round, the next one last.
-    waiting: Vec<Waiting>,
-    /// Their keys, one behind the other.
+    /// The remaining records of this round, in reverse order.
+    pending: Vec<SortEntry>,
+    /// The keys of the `pending` records, concatenated.
     keys: Vec<u8>,
-    /// Where the next round begins; `None` after the last.
-    next: Option<ChangeId>,
+    /// The start of the next round, or `None` after the last.
+    next_round: Option<ChangeId>,
 }
 
-struct Waiting {
+struct SortEntry {
     change: ChangeId,
     len_bytes: usize,
-    key_at: usize,
+    key_offset: usize,
     key_bytes: usize,
 }
 
 impl KvSnapshot {
-    /// All records in the order of the changes that made them.
+    /// Returns all records in the order of their last modification.
     pub fn by_change(&self, measure: Measure) -> ByChange {
-        let next = Some(ChangeId { revision: 0, ordinal: 0 });
-        let (waiting, keys) = (Vec::new(), Vec::new());
-        ByChange { state: self.clone(), measure, round_bytes: ROUND_BYTES, waiting, keys, next }
+        let next_round = Some(ChangeId { revision: 0, ordinal: 0 });
+        let (pending, keys) = (Vec::new(), Vec::new());
+        ByChange {
+            state: self.clone(),
+            measure,
+            round_bytes: ROUND_BYTES,
+            pending,
+            keys,
+            next_round,
+        }
     }
 }
 
 impl ByChange {
-    /// Keeps the records that come first from `from` on.
-    fn sort(&mut self, from: ChangeId) -> Result<(), StorageError> {
+    /// Runs one round: collects and sorts the earliest records at or after `from`.
+    fn sort_round(&mut self, from: ChangeId) -> Result<(), StorageError> {
         self.keys.clear();
         let mut entries = self.state.entries(KV);
         let failure = entries.visit(|entry| {
             let mut rest = entry.head();
             let stored = match layout::decode_record_head(&mut rest) {
                 Ok(stored) => stored,
-                Err(error) => return ControlFlow::Break(bad(error)),
+                Err(error) => return ControlFlow::Break(bad_value(error)),
             };
             let change = ChangeId::of(&stored);
-            let is_later = self.next.is_some_and(|next| change >= next);
+            let is_later = self.next_round.is_some_and(|next| change >= next);
             if stored.is_deleted || change < from || is_later {
                 return ControlFlow::Continue(());
             }
             let value_bytes = entry.value_len() - (entry.head().len() - rest.len());
             let len_bytes = (self.measure)(entry.key, &stored.record, value_bytes);
-            let (key_at, key_bytes) = (self.keys.len(), entry.key.len());
+            let (key_offset, key_bytes) = (self.keys.len(), entry.key.len());
             self.keys.extend_from_slice(entry.key);
-            self.waiting.push(Waiting { change, len_bytes, key_at, key_bytes });
-            if self.kept_bytes() > self.round_bytes {
-                self.leave_half();
+            self.pending.push(SortEntry { change, len_bytes, key_offset, key_bytes });
+            if self.buffered_bytes() > self.round_bytes {
+                self.defer_later_half();
             }
             ControlFlow::Continue(())
         })?;
-        self.waiting.sort_unstable_by_key(|it| Reverse(it.change));
+        self.pending.sort_unstable_by_key(|entry| Reverse(entry.change));
         failure.map_or(Ok(()), Err)
     }
 
-    fn kept_bytes(&self) -> usize {
-        self.keys.len() + self.waiting.len() * size_of::<Waiting>()
+    fn buffered_bytes(&self) -> usize {
+        self.keys.len() + self.pending.len() * size_of::<SortEntry>()
     }
 
-    /// Leaves the later half to the next round.
-    fn leave_half(&mut self) {
-        let middle = self.waiting.len() / 2;
+    /// Defers the later half of the collected records to the next round.
+    fn defer_later_half(&mut self) {
+        let middle = self.pending.len() / 2;
         if middle == 0 {
             return;
         }
-        let (_, first_left, _) = self.waiting.select_nth_unstable_by_key(middle, |it| it.change);
-        self.next = Some(first_left.change);
-        self.waiting.truncate(middle);
+        let (_, first_deferred, _) =
+            self.pending.select_nth_unstable_by_key(middle, |entry| entry.change);
+        self.next_round = Some(first_deferred.change);
+        self.pending.truncate(middle);
         let mut keys = Vec::with_capacity(self.keys.len());
-        for waiting in &mut self.waiting {
-            let key = &self.keys[waiting.key_at..][..waiting.key_bytes];
-            waiting.key_at = keys.len();
+        for entry in &mut self.pending {
+            let key = &self.keys[entry.key_offset..][..entry.key_bytes];
+            entry.key_offset = keys.len();
             keys.extend_from_slice(key);
         }
         self.keys = keys;
     }
 
-    fn try_next(&mut self) -> Result<Option<Placed>, StorageError> {
-        while self.waiting.is_empty() {
-            let Some(from) = self.next.take() else { return Ok(None) };
-            self.sort(from)?;
+    fn try_next(&mut self) -> Result<Option<MeasuredRecord>, StorageError> {
+        while self.pending.is_empty() {
+            let Some(from) = self.next_round.take() else { return Ok(None) };
+            self.sort_round(from)?;
         }
-        let Some(Waiting { change, len_bytes, key_at, key_bytes }) = self.waiting.pop() else {
+        let Some(SortEntry { change, len_bytes, key_offset, key_bytes }) = self.pending.pop()
+        else {
             return Ok(None);
         };
-        let key = Key::new(Bytes::copy_from_slice(&self.keys[key_at..][..key_bytes]));
-        let key = key.map_err(|_| bad(BadBytes("a key has a bad length")))?;
-        Ok(Some(Placed { change, key, len_bytes }))
+        let key = Key::new(Bytes::copy_from_slice(&self.keys[key_offset..][..key_bytes]));
+        let key = key.map_err(|_| bad_value(BadBytes("a key has an invalid length")))?;
+        Ok(Some(MeasuredRecord { change, key, len_bytes }))
     }
 }
 
 impl Iterator for ByChange {
-    type Item = Result<Placed, StorageError>;
+    type Item = Result<MeasuredRecord, StorageError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let placed = self.try_next();
-        if placed.is_err() {
-            (self.next, self.waiting) = (None, Vec::new());
+        let record = self.try_next();
+        if record.is_err() {
+            (self.next_round, self.pending) = (None, Vec::new());
         }
-        placed.transpose()
+        record.transpose()
     }
 }

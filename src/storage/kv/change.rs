@@ -1,8 +1,8 @@
-//! Changes as tree 4 keeps them: what became of a key, and the record it replaced.
+//! The encoding of changes in the `CHANGES` tree: the kind of change, the key, and the replaced record.
 //!
-//! The replaced record is there with its head first and its key in between, so that of a long value everything
-//! but the value stays in the leaf, where walks along the index find it without reading values.
-//! Only a key too long for that lies with the value. The bytes are drawn in `layout`.
+//! The head of the replaced record comes first, then the key, then the value. With a large value, everything but the
+//! value thus stays in the leaf, and scans of the change index need not read values. A key that is too long for the
+//! leaf is stored with the value instead. `layout` documents the bytes.
 
 use bytes::{Buf, BufMut, Bytes};
 
@@ -11,18 +11,18 @@ use crate::storage::StoredValue;
 use crate::types::Revision;
 
 const PUT_NEW: u8 = 0;
-const PUT_OVER: u8 = 1;
+const PUT_OVERWRITE: u8 = 1;
 const DELETE: u8 = 2;
 const EXPIRE: u8 = 3;
 
-/// Bytes of a change before the replaced record's.
+/// The length of the fields before the replaced record.
 const FIXED_BYTES: usize = 1 + 2;
 
-/// Longest key that lies before the value: what the head of a stored value has room for.
-const MAX_NEAR_KEY_BYTES: usize = MAX_HEAD_BYTES - FIXED_BYTES - MAX_RECORD_HEAD_BYTES;
+/// The longest key that fits into the head of a stored value.
+const MAX_INLINE_KEY_BYTES: usize = MAX_HEAD_BYTES - FIXED_BYTES - MAX_RECORD_HEAD_BYTES;
 const MAX_HEAD_BYTES: usize = 255;
 
-/// What became of a key.
+/// The kind of a change to a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ChangeKind {
     Put,
@@ -31,7 +31,7 @@ pub enum ChangeKind {
 }
 
 impl ChangeKind {
-    /// What clients call it.
+    /// Returns the name that clients see.
     pub fn name(self) -> &'static str {
         match self {
             ChangeKind::Put => "put",
@@ -41,7 +41,7 @@ impl ChangeKind {
     }
 }
 
-/// Names a change: its revision, and which of that revision's it is.
+/// The id of a change: its revision, and its position within that revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ChangeId {
     pub revision: Revision,
@@ -51,17 +51,22 @@ pub struct ChangeId {
 impl ChangeId {
     pub const ENCODED_BYTES: usize = 12;
 
-    /// The change that made what tree 0, or another change, holds of a key.
+    /// Returns the id of the change that wrote `stored`, which may be a current or a replaced record.
     pub fn of(stored: &StoredRecord) -> ChangeId {
         ChangeId { revision: stored.record.mod_revision, ordinal: stored.ordinal }
     }
 
-    /// The first one behind a revision.
-    pub fn behind(revision: Revision) -> ChangeId {
+    /// Returns the first id after `revision`.
+    pub fn after_revision(revision: Revision) -> ChangeId {
         ChangeId { revision: revision.saturating_add(1), ordinal: 0 }
     }
 
-    /// The next one of the same revision, if there is one.
+    #[doc(hidden)]
+    pub fn behind(revision: Revision) -> ChangeId {
+        Self::after_revision(revision)
+    }
+
+    /// Returns the next id of the same revision. No such change need exist.
     pub fn next(self) -> ChangeId {
         ChangeId { ordinal: self.ordinal.saturating_add(1), ..self }
     }
@@ -73,7 +78,7 @@ impl ChangeId {
         key
     }
 
-    /// The first key behind that of this change.
+    /// Returns the smallest tree key after that of this change.
     pub fn end(self) -> [u8; ChangeId::ENCODED_BYTES + 1] {
         let mut end = [0; ChangeId::ENCODED_BYTES + 1];
         end[..ChangeId::ENCODED_BYTES].copy_from_slice(&self.encode());
@@ -82,13 +87,13 @@ impl ChangeId {
 
     pub fn decode(mut key: &[u8]) -> Result<ChangeId, BadBytes> {
         if key.len() != ChangeId::ENCODED_BYTES {
-            return Err(BadBytes("a change has a bad key"));
+            return Err(BadBytes("a change ID has an invalid length"));
         }
         Ok(ChangeId { revision: key.get_u64(), ordinal: key.get_u32() })
     }
 }
 
-/// A decoded change; of one whose head alone was read, the replaced record has no value.
+/// A decoded change. If only its head was read, the replaced record has no value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangeEntry<K> {
     pub kind: ChangeKind,
@@ -96,54 +101,64 @@ pub struct ChangeEntry<K> {
     pub replaced: Option<StoredRecord>,
 }
 
-/// Length of the change that replaces a record of `stored_len` bytes.
+/// Returns the length of the change that replaces a record of `stored_len` bytes.
 pub fn change_len(key: &[u8], stored_len: usize) -> u64 {
     (FIXED_BYTES + key.len() + stored_len) as u64
 }
 
-/// Whether a key lies before the value that its change keeps, so that the value is stored as it was in the record.
-pub fn lies_near(key: &[u8]) -> bool {
-    key.len() <= MAX_NEAR_KEY_BYTES
+/// Estimates the additional disk space for the change that deletes a record of `stored_len` bytes. A large value is
+/// moved, not copied. The result decides whether history records a write, which all nodes must agree on, so it must not
+/// change within a protocol level.
+pub fn disk_cost(key: &[u8], stored_len: usize) -> u64 {
+    const OVERHEAD_BYTES: usize = 64;
+    const MIN_MOVED_BYTES: usize = 4_096;
+    let is_moved = stored_len >= MIN_MOVED_BYTES && key_fits_head(key);
+    (OVERHEAD_BYTES + 2 * key.len() + if is_moved { 0 } else { stored_len }) as u64
+}
+
+/// Returns whether `key` fits into the head of its change, so that the value can be stored as it was in the record.
+pub fn key_fits_head(key: &[u8]) -> bool {
+    key.len() <= MAX_INLINE_KEY_BYTES
 }
 
 /// The value of a replaced record.
 #[derive(Clone)]
-pub enum Value<'a> {
-    /// In the leaf.
-    Near(&'a [u8]),
-    Far(Bytes),
-    /// Put with the change where it lies. Only for a key that [`lies_near`].
-    Kept,
+pub enum ReplacedValue<'a> {
+    /// A value in the leaf.
+    Inline(&'a [u8]),
+    Overflow(Bytes),
+    /// A value whose overflow pages are moved to the change without copying. The key must satisfy [`key_fits_head`].
+    Moved,
 }
 
-/// Where changes are encoded, in the two parts that they are stored in.
+/// A reusable buffer that encodes a change into its two stored parts, head and body.
 pub struct ChangeBuffer {
     head: [u8; MAX_HEAD_BYTES],
     head_len: usize,
     body: Vec<u8>,
-    /// A long value, which is not copied; then `body` is empty.
-    far: Bytes,
+    /// A large value, which is not copied. If it is set, `body` is empty.
+    overflow: Bytes,
 }
 
 impl ChangeBuffer {
     pub fn new() -> ChangeBuffer {
-        let (body, far) = (Vec::new(), Bytes::new());
-        ChangeBuffer { head: [0; MAX_HEAD_BYTES], head_len: 0, body, far }
+        let (body, overflow) = (Vec::new(), Bytes::new());
+        ChangeBuffer { head: [0; MAX_HEAD_BYTES], head_len: 0, body, overflow }
     }
 
-    /// Encodes a change over the one before. A far value is not copied unless its key is long.
+    /// Encodes a change, overwriting the previous one. A large value is copied only if its key is long.
     pub fn encode(
         &mut self,
         kind: ChangeKind,
         key: &[u8],
-        replaced: Option<(&StoredRecord, Value<'_>)>,
+        replaced: Option<(&StoredRecord, ReplacedValue<'_>)>,
     ) {
         self.body.clear();
-        self.far = Bytes::new();
+        self.overflow = Bytes::new();
         let mut out = &mut self.head[..];
         out.put_u8(match (kind, &replaced) {
             (ChangeKind::Put, None) => PUT_NEW,
-            (ChangeKind::Put, Some(_)) => PUT_OVER,
+            (ChangeKind::Put, Some(_)) => PUT_OVERWRITE,
             (ChangeKind::Delete, _) => DELETE,
             (ChangeKind::Expire, _) => EXPIRE,
         });
@@ -152,17 +167,19 @@ impl ChangeBuffer {
             let (head, len) = layout::encode_record_head(record);
             out.put_slice(&head[..len]);
         }
-        if lies_near(key) {
+        if key_fits_head(key) {
             out.put_slice(key);
         } else {
             self.body.extend_from_slice(key);
         }
         self.head_len = MAX_HEAD_BYTES - out.len();
         match replaced {
-            None | Some((_, Value::Kept)) => {}
-            Some((_, Value::Near(value))) => self.body.extend_from_slice(value),
-            Some((_, Value::Far(value))) if self.body.is_empty() => self.far = value,
-            Some((_, Value::Far(value))) => self.body.extend_from_slice(&value),
+            None | Some((_, ReplacedValue::Moved)) => {}
+            Some((_, ReplacedValue::Inline(value))) => self.body.extend_from_slice(value),
+            Some((_, ReplacedValue::Overflow(value))) if self.body.is_empty() => {
+                self.overflow = value
+            }
+            Some((_, ReplacedValue::Overflow(value))) => self.body.extend_from_slice(&value),
         }
     }
 
@@ -171,29 +188,30 @@ impl ChangeBuffer {
     }
 
     pub fn body(&self) -> &[u8] {
-        if self.far.is_empty() { &self.body } else { &self.far }
+        if self.overflow.is_empty() { &self.body } else { &self.overflow }
     }
 }
 
-/// Decodes a whole change; key and value share what was read.
+/// Decodes a whole change. The key and the value share the buffers of `stored`.
 pub fn decode_change(stored: StoredValue) -> Result<ChangeEntry<Bytes>, BadBytes> {
     let StoredValue { mut head, mut body } = stored;
     let (kind, key_len, mut replaced) = decode_fixed(&mut head)?;
-    let key_side = if head.is_empty() { &mut body } else { &mut head };
-    if key_side.len() < key_len {
-        return Err(BadBytes("a change is cut in its key"));
+    let key_buffer = if head.is_empty() { &mut body } else { &mut head };
+    if key_buffer.len() < key_len {
+        return Err(BadBytes("a change's key is truncated"));
     }
-    let key = key_side.split_to(key_len);
-    let value = layout::rest_of(head, body)?;
+    let key = key_buffer.split_to(key_len);
+    let value = layout::remaining_value(head, body)?;
     match &mut replaced {
         Some(replaced) => replaced.record.value = value,
         None if value.is_empty() => {}
-        None => return Err(BadBytes("a change has a value of nothing")),
+        None => return Err(BadBytes("a change that replaced no record contains a value")),
     }
     Ok(ChangeEntry { kind, key, replaced })
 }
 
-/// Decodes what lies in the leaf: no value, and no key when it is not there.
+/// Decodes the part of a change that is in the leaf. The value is omitted, and so is a key that is stored with the
+/// value.
 pub fn decode_change_head(mut head: &[u8]) -> Result<ChangeEntry<Option<&[u8]>>, BadBytes> {
     let (kind, key_len, replaced) = decode_fixed(&mut head)?;
     Ok(ChangeEntry { kind, key: head.get(..key_len), replaced })
@@ -208,7 +226,7 @@ fn decode_fixed(
     let (kind, key_len) = (bytes.get_u8(), bytes.get_u16_le().into());
     let kind = match kind {
         PUT_NEW => return Ok((ChangeKind::Put, key_len, None)),
-        PUT_OVER => ChangeKind::Put,
+        PUT_OVERWRITE => ChangeKind::Put,
         DELETE => ChangeKind::Delete,
         EXPIRE => ChangeKind::Expire,
         _ => return Err(BadBytes("a change has an unknown kind")),
@@ -218,18 +236,18 @@ fn decode_fixed(
 
 #[cfg(test)]
 mod tests {
-    use super::super::layout::tests::ends;
+    use super::super::layout::tests::expiries;
     use super::*;
     use crate::types::Record;
     use proptest::prelude::*;
 
     proptest! {
         #[test]
-        fn changes_come_back_whole_or_cut_where_a_leaf_cuts_them(
+        fn changes_round_trip_inline_and_with_overflow(
             key in proptest::collection::vec(any::<u8>(), 1..400),
             value in proptest::collection::vec(any::<u8>(), 0..64),
-            (kind, ordinal, is_far) in any::<(u8, u32, bool)>(),
-            end in ends(),
+            (kind, ordinal, is_overflow) in any::<(u8, u32, bool)>(),
+            end in expiries(),
         ) {
             let record = Record {
                 create_revision: 7, mod_revision: 8, version: 9, end, value: value.into()
@@ -243,24 +261,24 @@ mod tests {
             };
             let mut encoded = ChangeBuffer::new();
             encoded.encode(ChangeKind::Delete, b"another", None);
-            let lent = replaced.as_ref().map(|stored| {
+            let borrowed = replaced.as_ref().map(|stored| {
                 let value = &stored.record.value;
-                (stored, if is_far { Value::Far(value.clone()) } else { Value::Near(value) })
+                (stored, if is_overflow { ReplacedValue::Overflow(value.clone()) } else { ReplacedValue::Inline(value) })
             });
-            encoded.encode(kind, &key, lent);
+            encoded.encode(kind, &key, borrowed);
             let change = ChangeEntry { kind, key: Bytes::from(key.clone()), replaced: replaced.clone() };
             let whole = [encoded.head(), encoded.body()].concat();
             let stored_len = whole.len() - FIXED_BYTES - key.len();
             prop_assert_eq!(change_len(&key, stored_len), whole.len() as u64);
             let inline = StoredValue { head: whole.into(), body: Bytes::new() };
             prop_assert_eq!(decode_change(inline), Ok(change.clone()));
-            let outline = StoredValue {
+            let overflowed = StoredValue {
                 head: Bytes::copy_from_slice(encoded.head()),
                 body: Bytes::copy_from_slice(encoded.body()),
             };
-            prop_assert_eq!(decode_change(outline), Ok(change));
-            let near = decode_change_head(encoded.head()).unwrap().key;
-            prop_assert_eq!(near, (key.len() <= MAX_NEAR_KEY_BYTES).then_some(&key[..]));
+            prop_assert_eq!(decode_change(overflowed), Ok(change));
+            let inline_key = decode_change_head(encoded.head()).unwrap().key;
+            prop_assert_eq!(inline_key, (key.len() <= MAX_INLINE_KEY_BYTES).then_some(&key[..]));
         }
 
         #[test]

@@ -1,20 +1,20 @@
-//! The changes of a store in order: what watches and replicas of a part are fed with.
+//! Iteration over the changes of a store in order, which feeds watches and partial replicas.
 //!
-//! A change holds what it replaced; what it put is in the *next* change of that key, or in tree 0 when there is none.
-//! So the walk goes by windows of [`WINDOW_CHANGES`]: it reads their heads, finds for each put where its record
-//! lies, and fetches records as they are asked for, one in memory at a time.
+//! A change holds the record that it replaced. The record that it wrote is in the key's *next* change, or in the `KV`
+//! tree if there is none. The iterator therefore works in windows of [`WINDOW_CHANGES`] changes: it reads their heads,
+//! locates the record of each put, and fetches records on demand, one at a time.
 //!
-//! A put finds its record in this order:
-//! 1. with the next change of the key, when that is in the window;
-//! 2. in tree 0, when it is the key's last;
-//! 3. with the next change of the key again, within [`LOOK_AHEAD_CHANGES`] behind the window;
-//! 4. along the chain back from tree 0 (`past`), which is as long as the key was written often since.
+//! The record of a put is looked for in this order:
+//! 1. in the key's next change, if that is in the window;
+//! 2. in the `KV` tree, if the put is the key's last change;
+//! 3. in the key's next change, within [`LOOK_AHEAD_CHANGES`] after the window;
+//! 4. along the key's version chain (`historical_read`), which has one link for each write since the put.
 //!
-//! The third is for hot keys, whose chain is long and whose next change is near. A key whose next change is not near
-//! has been written at most once in so many changes, so its chain is short, unless it became hot later.
+//! Step 3 serves hot keys, whose chain is long and whose next change is near. A key that reaches step 4 was not written
+//! again within the look-ahead distance, so its chain is short unless it became hot later.
 //!
-//! Who wants the changes of some keys only says so at each step ([`Changes::next_wanted`]): of the others nothing but
-//! the head is read, and no step reads more than [`SCAN_CHANGES`] of them.
+//! A caller can pass a key filter to each call of [`Changes::next_wanted`]. Of the changes that the filter rejects,
+//! only the heads are read, and at most [`SCAN_CHANGES`] of them per call.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Bound, ControlFlow};
@@ -22,105 +22,118 @@ use std::ops::{Bound, ControlFlow};
 use bytes::Bytes;
 
 use super::change::{self, ChangeEntry, ChangeId, ChangeKind};
+use super::historical_read::{HistoryError, RecordLocation};
 use super::layout::{BadBytes, StoredRecord};
-use super::past::{PastError, RecordLocation};
 use super::view::KvSnapshot;
-use super::{CHANGES, bad};
-use crate::storage::cursor::Bounds;
+use super::{CHANGES, bad_value};
 use crate::storage::engine::{EntryRef, Range, Snapshot};
 use crate::storage::error::StorageError;
+use crate::storage::store::cursor::Bounds;
 use crate::types::{Key, Record, Revision};
 
-/// Changes whose heads are held at a time: a mebibyte with the longest keys.
+/// Changes whose heads are held in memory at a time: 1 MiB with the longest keys.
 const WINDOW_CHANGES: usize = 256;
 
-/// How far to look for the next change of a key behind the window: some 0.5 ms, about what the
-/// chains of keys cost that come once in so many changes.
+/// The number of changes after the window that are searched for a key's next change. This takes about 0.5 ms, roughly
+/// the cost of walking the chains of keys that recur at this distance.
 const LOOK_AHEAD_CHANGES: usize = 4_096;
 
-/// Changes that one step passes over at most while it looks for wanted ones: some 0.3 ms.
+/// Maximum unwanted changes that one step skips: about 0.3 ms of work.
 const SCAN_CHANGES: usize = 4_096;
 
-/// What a revision did to one key.
+/// The change that a revision made to one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
     pub revision: Revision,
     pub key: Key,
     pub kind: ChangeKind,
-    /// What was put; nothing of a delete.
+    /// The new record, or `None` for a delete.
     pub record: Option<Record>,
-    /// What was there before, if it was asked for.
+    /// The previous record, if it was requested.
     pub previous: Option<Record>,
 }
 
-/// Walks changes; see [`KvSnapshot::changes`]. Ends after the first error.
+/// An iterator over changes; see [`KvSnapshot::changes`]. It stops after the first error.
 pub struct Changes {
     state: KvSnapshot,
     entries: Range<Snapshot>,
-    window: VecDeque<Pending>,
-    /// The change after the last whose head was read, and whether there is none.
-    ahead: ChangeId,
-    is_read: bool,
+    window: VecDeque<PendingChange>,
+    /// The id after the last change whose head was read.
+    scan_position: ChangeId,
+    is_exhausted: bool,
     with_previous: bool,
     is_done: bool,
 }
 
-/// What a step of a walk came to.
+/// The result of one step of the iterator.
 pub enum ChangeStep {
     Change(Change),
-    /// Nothing that is wanted as far as [`Changes::at`]; there is more behind it.
+    /// No wanted change was found up to the position [`Changes::at`], but more changes may follow.
     Nothing,
     End,
 }
 
-/// A change of the window.
-struct Pending {
+/// A change in the window.
+struct PendingChange {
     id: ChangeId,
     kind: ChangeKind,
     key: Bytes,
-    /// Where the record of a put lies, once that is known.
-    place: Option<RecordLocation>,
+    /// The location of a put's record, once it is known.
+    location: Option<RecordLocation>,
 }
 
-/// The puts of a window whose record was not found yet: the last of each key.
-type Open = BTreeMap<Bytes, usize>;
+/// The window positions of the puts whose record has not been located yet: the last put of each key.
+type Unresolved = BTreeMap<Bytes, usize>;
 
 impl KvSnapshot {
-    /// The changes of `from_revision` and after, in order of revision and, of a range that was deleted, in
-    /// key order. The next revision that the store will come to is a good one to begin with: it
-    /// has none yet.
+    /// Returns the changes at and after `from_revision`, in revision order. The changes of a range delete are in key
+    /// order.
+    ///
+    /// `from_revision` may be the store's next revision, which has no changes yet.
     pub fn changes(
         &self,
         from_revision: Revision,
         with_previous: bool,
-    ) -> Result<Changes, PastError> {
+    ) -> Result<Changes, HistoryError> {
         let from = ChangeId { revision: from_revision.max(1), ordinal: 0 };
         match from.revision <= self.metadata.trimmed {
-            true => Err(PastError::Trimmed { oldest: self.metadata.trimmed + 1 }),
+            true => Err(HistoryError::Trimmed { oldest: self.metadata.trimmed + 1 }),
             false => self.changes_from(from, with_previous),
         }
     }
 
-    /// [`KvSnapshot::changes`] from where an earlier walk, perhaps over an earlier state, had come to
-    /// ([`Changes::at`]). It may go on with changes that were given up since, as long as they are there.
-    pub fn changes_from(&self, from: ChangeId, with_previous: bool) -> Result<Changes, PastError> {
-        if from.revision <= self.metadata.trimmed && !self.has_all_since(from)? {
-            return Err(PastError::Trimmed { oldest: self.metadata.trimmed + 1 });
+    /// Resumes [`KvSnapshot::changes`] at the position ([`Changes::at`]) of an earlier iterator, which may have read an
+    /// older state. Compacted changes are still returned until they are physically removed.
+    pub fn changes_from(
+        &self,
+        from: ChangeId,
+        with_previous: bool,
+    ) -> Result<Changes, HistoryError> {
+        if from.revision <= self.metadata.trimmed && !self.retains_changes_from(from)? {
+            return Err(HistoryError::Trimmed { oldest: self.metadata.trimmed + 1 });
         }
         if from.revision > self.metadata.revision + 1 {
-            return Err(PastError::Future { revision: self.metadata.revision });
+            return Err(HistoryError::Future { revision: self.metadata.revision });
         }
         let start = Bound::Included(Bytes::copy_from_slice(&from.encode()));
         let entries = self.snapshot.range(CHANGES, Bounds { start, end: Bound::Unbounded });
         let (state, window) = (self.clone(), VecDeque::new());
-        let (is_read, is_done) = (false, false);
-        Ok(Changes { state, entries, window, ahead: from, is_read, with_previous, is_done })
+        let (is_exhausted, is_done) = (false, false);
+        Ok(Changes {
+            state,
+            entries,
+            window,
+            scan_position: from,
+            is_exhausted,
+            with_previous,
+            is_done,
+        })
     }
 
-    /// Whether no change is gone that came at `from` or later. Changes go in their order.
-    pub(super) fn has_all_since(&self, from: ChangeId) -> Result<bool, StorageError> {
+    /// Returns whether all changes at and after `from` still exist. Changes are removed oldest first.
+    pub(super) fn retains_changes_from(&self, from: ChangeId) -> Result<bool, StorageError> {
         let first = self.snapshot.range(CHANGES, Bounds::ALL).keys().next().transpose()?;
-        let first = first.map(|key| ChangeId::decode(&key).map_err(bad)).transpose()?;
+        let first = first.map(|key| ChangeId::decode(&key).map_err(bad_value)).transpose()?;
         Ok(first.is_some_and(|first| first <= from))
     }
 }
@@ -141,7 +154,7 @@ impl Iterator for Changes {
 }
 
 impl Changes {
-    /// The next change of a key that is `wanted`. Between two steps the answer for a key must stay the same.
+    /// Advances to the next change of a `wanted` key. The filter must give the same result for a key in every step.
     pub fn next_wanted(
         &mut self,
         wanted: impl Fn(&[u8]) -> bool,
@@ -154,65 +167,68 @@ impl Changes {
         step
     }
 
-    /// The change that comes next; behind the last one, the next revision that the store will come to.
+    /// Returns the position of the iterator: the id of the next change or, after the last one, the start of the store's
+    /// next revision.
     pub fn at(&self) -> ChangeId {
         match self.window.front() {
             Some(pending) => pending.id,
-            None if self.is_read => {
+            None if self.is_exhausted => {
                 ChangeId { revision: self.state.metadata.revision + 1, ordinal: 0 }
             }
-            None => self.ahead,
+            None => self.scan_position,
         }
     }
 
-    /// The last revision that this walk is through with: nothing of it that is `wanted` comes after this.
+    /// Returns the last revision whose `wanted` changes have all been returned.
     pub fn through(&mut self, wanted: impl Fn(&[u8]) -> bool) -> Result<Revision, StorageError> {
-        if self.window.is_empty() && !self.is_read {
+        if self.window.is_empty() && !self.is_exhausted {
             self.fill(wanted)?;
         }
         Ok(self.at().revision - 1)
     }
 
     fn step(&mut self, wanted: impl Fn(&[u8]) -> bool) -> Result<ChangeStep, StorageError> {
-        if self.window.is_empty() && !self.is_read {
+        if self.window.is_empty() && !self.is_exhausted {
             self.fill(wanted)?;
         }
-        let Some(Pending { id, kind, key, place }) = self.window.pop_front() else {
-            return Ok(if self.is_read { ChangeStep::End } else { ChangeStep::Nothing });
+        let Some(PendingChange { id, kind, key, location }) = self.window.pop_front() else {
+            return Ok(if self.is_exhausted { ChangeStep::End } else { ChangeStep::Nothing });
         };
-        let record = place.map(|place| self.state.fetch(&key, place)).transpose()?;
+        let record = location.map(|location| self.state.fetch(&key, location)).transpose()?;
         let previous = match self.with_previous {
             true => self.state.change(id)?.and_then(|change| change.replaced),
             false => None,
         };
         let previous = previous.and_then(StoredRecord::live);
-        let key = Key::new(key).map_err(|_| bad(BadBytes("a change's key has a bad length")))?;
+        let key = Key::new(key)
+            .map_err(|_| bad_value(BadBytes("a change's key has an invalid length")))?;
         Ok(ChangeStep::Change(Change { revision: id.revision, key, kind, record, previous }))
     }
 
     fn fill(&mut self, wanted: impl Fn(&[u8]) -> bool) -> Result<(), StorageError> {
-        let (window, mut open, mut left) = (&mut self.window, Open::new(), SCAN_CHANGES);
-        let ahead = &mut self.ahead;
+        let (window, mut unresolved, mut remaining) =
+            (&mut self.window, Unresolved::new(), SCAN_CHANGES);
+        let scan_position = &mut self.scan_position;
         let visit = |entry: EntryRef<'_>| {
-            let (id, found) = match read(&entry, &wanted) {
-                Ok(read) => read,
+            let (id, found) = match read_change(&entry, &wanted) {
+                Ok(change) => change,
                 Err(error) => return ControlFlow::Break(Err(error)),
             };
-            *ahead = id.next();
+            *scan_position = id.next();
             let Some((kind, key)) = found else {
-                left -= 1;
-                return match left {
+                remaining -= 1;
+                return match remaining {
                     0 => ControlFlow::Break(Ok(())),
                     _ => ControlFlow::Continue(()),
                 };
             };
-            if let Some(earlier) = open.remove(&key) {
-                window[earlier].place = Some(RecordLocation::ReplacedBy(id));
+            if let Some(earlier) = unresolved.remove(&key) {
+                window[earlier].location = Some(RecordLocation::ReplacedBy(id));
             }
             if kind == ChangeKind::Put {
-                open.insert(key.clone(), window.len());
+                unresolved.insert(key.clone(), window.len());
             }
-            window.push_back(Pending { id, kind, key, place: None });
+            window.push_back(PendingChange { id, kind, key, location: None });
             match window.len() < WINDOW_CHANGES {
                 true => ControlFlow::Continue(()),
                 false => ControlFlow::Break(Ok(())),
@@ -220,41 +236,43 @@ impl Changes {
         };
         match self.entries.visit(visit)? {
             Some(filled) => filled?,
-            None => self.is_read = true,
+            None => self.is_exhausted = true,
         }
-        self.find_present(&mut open)?;
-        self.look_ahead(&mut open)?;
-        self.walk_chains(open)
+        self.locate_current_records(&mut unresolved)?;
+        self.look_ahead(&mut unresolved)?;
+        self.walk_chains(unresolved)
     }
 
-    fn find_present(&mut self, open: &mut Open) -> Result<(), StorageError> {
-        for (key, at) in std::mem::take(open) {
-            let pending = &mut self.window[at];
-            let present = self.state.head(&key)?;
-            if present.is_some_and(|it| it.record.mod_revision == pending.id.revision) {
-                pending.place = Some(RecordLocation::Present);
+    fn locate_current_records(&mut self, unresolved: &mut Unresolved) -> Result<(), StorageError> {
+        for (key, index) in std::mem::take(unresolved) {
+            let pending = &mut self.window[index];
+            let current = self.state.get_head(&key)?;
+            if current.is_some_and(|stored| stored.record.mod_revision == pending.id.revision) {
+                pending.location = Some(RecordLocation::Current);
             } else {
-                open.insert(key, at);
+                unresolved.insert(key, index);
             }
         }
         Ok(())
     }
 
-    fn look_ahead(&mut self, open: &mut Open) -> Result<(), StorageError> {
-        let Some(last) = self.window.back().filter(|_| !open.is_empty()) else { return Ok(()) };
+    fn look_ahead(&mut self, unresolved: &mut Unresolved) -> Result<(), StorageError> {
+        let Some(last) = self.window.back().filter(|_| !unresolved.is_empty()) else {
+            return Ok(());
+        };
         let start = Bound::Excluded(Bytes::copy_from_slice(&last.id.encode()));
         let bounds = Bounds { start, end: Bound::Unbounded };
-        let mut left = LOOK_AHEAD_CHANGES;
+        let mut remaining = LOOK_AHEAD_CHANGES;
         let visit = |entry: EntryRef<'_>| {
-            let (id, found) = match read(&entry, |key| open.contains_key(key)) {
-                Ok(read) => read,
+            let (id, found) = match read_change(&entry, |key| unresolved.contains_key(key)) {
+                Ok(change) => change,
                 Err(error) => return ControlFlow::Break(Err(error)),
             };
-            if let Some(earlier) = found.and_then(|(_, key)| open.remove(&key)) {
-                self.window[earlier].place = Some(RecordLocation::ReplacedBy(id));
+            if let Some(earlier) = found.and_then(|(_, key)| unresolved.remove(&key)) {
+                self.window[earlier].location = Some(RecordLocation::ReplacedBy(id));
             }
-            left -= 1;
-            match left > 0 && !open.is_empty() {
+            remaining -= 1;
+            match remaining > 0 && !unresolved.is_empty() {
                 true => ControlFlow::Continue(()),
                 false => ControlFlow::Break(Ok(())),
             }
@@ -262,34 +280,36 @@ impl Changes {
         self.state.snapshot.range(CHANGES, bounds).visit(visit)?.unwrap_or(Ok(()))
     }
 
-    fn walk_chains(&mut self, open: Open) -> Result<(), StorageError> {
-        for (key, at) in open {
-            let pending = &mut self.window[at];
-            let found = match self.state.head(&key)? {
-                Some(present) => self.state.walk_back(&key, present, pending.id.next())?,
+    fn walk_chains(&mut self, unresolved: Unresolved) -> Result<(), StorageError> {
+        for (key, index) in unresolved {
+            let pending = &mut self.window[index];
+            let found = match self.state.get_head(&key)? {
+                Some(current) => self.state.walk_back(&key, current, pending.id.next())?,
                 None => None,
             };
-            let is_it = |it: &StoredRecord| it.record.mod_revision == pending.id.revision;
-            let Some((place, _)) = found.filter(|(_, stored)| is_it(stored)) else {
-                return Err(bad(BadBytes("nothing holds what a change put")));
+            let is_this_version =
+                |stored: &StoredRecord| stored.record.mod_revision == pending.id.revision;
+            let Some((location, _)) = found.filter(|(_, stored)| is_this_version(stored)) else {
+                return Err(bad_value(BadBytes("the record that a put wrote is missing")));
             };
-            pending.place = Some(place);
+            pending.location = Some(location);
         }
         Ok(())
     }
 }
 
-/// Reads the head of a change: its id and, if its key is `wanted`, what became of that.
-fn read(
+/// Reads the id of a change and, if its key is `wanted`, its kind and key.
+fn read_change(
     entry: &EntryRef<'_>,
     wanted: impl Fn(&[u8]) -> bool,
 ) -> Result<(ChangeId, Option<(ChangeKind, Bytes)>), StorageError> {
-    let id = ChangeId::decode(entry.key).map_err(bad)?;
-    let ChangeEntry { kind, key, .. } = change::decode_change_head(entry.head()).map_err(bad)?;
+    let id = ChangeId::decode(entry.key).map_err(bad_value)?;
+    let ChangeEntry { kind, key, .. } =
+        change::decode_change_head(entry.head()).map_err(bad_value)?;
     let key = match key {
         Some(key) => wanted(key).then(|| Bytes::copy_from_slice(key)),
         None => {
-            let key = change::decode_change(entry.value()?).map_err(bad)?.key;
+            let key = change::decode_change(entry.value()?).map_err(bad_value)?.key;
             wanted(&key).then_some(key)
         }
     };

@@ -1,18 +1,22 @@
-//! What ends by itself: which records and leases do when, and their end.
+//! The deadline index, and the expiry of records and leases.
 //!
-//! Tree 5 holds all that expires by its deadline: the key of each record that has a time to live of its own, and each
-//! lease. So a record that does not expire costs nothing, and what does costs nothing until its time has come,
-//! however much there is.
+//! The `DEADLINES` tree orders everything that expires by its deadline, so a record or lease causes no work before it
+//! is due. The tree has two sections:
 //!
-//! Time is that of the log: the greatest that any command so far carried
-//! ([`KvMetadata::clock_ms`](super::layout::KvMetadata)), which leaders have go on at the speed of their monotonic clocks
-//! (`actors::raft::timing::clock`). It never goes back. A put with a time to live sets the deadline by it. The end is an entry of its own, `Operation::Expire`, which the
-//! leader proposes when a deadline has passed: from there on the record is gone, on every node alike, with a revision
-//! and a change as a delete has them. Before it, it is there.
-//! Nothing else looks at deadlines, so a revision has one state, whenever it is read.
+//! * records with a TTL, by the log clock ([`KvMetadata::clock_ms`](super::layout::KvMetadata));
+//! * after [`LEASE_SECTION`], leases by the lease clock (`lease_clock`).
 //!
-//! A record ends at a deadline of its own, or with a lease (`leases`), or not at all; [`Batch::move_end`] has both
-//! indexes follow what is written.
+//! A lease that was last renewed below protocol level 8, or imported from etcd, is indexed in the first section. It
+//! becomes due there when the log clock reaches its deadline, which is no later than when the lease clock does. If the
+//! lease has not expired by the lease clock at that point, it is moved to the second section. Raising the protocol
+//! level thus rewrites no index entries.
+//!
+//! Expiry is a log entry of its own, `Operation::Expire`, which the leader proposes when a deadline has passed. It
+//! removes the record on every node alike, and takes a revision and records a change as a delete does. Reads never
+//! check deadlines, so the state at a revision is the same whenever it is read.
+//!
+//! A record expires at its own deadline, with a lease (`leases`), or never. [`Batch::update_expiry_indexes`] keeps the
+//! deadline index and the index of lease keys consistent with the records.
 
 use std::ops::{Bound, ControlFlow};
 
@@ -21,65 +25,107 @@ use bytes::Bytes;
 use super::batch::Batch;
 use super::change::ChangeKind;
 use super::layout::{self, BadBytes, Due};
+use super::lease_clock::LeaseClock;
 use super::view::KvSnapshot;
-use super::{DEADLINES, KV, LEASES, bad};
-use crate::storage::cursor::Bounds;
+use super::{DEADLINES, KV, LEASES, bad_value};
 use crate::storage::engine::EntryRef;
 use crate::storage::error::StorageError;
-use crate::types::{EXPIRE_BATCH_KEYS, End, KeyRange, LeaseId, Lifetime, Outcome};
+use crate::storage::store::cursor::Bounds;
+use crate::types::{EXPIRE_BATCH_KEYS, Expiry, KeyRange, Lease, LeaseId, Lifetime, Outcome};
 
-/// Records of a range that is deleted, whose ends are held at a time: a mebibyte with the longest keys.
-const DROP_BATCH_KEYS: usize = 256;
+/// The key prefix of the second section. It sorts after every key of the first section, whose ninth byte is 0 or 1.
+pub(super) const LEASE_SECTION: &[u8] = b"\xff\xff\xff\xff\xff\xff\xff\xff\x02";
 
-impl KvSnapshot {
-    /// When the next record or lease expires, by the clock of the log.
-    pub fn next_deadline_ms(&self) -> Result<Option<u64>, StorageError> {
-        let first = self.snapshot.range(DEADLINES, Bounds::ALL).keys().next().transpose()?;
-        first.map(|key| Ok(layout::split_deadline(&key).map_err(bad)?.0)).transpose()
-    }
+/// Records whose expiry a range delete holds in memory at a time: 1 MiB with the longest keys.
+const UNINDEX_BATCH_KEYS: usize = 256;
 
-    /// The clock of the log.
-    pub fn clock_ms(&self) -> u64 {
-        self.metadata.clock_ms
-    }
+/// The bounds of the two sections.
+const SECTIONS: [fn() -> Bounds; 2] = [
+    || Bounds { start: Bound::Unbounded, end: Bound::Excluded(Bytes::from_static(LEASE_SECTION)) },
+    || Bounds { start: Bound::Included(Bytes::from_static(LEASE_SECTION)), end: Bound::Unbounded },
+];
+
+/// An entry of the index. Entries expire in this order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Deadline {
+    /// When the entry must be processed, by the log clock.
+    due_ms: u64,
+    subject: Subject,
+    /// When the subject expires, by the log clock. Later than `due_ms` only for a lease that has to move to the second section.
+    expires_ms: u64,
 }
 
-/// What is to be ended.
-enum Ending {
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Subject {
     Record(Bytes),
     Lease(LeaseId),
 }
 
+impl Deadline {
+    fn decode(key: &Bytes, clock: LeaseClock) -> Result<Deadline, StorageError> {
+        let in_lease_section = key.strip_prefix(LEASE_SECTION);
+        let (stored_ms, due) =
+            layout::split_deadline(in_lease_section.unwrap_or(key)).map_err(bad_value)?;
+        let (subject, expires_ms) = match due {
+            Due::Record(record) => (Subject::Record(key.slice_ref(record)), stored_ms),
+            Due::Lease(id) => (Subject::Lease(id), clock.to_log_ms(stored_ms)),
+        };
+        let due_ms = if in_lease_section.is_some() { expires_ms } else { stored_ms };
+        Ok(Deadline { due_ms, subject, expires_ms })
+    }
+}
+
+impl KvSnapshot {
+    /// Returns when the next `Operation::Expire` has work to do, by the log clock.
+    pub fn next_deadline_ms(&self) -> Result<Option<u64>, StorageError> {
+        Ok(self.first_deadlines()?.iter().map(|deadline| deadline.due_ms).min())
+    }
+
+    /// Returns when the next lease expires, by the log clock. Only the first entry of each section is examined, so a
+    /// lease that follows a record in the first section is not found.
+    #[doc(hidden)]
+    pub fn next_lease_deadline_ms(&self) -> Result<Option<u64>, StorageError> {
+        let first = self.first_deadlines()?;
+        let leases = first.iter().filter(|first| matches!(first.subject, Subject::Lease(_)));
+        Ok(leases.map(|lease| lease.expires_ms).min())
+    }
+
+    /// Returns the log clock.
+    pub fn clock_ms(&self) -> u64 {
+        self.metadata.clock_ms
+    }
+
+    /// Returns the first entry of each section.
+    fn first_deadlines(&self) -> Result<Vec<Deadline>, StorageError> {
+        let keys =
+            |section: &fn() -> Bounds| self.snapshot.range(DEADLINES, section()).keys().next();
+        let first = SECTIONS.iter().filter_map(keys);
+        first.map(|key| Deadline::decode(&key?, self.lease_clock()?)).collect()
+    }
+}
+
 impl Batch<'_> {
-    /// Ends what is due, in one revision: until [`EXPIRE_BATCH_KEYS`] keys are gone, but leases whole.
+    /// Removes what is due, in one revision, until [`EXPIRE_BATCH_KEYS`] keys are gone. A lease is always removed whole.
     pub(super) fn expire(&mut self) -> Result<Outcome, StorageError> {
-        let now_ms = self.metadata.clock_ms;
-        let mut due: Vec<Ending> = Vec::new();
-        for deadline in self.txn.range(DEADLINES, Bounds::ALL)?.keys().take(EXPIRE_BATCH_KEYS) {
-            let deadline = deadline?;
-            let (deadline_ms, what) = layout::split_deadline(&deadline).map_err(bad)?;
-            if deadline_ms > now_ms {
-                break;
-            }
-            due.push(match what {
-                Due::Record(key) => Ending::Record(deadline.slice_ref(key)),
-                Due::Lease(id) => Ending::Lease(id),
-            });
-        }
         let (mut keys, mut leases) = (0, 0);
-        for ending in due {
+        for Deadline { subject, expires_ms, .. } in self.due_deadlines()? {
             if keys >= EXPIRE_BATCH_KEYS as u64 {
                 break;
             }
-            match ending {
-                Ending::Record(key) => {
-                    if !self.bury(ChangeKind::Expire, &key)? {
-                        return Err(bad(BadBytes("a deadline is of a record that is not")));
+            match subject {
+                Subject::Record(key) => {
+                    if !self.replace_with_tombstone(ChangeKind::Expire, &key)? {
+                        return Err(bad_value(BadBytes("a deadline refers to a missing record")));
                     }
                     keys += 1;
                 }
-                Ending::Lease(id) => {
-                    keys += self.end_lease(id, ChangeKind::Expire)?;
+                Subject::Lease(id) if expires_ms > self.metadata.clock_ms => {
+                    let lease = self.indexed_lease(id)?;
+                    self.unindex_lease(&lease)?;
+                    self.index_lease(&lease)?;
+                }
+                Subject::Lease(id) => {
+                    keys += self.remove_lease(id, ChangeKind::Expire)?;
                     leases += 1;
                 }
             }
@@ -87,73 +133,101 @@ impl Batch<'_> {
         Ok(Outcome::Expired { keys, leases, revision: self.metadata.revision })
     }
 
-    /// When what is put now ends.
-    pub(super) fn end_of(&self, lifetime: Lifetime) -> End {
+    /// Returns the first [`EXPIRE_BATCH_KEYS`] entries that are due, from both sections.
+    fn due_deadlines(&self) -> Result<Vec<Deadline>, StorageError> {
+        let (clock, mut due) = (self.lease_clock()?, Vec::new());
+        for section in SECTIONS {
+            for key in self.txn.range(DEADLINES, section())?.keys().take(EXPIRE_BATCH_KEYS) {
+                let deadline = Deadline::decode(&key?, clock)?;
+                if deadline.due_ms > self.metadata.clock_ms {
+                    break;
+                }
+                due.push(deadline);
+            }
+        }
+        due.sort_unstable();
+        due.truncate(EXPIRE_BATCH_KEYS);
+        Ok(due)
+    }
+
+    /// Adds a stored lease to the index.
+    pub(super) fn index_lease(&mut self, lease: &Lease) -> Result<(), StorageError> {
+        let key = layout::deadline_key(lease.expires_at_ms, Due::Lease(lease.id));
+        let section = if self.metadata.has_lease_clock() { LEASE_SECTION } else { &[] };
+        self.txn.put(DEADLINES, &[section, &key].concat(), &[]).map(drop)
+    }
+
+    /// Removes a stored lease from the section that has it.
+    pub(super) fn unindex_lease(&mut self, lease: &Lease) -> Result<(), StorageError> {
+        let key = layout::deadline_key(lease.expires_at_ms, Due::Lease(lease.id));
+        if !self.txn.delete(DEADLINES, &[LEASE_SECTION, &key].concat())? {
+            self.txn.delete(DEADLINES, &key)?;
+        }
+        Ok(())
+    }
+
+    /// Returns when a record that is written now expires.
+    pub(super) fn expiry_for(&self, lifetime: Lifetime) -> Expiry {
         match lifetime {
-            Lifetime::Unbounded => End::Never,
-            Lifetime::Ttl { ms } => End::At { ms: self.after(ms) },
-            Lifetime::Lease(id) => End::WithLease(id),
+            Lifetime::Unbounded => Expiry::Never,
+            Lifetime::Ttl { ms } => Expiry::At { ms: self.metadata.clock_ms.saturating_add(ms) },
+            Lifetime::Lease(id) => Expiry::WithLease(id),
         }
     }
 
-    /// The clock of the log, so much later.
-    pub(super) fn after(&self, ms: u64) -> u64 {
-        self.metadata.clock_ms.saturating_add(ms)
-    }
-
-    /// Has the indexes follow a record from an end to another.
-    pub(super) fn move_end(
+    /// Updates the indexes when the expiry of a record changes.
+    pub(super) fn update_expiry_indexes(
         &mut self,
         key: &[u8],
-        before: End,
-        after: End,
+        before: Expiry,
+        after: Expiry,
     ) -> Result<(), StorageError> {
         if before == after {
             return Ok(());
         }
         match before {
-            End::Never => {}
-            End::At { ms } => {
+            Expiry::Never => {}
+            Expiry::At { ms } => {
                 self.txn.delete(DEADLINES, &layout::deadline_key(ms, Due::Record(key)))?;
             }
-            End::WithLease(id) => self.leave_lease(id, key)?,
+            Expiry::WithLease(id) => self.detach_key(id, key)?,
         }
         match after {
-            End::Never => {}
-            End::At { ms } => {
+            Expiry::Never => {}
+            Expiry::At { ms } => {
                 self.txn.put(DEADLINES, &layout::deadline_key(ms, Due::Record(key)), &[])?;
             }
-            End::WithLease(id) => self.join_lease(id, key)?,
+            Expiry::WithLease(id) => self.attach_key(id, key)?,
         }
         Ok(())
     }
 
-    /// Forgets the ends of a range whose records are about to be removed.
-    pub(super) fn drop_ends(&mut self, range: &KeyRange) -> Result<(), StorageError> {
+    /// Removes from the indexes the records of a range that is about to be deleted.
+    pub(super) fn unindex_range(&mut self, range: &KeyRange) -> Result<(), StorageError> {
         if self.txn.len(DEADLINES)? == 0 && self.txn.len(LEASES)? == 0 {
             return Ok(());
         }
         let mut bounds = Bounds::from(range.clone());
         loop {
-            let mut batch: Vec<(Bytes, End)> = Vec::new();
+            let mut batch: Vec<(Bytes, Expiry)> = Vec::new();
             let visit = |entry: EntryRef<'_>| {
                 let stored = match layout::decode_record_head(&mut entry.head()) {
                     Ok(stored) => stored,
-                    Err(damage) => return ControlFlow::Break(Err(bad(damage))),
+                    Err(error) => return ControlFlow::Break(Err(bad_value(error))),
                 };
-                if stored.record.end != End::Never {
+                if stored.record.end != Expiry::Never {
                     batch.push((Bytes::copy_from_slice(entry.key), stored.record.end));
                 }
-                match batch.len() < DROP_BATCH_KEYS {
+                match batch.len() < UNINDEX_BATCH_KEYS {
                     true => ControlFlow::Continue(()),
                     false => ControlFlow::Break(Ok(())),
                 }
             };
-            let ended = self.txn.range(KV, bounds.clone())?.visit(visit)?;
-            for (key, end) in &batch {
-                self.move_end(key, *end, End::Never)?;
+            let stopped = self.txn.range(KV, bounds.clone())?.visit(visit)?;
+            for (key, expiry) in &batch {
+                self.update_expiry_indexes(key, *expiry, Expiry::Never)?;
             }
-            match (ended, batch.pop()) {
+            match (stopped, batch.pop()) {
                 (Some(Err(error)), _) => return Err(error),
                 (Some(Ok(())), Some((last, _))) => bounds.start = Bound::Excluded(last),
                 _ => return Ok(()),

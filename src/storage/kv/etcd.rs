@@ -1,35 +1,37 @@
-//! What is kept for clients of etcd's API ([`EtcdState`]), under one name in the system's tree.
+//! The replicated state that only etcd's API uses ([`EtcdState`]).
 //!
-//! As the users and their rights it is small and changes seldom, so it is kept in memory and written as a whole.
+//! Like the access table, it is small and rarely changes, so it is cached in memory and written as a single entry of
+//! the system tree.
 
 use std::sync::Arc;
 
 use super::batch::Batch;
 use super::layout::BadBytes;
-use super::{Kv, SYSTEM, bad, incarnations};
+use super::{Kv, SYSTEM, bad_value, incarnations};
 use crate::codec;
 use crate::storage::engine::Snapshot;
 use crate::storage::error::StorageError;
 use crate::types::{Alarm, EtcdState, MAX_ALARMS, NodeId, Outcome};
 
-const ETCD: &[u8] = b"etcd";
+const ETCD_KEY: &[u8] = b"etcd";
 
-pub(super) fn stored(state: &Snapshot) -> Result<Arc<EtcdState>, StorageError> {
-    let Some(bytes) = state.get(SYSTEM, ETCD)? else { return Ok(Arc::default()) };
+pub(super) fn load(state: &Snapshot) -> Result<Arc<EtcdState>, StorageError> {
+    let Some(bytes) = state.get(SYSTEM, ETCD_KEY)? else { return Ok(Arc::default()) };
     let decoded = codec::decode(&bytes);
-    decoded.map(Arc::new).map_err(|_| bad(BadBytes("the state of etcd's API cannot be read")))
+    decoded.map(Arc::new).map_err(|_| bad_value(BadBytes("the etcd API state cannot be decoded")))
 }
 
 impl Kv {
-    /// What is kept for clients of etcd's API in the present state.
+    /// Returns the current state of etcd's API.
     pub fn etcd(&self) -> &Arc<EtcdState> {
         &self.etcd
     }
 }
 
 impl Batch<'_> {
-    /// Notes where a member serves etcd's API, or that it does not. One that was removed may have said so before.
-    pub(super) fn note_etcd_url(
+    /// Sets or clears the URL at which a member serves etcd's API. Ignores a non-member, which may have proposed this
+    /// before its removal.
+    pub(super) fn set_etcd_url(
         &mut self,
         node_id: NodeId,
         url: Option<&String>,
@@ -45,8 +47,8 @@ impl Batch<'_> {
         Ok(Outcome::None)
     }
 
-    /// Forgets where nodes served it that are no members.
-    pub(super) fn forget_etcd_urls(&mut self, members: &[NodeId]) -> Result<(), StorageError> {
+    /// Removes the URLs of nodes that are no longer members.
+    pub(super) fn prune_etcd_urls(&mut self, members: &[NodeId]) -> Result<(), StorageError> {
         if self.etcd.urls.keys().all(|node_id| members.contains(node_id)) {
             return Ok(());
         }
@@ -54,7 +56,8 @@ impl Batch<'_> {
         self.store_etcd()
     }
 
-    /// Sets an alarm, or clears it. The condition that fails is that there is one to clear, or room for another.
+    /// Sets or clears an alarm. Returns `ConditionFailed` if the alarm to clear is not set, or the limit on alarms is
+    /// reached.
     pub(super) fn set_alarm(&mut self, alarm: Alarm, is_on: bool) -> Result<Outcome, StorageError> {
         let alarms = &self.etcd.alarms;
         let was_on = alarms.contains(&alarm);
@@ -78,7 +81,7 @@ impl Batch<'_> {
     fn store_etcd(&mut self) -> Result<(), StorageError> {
         let encoded = codec::encode(&*self.etcd);
         let encoded =
-            encoded.map_err(|_| bad(BadBytes("the state of etcd's API cannot be encoded")))?;
-        self.txn.put(SYSTEM, ETCD, &encoded).map(drop)
+            encoded.map_err(|_| bad_value(BadBytes("the etcd API state cannot be encoded")))?;
+        self.txn.put(SYSTEM, ETCD_KEY, &encoded).map(drop)
     }
 }

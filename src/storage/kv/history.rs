@@ -1,25 +1,25 @@
-//! The past as the writer keeps it: a change for each key changed, and an end to it.
+//! Writing and trimming history: one change for each key that a command modifies.
 //!
-//! Changes are keyed by revision, so that each is appended at the right edge of its tree and trimmed at
-//! the left: a page holds a score of them, and one page is touched for a score of writes. A trimmed
-//! delete takes its tombstone along, unless the key was written since.
+//! Changes are keyed by revision, so they are appended at the right edge of their tree and trimmed at the left, and one page serves
+//! many writes. Trimming a delete also removes its tombstone, unless the key was written since. The limits are part of the state
+//! (`retention`), so trimming is a function of the log.
 //!
-//! How much is kept is a part of the state (`retention`): what is trimmed when is a function of the log, like everything
-//! else that apply does.
+//! A client may compact history ([`Batch::compact`]). Earlier revisions can no longer be requested, but their changes
+//! stay until the leader proposes an `Operation::Retain` that removes them, so that watches that are slightly behind
+//! miss none.
 //!
-//! A client may give up the past before a revision ([`Batch::compact`]). From then on nobody can ask for it. Its changes stay
-//! for a while, so that watchers who are a moment behind miss none, and go with entries that the leader proposes.
+//! # Cost
 //!
-//! # How much is kept, and what trimming costs
+//! Trimming starts when a limit is exceeded by 1/[`SLACK_DIVISOR`] of itself (the *slack*), and stops at the limit. It
+//! is part of applying a write, and has a budget. A command that adds *n* changes of *b* bytes in total may trim 2 *n*
+//! changes, plus (*b* / byte limit) × change limit, plus up to [`MAX_EXTRA_TRIMS`]. So no command does more than three
+//! times its own work plus a constant. Except for the changes that `retention` keeps beyond the limits, this guarantees
+//! that:
 //!
-//! Trimming starts at one part in [`SLACK`] above a limit and ends at the limit. Writers pay for it: a command that makes *n*
-//! changes of *b* bytes may trim 2 *n* of them, as many more as *b* is of the limit in bytes, and twice the slack or
-//! [`MOST_BESIDE`]. So no command does more than thrice its own work and a constant, and
-//!
-//! * the changes kept are at most those of the limit and the slack, after every command;
-//! * their bytes are at most about twice the limit and one change: small old changes are trimmed no faster
-//!   than large new ones come, but when these have filled the limit once, all that was there before is gone;
-//! * what is too old, or too much since a limit was lowered, goes as fast, and by what the leader proposes for it.
+//! * the number of changes is within its limit and the slack after every command;
+//! * their bytes are at most about twice the limit plus one change: small old changes may be trimmed more slowly than large new ones
+//!   arrive, but all of them are gone once the new ones have filled the limit;
+//! * changes that are too old, or beyond a lowered limit, are trimmed at the same rate, and by the leader's `Operation::Retain`.
 
 use std::ops::{Bound, ControlFlow};
 
@@ -27,86 +27,97 @@ use bytes::{Buf, Bytes};
 
 use super::batch::Batch;
 use super::change::{self, ChangeEntry, ChangeId, ChangeKind};
-use super::{CHANGES, KV, SYSTEM, bad, layout, retention};
+use super::{CHANGES, KV, SYSTEM, bad_value, layout, retention};
 use crate::storage::TreeId;
-use crate::storage::cursor::Bounds;
 use crate::storage::engine::{EntryRef, KeptBody};
 use crate::storage::error::StorageError;
-use crate::types::{Outcome, Retention, Revision};
+use crate::storage::store::cursor::Bounds;
+use crate::types::{HISTORY_LEVEL, Level, Outcome, Retention, Revision};
 
-/// Trimming begins past a limit by one part in so many, so that it comes in batches that stay in one place
-/// of the tree.
-const SLACK: u64 = 256;
+/// Trimming starts when a limit is exceeded by one part in this many, so that it works in batches on adjacent pages.
+pub(super) const SLACK_DIVISOR: u64 = 256;
 
-/// Changes that trimming holds at a time: a mebibyte with the longest keys.
+/// Changes that trimming holds in memory at a time: 1 MiB with the longest keys.
 const TRIM_BATCH: u64 = 256;
 
-/// Changes that a command trims at most for others.
-const MOST_BESIDE: u64 = 512;
+/// Maximum changes that a command trims in addition to the number that is proportional to what it added.
+const MAX_EXTRA_TRIMS: u64 = 512;
 
-/// What is kept, or is to be.
+/// An amount of history.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Kept {
-    changes: u64,
-    bytes: u64,
+pub(super) struct HistorySize {
+    pub changes: u64,
+    pub bytes: u64,
 }
 
-/// A delete, or the end of a record's time, whose tombstone may still stand.
-pub(super) struct Deleted {
+/// A delete or expiry whose tombstone may still exist.
+pub(super) struct DeletedKey {
     pub id: ChangeId,
     pub key: Bytes,
 }
 
-/// A change at the left edge.
-struct Oldest {
+/// Selects the changes to trim.
+#[derive(Clone, Copy)]
+struct Cutoff {
+    /// Changes below this revision are too old, or compacted.
+    expired_below: Revision,
+    /// Whether changes beyond the size limits are trimmed.
+    is_too_large: bool,
+    /// Changes from this revision on may exceed the soft limits.
+    recent_from: Revision,
+    /// Changes from this revision on are never trimmed.
+    protected_from: Revision,
+}
+
+/// One of the oldest changes, which may be trimmed.
+struct TrimCandidate {
     id: ChangeId,
     len_bytes: u64,
-    deleted: Option<Deleted>,
+    deleted: Option<DeletedKey>,
 }
 
-/// Whether so much may be kept, and one part more in `slack`.
-fn allows(retention: &Retention, kept: Kept, slack: u64) -> bool {
-    let allowed = |limit: u64| limit.saturating_add(limit.checked_div(slack).unwrap_or(0));
-    kept.changes <= allowed(retention.changes) && kept.bytes <= allowed(retention.bytes)
-}
-
-/// Whether so much is no reason to trim.
-pub(super) fn is_within(retention: &Retention, changes: u64, bytes: u64) -> bool {
-    allows(retention, Kept { changes, bytes }, SLACK)
-}
-
-/// How many changes may be trimmed by a command that kept `made` more.
-fn budget(retention: &Retention, made: Kept) -> u64 {
+/// Returns how many changes a command that added `added` may trim.
+fn trim_budget(retention: &Retention, added: HistorySize, level: Level) -> u64 {
     let (changes, bytes) = (u128::from(retention.changes), u128::from(retention.bytes.max(1)));
-    let share = u128::from(made.bytes) * changes / bytes;
-    let beside = (2 * (retention.changes / SLACK)).min(MOST_BESIDE);
-    2 * made.changes + share as u64 + beside
+    let share = u128::from(added.bytes) * changes / bytes;
+    // From `HISTORY_LEVEL` on, a log entry never trims its own changes, so an earlier one may have left history
+    // further above the limits than the slack. Later commands need the full allowance to catch up.
+    let extra_trims = if level >= HISTORY_LEVEL {
+        MAX_EXTRA_TRIMS
+    } else {
+        (2 * (retention.changes / SLACK_DIVISOR)).min(MAX_EXTRA_TRIMS)
+    };
+    2 * added.changes + share as u64 + extra_trims
 }
 
 impl Batch<'_> {
-    fn kept(&self) -> Result<Kept, StorageError> {
-        Ok(Kept { changes: self.txn.len(CHANGES)?, bytes: self.metadata.change_bytes })
+    fn history_size(&self) -> Result<HistorySize, StorageError> {
+        Ok(HistorySize { changes: self.txn.len(CHANGES)?, bytes: self.metadata.change_bytes })
     }
 
-    /// Appends the change that was encoded, with the value that was kept for it, if there is one.
-    pub(super) fn log(&mut self, id: ChangeId, kept: Option<KeptBody>) -> Result<(), StorageError> {
+    /// Appends the encoded change to history. `kept_body` is the replaced large value, if it is moved into the change.
+    pub(super) fn append_change(
+        &mut self,
+        id: ChangeId,
+        kept_body: Option<KeptBody>,
+    ) -> Result<(), StorageError> {
         let (head, body) = (self.change.head(), self.change.body());
-        let body_bytes = kept.as_ref().map_or(body.len(), KeptBody::len_bytes);
+        let body_bytes = kept_body.as_ref().map_or(body.len(), KeptBody::len_bytes);
         let len_bytes = (head.len() + body_bytes) as u64;
         self.metadata.change_bytes += len_bytes;
-        self.command.made.changes += 1;
-        self.command.made.bytes += len_bytes;
-        match kept {
-            Some(kept) => self.txn.put_kept(CHANGES, &id.encode(), head, kept)?,
+        self.command.added.changes += 1;
+        self.command.added.bytes += len_bytes;
+        match kept_body {
+            Some(kept_body) => self.txn.put_kept(CHANGES, &id.encode(), head, kept_body)?,
             None => self.txn.put_parts(CHANGES, &id.encode(), head, body)?,
         };
-        self.mark(id.revision)
+        self.record_change_time(id.revision)
     }
 
-    /// Has the past begin with this revision.
+    /// Makes `revision` the oldest readable revision.
     pub(super) fn compact(&mut self, revision: Revision) -> Outcome {
         let metadata = &mut self.metadata;
-        // A whole past begins with revision 0, and there is nothing to give up.
+        // A complete history starts at revision 0, so there is nothing to compact.
         if (revision, metadata.oldest()) == (0, 0) {
             return Outcome::Compacted { revision: metadata.revision };
         }
@@ -121,95 +132,107 @@ impl Batch<'_> {
         Outcome::Compacted { revision: metadata.revision }
     }
 
-    /// Removes the oldest changes after a command; after one of the leader's `extra` more of them than it has to pay for, and
-    /// those that were given up.
-    pub(super) fn trim(&mut self, extra: u64) -> Result<(), StorageError> {
-        let retention = self.policy.retention;
-        let young = self.first_young()?;
-        let clears_leftover = extra > 0 && self.metadata.has_leftover;
-        let kept_from = young.max(clears_leftover.then_some(self.metadata.trimmed + 1));
-        let too_many = !allows(&retention, self.kept()?, SLACK);
-        if kept_from.is_none() && !too_many {
+    /// Removes the oldest changes after a command. `extra_trims` is positive only for the leader's `Operation::Retain`, which
+    /// trims that many more changes, enforces the soft limits and removes compacted changes.
+    pub(super) fn trim(&mut self, extra_trims: u64) -> Result<(), StorageError> {
+        let (level, now_ms) = (self.metadata.level(), self.metadata.clock_ms);
+        let first_unexpired = self.first_unexpired_revision()?;
+        let removes_compacted_changes = extra_trims > 0 && self.metadata.has_leftover;
+        let kept_from =
+            first_unexpired.max(removes_compacted_changes.then_some(self.metadata.trimmed + 1));
+        let is_too_large =
+            !self.policy.allows(self.history_size()?, SLACK_DIVISOR, level, extra_trims == 0);
+        if kept_from.is_none() && !is_too_large {
             return Ok(());
         }
-        let mut budget = budget(&retention, self.command.made) + extra;
+        let cutoff = Cutoff {
+            expired_below: kept_from.unwrap_or(0),
+            is_too_large,
+            recent_from: if extra_trims == 0 { 0 } else { self.policy.recent_from(now_ms) },
+            protected_from: self.protected_from(),
+        };
+        let mut budget =
+            trim_budget(&self.policy.retention, self.command.added, level) + extra_trims;
         while budget > 0 {
-            let batch = self.beyond(kept_from, too_many, budget.min(TRIM_BATCH))?;
+            let batch = self.trim_candidates(cutoff, budget.min(TRIM_BATCH))?;
             let Some(last) = batch.last() else { break };
             budget -= batch.len() as u64;
             self.metadata.trim_to(last.id.revision);
+            self.trimmed_through = last.id.revision;
             self.txn.delete_below(CHANGES, &last.id.end())?;
-            for Oldest { len_bytes, deleted, .. } in batch {
+            for TrimCandidate { len_bytes, deleted, .. } in batch {
                 self.metadata.change_bytes -= len_bytes;
-                deleted.map_or(Ok(()), |deleted| self.clear_away(&deleted))?;
+                deleted.map_or(Ok(()), |deleted| self.remove_tombstone(&deleted))?;
             }
         }
-        if kept_from.is_none() || !self.beyond(kept_from, false, 1)?.is_empty() {
+        let expired = Cutoff { is_too_large: false, protected_from: Revision::MAX, ..cutoff };
+        if kept_from.is_none() || !self.trim_candidates(expired, 1)?.is_empty() {
             return Ok(());
         }
-        self.metadata.has_leftover &= !clears_leftover;
-        young.map_or(Ok(()), |first| self.forget_marks_below(first))
+        self.metadata.has_leftover &= !removes_compacted_changes;
+        first_unexpired.map_or(Ok(()), |first| self.remove_marks_below(first))
     }
 
-    /// At most `most` of the oldest changes, of those that were made before `kept_from` and, if they are `too_many`, of
-    /// those beyond the limits.
-    fn beyond(
+    /// Returns up to `max_count` of the oldest changes that `cutoff` selects.
+    fn trim_candidates(
         &self,
-        kept_from: Option<Revision>,
-        too_many: bool,
-        most: u64,
-    ) -> Result<Vec<Oldest>, StorageError> {
-        let (retention, mut kept) = (self.policy.retention, self.kept()?);
-        let mut batch: Vec<Oldest> = Vec::with_capacity(most as usize);
-        self.collect(Bounds::ALL, most, &mut batch, |oldest| {
-            let is_old = kept_from.is_some_and(|first| oldest.id.revision < first);
-            if !is_old && (!too_many || allows(&retention, kept, 0)) {
+        cutoff: Cutoff,
+        max_count: u64,
+    ) -> Result<Vec<TrimCandidate>, StorageError> {
+        let (level, mut size) = (self.metadata.level(), self.history_size()?);
+        let mut batch: Vec<TrimCandidate> = Vec::with_capacity(max_count as usize);
+        self.collect_candidates(Bounds::ALL, max_count, &mut batch, |candidate| {
+            let revision = candidate.id.revision;
+            let is_excess = cutoff.is_too_large
+                && !self.policy.allows(size, 0, level, revision >= cutoff.recent_from);
+            if revision >= cutoff.protected_from || revision >= cutoff.expired_below && !is_excess {
                 return false;
             }
-            kept.changes -= 1;
-            kept.bytes -= oldest.len_bytes;
+            size.changes -= 1;
+            size.bytes -= candidate.len_bytes;
             true
         })?;
         Ok(batch)
     }
 
-    /// Ends the past with the present revision.
-    pub(super) fn forget(&mut self) -> Result<(), StorageError> {
+    /// Discards all history up to and including the current revision.
+    pub(super) fn discard_history(&mut self) -> Result<(), StorageError> {
         let mut bounds = Bounds::ALL;
         let mut batch = Vec::with_capacity(TRIM_BATCH as usize);
         loop {
             batch.clear();
-            self.collect(bounds.clone(), TRIM_BATCH, &mut batch, |_| true)?;
+            self.collect_candidates(bounds.clone(), TRIM_BATCH, &mut batch, |_| true)?;
             let Some(last) = batch.last() else { break };
             bounds.start = Bound::Excluded(Bytes::copy_from_slice(&last.id.encode()));
-            for deleted in batch.iter().filter_map(|oldest| oldest.deleted.as_ref()) {
-                self.clear_away(deleted)?;
+            for deleted in batch.iter().filter_map(|candidate| candidate.deleted.as_ref()) {
+                self.remove_tombstone(deleted)?;
             }
         }
         self.txn.clear(CHANGES)?;
         self.metadata.trim_to(self.metadata.revision);
+        self.trimmed_through = self.metadata.revision;
         self.metadata.change_bytes = 0;
-        self.forget_marks()
+        self.remove_marks()
     }
 
-    /// Adds changes to `batch`, until it has `most` or one is not `wanted`.
-    fn collect(
+    /// Adds changes to `batch`, until it has `max_count` or one is not `wanted`.
+    fn collect_candidates(
         &self,
         bounds: Bounds,
-        most: u64,
-        batch: &mut Vec<Oldest>,
-        mut wanted: impl FnMut(&Oldest) -> bool,
+        max_count: u64,
+        batch: &mut Vec<TrimCandidate>,
+        mut wanted: impl FnMut(&TrimCandidate) -> bool,
     ) -> Result<(), StorageError> {
         let visit = |entry: EntryRef<'_>| {
-            let oldest = match read_oldest(&entry) {
-                Ok(oldest) => oldest,
+            let candidate = match read_candidate(&entry) {
+                Ok(candidate) => candidate,
                 Err(error) => return ControlFlow::Break(Err(error)),
             };
-            if !wanted(&oldest) {
+            if !wanted(&candidate) {
                 return ControlFlow::Break(Ok(()));
             }
-            batch.push(oldest);
-            match (batch.len() as u64) < most {
+            batch.push(candidate);
+            match (batch.len() as u64) < max_count {
                 true => ControlFlow::Continue(()),
                 false => ControlFlow::Break(Ok(())),
             }
@@ -218,25 +241,29 @@ impl Batch<'_> {
     }
 }
 
-/// Whether an entry of a tree tells of nothing but the past: a change, when changes were made, or what is left of a
-/// deleted key.
-pub(crate) fn is_past(tree: TreeId, key: &[u8], mut value: impl Buf) -> Result<bool, StorageError> {
+/// Returns whether a tree entry belongs to history only: a change, a tombstone, or a time mark (see `retention`).
+pub(crate) fn is_history_entry(
+    tree: TreeId,
+    key: &[u8],
+    mut value: impl Buf,
+) -> Result<bool, StorageError> {
     match tree {
         CHANGES => Ok(true),
         SYSTEM => Ok(retention::is_mark(key)),
-        KV => Ok(layout::decode_record_head(&mut value).map_err(bad)?.is_deleted),
+        KV => Ok(layout::decode_record_head(&mut value).map_err(bad_value)?.is_deleted),
         _ => Ok(false),
     }
 }
 
-fn read_oldest(entry: &EntryRef<'_>) -> Result<Oldest, StorageError> {
-    let id = ChangeId::decode(entry.key).map_err(bad)?;
-    let ChangeEntry { kind, key, .. } = change::decode_change_head(entry.head()).map_err(bad)?;
+fn read_candidate(entry: &EntryRef<'_>) -> Result<TrimCandidate, StorageError> {
+    let id = ChangeId::decode(entry.key).map_err(bad_value)?;
+    let ChangeEntry { kind, key, .. } =
+        change::decode_change_head(entry.head()).map_err(bad_value)?;
     let deleted = match (kind, key) {
         (ChangeKind::Put, _) => None,
         (_, Some(key)) => Some(Bytes::copy_from_slice(key)),
-        (_, None) => Some(change::decode_change(entry.value()?).map_err(bad)?.key),
+        (_, None) => Some(change::decode_change(entry.value()?).map_err(bad_value)?.key),
     };
-    let deleted = deleted.map(|key| Deleted { id, key });
-    Ok(Oldest { id, len_bytes: entry.value_len() as u64, deleted })
+    let deleted = deleted.map(|key| DeletedKey { id, key });
+    Ok(TrimCandidate { id, len_bytes: entry.value_len() as u64, deleted })
 }

@@ -1,27 +1,29 @@
-//! Which incarnations are members, and which were.
+//! The list of current and former members, by incarnation. An incarnation is a node's Raft id, which changes when its
+//! data directory is wiped.
 //!
-//! A node that is configured to join asks for it by itself, and asks again when an answer is lost. A removed node comes
-//! back only when an operator joins it again, so a leader has to tell one that was removed from one that was never let
-//! in; the node may know neither, if it was cut off all the while. The membership has only who is in.
+//! A node that is configured to join sends the join request itself, and retries if the response is lost. A removed node
+//! may return only if an operator adds it again, so the leader must distinguish a removed node from one that was never
+//! admitted. The node itself may not know which it is, if it was partitioned from its admission until its removal. The
+//! Raft membership does not tell either, because it lists only current members.
 //!
-//! So the state machine keeps the incarnations that it has seen in memberships, the latest
-//! [`KNOWN_INCARNATIONS`]. Past that the one that was let in first and is no member is forgotten.
+//! The state machine therefore keeps the latest [`KNOWN_INCARNATIONS`] incarnations that appeared in a membership.
+//! Beyond that limit, the earliest admitted non-member is evicted.
 
 use bytes::{Buf, BufMut};
 
 use super::layout::BadBytes;
 use super::view::KvSnapshot;
-use super::{SYSTEM, bad};
+use super::{SYSTEM, bad_value};
 use crate::storage::engine::WriteTxn;
 use crate::storage::error::StorageError;
 use crate::types::NodeId;
 
 pub(crate) const INCARNATIONS: &[u8] = b"incarnations";
 
-/// Incarnations remembered, unless more are members.
+/// Maximum incarnations that are kept. Current members are never evicted.
 pub const KNOWN_INCARNATIONS: usize = 256;
 
-/// node_id u64 · whether it is a member u8, the one that was let in first at the beginning
+/// The size of one list entry: node_id u64 · is_member u8. Entries are stored in order of admission.
 const ENCODED_BYTES: usize = 8 + 1;
 
 struct Incarnation {
@@ -29,41 +31,44 @@ struct Incarnation {
     is_member: bool,
 }
 
-/// Takes note of a membership: of these incarnations and no others.
-pub(super) fn note(txn: &mut WriteTxn<'_>, members: &[NodeId]) -> Result<(), StorageError> {
+/// Records that the membership now consists of exactly `members`.
+pub(super) fn record_membership(
+    txn: &mut WriteTxn<'_>,
+    members: &[NodeId],
+) -> Result<(), StorageError> {
     let stored = txn.get(SYSTEM, INCARNATIONS)?;
-    let mut known = decode(stored.as_deref().unwrap_or_default()).map_err(bad)?;
+    let mut known = decode(stored.as_deref().unwrap_or_default()).map_err(bad_value)?;
     for incarnation in &mut known {
         incarnation.is_member = members.contains(&incarnation.node_id);
     }
     for &node_id in members {
-        if !known.iter().any(|it| it.node_id == node_id) {
+        if !known.iter().any(|incarnation| incarnation.node_id == node_id) {
             known.push(Incarnation { node_id, is_member: true });
         }
     }
     let mut surplus = known.len().saturating_sub(KNOWN_INCARNATIONS);
-    known.retain(|it| {
-        let is_forgotten = surplus > 0 && !it.is_member;
-        surplus -= usize::from(is_forgotten);
-        !is_forgotten
+    known.retain(|incarnation| {
+        let is_evicted = surplus > 0 && !incarnation.is_member;
+        surplus -= usize::from(is_evicted);
+        !is_evicted
     });
     txn.put(SYSTEM, INCARNATIONS, &encode(&known))?;
     Ok(())
 }
 
-/// Whether this incarnation is a member.
+/// Returns whether this incarnation is a member.
 pub(super) fn is_member(txn: &WriteTxn<'_>, node_id: NodeId) -> Result<bool, StorageError> {
     let stored = txn.get(SYSTEM, INCARNATIONS)?;
-    let known = decode(stored.as_deref().unwrap_or_default()).map_err(bad)?;
-    Ok(known.iter().any(|it| it.node_id == node_id && it.is_member))
+    let known = decode(stored.as_deref().unwrap_or_default()).map_err(bad_value)?;
+    Ok(known.iter().any(|incarnation| incarnation.node_id == node_id && incarnation.is_member))
 }
 
 impl KvSnapshot {
-    /// Whether this incarnation was a member and is none any more.
+    /// Returns whether this incarnation is a former member.
     pub fn was_removed(&self, node_id: NodeId) -> Result<bool, StorageError> {
         let stored = self.snapshot.get(SYSTEM, INCARNATIONS)?;
-        let known = decode(stored.as_deref().unwrap_or_default()).map_err(bad)?;
-        Ok(known.iter().any(|it| it.node_id == node_id && !it.is_member))
+        let known = decode(stored.as_deref().unwrap_or_default()).map_err(bad_value)?;
+        Ok(known.iter().any(|incarnation| incarnation.node_id == node_id && !incarnation.is_member))
     }
 }
 
@@ -79,7 +84,7 @@ fn encode(known: &[Incarnation]) -> Vec<u8> {
 fn decode(bytes: &[u8]) -> Result<Vec<Incarnation>, BadBytes> {
     let (known, rest) = bytes.as_chunks::<ENCODED_BYTES>();
     if !rest.is_empty() {
-        return Err(BadBytes("the known incarnations have a bad length"));
+        return Err(BadBytes("the list of member incarnations has an invalid length"));
     }
     let read = |mut bytes: &[u8]| Incarnation {
         node_id: bytes.get_u64_le(),
@@ -109,33 +114,32 @@ mod tests {
             self.index += 1;
             let members = members.into_iter().collect();
             let payload = Payload::Membership { entry: "opaque".into(), members };
-            self.kv.apply(vec![Entry { id, payload }]).expect("no I/O fails");
+            self.kv.apply(vec![Entry { id, payload }]).unwrap();
         }
 
         fn removed(&self, node_id: NodeId) -> bool {
-            self.kv.reader().snapshot().was_removed(node_id).expect("no I/O fails")
+            self.kv.reader().snapshot().was_removed(node_id).unwrap()
         }
     }
 
     fn cluster() -> Cluster {
-        let kv =
-            Kv::open(Arc::new(MemDisk::new()), StoreOptions::default()).expect("an empty disk");
+        let kv = Kv::open(Arc::new(MemDisk::new()), StoreOptions::default()).unwrap();
         Cluster { kv, index: 0 }
     }
 
     #[test]
-    fn who_was_a_member_and_is_none_was_removed() {
+    fn former_member_is_reported_as_removed() {
         let mut cluster = cluster();
         assert!(!cluster.removed(2), "before the first membership");
         cluster.change([1, 2, 3]);
         cluster.change([1, 3]);
         assert_eq!([1, 2, 3, 4].map(|id| cluster.removed(id)), [false, true, false, false]);
         cluster.change([1, 2, 3]);
-        assert!(!cluster.removed(2), "an operator joined it again");
+        assert!(!cluster.removed(2), "an operator added it again");
     }
 
     #[test]
-    fn only_the_latest_are_known_and_all_members() {
+    fn eviction_keeps_members_and_latest_incarnations() {
         let mut cluster = cluster();
         cluster.change([1]);
         for newcomer in 2..=KNOWN_INCARNATIONS as u64 + 10 {

@@ -1,21 +1,22 @@
-//! Leases: keys that end together, unless the holder of the lease keeps it alive.
+//! Leases: sets of keys that expire together unless the holder renews the lease.
 //!
-//! Tree 6 holds the leases, tree 7 their keys, and tree 5 their deadlines beside those of records (`deadlines`). Which
-//! lease a record ends with stands in the record; a put without one, or with another, takes the key out.
+//! The `LEASES` tree holds the leases, `LEASE_KEYS` their keys and `DEADLINES` their deadlines (`deadlines`). Stored
+//! deadlines are times of the lease clock (`lease_clock`). A record holds the id of its lease; a put without a lease,
+//! or with another one, detaches the key.
 //!
 //! ```text
-//! grant      a lease without keys, due its time to live after the clock of the log
-//! keepalive  due its whole time to live after that clock again
-//! revoke     gone, and its keys deleted
-//! expire     the same at its deadline, when the leader says so; its keys expire
+//! grant      creates a lease without keys, due one TTL from now
+//! keepalive  makes it due one TTL from now
+//! revoke     removes it and deletes its keys
+//! expire     does the same when the leader finds it due
 //! ```
 //!
-//! A lease ends in one entry of the log: there is no lease that is half gone, and none that ends can be kept alive.
-//! [`MAX_LEASE_KEYS`] bounds what such an entry does. All keys go in one revision; a lease without keys takes none, nor
-//! does granting one or keeping it alive.
+//! A lease and all its keys are removed by one log entry, in one revision; [`MAX_LEASE_KEYS`] bounds the work of that entry.
+//! Granting or renewing a lease takes no revision, nor does removing one without keys.
 //!
-//! An id that the store draws is from [`ROOMY_LEVEL`] on positive as a signed number, as which clients of etcd's API have it,
-//! and has 16 digits without a zero before them. So a lock has the same key whichever API it is taken by.
+//! From [`EXTENDED_LEASES_LEVEL`] on, a generated id is positive as an `i64` and has 16 hexadecimal digits without a
+//! leading zero. The key of a lock contains the lease id, and with this form it is the same in the HTTP API and the
+//! etcd API.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -24,38 +25,43 @@ use bytes::Bytes;
 
 use super::batch::Batch;
 use super::change::ChangeKind;
-use super::layout::{self, BadBytes, Due};
+use super::layout::{self, BadBytes};
+use super::lease_clock::LeaseClock;
 use super::view::KvSnapshot;
-use super::{DEADLINES, LEASE_KEYS, LEASES, bad};
+use super::{LEASE_KEYS, LEASES, bad_value};
 use crate::planted_bugs::{PlantedBug, planted};
-use crate::storage::cursor::Bounds;
 use crate::storage::error::StorageError;
+use crate::storage::store::cursor::Bounds;
 use crate::types::{
-    Key, KeyRange, Lease, LeaseId, LeaseLimit, Level, Lifetime, MAX_LEASE_KEYS, MAX_LEASES, Outcome,
+    Key, KeyRange, Lease, LeaseId, LeaseLimit, Level, Lifetime, MAX_LEASE_KEYS, MAX_LEASES,
+    Outcome, Renewal,
 };
 
-/// From this level on there may be [`MAX_LEASES`], and the store draws ids of another form.
-const ROOMY_LEVEL: Level = 7;
+/// The protocol level that raises the limit to [`MAX_LEASES`] and changes the form of generated ids.
+const EXTENDED_LEASES_LEVEL: Level = 7;
 
-/// Most leases below that level.
-pub(super) const FORMER_MAX_LEASES: u64 = 65_536;
+/// Maximum leases below [`EXTENDED_LEASES_LEVEL`].
+pub(super) const LEGACY_MAX_LEASES: u64 = 65_536;
 
-/// Keys of a lease that ends, held at a time: a mebibyte of the longest.
-const END_BATCH_KEYS: usize = 256;
+/// Keys that the removal of a lease holds in memory at a time: 1 MiB with the longest keys.
+const REMOVE_BATCH_KEYS: usize = 256;
 
 impl KvSnapshot {
     pub fn lease(&self, id: LeaseId) -> Result<Option<Lease>, StorageError> {
         let key = layout::encode_lease_id(id);
-        let stored = self.snapshot.get(LEASES, &key)?;
-        stored.map(|bytes| layout::decode_lease(&key, &bytes).map_err(bad)).transpose()
+        let Some(stored) = self.snapshot.get(LEASES, &key)? else { return Ok(None) };
+        Ok(Some(
+            self.lease_clock()?
+                .with_log_clock_deadline(layout::decode_lease(&key, &stored).map_err(bad_value)?),
+        ))
     }
 
-    /// How many leases there are.
+    /// Returns the number of leases.
     pub fn lease_count(&self) -> u64 {
         self.snapshot.len(LEASES)
     }
 
-    /// The leases behind one, or all, in the order of their ids.
+    /// Returns the leases in id order, starting after `after` if it is given.
     pub fn leases(
         &self,
         after: Option<LeaseId>,
@@ -64,32 +70,37 @@ impl KvSnapshot {
             Bound::Excluded(Bytes::copy_from_slice(&layout::encode_lease_id(id)))
         });
         let range = self.snapshot.range(LEASES, Bounds { start, end: Bound::Unbounded });
-        range.map(|entry| {
+        let (state, mut cached_clock) = (self.clone(), None);
+        range.map(move |entry| {
             let (id, lease) = entry?;
-            layout::decode_lease(&id, &lease).map_err(bad)
+            let clock = cached_clock.map_or_else(|| state.lease_clock(), Ok)?;
+            cached_clock = Some(clock);
+            Ok(clock.with_log_clock_deadline(layout::decode_lease(&id, &lease).map_err(bad_value)?))
         })
     }
 
-    /// The keys of a lease behind one, or all, in their order.
+    /// Returns the keys of a lease in key order, starting after `after` if it is given.
     pub fn lease_keys(
         &self,
         id: LeaseId,
         after: Option<&Key>,
     ) -> impl Iterator<Item = Result<Key, StorageError>> + use<> {
-        let mut bounds = bounds_of(id);
+        let mut bounds = lease_key_bounds(id);
         if let Some(after) = after {
             bounds.start = Bound::Excluded(layout::lease_key(id, after.as_bytes()).into());
         }
-        self.snapshot.range(LEASE_KEYS, bounds).keys().map(|entry| {
-            let entry = entry?;
-            let key = Key::new(entry.slice_ref(layout::key_of_lease(&entry).map_err(bad)?));
-            key.map_err(|_| bad(BadBytes("a lease has a key of a bad length")))
-        })
+        self.snapshot.range(LEASE_KEYS, bounds).keys().map(|entry| attached_key(&entry?))
     }
 }
 
-/// Where the keys of a lease stand.
-fn bounds_of(id: LeaseId) -> Bounds {
+/// Returns the client's key in an entry of the `LEASE_KEYS` tree.
+pub(super) fn attached_key(entry: &Bytes) -> Result<Key, StorageError> {
+    let key = Key::new(entry.slice_ref(layout::key_of_lease(entry).map_err(bad_value)?));
+    key.map_err(|_| bad_value(BadBytes("a key attached to a lease has an invalid length")))
+}
+
+/// Returns the part of the `LEASE_KEYS` tree that holds the keys of a lease.
+pub(super) fn lease_key_bounds(id: LeaseId) -> Bounds {
     KeyRange::prefix(layout::encode_lease_id(id).to_vec()).into()
 }
 
@@ -97,7 +108,17 @@ impl Batch<'_> {
     fn lease(&self, id: LeaseId) -> Result<Option<Lease>, StorageError> {
         let key = layout::encode_lease_id(id);
         let stored = self.txn.get(LEASES, &key)?;
-        stored.map(|bytes| layout::decode_lease(&key, &bytes).map_err(bad)).transpose()
+        stored.map(|bytes| layout::decode_lease(&key, &bytes).map_err(bad_value)).transpose()
+    }
+
+    /// Returns a lease that the deadline index refers to.
+    pub(super) fn indexed_lease(&self, id: LeaseId) -> Result<Lease, StorageError> {
+        self.lease(id)?.ok_or(bad_value(BadBytes("a deadline refers to a missing lease")))
+    }
+
+    /// Returns the deadline to store for a lease that is granted or renewed now.
+    fn lease_deadline(&self, clock: LeaseClock, ttl_ms: u64) -> u64 {
+        clock.to_lease_ms(self.metadata.clock_ms).saturating_add(ttl_ms)
     }
 
     fn store_lease(&mut self, lease: &Lease) -> Result<(), StorageError> {
@@ -106,7 +127,8 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// Grants a lease with this id, if no other has it, or else with one of its own.
+    /// Grants a lease with the given id, or with a generated one if `id` is `None`. An id that is in use yields
+    /// `ConditionFailed`.
     pub(super) fn grant_lease(
         &mut self,
         id: Option<LeaseId>,
@@ -120,93 +142,114 @@ impl Batch<'_> {
             Some(id) => id,
             None => self.new_lease_id()?,
         };
-        if self.txn.len(LEASES)? >= most_leases(self.metadata.level()) {
+        if self.txn.len(LEASES)? >= max_leases(self.metadata.level()) {
             return Ok(Outcome::LeaseLimit(LeaseLimit::Leases));
         }
-        let lease = Lease { id, ttl_ms, expires_at_ms: self.after(ttl_ms), keys: 0 };
+        let clock = self.lease_clock()?;
+        let lease =
+            Lease { id, ttl_ms, expires_at_ms: self.lease_deadline(clock, ttl_ms), keys: 0 };
         self.store_lease(&lease)?;
-        self.own(id)?;
-        let deadline = layout::deadline_key(lease.expires_at_ms, Due::Lease(id));
-        self.txn.put(DEADLINES, &deadline, &[])?;
-        Ok(Outcome::Lease(lease))
+        self.set_lease_owner(id)?;
+        self.index_lease(&lease)?;
+        Ok(Outcome::Lease(clock.with_log_clock_deadline(lease)))
     }
 
-    /// An id that no lease has, nor is likely to have had: scattered from where the grant stands in the log and from
-    /// when it was made, since a store that was restored may count entries from the beginning again.
+    /// Generates an id that no lease has, and that no earlier lease is likely to have had.
+    ///
+    /// It is a hash of the log index and the log clock. The index alone is not enough, because a restored store may
+    /// restart its log indexes.
     fn new_lease_id(&self) -> Result<LeaseId, StorageError> {
         let index = self.metadata.applied.map_or(0, |id| id.index);
         let level = self.metadata.level();
-        let mut number = first_choice(level, self.metadata.clock_ms, index);
+        let mut number = candidate_id(level, self.metadata.clock_ms, index);
         loop {
             match LeaseId::new(number) {
                 Some(id) if self.lease(id)?.is_none() => return Ok(id),
-                _ => number = formed(level, number.wrapping_add(1)),
+                _ => number = normalize_id(level, number.wrapping_add(1)),
             }
         }
     }
 
     pub(super) fn keep_lease_alive(&mut self, id: LeaseId) -> Result<Outcome, StorageError> {
+        self.renew_lease(id, self.lease_clock()?)
+    }
+
+    pub(super) fn keep_leases_alive(&mut self, ids: &[LeaseId]) -> Result<Outcome, StorageError> {
+        let (clock, mut renewals) = (self.lease_clock()?, Vec::with_capacity(ids.len()));
+        for id in ids {
+            let outcome = self.renew_lease(*id, clock)?;
+            renewals.push(
+                Renewal::from_outcome(&outcome)
+                    .expect("renew_lease returns only keep-alive outcomes"),
+            );
+        }
+        Ok(Outcome::Renewals(renewals))
+    }
+
+    fn renew_lease(&mut self, id: LeaseId, clock: LeaseClock) -> Result<Outcome, StorageError> {
         let Some(before) = self.lease(id)? else { return Ok(Outcome::NoLease(id)) };
-        if let Some(refusal) = self.refuses_lease(id)? {
+        if let Some(refusal) = self.check_lease_access(id)? {
             return Ok(refusal);
         }
-        let lease = Lease { expires_at_ms: self.after(before.ttl_ms), ..before };
+        let lease = Lease { expires_at_ms: self.lease_deadline(clock, before.ttl_ms), ..before };
         if lease != before && !planted(PlantedBug::LeaseKeptAliveInVain) {
-            let due = Due::Lease(id);
-            self.txn.delete(DEADLINES, &layout::deadline_key(before.expires_at_ms, due))?;
-            self.txn.put(DEADLINES, &layout::deadline_key(lease.expires_at_ms, due), &[])?;
+            self.unindex_lease(&before)?;
+            self.index_lease(&lease)?;
             self.store_lease(&lease)?;
         }
-        Ok(Outcome::Lease(lease))
+        Ok(Outcome::Lease(clock.with_log_clock_deadline(lease)))
     }
 
     pub(super) fn revoke_lease(&mut self, id: LeaseId) -> Result<Outcome, StorageError> {
         if self.lease(id)?.is_none() {
             return Ok(Outcome::NoLease(id));
         }
-        if let Some(refusal) = self.refuses_lease(id)? {
+        if let Some(refusal) = self.check_lease_access(id)? {
             return Ok(refusal);
         }
-        let count = self.end_lease(id, ChangeKind::Delete)?;
+        let count = self.remove_lease(id, ChangeKind::Delete)?;
         Ok(Outcome::Deleted { count, revision: self.metadata.revision })
     }
 
-    /// Ends a lease and its keys; says how many there were.
-    pub(super) fn end_lease(&mut self, id: LeaseId, why: ChangeKind) -> Result<u64, StorageError> {
-        let lease = self.lease(id)?.ok_or(bad(BadBytes("a deadline is of a lease that is not")))?;
-        // First the lease, so that its keys need not be counted down (see `leave_lease`).
+    /// Removes a lease and deletes its keys. Returns the number of keys.
+    pub(super) fn remove_lease(
+        &mut self,
+        id: LeaseId,
+        kind: ChangeKind,
+    ) -> Result<u64, StorageError> {
+        let lease = self.indexed_lease(id)?;
+        // Remove the lease first, so that `detach_key` need not update its key count.
         self.txn.delete(LEASES, &layout::encode_lease_id(id))?;
-        self.disown(id)?;
-        let deadline = layout::deadline_key(lease.expires_at_ms, Due::Lease(id));
-        self.txn.delete(DEADLINES, &deadline)?;
+        self.clear_lease_owner(id)?;
+        self.unindex_lease(&lease)?;
         let mut count = 0;
         loop {
-            let entries = self.txn.range(LEASE_KEYS, bounds_of(id))?.keys();
-            let entries: Vec<Bytes> = entries.take(END_BATCH_KEYS).collect::<Result<_, _>>()?;
+            let entries = self.txn.range(LEASE_KEYS, lease_key_bounds(id))?.keys();
+            let entries: Vec<Bytes> = entries.take(REMOVE_BATCH_KEYS).collect::<Result<_, _>>()?;
             if entries.is_empty() {
                 break;
             }
             for entry in &entries {
-                let key = layout::key_of_lease(entry).map_err(bad)?;
-                if planted(PlantedBug::LeaseKeysStay) && why == ChangeKind::Expire {
+                let key = layout::key_of_lease(entry).map_err(bad_value)?;
+                if planted(PlantedBug::LeaseKeysStay) && kind == ChangeKind::Expire {
                     self.txn.delete(LEASE_KEYS, entry)?;
                     continue;
                 }
-                if !self.bury(why, key)? {
-                    return Err(bad(BadBytes("a lease has a key that is not")));
+                if !self.replace_with_tombstone(kind, key)? {
+                    return Err(bad_value(BadBytes("a lease refers to a missing key")));
                 }
             }
             count += entries.len() as u64;
         }
         match count == lease.keys {
             true => Ok(count),
-            false => Err(bad(BadBytes("a lease has other keys than it counts"))),
+            false => Err(bad_value(BadBytes("a lease's key count does not match its keys"))),
         }
     }
 
-    /// Why these puts cannot be made, if they cannot: a lease that is not, that is somebody else's, or that has no room. A key
-    /// that leaves a lease in the same command still counts.
-    pub(super) fn refuses<'a>(
+    /// Returns the refusal of these puts if a lease is missing, may not be used by the caller, or would have too many
+    /// keys. A key that the same command detaches from a lease still counts toward that limit.
+    pub(super) fn check_leases<'a>(
         &self,
         puts: impl Iterator<Item = (&'a Key, Lifetime)>,
     ) -> Result<Option<Outcome>, StorageError> {
@@ -214,13 +257,16 @@ impl Batch<'_> {
         for (key, lifetime) in puts {
             let Lifetime::Lease(id) = lifetime else { continue };
             let Some(lease) = self.lease(id)? else { return Ok(Some(Outcome::NoLease(id))) };
-            if let Some(refusal) = self.refuses_lease(id)? {
+            // The permission check may read all keys of the lease, so it runs once per command.
+            if !keys.contains_key(&id)
+                && let Some(refusal) = self.check_lease_access(id)?
+            {
                 return Ok(Some(refusal));
             }
+            let keys = keys.entry(id).or_insert(lease.keys);
             if self.txn.get(LEASE_KEYS, &layout::lease_key(id, key.as_bytes()))?.is_some() {
                 continue;
             }
-            let keys = keys.entry(id).or_insert(lease.keys);
             *keys += 1;
             if *keys > MAX_LEASE_KEYS {
                 return Ok(Some(Outcome::LeaseLimit(LeaseLimit::Keys(id))));
@@ -229,14 +275,15 @@ impl Batch<'_> {
         Ok(None)
     }
 
-    pub(super) fn join_lease(&mut self, id: LeaseId, key: &[u8]) -> Result<(), StorageError> {
-        let lease = self.lease(id)?.ok_or(bad(BadBytes("a key joins a lease that is not")))?;
+    pub(super) fn attach_key(&mut self, id: LeaseId, key: &[u8]) -> Result<(), StorageError> {
+        let lease =
+            self.lease(id)?.ok_or(bad_value(BadBytes("a key is attached to a missing lease")))?;
         self.txn.put(LEASE_KEYS, &layout::lease_key(id, key), &[])?;
         self.store_lease(&Lease { keys: lease.keys + 1, ..lease })
     }
 
-    /// Takes a key out of a lease, which may be ending.
-    pub(super) fn leave_lease(&mut self, id: LeaseId, key: &[u8]) -> Result<(), StorageError> {
+    /// Detaches a key from a lease, which may already have been removed.
+    pub(super) fn detach_key(&mut self, id: LeaseId, key: &[u8]) -> Result<(), StorageError> {
         self.txn.delete(LEASE_KEYS, &layout::lease_key(id, key))?;
         match self.lease(id)? {
             Some(lease) => self.store_lease(&Lease { keys: lease.keys - 1, ..lease }),
@@ -245,22 +292,22 @@ impl Batch<'_> {
     }
 }
 
-fn most_leases(level: Level) -> u64 {
-    if level >= ROOMY_LEVEL { MAX_LEASES } else { FORMER_MAX_LEASES }
+fn max_leases(level: Level) -> u64 {
+    if level >= EXTENDED_LEASES_LEVEL { MAX_LEASES } else { LEGACY_MAX_LEASES }
 }
 
-/// A number with the form of an id that the store draws.
-fn formed(level: Level, number: u64) -> u64 {
-    if level >= ROOMY_LEVEL { number & i64::MAX as u64 | 1 << 60 } else { number }
+/// Gives `number` the form of a generated id.
+fn normalize_id(level: Level, number: u64) -> u64 {
+    if level >= EXTENDED_LEASES_LEVEL { number & i64::MAX as u64 | 1 << 60 } else { number }
 }
 
-/// The id of a lease that the entry at an index grants, if it is free.
-pub(super) fn first_choice(level: Level, clock_ms: u64, index: u64) -> u64 {
-    formed(level, scatter(clock_ms.rotate_left(32) ^ index))
+/// Returns the id that a grant at log index `index` generates, unless it is in use.
+pub(super) fn candidate_id(level: Level, clock_ms: u64, index: u64) -> u64 {
+    normalize_id(level, mix_bits(clock_ms.rotate_left(32) ^ index))
 }
 
-/// Spreads numbers over all 64 bits, no two to the same (the finalizer of splitmix64).
-fn scatter(number: u64) -> u64 {
+/// Mixes the bits of `number` bijectively (the finalizer of splitmix64).
+fn mix_bits(number: u64) -> u64 {
     let number = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let number = (number ^ (number >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     number ^ (number >> 31)

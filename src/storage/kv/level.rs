@@ -1,32 +1,35 @@
-//! The cluster's level in the replicated state, and what is written differently because of it.
+//! The cluster's protocol level, as part of the replicated state.
 //!
-//! An entry of the log raises the level ([`crate::types::Operation::Raise`]); nothing lowers it. With it rise the version
-//! numbers of the store's file, of snapshots and of backups, so that the release before refuses by name what it would
-//! misread, and reads everything that was written below. The store's number rises in the commit that raises the level,
-//! so no checkpoint has one without the other; until the next checkpoint only the log knows of it.
+//! A log entry raises the level ([`crate::types::Operation::Raise`]), and nothing lowers it. The format versions of the
+//! store's file, of snapshots and of backups rise with it. An older release thus rejects data that it would misread,
+//! and can still read everything that was written at a level it supports. The store's format version rises in the
+//! commit that raises the level, so the two agree in every checkpoint. Until the next checkpoint, only the log records
+//! the new level.
 //!
-//! With the level a store that nobody wrote to comes to revision 1, as empty as it was. A new cluster has its level from the
-//! first entries of its log on (`actors::raft::members::founding`), so its first write has revision 2.
+//! Raising the level also moves a store that was never written to from revision 0 to revision 1, without adding a
+//! record. A new cluster sets its level in its first log entries (`actors::raft::members::bootstrap`), so its first
+//! write has revision 2.
 
 use super::batch::Batch;
 use super::layout::KvMetadata;
 use super::view::KvSnapshot;
 use crate::storage::engine::WriteTxn;
-use crate::storage::root::FIRST_FORMAT;
+use crate::storage::store::root::FIRST_FORMAT;
 use crate::types::{FIRST_LEVEL, Level, Outcome};
 
-/// From this level on a store that nobody wrote to is at revision 1.
-const BEGINS_AT_1_LEVEL: Level = 7;
+/// From this protocol level on, an unwritten store is at revision 1.
+const STARTS_AT_REVISION_1_LEVEL: Level = 7;
 
 impl KvSnapshot {
-    /// The cluster's level.
+    /// Returns the cluster's protocol level.
+    #[inline]
     pub fn level(&self) -> Level {
         self.metadata.level()
     }
 }
 
 impl KvMetadata {
-    /// Puts the metadata into the root, and the version of the format that goes with their level.
+    /// Writes the metadata to the root, with the format version of its protocol level.
     pub(in crate::storage) fn put(&self, txn: &mut WriteTxn<'_>) {
         txn.set_metadata(self.encode());
         txn.set_format(FIRST_FORMAT + u32::from(self.raised));
@@ -34,10 +37,10 @@ impl KvMetadata {
 }
 
 impl Batch<'_> {
-    /// Raises the level, if it is not as high.
-    pub(super) fn raise(&mut self, level: Level) -> Outcome {
+    /// Raises the protocol level to `level`, if it is lower.
+    pub(super) fn raise_level(&mut self, level: Level) -> Outcome {
         self.metadata.raised = self.metadata.raised.max(level.saturating_sub(FIRST_LEVEL));
-        if self.metadata.level() >= BEGINS_AT_1_LEVEL {
+        if self.metadata.level() >= STARTS_AT_REVISION_1_LEVEL {
             self.metadata.revision = self.metadata.revision.max(1);
         }
         Outcome::None

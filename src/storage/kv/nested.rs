@@ -1,21 +1,24 @@
-//! Transactions that may hold others: the path is chosen, then checked, then written.
+//! Nested transactions, applied in three phases: choose the *path* (the branches that the comparisons select), validate
+//! it, and write.
 //!
-//! Nothing is read for the answer while a transaction is applied. The outcome tells which path was taken and how many keys
-//! each part of it changed; that is where it stood in the revision, since changes are numbered. So the front end reads
-//! the state as it was there ([`super::KvSnapshot::records_before`]).
+//! Applying a transaction does not read the records for its response. The outcome holds only the path taken and the
+//! number of keys that each *part* (a put, delete or read) changed. The changes of a revision are numbered, so these
+//! counts give each part's position within the revision. The node that responds reads the state at that position from
+//! history ([`super::KvSnapshot::records_before`]).
 
 use std::ops::ControlFlow;
 
-use super::batch::{Batch, Extent};
+use super::batch::{Batch, WriteSize};
 use super::layout::{self, StoredRecord};
-use super::{KV, bad};
+use super::{KV, bad_value};
+use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::engine::EntryRef;
 use crate::storage::error::StorageError;
 use crate::types::{
-    Condition, End, KeyRange, Lifetime, Outcome, PartRefusal, RangeCompare, TxnPart, TxnPath,
+    Condition, Expiry, KeyRange, Lifetime, Outcome, PartRefusal, RangeCompare, TxnPart, TxnPath,
 };
 
-/// What is to be done, in its order.
+/// The branches chosen, and the parts to execute in order.
 #[derive(Default)]
 struct Path<'a> {
     succeeded: Vec<bool>,
@@ -25,37 +28,49 @@ struct Path<'a> {
 impl Batch<'_> {
     pub(super) fn transact_nested(&mut self, txn: &TxnPart) -> Result<Outcome, StorageError> {
         let mut path = Path::default();
-        self.choose(txn, &mut path)?;
+        self.choose_path(txn, &mut path)?;
         let Path { succeeded, parts } = path;
-        if let Some(refusal) = self.refuses_parts(&parts)? {
+        if let Some(refusal) = self.check_parts(&parts)? {
             return Ok(refusal);
         }
+        if let Some(size) = self.write_size_if_response_reads_history(&parts)? {
+            let level = self.metadata.level();
+            if !self.policy.can_record(&size, level) {
+                return Ok(Outcome::PartRefused(PartRefusal::TooLarge));
+            }
+            if self.policy.is_exceeded_by(&size, level) {
+                self.keep_for_response()?;
+            }
+        }
         let before = self.metadata.revision;
-        let changed = parts.into_iter().map(|part| self.carry_out_part(part));
+        let changed = parts.into_iter().map(|part| self.execute_part(part));
         let changed = changed.collect::<Result<_, _>>()?;
         Ok(Outcome::Nested(TxnPath { before, succeeded, changed }))
     }
 
-    /// Judges comparisons, and follows the branches that they choose.
-    fn choose<'t>(&self, part: &'t TxnPart, path: &mut Path<'t>) -> Result<(), StorageError> {
+    /// Evaluates the comparisons and follows the branches that they select.
+    fn choose_path<'t>(&self, part: &'t TxnPart, path: &mut Path<'t>) -> Result<(), StorageError> {
         let TxnPart::Txn(txn) = part else {
             path.parts.push(part);
             return Ok(());
         };
         let mut succeeded = true;
         for compare in &txn.compare {
-            succeeded = succeeded && self.holds_of_all(compare)?;
+            succeeded = succeeded && self.holds_for_range(compare)?;
         }
+        succeeded |= planted(PlantedBug::InnerCompareIgnored) && !path.succeeded.is_empty();
         path.succeeded.push(succeeded);
-        txn.branch(succeeded).iter().try_for_each(|part| self.choose(part, path))
+        txn.branch(succeeded).iter().try_for_each(|part| self.choose_path(part, path))
     }
 
-    fn holds_of_all(&self, compare: &RangeCompare) -> Result<bool, StorageError> {
-        let mut is_absent = true;
-        let judge = |entry: EntryRef<'_>| {
+    fn holds_for_range(&self, compare: &RangeCompare) -> Result<bool, StorageError> {
+        let mut has_no_keys = true;
+        let evaluate = |entry: EntryRef<'_>| {
             let stored = match compare.reads_values() {
-                true => entry.value().and_then(|value| layout::decode_record(value).map_err(bad)),
-                false => layout::decode_record_head(&mut entry.head()).map_err(bad),
+                true => {
+                    entry.value().and_then(|value| layout::decode_record(value).map_err(bad_value))
+                }
+                false => layout::decode_record_head(&mut entry.head()).map_err(bad_value),
             };
             match stored.map(StoredRecord::live) {
                 Ok(None) => return ControlFlow::Continue(()),
@@ -63,46 +78,42 @@ impl Batch<'_> {
                 Ok(_) => return ControlFlow::Break(Ok(false)),
                 Err(error) => return ControlFlow::Break(Err(error)),
             }
-            is_absent = false;
+            has_no_keys = false;
             ControlFlow::Continue(())
         };
-        let judged = match compare.range.is_empty() {
+        let result = match compare.range.is_empty() {
             true => None,
-            false => self.txn.range(KV, compare.range.clone())?.visit(judge)?,
+            false => self.txn.range(KV, compare.range.clone())?.visit(evaluate)?,
         };
-        judged.unwrap_or_else(|| Ok(!is_absent || compare.holds(None)))
+        result.unwrap_or_else(|| Ok(!has_no_keys || compare.holds(None)))
     }
 
-    /// Why these parts cannot be done, if one of them cannot: puts first, as clients of etcd are told.
-    fn refuses_parts(&self, parts: &[&TxnPart]) -> Result<Option<Outcome>, StorageError> {
+    /// Returns the refusal if one of `parts` cannot be executed. Puts are checked first, as clients of etcd expect.
+    fn check_parts(&self, parts: &[&TxnPart]) -> Result<Option<Outcome>, StorageError> {
         let (mut puts, mut is_key_missing) = (Vec::new(), false);
         for part in parts {
             let TxnPart::Put { key, value, lifetime, .. } = part else { continue };
-            let is_kept = value.is_none() || lifetime.is_none();
-            let kept = if is_kept { self.head(key.as_bytes())? } else { None };
-            let kept = kept.and_then(StoredRecord::live);
-            if is_kept && kept.is_none() {
+            let reuses_existing = value.is_none() || lifetime.is_none();
+            let existing = if reuses_existing { self.get_head(key.as_bytes())? } else { None };
+            let existing = existing.and_then(StoredRecord::live);
+            if reuses_existing && existing.is_none() {
                 is_key_missing = true;
                 break;
             }
-            let lease = kept.and_then(|record| record.lease()).map(Lifetime::Lease);
+            let lease = existing.and_then(|record| record.lease()).map(Lifetime::Lease);
             puts.push((key, lifetime.or(lease).unwrap_or_default()));
         }
-        if let Some(refusal) = self.refuses(puts.into_iter())? {
+        if let Some(refusal) = self.check_leases(puts.into_iter())? {
             return Ok(Some(refusal));
         }
         let refusal = match is_key_missing {
             true => Some(PartRefusal::NoKey),
-            false => parts.iter().find_map(|part| self.refuses_read(part)),
-        };
-        let refusal = match refusal {
-            None if self.outgrow_past(parts)? => Some(PartRefusal::TooLarge),
-            refusal => refusal,
+            false => parts.iter().find_map(|part| self.check_read_revision(part)),
         };
         Ok(refusal.map(Outcome::PartRefused))
     }
 
-    fn refuses_read(&self, part: &TxnPart) -> Option<PartRefusal> {
+    fn check_read_revision(&self, part: &TxnPart) -> Option<PartRefusal> {
         match part {
             TxnPart::Read { revision: Some(revision), .. } => match *revision {
                 past if past < self.metadata.oldest() => Some(PartRefusal::Trimmed),
@@ -113,38 +124,44 @@ impl Batch<'_> {
         }
     }
 
-    /// Whether something is to be read from the past that their writes would end.
-    fn outgrow_past(&self, parts: &[&TxnPart]) -> Result<bool, StorageError> {
-        let mut all = Extent::default();
+    /// Measures the writes of `parts`, if their response must be read from history.
+    fn write_size_if_response_reads_history(
+        &self,
+        parts: &[&TxnPart],
+    ) -> Result<Option<WriteSize>, StorageError> {
+        let mut total = WriteSize::default();
         if !parts.iter().any(|part| part.is_read()) {
-            return Ok(false);
+            return Ok(None);
         }
         for part in parts {
-            let (range, least) = match part {
+            let (range, min_count) = match part {
                 TxnPart::Put { key, .. } => (&KeyRange::only(key), 1),
                 TxnPart::Delete { range, .. } => (range, 0),
                 TxnPart::Read { .. } | TxnPart::Txn(_) => continue,
             };
-            let Extent { count, change_bytes } = self.measure(range)?;
-            all.count += count.max(least);
-            all.change_bytes += change_bytes;
+            let WriteSize { count, change_bytes, disk_bytes } = self.measure_range(range)?;
+            total.count += count.max(min_count);
+            total.change_bytes += change_bytes;
+            total.disk_bytes += disk_bytes;
         }
-        Ok(self.is_beyond_past(&all))
+        Ok(Some(total))
     }
 
-    /// Says how many keys it changed.
-    fn carry_out_part(&mut self, part: &TxnPart) -> Result<u64, StorageError> {
+    /// Executes one part and returns the number of keys that it changed.
+    fn execute_part(&mut self, part: &TxnPart) -> Result<u64, StorageError> {
         match part {
             TxnPart::Put { key, value, lifetime, .. } => {
-                let is_whole = value.is_some() && lifetime.is_some();
-                let kept = if is_whole { None } else { self.present(key.as_bytes())? };
-                let kept = kept.map(|stored| stored.record);
-                let end = match lifetime {
-                    Some(lifetime) => self.end_of(*lifetime),
-                    None => kept.as_ref().map_or(End::Never, |kept| kept.end),
+                let is_fully_specified = value.is_some() && lifetime.is_some();
+                let existing =
+                    if is_fully_specified { None } else { self.get_live(key.as_bytes())? };
+                let existing = existing.map(|stored| stored.record);
+                let expiry = match lifetime {
+                    Some(lifetime) => self.expiry_for(*lifetime),
+                    None => existing.as_ref().map_or(Expiry::Never, |existing| existing.end),
                 };
-                let value = value.clone().or(kept.map(|kept| kept.value)).unwrap_or_default();
-                self.put_until(key, &value, end, Condition::None, None)?;
+                let value =
+                    value.clone().or(existing.map(|existing| existing.value)).unwrap_or_default();
+                self.put_with_expiry(key, &value, expiry, Condition::None, None)?;
                 Ok(1)
             }
             TxnPart::Delete { range, .. } => self.delete_range(range),

@@ -1,35 +1,44 @@
-//! Sessions as tree 2 keeps them: what came of a client's last write.
+//! The encoding of sessions in the `SESSIONS` tree. A session holds the outcome of a client's last write.
 //!
 //! ```text
-//! session   sequence u64 · used_at u64 (log index) · [12 u8 · CRC-32 of the write u32, from level 7 on] · outcome
-//! outcome   kind u8 · what the kind has:
-//!   0 none, and nothing else              1 put: revision, create_revision, version (u64 each)
-//!   2 deleted: count u64, revision u64    3 condition failed, no such key: revision u64
-//!   4 condition failed: the key's revision u64, revision u64
-//!   5 superseded: last sequence u64       6 transaction: succeeded u8, revision u64, results u16, results
-//!   7 lease: id, ttl_ms, expires_at_ms, keys (u64 each)     8 no such lease: id u64
-//!   9 too many leases, and nothing else   10 too many keys of a lease: id u64
-//!   11 expired: keys u64, leases u64, revision u64          13 another write under the same key, and nothing else
-//!   14 with a stamp: time, base, origin, revision and ordinal of its dot (u64 each), another outcome
-//!   15 a lease of somebody else: id u64
-//! result    kind u8 · what the kind has:
-//!   0 put: create_revision u64, version u64         1 deleted: count u64
-//!   2 found: has_more u8, items u32, each with key length u16, key, head of a record, value length u32, value
-//!   3 forgotten
+//! session   sequence u64 · used_at u64 (log index) ·
+//!           [12 u8 · CRC-32 of the write u32, from protocol level 7 on] · outcome
+//! outcome   kind u8 · its fields, u64 unless specified:
+//!    0 none
+//!    1 put: revision, create_revision, version
+//!    2 deleted: count, revision
+//!    3 condition failed, no such key: revision
+//!    4 condition failed: the key's revision, revision
+//!    5 superseded: last sequence
+//!    6 transaction: succeeded u8, revision, number of results u16, results
+//!    7 lease: id, ttl_ms, expires_at_ms, keys
+//!    8 no such lease: id
+//!    9 too many leases
+//!   10 too many keys on a lease: id
+//!   11 expired: keys, leases, revision
+//!   13 request id reused for a different write
+//!   14 stamped: time, base, the dot's origin, revision and ordinal, then another outcome
+//!   15 lease of another user: id
+//! result    kind u8 · its fields:
+//!    0 put: create_revision u64, version u64
+//!    1 deleted: count u64
+//!    2 found: has_more u8, items u32, and for each item:
+//!      key length u16, key, record head, value length u32, value
+//!    3 read result discarded
 //! ```
 //!
-//! There are many sessions, so a transaction of more than [`MAX_KEPT_BYTES`] is kept without what it read.
+//! Sessions are numerous, so the reads of a transaction are discarded if they exceed [`MAX_SESSION_READ_BYTES`].
 
 use bytes::{Buf, BufMut, Bytes};
 
 use super::layout::{self, BadBytes, StoredRecord};
-use crate::eventual::{Dot, Moment, Origin, Stamp};
+use crate::eventual::{Dot, HybridTimestamp, Origin, Stamp};
 use crate::types::{Key, Lease, LeaseLimit, NotOwner, Outcome, Record, TxnResult};
 
-/// Longest outcome that is kept with its reads.
-pub const MAX_KEPT_BYTES: usize = 4 * 1024;
+/// The maximum size of the read results that a session keeps.
+pub const MAX_SESSION_READ_BYTES: usize = 4 * 1024;
 
-/// What the store remembers of a client's last write.
+/// The stored state of a client's last write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Session {
     pub sequence: u64,
@@ -40,7 +49,7 @@ pub struct Session {
     pub outcome: Outcome,
 }
 
-/// Stands before a digest, in the place of an outcome's kind.
+/// The tag that precedes a digest, in the position of an outcome's kind.
 const DIGEST: u8 = 12;
 
 /// Encodes a session.
@@ -62,7 +71,7 @@ fn put_outcome(bytes: &mut Vec<u8>, outcome: &Outcome) {
         fields.iter().for_each(|field| bytes.put_u64_le(*field));
     };
     match outcome {
-        // None of the others has a session.
+        // Apart from `None`, these outcomes are never stored in a session.
         Outcome::None
         | Outcome::Stepped(_)
         | Outcome::Outdated
@@ -71,6 +80,7 @@ fn put_outcome(bytes: &mut Vec<u8>, outcome: &Outcome) {
         | Outcome::PartRefused(_)
         | Outcome::Compacted { .. }
         | Outcome::AlreadyCompacted
+        | Outcome::Renewals(_)
         | Outcome::RevisionToCome => put(0, &[]),
         Outcome::Put { revision, create_revision, version } => {
             put(1, &[*revision, *create_revision, *version])
@@ -86,8 +96,9 @@ fn put_outcome(bytes: &mut Vec<u8>, outcome: &Outcome) {
             bytes.put_u8((*succeeded).into());
             bytes.put_u64_le(*revision);
             bytes.put_u16_le(results.len() as u16);
-            let is_short = results.iter().map(found_bytes).sum::<usize>() <= MAX_KEPT_BYTES;
-            results.iter().for_each(|result| put_result(bytes, result, is_short));
+            let keeps_reads =
+                results.iter().map(read_result_bytes).sum::<usize>() <= MAX_SESSION_READ_BYTES;
+            results.iter().for_each(|result| put_result(bytes, result, keeps_reads));
         }
         Outcome::Lease(Lease { id, ttl_ms, expires_at_ms, keys }) => {
             put(7, &[id.number(), *ttl_ms, *expires_at_ms, *keys])
@@ -107,8 +118,8 @@ fn put_outcome(bytes: &mut Vec<u8>, outcome: &Outcome) {
     }
 }
 
-/// About what the reads of a result take.
-fn found_bytes(result: &TxnResult) -> usize {
+/// Estimates the encoded size of the reads in a result.
+fn read_result_bytes(result: &TxnResult) -> usize {
     let TxnResult::Found { items, .. } = result else { return 0 };
     items.iter().map(|(key, record)| 50 + key.as_bytes().len() + record.value.len()).sum()
 }
@@ -141,70 +152,71 @@ fn put_result(bytes: &mut Vec<u8>, result: &TxnResult, with_reads: bool) {
     }
 }
 
-const CUT: BadBytes = BadBytes("a session is too short");
+const TRUNCATED: BadBytes = BadBytes("a session is too short");
 
 /// Decodes a session.
 pub fn decode_session(bytes: &Bytes) -> Result<Session, BadBytes> {
     let mut reader = Reader(bytes.clone());
-    let (sequence, used_at) = (reader.number()?, reader.number()?);
+    let (sequence, used_at) = (reader.read_u64()?, reader.read_u64()?);
     let digest = match reader.0.first() {
         Some(&DIGEST) => Some(reader.take(5)?.slice(1..).get_u32_le()),
         _ => None,
     };
-    let outcome = take_outcome(&mut reader)?;
+    let outcome = read_outcome(&mut reader)?;
     match reader.0.is_empty() {
         true => Ok(Session { sequence, used_at, digest, outcome }),
-        false => Err(BadBytes("a session is too long")),
+        false => Err(BadBytes("a session has trailing bytes")),
     }
 }
 
-fn take_outcome(reader: &mut Reader) -> Result<Outcome, BadBytes> {
-    Ok(match reader.byte()? {
+fn read_outcome(reader: &mut Reader) -> Result<Outcome, BadBytes> {
+    Ok(match reader.read_u8()? {
         0 => Outcome::None,
         1 => Outcome::Put {
-            revision: reader.number()?,
-            create_revision: reader.number()?,
-            version: reader.number()?,
+            revision: reader.read_u64()?,
+            create_revision: reader.read_u64()?,
+            version: reader.read_u64()?,
         },
-        2 => Outcome::Deleted { count: reader.number()?, revision: reader.number()? },
-        3 => Outcome::ConditionFailed { current: None, revision: reader.number()? },
-        4 => {
-            Outcome::ConditionFailed { current: Some(reader.number()?), revision: reader.number()? }
-        }
-        5 => Outcome::Superseded { last_sequence: reader.number()? },
+        2 => Outcome::Deleted { count: reader.read_u64()?, revision: reader.read_u64()? },
+        3 => Outcome::ConditionFailed { current: None, revision: reader.read_u64()? },
+        4 => Outcome::ConditionFailed {
+            current: Some(reader.read_u64()?),
+            revision: reader.read_u64()?,
+        },
+        5 => Outcome::Superseded { last_sequence: reader.read_u64()? },
         6 => Outcome::Txn {
-            succeeded: reader.byte()? != 0,
-            revision: reader.number()?,
-            results: take_results(reader)?,
+            succeeded: reader.read_u8()? != 0,
+            revision: reader.read_u64()?,
+            results: read_results(reader)?,
         },
         7 => Outcome::Lease(Lease {
-            id: layout::lease_id(reader.number()?)?,
-            ttl_ms: reader.number()?,
-            expires_at_ms: reader.number()?,
-            keys: reader.number()?,
+            id: layout::lease_id(reader.read_u64()?)?,
+            ttl_ms: reader.read_u64()?,
+            expires_at_ms: reader.read_u64()?,
+            keys: reader.read_u64()?,
         }),
-        8 => Outcome::NoLease(layout::lease_id(reader.number()?)?),
+        8 => Outcome::NoLease(layout::lease_id(reader.read_u64()?)?),
         9 => Outcome::LeaseLimit(LeaseLimit::Leases),
-        10 => Outcome::LeaseLimit(LeaseLimit::Keys(layout::lease_id(reader.number()?)?)),
+        10 => Outcome::LeaseLimit(LeaseLimit::Keys(layout::lease_id(reader.read_u64()?)?)),
         11 => Outcome::Expired {
-            keys: reader.number()?,
-            leases: reader.number()?,
-            revision: reader.number()?,
+            keys: reader.read_u64()?,
+            leases: reader.read_u64()?,
+            revision: reader.read_u64()?,
         },
         13 => Outcome::KeyReused,
-        15 => Outcome::NotOwner(NotOwner(layout::lease_id(reader.number()?)?)),
+        15 => Outcome::NotOwner(NotOwner(layout::lease_id(reader.read_u64()?)?)),
         14 => Outcome::Stamped {
             stamp: Stamp {
-                time: Moment::from_number(reader.number()?),
-                base: Moment::from_number(reader.number()?),
+                time: HybridTimestamp::from_number(reader.read_u64()?),
+                base: HybridTimestamp::from_number(reader.read_u64()?),
                 name: Dot {
-                    origin: Origin::from_number(reader.number()?),
-                    revision: reader.number()?,
-                    ordinal: reader.number()? as u16,
+                    origin: Origin::from_number(reader.read_u64()?),
+                    revision: reader.read_u64()?,
+                    ordinal: reader.read_u64()? as u16,
                 },
                 told: None,
             },
-            outcome: match take_outcome(reader)? {
+            outcome: match read_outcome(reader)? {
                 Outcome::Stamped { .. } => return Err(BadBytes("an outcome is stamped twice")),
                 outcome => Box::new(outcome),
             },
@@ -213,19 +225,20 @@ fn take_outcome(reader: &mut Reader) -> Result<Outcome, BadBytes> {
     })
 }
 
-fn take_results(reader: &mut Reader) -> Result<Vec<TxnResult>, BadBytes> {
+fn read_results(reader: &mut Reader) -> Result<Vec<TxnResult>, BadBytes> {
     let count = reader.take(2)?.get_u16_le();
     (0..count)
         .map(|_| {
-            Ok(match reader.byte()? {
-                0 => {
-                    TxnResult::Put { create_revision: reader.number()?, version: reader.number()? }
-                }
-                1 => TxnResult::Deleted { count: reader.number()? },
+            Ok(match reader.read_u8()? {
+                0 => TxnResult::Put {
+                    create_revision: reader.read_u64()?,
+                    version: reader.read_u64()?,
+                },
+                1 => TxnResult::Deleted { count: reader.read_u64()? },
                 2 => {
-                    let has_more = reader.byte()? != 0;
+                    let has_more = reader.read_u8()? != 0;
                     let count = reader.take(4)?.get_u32_le();
-                    let items = (0..count).map(|_| take_item(reader)).collect::<Result<_, _>>()?;
+                    let items = (0..count).map(|_| read_item(reader)).collect::<Result<_, _>>()?;
                     TxnResult::Found { items, has_more }
                 }
                 3 => TxnResult::Forgotten,
@@ -235,50 +248,50 @@ fn take_results(reader: &mut Reader) -> Result<Vec<TxnResult>, BadBytes> {
         .collect()
 }
 
-fn take_item(reader: &mut Reader) -> Result<(Key, Record), BadBytes> {
+fn read_item(reader: &mut Reader) -> Result<(Key, Record), BadBytes> {
     let key_len = reader.take(2)?.get_u16_le();
     let key = Key::new(reader.take(key_len.into())?);
-    let key = key.map_err(|_| BadBytes("a session has a key of a bad length"))?;
+    let key = key.map_err(|_| BadBytes("a key in a session has an invalid length"))?;
     let StoredRecord { mut record, .. } = layout::decode_record_head(&mut reader.0)?;
     let value_len = reader.take(4)?.get_u32_le();
     record.value = reader.take(value_len as usize)?;
     Ok((key, record))
 }
 
-/// Takes bytes from the front, never past the end.
+/// A bounds-checked cursor over encoded bytes.
 struct Reader(Bytes);
 
 impl Reader {
     fn take(&mut self, len: usize) -> Result<Bytes, BadBytes> {
         if len > self.0.len() {
-            return Err(CUT);
+            return Err(TRUNCATED);
         }
         Ok(self.0.split_to(len))
     }
 
-    fn byte(&mut self) -> Result<u8, BadBytes> {
+    fn read_u8(&mut self) -> Result<u8, BadBytes> {
         Ok(self.take(1)?[0])
     }
 
-    fn number(&mut self) -> Result<u64, BadBytes> {
+    fn read_u64(&mut self) -> Result<u64, BadBytes> {
         Ok(self.take(8)?.get_u64_le())
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::layout::tests::ends;
+    use super::super::layout::tests::expiries;
     use super::*;
-    use crate::types::{End, LeaseId};
+    use crate::types::{Expiry, LeaseId};
     use proptest::prelude::*;
 
     fn results() -> impl Strategy<Value = TxnResult> {
         let n = any::<u64>;
         let bytes = |len| proptest::collection::vec(any::<u8>(), len).prop_map(Bytes::from);
-        let item = (bytes(1..9), n(), n(), ends(), bytes(0..9)).prop_map(
+        let item = (bytes(1..9), n(), n(), expiries(), bytes(0..9)).prop_map(
             |(key, create_revision, mod_revision, end, value)| {
                 let version = create_revision ^ 1;
-                let key = Key::new(key).expect("a short key");
+                let key = Key::new(key).unwrap();
                 (key, Record { create_revision, mod_revision, version, end, value })
             },
         );
@@ -293,7 +306,7 @@ mod tests {
     }
 
     fn lease_ids() -> impl Strategy<Value = LeaseId> {
-        (1..=u64::MAX).prop_map(|number| LeaseId::new(number).expect("not 0"))
+        (1..=u64::MAX).prop_map(|number| LeaseId::new(number).unwrap())
     }
 
     fn outcomes() -> impl Strategy<Value = Outcome> {
@@ -320,8 +333,8 @@ mod tests {
             lease_ids().prop_map(|id| Outcome::NotOwner(NotOwner(id))),
             any::<[u64; 7]>().prop_map(|n| Outcome::Stamped {
                 stamp: Stamp {
-                    time: Moment::from_number(n[0]),
-                    base: Moment::from_number(n[1]),
+                    time: HybridTimestamp::from_number(n[0]),
+                    base: HybridTimestamp::from_number(n[1]),
                     name: Dot {
                         origin: Origin::from_number(n[2]),
                         revision: n[3],
@@ -343,7 +356,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn sessions_come_back(
+        fn sessions_round_trip(
             (sequence, used_at, digest) in any::<(u64, u64, Option<u32>)>(),
             outcome in outcomes(),
         ) {
@@ -362,13 +375,13 @@ mod tests {
     }
 
     #[test]
-    fn a_long_outcome_is_kept_without_its_reads() {
+    fn large_outcome_is_stored_without_its_reads() {
         let record = Record {
             create_revision: 1,
             mod_revision: 1,
             version: 1,
-            end: End::Never,
-            value: vec![0; MAX_KEPT_BYTES].into(),
+            end: Expiry::Never,
+            value: vec![0; MAX_SESSION_READ_BYTES].into(),
         };
         let found =
             TxnResult::Found { items: vec![(Key::new("k").unwrap(), record)], has_more: false };

@@ -1,183 +1,251 @@
-//! The state machine of an eventually consistent store: versions with stamps, and what the node knows of the others.
+//! The state machine of an eventually consistent store: stamped versions and replication state.
 //!
-//! The records, their past and their deadlines are kept as everywhere, so reads, watches and backups know nothing of this.
-//! Each record has the *stamp* of its version in its head, by which [`crate::eventual`] decides. That of a version without a
-//! record, which was deleted or has ended, stands in a tree of its own until it is forgotten: never both of one key.
+//! Records, history and expiry times are stored as in any other store, so reads, watches and backups are unaware of
+//! replication. The head of each record holds the *stamp* of its version, which [`crate::eventual`] uses for
+//! last-writer-wins. A deleted or expired version has no record. Its stamp is kept as a tombstone in the `STAMPS` tree
+//! until it is purged. These tombstones are distinct from those that history keeps in the `KV` tree, which have no
+//! stamp. A key never has both a stamped record and an entry in `STAMPS`.
 //!
 //! ```text
-//! replica      what the node knows                    held     the stamps of versions
-//! write        writes of clients, and those anew      merge    versions that arrive
-//! compare      a node that returns, key by key        read     what a node looks up to talk to others
-//! sums         whether two nodes have the same        own      its own writes, for the members
+//! replica        replication state, dispatch of steps
+//! version_meta   storage of stamps and tombstones
+//! write          client writes and reissued versions
+//! merge          last-writer-wins merge
+//! resync         full resync
+//! read           scans for anti-entropy and GC
+//! checksums      range checksums and digests
+//! local_writes   local writes to stream to members
 //! ```
 //!
-//! A version that is forgotten ([`crate::eventual::Settled`]) counts as nothing from then on. What is left of it goes a
-//! few keys at a time, by entries of the log: nobody waits for a million deletions.
+//! A version within the GC horizon ([`crate::eventual::GcHorizon`]) is treated as absent at once. Later log entries
+//! remove it physically, a few keys at a time, so that no request waits for a million tombstones to be purged.
 
-mod compare;
-mod held;
+mod checksums;
+mod local_writes;
 mod merge;
-mod own;
 mod read;
-mod sums;
+mod resync;
+mod version_meta;
 mod write;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-pub use self::held::Held;
+#[doc(hidden)]
+pub use self::RangeChecksum as Sum;
+#[doc(hidden)]
+pub use self::ScanChunk as Found;
+#[doc(hidden)]
+pub use self::VersionMeta as Held;
+pub use self::checksums::{Digest, RangeChecksum};
+pub use self::read::{Limits, ScanChunk};
+pub use self::version_meta::VersionMeta;
 #[cfg(test)]
-pub(super) use self::held::{decode_held, encode_held};
-pub use self::read::{Found, Limits};
-pub use self::sums::{Digest, Sum};
+pub(super) use self::version_meta::{decode_tombstone, encode_tombstone};
 use super::batch::Batch;
 use super::layout::BadBytes;
 use super::view::KvSnapshot;
-use super::{SYSTEM, bad};
+use super::{SYSTEM, bad_value};
 use crate::codec;
 use crate::eventual::members::Members;
-use crate::eventual::step::{Step, Stepped};
-use crate::eventual::{Lives, Origin, Standing, Vector};
+use crate::eventual::step::{Step, StepResult};
+use crate::eventual::{Origin, OriginHistory, StoreIds, SyncState, Vector};
 use crate::storage::TreeId;
 use crate::storage::engine::{Snapshot, WriteTxn};
 use crate::storage::error::StorageError;
 use crate::types::{Outcome, Revision};
 
-/// The stamps of versions without a record, by key.
+/// The tombstone tree: the stamps of deleted and expired versions, by key.
 pub(crate) const STAMPS: TreeId = TreeId::new(8);
-/// Which keys this life of the node wrote, by revision; and which versions end, by when.
+/// Two indexes: the keys written under the current origin, by revision, and the deleted or expiring versions, by expiry
+/// time.
 pub(crate) const REPLICA: TreeId = TreeId::new(9);
 
-/// Where tree 1 has what the node knows, and which lives it has had.
-const KNOWN: &[u8] = b"replica";
-const LIVES: &[u8] = b"lives";
+/// The keys of the replication state and of the origin history in the system tree.
+const REPLICA_STATE_KEY: &[u8] = b"replica";
+const ORIGINS_KEY: &[u8] = b"lives";
 
-/// What keys of tree 9 begin with.
-const OWN: u8 = 0;
-const END: u8 = 1;
+/// The key of the store's IDs in the system tree.
+const STORE_IDS_KEY: &[u8] = b"store-ids";
 
-/// Revisions for which the own writes are listed. A member that lacks an older one finds it by a walk.
-pub(super) const REACH: Revision = 65_536;
+/// The key prefixes of the two indexes in the `REPLICA` tree.
+const LOCAL_WRITES_PREFIX: u8 = 0;
+const EXPIRY_PREFIX: u8 = 1;
 
-/// What a node of an eventually consistent store knows: of itself, and of what it has.
+/// The number of revisions that the index of local writes retains. A member that is missing an older write fetches it
+/// by anti-entropy.
+pub(super) const LOCAL_WRITES_RETAINED: Revision = 65_536;
+
+/// The persistent replication state of a node of an eventually consistent store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replica {
-    /// That of its present life.
+    /// The node's current origin.
     pub origin: Origin,
-    /// Own writes are listed from behind this revision on.
+    /// The index of local writes is complete after this revision.
     pub since: Revision,
-    /// The present life began behind this one.
+    /// The last revision before the current origin started.
     pub began: Revision,
-    pub standing: Standing,
-    /// While it returns: what it had before.
+    /// The sync state: the version vector and the GC horizon.
+    pub standing: SyncState,
+    /// The version vector from before the full resync that is in progress. `None` if there is no full resync.
     pub before: Option<Vector>,
     pub members: Members,
-    /// It has left the others, and seeks none.
+    /// Whether the node has left its store, and so contacts no other node.
     pub is_apart: bool,
 }
 
 impl Replica {
-    /// Whether all is listed that this life wrote behind a revision.
-    pub fn lists_from(&self, after: Revision) -> bool {
+    /// Returns whether the index of local writes has every write of the current origin after revision `after`.
+    pub fn has_local_writes_after(&self, after: Revision) -> bool {
         after >= self.since || self.since == self.began
+    }
+
+    #[doc(hidden)]
+    pub fn lists_from(&self, after: Revision) -> bool {
+        self.has_local_writes_after(after)
     }
 }
 
 pub(super) fn decode(bytes: &Bytes) -> Result<Replica, StorageError> {
-    codec::decode(bytes).map_err(|_| bad(BadBytes("what a replica knows cannot be decoded")))
+    codec::decode(bytes).map_err(|_| bad_value(BadBytes("the replication state cannot be decoded")))
 }
 
-fn decode_lives(bytes: &[u8]) -> Result<Lives, StorageError> {
-    codec::decode(bytes).map_err(|_| bad(BadBytes("the lives of a node cannot be decoded")))
+fn decode_origins(bytes: &[u8]) -> Result<OriginHistory, StorageError> {
+    codec::decode(bytes).map_err(|_| bad_value(BadBytes("the origin history cannot be decoded")))
 }
 
-/// What a state says of the replica; nothing where the store is that of a cluster with a leader.
-pub(super) fn stored(state: &Snapshot) -> Result<Option<Replica>, StorageError> {
-    state.get(SYSTEM, KNOWN)?.map(|bytes| decode(&bytes)).transpose()
+fn decode_store_ids(bytes: &[u8]) -> Result<StoreIds, StorageError> {
+    codec::decode(bytes).map_err(|_| bad_value(BadBytes("the store IDs cannot be decoded")))
+}
+
+/// Reads the replication state from a snapshot. Returns `None` for the store of a Raft cluster.
+pub(super) fn load(state: &Snapshot) -> Result<Option<Replica>, StorageError> {
+    state.get(SYSTEM, REPLICA_STATE_KEY)?.map(|bytes| decode(&bytes)).transpose()
 }
 
 pub(super) fn store(txn: &mut WriteTxn<'_>, replica: &Replica) -> Result<(), StorageError> {
     let encoded = codec::encode(replica)
-        .map_err(|_| bad(BadBytes("what a replica knows cannot be encoded")))?;
-    txn.put(SYSTEM, KNOWN, &encoded)?;
+        .map_err(|_| bad_value(BadBytes("the replication state cannot be encoded")))?;
+    txn.put(SYSTEM, REPLICA_STATE_KEY, &encoded)?;
     Ok(())
 }
 
 impl KvSnapshot {
-    /// What this node of an eventually consistent store knows; nothing in a store of another kind.
+    /// Returns the replication state, or `None` if the store is not eventually consistent.
     pub fn replica(&self) -> Result<Option<Replica>, StorageError> {
-        stored(&self.snapshot)
+        load(&self.snapshot)
     }
 
-    /// How many versions are held without a record: those that were deleted or have ended, and are not cleared away yet.
-    pub fn stamps_alone(&self) -> u64 {
+    /// Returns the number of tombstones: deleted or expired versions that are not yet removed.
+    pub fn tombstone_stamp_count(&self) -> u64 {
         self.snapshot.len(STAMPS)
     }
 
-    /// The lives of this node of an eventually consistent store.
-    pub fn lives(&self) -> Result<Option<Lives>, StorageError> {
-        self.snapshot.get(SYSTEM, LIVES)?.map(|bytes| decode_lives(&bytes)).transpose()
+    #[doc(hidden)]
+    pub fn stamps_alone(&self) -> u64 {
+        self.tombstone_stamp_count()
+    }
+
+    /// Returns the IDs of an eventually consistent store. A directory of release 0.2 has none.
+    pub fn store_ids(&self) -> Result<Option<StoreIds>, StorageError> {
+        self.snapshot.get(SYSTEM, STORE_IDS_KEY)?.map(|bytes| decode_store_ids(&bytes)).transpose()
+    }
+
+    /// Returns the origin history of this node of an eventually consistent store.
+    pub fn origin_history(&self) -> Result<Option<OriginHistory>, StorageError> {
+        self.snapshot.get(SYSTEM, ORIGINS_KEY)?.map(|bytes| decode_origins(&bytes)).transpose()
+    }
+
+    #[doc(hidden)]
+    pub fn lives(&self) -> Result<Option<OriginHistory>, StorageError> {
+        self.origin_history()
     }
 }
 
 impl Batch<'_> {
-    /// Carries out a step. In a store that is not eventually consistent only the first does anything.
+    /// Applies a step. In a store that is not eventually consistent, only `Step::Begin` has an effect.
     pub(super) fn step(&mut self, step: &Step) -> Result<Outcome, StorageError> {
-        let done = Stepped { is_done: true, ..Stepped::default() };
-        let stepped = match (step, self.replica.is_some()) {
+        let done = StepResult { is_done: true, ..StepResult::default() };
+        let result = match (step, self.replica.is_some()) {
             (Step::Begin { origin }, _) => {
-                self.begin_life(*origin)?;
+                self.begin_origin(*origin)?;
                 done
             }
-            (_, false) => Stepped::default(),
-            (Step::Take { there, records, knows, anew }, true) => {
-                self.take(there, records, knows, *anew)?
+            (_, false) => StepResult::default(),
+            (Step::Take { there: remote, records, knows: coverage, anew: new_origin }, true) => {
+                self.merge_records(remote, records, coverage, *new_origin)?
             }
-            (Step::Settle(settled), true) => Stepped { is_done: self.settle(settled), ..done },
+            (Step::Settle(horizon), true) => {
+                StepResult { is_done: self.advance_gc_horizon(horizon), ..done }
+            }
             (Step::Clear { keys }, true) => {
-                self.clear(keys)?;
+                self.purge(keys)?;
                 done
             }
-            (Step::Compare { there, after, to, records, end }, true) => {
-                let is_done = self.compare(there, (after, to), records, end.as_ref())?;
-                Stepped { is_done, ..done }
+            (Step::Compare { there: remote, after, to, records, end }, true) => {
+                let is_done =
+                    self.apply_resync_chunk(remote, (after, to), records, end.as_ref())?;
+                StepResult { is_done, ..done }
             }
-            (Step::GiveUp, true) => Stepped { is_done: self.give_up(), ..done },
+            (Step::GiveUp, true) => StepResult { is_done: self.abandon_resync(), ..done },
             (Step::TellAnew { versions }, true) => {
-                Stepped { is_done: self.tell_anew(versions)?, ..done }
+                StepResult { is_done: self.reissue_versions(versions)?, ..done }
             }
             (Step::Members(members), true) => {
-                let replica = self.known();
-                Stepped { is_done: !replica.is_apart && replica.members.merge(members), ..done }
+                let replica = self.replica_mut();
+                StepResult { is_done: !replica.is_apart && replica.members.merge(members), ..done }
             }
             (Step::SetApart { is_apart, members }, true) => {
-                let replica = self.known();
+                let replica = self.replica_mut();
                 (replica.members, replica.is_apart) = (members.clone(), *is_apart);
                 done
             }
+            (Step::MergeStoreIds(_), true)
+                if self.replica.as_ref().is_some_and(|replica| replica.is_apart) =>
+            {
+                StepResult::default()
+            }
+            (Step::MergeStoreIds(ids), true) => {
+                let stored = self.txn.get(SYSTEM, STORE_IDS_KEY)?;
+                let stored = stored.map(|bytes| decode_store_ids(&bytes)).transpose()?;
+                self.put_store_ids(&stored.unwrap_or_default().union(ids))?;
+                done
+            }
+            (Step::Leave { members, store }, true) => {
+                let replica = self.replica_mut();
+                (replica.members, replica.is_apart) = (members.clone(), true);
+                self.put_store_ids(&StoreIds::from(*store))?;
+                done
+            }
         };
-        Ok(Outcome::Stepped(stepped))
+        Ok(Outcome::Stepped(result))
     }
 
-    /// What the node knows, to be changed.
+    fn put_store_ids(&mut self, ids: &StoreIds) -> Result<(), StorageError> {
+        let encoded = codec::encode(ids)
+            .map_err(|_| bad_value(BadBytes("the store IDs cannot be encoded")))?;
+        self.txn.put(SYSTEM, STORE_IDS_KEY, &encoded).map(drop)
+    }
+
+    /// Returns the replication state for modification, and marks it as changed.
     ///
     /// # Panics
-    /// In a store that is not eventually consistent.
-    fn known(&mut self) -> &mut Replica {
+    /// Panics if the store is not eventually consistent.
+    fn replica_mut(&mut self) -> &mut Replica {
         self.is_replica_changed = true;
-        self.replica.as_mut().expect("only an eventually consistent store comes here")
+        self.replica.as_mut().expect("only called in an eventually consistent store")
     }
 
-    /// Begins a life of the node. Its writes before are not listed any more: others find them by a walk.
-    fn begin_life(&mut self, origin: Origin) -> Result<(), StorageError> {
-        self.txn.delete_below(REPLICA, &[END])?;
+    /// Starts a new origin and clears the index of local writes. Other nodes fetch earlier writes by anti-entropy.
+    fn begin_origin(&mut self, origin: Origin) -> Result<(), StorageError> {
+        self.txn.delete_below(REPLICA, &[EXPIRY_PREFIX])?;
         let since = self.metadata.revision;
-        self.note_life(origin, since)?;
+        self.record_origin(origin, since)?;
         let replica = self.replica.get_or_insert_with(|| Replica {
             origin,
             since,
             began: since,
-            standing: Standing::default(),
+            standing: SyncState::default(),
             before: None,
             members: Members::default(),
             is_apart: false,
@@ -187,19 +255,20 @@ impl Batch<'_> {
         Ok(())
     }
 
-    fn note_life(&mut self, origin: Origin, since: Revision) -> Result<(), StorageError> {
-        let known = self.txn.get(SYSTEM, LIVES)?.map(|bytes| decode_lives(&bytes)).transpose()?;
-        let former = self.replica.as_ref().map(|replica| Lives::first(replica.origin));
-        let lives = match known.or(former) {
-            Some(mut lives) => {
-                lives.begin(origin, since);
-                lives
+    fn record_origin(&mut self, origin: Origin, since: Revision) -> Result<(), StorageError> {
+        let stored =
+            self.txn.get(SYSTEM, ORIGINS_KEY)?.map(|bytes| decode_origins(&bytes)).transpose()?;
+        let previous = self.replica.as_ref().map(|replica| OriginHistory::first(replica.origin));
+        let origins = match stored.or(previous) {
+            Some(mut origins) => {
+                origins.begin(origin, since);
+                origins
             }
-            None => Lives::first(origin),
+            None => OriginHistory::first(origin),
         };
-        let encoded = codec::encode(&lives)
-            .map_err(|_| bad(BadBytes("the lives of a node cannot be encoded")))?;
-        self.txn.put(SYSTEM, LIVES, &encoded)?;
+        let encoded = codec::encode(&origins)
+            .map_err(|_| bad_value(BadBytes("the origin history cannot be encoded")))?;
+        self.txn.put(SYSTEM, ORIGINS_KEY, &encoded)?;
         Ok(())
     }
 }

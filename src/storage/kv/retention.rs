@@ -1,113 +1,238 @@
-//! How much of the past is kept, and when its changes were made.
+//! The retention policy: how much history is kept.
 //!
-//! The retention is a part of the state: an entry of the log sets it (`Operation::Retain`), so that every node trims
-//! the same changes at the same entry. Where none was ever set the default is in force.
+//! The policy is part of the state. Log entries set it (`Operation::Retain`, `Operation::BoundHistory`), so every node trims the same
+//! changes at the same entry. The defaults apply until then.
 //!
-//! Changes carry no time. For an age there are *marks* beside them, in tree 1: the first change behind the end of a
-//! mark begins another, which ends an [`AGE_PARTS`]th of the age later. So all changes of a mark were made before its
-//! end, and when the age has passed since then they go together: none is kept for longer than the age and that part
-//! of it, none goes before. An idle store has no entries that could trim it, so the leader proposes one when the
-//! first mark is over (`actors::raft::timing::retention`).
+//! From [`HISTORY_LEVEL`] on:
+//! * A size limit that has its default value is *soft*. Changes of the last [`RECENT_MS`] are kept beyond it, up to
+//!   [`MAX_RECENT_BYTES`] or what the leader's disk allows. Client writes only record their time; the leader's `Operation::Retain`
+//!   trims to a soft limit.
+//! * A log entry never trims its own changes, so watchers can read every change from some snapshot (`watch_backlog`).
+//! * A transaction that exceeds the limits by itself and has to read its response from history is kept for [`RESPONSE_MS`].
 //!
-//! There are few marks, about [`AGE_PARTS`], and the first and the last are in memory with the writer.
+//! Changes carry no timestamp. To enforce the maximum age, they are grouped into time buckets, called *marks*. A mark
+//! is an entry of the system tree with the first revision and the end time of its bucket. The first change after the
+//! end of the last mark starts a new mark, which lasts 1/[`MARKS_PER_MAX_AGE`] of the maximum age. All changes of a
+//! mark were made before its end, and are trimmed together once the maximum age has passed since then. An idle store
+//! has no writes that would trim, so the leader proposes an `Operation::Retain` (`actors::raft::timing::retention`).
+//! There are about [`MARKS_PER_MAX_AGE`] marks, and the writer caches the first and the last.
 
 use std::ops::Bound;
 
 use bytes::{Buf, BufMut, Bytes};
 
-use super::batch::Batch;
+use super::batch::{Batch, WriteSize};
+use super::change::ChangeId;
+use super::history::{HistorySize, SLACK_DIVISOR};
 use super::layout::BadBytes;
+use super::time_window::Window;
 use super::view::KvSnapshot;
-use super::{CHANGES, SYSTEM, bad};
-use crate::storage::cursor::Bounds;
+use super::{CHANGES, SYSTEM, bad_value};
+use crate::codec;
 use crate::storage::engine::Snapshot;
 use crate::storage::error::StorageError;
-use crate::types::{KeyRange, Outcome, Retention, Revision};
+use crate::storage::store::cursor::Bounds;
+use crate::types::{HISTORY_LEVEL, HistoryBounds, KeyRange, Level, Outcome, Retention, Revision};
 
-/// What is beyond the age is kept for up to one part of it in so many.
-const AGE_PARTS: u64 = 64;
+/// The time for which changes are kept beyond the soft limits. Kubernetes compacts every five minutes to the revision
+/// of five minutes before, and relies on everything after that.
+const RECENT_MS: u64 = 10 * 60 * 1_000;
 
-/// Where tree 1 has the retention, and the marks: each by its first revision, big-endian.
-const RETENTION: &[u8] = b"retention";
-const MARK: &[u8] = b"mark/";
+/// Maximum bytes of history while the byte limit is soft.
+const MAX_RECENT_BYTES: u64 = 2 << 30;
 
-/// Changes that a [`crate::types::Operation::Retain`] trims beside those that every command does: some milliseconds of work.
-pub(super) const RETAIN_TRIMS: u64 = 4_096;
+/// The time for which an oversized transaction is kept for its response.
+const RESPONSE_MS: u64 = 5_000;
 
-/// Changes made before `end_ms`, from a revision on to that of the next mark.
+/// The number of time marks within the maximum age. Changes may outlive the maximum age by the duration of one mark.
+const MARKS_PER_MAX_AGE: u64 = 64;
+
+/// Keys of the system tree. A mark's key ends with its first revision, big-endian.
+const RETENTION_KEY: &[u8] = b"retention";
+const BOUNDS_KEY: &[u8] = b"history-bounds";
+const MARK_PREFIX: &[u8] = b"mark/";
+const RECENT_KEY: &[u8] = b"recent";
+const RESPONSES_KEY: &[u8] = b"responses";
+
+/// Additional changes that a [`crate::types::Operation::Retain`] trims: a few milliseconds of work.
+pub(super) const MAX_TRIMS_PER_RETAIN: u64 = 4_096;
+
+/// The changes from `revision` up to the next mark, all of which were made before `end_ms`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Mark {
     revision: Revision,
     end_ms: u64,
 }
 
-/// What the writer knows of the retention without looking.
-#[derive(Debug, Clone, Copy)]
+/// The writer's copy of the policy.
+#[derive(Debug, Clone)]
 pub(super) struct Policy {
     pub retention: Retention,
-    first: Option<Mark>,
-    last: Option<Mark>,
+    bounds: HistoryBounds,
+    first_mark: Option<Mark>,
+    last_mark: Option<Mark>,
+    recent: Window,
+    responses: Window,
 }
 
 impl Policy {
-    /// What a state says; `unset` is in force where none was set.
-    pub fn of(state: &Snapshot, unset: Retention) -> Result<Policy, StorageError> {
-        let mut marks = state.range(SYSTEM, KeyRange::prefix(MARK)).map(decode_mark);
+    /// Reads the policy of a state. `default_retention` applies if no retention was ever set.
+    pub fn load(state: &Snapshot, default_retention: Retention) -> Result<Policy, StorageError> {
+        let mut marks = state.range(SYSTEM, KeyRange::prefix(MARK_PREFIX)).map(decode_mark);
         let first = marks.next().transpose()?;
         let last = marks.next_back().transpose()?.or(first);
-        Ok(Policy { retention: stored(state)?.unwrap_or(unset), first, last })
+        Ok(Policy {
+            retention: load_retention(state)?.unwrap_or(default_retention),
+            bounds: load_bounds(state)?,
+            first_mark: first,
+            last_mark: last,
+            recent: Window::load(state, RECENT_KEY, RECENT_MS)?,
+            responses: Window::load(state, RESPONSES_KEY, RESPONSE_MS)?,
+        })
     }
 
-    /// Whether changes of the first mark are too old.
-    pub fn is_past(&self, now_ms: u64) -> bool {
-        self.first.is_some_and(|first| self.is_over(first, now_ms))
+    /// Returns whether history may be as large as `size`. Each limit may be exceeded by 1/`slack`, or not at all if
+    /// `slack` is 0. `is_recent` is whether the oldest change is recent enough to be kept beyond the soft limits.
+    pub fn allows(&self, size: HistorySize, slack: u64, level: Level, is_recent: bool) -> bool {
+        let allowed = |limit: u64| limit.saturating_add(limit.checked_div(slack).unwrap_or(0));
+        let (soft_changes, soft_bytes) = self.soft_limits(level);
+        let max_bytes = if soft_bytes { MAX_RECENT_BYTES } else { u64::MAX };
+        let max_bytes = max_bytes.min(self.bounds.space_bytes.unwrap_or(u64::MAX));
+        let may_exceed = is_recent && size.bytes <= allowed(max_bytes);
+        (soft_changes && may_exceed || size.changes <= allowed(self.retention.changes))
+            && (soft_bytes && may_exceed || size.bytes <= allowed(self.retention.bytes))
     }
 
-    fn is_over(&self, mark: Mark, now_ms: u64) -> bool {
+    /// Returns whether one write alone exceeds the limits.
+    pub fn is_exceeded_by(&self, size: &WriteSize, level: Level) -> bool {
+        !self.allows(HistorySize { changes: size.count, bytes: size.change_bytes }, 0, level, true)
+    }
+
+    /// Returns whether history can record a write. From [`HISTORY_LEVEL`] on, only a lack of disk space prevents that.
+    pub fn can_record(&self, size: &WriteSize, level: Level) -> bool {
+        let fits_disk = self.bounds.space_bytes.is_none_or(|space| size.disk_bytes <= space);
+        level >= HISTORY_LEVEL && fits_disk || !self.is_exceeded_by(size, level)
+    }
+
+    /// Returns the first revision that may be kept beyond the soft limits.
+    pub fn recent_from(&self, now_ms: u64) -> Revision {
+        self.recent.start(now_ms)
+    }
+
+    /// Returns whether the limits on changes and on bytes are soft.
+    fn soft_limits(&self, level: Level) -> (bool, bool) {
+        let (default, is_supported) = (Retention::default(), level >= HISTORY_LEVEL);
+        (
+            is_supported && !self.bounds.fixed_changes && self.retention.changes == default.changes,
+            is_supported && !self.bounds.fixed_bytes && self.retention.bytes == default.bytes,
+        )
+    }
+
+    /// Returns whether the changes of the first mark are too old.
+    pub fn has_expired_changes(&self, now_ms: u64) -> bool {
+        self.first_mark.is_some_and(|first| self.is_expired(first, now_ms))
+    }
+
+    fn is_expired(&self, mark: Mark, now_ms: u64) -> bool {
         self.retention.age_ms.is_some_and(|age_ms| mark.end_ms.saturating_add(age_ms) <= now_ms)
     }
 }
 
 impl KvSnapshot {
-    /// How much of the past is kept.
-    pub fn retention(&self) -> Result<Retention, StorageError> {
-        Ok(stored(&self.snapshot)?.unwrap_or_default())
+    /// Returns the effective history bounds.
+    #[doc(hidden)]
+    pub fn history_bounds(&self) -> Result<HistoryBounds, StorageError> {
+        load_bounds(&self.snapshot)
     }
 
-    /// How many changes are kept, and their bytes.
+    /// Returns the effective retention.
+    pub fn retention(&self) -> Result<Retention, StorageError> {
+        Ok(load_retention(&self.snapshot)?.unwrap_or_default())
+    }
+
+    /// Returns the number of changes in history, and their bytes.
     pub fn kept_changes(&self) -> (u64, u64) {
         (self.snapshot.len(CHANGES), self.metadata.change_bytes)
     }
 
-    /// Whether more of the past is there than may be, if the log's clock came to `now_ms`.
-    pub fn keeps_too_much(&self, now_ms: u64) -> Result<bool, StorageError> {
-        let policy = Policy::of(&self.snapshot, Retention::default())?;
+    /// Returns whether an `Operation::Retain` at `now_ms` would trim history.
+    pub fn needs_trimming(&self, now_ms: u64) -> Result<bool, StorageError> {
+        let policy = Policy::load(&self.snapshot, Retention::default())?;
+        let oldest = self.snapshot.range(CHANGES, Bounds::ALL).keys().next().transpose()?;
+        let oldest = oldest.map(|key| ChangeId::decode(&key).map_err(bad_value)).transpose()?;
+        let oldest = oldest.map_or(self.revision(), |id| id.revision);
+        if oldest >= policy.responses.start(now_ms) {
+            return Ok(false);
+        }
         let (changes, bytes) = self.kept_changes();
+        let is_recent = oldest >= policy.recent_from(now_ms);
         Ok(self.has_leftover()
-            || policy.is_past(now_ms)
-            || !super::history::is_within(&policy.retention, changes, bytes))
+            || policy.has_expired_changes(now_ms)
+            || !policy.allows(
+                HistorySize { changes, bytes },
+                SLACK_DIVISOR,
+                self.level(),
+                is_recent,
+            ))
     }
 
-    /// Whether changes that a client gave up are still there.
+    #[doc(hidden)]
+    pub fn keeps_too_much(&self, now_ms: u64) -> Result<bool, StorageError> {
+        self.needs_trimming(now_ms)
+    }
+
+    /// Returns whether compacted changes have yet to be removed.
     pub fn has_leftover(&self) -> bool {
         self.metadata.has_leftover
     }
 }
 
-fn stored(state: &Snapshot) -> Result<Option<Retention>, StorageError> {
-    state.get(SYSTEM, RETENTION)?.map(|bytes| decode(&bytes).map_err(bad)).transpose()
+fn load_retention(state: &Snapshot) -> Result<Option<Retention>, StorageError> {
+    state.get(SYSTEM, RETENTION_KEY)?.map(|bytes| decode(&bytes).map_err(bad_value)).transpose()
+}
+
+fn load_bounds(state: &Snapshot) -> Result<HistoryBounds, StorageError> {
+    let Some(bytes) = state.get(SYSTEM, BOUNDS_KEY)? else { return Ok(HistoryBounds::default()) };
+    codec::decode(&bytes).map_err(|_| bad_value(BadBytes("the history bounds cannot be decoded")))
 }
 
 impl Batch<'_> {
+    /// Sets the history bounds.
+    pub(super) fn set_history_bounds(
+        &mut self,
+        bounds: &HistoryBounds,
+    ) -> Result<Outcome, StorageError> {
+        let encoded = codec::encode(bounds);
+        let encoded =
+            encoded.map_err(|_| bad_value(BadBytes("the history bounds cannot be encoded")))?;
+        self.txn.put(SYSTEM, BOUNDS_KEY, &encoded)?;
+        self.policy.bounds = *bounds;
+        Ok(Outcome::None)
+    }
+
+    /// Protects the current command's revision from trimming until its response has been read.
+    pub(super) fn keep_for_response(&mut self) -> Result<(), StorageError> {
+        let revision = self.command_revision();
+        self.policy.responses.record(&mut self.txn, revision, self.metadata.clock_ms)
+    }
+
+    /// Returns the first revision that must not be trimmed, whatever the limits.
+    pub(super) fn protected_from(&self) -> Revision {
+        if self.metadata.level() < HISTORY_LEVEL {
+            return Revision::MAX;
+        }
+        self.policy.responses.start(self.metadata.clock_ms).min(self.revision_before_entry + 1)
+    }
+
     /// Sets the retention.
-    pub(super) fn retain(&mut self, retention: &Retention) -> Result<Outcome, StorageError> {
+    pub(super) fn set_retention(&mut self, retention: &Retention) -> Result<Outcome, StorageError> {
         if self.policy.retention != *retention {
-            self.txn.put(SYSTEM, RETENTION, &encode(retention))?;
+            self.txn.put(SYSTEM, RETENTION_KEY, &encode(retention))?;
             self.policy.retention = *retention;
             match retention.age_ms {
-                None => self.forget_marks()?,
-                // What is there already has no time: it is as old as can be.
-                Some(_) if self.policy.last.is_none() => {
+                None => self.remove_marks()?,
+                // Existing changes have no mark, so their age counts from now.
+                Some(_) if self.policy.last_mark.is_none() => {
                     let revision = self.metadata.trimmed + 1;
                     self.put_mark(Mark { revision, end_ms: self.metadata.clock_ms })?;
                 }
@@ -117,84 +242,89 @@ impl Batch<'_> {
         Ok(Outcome::None)
     }
 
-    /// Takes note of when the change of this revision is made.
-    pub(super) fn mark(&mut self, revision: Revision) -> Result<(), StorageError> {
-        let Some(age_ms) = self.policy.retention.age_ms else { return Ok(()) };
+    /// Records the time of a change of `revision`.
+    pub(super) fn record_change_time(&mut self, revision: Revision) -> Result<(), StorageError> {
         let now_ms = self.metadata.clock_ms;
-        if self.policy.last.is_some_and(|last| now_ms < last.end_ms) {
+        if self.metadata.level() >= HISTORY_LEVEL {
+            // Changes from before the `recent` window's first entry have no known time, and count as recent.
+            let from = if self.policy.recent.is_empty() { 0 } else { revision };
+            self.policy.recent.record(&mut self.txn, from, now_ms)?;
+        }
+        let Some(age_ms) = self.policy.retention.age_ms else { return Ok(()) };
+        if self.policy.last_mark.is_some_and(|last| now_ms < last.end_ms) {
             return Ok(());
         }
-        let end_ms = now_ms.saturating_add((age_ms / AGE_PARTS).max(1));
+        let end_ms = now_ms.saturating_add((age_ms / MARKS_PER_MAX_AGE).max(1));
         self.put_mark(Mark { revision, end_ms })
     }
 
     fn put_mark(&mut self, mark: Mark) -> Result<(), StorageError> {
         self.txn.put(SYSTEM, &mark_key(mark.revision), &mark.end_ms.to_le_bytes())?;
-        // The first one may be written over: it said when what was there already was made, and that is nothing.
-        let first = self.policy.first.filter(|first| first.revision < mark.revision);
-        self.policy.first = first.or(Some(mark));
-        self.policy.last = Some(mark);
+        // The first mark may be overwritten if it covered no changes.
+        let first = self.policy.first_mark.filter(|first| first.revision < mark.revision);
+        self.policy.first_mark = first.or(Some(mark));
+        self.policy.last_mark = Some(mark);
         Ok(())
     }
 
-    /// The first revision whose changes are not too old, if there are some that are.
-    pub(super) fn first_young(&self) -> Result<Option<Revision>, StorageError> {
+    /// Returns the first revision within the maximum age, if any change is older.
+    pub(super) fn first_unexpired_revision(&self) -> Result<Option<Revision>, StorageError> {
         let now_ms = self.metadata.clock_ms;
-        if !self.policy.is_past(now_ms) {
+        if !self.policy.has_expired_changes(now_ms) {
             return Ok(None);
         }
-        for mark in self.txn.range(SYSTEM, KeyRange::prefix(MARK))?.map(decode_mark) {
+        for mark in self.txn.range(SYSTEM, KeyRange::prefix(MARK_PREFIX))?.map(decode_mark) {
             let mark = mark?;
-            if !self.policy.is_over(mark, now_ms) {
+            if !self.policy.is_expired(mark, now_ms) {
                 return Ok(Some(mark.revision));
             }
         }
         Ok(Some(self.metadata.revision + 1))
     }
 
-    /// Forgets the marks before that of this revision: their changes are gone.
-    pub(super) fn forget_marks_below(&mut self, young: Revision) -> Result<(), StorageError> {
-        let end = Bound::Excluded(Bytes::from(mark_key(young)));
-        let start = Bound::Included(Bytes::from_static(MARK));
+    /// Removes the marks below `revision`, whose changes have been trimmed.
+    pub(super) fn remove_marks_below(&mut self, revision: Revision) -> Result<(), StorageError> {
+        let end = Bound::Excluded(Bytes::from(mark_key(revision)));
+        let start = Bound::Included(Bytes::from_static(MARK_PREFIX));
         self.txn.delete_range(SYSTEM, Bounds { start, end })?;
-        let first = self.txn.range(SYSTEM, KeyRange::prefix(MARK))?.map(decode_mark).next();
-        self.policy.first = first.transpose()?;
-        self.policy.last = self.policy.last.filter(|_| self.policy.first.is_some());
+        let first = self.txn.range(SYSTEM, KeyRange::prefix(MARK_PREFIX))?.map(decode_mark).next();
+        self.policy.first_mark = first.transpose()?;
+        self.policy.last_mark = self.policy.last_mark.filter(|_| self.policy.first_mark.is_some());
         Ok(())
     }
 
-    /// Forgets all marks.
-    pub(super) fn forget_marks(&mut self) -> Result<(), StorageError> {
-        if self.policy.last.is_some() {
-            self.txn.delete_range(SYSTEM, KeyRange::prefix(MARK))?;
-            (self.policy.first, self.policy.last) = (None, None);
+    /// Removes all time marks that enforce the maximum age.
+    pub(super) fn remove_marks(&mut self) -> Result<(), StorageError> {
+        if self.policy.last_mark.is_some() {
+            self.txn.delete_range(SYSTEM, KeyRange::prefix(MARK_PREFIX))?;
+            (self.policy.first_mark, self.policy.last_mark) = (None, None);
         }
         Ok(())
     }
 }
 
-/// Whether a key of tree 1 is that of a mark.
+/// Returns whether a key of the system tree records when changes were made.
 pub(super) fn is_mark(key: &[u8]) -> bool {
-    key.starts_with(MARK)
+    key.starts_with(MARK_PREFIX) || key == RECENT_KEY || key == RESPONSES_KEY
 }
 
 fn mark_key(revision: Revision) -> Vec<u8> {
-    [MARK, &revision.to_be_bytes()].concat()
+    [MARK_PREFIX, &revision.to_be_bytes()].concat()
 }
 
 fn decode_mark(entry: Result<(Bytes, Bytes), StorageError>) -> Result<Mark, StorageError> {
     let (key, end) = entry?;
-    let revision = key.get(MARK.len()..).and_then(|key| key.try_into().ok());
+    let revision = key.get(MARK_PREFIX.len()..).and_then(|key| key.try_into().ok());
     match (revision, (&end[..]).try_into()) {
         (Some(revision), Ok(end)) => {
             let (revision, end_ms) = (u64::from_be_bytes(revision), u64::from_le_bytes(end));
             Ok(Mark { revision, end_ms })
         }
-        _ => Err(bad(BadBytes("a mark of the past has a bad length"))),
+        _ => Err(bad_value(BadBytes("a history time mark has an invalid length"))),
     }
 }
 
-/// changes u64 · bytes u64 · has an age u8 · age_ms u64, all little-endian
+/// The size of an encoded `Retention`: changes u64 · bytes u64 · has an age u8 · age_ms u64, all little-endian.
 const ENCODED_BYTES: usize = 8 + 8 + 1 + 8;
 
 fn encode(retention: &Retention) -> [u8; ENCODED_BYTES] {
@@ -209,10 +339,10 @@ fn encode(retention: &Retention) -> [u8; ENCODED_BYTES] {
 
 fn decode(mut bytes: &[u8]) -> Result<Retention, BadBytes> {
     if bytes.len() != ENCODED_BYTES {
-        return Err(BadBytes("the retention has a bad length"));
+        return Err(BadBytes("the retention policy has an invalid length"));
     }
-    let (changes, kept_bytes) = (bytes.get_u64_le(), bytes.get_u64_le());
+    let (changes, max_bytes) = (bytes.get_u64_le(), bytes.get_u64_le());
     let has_age = bytes.get_u8() != 0;
     let age_ms = bytes.get_u64_le();
-    Ok(Retention { changes, bytes: kept_bytes, age_ms: has_age.then_some(age_ms) })
+    Ok(Retention { changes, bytes: max_bytes, age_ms: has_age.then_some(age_ms) })
 }

@@ -1,47 +1,50 @@
-//! Retried requests are applied once (Raft dissertation, section 6.3).
+//! Client sessions, which deduplicate retried requests (Raft dissertation, section 6.3).
 //!
-//! For each client the store keeps the sequence number of its last write and what came of it. A retry
-//! of that number gets the same outcome again; a lower one is refused, since its outcome is no longer known;
-//! a higher one is applied. The table is part of the replicated state, so it holds on any leader.
+//! For each client, the store keeps the sequence number and the outcome of its last write. A retry with that number
+//! gets the same outcome. A lower number is refused, because its outcome is no longer known, and a higher one is
+//! applied. The table is part of the replicated state, so it survives leader changes.
 //!
-//! A session has a checksum of its write, so that another one under the same number is told from a retry. Below
-//! [`DIGEST_LEVEL`] there is none, and any write of that number counts as a retry.
+//! A session also has a checksum of its write, which distinguishes a retry from a different write with the same number.
+//! Below [`DIGEST_LEVEL`] there is no checksum, and any write with that number counts as a retry.
 //!
-//! It is bounded: past [`MAX_SESSIONS`] clients the one that wrote longest ago is forgotten, and a
-//! retry of its last write would then apply again. The age is a log index, so every node forgets the same one.
+//! Beyond [`MAX_SESSIONS`] clients, the one that wrote least recently is evicted, and a retry of its last write would
+//! be applied again. Age is measured in log indexes, so every node evicts the same session.
 
-use super::bad;
+use std::cmp::Ordering;
+
+use super::bad_value;
 use super::layout::{self, BadBytes};
 use super::outcome::{self, Session};
+use super::view::KvSnapshot;
 use crate::codec;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::TreeId;
-use crate::storage::cursor::Bounds;
 use crate::storage::engine::WriteTxn;
 use crate::storage::error::StorageError;
+use crate::storage::store::cursor::Bounds;
 use crate::types::{Level, Operation, Outcome, RequestId};
 
 pub(crate) const SESSIONS: TreeId = TreeId::new(2);
 pub(crate) const AGES: TreeId = TreeId::new(3);
 
-/// Clients remembered: about 4 MiB of tree with names of ordinary length.
+/// Maximum sessions: about 4 MiB of tree with client names of typical length.
 pub const MAX_SESSIONS: u64 = 16_384;
 
-/// The level from which on sessions know their writes.
+/// The protocol level from which sessions store a checksum of their write.
 const DIGEST_LEVEL: Level = 7;
 
-/// What a session keeps of a write at this level.
+/// Returns the checksum that a session stores for `operation`, if `level` has checksums.
 pub(super) fn digest(level: Level, operation: &Operation) -> Result<Option<u32>, StorageError> {
-    let summed = (level >= DIGEST_LEVEL).then(|| codec::checksum(operation)).transpose();
-    summed.map_err(|_| bad(BadBytes("a write cannot be encoded again")))
+    let checksum = (level >= DIGEST_LEVEL).then(|| codec::checksum(operation)).transpose();
+    checksum.map_err(|_| bad_value(BadBytes("a write cannot be encoded for its checksum")))
 }
 
 fn load(txn: &WriteTxn<'_>, client: &str) -> Result<Option<Session>, StorageError> {
     let stored = txn.get(SESSIONS, client.as_bytes())?;
-    stored.map(|bytes| outcome::decode_session(&bytes).map_err(bad)).transpose()
+    stored.map(|bytes| outcome::decode_session(&bytes).map_err(bad_value)).transpose()
 }
 
-/// The outcome to return without applying, if the request was applied before.
+/// Returns the outcome to report instead of applying the request, or `None` if the request is new.
 pub(super) fn replay(
     txn: &WriteTxn<'_>,
     request_id: &RequestId,
@@ -50,22 +53,44 @@ pub(super) fn replay(
     if planted(PlantedBug::RetryAppliedAgain) {
         return Ok(None);
     }
-    Ok(load(txn, &request_id.client)?.and_then(|session| {
-        match request_id.sequence.cmp(&session.sequence) {
-            std::cmp::Ordering::Greater => None,
-            std::cmp::Ordering::Equal => Some(match (session.digest, digest) {
-                (Some(applied), Some(asked)) if applied != asked => Outcome::KeyReused,
-                _ => session.outcome,
-            }),
-            std::cmp::Ordering::Less => {
-                Some(Outcome::Superseded { last_sequence: session.sequence })
-            }
-        }
-    }))
+    Ok(load(txn, &request_id.client)?
+        .and_then(|session| stored_outcome(session, request_id, digest)))
 }
 
-/// Remembers the outcome of a request that was applied at log index `used_at`.
-pub(super) fn remember(
+/// Returns the outcome that a session prescribes for a request, or `None` if the request is new.
+fn stored_outcome(
+    session: Session,
+    request_id: &RequestId,
+    digest: Option<u32>,
+) -> Option<Outcome> {
+    match request_id.sequence.cmp(&session.sequence) {
+        Ordering::Greater => None,
+        Ordering::Equal => Some(match (session.digest, digest) {
+            (Some(applied), Some(requested)) if applied != requested => Outcome::KeyReused,
+            _ => session.outcome,
+        }),
+        Ordering::Less => Some(Outcome::Superseded { last_sequence: session.sequence }),
+    }
+}
+
+impl KvSnapshot {
+    /// Returns the outcome that repeating a request would have in this state, or `None` if the request is new. Without
+    /// `operation`, any write with that id counts as a repetition.
+    #[doc(hidden)]
+    pub fn session_outcome(
+        &self,
+        request_id: &RequestId,
+        operation: Option<&Operation>,
+    ) -> Result<Option<Outcome>, StorageError> {
+        let stored = self.snapshot.get(SESSIONS, request_id.client.as_bytes())?;
+        let Some(stored) = stored else { return Ok(None) };
+        let digest = operation.map_or(Ok(None), |operation| digest(self.level(), operation))?;
+        Ok(stored_outcome(outcome::decode_session(&stored).map_err(bad_value)?, request_id, digest))
+    }
+}
+
+/// Records the outcome of a request that was applied at log index `used_at`.
+pub(super) fn record_outcome(
     txn: &mut WriteTxn<'_>,
     count: &mut u64,
     request_id: &RequestId,
@@ -78,7 +103,7 @@ pub(super) fn remember(
         Some(before) => {
             txn.delete(AGES, &layout::age_key(before.used_at, client))?;
         }
-        None => make_room(txn, count)?,
+        None => add_or_evict(txn, count)?,
     }
     let (sequence, outcome) = (request_id.sequence, outcome.clone());
     let session = Session { sequence, used_at, digest, outcome };
@@ -87,15 +112,15 @@ pub(super) fn remember(
     Ok(())
 }
 
-/// Counts one more session, and forgets the oldest when there are too many.
-fn make_room(txn: &mut WriteTxn<'_>, count: &mut u64) -> Result<(), StorageError> {
+/// Counts a new session, or evicts the oldest one if the table is full.
+fn add_or_evict(txn: &mut WriteTxn<'_>, count: &mut u64) -> Result<(), StorageError> {
     if *count < MAX_SESSIONS {
         *count += 1;
         return Ok(());
     }
     let oldest = txn.range(AGES, Bounds::ALL)?.keys().next();
     if let Some(key) = oldest.transpose()? {
-        txn.delete(SESSIONS, layout::age_client(&key).map_err(bad)?)?;
+        txn.delete(SESSIONS, layout::age_client(&key).map_err(bad_value)?)?;
         txn.delete(AGES, &key)?;
     }
     Ok(())

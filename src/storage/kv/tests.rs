@@ -1,17 +1,17 @@
-//! The state machine against its rules; in `model` against a model, in `past` what it tells of the past,
-//! in `deadlines` when records expire, in `leases` how they end together, in `retention` how long the past is kept, in
-//! `compact` how a client ends it, in `level` what older releases refuse, in `etcd` what its clients are told, in `replica` how
-//! an eventually consistent one is read, in `by_change` in which order records were made.
+//! Tests of the state machine's basic rules, and helpers for the submodules. `model` compares the store with a
+//! reference model; the other submodules test one feature each.
 
 mod access;
 mod by_change;
 mod compact;
 mod deadlines;
 mod etcd;
+mod history;
+mod lease_clock;
 mod leases;
 mod level;
 mod model;
-mod past;
+mod recent;
 mod replica;
 mod retention;
 
@@ -29,11 +29,11 @@ use crate::types::*;
 
 fn open(disk: &MemDisk) -> Kv {
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
-    Kv::open(disk, StoreOptions { cache_bytes: 1 << 20 }).expect("a healthy disk")
+    Kv::open(disk, StoreOptions { cache_bytes: 1 << 20 }).unwrap()
 }
 
 fn key(text: &str) -> Key {
-    Key::new(Bytes::copy_from_slice(text.as_bytes())).expect("a short key")
+    Key::new(Bytes::copy_from_slice(text.as_bytes())).unwrap()
 }
 
 fn put(text: &str, value: &str, condition: Condition) -> Operation {
@@ -43,47 +43,51 @@ fn put(text: &str, value: &str, condition: Condition) -> Operation {
 
 fn open_with(disk: &MemDisk, retention: Retention) -> Kv {
     let kv = open(disk);
-    let policy = Policy::of(&kv.store.snapshot(), retention).expect("no I/O fails");
-    Kv { policy, unset: retention, ..kv }
+    let policy = Policy::load(&kv.store.snapshot(), retention).unwrap();
+    Kv { policy, default_retention: retention, ..kv }
 }
 
-/// Carries a state over to another store; returns the last entry that it holds.
+/// Installs a snapshot of `source` in `target`, and returns its last applied log id.
 fn install(source: KvSnapshot, target: &mut Kv) -> Option<LogId> {
-    let mut import = Import::begin(target, 1).expect("no I/O fails");
-    for (sequence, piece) in pieces(source).into_iter().enumerate() {
-        import.take_piece(sequence as u64, piece).expect("a good piece");
+    let mut import = Import::begin(target, 1).unwrap();
+    for (sequence, chunk) in export_chunks(source).into_iter().enumerate() {
+        import.apply_chunk(sequence as u64, chunk).unwrap();
     }
-    let last = import.finish().expect("all pieces").last;
-    import.install(target).expect("no I/O fails");
+    let last = import.finish().expect("all chunks arrived").last;
+    import.install(target).unwrap();
     last
 }
 
-/// Applies operations one after the other, with the next log indexes.
+/// A test driver that applies operations at consecutive log indexes.
 struct Driver {
     kv: Kv,
-    next: u64,
+    next_index: u64,
 }
 
 impl Driver {
     fn new() -> Driver {
-        Driver { kv: open(&MemDisk::new()), next: 0 }
+        Driver { kv: open(&MemDisk::new()), next_index: 0 }
     }
 
     fn entry(&mut self, request_id: Option<RequestId>, operation: Operation) -> Entry {
-        let id = LogId { term: 1, index: self.next };
-        self.next += 1;
+        let id = LogId { term: 1, index: self.next_index };
+        self.next_index += 1;
         Entry { id, payload: Command { time_ms: 0, request_id, operation }.into() }
     }
 
-    fn apply_as(&mut self, client: Option<(&str, u64)>, operation: Operation) -> Outcome {
+    fn apply_with_request_id(
+        &mut self,
+        client: Option<(&str, u64)>,
+        operation: Operation,
+    ) -> Outcome {
         let request_id =
             client.map(|(client, sequence)| RequestId { client: client.into(), sequence });
         let entry = self.entry(request_id, operation);
-        self.kv.apply(vec![entry]).expect("no I/O fails").remove(0)
+        self.kv.apply(vec![entry]).unwrap().remove(0)
     }
 
     fn apply(&mut self, operation: Operation) -> Outcome {
-        self.apply_as(None, operation)
+        self.apply_with_request_id(None, operation)
     }
 
     fn snapshot(&self) -> KvSnapshot {
@@ -91,18 +95,18 @@ impl Driver {
     }
 
     fn value(&self, text: &str) -> Option<Bytes> {
-        self.snapshot().get(&key(text)).expect("a read").map(|record| record.value)
+        self.snapshot().get(&key(text)).unwrap().map(|record| record.value)
     }
 }
 
 fn checkpoint(kv: &mut Kv) {
-    if let Some(checkpoint) = kv.begin_checkpoint().expect("no I/O fails") {
-        kv.finish_checkpoint(checkpoint.write()).expect("no I/O fails");
+    if let Some(checkpoint) = kv.begin_checkpoint().unwrap() {
+        kv.finish_checkpoint(checkpoint.write()).unwrap();
     }
 }
 
 #[test]
-fn revisions_count_writes_and_versions_count_within_a_life_of_a_key() {
+fn revision_counts_writes_and_version_restarts_after_delete() {
     let mut driver = Driver::new();
     let put_outcome =
         |revision, create_revision, version| Outcome::Put { revision, create_revision, version };
@@ -111,13 +115,13 @@ fn revisions_count_writes_and_versions_count_within_a_life_of_a_key() {
     assert_eq!(driver.apply(put("a", "2", Condition::None)), put_outcome(3, 1, 2));
     let delete = Operation::Delete { key: key("a"), condition: Condition::None };
     assert_eq!(driver.apply(delete.clone()), Outcome::Deleted { count: 1, revision: 4 });
-    // A delete of nothing makes no revision.
+    // Deleting a missing key takes no revision.
     assert_eq!(driver.apply(delete), Outcome::Deleted { count: 0, revision: 4 });
     assert_eq!(driver.apply(put("a", "3", Condition::None)), put_outcome(5, 5, 1));
 }
 
 #[test]
-fn conditions_decide_and_a_failed_one_changes_nothing() {
+fn failed_condition_changes_nothing() {
     let mut driver = Driver::new();
     let failed = |current, revision| Outcome::ConditionFailed { current, revision };
     assert_eq!(driver.apply(put("a", "1", Condition::Present)), failed(None, 0));
@@ -152,20 +156,23 @@ fn a_range_delete_is_one_revision() {
 #[test]
 fn a_retried_request_is_applied_once_and_an_older_one_is_refused() {
     let mut driver = Driver::new();
-    let first = driver.apply_as(Some(("c", 1)), put("a", "1", Condition::Absent));
+    let first = driver.apply_with_request_id(Some(("c", 1)), put("a", "1", Condition::Absent));
     // The retry would fail its condition if it were applied again.
-    assert_eq!(driver.apply_as(Some(("c", 1)), put("a", "1", Condition::Absent)), first);
-    driver.apply_as(Some(("c", 2)), put("a", "2", Condition::None));
-    let late = driver.apply_as(Some(("c", 1)), put("a", "1", Condition::None));
+    assert_eq!(
+        driver.apply_with_request_id(Some(("c", 1)), put("a", "1", Condition::Absent)),
+        first
+    );
+    driver.apply_with_request_id(Some(("c", 2)), put("a", "2", Condition::None));
+    let late = driver.apply_with_request_id(Some(("c", 1)), put("a", "1", Condition::None));
     assert_eq!(late, Outcome::Superseded { last_sequence: 2 });
     assert_eq!(driver.value("a").as_deref(), Some(&b"2"[..]));
-    // Another client's numbers are its own.
-    let other = driver.apply_as(Some(("d", 1)), put("a", "3", Condition::None));
+    // Sequence numbers are per client.
+    let other = driver.apply_with_request_id(Some(("d", 1)), put("a", "3", Condition::None));
     assert!(matches!(other, Outcome::Put { version: 3, .. }));
 }
 
 #[test]
-fn sessions_are_bounded_and_the_one_idle_longest_is_forgotten() {
+fn full_session_table_evicts_least_recently_used() {
     let mut driver = Driver::new();
     let fill: Vec<Entry> = (0..MAX_SESSIONS)
         .map(|client| {
@@ -173,64 +180,67 @@ fn sessions_are_bounded_and_the_one_idle_longest_is_forgotten() {
             driver.entry(Some(request_id), put("a", "x", Condition::None))
         })
         .collect();
-    driver.kv.apply(fill).expect("no I/O fails");
-    // c0 writes again, so c1 is the oldest when one more comes.
+    driver.kv.apply(fill).unwrap();
+    // c0 writes again, so c1 is the oldest when the next client arrives.
     let revision = |outcome| match outcome {
         Outcome::Put { revision, .. } => revision,
         other => panic!("{other:?}"),
     };
-    driver.apply_as(Some(("c0", 2)), put("a", "x", Condition::None));
-    driver.apply_as(Some(("new", 1)), put("a", "x", Condition::None));
+    driver.apply_with_request_id(Some(("c0", 2)), put("a", "x", Condition::None));
+    driver.apply_with_request_id(Some(("new", 1)), put("a", "x", Condition::None));
     let last = driver.snapshot().revision();
-    let kept = driver.apply_as(Some(("c2", 1)), put("a", "x", Condition::None));
-    assert!(revision(kept) < last, "c2 was forgotten");
-    let forgotten = driver.apply_as(Some(("c1", 1)), put("a", "x", Condition::None));
-    assert_eq!(revision(forgotten), last + 1, "c1 was not forgotten");
+    let kept = driver.apply_with_request_id(Some(("c2", 1)), put("a", "x", Condition::None));
+    assert!(revision(kept) < last, "c2 was evicted");
+    let evicted = driver.apply_with_request_id(Some(("c1", 1)), put("a", "x", Condition::None));
+    assert_eq!(revision(evicted), last + 1, "c1 was not evicted");
 }
 
 #[test]
 fn the_log_replays_after_a_crash_and_nothing_is_applied_twice() {
     let disk = MemDisk::new();
-    let mut driver = Driver { kv: open(&disk), next: 0 };
+    let mut driver = Driver { kv: open(&disk), next_index: 0 };
     let entries: Vec<Entry> =
         (0..20).map(|n| driver.entry(None, put("a", &n.to_string(), Condition::None))).collect();
-    driver.kv.apply(entries[..10].to_vec()).expect("no I/O fails");
+    driver.kv.apply(entries[..10].to_vec()).unwrap();
     checkpoint(&mut driver.kv);
-    driver.kv.apply(entries[10..].to_vec()).expect("no I/O fails");
+    driver.kv.apply(entries[10..].to_vec()).unwrap();
 
     let mut kv = open(&disk.crash(PowerCut::KeepNone));
     let state = kv.reader().snapshot();
     assert_eq!(state.applied(), Some(LogId { term: 1, index: 9 }));
     assert_eq!(state.revision(), 10);
-    kv.apply(entries).expect("no I/O fails");
+    kv.apply(entries).unwrap();
     let record = kv.reader().snapshot().get(&key("a")).unwrap().unwrap();
     assert_eq!((record.version, record.mod_revision), (20, 20));
 }
 
 #[test]
-fn the_last_membership_is_kept_with_its_place() {
+fn last_membership_is_stored_with_its_log_id() {
     let mut driver = Driver::new();
     for name in ["one", "two"] {
-        let id = LogId { term: 2, index: driver.next };
-        driver.next += 1;
+        let id = LogId { term: 2, index: driver.next_index };
+        driver.next_index += 1;
         let entry = Bytes::from(name.to_string());
         let membership = Payload::Membership { entry, members: vec![] };
-        driver.kv.apply(vec![Entry { id, payload: membership }]).expect("no I/O fails");
+        driver.kv.apply(vec![Entry { id, payload: membership }]).unwrap();
     }
     let stored = driver.snapshot().membership().unwrap();
     assert_eq!(stored, Some((LogId { term: 2, index: 1 }, Bytes::from_static(b"two"))));
 }
 
-fn pieces(state: KvSnapshot) -> Vec<Bytes> {
+fn export_chunks(state: KvSnapshot) -> Vec<Bytes> {
     let mut export = Export::new(state);
-    std::iter::from_fn(|| export.next_piece().expect("no I/O fails")).map(Bytes::from).collect()
+    std::iter::from_fn(|| export.next_chunk().unwrap()).map(Bytes::from).collect()
 }
 
-fn filled() -> Driver {
+fn populated_driver() -> Driver {
     let mut driver = Driver::new();
     for n in 0..500u32 {
         let value = "v".repeat(n as usize * 7);
-        driver.apply_as(Some(("c", u64::from(n))), put(&format!("k{n}"), &value, Condition::None));
+        driver.apply_with_request_id(
+            Some(("c", u64::from(n))),
+            put(&format!("k{n}"), &value, Condition::None),
+        );
     }
     driver.apply(put("large", &"x".repeat(3 << 20), Condition::None));
     driver.apply(put("empty", "", Condition::None));
@@ -239,11 +249,11 @@ fn filled() -> Driver {
 
 #[test]
 fn a_snapshot_carries_everything_to_another_store() {
-    let source = filled();
+    let source = populated_driver();
     let disk = MemDisk::new();
-    let mut target = Driver { kv: open(&disk), next: 0 };
+    let mut target = Driver { kv: open(&disk), next_index: 0 };
     target.apply(put("old", "state", Condition::None));
-    let held = target.snapshot();
+    let pinned = target.snapshot();
 
     let last = install(source.snapshot(), &mut target.kv);
     assert_eq!(last, source.snapshot().applied());
@@ -252,47 +262,48 @@ fn a_snapshot_carries_everything_to_another_store() {
         state.records(&KeyRange::default(), false, false).map(|pair| pair.unwrap()).collect()
     };
     assert_eq!(all(target.snapshot()), all(source.snapshot()));
-    // Sessions came along: a retry is still known as one.
-    target.next = source.next;
-    let retried = target.apply_as(Some(("c", 499)), put("k499", "again", Condition::None));
+    // The snapshot includes the sessions, so a retry is still recognized.
+    target.next_index = source.next_index;
+    let retried =
+        target.apply_with_request_id(Some(("c", 499)), put("k499", "again", Condition::None));
     assert!(matches!(retried, Outcome::Put { version: 1, .. }));
     // A state that was pinned before the install stays readable, and the new one is durable.
-    assert!(held.get(&key("old")).unwrap().is_some());
-    drop((target, held));
+    assert!(pinned.get(&key("old")).unwrap().is_some());
+    drop((target, pinned));
     let reopened = open(&disk.crash(PowerCut::KeepNone));
     assert_eq!(all(reopened.reader().snapshot()), all(source.snapshot()));
 }
 
 #[test]
-fn a_damaged_reordered_or_cut_snapshot_is_refused_and_leaves_no_file() {
-    let source = filled();
-    let good = pieces(source.snapshot());
+fn corrupt_or_incomplete_snapshot_is_refused_and_leaves_no_file() {
+    let source = populated_driver();
+    let good = export_chunks(source.snapshot());
     let disk = MemDisk::new();
     let kv = open(&disk);
-    let feed = |pieces: &[Bytes]| -> Result<(), ImportError> {
-        let mut import = Import::begin(&kv, 7).expect("no I/O fails");
-        for (sequence, piece) in pieces.iter().enumerate() {
-            import.take_piece(sequence as u64, piece.clone())?;
+    let feed = |chunks: &[Bytes]| -> Result<(), ImportError> {
+        let mut import = Import::begin(&kv, 7).unwrap();
+        for (sequence, chunk) in chunks.iter().enumerate() {
+            import.apply_chunk(sequence as u64, chunk.clone())?;
         }
         import.finish().map(|_| ())
     };
-    feed(&good).expect("the good pieces");
+    feed(&good).unwrap();
     for at in 0..good.len() {
         let mut missing = good.clone();
         missing.remove(at);
-        assert!(feed(&missing).is_err(), "piece {at} is missing");
-        let mut damaged = good.clone();
-        let mut bytes = damaged[at].to_vec();
+        assert!(feed(&missing).is_err(), "chunk {at} is missing");
+        let mut corrupt = good.clone();
+        let mut bytes = corrupt[at].to_vec();
         let middle = bytes.len() / 2;
         bytes[middle] ^= 0x10;
-        damaged[at] = bytes.into();
-        assert!(feed(&damaged).is_err(), "piece {at} is damaged");
+        corrupt[at] = bytes.into();
+        assert!(feed(&corrupt).is_err(), "chunk {at} is corrupt");
     }
-    assert_eq!(incoming(&disk), None);
+    assert_eq!(leftover_temp_file(&disk), None);
 }
 
-/// A file that a transfer left on the disk.
-fn incoming(disk: &MemDisk) -> Option<String> {
+/// Returns the name of a file that a snapshot transfer left on disk, if any.
+fn leftover_temp_file(disk: &MemDisk) -> Option<String> {
     disk.contents().into_keys().find(|name| name.starts_with("incoming-"))
 }
 
@@ -303,22 +314,22 @@ fn a_transfer_that_cannot_begin_leaves_no_file() {
     let mut refused = 0;
     for call in 0.. {
         disk.fail(Calls::All, call, Fault::Error(io::ErrorKind::StorageFull));
-        let begun = Import::begin(&kv, call);
-        let was_met = disk.faults_left() == 0;
+        let started = Import::begin(&kv, call);
+        let fault_was_hit = disk.faults_left() == 0;
         disk.clear_faults();
-        let begun = begun.map(drop).is_ok(); // one that was begun is given up
-        assert_eq!(incoming(&disk), None, "call {call}");
-        if !was_met {
-            assert!(begun, "call {call}");
+        let started = started.map(drop).is_ok(); // dropping the import abandons it
+        assert_eq!(leftover_temp_file(&disk), None, "call {call}");
+        if !fault_was_hit {
+            assert!(started, "call {call}");
             break;
         }
-        refused += u64::from(!begun);
+        refused += u64::from(!started);
     }
     assert!(refused > 5, "{refused} calls were made to fail");
 }
 
 #[test]
-fn commands_of_one_entry_are_all_applied_and_skipped_together_when_it_comes_again() {
+fn commands_of_one_entry_are_applied_once_and_skipped_on_replay() {
     let mut driver = Driver::new();
     let entries: Vec<Entry> = (0..40)
         .map(|n| Entry {
@@ -326,15 +337,15 @@ fn commands_of_one_entry_are_all_applied_and_skipped_together_when_it_comes_agai
             ..driver.entry(None, put(&format!("k{}", n % 3), &n.to_string(), Condition::None))
         })
         .collect();
-    let outcomes = driver.kv.apply(entries.clone()).expect("no I/O fails");
+    let outcomes = driver.kv.apply(entries.clone()).unwrap();
     let revisions = outcomes.iter().map(|outcome| match outcome {
         Outcome::Put { revision, .. } => *revision,
-        other => panic!("a put came to {other:?}"),
+        other => panic!("a put returned {other:?}"),
     });
     assert_eq!(revisions.collect::<Vec<_>>(), (1..=40).collect::<Vec<_>>());
     assert_eq!(driver.value("k0").as_deref(), Some(&b"39"[..]));
     let before = driver.snapshot();
-    let again = driver.kv.apply(entries).expect("no I/O fails");
+    let again = driver.kv.apply(entries).unwrap();
     assert_eq!(again, vec![Outcome::None; 40]);
     assert_eq!(driver.snapshot().revision(), before.revision());
 }

@@ -1,8 +1,8 @@
-//! How many of the records are tombstones, so that it can be said how many keys there are.
+//! The tombstone count, from which the number of live keys is derived.
 //!
-//! The writer counts those that it puts and removes. Those that were there before are counted from the changes, a few at a
-//! time beside everything else ([`Kv::count_tombstones`]): each is that of a delete which is kept, unless its key was
-//! written since. Until that is done some are taken for keys.
+//! The writer counts the tombstones that it adds and removes. Existing ones are counted incrementally from the change
+//! index ([`Kv::count_tombstones`]): each retained delete has a tombstone, unless its key was written since. Until that
+//! scan finishes, some tombstones are counted as keys.
 
 use std::ops::{Bound, ControlFlow};
 
@@ -10,82 +10,85 @@ use bytes::Bytes;
 
 use super::change::{self, ChangeId, ChangeKind};
 use super::layout::BadBytes;
-use super::{CHANGES, Kv, KvSnapshot, bad};
-use crate::storage::cursor::Bounds;
+use super::{CHANGES, Kv, KvSnapshot, bad_value};
 use crate::storage::engine::EntryRef;
 use crate::storage::error::StorageError;
+use crate::storage::store::cursor::Bounds;
 
-/// Changes that are looked at in one step: some tenths of a millisecond.
+/// Changes scanned in one step: a few tenths of a millisecond.
 const STEP_CHANGES: u64 = 2_048;
 
-/// See the module.
+/// The number of tombstones, and the progress of the initial scan.
 #[derive(Default)]
 pub(super) struct Tombstones {
-    /// By how many the writer made them more since the count began.
-    pub grown: i64,
-    /// How many there were then, as far as they were counted.
+    /// The net number that the writer has added since the scan began.
+    pub added: i64,
+    /// The number that the scan has found so far.
     found: i64,
-    count: Count,
+    scan: ScanState,
 }
 
 #[derive(Default)]
-enum Count {
+enum ScanState {
     #[default]
-    NotBegun,
-    Begun(Uncounted),
-    Ended,
+    NotStarted,
+    Running(Box<Scan>),
+    Finished,
 }
 
-/// What was kept when the count began, from a change on.
-struct Uncounted {
+/// The part of history that remains to be scanned, as it was when the scan began.
+struct Scan {
     state: KvSnapshot,
     from: Bounds,
-    /// The oldest change: a tombstone that is older was removed with its delete.
+    /// The oldest retained change. Any older tombstone was removed together with its delete.
     oldest: Option<ChangeId>,
 }
 
 impl Kv {
-    /// How many keys there are.
+    /// Returns the number of live keys.
     pub fn keys(&self) -> u64 {
-        let Tombstones { grown, found, .. } = self.tombstones;
+        let Tombstones { added, found, .. } = self.tombstones;
         let records = self.reader.snapshot().records_and_tombstones();
-        records.saturating_add_signed(-(found + grown))
+        records.saturating_add_signed(-(found + added))
     }
 
-    /// Counts some of the tombstones that there were at the first call; whether there may be more. An error ends it.
+    /// Runs one step of counting the tombstones that existed at the first call. Returns whether more steps are needed.
+    /// An error ends the scan.
     pub fn count_tombstones(&mut self) -> Result<bool, StorageError> {
-        self.tombstones.count = match std::mem::replace(&mut self.tombstones.count, Count::Ended) {
-            Count::NotBegun => {
-                self.tombstones.grown = 0;
-                let state = self.reader.snapshot().in_passing();
-                Count::Begun(Uncounted { state, from: Bounds::ALL, oldest: None })
-            }
-            Count::Begun(mut uncounted) => match uncounted.step()? {
-                Some(found) => {
-                    self.tombstones.found += found;
-                    Count::Begun(uncounted)
+        self.tombstones.scan =
+            match std::mem::replace(&mut self.tombstones.scan, ScanState::Finished) {
+                ScanState::NotStarted => {
+                    self.tombstones.added = 0;
+                    let state = self.reader.snapshot().in_passing();
+                    ScanState::Running(Box::new(Scan { state, from: Bounds::ALL, oldest: None }))
                 }
-                None => Count::Ended,
-            },
-            Count::Ended => Count::Ended,
-        };
-        Ok(!matches!(self.tombstones.count, Count::Ended))
+                ScanState::Running(mut scan) => match scan.step()? {
+                    Some(found) => {
+                        self.tombstones.found += found;
+                        ScanState::Running(scan)
+                    }
+                    None => ScanState::Finished,
+                },
+                ScanState::Finished => ScanState::Finished,
+            };
+        Ok(!matches!(self.tombstones.scan, ScanState::Finished))
     }
 }
 
-impl Uncounted {
-    /// Deletes less the writes of deleted keys among the next changes; nothing when there are none.
+impl Scan {
+    /// Scans the next changes, and returns the number of deletes minus the puts over tombstones. Returns `None` if no
+    /// changes remain.
     fn step(&mut self) -> Result<Option<i64>, StorageError> {
         let (mut found, mut seen, mut last) = (0, 0, None);
         let oldest = &mut self.oldest;
-        let mut look = |entry: &EntryRef<'_>| -> Result<(), BadBytes> {
+        let mut count_change = |entry: &EntryRef<'_>| -> Result<(), BadBytes> {
             let id = ChangeId::decode(entry.key)?;
             let oldest = *oldest.get_or_insert(id);
             let change = change::decode_change_head(entry.head())?;
             found += match (change.kind, change.replaced) {
                 (ChangeKind::Delete | ChangeKind::Expire, _) => 1,
-                (ChangeKind::Put, Some(it)) if it.is_deleted => {
-                    -i64::from(ChangeId::of(&it) >= oldest)
+                (ChangeKind::Put, Some(replaced)) if replaced.is_deleted => {
+                    -i64::from(ChangeId::of(&replaced) >= oldest)
                 }
                 (ChangeKind::Put, _) => 0,
             };
@@ -93,14 +96,14 @@ impl Uncounted {
             Ok(())
         };
         let mut changes = self.state.snapshot.range(CHANGES, self.from.clone());
-        let damaged = changes.visit(|entry| {
+        let stopped = changes.visit(|entry| {
             seen += 1;
-            match look(&entry) {
+            match count_change(&entry) {
                 Ok(()) if seen < STEP_CHANGES => ControlFlow::Continue(()),
                 result => ControlFlow::Break(result),
             }
         })?;
-        damaged.unwrap_or(Ok(())).map_err(bad)?;
+        stopped.unwrap_or(Ok(())).map_err(bad_value)?;
         Ok(last.map(|last| {
             self.from.start = Bound::Excluded(last);
             found

@@ -1,8 +1,8 @@
-//! Transactions: comparisons with the state before, then the operations of one branch, each of which sees what
-//! those before it wrote.
+//! Flat transactions. The comparisons are evaluated against the initial state, then the operations of one branch run in
+//! order, each seeing the writes before it.
 //!
-//! Everything here happens while one log entry is applied, so nothing comes between. What is read is bounded, by
-//! constants and not by settings: the outcome is part of the replicated state where the request has an id.
+//! A transaction runs within one log entry, so it is isolated. Its reads are limited by constants rather than by
+//! per-node settings, because a session may store the outcome, which must then be the same on every node.
 
 use std::ops::ControlFlow;
 
@@ -10,18 +10,18 @@ use bytes::Bytes;
 
 use super::batch::Batch;
 use super::layout::{self, BadBytes, StoredRecord};
-use super::{KV, bad};
+use super::{KV, bad_value};
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::engine::EntryRef;
 use crate::storage::error::StorageError;
-use crate::storage::txn::PREFETCH_KEYS;
+use crate::storage::store::txn::PREFETCH_KEYS;
 use crate::types::{
     Compare, Condition, ITEM_OVERHEAD_BYTES, Key, KeyRange, Lifetime, MAX_TXN_RANGE_ITEMS,
     MAX_TXN_RESULT_BYTES, Outcome, Record, Txn, TxnOp, TxnResult,
 };
 
-/// A range that is read.
-struct Reading<'a> {
+/// The parameters of a range read.
+struct RangeRead<'a> {
     range: &'a KeyRange,
     limit: usize,
     reverse: bool,
@@ -34,43 +34,44 @@ impl Batch<'_> {
         for compare in txn.compare() {
             succeeded = succeeded && self.holds(compare)?;
         }
-        if let Some(refusal) = self.refuses(puts(txn.branch(succeeded)))? {
+        if let Some(refusal) = self.check_leases(puts(txn.branch(succeeded)))? {
             return Ok(refusal);
         }
-        let mut left_bytes = MAX_TXN_RESULT_BYTES;
+        let mut remaining_bytes = MAX_TXN_RESULT_BYTES;
         let mut results = Vec::with_capacity(txn.branch(succeeded).len());
         for window in txn.branch(succeeded).chunks(PREFETCH_KEYS) {
             self.prefetch_keys(puts(window).map(|(key, _)| key))?;
             for operation in window {
-                match self.claims(operation, results.is_empty()) {
-                    Some(claimed) => results.push(claimed),
-                    None => results.push(self.carry_out(operation, &mut left_bytes)?),
+                match self.planted_bug_result(operation, results.is_empty()) {
+                    Some(faked) => results.push(faked),
+                    None => results.push(self.execute(operation, &mut remaining_bytes)?),
                 }
             }
         }
         Ok(Outcome::Txn { succeeded, revision: self.metadata.revision, results })
     }
 
-    /// What a planted bug says was done, of a put that is not the first operation.
-    fn claims(&self, operation: &TxnOp, is_first: bool) -> Option<TxnResult> {
-        let is_left_out = planted(PlantedBug::TxnAppliesHalf) && operation.adds() && !is_first;
+    /// Returns the fake result with which a planted bug skips a put that is not the first operation.
+    fn planted_bug_result(&self, operation: &TxnOp, is_first: bool) -> Option<TxnResult> {
+        let is_skipped =
+            planted(PlantedBug::TxnAppliesHalf) && operation.needs_space() && !is_first;
         let create_revision = self.metadata.revision;
-        is_left_out.then_some(TxnResult::Put { create_revision, version: 1 })
+        is_skipped.then_some(TxnResult::Put { create_revision, version: 1 })
     }
 
     fn holds(&self, compare: &Compare) -> Result<bool, StorageError> {
         let key = compare.key.as_bytes();
         let stored = match compare.reads_value() {
-            true => self.stored(key)?,
-            false => self.head(key)?,
+            true => self.get_stored(key)?,
+            false => self.get_head(key)?,
         };
         Ok(compare.holds(stored.and_then(StoredRecord::live).as_ref()))
     }
 
-    fn carry_out(
+    fn execute(
         &mut self,
         operation: &TxnOp,
-        left_bytes: &mut usize,
+        remaining_bytes: &mut usize,
     ) -> Result<TxnResult, StorageError> {
         match operation {
             TxnOp::Put { key, value, lifetime } => {
@@ -78,30 +79,32 @@ impl Batch<'_> {
                     Outcome::Put { create_revision, version, .. } => {
                         Ok(TxnResult::Put { create_revision, version })
                     }
-                    other => unreachable!("a put without a condition is done, not {other:?}"),
+                    other => {
+                        unreachable!("an unconditional put always succeeds, but returned {other:?}")
+                    }
                 }
             }
             TxnOp::Get { key } => {
                 let range = &KeyRange::only(key);
-                let reading = Reading { range, limit: 1, reverse: false, keys_only: false };
-                self.read(reading, left_bytes)
+                let request = RangeRead { range, limit: 1, reverse: false, keys_only: false };
+                self.read(request, remaining_bytes)
             }
             TxnOp::Range { range, limit, reverse, keys_only } => {
                 let limit = *limit.min(&MAX_TXN_RANGE_ITEMS);
                 let (reverse, keys_only) = (*reverse, *keys_only);
-                self.read(Reading { range, limit, reverse, keys_only }, left_bytes)
+                self.read(RangeRead { range, limit, reverse, keys_only }, remaining_bytes)
             }
             TxnOp::Delete { range } => Ok(TxnResult::Deleted { count: self.delete_range(range)? }),
         }
     }
 
-    /// Reads until a limit is met. A value that does not fit is not even read.
+    /// Reads records up to the item or byte limit. A value that would not fit is not read.
     fn read(
         &self,
-        reading: Reading<'_>,
-        left_bytes: &mut usize,
+        request: RangeRead<'_>,
+        remaining_bytes: &mut usize,
     ) -> Result<TxnResult, StorageError> {
-        let Reading { range, limit, reverse, keys_only } = reading;
+        let RangeRead { range, limit, reverse, keys_only } = request;
         let (mut items, mut has_more) = (Vec::new(), false);
         if range.is_empty() {
             return Ok(TxnResult::Found { items, has_more });
@@ -110,24 +113,24 @@ impl Batch<'_> {
             let head = match layout::decode_record_head(&mut entry.head()) {
                 Ok(head) if head.is_deleted => return ControlFlow::Continue(()),
                 Ok(head) => head,
-                Err(damage) => return ControlFlow::Break(Err(bad(damage))),
+                Err(error) => return ControlFlow::Break(Err(bad_value(error))),
             };
             let value_bytes = if keys_only { 0 } else { entry.value_len() };
             let item_bytes = entry.key.len() + value_bytes + ITEM_OVERHEAD_BYTES;
-            has_more = items.len() >= limit || item_bytes > *left_bytes;
+            has_more = items.len() >= limit || item_bytes > *remaining_bytes;
             if has_more {
                 return ControlFlow::Break(Ok(()));
             }
-            *left_bytes -= item_bytes;
-            match item(&entry, head, keys_only) {
+            *remaining_bytes -= item_bytes;
+            match decode_item(&entry, head, keys_only) {
                 Ok(item) => items.push(item),
                 Err(error) => return ControlFlow::Break(Err(error)),
             }
             ControlFlow::Continue(())
         };
-        let mut walk = self.txn.range(KV, range.clone())?;
-        let ended = if reverse { walk.visit_back(read)? } else { walk.visit(read)? };
-        ended.unwrap_or(Ok(()))?;
+        let mut entries = self.txn.range(KV, range.clone())?;
+        let stopped = if reverse { entries.visit_back(read)? } else { entries.visit(read)? };
+        stopped.unwrap_or(Ok(()))?;
         Ok(TxnResult::Found { items, has_more })
     }
 }
@@ -139,15 +142,15 @@ fn puts(operations: &[TxnOp]) -> impl Iterator<Item = (&Key, Lifetime)> + Clone 
     })
 }
 
-fn item(
+fn decode_item(
     entry: &EntryRef<'_>,
     head: StoredRecord,
     keys_only: bool,
 ) -> Result<(Key, Record), StorageError> {
     let record = match keys_only {
         true => Record { value: Bytes::new(), ..head.record },
-        false => layout::decode_record(entry.value()?).map_err(bad)?.record,
+        false => layout::decode_record(entry.value()?).map_err(bad_value)?.record,
     };
     let key = Key::new(Bytes::copy_from_slice(entry.key));
-    Ok((key.map_err(|_| bad(BadBytes("a key has a bad length")))?, record))
+    Ok((key.map_err(|_| bad_value(BadBytes("a key has an invalid length")))?, record))
 }

@@ -1,74 +1,80 @@
-//! The history of one key: what each revision made of it, newest first.
+//! The version history of one key, newest first.
 //!
-//! It is the chain that `past` walks: from what tree 0 has of the key, back over the changes that replaced it.
-//! A version is told when the change that made it is kept, and one more: the oldest record of the chain, which a kept
-//! change replaced. Whether there was something before that one is not known any more, and so it is said
-//! ([`Versions::is_cut`]).
+//! The iterator follows the same chain as `historical_read`: from the key's entry in the `KV` tree back through its
+//! changes. It returns each version whose change is retained. Each change stores the record that it replaced, so it can
+//! also return the one version before those. Whether earlier versions existed is then unknown, which
+//! [`Versions::is_truncated`] reports.
 
 use super::change::{ChangeId, ChangeKind};
+use super::historical_read::{HistoryError, RecordLocation};
 use super::layout::StoredRecord;
-use super::past::{PastError, RecordLocation};
 use super::view::KvSnapshot;
 use crate::storage::error::StorageError;
 use crate::types::{Key, Record, Revision};
 
-/// What a revision made of a key.
+/// The version of a key that one revision wrote.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Version {
     pub revision: Revision,
     pub kind: ChangeKind,
-    /// What was put; nothing of a delete.
+    /// The new record, or `None` for a delete.
     pub record: Option<Record>,
 }
 
-/// Walks versions; see [`KvSnapshot::versions`]. Holds one record at a time. Ends after the first error.
+/// An iterator over versions; see [`KvSnapshot::versions`]. It holds one record at a time and stops after the first
+/// error.
 pub struct Versions {
     state: KvSnapshot,
     key: Key,
     next: Option<(RecordLocation, StoredRecord)>,
-    is_cut: bool,
+    is_truncated: bool,
 }
 
 impl KvSnapshot {
-    /// What became of `key` before a change, newest first.
-    pub fn versions(&self, key: &Key, change: ChangeId) -> Result<Versions, PastError> {
-        self.check_past(change)?;
-        let next = match self.head(key.as_bytes())? {
-            Some(present) => self.walk_back(key.as_bytes(), present, change)?,
+    /// Returns the versions of `key` before `change`, newest first.
+    pub fn versions(&self, key: &Key, change: ChangeId) -> Result<Versions, HistoryError> {
+        self.check_history(change)?;
+        let next = match self.get_head(key.as_bytes())? {
+            Some(current) => self.walk_back(key.as_bytes(), current, change)?,
             None => None,
         };
-        // A key without a trace may have had one.
-        let is_cut = next.is_none() && self.metadata.oldest() > 0;
-        Ok(Versions { state: self.clone(), key: key.clone(), next, is_cut })
+        // If history was trimmed, a key without any entry may still have existed.
+        let is_truncated = next.is_none() && self.metadata.oldest() > 0;
+        Ok(Versions { state: self.clone(), key: key.clone(), next, is_truncated })
     }
 }
 
 impl Versions {
-    /// Whether earlier versions may be missing because the past is not kept so far. Certain once the walk
-    /// has come to its end.
+    /// Returns whether earlier versions may be missing because history was trimmed. The result is final once the
+    /// iterator is exhausted.
+    pub fn is_truncated(&self) -> bool {
+        self.is_truncated
+    }
+
+    #[doc(hidden)]
     pub fn is_cut(&self) -> bool {
-        self.is_cut
+        self.is_truncated()
     }
 
     fn try_next(&mut self) -> Result<Option<Version>, StorageError> {
-        let Some((place, stored)) = self.next.take() else { return Ok(None) };
+        let Some((location, stored)) = self.next.take() else { return Ok(None) };
         let id = ChangeId::of(&stored);
         let mut kind = ChangeKind::Put;
         if id.revision > self.state.metadata.oldest() {
-            let (its_kind, replaced) = self.state.change_of(self.key.as_bytes(), id)?;
-            kind = its_kind;
+            let (change_kind, replaced) = self.state.read_change_head(self.key.as_bytes(), id)?;
+            kind = change_kind;
             self.next = replaced.map(|replaced| (RecordLocation::ReplacedBy(id), replaced));
-            // A key that came to be is at its beginning, unless its last tombstone was cleared away.
-            self.is_cut = self.next.is_none() && self.state.metadata.oldest() > 0;
+            // A put that replaced nothing is the key's first version, unless an earlier tombstone was trimmed.
+            self.is_truncated = self.next.is_none() && self.state.metadata.oldest() > 0;
         } else {
-            self.is_cut = true;
+            self.is_truncated = true;
             if stored.is_deleted {
-                return Ok(None); // what removed it is not known any more
+                return Ok(None); // the kind of delete is no longer known
             }
         }
         let record = match stored.is_deleted {
             true => None,
-            false => Some(self.state.fetch(self.key.as_bytes(), place)?),
+            false => Some(self.state.fetch(self.key.as_bytes(), location)?),
         };
         Ok(Some(Version { revision: id.revision, kind, record }))
     }

@@ -1,4 +1,4 @@
-//! Reading the state machine: pinned, immutable states and where to get them.
+//! Read access to the state machine through pinned, immutable snapshots.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -7,166 +7,205 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 
 use super::change::{self, ChangeEntry, ChangeId};
+use super::historical_read::RecordLocation;
 use super::layout::{self, BadBytes, KvMetadata, StoredRecord};
-use super::past::RecordLocation;
-use super::{AppliedState, CHANGES, KV, MEMBERSHIP, SYSTEM, bad};
-use crate::storage::cursor::Bounds;
+use super::watch_backlog::WatchBacklog;
+use super::{AppliedState, CHANGES, KV, MEMBERSHIP, SYSTEM, bad_value};
 use crate::storage::engine::{EntryRef, Range, Reader, Scrub, Snapshot};
 use crate::storage::error::StorageError;
-use crate::storage::scrub::Scrubbed;
+use crate::storage::store::cursor::Bounds;
+use crate::storage::verify::scrub::ScrubReport;
 use crate::storage::{Metadata, TreeId};
 use crate::types::{Key, KeyRange, LogId, Record, Revision};
 
-/// Hands out the newest state, from any thread, without a lock. Cheap to clone; after a snapshot was
-/// installed it reads the new store.
+/// A lock-free source of the newest state, usable from any thread and cheap to clone. After a snapshot is installed, it
+/// reads the new store.
 #[derive(Clone)]
 pub struct KvReader {
     current: Arc<ArcSwap<Current>>,
+    watch_backlog: Arc<WatchBacklog>,
 }
 
-/// The store that is read now, and how many were thrown away before it. An installed snapshot goes on with the
-/// same history; a wipe ends it.
+/// The current store and its generation, which counts wipes. Installing a snapshot continues the same history and keeps
+/// the generation.
 struct Current {
     reader: Reader,
-    life: u64,
-    is_stand_in: bool,
+    generation: u64,
+    is_placeholder: bool,
 }
 
 impl KvReader {
-    pub(super) fn new(reader: Reader, is_stand_in: bool) -> KvReader {
-        let current = Current { reader, life: 0, is_stand_in };
-        KvReader { current: Arc::new(ArcSwap::from_pointee(current)) }
+    pub(super) fn new(reader: Reader, is_placeholder: bool) -> KvReader {
+        let current = Current { reader, generation: 0, is_placeholder };
+        KvReader {
+            current: Arc::new(ArcSwap::from_pointee(current)),
+            watch_backlog: Arc::default(),
+        }
     }
 
-    pub(super) fn replace(&self, reader: Reader, is_new_life: bool) {
-        let life = self.current.load().life + u64::from(is_new_life);
-        self.current.store(Arc::new(Current { reader, life, is_stand_in: false }));
+    pub(super) fn replace(&self, reader: Reader, is_new_generation: bool) {
+        if is_new_generation {
+            self.watch_backlog.clear();
+        }
+        let generation = self.current.load().generation + u64::from(is_new_generation);
+        self.current.store(Arc::new(Current { reader, generation, is_placeholder: false }));
+    }
+
+    /// Returns the snapshots that are kept for this node's watchers.
+    #[doc(hidden)]
+    pub fn watch_backlog(&self) -> &WatchBacklog {
+        &self.watch_backlog
     }
 
     /// Pins the newest committed state.
+    #[inline]
     pub fn snapshot(&self) -> KvSnapshot {
         KvSnapshot::new(self.current.load().reader.snapshot())
     }
 
-    /// The last page of the store that was found damaged since it was opened, by whoever needed it, as the error said
-    /// it.
+    /// Returns the error message of the last corruption that any read has detected since the store was opened.
     pub fn damage(&self) -> Option<String> {
         self.current.load().reader.damage()
     }
 
-    /// Whether this is an empty store in place of one that is damaged. Nothing can be read in it that is true.
-    pub fn is_stand_in(&self) -> bool {
-        self.current.load().is_stand_in
+    /// Returns whether this is the empty placeholder for a corrupt store. Reads from it are meaningless.
+    pub fn is_placeholder(&self) -> bool {
+        self.current.load().is_placeholder
     }
 
-    /// Pins the newest committed state, and says in which life of the store: revisions of two lives have
-    /// nothing to do with each other.
-    pub fn snapshot_in_life(&self) -> (u64, KvSnapshot) {
+    #[doc(hidden)]
+    pub fn is_stand_in(&self) -> bool {
+        self.is_placeholder()
+    }
+
+    /// Pins the newest committed state, and returns it with the store's generation. Revisions of different generations
+    /// are unrelated.
+    #[inline]
+    pub fn snapshot_with_generation(&self) -> (u64, KvSnapshot) {
         let current = self.current.load();
-        (current.life, KvSnapshot::new(current.reader.snapshot()))
+        (current.generation, KvSnapshot::new(current.reader.snapshot()))
+    }
+
+    #[doc(hidden)]
+    pub fn snapshot_in_life(&self) -> (u64, KvSnapshot) {
+        self.snapshot_with_generation()
     }
 }
 
-/// One state of the store; stays as it is while it is held.
+/// An immutable state of the store, pinned while it is held.
 #[derive(Clone)]
 pub struct KvSnapshot {
     pub(super) snapshot: Snapshot,
     pub(super) metadata: KvMetadata,
+    /// The log time at which lease deadlines are evaluated (see [`KvSnapshot::observed_at`]); 0 means the time of the
+    /// last command.
+    pub(super) observed_at_ms: u64,
 }
 
 impl KvSnapshot {
     pub(in crate::storage) fn new(snapshot: Snapshot) -> KvSnapshot {
         let metadata = KvMetadata::decode(snapshot.metadata());
-        KvSnapshot { snapshot, metadata }
+        KvSnapshot { snapshot, metadata, observed_at_ms: 0 }
     }
 
-    /// The same state, for a walk over much of it, which leaves the cache as it is.
+    /// Returns the same state for a large scan: its reads leave the page cache unchanged.
     pub fn in_passing(&self) -> KvSnapshot {
-        KvSnapshot { snapshot: self.snapshot.in_passing(), metadata: self.metadata }
+        KvSnapshot { snapshot: self.snapshot.in_passing(), ..*self }
     }
 
-    /// Whether what the root says of it can be.
+    /// Checks that the metadata in the root is valid.
     pub(in crate::storage) fn check(&self) -> Result<(), StorageError> {
-        self.metadata.check().map_err(bad)
+        self.metadata.check().map_err(bad_value)
     }
 
-    /// Revision of the last write this state holds.
+    /// Returns the revision of the last write in this state.
+    #[inline]
     pub fn revision(&self) -> Revision {
         self.metadata.revision
     }
 
-    /// Whether nobody has written to the store yet. Revision 1 alone does not say so: in a cluster of an older level the
-    /// first write has it, and one write cannot have removed what it made.
+    /// Returns whether the store has never been written to.
+    ///
+    /// Revision 1 alone does not prove this, because below protocol level 7 the first write has that revision. Such a
+    /// write leaves a record, so the store must also be empty.
     pub fn is_unwritten(&self) -> bool {
         self.revision() <= 1 && self.records_and_tombstones() == 0
     }
 
-    /// The last log entry this state holds.
+    /// Returns the id of the last log entry in this state.
+    #[inline]
     pub fn applied(&self) -> Option<LogId> {
         self.metadata.applied
     }
 
-    /// The last membership entry this state holds: where it stood, and its bytes.
+    /// Returns the log id and the bytes of the last membership entry in this state.
     pub fn membership(&self) -> Result<Option<(LogId, Bytes)>, StorageError> {
         let stored = self.snapshot.get(SYSTEM, MEMBERSHIP)?;
-        stored.map(|bytes| layout::decode_log_id(&bytes).map_err(bad)).transpose()
+        stored.map(|bytes| layout::decode_log_id(&bytes).map_err(bad_value)).transpose()
     }
 
-    /// Both of the above.
+    /// Returns the last applied log id and the last membership.
     pub fn applied_state(&self) -> Result<AppliedState, StorageError> {
         Ok(AppliedState { last: self.applied(), membership: self.membership()? })
     }
 
-    /// How many keys there are, those that were deleted and are in the past among them.
+    /// Returns the number of keys, including deleted keys that still have a tombstone.
     pub(super) fn records_and_tombstones(&self) -> u64 {
         self.snapshot.len(KV)
     }
 
-    /// The record of `key`.
+    /// Counts the records as release 0.1 did, tombstones included. `Kv::keys` counts only live keys.
+    #[doc(hidden)]
+    pub fn keys(&self) -> u64 {
+        self.records_and_tombstones()
+    }
+
+    /// Returns the record of `key`.
+    #[inline]
     pub fn get(&self, key: &Key) -> Result<Option<Record>, StorageError> {
-        Ok(self.stored(key.as_bytes())?.and_then(StoredRecord::live))
+        Ok(self.get_stored(key.as_bytes())?.and_then(StoredRecord::live))
     }
 
-    /// A step of a scrub. The state is that of a checkpoint, so that all of it is on the disk.
-    pub fn scrub(&self, scrub: &mut Scrub, most_bytes: u64) -> Scrubbed {
-        scrub.step(&self.snapshot, most_bytes)
+    /// Runs one step of a scrub. This state must be that of a checkpoint, so that all of it is on disk.
+    pub fn scrub(&self, scrub: &mut Scrub, max_bytes: u64) -> ScrubReport {
+        scrub.step(&self.snapshot, max_bytes)
     }
 
-    /// The records of a range, in key order or backwards. `keys_only`: without their values, which
-    /// are not read where they lie outside of their leaf.
+    /// Returns the records of a range, in ascending or descending key order. With `keys_only`, overflow values are not
+    /// read.
     pub fn records(&self, range: &KeyRange, reverse: bool, keys_only: bool) -> Records {
-        let now = ChangeId::behind(self.metadata.revision);
+        let now = ChangeId::after_revision(self.metadata.revision);
         Records::new(self, range, now, reverse, keys_only)
     }
 
-    /// What tree 0 has of a key.
-    pub(super) fn stored(&self, key: &[u8]) -> Result<Option<StoredRecord>, StorageError> {
+    /// Returns the record or tombstone of `key`.
+    pub(super) fn get_stored(&self, key: &[u8]) -> Result<Option<StoredRecord>, StorageError> {
         let stored = self.snapshot.get_stored(KV, key)?;
-        stored.map(|stored| layout::decode_record(stored).map_err(bad)).transpose()
+        stored.map(|stored| layout::decode_record(stored).map_err(bad_value)).transpose()
     }
 
-    /// A change, with what it replaced.
+    /// Returns a change, with the record that it replaced.
     pub(super) fn change(&self, id: ChangeId) -> Result<Option<ChangeEntry<Bytes>>, StorageError> {
         let stored = self.snapshot.get_stored(CHANGES, &id.encode())?;
-        stored.map(|stored| change::decode_change(stored).map_err(bad)).transpose()
+        stored.map(|stored| change::decode_change(stored).map_err(bad_value)).transpose()
     }
 
-    /// The raw entries of any tree, for snapshots.
+    /// Returns the raw entries of any tree, for exporting a snapshot.
     pub(in crate::storage) fn entries(&self, tree: TreeId) -> Range<Snapshot> {
         self.snapshot.range(tree, Bounds::ALL)
     }
 
-    /// What the root holds beside the trees, for snapshots.
+    /// Returns the raw metadata in the root, for exporting a snapshot.
     pub(in crate::storage) fn metadata(&self) -> &Metadata {
         self.snapshot.metadata()
     }
 }
 
-/// Walks records; see [`KvSnapshot::records`] and [`KvSnapshot::records_at`]. Tombstones are passed over.
+/// An iterator over records, which skips tombstones; see [`KvSnapshot::records`] and [`KvSnapshot::records_at`].
 pub struct Records {
     state: KvSnapshot,
     inner: Range<Snapshot>,
-    /// The records are those before it.
+    /// Records are returned as they were before this change.
     change: ChangeId,
     reverse: bool,
     keys_only: bool,
@@ -203,25 +242,27 @@ impl Iterator for Records {
     }
 }
 
-/// The record that an entry of tree 0 had before a change.
+/// Returns the record that the key of an entry of the `KV` tree had before `change`.
 fn read_record(
     state: &KvSnapshot,
     entry: EntryRef<'_>,
     change: ChangeId,
     keys_only: bool,
 ) -> Result<Option<(Key, Record)>, StorageError> {
-    let present = layout::decode_record_head(&mut entry.head()).map_err(bad)?;
-    let Some((place, stored)) = state.walk_back(entry.key, present, change)? else {
+    let current = layout::decode_record_head(&mut entry.head()).map_err(bad_value)?;
+    let Some((location, stored)) = state.walk_back(entry.key, current, change)? else {
         return Ok(None);
     };
     let Some(mut record) = stored.live() else { return Ok(None) };
     if !keys_only {
-        record = match place {
-            RecordLocation::Present => layout::decode_record(entry.value()?).map_err(bad)?.record,
-            RecordLocation::ReplacedBy(_) => state.fetch(entry.key, place)?,
+        record = match location {
+            RecordLocation::Current => {
+                layout::decode_record(entry.value()?).map_err(bad_value)?.record
+            }
+            RecordLocation::ReplacedBy(_) => state.fetch(entry.key, location)?,
         };
     }
     let key = Key::new(Bytes::copy_from_slice(entry.key));
-    let key = key.map_err(|_| bad(BadBytes("a key has a bad length")))?;
+    let key = key.map_err(|_| bad_value(BadBytes("a key has an invalid length")))?;
     Ok(Some((key, record)))
 }

@@ -1,8 +1,8 @@
-//! Looking into a log without changing it: what recovery would find, and the records of a segment.
+//! Read-only inspection of a log: the result that recovery would have, and the records of a segment.
 //!
-//! Recovery stops at the first damage; here the segments behind it are read as well, each from the
-//! state that its header tells. What lies between is unknown, so after damage nothing is said about the
-//! log's first entry.
+//! Recovery stops at the first corruption. Inspection also reads the later segments, each starting from the state in
+//! its header. The records between the corruption and that header are unknown, so the first index of a corrupt log is
+//! not reported.
 
 use super::record::Record;
 use super::recovery::{Replay, load, newest_chain};
@@ -11,34 +11,37 @@ use super::{LogError, LogState, Lsn, TornTail};
 use crate::storage::disk::Disk;
 use crate::types::LogId;
 
-/// What the segments hold.
+/// A summary of all segments.
 #[derive(Debug, Default)]
 pub struct LogSurvey {
-    /// The chain, in order; without those whose header cannot be read.
+    /// The chain of segments in order, omitting those whose header is unreadable.
     pub segments: Vec<SegmentSurvey>,
-    /// Sequence numbers before a gap in the chain: their removal was under way.
+    /// Sequence numbers of the segments before a gap in the chain. They are left over from a removal that a crash
+    /// interrupted.
     pub leftover: Vec<u32>,
-    /// Files with room for segments to come.
+    /// Number of files preallocated for future segments.
     pub spares: usize,
-    /// Where the log ends, and the vote, as far as it could be read.
+    /// The bounds of the log and the vote, as far as the log could be read.
     pub state: LogState,
-    /// Index of the first entry, if there is one and no segment is damaged.
+    /// Index of the first entry, if there is one and no segment is corrupt.
     pub first_index: Option<u64>,
-    /// The end of the log that was never acknowledged.
+    /// The torn tail of the log, which was never acknowledged.
     pub torn: Option<TornTail>,
+    /// The corruption and read errors that were found.
     pub damages: Vec<LogError>,
 }
 
-/// One segment.
+/// A summary of one segment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SegmentSurvey {
     pub sequence: u32,
     pub file: String,
     pub len_bytes: u64,
-    /// Number of its first record, and how many are valid.
+    /// LSN of the first record.
     pub first_record: u64,
+    /// Number of valid records.
     pub records: u64,
-    /// Offset behind its last valid record.
+    /// Offset just past the last valid record.
     pub end: u64,
 }
 
@@ -49,13 +52,14 @@ pub struct SegmentDump {
     pub len_bytes: u64,
     pub sequence: u32,
     pub nonce: u64,
+    /// LSN of the first record.
     pub first_record: u64,
-    /// The log before the first record.
+    /// The state of the log before the first record.
     pub state: LogState,
     pub records: Vec<RecordDump>,
-    /// Offset behind the last valid record.
+    /// Offset just past the last valid record.
     pub end: u64,
-    /// What the bytes behind it are: nothing or torn, or damage.
+    /// Classification of the bytes after `end`: unused, torn or corrupt.
     pub tail: Result<Option<TornTail>, LogError>,
 }
 
@@ -63,8 +67,9 @@ pub struct SegmentDump {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecordDump {
     pub offset: u64,
+    /// The record's LSN.
     pub number: u64,
-    /// All records up to this number were durable when it was written.
+    /// All records up to this LSN were durable when this one was written.
     pub synced: u64,
     pub kind: &'static str,
     pub id: Option<LogId>,
@@ -80,51 +85,51 @@ pub fn survey(disk: &dyn Disk) -> Result<LogSurvey, LogError> {
         LogSurvey { leftover: leftover.to_vec(), spares: spares.len(), ..LogSurvey::default() };
     let mut replay = Replay::default();
     for &sequence in chain {
-        let (read, header) = match load(disk, sequence) {
+        let (loaded, header) = match load(disk, sequence) {
             Ok(loaded) => loaded,
             Err(error @ LogError::OtherVersion { .. }) => return Err(error),
             Err(error) => {
-                survey.begin_anew(&mut replay, error);
+                survey.restart_replay(&mut replay, error);
                 continue;
             }
         };
-        if let Err(error) = replay.enter(&read.segment, &header) {
-            survey.begin_anew(&mut replay, error);
-            replay.enter(&read.segment, &header)?;
+        if let Err(error) = replay.begin_segment(&loaded.segment, &header) {
+            survey.restart_replay(&mut replay, error);
+            replay.begin_segment(&loaded.segment, &header)?;
         }
         if !survey.damages.is_empty() {
-            replay.missing_below = None; // they are damaged, and named
+            replay.missing_below = None; // those segments are corrupt and already reported
         }
-        let segment = read.segment.clone();
-        let read = replay.read_records(read);
-        let end = replay.segments.last().map_or(0, |read| read.end as u64);
+        let segment = loaded.segment.clone();
+        let result = replay.read_records(loaded);
+        let end = replay.segments.last().map_or(0, |loaded| loaded.end as u64);
         survey.segments.push(SegmentSurvey {
             sequence,
             file: segment.location.clone(),
             len_bytes: segment.len_bytes,
             first_record: header.first_lsn.0,
-            records: (replay.last.0 + 1).saturating_sub(header.first_lsn.0),
+            records: (replay.last_lsn.0 + 1).saturating_sub(header.first_lsn.0),
             end,
         });
-        if let Err(error) = read {
-            survey.begin_anew(&mut replay, error);
+        if let Err(error) = result {
+            survey.restart_replay(&mut replay, error);
         }
     }
     if !replay.segments.is_empty() {
         survey.state = replay.view.state().clone();
-        match replay.judge() {
+        match replay.verify() {
             Ok(torn) => survey.torn = torn,
             Err(error) => survey.damages.push(error),
         }
-        let has_all = survey.damages.is_empty() && replay.view.entries() > 0;
-        survey.first_index = has_all.then(|| replay.view.first_index());
+        let is_complete = survey.damages.is_empty() && replay.view.entries() > 0;
+        survey.first_index = is_complete.then(|| replay.view.first_index());
     }
     Ok(survey)
 }
 
 impl LogSurvey {
-    /// Notes damage, behind which the log is read on from the next header.
-    fn begin_anew(&mut self, replay: &mut Replay, error: LogError) {
+    /// Records a corruption and restarts the replay at the next segment header.
+    fn restart_replay(&mut self, replay: &mut Replay, error: LogError) {
         if !replay.segments.is_empty() {
             self.state = replay.view.state().clone();
         }
@@ -133,17 +138,17 @@ impl LogSurvey {
     }
 }
 
-/// Reads one segment; `None` when there is none of this number.
+/// Reads one segment. Returns `None` if no segment has this sequence number.
 pub fn dump(disk: &dyn Disk, sequence: u32) -> Result<Option<SegmentDump>, LogError> {
     let names = disk.list().map_err(|error| LogError::io("list", disk.locate(""), 0, error))?;
     if !find_files(names).0.contains(&sequence) {
         return Ok(None);
     }
-    let (mut read, header) = load(disk, sequence)?;
+    let (mut loaded, header) = load(disk, sequence)?;
     let SegmentHeader { nonce, first_lsn, state, .. } = header;
     let mut last = Lsn(first_lsn.0.saturating_sub(1));
     let mut records = Vec::new();
-    while let Some((header, record)) = read.next(last) {
+    while let Some((header, record)) = loaded.next_record(last) {
         let (kind, id) = match &record {
             Record::Entry(id) => ("entry", Some(*id)),
             Record::Vote(_) => ("vote", None),
@@ -153,7 +158,7 @@ pub fn dump(disk: &dyn Disk, sequence: u32) -> Result<Option<SegmentDump>, LogEr
             Record::Mark => ("mark", None),
         };
         records.push(RecordDump {
-            offset: read.end as u64,
+            offset: loaded.end as u64,
             number: header.lsn.0,
             synced: header.synced.0,
             kind,
@@ -161,17 +166,17 @@ pub fn dump(disk: &dyn Disk, sequence: u32) -> Result<Option<SegmentDump>, LogEr
             payload_bytes: header.payload_bytes,
         });
         last = header.lsn;
-        read.end += header.len_bytes();
+        loaded.end += header.len_bytes();
     }
     Ok(Some(SegmentDump {
-        file: read.segment.location.clone(),
-        len_bytes: read.segment.len_bytes,
+        file: loaded.segment.location.clone(),
+        len_bytes: loaded.segment.len_bytes,
         sequence,
         nonce,
         first_record: first_lsn.0,
         state,
         records,
-        end: read.end as u64,
-        tail: read.judge_tail(last),
+        end: loaded.end as u64,
+        tail: loaded.classify_tail(last),
     }))
 }

@@ -1,9 +1,9 @@
 //! Reading entries: recent ones from the cache, older ones from their segments.
 //!
-//! A read looks up where its entries stand under the lock, lets go of it, and then reads the disk. In
-//! between the log may be purged and a segment of the plan become the spare of a new one. The records
-//! there then fail their checksums, which is not damage: before an error is believed, the view is
-//! asked whether the entry still stands where the plan said. If not, the read starts over.
+//! A read plans the locations of its entries under the lock, releases the lock, and then reads the disk. In between,
+//! the log may be purged and a planned segment recycled. Its records then fail their checksums, although nothing is
+//! corrupt. So before it reports an error, the read checks in the view that the entries are still at their planned
+//! locations. If they are not, it starts over.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -16,18 +16,18 @@ use super::view::EntryLocation;
 use super::{Inner, LogEntry, LogError, Shared};
 use crate::types::LogId;
 
-/// Where the entries of a read are: first those on the disk, then those in memory.
-struct Plan {
-    stored: Vec<Run>,
+/// The locations of the entries of a read: first those on disk, then those in memory.
+struct ReadPlan {
+    on_disk: Vec<Run>,
     cached: Vec<LogEntry>,
 }
 
-/// Records that stand side by side, read in one call.
+/// Contiguous records, read with one call.
 struct Run {
     segment: Arc<Segment>,
     offset: u32,
     len_bytes: usize,
-    /// What is expected there, in this order.
+    /// The entries expected there, in order.
     entries: Vec<(LogId, EntryLocation)>,
 }
 
@@ -39,7 +39,7 @@ pub(super) fn read(
     loop {
         let plan = shared.lock().plan(range.clone(), max_bytes);
         let mut entries = Vec::new();
-        match plan.stored.iter().try_for_each(|run| run.load(&mut entries)) {
+        match plan.on_disk.iter().try_for_each(|run| run.load(&mut entries)) {
             Ok(()) => {
                 entries.extend(plan.cached);
                 return Ok(entries);
@@ -47,9 +47,11 @@ pub(super) fn read(
             Err(error) => {
                 let inner = shared.lock();
                 let unchanged = |run: &Run| {
-                    run.entries.iter().all(|(id, place)| inner.view.place(id.index) == Some(*place))
+                    run.entries
+                        .iter()
+                        .all(|(id, location)| inner.view.location(id.index) == Some(*location))
                 };
-                if plan.stored.iter().all(unchanged) {
+                if plan.on_disk.iter().all(unchanged) {
                     return Err(error);
                 }
             }
@@ -58,17 +60,19 @@ pub(super) fn read(
 }
 
 impl Inner {
-    fn plan(&self, range: Range<u64>, max_bytes: u64) -> Plan {
-        let mut plan = Plan { stored: Vec::new(), cached: Vec::new() };
+    fn plan(&self, range: Range<u64>, max_bytes: u64) -> ReadPlan {
+        let mut plan = ReadPlan { on_disk: Vec::new(), cached: Vec::new() };
         let mut bytes = 0;
         let range = range.start.max(self.view.first_index())..range.end.min(self.view.end_index());
         for index in range.clone() {
             let cached = self.view.cached(index);
-            let place = self.view.place(index).expect("the range was clipped");
-            bytes += match (&cached, place) {
+            let location = self.view.location(index).expect("the range is within the log");
+            bytes += match (&cached, location) {
                 (Some(entry), _) => entry.payload.len() as u64,
                 (None, EntryLocation::Written { payload_bytes, .. }) => u64::from(payload_bytes),
-                (None, EntryLocation::Staged(_)) => unreachable!("what is not durable is cached"),
+                (None, EntryLocation::Staged(_)) => {
+                    unreachable!("staged entries are always cached")
+                }
             };
             if bytes > max_bytes && index > range.start {
                 break;
@@ -76,18 +80,18 @@ impl Inner {
             match cached {
                 Some(entry) => plan.cached.push(entry),
                 None => {
-                    let term = self.view.term_at(index).expect("the range was clipped");
-                    self.plan_stored(&mut plan.stored, LogId { term, index }, place);
+                    let term = self.view.term_at(index).expect("the range is within the log");
+                    self.plan_disk_read(&mut plan.on_disk, LogId { term, index }, location);
                 }
             }
         }
         plan
     }
 
-    /// Adds an entry to the last run if it stands directly behind it, or begins a run.
-    fn plan_stored(&self, runs: &mut Vec<Run>, id: LogId, place: EntryLocation) {
-        let EntryLocation::Written { sequence, offset, payload_bytes } = place else {
-            unreachable!("what is not durable is cached");
+    /// Adds an entry to the last run if it directly follows that run, or else starts a new run.
+    fn plan_disk_read(&self, runs: &mut Vec<Run>, id: LogId, location: EntryLocation) {
+        let EntryLocation::Written { sequence, offset, payload_bytes } = location else {
+            unreachable!("staged entries are always cached");
         };
         let len_bytes = record_bytes(payload_bytes as usize);
         if let Some(run) = runs.last_mut()
@@ -95,11 +99,11 @@ impl Inner {
             && run.offset as usize + run.len_bytes == offset as usize
         {
             run.len_bytes += len_bytes;
-            run.entries.push((id, place));
+            run.entries.push((id, location));
             return;
         }
         let segment = self.segment(sequence).expect("a segment outlives its entries").clone();
-        runs.push(Run { segment, offset, len_bytes, entries: vec![(id, place)] });
+        runs.push(Run { segment, offset, len_bytes, entries: vec![(id, location)] });
     }
 }
 
@@ -119,7 +123,7 @@ impl Run {
                     entries.push(LogEntry { id: *id, payload });
                 }
                 _ => {
-                    let problem = "the record is not the entry that was written there";
+                    let problem = "the record does not match the entry that was written there";
                     return Err(segment.corrupt(base + at as u64, Some(id.index), problem));
                 }
             }

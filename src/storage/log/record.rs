@@ -1,4 +1,4 @@
-//! The bytes of one record.
+//! The format of a log record.
 //!
 //! All integers are little-endian. A record starts at a multiple of 8 in its segment:
 //!
@@ -11,25 +11,24 @@
 //!      13      3  zeros
 //!      16      8  lsn          number of this record, one more than that of the record before it
 //!      24      8  synced       the records up to this number were durable when it was written
-//!      32      8  term         of the entry; of the last entry kept (truncate) or given up (purge)
+//!      32      8  term         of the entry; of the last entry kept (truncate) or discarded (purge)
 //!      40      8  index        likewise; both are zero for the other kinds
 //!      48    len  payload      of an entry or a vote; the other kinds have none
 //!  48+len   0..7  zeros        up to a multiple of 8
 //! ```
 //!
-//! `header_crc` covers, in this order: the log's nonce, the segment's sequence number, the record's
-//! offset in the segment (8 bytes each), and the header from `payload_crc` on. So a record is valid in
-//! its place only. What a recycled segment still holds of its former life fails, and not by luck: two
-//! inputs that differ only within 32 neighbouring bits never share a CRC-32. The nonce keeps a client
-//! from storing a value that contains a valid record.
+//! `header_crc` covers, in this order: the log's nonce, the segment's sequence number, the record's offset in the
+//! segment (8 bytes each), and the header from `payload_crc` on. A record is therefore valid only at its own position.
+//! Stale records in a recycled segment are guaranteed to fail the check: two inputs that differ only within 32 adjacent
+//! bits never have the same CRC-32. The nonce prevents a client from storing a value that contains a valid record.
 //!
-//! `synced` is what tells a torn tail from damage: a record that cannot be read was acknowledged if a
-//! later one says so (`recovery.rs`). The header has a checksum of its own so that such a witness is
-//! found quickly, and is heard even if its payload is damaged too.
+//! `synced` distinguishes a torn tail from corruption: an unreadable record was acknowledged if the `synced` of a later
+//! record covers it (`recovery.rs`). The header has its own checksum so that such a later record can be found quickly,
+//! and can be trusted even if its payload is corrupt too.
 //!
-//! A record is made in two steps. [`Record::encode`] lays it out when it is staged, on the thread that stages it;
-//! [`seal`] fills in what is known only when its place in a segment is: `lsn`, `synced`, `header_crc`. So the thread
-//! that waits for the disk touches 48 bytes of each record.
+//! A record is built in two steps. [`Record::encode`] lays it out on the thread that stages it. [`seal`] fills in the
+//! fields that are known only once the record has a position in a segment: `lsn`, `synced` and `header_crc`. The thread
+//! that blocks on the disk thus touches only 48 bytes of each record.
 
 use bytes::Bytes;
 
@@ -40,26 +39,27 @@ use crate::types::LogId;
 /// Bytes before the payload.
 pub(super) const HEADER_BYTES: usize = 48;
 
-/// Records start at multiples of this, so that a search for them visits few places.
+/// Records start at multiples of this, so that recovery has few offsets to try when it searches for the next valid
+/// record.
 pub(super) const ALIGNMENT: usize = 8;
 
-/// Numbers of records and indexes of entries end here, as no log comes to it: so that no sum of a number that was read
-/// overflows.
-pub(super) const MAX_NUMBER: u64 = 1 << 62;
+/// Exclusive upper limit of LSNs and entry indexes. No real log reaches it, and it keeps additions on numbers read from
+/// the disk from overflowing.
+pub(super) const MAX_LSN_OR_INDEX: u64 = 1 << 62;
 
-/// What a record says, but for the payload of an entry.
+/// The contents of a record, without the payload of an entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Record {
     Entry(LogId),
-    /// The vote, opaque.
+    /// The node's Raft vote, encoded by the caller and opaque to the log.
     Vote(Bytes),
-    /// The log ends with this entry.
+    /// Truncates the log, so that it ends with this entry.
     Truncate(LogId),
-    /// The log, of which nothing was ever purged, is empty.
+    /// Empties a log that was never purged.
     Clear,
-    /// Entries up to this one are not needed any more.
+    /// Entries up to this one are no longer needed.
     Purge(LogId),
-    /// Nothing but its `synced`.
+    /// A record without content. Its `synced` field proves to recovery that the earlier records were durable.
     Mark,
 }
 
@@ -74,20 +74,20 @@ pub(super) struct Header {
     id: LogId,
 }
 
-/// The start of every checksum in one segment.
+/// The initial CRC state for all header checksums of one segment.
 #[derive(Clone)]
-pub(super) struct Seed(crc32fast::Hasher);
+pub(super) struct ChecksumSeed(crc32fast::Hasher);
 
-impl Seed {
-    pub fn new(nonce: u64, sequence: u32) -> Seed {
+impl ChecksumSeed {
+    pub fn new(nonce: u64, sequence: u32) -> ChecksumSeed {
         let mut hasher = crc32fast::Hasher::new();
         hasher.update(&nonce.to_le_bytes());
         hasher.update(&u64::from(sequence).to_le_bytes());
-        Seed(hasher)
+        ChecksumSeed(hasher)
     }
 
     fn checksum(&self, offset: u64, header_after_crc: &[u8; HEADER_BYTES - 4]) -> u32 {
-        // One call for all of it: a call costs more than the few bytes.
+        // Hash everything in one call: the overhead of a call exceeds the cost of these few bytes.
         let mut input = [0; 8 + HEADER_BYTES - 4];
         input[..8].copy_from_slice(&offset.to_le_bytes());
         input[8..].copy_from_slice(header_after_crc);
@@ -97,14 +97,14 @@ impl Seed {
     }
 }
 
-/// Bytes a record with such a payload takes in a segment.
+/// Returns the size in a segment of a record with a payload of this size.
 pub(super) const fn record_bytes(payload_bytes: usize) -> usize {
     (HEADER_BYTES + payload_bytes).next_multiple_of(ALIGNMENT)
 }
 
 impl Record {
-    /// Appends the record to `out`, zeros where [`seal`] writes. `payload` is empty unless the record
-    /// is an entry or a vote.
+    /// Appends the record to `out`, with zeros in the fields that [`seal`] fills in. `payload` is empty unless the
+    /// record is an entry or a vote.
     pub fn encode(&self, payload: &[u8], out: &mut Vec<u8>) {
         let zero = LogId { term: 0, index: 0 };
         let (kind, id) = match self {
@@ -115,7 +115,7 @@ impl Record {
             Record::Purge(upto) => (5, *upto),
             Record::Mark => (6, zero),
         };
-        let len = u32::try_from(payload.len()).expect("bounded by the options");
+        let len = u32::try_from(payload.len()).expect("the payload size is limited by the options");
         let start = out.len();
         let mut header = [0; HEADER_BYTES];
         header[8..12].copy_from_slice(&len.to_le_bytes());
@@ -129,8 +129,8 @@ impl Record {
         out[start + 4..start + 8].copy_from_slice(&crc.to_le_bytes());
     }
 
-    /// The record that this header belongs to; `vote` is its payload if it is a vote.
-    fn of(header: &Header, vote: impl FnOnce() -> Bytes) -> Option<Record> {
+    /// Builds the record for this header. `vote` supplies the payload if the record is a vote.
+    fn from_header(header: &Header, vote: impl FnOnce() -> Bytes) -> Option<Record> {
         Some(match header.kind {
             1 => Record::Entry(header.id),
             2 => Record::Vote(vote()),
@@ -143,47 +143,53 @@ impl Record {
     }
 }
 
-/// Finishes the record at the start of `staged`, which is to stand at `offset` in the segment of `seed`.
-pub(super) fn seal(staged: &mut [u8], seed: &Seed, offset: u64, lsn: Lsn, synced: Lsn) {
+/// Completes the header of the record at the start of `staged`, which will be written at `offset` in the segment whose
+/// checksum seed is `seed`.
+pub(super) fn seal(staged: &mut [u8], seed: &ChecksumSeed, offset: u64, lsn: Lsn, synced: Lsn) {
     assert!(synced < lsn, "a record cannot be durable before it is written");
     assert!(offset.is_multiple_of(ALIGNMENT as u64));
-    let header: &mut [u8; HEADER_BYTES] = staged.first_chunk_mut().expect("a whole record");
+    let header: &mut [u8; HEADER_BYTES] =
+        staged.first_chunk_mut().expect("the buffer holds a complete record");
     header[16..24].copy_from_slice(&lsn.0.to_le_bytes());
     header[24..32].copy_from_slice(&synced.0.to_le_bytes());
-    let crc = seed.checksum(offset, header.last_chunk().expect("shorter than the header"));
+    let crc = seed.checksum(
+        offset,
+        header.last_chunk().expect("the header is longer than its part after the CRC"),
+    );
     header[..4].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// The record at the start of `staged`, as [`Record::encode`] left it, and its header.
+/// Parses the record at the start of `staged`, as [`Record::encode`] left it.
 pub(super) fn staged_record(staged: &[u8]) -> (Header, Record) {
-    let header = Header::of(staged.first_chunk().expect("a whole record"));
+    let header = Header::parse(staged.first_chunk().expect("the buffer holds a complete record"));
     let vote = || {
         let payload = &staged[HEADER_BYTES..HEADER_BYTES + header.payload_bytes];
         Bytes::copy_from_slice(payload)
     };
-    let record = Record::of(&header, vote).expect("encoded by this program");
+    let record = Record::from_header(&header, vote).expect("a staged record has a valid kind");
     (header, record)
 }
 
-/// Reads the header of a record that would stand at `offset` in the segment of `seed` and begins with
-/// `bytes`. `None` when there is no valid header.
-pub(super) fn decode_header(seed: &Seed, offset: u64, bytes: &[u8]) -> Option<Header> {
+/// Decodes the record header at the start of `bytes`, which were read from `offset` in the segment whose checksum seed
+/// is `seed`. Returns `None` if there is no valid header.
+pub(super) fn decode_header(seed: &ChecksumSeed, offset: u64, bytes: &[u8]) -> Option<Header> {
     let header: &[u8; HEADER_BYTES] = bytes.first_chunk()?;
     let kind = header[12];
-    // Most of what is tried in a search is not a record, and shows it here.
+    // Cheap check first: most offsets tried in a search are not records and fail here.
     if !(1..=6).contains(&kind) || header[13..16] != [0; 3] {
         return None;
     }
-    let after_crc = header.last_chunk().expect("shorter than the header");
+    let after_crc = header.last_chunk().expect("the header is longer than its part after the CRC");
     let is_valid = u32_at(header, 0) == seed.checksum(offset, after_crc);
-    is_valid.then(|| Header::of(header)).filter(Header::is_possible)
+    is_valid.then(|| Header::parse(header)).filter(Header::is_in_range)
 }
 
-/// Reads the record at `bytes[at..]`, of which `bytes[0]` stands at `base` in the segment of `seed`.
+/// Decodes the record at `bytes[at..]`, where `bytes` were read from offset `base` in the segment whose checksum seed
+/// is `seed`.
 ///
-/// `None` when no valid record stands there. The payload, which comes last, shares `bytes`.
+/// Returns `None` if there is no valid record. The payload, the last element of the result, shares `bytes`.
 pub(super) fn decode(
-    seed: &Seed,
+    seed: &ChecksumSeed,
     base: u64,
     bytes: &Bytes,
     at: usize,
@@ -196,12 +202,12 @@ pub(super) fn decode(
     }
     let payload = bytes.slice(start..start + header.payload_bytes);
     // A copy, because a vote outlives the segment it was read from.
-    let record = Record::of(&header, || Bytes::copy_from_slice(&payload))?;
+    let record = Record::from_header(&header, || Bytes::copy_from_slice(&payload))?;
     Some((header, record, payload))
 }
 
 impl Header {
-    fn of(header: &[u8; HEADER_BYTES]) -> Header {
+    fn parse(header: &[u8; HEADER_BYTES]) -> Header {
         Header {
             lsn: Lsn(u64_at(header, 16)),
             synced: Lsn(u64_at(header, 24)),
@@ -212,30 +218,30 @@ impl Header {
         }
     }
 
-    fn is_possible(&self) -> bool {
-        self.lsn.0.max(self.synced.0).max(self.id.index) < MAX_NUMBER
+    fn is_in_range(&self) -> bool {
+        self.lsn.0.max(self.synced.0).max(self.id.index) < MAX_LSN_OR_INDEX
     }
 
-    /// All bytes of the record, the final zeros included.
+    /// Returns the size of the whole record, including padding.
     pub fn len_bytes(&self) -> usize {
         record_bytes(self.payload_bytes)
     }
 }
 
 fn u32_at(header: &[u8; HEADER_BYTES], at: usize) -> u32 {
-    u32::from_le_bytes(*header[at..].first_chunk().expect("inside the header"))
+    u32::from_le_bytes(*header[at..].first_chunk().expect("the offset is within the header"))
 }
 
 fn u64_at(header: &[u8; HEADER_BYTES], at: usize) -> u64 {
-    u64::from_le_bytes(*header[at..].first_chunk().expect("inside the header"))
+    u64::from_le_bytes(*header[at..].first_chunk().expect("the offset is within the header"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn sample() -> (Seed, Vec<u8>) {
-        let seed = Seed::new(7, 3);
+    fn sample() -> (ChecksumSeed, Vec<u8>) {
+        let seed = ChecksumSeed::new(7, 3);
         let mut bytes = vec![0xaa; 16];
         Record::Entry(LogId { term: 2, index: 9 }).encode(b"hello", &mut bytes);
         seal(&mut bytes[16..], &seed, 4096, Lsn(12), Lsn(11));
@@ -243,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_reads_back() {
+    fn every_record_kind_round_trips() {
         let id = LogId { term: 2, index: 9 };
         let payload = Bytes::from_static(b"payload");
         let none = Bytes::new();
@@ -256,7 +262,7 @@ mod tests {
             (Record::Purge(id), &none),
             (Record::Mark, &none),
         ] {
-            let seed = Seed::new(1, 1);
+            let seed = ChecksumSeed::new(1, 1);
             let mut bytes = Vec::new();
             record.encode(payload, &mut bytes);
             assert_eq!(staged_record(&bytes).1, record);
@@ -270,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn the_layout_is_the_one_drawn() {
+    fn layout_matches_documentation() {
         let (_, bytes) = sample();
         let record = &bytes[16..];
         assert_eq!(record.len(), 56);
@@ -282,24 +288,24 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_is_found() {
+    fn every_bit_flip_is_detected() {
         let (seed, bytes) = sample();
         for bit in 16 * 8..bytes.len() * 8 {
-            let mut damaged = bytes.clone();
-            damaged[bit / 8] ^= 1 << (bit % 8);
-            assert!(decode(&seed, 4080, &damaged.into(), 16).is_none(), "bit {bit}");
+            let mut corrupt = bytes.clone();
+            corrupt[bit / 8] ^= 1 << (bit % 8);
+            assert!(decode(&seed, 4080, &corrupt.into(), 16).is_none(), "bit {bit}");
         }
     }
 
     #[test]
-    fn a_record_is_valid_in_its_place_only() {
+    fn record_is_valid_only_at_its_position() {
         let (seed, bytes) = sample();
         let bytes = Bytes::from(bytes);
         assert!(decode(&seed, 4080, &bytes, 16).is_some());
         assert!(decode(&seed, 4088, &bytes, 16).is_none(), "another offset");
-        assert!(decode(&Seed::new(7, 4), 4080, &bytes, 16).is_none(), "another segment");
-        assert!(decode(&Seed::new(8, 3), 4080, &bytes, 16).is_none(), "another log");
-        assert!(decode(&seed, 4080, &bytes.slice(..bytes.len() - 1), 16).is_none(), "cut off");
+        assert!(decode(&ChecksumSeed::new(7, 4), 4080, &bytes, 16).is_none(), "another segment");
+        assert!(decode(&ChecksumSeed::new(8, 3), 4080, &bytes, 16).is_none(), "another log");
+        assert!(decode(&seed, 4080, &bytes.slice(..bytes.len() - 1), 16).is_none(), "truncated");
         assert!(decode(&seed, 0, &Bytes::from(vec![0; 64]), 0).is_none(), "zeros");
     }
 }

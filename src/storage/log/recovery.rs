@@ -1,26 +1,31 @@
-//! Opening a log: what is there, what a crash tore, and what is damaged.
+//! Crash recovery: opens a log and distinguishes a torn tail from corruption.
 //!
-//! All segments are read in order and every record verified. Then, if a record does not verify:
+//! All segments are read in order and every record is verified. A record that fails verification is classified as
+//! follows:
 //!
-//! * In any segment but the last, it is damage. A segment is synced to its end before the next one
-//!   exists, and the next one's header says with which record it begins.
-//! * In the last segment it is damage if a valid record after it says that it was durable (`synced`).
-//!   Every flush notes how far the flushes before it came, so anything but the last flush is covered,
-//!   and after a mark ([`LogWriter::maintain`]) that one too. Such a record is found without trusting
-//!   the length of the broken one, by trying every multiple of 8, and its header suffices.
-//! * Else nobody was ever told that it is durable: it was torn, and the log ends before it.
+//! * In any segment but the last, it is corrupt. A segment is synced to its end before the next one exists, and the
+//!   next one's header holds the LSN of its first record.
+//! * In the last segment, it is corrupt if the `synced` field of a later valid record shows that it was durable. The
+//!   records of every flush carry the LSN up to which earlier flushes were durable, so this test covers all but the
+//!   last flush. It covers the last flush too if a mark follows it ([`LogWriter::maintain`]). The later record is found
+//!   without trusting the length of the broken one, by trying every multiple of 8, and a valid header is enough.
+//! * Otherwise the record was never reported as durable: it was torn, and the log ends before it.
 //!
-//! Damage is refused. Cutting it off would take back what this node has acknowledged, and Raft would
-//! count it as if it had it.
+//! Corruption is an error. Truncating the log there would drop records that this node has acknowledged, while Raft
+//! would still count the node as having them.
 //!
-//! Then the disk is brought to what was read, because what was read may be ahead of it: a process that
-//! died leaves writes in the system's cache, and after a failed sync the system may hold what it will
-//! never write again. So the names are synced first, and the last segment is written once more as it was
-//! read, or only the mark that it ends with: what is before a mark was durable when that was written, but the
-//! mark itself may be what the disk has not. What follows its last record becomes zeros, so that no record
-//! from beyond the cut can be taken for a continuation later. One sync seals it; last comes a mark, so
-//! that the next opening need not wonder. Each step may be interrupted by a crash and is then simply
-//! repeated: until the mark nobody has been told anything.
+//! Recovery then makes what it read durable, because reads may be ahead of the disk: a process that died leaves writes
+//! in the OS page cache, and after a failed sync the cache may hold data that the OS will never write. The steps are:
+//!
+//! 1. Sync the directory.
+//! 2. Rewrite the last segment as it was read. If it ends with a mark followed only by zeros, rewrite only the mark:
+//!    the records before a mark were durable when it was written, but the mark itself may not be on the disk.
+//! 3. Zero everything after the last record, so that no record beyond the truncation point can later be mistaken for a
+//!    continuation of the log.
+//! 4. Sync the segment once.
+//! 5. Write a mark, so that the next recovery has proof that all of this is durable.
+//!
+//! A crash may interrupt any step, which is then simply repeated: nothing is acknowledged before the mark.
 
 use std::sync::{Arc, Mutex};
 
@@ -36,23 +41,23 @@ use super::{
     SEGMENT_HEADER_BYTES, Shared,
 };
 use crate::storage::disk::Disk;
-use crate::storage::error::LastDamage;
+use crate::storage::error::LastCorruption;
 
-/// Of the first segment of a log; a file name of zeros is nobody's.
+/// Sequence number of the first segment of a log. No segment has the number 0.
 const FIRST_SEQUENCE: u32 = 1;
 
-/// What was found on opening.
+/// The result of recovery.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Recovery {
     /// Entries in the log.
     pub entries: u64,
     /// Segments read.
     pub segments: usize,
-    /// What was cut off, if the last flush was interrupted.
+    /// The truncation point, if the last flush was interrupted.
     pub torn: Option<TornTail>,
 }
 
-/// Where a log was cut. Nothing after this place was ever acknowledged.
+/// The position at which a torn log was truncated. Nothing after it was ever acknowledged.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TornTail {
     pub segment: String,
@@ -63,8 +68,8 @@ pub(super) fn open(
     disk: Arc<dyn Disk>,
     options: LogOptions,
 ) -> Result<(Log, LogWriter, Recovery), LogError> {
-    options.check()?;
-    // Names seen now must not be gone after the next power cut, when records rely on them.
+    options.validate()?;
+    // Records will depend on the directory entries seen now, so these must survive the next power cut.
     disk.sync_dir().map_err(|error| LogError::io("sync", disk.locate(""), 0, error))?;
     let names = disk.list().map_err(|error| LogError::io("list", disk.locate(""), 0, error))?;
     let (mut sequences, spare_names) = find_files(names);
@@ -88,22 +93,23 @@ pub(super) fn open(
     spares.recycle(&leftover.collect::<Result<Vec<_>, LogError>>()?)?;
     let (log, mut writer) = parts.assemble(options, spares);
     match writer.maintain() {
-        // What is there is intact; that there is no room for more shows when more comes.
+        // A full disk is not fatal here: the existing log is intact, and later writes will report the lack of space.
         Err(error) if !error.is_disk_full() => Err(error),
         _ => Ok((log, writer, recovery)),
     }
 }
 
-/// Parts the sequence numbers, which are in order, before the last gap.
+/// Splits the sorted sequence numbers at the last gap, into leftover segments and the current chain of consecutive
+/// segments.
 ///
-/// A crash can undo the removal of some segments and not of others; those before a gap are such. If
-/// they are not, entries are missing, and [`Replay::judge`] finds that.
+/// A crash can undo the removal of some segments but not of others, which leaves segments before a gap. If the gap has
+/// another cause, entries are missing, and [`Replay::verify`] detects that.
 pub(super) fn newest_chain(sequences: &[u32]) -> (&[u32], &[u32]) {
     let chain = sequences.chunk_by(|a, b| a + 1 == *b).next_back().unwrap_or_default();
     sequences.split_at(sequences.len() - chain.len())
 }
 
-/// Makes the first segment of a new log.
+/// Creates the first segment of a new log.
 fn create(spares: &mut Spares, nonce: u64) -> Result<(), LogError> {
     let header = SegmentHeader {
         sequence: FIRST_SEQUENCE,
@@ -111,93 +117,98 @@ fn create(spares: &mut Spares, nonce: u64) -> Result<(), LogError> {
         first_lsn: Lsn(1),
         state: Default::default(),
     };
-    let spare = spares.of_length(SEGMENT_HEADER_BYTES as u64, 0)?;
-    spares.take(spare, &header)?;
-    spares.sync_names()
+    let spare = spares.acquire(SEGMENT_HEADER_BYTES as u64, 0)?;
+    spares.activate(spare, &header)?;
+    spares.sync_dir()
 }
 
-/// The log as far as it was read.
+/// The state of the log as far as it has been replayed.
 #[derive(Default)]
 pub(super) struct Replay {
     pub view: View,
-    /// Number of the last record read.
-    pub last: Lsn,
-    /// Entries below this index, unless they are purged, stand in segments that are gone.
+    /// LSN of the last record read.
+    pub last_lsn: Lsn,
+    /// The index that follows the last entry written before the oldest segment. Entries below it were in segments that
+    /// no longer exist, so they must have been purged or truncated.
     pub missing_below: Option<u64>,
-    pub segments: Vec<ReadSegment>,
+    pub segments: Vec<LoadedSegment>,
 }
 
 /// A segment whose valid records were applied.
-pub(super) struct ReadSegment {
+pub(super) struct LoadedSegment {
     pub segment: Arc<Segment>,
     nonce: u64,
     content: Bytes,
-    /// Behind its last valid record.
+    /// Offset just past the last valid record.
     pub end: usize,
     max_index: Option<u64>,
-    /// Whether it ends with the proof that all of it is durable.
-    marked: bool,
+    /// Whether the segment ends with a mark, which proves that all earlier records are durable, or has no records.
+    is_marked: bool,
 }
 
 impl Replay {
     fn read_segment(&mut self, disk: &dyn Disk, sequence: u32) -> Result<(), LogError> {
-        let (read, header) = load(disk, sequence)?;
-        self.enter(&read.segment, &header)?;
-        self.read_records(read)
+        let (loaded, header) = load(disk, sequence)?;
+        self.begin_segment(&loaded.segment, &header)?;
+        self.read_records(loaded)
     }
 
-    /// Applies the records of a segment that was entered.
-    pub fn read_records(&mut self, mut read: ReadSegment) -> Result<(), LogError> {
-        while let Some((header, record)) = read.next(self.last) {
-            self.apply(&mut read, header, &record)?;
+    /// Applies the records of a segment. Must follow `begin_segment` for that segment.
+    pub fn read_records(&mut self, mut loaded: LoadedSegment) -> Result<(), LogError> {
+        while let Some((header, record)) = loaded.next_record(self.last_lsn) {
+            self.apply(&mut loaded, header, &record)?;
         }
-        // Only the end of the last segment is looked at again.
-        if let Some(before) = self.segments.last_mut() {
-            before.content = Bytes::new();
+        // Only the contents of the last segment are needed again.
+        if let Some(previous) = self.segments.last_mut() {
+            previous.content = Bytes::new();
         }
-        self.segments.push(read);
+        self.segments.push(loaded);
         Ok(())
     }
 
-    /// Checks that a segment continues those before it, or begins with the first one.
-    pub fn enter(&mut self, segment: &Segment, header: &SegmentHeader) -> Result<(), LogError> {
-        let Some(before) = self.segments.last() else {
+    /// Checks that a segment continues the previous ones. The first segment initializes the replay instead.
+    pub fn begin_segment(
+        &mut self,
+        segment: &Segment,
+        header: &SegmentHeader,
+    ) -> Result<(), LogError> {
+        let Some(previous) = self.segments.last() else {
             self.view = View::starting_at(header.state.clone());
-            self.last = Lsn(header.first_lsn.0 - 1);
+            self.last_lsn = Lsn(header.first_lsn.0 - 1);
             self.missing_below = header.state.next_index();
             return Ok(());
         };
-        if header.nonce != before.nonce {
-            return Err(segment.corrupt(0, None, "the segment is of another log"));
+        if header.nonce != previous.nonce {
+            return Err(segment.corrupt(0, None, "the segment belongs to another log"));
         }
-        if header.first_lsn != self.last.next() {
-            let problem = "a record that was acknowledged is not there";
-            return Err(before.segment.corrupt(before.end as u64, None, problem));
+        if header.first_lsn != self.last_lsn.next() {
+            let problem = "an acknowledged record is missing";
+            return Err(previous.segment.corrupt(previous.end as u64, None, problem));
         }
         if header.state != *self.view.state() {
-            return Err(segment.corrupt(0, None, "the header contradicts the segments before"));
+            return Err(segment.corrupt(0, None, "the header contradicts the previous segments"));
         }
         Ok(())
     }
 
     fn apply(
         &mut self,
-        read: &mut ReadSegment,
+        loaded: &mut LoadedSegment,
         header: Header,
         record: &Record,
     ) -> Result<(), LogError> {
         if let Err(problem) = self.check(record) {
-            return Err(read.segment.corrupt(read.end as u64, None, problem));
+            return Err(loaded.segment.corrupt(loaded.end as u64, None, problem));
         }
         match record {
             Record::Entry(id) => {
-                let place = EntryLocation::Written {
-                    sequence: read.segment.sequence,
-                    offset: read.end as u32,
+                let location = EntryLocation::Written {
+                    sequence: loaded.segment.sequence,
+                    offset: loaded.end as u32,
                     payload_bytes: header.payload_bytes as u32,
                 };
-                self.view.push(*id, place);
-                read.max_index = read.max_index.max(Some(id.index));
+                self.view.push(*id, location);
+                loaded.max_index = loaded.max_index.max(Some(id.index));
             }
             Record::Truncate(last) => {
                 self.missing_below = self.missing_below.map(|below| below.min(last.index + 1));
@@ -209,64 +220,70 @@ impl Replay {
             }
             Record::Vote(_) | Record::Purge(_) | Record::Mark => self.view.apply(record),
         }
-        read.marked = *record == Record::Mark && header.synced == self.last;
-        self.last = header.lsn;
-        read.end += header.len_bytes();
+        loaded.is_marked = *record == Record::Mark && header.synced == self.last_lsn;
+        self.last_lsn = header.lsn;
+        loaded.end += header.len_bytes();
         Ok(())
     }
 
-    /// Whether the log could have written this record in its present state.
+    /// Checks that the log could have written this record in its current state.
     fn check(&self, record: &Record) -> Result<(), &'static str> {
         let LogState { purged, last, .. } = self.view.state();
-        let holds = match record {
+        let is_valid = match record {
             Record::Entry(id) => last.is_none_or(|last| id.index == last.index + 1),
-            Record::Truncate(kept) => {
-                purged.is_none_or(|purged| purged.index <= kept.index)
-                    && last.is_some_and(|last| kept.index < last.index)
+            Record::Truncate(last_kept) => {
+                purged.is_none_or(|purged| purged.index <= last_kept.index)
+                    && last.is_some_and(|last| last_kept.index < last.index)
             }
             Record::Clear => purged.is_none(),
             Record::Purge(upto) => purged.is_none_or(|purged| purged.index < upto.index),
             Record::Vote(vote) => vote.len() <= MAX_VOTE_BYTES,
             Record::Mark => true,
         };
-        if holds { Ok(()) } else { Err("a valid record does not continue the log") }
+        if is_valid {
+            Ok(())
+        } else {
+            Err("a record has a valid checksum but does not continue the log")
+        }
     }
 
-    /// Decides about the tail, which may be torn, and about what may be missing before the first
-    /// segment.
-    pub fn judge(&self) -> Result<Option<TornTail>, LogError> {
+    /// Checks that no entries are missing before the first segment, and returns the torn tail, if any.
+    pub fn verify(&self) -> Result<Option<TornTail>, LogError> {
         let first = &self.segments.first().expect("a log has a segment").segment;
         let purged = self.view.state().purged;
         if let Some(below) = self.missing_below
             && purged.is_none_or(|purged| purged.index + 1 < below)
         {
             let index = purged.map(|purged| purged.index + 1);
-            return Err(first.corrupt(0, index, "segments before this one are missing"));
+            return Err(first.corrupt(0, index, "earlier segments are missing"));
         }
-        self.segments.last().expect("a log has a segment").judge_tail(self.last)
+        self.segments.last().expect("a log has a segment").classify_tail(self.last_lsn)
     }
 
-    /// Decides about the tail, repairs it, and hands out the log.
+    /// Checks and repairs the tail, and returns the recovered log.
     fn finish(self) -> Result<(LogParts, Recovery), LogError> {
-        let torn = self.judge()?;
+        let torn = self.verify()?;
         self.segments.last().expect("a log has a segment").repair()?;
         let recovery =
             Recovery { entries: self.view.entries(), segments: self.segments.len(), torn };
-        Ok((LogParts { view: self.view, last: self.last, segments: self.segments }, recovery))
+        Ok((
+            LogParts { view: self.view, last_lsn: self.last_lsn, segments: self.segments },
+            recovery,
+        ))
     }
 }
 
-impl ReadSegment {
-    /// The record behind the last one, if it is valid and numbered after `last`.
-    pub fn next(&self, last: Lsn) -> Option<(Header, Record)> {
+impl LoadedSegment {
+    /// Returns the record at `end`, if it is valid and its LSN directly follows `last_lsn`.
+    pub fn next_record(&self, last_lsn: Lsn) -> Option<(Header, Record)> {
         let (header, record, _) = decode(&self.segment.seed, 0, &self.content, self.end)?;
-        (header.lsn == last.next()).then_some((header, record))
+        (header.lsn == last_lsn.next()).then_some((header, record))
     }
 
-    /// Says whether a flush was interrupted behind the last valid record, or refuses because what
-    /// stood there was acknowledged.
-    pub fn judge_tail(&self, last: Lsn) -> Result<Option<TornTail>, LogError> {
-        let lost = last.next();
+    /// Returns the torn tail if a flush was interrupted after the last valid record. Fails if the unreadable record
+    /// there had been acknowledged.
+    pub fn classify_tail(&self, last_lsn: Lsn) -> Result<Option<TornTail>, LogError> {
+        let unreadable = last_lsn.next();
         let mut torn = false;
         let mut at = self.end;
         while at < self.content.len() {
@@ -275,8 +292,8 @@ impl ReadSegment {
                 at += ALIGNMENT;
                 continue;
             };
-            if header.synced >= lost {
-                let problem = "a record that was acknowledged is damaged";
+            if header.synced >= unreadable {
+                let problem = "an acknowledged record is corrupt";
                 return Err(self.segment.corrupt(self.end as u64, None, problem));
             }
             torn = true;
@@ -286,15 +303,16 @@ impl ReadSegment {
         Ok(torn.then(tail))
     }
 
-    /// Makes the segment durable as it was read, with nothing but zeros behind its last record.
+    /// Makes the segment durable as it was read, with only zeros after its last record.
     fn repair(&self) -> Result<(), LogError> {
         let (records, rest) =
             self.content[SEGMENT_HEADER_BYTES..].split_at(self.end - SEGMENT_HEADER_BYTES);
-        let is_whole = self.marked && rest.iter().all(|&byte| byte == 0);
-        // Of a segment that begins with nothing its header is the proof.
-        let skipped = if is_whole { records.len().saturating_sub(HEADER_BYTES) } else { 0 };
+        let is_clean = self.is_marked && rest.iter().all(|&byte| byte == 0);
+        // A segment without records has no mark to rewrite. Its header already proves that all earlier records are
+        // durable.
+        let skipped = if is_clean { records.len().saturating_sub(HEADER_BYTES) } else { 0 };
         let mut bytes = records[skipped..].to_vec();
-        if !is_whole {
+        if !is_clean {
             bytes.resize(bytes.len() + rest.len(), 0);
         }
         let (file, offset) = (&self.segment.file, (SEGMENT_HEADER_BYTES + skipped) as u64);
@@ -304,11 +322,11 @@ impl ReadSegment {
     }
 }
 
-/// Reads a whole segment; its header is valid, its records are not looked at yet.
+/// Reads a whole segment and validates its header, but not yet its records.
 pub(super) fn load(
     disk: &dyn Disk,
     sequence: u32,
-) -> Result<(ReadSegment, SegmentHeader), LogError> {
+) -> Result<(LoadedSegment, SegmentHeader), LogError> {
     let (file, location) = Segment::open_file(disk, sequence)?;
     let io = |error| LogError::io("read", location.clone(), 0, error);
     let mut content = vec![0; file.len().map_err(io)? as usize];
@@ -321,62 +339,63 @@ pub(super) fn load(
     }
     let header = SegmentHeader::decode(&content).map_err(corrupt)?;
     if header.sequence != sequence {
-        return Err(corrupt("the header is that of another segment"));
+        return Err(corrupt("the header belongs to another segment"));
     }
     let segment = Segment::new(file, location, content.len() as u64, &header);
-    let read = ReadSegment {
+    let loaded = LoadedSegment {
         segment: Arc::new(segment),
         nonce: header.nonce,
         content: content.into(),
         end: SEGMENT_HEADER_BYTES,
         max_index: None,
-        marked: true,
+        is_marked: true,
     };
-    Ok((read, header))
+    Ok((loaded, header))
 }
 
 /// A log that was read, verified and repaired.
 struct LogParts {
     view: View,
-    last: Lsn,
-    segments: Vec<ReadSegment>,
+    last_lsn: Lsn,
+    segments: Vec<LoadedSegment>,
 }
 
 impl LogParts {
     fn assemble(self, options: LogOptions, spares: Spares) -> (Log, LogWriter) {
         let tail = self.segments.last().expect("a log has a segment");
-        let (active, nonce, marked) = (tail.segment.clone(), tail.nonce, tail.marked);
+        let (active, nonce, is_marked) = (tail.segment.clone(), tail.nonce, tail.is_marked);
         let (position, active_max_index) = (tail.end as u64, tail.max_index);
-        let sealed = self.segments[..self.segments.len() - 1].iter();
-        let sealed = sealed.map(|read| read.max_index).collect();
-        let written = self.view.state().clone();
+        let full_segment_max_indexes = self.segments[..self.segments.len() - 1].iter();
+        let full_segment_max_indexes =
+            full_segment_max_indexes.map(|loaded| loaded.max_index).collect();
+        let written_state = self.view.state().clone();
         let inner = Inner {
             view: self.view,
             staged: Vec::new(),
-            unused: Vec::new(),
+            spare_buffer: Vec::new(),
             staged_bytes: 0,
             appended_bytes: 0,
-            last: self.last,
-            durable: self.last,
-            segments: self.segments.into_iter().map(|read| read.segment).collect(),
+            last_lsn: self.last_lsn,
+            durable_lsn: self.last_lsn,
+            segments: self.segments.into_iter().map(|loaded| loaded.segment).collect(),
             failure: None,
         };
-        let (inner, damage) = (Mutex::new(inner), LastDamage::default());
-        let shared = Arc::new(Shared { options, inner, damage });
+        let (inner, last_corruption) = (Mutex::new(inner), LastCorruption::default());
+        let shared = Arc::new(Shared { options, inner, last_corruption });
         let writer = LogWriter {
             shared: shared.clone(),
             nonce,
             spares,
-            sealed,
+            full_segment_max_indexes,
             active,
             active_max_index,
             position,
-            written,
-            marked,
+            written_state,
+            is_marked,
             pending: Pending::default(),
             flushed_bytes: 0,
-            usual_bytes: 0,
-            placed: Vec::new(),
+            average_flush_bytes: 0,
+            run_entries: Vec::new(),
         };
         (Log { shared }, writer)
     }

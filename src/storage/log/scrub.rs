@@ -1,8 +1,8 @@
-//! The scrub of the log: records that nobody reads are read and verified, a piece at a time.
+//! The log scrub: incrementally reads and verifies records that would otherwise not be read.
 //!
-//! Only segments that are full: of each the header is checked, and every record up to the one that the next
-//! segment's header begins with. The last segment is being written, and every start reads it. A segment may be recycled
-//! meanwhile; what is wrong with it then is no damage.
+//! Only full segments are scrubbed: the header, and every record before the first LSN of the next segment. The last
+//! segment is still being written, and every startup reads it. A segment may be recycled during the scrub; errors in it
+//! are then not corruption.
 
 use std::sync::Arc;
 
@@ -12,129 +12,142 @@ use super::record::{HEADER_BYTES, decode, decode_header};
 use super::segment::{SEGMENT_HEADER_BYTES, Segment, SegmentHeader};
 use super::{Log, LogError, Lsn};
 
-/// What is read at once; more only for a record that is longer.
-const PIECE_BYTES: u64 = 256 << 10;
+/// Size of one read. Only a longer record causes a larger read.
+const CHUNK_BYTES: u64 = 256 << 10;
 
-/// Where a pass is; anywhere before the first segment when it begins.
+/// The position of a scrub pass. A new pass starts at or before the first segment.
 #[derive(Debug, Default)]
 pub struct LogScrub {
     /// Segments before this one are verified.
     sequence: u32,
-    inside: Option<Inside>,
+    cursor: Option<SegmentCursor>,
 }
 
-/// A segment under way.
+/// The position within the segment being scrubbed.
 #[derive(Debug)]
-struct Inside {
+struct SegmentCursor {
     offset: u64,
-    next: Lsn,
-    /// The number of the next segment's first record.
-    end: Lsn,
+    next_lsn: Lsn,
+    /// LSN of the next segment's first record.
+    end_lsn: Lsn,
 }
 
-/// What a step did.
+/// The result of one step.
 #[derive(Debug, Default)]
-pub struct LogScrubbed {
+pub struct LogScrubReport {
     pub read_bytes: u64,
+    /// The corruption and read errors that were found.
     pub damages: Vec<LogError>,
-    /// Whether all full segments were read; the next step begins a pass.
+    /// Whether all full segments have been read. The next step then starts a new pass.
     pub is_pass_done: bool,
 }
+#[doc(hidden)]
+pub use self::LogScrubReport as LogScrubbed;
 
 impl LogScrub {
-    /// Verifies records until about `most_bytes` were read.
-    pub fn step(&mut self, log: &Log, most_bytes: u64) -> LogScrubbed {
-        let mut done = LogScrubbed::default();
-        while done.read_bytes < most_bytes {
+    /// Verifies records until about `budget_bytes` were read.
+    pub fn step(&mut self, log: &Log, budget_bytes: u64) -> LogScrubReport {
+        let mut report = LogScrubReport::default();
+        while report.read_bytes < budget_bytes {
             let Some([segment, following]) = log.full_segment(self.sequence) else {
                 *self = LogScrub::default();
-                done.is_pass_done = true;
-                return done;
+                report.is_pass_done = true;
+                return report;
             };
             if segment.sequence != self.sequence {
-                *self = LogScrub { sequence: segment.sequence, inside: None };
+                *self = LogScrub { sequence: segment.sequence, cursor: None };
             }
-            let is_over = match self.read(&segment, &following, &mut done.read_bytes) {
-                Ok(is_over) => is_over,
+            let is_finished = match self.verify_chunk(&segment, &following, &mut report.read_bytes)
+            {
+                Ok(is_finished) => is_finished,
                 Err(error) => {
-                    // Recycled while it was read: nobody has it any more.
-                    let is_there = log.full_segment(segment.sequence);
-                    if is_there.is_some_and(|[it, _]| it.sequence == segment.sequence) {
-                        log.note(&error);
-                        done.damages.push(error);
+                    // Ignore the error if the segment was recycled during the read.
+                    let current = log.full_segment(segment.sequence);
+                    if current.is_some_and(|[first, _]| first.sequence == segment.sequence) {
+                        log.record_corruption(&error);
+                        report.damages.push(error);
                     }
                     true
                 }
             };
-            if is_over {
-                *self = LogScrub { sequence: self.sequence + 1, inside: None };
+            if is_finished {
+                *self = LogScrub { sequence: self.sequence + 1, cursor: None };
             }
         }
-        done
+        report
     }
 
-    /// Verifies a piece of a segment; says whether it was the last.
-    fn read(
+    /// Verifies one chunk of a segment. Returns whether it was the last.
+    fn verify_chunk(
         &mut self,
         segment: &Segment,
         following: &Segment,
         read_bytes: &mut u64,
     ) -> Result<bool, LogError> {
-        let inside = match &mut self.inside {
-            Some(inside) => inside,
+        let cursor = match &mut self.cursor {
+            Some(cursor) => cursor,
             None => {
-                let (own, next) = (header(segment, read_bytes)?, header(following, read_bytes)?);
+                let (own, next) =
+                    (read_header(segment, read_bytes)?, read_header(following, read_bytes)?);
                 let offset = SEGMENT_HEADER_BYTES as u64;
-                self.inside.insert(Inside { offset, next: own.first_lsn, end: next.first_lsn })
+                self.cursor.insert(SegmentCursor {
+                    offset,
+                    next_lsn: own.first_lsn,
+                    end_lsn: next.first_lsn,
+                })
             }
         };
-        let room_bytes = segment.len_bytes - inside.offset;
-        let mut len_bytes = room_bytes.min(PIECE_BYTES);
+        let remaining_bytes = segment.len_bytes - cursor.offset;
+        let mut len_bytes = remaining_bytes.min(CHUNK_BYTES);
         loop {
-            let bytes = load(segment, inside.offset, len_bytes, read_bytes)?;
-            let used_bytes = inside.take(segment, &bytes);
-            if inside.next == inside.end {
+            let bytes = load(segment, cursor.offset, len_bytes, read_bytes)?;
+            let used_bytes = cursor.advance(segment, &bytes);
+            if cursor.next_lsn == cursor.end_lsn {
                 return Ok(true);
             }
             if used_bytes > 0 {
                 return Ok(false);
             }
-            // Not one record: it is longer than what was read, or damaged.
-            let header = decode_header(&segment.seed, inside.offset, &bytes);
-            let wanted = header.filter(|header| header.lsn == inside.next);
-            match wanted.map(|header| header.len_bytes() as u64) {
-                Some(wanted) if wanted > len_bytes && wanted <= room_bytes => len_bytes = wanted,
+            // Not even one record was decoded: it is longer than the chunk, or corrupt.
+            let header = decode_header(&segment.seed, cursor.offset, &bytes);
+            let expected = header.filter(|header| header.lsn == cursor.next_lsn);
+            match expected.map(|header| header.len_bytes() as u64) {
+                Some(record_bytes)
+                    if record_bytes > len_bytes && record_bytes <= remaining_bytes =>
+                {
+                    len_bytes = record_bytes
+                }
                 _ => {
-                    let problem = "a record that was acknowledged is damaged";
-                    return Err(segment.corrupt(inside.offset, None, problem));
+                    let problem = "an acknowledged record is corrupt";
+                    return Err(segment.corrupt(cursor.offset, None, problem));
                 }
             }
         }
     }
 }
 
-impl Inside {
-    /// Passes over the valid records that `bytes` begin with; how many bytes they have.
-    fn take(&mut self, segment: &Segment, bytes: &Bytes) -> usize {
+impl SegmentCursor {
+    /// Advances past the valid records at the start of `bytes`, and returns their total size.
+    fn advance(&mut self, segment: &Segment, bytes: &Bytes) -> usize {
         let mut at = 0;
-        while self.next < self.end
+        while self.next_lsn < self.end_lsn
             && at + HEADER_BYTES <= bytes.len()
             && let Some((header, ..)) = decode(&segment.seed, self.offset, bytes, at)
-            && header.lsn == self.next
+            && header.lsn == self.next_lsn
         {
             at += header.len_bytes();
-            self.next = self.next.next();
+            self.next_lsn = self.next_lsn.next();
         }
         self.offset += at as u64;
         at
     }
 }
 
-fn header(segment: &Segment, read_bytes: &mut u64) -> Result<SegmentHeader, LogError> {
+fn read_header(segment: &Segment, read_bytes: &mut u64) -> Result<SegmentHeader, LogError> {
     let bytes = load(segment, 0, SEGMENT_HEADER_BYTES as u64, read_bytes)?;
     match SegmentHeader::decode(&bytes) {
         Ok(header) if header.sequence == segment.sequence => Ok(header),
-        Ok(_) => Err(segment.corrupt(0, None, "the header is that of another segment")),
+        Ok(_) => Err(segment.corrupt(0, None, "the header belongs to another segment")),
         Err(problem) => Err(segment.corrupt(0, None, problem)),
     }
 }
@@ -154,7 +167,7 @@ fn load(
 }
 
 impl Log {
-    /// The first full segment from this one on, and the one after it.
+    /// Returns the first full segment whose sequence number is at least `from`, and its successor.
     fn full_segment(&self, from: u32) -> Option<[Arc<Segment>; 2]> {
         let inner = self.shared.lock();
         let at = inner.segments.partition_point(|segment| segment.sequence < from);

@@ -1,82 +1,94 @@
-//! Where segments come from and where they go.
+//! Preallocation and recycling of segment files. A *spare* is a file that is ready to become a segment.
 //!
-//! A spare is written with zeros once, so that records overwrite blocks the file already has: the
-//! `fdatasync` of an append then has no file system metadata to write (measured 0.08 ms instead of
-//! 0.16 ms). Purged segments become spares for the same reason. Where flushes are large, the zeros would take longer than
-//! all that they save: such a log gets spares that are only allocated.
+//! A spare is zero-filled once, so that records overwrite blocks that the file already has. The `fdatasync` of an
+//! append then has no file system metadata to write (measured: 0.08 ms instead of 0.16 ms). Purged segments become
+//! spares for the same reason. When flushes are large, zero-filling would cost more than it saves, so spares are only
+//! allocated.
 //!
-//! To write a segment of zeros in one go would hold up the flush behind it for 10 to 30 ms, so it is done in
-//! pieces. Under constant load, a flush of 20 KB and then a piece, measured on 16 MiB segments, three
-//! quarters of them made of zeros while the one before fills: in one go p99.9 2.5 ms and at most 26 ms; pieces of
-//! 1 MiB, p99 1.1 ms; of 256 KiB, p99 0.5 ms and at most 0.8 ms; of 64 KiB no better, and more syncs. Until
-//! it is whole the file has a name of its own, and what a crash leaves of it is removed.
+//! Zero-filling a whole segment at once would delay the next flush by 10 to 30 ms, so it is done in chunks. The
+//! latencies below were measured under constant load with 16 MiB segments. The writer alternated between a 20 KB flush
+//! and one chunk of zeros, and started on each spare when the active segment was a quarter full:
 //!
-//! A spare becomes a segment in this
-//! order: header written, file synced, renamed, directory synced, and only then the first record. The
-//! way back has one step more than it seems to need: the directory is synced before the new spare is
-//! used, or its new content could show up under the old name.
+//! | chunk | latency |
+//! |---|---|
+//! | whole segment | p99.9 2.5 ms, maximum 26 ms |
+//! | 1 MiB | p99 1.1 ms |
+//! | 256 KiB | p99 0.5 ms, maximum 0.8 ms |
+//! | 64 KiB | no better, and more syncs |
 //!
-//! A record that no usual segment holds gets one of its own, as long as it needs, so that nodes which are set to
-//! different lengths take each other's entries. Such a segment is made when it is needed, and goes when it is purged, as
-//! segments do that are of another length since the setting changed. Left out: a reserve for it. On a full disk it waits,
-//! and so does what is behind it.
+//! A spare has a temporary name until it is complete. An incomplete one is removed after a crash.
+//!
+//! A spare becomes a segment in this order: write the header, sync the file, rename it, sync the directory, and only
+//! then write the first record. Recycling needs one step that is not obvious: after a segment is renamed to a spare,
+//! the directory is synced before that spare is used. Otherwise a crash could undo the rename, and the new contents
+//! would appear under the old segment's name.
+//!
+//! A record that is too large for a normal segment gets a dedicated segment of the necessary length, so that nodes
+//! configured with different segment lengths accept each other's entries. Such a segment is created on demand, and is
+//! removed rather than recycled when it is purged. The same goes for segments whose length differs because the setting
+//! changed. Limitation: no space is reserved for a dedicated segment. On a full disk the record waits, and so do all
+//! records after it.
 
 use std::io;
 use std::sync::Arc;
 
 use super::LogError;
 use super::segment::{
-    PART_NAME, SEGMENT_HEADER_BYTES, Segment, SegmentHeader, segment_name, spare_name,
+    PARTIAL_SPARE_NAME, SEGMENT_HEADER_BYTES, Segment, SegmentHeader, segment_name, spare_name,
 };
 use crate::storage::disk::{Disk, DiskFile};
 use crate::storage::error::is_full;
 
-/// Spare files that are kept; more purged segments than that are removed. Under load a purge lets go of a dozen or more at once, and
-/// as many are needed until the next. Each one that is removed has to be made again, and its blocks may have to be discarded by the disk.
+/// Maximum number of spares; further purged segments are removed. Under load a purge frees a dozen or more segments at
+/// once, and as many are needed before the next purge. Each removed file has to be created again, and the disk may have
+/// to discard its blocks.
 const MAX_SPARES: usize = 16;
 
-/// See the module.
-const PIECE_BYTES: usize = 256 * 1024;
+/// Chunk size for zero-filling. The module comment has the measurements.
+const CHUNK_BYTES: usize = 256 * 1024;
 
-/// So many zeros take about as long as they save a flush.
+/// The flush size from which zero-filling no longer pays off: writing this many zeros in advance takes about as long as
+/// it later saves in one flush.
 const LARGE_FLUSH_BYTES: u64 = 32 * 1024;
 
-static ZEROS: [u8; PIECE_BYTES] = [0; PIECE_BYTES];
+static ZEROS: [u8; CHUNK_BYTES] = [0; CHUNK_BYTES];
 
-/// Makes segments out of spares and spares out of segments.
+/// The pool of spares. Turns spares into segments and recycles segments into spares.
 pub(super) struct Spares {
     disk: Arc<dyn Disk>,
     /// Length of new segments.
     segment_bytes: u64,
     names: Vec<String>,
-    part: Option<Part>,
+    partial: Option<PartialSpare>,
 }
 
-/// What can be made a segment.
+/// A file that is ready to become a segment.
 pub(super) struct Spare {
     name: String,
     len_bytes: u64,
 }
 
-/// A spare that is being made.
-struct Part {
+/// A partially filled spare.
+struct PartialSpare {
     file: Arc<dyn DiskFile>,
     filled_bytes: u64,
 }
 
 impl Spares {
-    /// Takes over the spares that are there and have the length of a segment; removes the others.
+    /// Adopts the existing spares that have the length of a segment, and removes the others.
     pub fn adopt(
         disk: Arc<dyn Disk>,
         segment_bytes: u64,
         names: Vec<String>,
     ) -> Result<Spares, LogError> {
-        let mut spares = Spares { disk, segment_bytes, names: Vec::new(), part: None };
+        let mut spares = Spares { disk, segment_bytes, names: Vec::new(), partial: None };
         for name in names {
-            let io = |error| LogError::io("adopt", spares.disk.locate(&name), 0, error);
+            let io = |error| {
+                LogError::io("reuse the spare segment", spares.disk.locate(&name), 0, error)
+            };
             let len_bytes = spares.disk.open(&name).and_then(|file| file.len()).map_err(io)?;
-            let whole = name != PART_NAME && len_bytes == segment_bytes;
-            if whole && spares.names.len() < MAX_SPARES {
+            let is_complete = name != PARTIAL_SPARE_NAME && len_bytes == segment_bytes;
+            if is_complete && spares.names.len() < MAX_SPARES {
                 spares.names.push(name);
             } else {
                 spares.disk.remove(&name).map_err(io)?;
@@ -85,121 +97,126 @@ impl Spares {
         Ok(spares)
     }
 
-    /// How much of a spare is filled at a time: small segments, too, are made in several pieces.
-    pub fn piece_bytes(&self) -> u64 {
-        (self.segment_bytes / 64).clamp(4096, PIECE_BYTES as u64)
+    /// Returns the chunk size for zero-filling. Small segments are also filled in several chunks.
+    pub fn chunk_bytes(&self) -> u64 {
+        (self.segment_bytes / 64).clamp(4096, CHUNK_BYTES as u64)
     }
 
-    /// Brings a spare nearer to being one by at most this much, if there is none; returns whether
-    /// there is one now.
+    /// Zero-fills up to `max_bytes` of a new spare, unless a spare exists. Returns whether one exists now.
     ///
-    /// A failure leaves nothing behind, as far as that can be helped, and may be retried: no record
-    /// is in a spare.
-    pub fn fill(&mut self, most_bytes: u64) -> Result<bool, LogError> {
+    /// A failure removes the partial file if possible. The call may be retried, because a spare holds no records.
+    pub fn fill(&mut self, max_bytes: u64) -> Result<bool, LogError> {
         if !self.names.is_empty() {
             return Ok(true);
         }
-        match self.fill_part(most_bytes) {
+        match self.fill_partial(max_bytes) {
             Ok(None) => Ok(false),
             Ok(Some(name)) => {
-                self.part = None;
+                self.partial = None;
                 self.names.push(name);
                 Ok(true)
             }
-            Err(error) => Err(self.give_up_part(error)),
+            Err(error) => Err(self.discard_partial(error)),
         }
     }
 
-    /// Whether zeros are worth writing for flushes of this size.
-    pub fn are_zeros_worth_it(&self, flush_bytes: usize) -> bool {
-        (flush_bytes as u64) < self.piece_bytes().min(LARGE_FLUSH_BYTES)
+    /// Returns whether zero-filling pays off for flushes of this size.
+    pub fn should_zero_fill(&self, flush_bytes: usize) -> bool {
+        (flush_bytes as u64) < self.chunk_bytes().min(LARGE_FLUSH_BYTES)
     }
 
-    /// A spare for a segment of at least this much, made for flushes of this size if there is none. Failures are as those of
-    /// [`Spares::fill`].
-    pub fn of_length(&mut self, least_bytes: u64, flush_bytes: usize) -> Result<Spare, LogError> {
-        if least_bytes > self.segment_bytes {
-            // With room for a vote and marks beside the record, or it would not fit again after a crash tore it.
-            let beside_bytes = SEGMENT_HEADER_BYTES as u64;
-            return self.allocate(least_bytes.next_multiple_of(beside_bytes) + beside_bytes);
+    /// Returns a spare of at least `min_bytes`. If there is none, creates one that suits flushes of `flush_bytes`.
+    /// Fails like [`Spares::fill`].
+    pub fn acquire(&mut self, min_bytes: u64, flush_bytes: usize) -> Result<Spare, LogError> {
+        if min_bytes > self.segment_bytes {
+            // Leave space for a vote and marks as well. If a crash tears the oversized record, those are written to
+            // its segment before the record is appended again, and the record must then still fit.
+            let margin_bytes = SEGMENT_HEADER_BYTES as u64;
+            return self.allocate(min_bytes.next_multiple_of(margin_bytes) + margin_bytes);
         }
-        if self.names.is_empty() && !self.are_zeros_worth_it(flush_bytes) {
+        if self.names.is_empty() && !self.should_zero_fill(flush_bytes) {
             return self.allocate(self.segment_bytes);
         }
         self.fill(u64::MAX)?;
-        let name = self.names.pop().expect("it was filled");
+        let name = self.names.pop().expect("a spare was just filled");
         Ok(Spare { name, len_bytes: self.segment_bytes })
     }
 
-    /// A spare to which no more zeros are written. It reads as zeros, and so does a part that is there.
+    /// Allocates a spare without further zero-filling. It reads as zeros, even if it reuses a partially filled file.
     fn allocate(&mut self, len_bytes: u64) -> Result<Spare, LogError> {
-        self.part = None;
-        let make = || {
-            let file = self.disk.open(PART_NAME)?;
+        self.partial = None;
+        let create = || {
+            let file = self.disk.open(PARTIAL_SPARE_NAME)?;
             file.allocate(len_bytes)?;
             file.sync_data()
         };
-        match make() {
-            Ok(()) => Ok(Spare { name: PART_NAME.to_owned(), len_bytes }),
-            Err(error) => Err(self.give_up_part(error)),
+        match create() {
+            Ok(()) => Ok(Spare { name: PARTIAL_SPARE_NAME.to_owned(), len_bytes }),
+            Err(error) => Err(self.discard_partial(error)),
         }
     }
 
-    fn give_up_part(&mut self, error: io::Error) -> LogError {
-        self.part = None;
-        // The space matters more than a second error about the same disk.
-        let _ = self.disk.remove(PART_NAME);
-        LogError::io("make room for a log segment in", self.disk.locate(PART_NAME), 0, error)
+    fn discard_partial(&mut self, error: io::Error) -> LogError {
+        self.partial = None;
+        // Best effort: freeing the space matters more than a second error about the same disk.
+        let _ = self.disk.remove(PARTIAL_SPARE_NAME);
+        LogError::io(
+            "allocate space for a log segment in",
+            self.disk.locate(PARTIAL_SPARE_NAME),
+            0,
+            error,
+        )
     }
 
-    /// The name of the new spare if this was the last piece.
-    fn fill_part(&mut self, most_bytes: u64) -> io::Result<Option<String>> {
-        let part = match &mut self.part {
-            Some(part) => part,
+    /// Zero-fills the next chunk. Returns the name of the new spare if that chunk was the last.
+    fn fill_partial(&mut self, max_bytes: u64) -> io::Result<Option<String>> {
+        let partial = match &mut self.partial {
+            Some(partial) => partial,
             None => {
-                let file = self.disk.open(PART_NAME)?;
-                // All of it at once: it lies in one place, and a full disk shows before the first piece.
+                let file = self.disk.open(PARTIAL_SPARE_NAME)?;
+                // Allocate the whole file at once, so that it is contiguous and a full disk is detected before the
+                // first chunk.
                 file.allocate(self.segment_bytes)?;
-                self.part.insert(Part { file, filled_bytes: 0 })
+                self.partial.insert(PartialSpare { file, filled_bytes: 0 })
             }
         };
-        let end = self.segment_bytes.min(part.filled_bytes.saturating_add(most_bytes));
-        while part.filled_bytes < end {
-            let piece = (end - part.filled_bytes).min(ZEROS.len() as u64) as usize;
-            part.file.write_at(part.filled_bytes, &ZEROS[..piece])?;
-            part.filled_bytes += piece as u64;
+        let end = self.segment_bytes.min(partial.filled_bytes.saturating_add(max_bytes));
+        while partial.filled_bytes < end {
+            let chunk = (end - partial.filled_bytes).min(ZEROS.len() as u64) as usize;
+            partial.file.write_at(partial.filled_bytes, &ZEROS[..chunk])?;
+            partial.filled_bytes += chunk as u64;
         }
-        part.file.sync_data()?;
+        partial.file.sync_data()?;
         if end < self.segment_bytes {
             return Ok(None);
         }
-        let name = self.free_name();
-        self.disk.rename(PART_NAME, &name)?;
+        let name = self.unused_name();
+        self.disk.rename(PARTIAL_SPARE_NAME, &name)?;
         Ok(Some(name))
     }
 
-    /// A name that no spare has.
-    fn free_name(&self) -> String {
+    /// Returns an unused name for a spare.
+    fn unused_name(&self) -> String {
         let mut names = (0..).map(spare_name);
-        names.find(|name| !self.names.contains(name)).expect("spares are few")
+        names.find(|name| !self.names.contains(name)).expect("the number of spares is bounded")
     }
 
-    /// Makes a spare the segment of this header. When the names are synced as well, records may be written. Where the disk
-    /// is full nothing has become a segment, and the spare is given up.
-    pub fn take(&self, spare: Spare, header: &SegmentHeader) -> Result<Segment, LogError> {
+    /// Turns a spare into the segment with this header. Records may be written only after `sync_dir`. If the disk is
+    /// full, no segment is created and the spare is discarded.
+    pub fn activate(&self, spare: Spare, header: &SegmentHeader) -> Result<Segment, LogError> {
         let name = segment_name(header.sequence);
         let location = self.disk.locate(&name);
-        let make = || -> io::Result<Arc<dyn DiskFile>> {
+        let create = || -> io::Result<Arc<dyn DiskFile>> {
             let file = self.disk.open(&spare.name)?;
             file.write_at(0, &header.encode())?;
             file.sync_data()?;
             self.disk.rename(&spare.name, &name)?;
             Ok(file)
         };
-        match make() {
+        match create() {
             Ok(file) => Ok(Segment::new(file, location, spare.len_bytes, header)),
             Err(error) => {
-                let error = LogError::io("begin log segment", location, 0, error);
+                let error = LogError::io("create log segment", location, 0, error);
                 if error.is_disk_full() {
                     let _ = self.disk.remove(&spare.name);
                 }
@@ -208,24 +225,26 @@ impl Spares {
         }
     }
 
-    /// Makes the names of segments durable.
-    pub fn sync_names(&self) -> Result<(), LogError> {
+    /// Syncs the directory, which makes the names of segments durable.
+    pub fn sync_dir(&self) -> Result<(), LogError> {
         let synced = self.disk.sync_dir();
-        synced.map_err(|error| LogError::io("sync the names in", self.disk.locate(""), 0, error))
+        synced.map_err(|error| LogError::io("sync the directory", self.disk.locate(""), 0, error))
     }
 
-    /// Removes all spares but so many, and what was to become another, as far as the disk has room even to forget them.
-    pub fn shed(&mut self, kept: usize) -> Result<(), LogError> {
-        if !self.names.is_empty() && self.part.take().is_some() {
-            self.remove(PART_NAME)?;
+    /// Removes all but `max_spares` spares, and a partially filled one if a complete spare exists. Stops early if the disk is
+    /// too full even for a removal.
+    pub fn trim(&mut self, max_spares: usize) -> Result<(), LogError> {
+        if !self.names.is_empty() && self.partial.take().is_some() {
+            self.remove(PARTIAL_SPARE_NAME)?;
         }
-        while self.names.len() > kept && self.remove(&self.names[self.names.len() - 1])? {
+        while self.names.len() > max_spares && self.remove(&self.names[self.names.len() - 1])? {
             self.names.pop();
         }
         Ok(())
     }
 
-    /// Removes a file; says whether there was room for that, which a file system that copies on write may not have.
+    /// Removes a file. Returns `false` if the disk is too full for that, which can happen on a copy-on-write file
+    /// system.
     fn remove(&self, name: &str) -> Result<bool, LogError> {
         match self.disk.remove(name) {
             Ok(()) => Ok(true),
@@ -234,28 +253,29 @@ impl Spares {
         }
     }
 
-    /// Takes back segments that nobody needs, by sequence and length, oldest first, and says how many: those for which a full
-    /// disk has no room are left for the next time. The names of the others are durably gone when it returns, so that
-    /// what is written into a spare next cannot show up under the name of an old segment.
+    /// Recycles or removes unneeded segments, given as sequence number and length, oldest first. Returns how many were
+    /// processed; if the disk is full, the rest are left for the next call. The directory is synced before returning,
+    /// so that a crash cannot bring back an old segment's name for a spare that has since been overwritten.
     pub fn recycle(&mut self, segments: &[(u32, u64)]) -> Result<usize, LogError> {
         let mut count = 0;
         for &(sequence, len_bytes) in segments {
             let name = segment_name(sequence);
             let is_spare = self.names.len() < MAX_SPARES && len_bytes == self.segment_bytes;
-            if !(is_spare && self.keep(&name)? || self.remove(&name)?) {
+            if !(is_spare && self.rename_to_spare(&name)? || self.remove(&name)?) {
                 break;
             }
             count += 1;
         }
         if count > 0 {
-            self.sync_names()?;
+            self.sync_dir()?;
         }
         Ok(count)
     }
 
-    /// Makes a segment a spare. Where a full disk has no room for another name, it may yet have it for one less.
-    fn keep(&mut self, segment: &str) -> Result<bool, LogError> {
-        let spare = self.free_name();
+    /// Renames a segment to a spare. Returns `false` if the disk is too full for the rename; a removal may still
+    /// succeed then.
+    fn rename_to_spare(&mut self, segment: &str) -> Result<bool, LogError> {
+        let spare = self.unused_name();
         match self.disk.rename(segment, &spare) {
             Ok(()) => self.names.push(spare),
             Err(error) if is_full(&error) => return Ok(false),

@@ -1,11 +1,11 @@
-//! What the log amounts to, without its entries.
+//! The state of the log, apart from its entries.
 
 use bytes::Bytes;
 
 use super::record::Record;
 use crate::types::LogId;
 
-/// Where the log begins and ends, and the vote.
+/// The bounds of the log, and the vote.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LogState {
     /// The last entry that was purged.
@@ -17,20 +17,25 @@ pub struct LogState {
 }
 
 impl LogState {
-    /// The index of the next entry; `None` when any may come: nothing was ever purged, and there is
-    /// no entry.
+    /// Returns the index of the next entry, or `None` if any index is allowed because the log is empty and was never
+    /// purged.
     pub fn next_index(&self) -> Option<u64> {
         self.last.map(|last| last.index + 1)
     }
 
-    /// The entry behind which the log begins, if that is behind what a store has `applied`: then entries between
-    /// the two are nowhere. The log is purged only behind a checkpoint, so the store fell back to an older root than
-    /// the last (its newest meta page was damaged), or one of the two was replaced.
-    pub fn gap_behind(&self, applied: Option<LogId>) -> Option<LogId> {
+    /// Returns the last purged entry if it is later than the store's `applied` entry, which means that the entries in
+    /// between are lost. The log is purged only up to a checkpoint, so either the store fell back to an older root (its
+    /// newest meta page was corrupt), or the store or the log was replaced.
+    pub fn gap_after(&self, applied: Option<LogId>) -> Option<LogId> {
         self.purged.filter(|purged| applied.is_none_or(|applied| applied.index < purged.index))
     }
 
-    /// The state after `record`, which must be one that the log would accept here.
+    #[doc(hidden)]
+    pub fn gap_behind(&self, applied: Option<LogId>) -> Option<LogId> {
+        self.gap_after(applied)
+    }
+
+    /// Applies `record`, which must be valid in the current state.
     pub(super) fn apply(&mut self, record: &Record) {
         match record {
             Record::Entry(id) => self.last = Some(*id),

@@ -1,8 +1,8 @@
-//! The log under test: a small harness, a model, and what the disk can do to both.
+//! Tests of the log: a small harness, a model, and injected disk faults.
 
 mod basics;
+mod corruption;
 mod crash;
-mod damage;
 mod faults;
 mod model;
 mod scrub;
@@ -16,7 +16,8 @@ use super::{Log, LogEntry, LogError, LogOptions, LogWriter, Recovery};
 use crate::storage::disk::MemDisk;
 use crate::types::LogId;
 
-/// Small segments, so that a short test rolls and recycles many, and entries that no such segment holds.
+/// Returns options with small segments, so that a short test rolls and recycles many, and with a payload limit that
+/// exceeds a segment.
 fn options() -> LogOptions {
     LogOptions {
         segment_bytes: 8 << 10,
@@ -32,7 +33,7 @@ fn open(disk: &MemDisk) -> Result<(Log, LogWriter, Recovery), LogError> {
 }
 
 fn reopen(disk: &MemDisk) -> (Log, LogWriter) {
-    let (log, writer, _) = open(disk).expect("the log opens");
+    let (log, writer, _) = open(disk).unwrap();
     (log, writer)
 }
 
@@ -40,7 +41,7 @@ fn id(term: u64, index: u64) -> LogId {
     LogId { term, index }
 }
 
-/// An entry whose payload tells which one it is.
+/// Returns an entry whose payload identifies it.
 fn entry(term: u64, index: u64) -> LogEntry {
     sized_entry(term, index, 40)
 }
@@ -63,7 +64,7 @@ fn vote(number: u64) -> Bytes {
     Bytes::from(number.to_le_bytes().to_vec())
 }
 
-/// The root of an error chain: the kind the disk reported.
+/// Returns the kind of the underlying I/O error.
 fn io_kind(error: &LogError) -> Option<io::ErrorKind> {
     match error {
         LogError::Io { source, .. } => Some(source.kind()),

@@ -1,9 +1,8 @@
-//! The log in memory: its state, where each entry stands, and the recent entries themselves.
+//! The in-memory view of the log: its state, the location of each entry, and a cache of recent entries.
 //!
-//! The view is always ahead of the disk or level with it: it shows what was staged at once. The index
-//! has a slot of 24 bytes for every entry of the log. The cache holds a run of entries that ends with
-//! the last one; it gives up its oldest entry when it is over its budget and that entry is durable, so
-//! an entry that is not yet on the disk is always in the cache.
+//! The view reflects staged records immediately, so it is never behind the disk. The index has a 24-byte slot for every
+//! entry of the log. The cache holds a suffix of the entries. When over budget it evicts its oldest entry, but only if
+//! that entry is durable, so an entry that is not yet on the disk is always cached.
 
 use std::collections::VecDeque;
 
@@ -13,13 +12,14 @@ use super::record::Record;
 use super::{LogEntry, LogError, LogState, Lsn};
 use crate::types::LogId;
 
-/// Durable entries that are cached at most: twice as many as may be under way to a follower. Who is further behind reads the file.
-const CACHED_ENTRIES: usize = 64;
+/// Maximum number of cached durable entries: twice the number that may be in flight to a follower. Entries for a
+/// follower that lags further behind are read from the segment files.
+const MAX_CACHED_ENTRIES: usize = 64;
 
-/// Where an entry stands.
+/// The location of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum EntryLocation {
-    /// In the cache only, staged as this record.
+    /// Only in the cache, staged as the record with this LSN.
     Staged(Lsn),
     Written {
         sequence: u32,
@@ -31,7 +31,7 @@ pub(super) enum EntryLocation {
 #[derive(Debug, Clone, Copy)]
 struct Slot {
     term: u64,
-    place: EntryLocation,
+    location: EntryLocation,
 }
 
 const _: () = assert!(size_of::<Slot>() == 24);
@@ -39,8 +39,8 @@ const _: () = assert!(size_of::<Slot>() == 24);
 #[derive(Default)]
 pub(super) struct View {
     state: LogState,
-    /// Index of the first slot. While there is none, that of the entry to come, if it is known.
-    first: u64,
+    /// Index of the first slot. If there are no slots, the index of the next entry, if known.
+    first_index: u64,
     slots: VecDeque<Slot>,
     /// The payloads of the last slots.
     cache: VecDeque<Bytes>,
@@ -48,22 +48,22 @@ pub(super) struct View {
 }
 
 impl View {
-    /// A log in this state whose entries are not known.
+    /// Creates a view of a log in this state, whose existing entries are unknown.
     pub fn starting_at(state: LogState) -> View {
-        View { first: state.next_index().unwrap_or(0), state, ..View::default() }
+        View { first_index: state.next_index().unwrap_or(0), state, ..View::default() }
     }
 
     pub fn state(&self) -> &LogState {
         &self.state
     }
 
-    /// Index of the first entry there is; the next index when there is none.
+    /// Returns the index of the first entry, or the next index if there are no entries.
     pub fn first_index(&self) -> u64 {
-        self.first
+        self.first_index
     }
 
     pub fn end_index(&self) -> u64 {
-        self.first + self.slots.len() as u64
+        self.first_index + self.slots.len() as u64
     }
 
     pub fn entries(&self) -> u64 {
@@ -77,19 +77,19 @@ impl View {
         }
     }
 
-    pub fn place(&self, index: u64) -> Option<EntryLocation> {
-        self.slot(index).map(|slot| slot.place)
+    pub fn location(&self, index: u64) -> Option<EntryLocation> {
+        self.slot(index).map(|slot| slot.location)
     }
 
-    /// The entry at `index` if it is in the cache.
+    /// Returns the entry at `index` if it is cached.
     pub fn cached(&self, index: u64) -> Option<LogEntry> {
         let term = self.slot(index)?.term;
-        let payload = self.cache.get(index.checked_sub(self.first_cached())? as usize)?;
+        let payload = self.cache.get(index.checked_sub(self.first_cached_index())? as usize)?;
         Some(LogEntry { id: LogId { term, index }, payload: payload.clone() })
     }
 
-    /// Refuses entries that do not continue the log.
-    pub fn check_continued(&self, entries: &[LogEntry]) -> Result<(), LogError> {
+    /// Checks that the entries continue the log.
+    pub fn check_contiguous(&self, entries: &[LogEntry]) -> Result<(), LogError> {
         let mut next = self.state.next_index();
         for LogEntry { id, .. } in entries {
             if let Some(expected) = next
@@ -102,89 +102,90 @@ impl View {
         Ok(())
     }
 
-    /// Shows an entry that was staged; it goes into the cache.
+    /// Adds a staged entry to the index and the cache.
     pub fn stage(&mut self, entry: LogEntry, lsn: Lsn) {
         self.push(entry.id, EntryLocation::Staged(lsn));
         self.cache_bytes += entry.payload.len();
         self.cache.push_back(entry.payload);
     }
 
-    /// Shows an entry that stands on the disk.
-    pub fn push(&mut self, id: LogId, place: EntryLocation) {
+    /// Adds an entry to the index, but not to the cache.
+    pub fn push(&mut self, id: LogId, location: EntryLocation) {
         let next = self.state.next_index();
-        assert!(next.is_none_or(|next| next == id.index), "a hole was let through");
+        assert!(next.is_none_or(|next| next == id.index), "the entry does not continue the log");
         if self.slots.is_empty() {
-            self.first = id.index;
+            self.first_index = id.index;
         }
-        self.slots.push_back(Slot { term: id.term, place });
+        self.slots.push_back(Slot { term: id.term, location });
         self.state.last = Some(id);
     }
 
-    /// Shows a record that is no entry.
+    /// Applies a record other than an entry.
     pub fn apply(&mut self, record: &Record) {
         match record {
-            Record::Entry(_) => unreachable!("an entry comes with its place"),
-            Record::Truncate(last) => self.cut_from(last.index + 1),
-            Record::Clear => self.cut_from(self.first),
-            Record::Purge(upto) => self.drop_upto(upto.index),
+            Record::Entry(_) => unreachable!("entries are added by `push`, with their location"),
+            Record::Truncate(last) => self.truncate_from(last.index + 1),
+            Record::Clear => self.truncate_from(self.first_index),
+            Record::Purge(upto) => self.purge_up_to(upto.index),
             Record::Vote(_) | Record::Mark => {}
         }
         self.state.apply(record);
     }
 
-    /// The entry that was staged as record `lsn` is durable. It may be gone from the log by now.
-    pub fn written(&mut self, index: u64, lsn: Lsn, place: EntryLocation) {
-        if let Some(at) = index.checked_sub(self.first)
+    /// Records the disk location of the entry staged as `lsn`, which is now durable. Does nothing if the entry has
+    /// since been removed from the log.
+    pub fn mark_written(&mut self, index: u64, lsn: Lsn, location: EntryLocation) {
+        if let Some(at) = index.checked_sub(self.first_index)
             && let Some(slot) = self.slots.get_mut(at as usize)
-            && slot.place == EntryLocation::Staged(lsn)
+            && slot.location == EntryLocation::Staged(lsn)
         {
-            slot.place = place;
+            slot.location = location;
         }
     }
 
-    /// Brings the cache under its budget, as far as its entries are durable.
+    /// Evicts durable entries until the cache is within its budget.
     pub fn evict(&mut self, budget_bytes: usize) {
-        while self.cache_bytes > budget_bytes || self.cache.len() > CACHED_ENTRIES {
+        while self.cache_bytes > budget_bytes || self.cache.len() > MAX_CACHED_ENTRIES {
             let oldest = self.slots[self.slots.len() - self.cache.len()];
-            if matches!(oldest.place, EntryLocation::Staged(_)) {
+            if matches!(oldest.location, EntryLocation::Staged(_)) {
                 return;
             }
-            self.forget_oldest();
+            self.evict_oldest();
         }
     }
 
     fn slot(&self, index: u64) -> Option<&Slot> {
-        self.slots.get(index.checked_sub(self.first)? as usize)
+        self.slots.get(index.checked_sub(self.first_index)? as usize)
     }
 
-    fn first_cached(&self) -> u64 {
+    fn first_cached_index(&self) -> u64 {
         self.end_index() - self.cache.len() as u64
     }
 
-    fn cut_from(&mut self, from: u64) {
-        // Below `first` only while a log is read whose older segments are gone (`recovery.rs`).
-        let keep = from.saturating_sub(self.first) as usize;
+    fn truncate_from(&mut self, from: u64) {
+        // `from` is below the first index only during recovery of a log whose older segments are gone (`recovery.rs`).
+        let keep = from.saturating_sub(self.first_index) as usize;
         while self.slots.len() > keep {
             self.slots.pop_back();
             if let Some(payload) = self.cache.pop_back() {
                 self.cache_bytes -= payload.len();
             }
         }
-        self.first = self.first.min(from);
+        self.first_index = self.first_index.min(from);
     }
 
-    fn drop_upto(&mut self, index: u64) {
-        while self.first <= index && !self.slots.is_empty() {
+    fn purge_up_to(&mut self, index: u64) {
+        while self.first_index <= index && !self.slots.is_empty() {
             if self.cache.len() == self.slots.len() {
-                self.forget_oldest();
+                self.evict_oldest();
             }
             self.slots.pop_front();
-            self.first += 1;
+            self.first_index += 1;
         }
-        self.first = self.first.max(index + 1);
+        self.first_index = self.first_index.max(index + 1);
     }
 
-    fn forget_oldest(&mut self) {
+    fn evict_oldest(&mut self) {
         if let Some(payload) = self.cache.pop_front() {
             self.cache_bytes -= payload.len();
         }

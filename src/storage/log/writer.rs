@@ -1,23 +1,23 @@
-//! Bringing the log to the disk.
+//! The log writer: flushes staged records to the disk.
 //!
-//! A flush takes all that is staged and writes it in runs: as many records as fit into the active
-//! segment, with one write and one sync. If records are left over, the next segment is made, and the
-//! flush goes on there. So a segment is durable to its end before the next one exists; recovery relies
-//! on it.
+//! A flush takes all staged records and writes them in *runs*: as many records as fit into the active segment, with one
+//! write and one sync. If records remain, the next segment is created and the flush continues there. A segment is
+//! therefore durable to its end before the next one exists; recovery relies on this.
 //!
-//! What was staged is what is written: the records lie in the writer's buffer as they will lie in the
-//! segment, and sealing them (`record.rs`) is all that is left to do. Their numbers need not be kept
-//! beside them: the first one that waits is the one after the last durable one.
+//! Staged records are not encoded again: the writer's buffer has the same layout as the segment, so the writer only
+//! completes their headers (`seal` in `record.rs`). The buffer need not store their LSNs, because LSNs are consecutive
+//! and the first pending record follows the last durable one.
 //!
-//! A file system that copies on write can find the disk full at any write, into a segment of zeros too. What it took of
-//! the run is then in the file, acknowledged to nobody. The next flush writes the same bytes over it, for nothing was synced
-//! in between and the records, their numbers and their place are the same; a crash before that leaves a torn tail, as
-//! after any write. So the writer's state changes only once a run is durable. A sync that fails is final, whatever its reason.
+//! On a copy-on-write file system any write can hit a full disk, even one into a zero-filled segment. Part of the run
+//! may then be in the file, unacknowledged. The next flush overwrites that part with identical bytes, because nothing
+//! was synced in between and the records, their LSNs and their offsets are unchanged. To make this retry possible, the
+//! writer's state changes only once a run is durable. A crash before the retry leaves a torn tail, as after any write.
+//! A failed sync is never retried, whatever its cause: it poisons the writer.
 //!
-//! The order of a run: records written, file synced, then the view learns their places and `durable`
-//! moves. The order of a purge: its record is durable, then segments that hold only purged entries go,
-//! oldest first. What such a segment says besides (votes, truncations) stands in the header of the
-//! segment after it.
+//! A run proceeds in this order: write the records, sync the file, then record their locations in the view and advance
+//! the durable LSN. A purge proceeds in this order: make its record durable, then recycle the segments that hold only
+//! purged entries, oldest first. The rest of the state in such a segment (votes, truncations) is preserved in the
+//! header of the next segment.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -29,253 +29,288 @@ use super::view::EntryLocation;
 use super::{LogError, LogState, Lsn, Shared};
 use crate::planted_bugs::{PlantedBug, planted};
 
-/// A buffer of at most this much is kept between flushes: most groups are far smaller.
-const BUFFER_KEPT_BYTES: usize = 1 << 20;
+/// Maximum buffer capacity kept between flushes. Most group commits are far smaller.
+const MAX_RETAINED_BUFFER_BYTES: usize = 1 << 20;
 
-/// A load of large flushes has small ones in between, which say nothing of it.
+/// Window of the moving average of flush sizes. Averaging hides the occasional small flush in a workload of large ones.
 const AVERAGED_FLUSHES: usize = 8;
 
-/// The one end of the log that waits for the disk.
+/// The half of the log that blocks on the disk.
 pub struct LogWriter {
     pub(super) shared: Arc<Shared>,
     pub(super) nonce: u64,
     pub(super) spares: Spares,
-    /// Of the segments before the active one that still hold entries, the highest index of one, oldest first.
-    pub(super) sealed: VecDeque<Option<u64>>,
+    /// The highest entry index in each full segment that has not been recycled yet, oldest first.
+    pub(super) full_segment_max_indexes: VecDeque<Option<u64>>,
     pub(super) active: Arc<Segment>,
     /// Highest index among the entries in the active segment, truncated ones included.
     pub(super) active_max_index: Option<u64>,
-    /// Where the next record goes in the active segment.
+    /// Offset of the next record in the active segment.
     pub(super) position: u64,
-    /// The log up to `position`.
-    pub(super) written: LogState,
-    /// Whether nothing is left that a mark could prove durable.
-    pub(super) marked: bool,
+    /// The state of the log up to `position`.
+    pub(super) written_state: LogState,
+    /// Whether the last record is a mark that proves the durability of all earlier records, so that no new mark is
+    /// needed.
+    pub(super) is_marked: bool,
     /// Records taken from the shared log and not yet written.
     pub(super) pending: Pending,
-    /// How much waited when the last flush began.
+    /// Bytes that were pending when the last flush began.
     pub(super) flushed_bytes: usize,
-    /// The same on average, over about the last [`AVERAGED_FLUSHES`].
-    pub(super) usual_bytes: usize,
+    /// Moving average of `flushed_bytes` over about the last [`AVERAGED_FLUSHES`].
+    pub(super) average_flush_bytes: usize,
     /// The entries of the run that is being written.
-    pub(super) placed: Vec<Placed>,
+    pub(super) run_entries: Vec<RunEntry>,
 }
 
-/// Encoded records; those before `written` are in segments.
+/// Encoded records. Those before offset `written_bytes` are already in segments.
 #[derive(Default)]
 pub(super) struct Pending {
     bytes: Vec<u8>,
-    written: usize,
+    written_bytes: usize,
 }
 
 /// An entry in the run that is being written.
-pub(super) struct Placed {
+pub(super) struct RunEntry {
     index: u64,
     lsn: Lsn,
-    place: EntryLocation,
+    location: EntryLocation,
 }
 
 impl LogWriter {
-    /// Writes and syncs all that is staged, and returns the number up to which all is durable.
+    /// Writes and syncs all staged records, and returns the LSN up to which the log is durable.
     ///
-    /// An error is final: every later call returns it again. The exception is a write that finds the disk full
-    /// ([`LogError::is_disk_full`]), after which everything that is not
-    /// durable yet still waits, and `flush` may be repeated: [`LogWriter::is_poisoned`] tells. Part of
-    /// what was staged may have become durable either way: see [`super::Log::durable`].
+    /// # Errors
+    ///
+    /// An error is permanent: every later call returns it again. The exception is a write that hits a full disk
+    /// ([`LogError::is_disk_full`]): records that are not yet durable stay pending, and `flush` may be retried.
+    /// [`LogWriter::is_poisoned`] distinguishes the two cases. In either case some of the staged records may have
+    /// become durable: see [`super::Log::durable`].
     pub fn flush(&mut self) -> Result<Lsn, LogError> {
-        let staged = std::mem::take(&mut self.shared.staging()?.staged);
-        self.flushed_bytes = self.pending.take(staged);
-        self.usual_bytes -= self.usual_bytes / AVERAGED_FLUSHES;
-        self.usual_bytes += self.flushed_bytes / AVERAGED_FLUSHES;
+        let staged = std::mem::take(&mut self.shared.lock_for_staging()?.staged);
+        self.flushed_bytes = self.pending.extend(staged);
+        self.average_flush_bytes -= self.average_flush_bytes / AVERAGED_FLUSHES;
+        self.average_flush_bytes += self.flushed_bytes / AVERAGED_FLUSHES;
         while !self.pending.is_empty() {
             self.write_run()?;
             self.recycle()?;
             if !self.pending.is_empty() {
-                self.roll()?;
+                self.roll_segment()?;
             }
         }
         let mut inner = self.shared.lock();
-        inner.unused = self.pending.empty_buffer();
-        Ok(inner.durable)
+        inner.spare_buffer = self.pending.take_buffer();
+        Ok(inner.durable_lsn)
     }
 
-    /// The file that is written to.
+    /// Returns the file name of the active segment.
     pub fn file_name(&self) -> String {
         segment_name(self.active.sequence)
     }
 
-    /// How much waited when the last flush began.
+    /// Returns the number of bytes that were pending when the last flush began.
     pub fn flushed_bytes(&self) -> u64 {
         self.flushed_bytes as u64
     }
 
-    /// Whether an error was final.
+    /// Returns whether a permanent error has occurred.
     pub fn is_poisoned(&self) -> bool {
         self.shared.lock().failure.is_some()
     }
 
-    /// What can be done ahead when idle, in steps that are short: writes a mark that proves that the last
-    /// records were durable, and fills a piece of the spare for the next segment. Returns whether all
-    /// is done; call it again if not. Call it before closing, too, once.
+    /// Performs one short step of idle-time work: writes a mark, which proves that the last records were durable, and
+    /// zero-fills a chunk of the next spare. Returns whether all work is done; if not, call it again. Also call it once
+    /// before closing.
     ///
-    /// A full disk shows here first, without harm ([`LogError::is_disk_full`]); other errors are final
-    /// as those of [`LogWriter::flush`] are.
+    /// # Errors
+    ///
+    /// Fails if the disk has no space for the spare ([`LogError::is_disk_full`]). That error is harmless, and gives a
+    /// warning before a flush needs the space. Other errors are permanent, like those of [`LogWriter::flush`].
     pub fn maintain(&mut self) -> Result<bool, LogError> {
         self.mark()?;
-        self.fill_spare(self.spares.piece_bytes())
+        self.fill_spare(self.spares.chunk_bytes())
     }
 
-    /// The mark alone, where there is no room for a spare.
+    /// Flushes and writes the mark without preparing a spare, for use when the disk has no space for one.
     pub fn mark(&mut self) -> Result<(), LogError> {
         self.flush()?;
-        if !self.marked && self.room() >= HEADER_BYTES as u64 {
-            self.shared.staging()?.stage(&Record::Mark);
+        if !self.is_marked && self.remaining_bytes() >= HEADER_BYTES as u64 {
+            self.shared.lock_for_staging()?.stage(&Record::Mark);
             self.flush()?;
         }
         Ok(())
     }
 
-    /// What must be done ahead under load, lest a flush wait for a whole segment of zeros: call it
-    /// after a flush, when those who waited for that are answered. It does nothing unless the active
-    /// segment is a quarter full, flushes are small and there is no spare; then it fills a piece of one, large enough that
-    /// the spare is ready when it is needed. Errors are those of [`LogWriter::maintain`].
-    pub fn work_ahead(&mut self) -> Result<(), LogError> {
+    /// Prepares the next spare under load, so that no flush has to wait while a whole segment is zero-filled. Call it
+    /// after a flush, once the callers waiting for that flush have been notified.
+    ///
+    /// Does nothing unless the active segment is a quarter full, flushes are small and there is no spare. It then fills
+    /// a chunk large enough that the spare is ready when needed. Fails like [`LogWriter::maintain`].
+    pub fn prepare_spare(&mut self) -> Result<(), LogError> {
         let is_early = self.position < self.active.len_bytes / 4;
-        if is_early || !self.spares.are_zeros_worth_it(self.usual_bytes) {
+        if is_early || !self.spares.should_zero_fill(self.average_flush_bytes) {
             return Ok(());
         }
-        // Twice what was flushed is ahead of need even if the second half of the segment were all.
-        let piece_bytes = self.spares.piece_bytes().max(2 * self.flushed_bytes as u64);
-        self.fill_spare(piece_bytes).map(|_| ())
+        // Fill twice as many bytes as the flush wrote, so that the spare is ready in time even if only half of the
+        // active segment is left.
+        let chunk_bytes = self.spares.chunk_bytes().max(2 * self.flushed_bytes as u64);
+        self.fill_spare(chunk_bytes).map(|_| ())
     }
 
-    /// Gives up all spares but one, for a disk that is full.
-    pub fn give_back_spares(&mut self) -> Result<(), LogError> {
+    #[doc(hidden)]
+    pub fn work_ahead(&mut self) -> Result<(), LogError> {
+        self.prepare_spare()
+    }
+
+    /// Removes all spares but one, to free space on a full disk.
+    pub fn release_spares(&mut self) -> Result<(), LogError> {
         self.keep_spares(1)
     }
 
-    /// Gives up all spares but so many.
-    pub fn keep_spares(&mut self, kept: usize) -> Result<(), LogError> {
-        drop(self.shared.staging()?);
-        self.spares.shed(kept).map_err(|error| self.poison(error))
+    #[doc(hidden)]
+    pub fn give_back_spares(&mut self) -> Result<(), LogError> {
+        self.release_spares()
     }
 
-    /// Writes and syncs those of the pending records that fit into the active segment.
+    /// Removes all but `max_spares` spares.
+    pub fn keep_spares(&mut self, max_spares: usize) -> Result<(), LogError> {
+        drop(self.shared.lock_for_staging()?);
+        self.spares.trim(max_spares).map_err(|error| self.poison(error))
+    }
+
+    /// Writes and syncs the pending records that fit into the active segment.
     fn write_run(&mut self) -> Result<(), LogError> {
-        let synced = self.shared.lock().durable;
-        let (room, mut last, mut run_bytes) = (self.room() as usize, synced, 0);
-        let waiting = self.pending.bytes_mut();
-        let (mut state, mut max_index, mut marked) =
-            (self.written.clone(), self.active_max_index, self.marked);
-        self.placed.clear();
-        while run_bytes < waiting.len() {
-            let (header, record) = staged_record(&waiting[run_bytes..]);
-            if run_bytes + header.len_bytes() > room {
+        let synced = self.shared.lock().durable_lsn;
+        let (remaining_bytes, mut last, mut run_bytes) =
+            (self.remaining_bytes() as usize, synced, 0);
+        let pending = self.pending.bytes_mut();
+        let (mut state, mut max_index, mut is_marked) =
+            (self.written_state.clone(), self.active_max_index, self.is_marked);
+        self.run_entries.clear();
+        while run_bytes < pending.len() {
+            let (header, record) = staged_record(&pending[run_bytes..]);
+            if run_bytes + header.len_bytes() > remaining_bytes {
                 break;
             }
             last = last.next();
             let offset = self.position + run_bytes as u64;
-            seal(&mut waiting[run_bytes..], &self.active.seed, offset, last, synced);
+            seal(&mut pending[run_bytes..], &self.active.seed, offset, last, synced);
             if let Record::Entry(id) = record {
-                let place = EntryLocation::Written {
+                let location = EntryLocation::Written {
                     sequence: self.active.sequence,
                     offset: offset as u32,
                     payload_bytes: header.payload_bytes as u32,
                 };
-                self.placed.push(Placed { index: id.index, lsn: last, place });
+                self.run_entries.push(RunEntry { index: id.index, lsn: last, location });
                 max_index = max_index.max(Some(id.index));
             }
             state.apply(&record);
-            // Another thread may have staged something between the flush before and the mark.
-            marked = record == Record::Mark && synced.next() == last;
+            // A mark proves only that the records of earlier flushes are durable. If another thread staged a record
+            // between the previous flush and the mark, the mark does not cover that record, and another mark is
+            // needed.
+            is_marked = record == Record::Mark && synced.next() == last;
             run_bytes += header.len_bytes();
         }
         if run_bytes == 0 {
             return Ok(());
         }
         let (active, position) = (&self.active, self.position);
-        let written = active.file.write_at(position, &waiting[..run_bytes]);
-        written.map_err(|error| self.unless_full(active.io("write", position, error)))?;
+        let written = active.file.write_at(position, &pending[..run_bytes]);
+        written
+            .map_err(|error| self.poison_unless_disk_full(active.io("write", position, error)))?;
         if !planted(PlantedBug::FsyncSkipped) {
             let synced = active.file.sync_data();
             synced.map_err(|error| self.poison(active.io("sync", position, error)))?;
         }
-        (self.written, self.active_max_index, self.marked) = (state, max_index, marked);
+        (self.written_state, self.active_max_index, self.is_marked) = (state, max_index, is_marked);
         self.position += run_bytes as u64;
         self.pending.advance(run_bytes);
         self.publish(run_bytes, last);
         Ok(())
     }
 
-    /// Tells the view that a run of so many bytes is durable up to `last`.
+    /// Publishes that a run of `run_bytes`, ending with the record `last`, is durable.
     fn publish(&self, run_bytes: usize, last: Lsn) {
         let mut inner = self.shared.lock();
-        assert!(inner.durable < last && last <= inner.last, "records become durable in order");
-        inner.durable = last;
+        assert!(
+            inner.durable_lsn < last && last <= inner.last_lsn,
+            "records must become durable in order"
+        );
+        inner.durable_lsn = last;
         inner.staged_bytes -= run_bytes;
-        for placed in &self.placed {
-            inner.view.written(placed.index, placed.lsn, placed.place);
+        for entry in &self.run_entries {
+            inner.view.mark_written(entry.index, entry.lsn, entry.location);
         }
         inner.view.evict(self.shared.options.cache_bytes);
     }
 
-    /// Begins the next segment, for the first of the pending records.
-    fn roll(&mut self) -> Result<(), LogError> {
+    /// Starts the next segment, large enough for the first pending record.
+    fn roll_segment(&mut self) -> Result<(), LogError> {
         let (first, _) = staged_record(self.pending.bytes_mut());
-        let least_bytes = (SEGMENT_HEADER_BYTES + first.len_bytes()) as u64;
-        let spare = self.spares.of_length(least_bytes, self.usual_bytes);
-        let spare = spare.map_err(|error| self.unless_full(error))?;
+        let min_bytes = (SEGMENT_HEADER_BYTES + first.len_bytes()) as u64;
+        let spare = self.spares.acquire(min_bytes, self.average_flush_bytes);
+        let spare = spare.map_err(|error| self.poison_unless_disk_full(error))?;
         let sequence =
-            self.active.sequence.checked_add(1).expect("2^32 segments are more than anyone writes");
+            self.active.sequence.checked_add(1).expect("segment sequence number overflowed");
         let header = SegmentHeader {
             sequence,
             nonce: self.nonce,
-            first_lsn: self.shared.lock().durable.next(),
-            state: self.written.clone(),
+            first_lsn: self.shared.lock().durable_lsn.next(),
+            state: self.written_state.clone(),
         };
-        let next = self.spares.take(spare, &header).map_err(|error| self.unless_full(error))?;
-        self.spares.sync_names().map_err(|error| self.poison(error))?;
+        let next = self
+            .spares
+            .activate(spare, &header)
+            .map_err(|error| self.poison_unless_disk_full(error))?;
+        self.spares.sync_dir().map_err(|error| self.poison(error))?;
         let next = Arc::new(next);
         self.shared.lock().segments.push_back(next.clone());
         let max_index = self.active_max_index.take();
-        self.sealed.push_back(max_index);
+        self.full_segment_max_indexes.push_back(max_index);
         self.active = next;
         self.position = SEGMENT_HEADER_BYTES as u64;
         Ok(())
     }
 
-    fn fill_spare(&mut self, piece_bytes: u64) -> Result<bool, LogError> {
-        self.spares.fill(piece_bytes).map_err(|error| self.unless_full(error))
+    fn fill_spare(&mut self, chunk_bytes: u64) -> Result<bool, LogError> {
+        self.spares.fill(chunk_bytes).map_err(|error| self.poison_unless_disk_full(error))
     }
 
-    /// Makes a failure final that is not of a full disk.
-    fn unless_full(&self, error: LogError) -> LogError {
+    /// Poisons the writer unless the error is a full disk.
+    fn poison_unless_disk_full(&self, error: LogError) -> LogError {
         if error.is_disk_full() { error } else { self.poison(error) }
     }
 
-    /// Gives the oldest segments back whose entries are all durably purged.
+    /// Recycles the oldest segments whose entries are all durably purged.
     fn recycle(&mut self) -> Result<(), LogError> {
-        let purged = self.written.purged.map(|purged| purged.index);
-        let count = self.sealed.iter().take_while(|max_index| **max_index <= purged).count();
+        let purged = self.written_state.purged.map(|purged| purged.index);
+        let count = self
+            .full_segment_max_indexes
+            .iter()
+            .take_while(|max_index| **max_index <= purged)
+            .count();
         if count == 0 {
             return Ok(());
         }
-        let free: Vec<(u32, u64)> = {
+        let purged_segments: Vec<(u32, u64)> = {
             let inner = self.shared.lock();
-            inner.segments.range(..count).map(|free| (free.sequence, free.len_bytes)).collect()
+            inner
+                .segments
+                .range(..count)
+                .map(|segment| (segment.sequence, segment.len_bytes))
+                .collect()
         };
-        let recycled = self.spares.recycle(&free).map_err(|error| self.poison(error))?;
-        self.sealed.drain(..recycled);
+        let recycled = self.spares.recycle(&purged_segments).map_err(|error| self.poison(error))?;
+        self.full_segment_max_indexes.drain(..recycled);
         self.shared.lock().segments.drain(..recycled);
         Ok(())
     }
 
-    /// What is left of the active segment, in bytes.
-    fn room(&self) -> u64 {
+    /// Returns the number of bytes left in the active segment.
+    fn remaining_bytes(&self) -> u64 {
         self.active.len_bytes - self.position
     }
 
-    /// Makes a failure final.
+    /// Makes an error permanent.
     fn poison(&self, error: LogError) -> LogError {
         self.shared.lock().failure = Some(error.clone());
         error
@@ -283,36 +318,36 @@ impl LogWriter {
 }
 
 impl Pending {
-    /// Adds batches behind what waits, and returns how many bytes wait now.
-    fn take(&mut self, staged: Vec<Vec<u8>>) -> usize {
+    /// Appends batches to the pending records, and returns the number of pending bytes.
+    fn extend(&mut self, staged: Vec<Vec<u8>>) -> usize {
         for batch in staged {
             if self.is_empty() {
-                // One batch alone is not copied.
-                *self = Pending { bytes: batch, written: 0 };
+                // Avoid copying a single batch.
+                *self = Pending { bytes: batch, written_bytes: 0 };
             } else {
                 self.bytes.extend_from_slice(&batch);
             }
         }
-        self.bytes.len() - self.written
+        self.bytes.len() - self.written_bytes
     }
 
     fn is_empty(&self) -> bool {
-        self.written == self.bytes.len()
+        self.written_bytes == self.bytes.len()
     }
 
     fn bytes_mut(&mut self) -> &mut [u8] {
-        &mut self.bytes[self.written..]
+        &mut self.bytes[self.written_bytes..]
     }
 
     fn advance(&mut self, bytes: usize) {
-        self.written += bytes;
+        self.written_bytes += bytes;
     }
 
-    /// The buffer, when nothing waits in it any more; a large one is given up instead.
-    fn empty_buffer(&mut self) -> Vec<u8> {
+    /// Returns the buffer for reuse, emptied and shrunk to `MAX_RETAINED_BUFFER_BYTES`. No records may be pending.
+    fn take_buffer(&mut self) -> Vec<u8> {
         let Pending { mut bytes, .. } = std::mem::take(self);
         bytes.clear();
-        bytes.shrink_to(BUFFER_KEPT_BYTES);
+        bytes.shrink_to(MAX_RETAINED_BUFFER_BYTES);
         bytes
     }
 }

@@ -1,13 +1,14 @@
-//! Which directory of RocksDB is the store.
+//! The mapping from a store's file to its RocksDB directory.
 //!
-//! A store has a file where the tree would have its own, and in it the name of a directory beside it: `rocks`, or
-//! `rocks-N` for one that was made when that was there. So to rename, remove or look for the file of a store does here
-//! what it does there: a received state, built in a directory of its own, is in place with one rename.
+//! In place of the B-tree's file, a store has a pointer file with the name of a sibling directory: `rocks`, or
+//! `rocks-N` if that name was taken. Renaming, removing or looking for a store's file therefore works as it does for
+//! the B-tree: a received snapshot, built in its own directory, is installed with one rename.
 //!
-//! A directory goes when no file names it and nobody reads it any more. What a crash left goes at the next start.
+//! A directory is removed once no file refers to it and it has no readers. Leftovers from a crash are removed at the
+//! next start.
 //!
-//! The file is as long as the tree's meta pages, so that a program without RocksDB reads what it says, and does not take it
-//! for damaged.
+//! The pointer file is as long as the B-tree's meta pages, so that a build without RocksDB recognizes it instead of
+//! reporting corruption.
 
 use std::fs;
 use std::io;
@@ -21,22 +22,22 @@ use super::store::explain;
 use crate::storage::disk::Disk;
 use crate::storage::error::StorageError;
 use crate::storage::kv::FILE;
-use crate::storage::meta::{MAGIC, META_BYTES, META_PAGES, ROCKS_MAGIC};
-use crate::storage::page::PAGE_BYTES;
+use crate::storage::pages::meta::{MAGIC, META_BYTES, META_PAGES, ROCKS_MAGIC};
+use crate::storage::pages::page::PAGE_BYTES;
 
 const DIRECTORY: &str = "rocks";
 
-/// The directory of an open store, and the file that it was opened by.
+/// The directory of an open store, and the pointer file through which it was opened.
 pub struct Home {
     disk: Arc<dyn Disk>,
     file: String,
-    /// Where the directory is, and its name there.
-    beside: PathBuf,
+    /// The parent of the directory; `name` is its name there.
+    parent: PathBuf,
     name: String,
 }
 
 impl Home {
-    /// Opens the store of the file `file`, or makes both.
+    /// Opens the store that `file` points to, or creates both.
     pub fn open(
         disk: &Arc<dyn Disk>,
         file: &str,
@@ -45,16 +46,16 @@ impl Home {
         let io = |action| {
             move |source| StorageError::Io { file: disk.locate(file), action, offset: 0, source }
         };
-        let beside = disk.directory().map_err(io("find its directory"))?;
-        let present = read(&**disk, file)?;
-        let is_new = present.is_none();
-        let name = match present {
+        let parent = disk.directory().map_err(io("find its directory"))?;
+        let existing = read(&**disk, file)?;
+        let is_new = existing.is_none();
+        let name = match existing {
             Some(name) => name,
-            None => make_directory(&beside).map_err(io("make its directory"))?,
+            None => make_directory(&parent).map_err(io("create its directory"))?,
         };
-        let home = Home { disk: Arc::clone(disk), file: file.to_owned(), beside, name };
+        let home = Home { disk: Arc::clone(disk), file: file.to_owned(), parent, name };
         if !is_new && !home.path().join("CURRENT").exists() {
-            let (expected, found) = ("a directory of RocksDB".into(), "none".into());
+            let (expected, found) = ("a RocksDB directory".into(), "none".into());
             return Err(StorageError::Corrupt {
                 file: home.location(),
                 offset: 0,
@@ -77,50 +78,52 @@ impl Home {
     }
 
     fn path(&self) -> PathBuf {
-        self.beside.join(&self.name)
+        self.parent.join(&self.name)
     }
 
-    /// Gives the directory its file.
+    /// Durably writes the pointer file for this directory.
     fn write(&self) -> io::Result<()> {
-        let unfinished = format!("{}.new", self.file);
+        let temp_name = format!("{}.new", self.file);
         let write = || {
-            let opened = self.disk.open(&unfinished)?;
+            let opened = self.disk.open(&temp_name)?;
             opened.set_len(META_PAGES * PAGE_BYTES as u64)?;
             opened.write_at(0, &[&ROCKS_MAGIC, self.name.as_bytes(), b"\n"].concat())?;
             opened.sync_data()?;
-            self.disk.rename(&unfinished, &self.file)?;
+            self.disk.rename(&temp_name, &self.file)?;
             self.disk.sync_dir()
         };
         write().inspect_err(|_| {
-            let _ = self.disk.remove(&unfinished);
+            let _ = self.disk.remove(&temp_name);
         })
     }
 
-    /// Removes the directories that belong to no store: the data directory's own is open, and so are those of transfers.
+    /// Removes the directories that belong to no store. RocksDB refuses to destroy an open database, which protects the
+    /// directories of the main store and of snapshots that are being received.
     fn remove_others(&self) {
         if self.file != FILE {
             return;
         }
-        for entry in fs::read_dir(&self.beside).into_iter().flatten().flatten() {
+        for entry in fs::read_dir(&self.parent).into_iter().flatten().flatten() {
             let is_other =
                 entry.file_name().to_str().is_some_and(|name| is_ours(name) && name != self.name);
-            // RocksDB refuses to destroy what is open.
+            // RocksDB refuses to destroy an open database.
             if is_other && DB::destroy(&Options::default(), entry.path()).is_ok() {
                 let _ = fs::remove_dir_all(entry.path());
             }
         }
     }
 
+    /// Returns whether a pointer file still refers to this directory.
     fn is_named(&self) -> Result<bool, StorageError> {
-        let names = |file| Ok(read(&*self.disk, file)?.is_some_and(|name| name == self.name));
-        Ok(names(FILE)? || names(&self.file)?)
+        let points_here = |file| Ok(read(&*self.disk, file)?.is_some_and(|name| name == self.name));
+        Ok(points_here(FILE)? || points_here(&self.file)?)
     }
 }
 
 impl Drop for Home {
     fn drop(&mut self) {
         if self.is_named().is_ok_and(|is_named| !is_named) {
-            // What stays behind is removed at the next start.
+            // If this fails, the directory is removed at the next start.
             let _ = fs::remove_dir_all(self.path());
         }
     }
@@ -134,19 +137,19 @@ fn is_ours(name: &str) -> bool {
     }
 }
 
-fn make_directory(beside: &Path) -> io::Result<String> {
+fn make_directory(parent: &Path) -> io::Result<String> {
     let mut names = std::iter::once(DIRECTORY.to_owned())
         .chain((1..).map(|number| format!("{DIRECTORY}-{number}")));
     loop {
         let name = names.next().unwrap_or_default();
-        match fs::DirBuilder::new().mode(0o700).create(beside.join(&name)) {
+        match fs::DirBuilder::new().mode(0o700).create(parent.join(&name)) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-            made => return made.map(|()| name),
+            result => return result.map(|()| name),
         }
     }
 }
 
-/// The directory that a file names; `None` if there is no such file.
+/// Returns the directory name in a pointer file, or `None` if the file does not exist.
 fn read(disk: &dyn Disk, file: &str) -> Result<Option<String>, StorageError> {
     let location = disk.locate(file);
     let io = |source| {

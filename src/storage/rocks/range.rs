@@ -1,6 +1,7 @@
-//! Ranges of a state, or of a transaction: what RocksDB has, and over it what the transaction changed.
+//! Range iteration over a snapshot or a transaction: RocksDB's entries, merged with the transaction's changes.
 //!
-//! Each end of a range moves its own bound inward past what it yielded, so the ends meet without knowing of each other.
+//! Each end of a range moves its own bound inward past the entries that it has yielded, so the two ends meet without
+//! coordination.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
@@ -10,26 +11,26 @@ use self_cell::self_cell;
 
 use super::snapshot::Snapshot;
 use super::{key_in, parts, stored};
-use crate::storage::cursor::Bounds;
 use crate::storage::error::StorageError;
-use crate::storage::pager::StoredValue;
-use crate::storage::root::TreeId;
+use crate::storage::pages::pager::StoredValue;
+use crate::storage::store::cursor::Bounds;
+use crate::storage::store::root::TreeId;
 
-/// What a transaction did to RocksDB's keys: a value, or none where there is none any more.
+/// A transaction's changes, by RocksDB key: the new value, or `None` for a deletion.
 pub type Changes = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
 pub type Iter<'a> = rocksdb::DBRawIterator<'a>;
 
-/// What ranges are of.
+/// The data that a range iterates over.
 pub trait Source {
     fn base(&self) -> &Snapshot;
 
     fn changes(&self) -> &Changes;
 
-    /// The key below which `base` has nothing in a tree.
+    /// Returns the floor of this tree: a key below which `base` has no entries in it (see `Floors`).
     fn floor(&self, tree: usize) -> Vec<u8>;
 
-    /// Takes note that `base` has nothing from `low` on, below `first`.
+    /// Records that `base` has no entries in `low..first`.
     fn note_gap(&self, _low: &[u8], _first: &[u8]) {}
 }
 
@@ -62,24 +63,24 @@ enum End {
     Back,
 }
 
-/// The entries of a range, as an iterator from the front and by visits from both ends. Ends after the first error.
+/// The entries of a range, available through iteration or visits from either end. Stops after the first error.
 pub struct Range<S> {
     source: S,
-    /// RocksDB's keys from here on, below there, are still to come.
+    /// The RocksDB keys in `low..high` remain to be visited.
     low: Vec<u8>,
     high: Vec<u8>,
-    /// Stands at what `source.base()` has next at the end that was asked last.
+    /// An iterator over `source.base()`, positioned on the next entry at whichever end of the range was read last.
     cursor: Option<(End, Cursor)>,
 }
 
-/// An entry where it lies.
+/// A borrowed entry.
 pub struct EntryRef<'a> {
     pub key: &'a [u8],
     stored: &'a [u8],
 }
 
 impl<'a> EntryRef<'a> {
-    /// All of a short value, of a long one what its writer asked to have at hand.
+    /// Returns all of a short value, or the part of a large value that its writer designated as the head.
     pub fn head(&self) -> &'a [u8] {
         parts(self.stored).0
     }
@@ -95,23 +96,23 @@ impl<'a> EntryRef<'a> {
 
 impl<S: Source> Range<S> {
     pub(super) fn new(source: S, tree: TreeId, bounds: Bounds) -> Range<S> {
-        // The least key behind `key`.
-        let behind = |key: &[u8]| [&key_in(tree, key)[..], &[0]].concat();
+        // The smallest key after `key`.
+        let successor = |key: &[u8]| [&key_in(tree, key)[..], &[0]].concat();
         let low = match bounds.start {
             Bound::Included(key) => key_in(tree, &key),
-            Bound::Excluded(key) => behind(&key),
+            Bound::Excluded(key) => successor(&key),
             Bound::Unbounded => key_in(tree, &[]),
         };
         let high = match bounds.end {
-            Bound::Included(key) => behind(&key),
+            Bound::Included(key) => successor(&key),
             Bound::Excluded(key) => key_in(tree, &key),
             Bound::Unbounded => vec![tree.index() as u8 + 1],
         };
         Range { source, low, high, cursor: None }
     }
 
-    /// Lends the entries from the front to `visit` until it breaks. What it broke with is returned;
-    /// nothing at the end of the range. Goes on behind the last one when called again.
+    /// Passes entries from the front to `visit` until it breaks. Returns the break value, or `None` at the end of the
+    /// range. Another call resumes after the last visited entry.
     pub fn visit<T>(
         &mut self,
         visit: impl FnMut(EntryRef<'_>) -> ControlFlow<T>,
@@ -119,7 +120,7 @@ impl<S: Source> Range<S> {
         self.walk(End::Front, visit)
     }
 
-    /// The same from the back.
+    /// Like `visit`, but from the back.
     pub fn visit_back<T>(
         &mut self,
         visit: impl FnMut(EntryRef<'_>) -> ControlFlow<T>,
@@ -127,7 +128,7 @@ impl<S: Source> Range<S> {
         self.walk(End::Back, visit)
     }
 
-    /// The keys only.
+    /// Iterates over the keys only.
     pub fn keys(mut self) -> impl Iterator<Item = Result<Bytes, StorageError>> {
         let key = |entry: EntryRef<'_>| ControlFlow::Break(Bytes::copy_from_slice(entry.key));
         std::iter::from_fn(move || self.visit(key).transpose())
@@ -144,7 +145,7 @@ impl<S: Source> Range<S> {
             }
             let Range { source, low, high, cursor } = self;
             let Some((_, cursor)) = cursor else { break };
-            let below = cursor.borrow_dependent().item();
+            let base_entry = cursor.borrow_dependent().item();
             let mut changes = source
                 .changes()
                 .range::<[u8], _>((Bound::Included(&low[..]), Bound::Excluded(&high[..])));
@@ -156,13 +157,13 @@ impl<S: Source> Range<S> {
                 End::Front => key <= other,
                 End::Back => key >= other,
             };
-            let (key, stored, is_below) = match (below, change) {
+            let (key, stored, advances_base) = match (base_entry, change) {
                 (None, None) => {
                     low.clone_from(high);
                     return self.check().map(|()| None);
                 }
-                (Some((below, _)), Some((key, stored))) if is_first(key, below) => {
-                    (&key[..], stored.as_deref(), key == below)
+                (Some((base_key, _)), Some((key, stored))) if is_first(key, base_key) => {
+                    (&key[..], stored.as_deref(), key == base_key)
                 }
                 (Some((key, stored)), _) => (key, Some(stored), true),
                 (None, Some((key, stored))) => (&key[..], stored.as_deref(), false),
@@ -179,7 +180,7 @@ impl<S: Source> Range<S> {
                     high.extend_from_slice(key);
                 }
             }
-            if is_below {
+            if advances_base {
                 cursor.with_dependent_mut(|_, iter| match end {
                     End::Front => iter.next(),
                     End::Back => iter.prev(),
@@ -211,7 +212,7 @@ impl<S: Source> Range<S> {
         Ok(cursor)
     }
 
-    /// Whether RocksDB ended for want of entries. After an error nothing comes any more.
+    /// Checks that RocksDB's iterator has not failed. After an error the range is empty.
     fn check(&mut self) -> Result<(), StorageError> {
         let status = self.cursor.as_ref().map_or(Ok(()), |(_, at)| at.borrow_dependent().status());
         status.map_err(|error| {
@@ -221,7 +222,7 @@ impl<S: Source> Range<S> {
     }
 }
 
-/// An entry of its own, where a range stops at it.
+/// Copies an entry and stops the visit.
 fn copy(entry: EntryRef<'_>) -> ControlFlow<Result<(Bytes, Bytes), StorageError>> {
     let key = Bytes::copy_from_slice(entry.key);
     ControlFlow::Break(entry.value().map(|value| (key, value.into_bytes())))

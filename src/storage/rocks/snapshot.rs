@@ -1,4 +1,4 @@
-//! States of RocksDB, pinned.
+//! Pinned snapshots of RocksDB.
 
 use std::sync::Arc;
 
@@ -11,16 +11,17 @@ use super::range::{Iter, Range};
 use super::store::Database;
 use super::txn::Floors;
 use super::{key_in, parts, stored};
-use crate::storage::cursor::Bounds;
 use crate::storage::error::StorageError;
-use crate::storage::page::TxnId;
-use crate::storage::pager::StoredValue;
-use crate::storage::root::{Metadata, Root, TreeId};
+use crate::storage::pages::page::TxnId;
+use crate::storage::pages::pager::StoredValue;
+use crate::storage::store::cursor::Bounds;
+use crate::storage::store::root::{Metadata, Root, TreeId};
 
 type Pin<'a> = rocksdb::Snapshot<'a>;
 
 self_cell!(
-    /// What a commit made. RocksDB's snapshot borrows the database, which lives as long.
+    /// The state after a commit. A RocksDB snapshot borrows its database, so this cell also owns a reference to the
+    /// database.
     pub struct State {
         owner: Committed,
         #[covariant]
@@ -30,13 +31,13 @@ self_cell!(
 
 pub struct Committed {
     pub database: Arc<Database>,
-    /// The trees in it have no pages.
+    /// The metadata and the entry count of each tree. The page references in it are unused.
     pub root: Root,
     pub floors: Floors,
 }
 
 impl State {
-    /// The state of the database now.
+    /// Pins the current state of the database.
     pub fn pin(now: Committed) -> State {
         State::new(now, |committed| committed.database.rocks.snapshot())
     }
@@ -53,7 +54,7 @@ impl Reader {
         Snapshot { state: self.committed.load_full(), is_passing: false }
     }
 
-    /// What was found damaged last since the store was opened, as the error said it.
+    /// Returns the message of the last corruption error since the store was opened.
     pub fn damage(&self) -> Option<String> {
         self.committed.load().borrow_owner().database.damage.get()
     }
@@ -63,11 +64,12 @@ impl Reader {
 #[derive(Clone)]
 pub struct Snapshot {
     state: Arc<State>,
+    /// Whether scans through this snapshot bypass the block cache.
     is_passing: bool,
 }
 
 impl Snapshot {
-    /// The same state, for a walk over much of it, which leaves the cache as it is.
+    /// Returns a snapshot of the same state whose scans do not fill the block cache, for large scans.
     pub fn in_passing(&self) -> Snapshot {
         Snapshot { is_passing: true, ..self.clone() }
     }
@@ -84,7 +86,7 @@ impl Snapshot {
         &self.state.borrow_owner().database
     }
 
-    /// The last transaction that this sees.
+    /// Returns the last transaction visible in this snapshot.
     pub fn txn(&self) -> TxnId {
         self.root().txn
     }
@@ -93,7 +95,7 @@ impl Snapshot {
         &self.root().metadata
     }
 
-    /// How many entries the tree holds.
+    /// Returns the number of entries in the tree.
     pub fn len(&self, tree: TreeId) -> u64 {
         self.root().tree(tree).len
     }
@@ -102,7 +104,7 @@ impl Snapshot {
         Ok(self.get_stored(tree, key)?.map(StoredValue::into_bytes))
     }
 
-    /// A value in the two parts that it is stored in.
+    /// Returns a value split into head and body, as it is stored.
     pub fn get_stored(
         &self,
         tree: TreeId,
@@ -111,7 +113,7 @@ impl Snapshot {
         self.read(&key_in(tree, key), stored)
     }
 
-    /// Lends the head of a value.
+    /// Passes the head of a value to `read`.
     pub fn read_head<T>(
         &self,
         tree: TreeId,
@@ -121,7 +123,7 @@ impl Snapshot {
         self.read(&key_in(tree, key), |stored| read(parts(stored).0))
     }
 
-    /// Lends what RocksDB has at a key of its own.
+    /// Passes the value stored under a raw RocksDB key to `read`.
     pub(super) fn read<T>(
         &self,
         key: &[u8],
@@ -132,12 +134,12 @@ impl Snapshot {
         Ok(found.map(|stored| read(&stored)))
     }
 
-    /// The entries within `bounds`, from either end. The range keeps the snapshot pinned.
+    /// Returns the entries within `bounds`, iterable from either end. The range keeps the snapshot pinned.
     pub fn range(&self, tree: TreeId, bounds: impl Into<Bounds>) -> Range<Snapshot> {
         Range::new(self.clone(), tree, bounds.into())
     }
 
-    /// Walks RocksDB's keys from `low` on, below `high`.
+    /// Returns an iterator over the RocksDB keys in `low..high`.
     pub(super) fn iter(&self, low: &[u8], high: &[u8]) -> Iter<'_> {
         let mut options = ReadOptions::default();
         options.set_iterate_lower_bound(low);

@@ -13,35 +13,35 @@ use super::ROOT;
 use super::files::Home;
 use super::snapshot::{Committed, Reader, Snapshot, State};
 use super::txn::{Draft, WriteTxn};
-use crate::storage::compact::CompactProgress;
 use crate::storage::disk::Disk;
-use crate::storage::error::{LastDamage, StorageError};
-use crate::storage::meta::{META_BYTES, Meta, MetaError};
-use crate::storage::page::TxnId;
-use crate::storage::root::{NEWEST_FORMAT, Root};
+use crate::storage::error::{LastCorruption, StorageError};
+use crate::storage::pages::meta::{META_BYTES, Meta, MetaError};
+use crate::storage::pages::page::TxnId;
+use crate::storage::store::compact::CompactProgress;
+use crate::storage::store::root::{NEWEST_FORMAT, Root};
 use crate::storage::store::{StoreOptions, StoreStats};
 
-/// How many of RocksDB's own reports are kept, and how long one gets. Each start begins one.
+/// The number and maximum size of RocksDB's info log files. Each start begins a new one.
 const REPORTS: usize = 4;
 const REPORT_BYTES: usize = 1 << 20;
 
-/// Held while a database is closed, and for good once the process ends.
+/// Read-locked while a database is being closed. `before_exit` takes the write lock and never releases it.
 static CLOSING: RwLock<()> = RwLock::new(());
 
-/// To be called before the process ends: what is being closed is closed first, and nothing is from then on. RocksDB needs
-/// objects for it that the end of the process destroys while other threads still run.
+/// Waits for databases that are being closed, and blocks all later closes. Must be called before the process exits:
+/// exiting destroys static objects that RocksDB needs to close a database, while other threads may still be running.
 pub fn before_exit() {
     std::mem::forget(CLOSING.write());
 }
 
-/// RocksDB, until this is dropped.
+/// An open RocksDB database, closed on drop.
 pub struct Rocks(Option<DB>);
 
 impl Deref for Rocks {
     type Target = DB;
 
     fn deref(&self) -> &DB {
-        self.0.as_ref().expect("only a drop takes it")
+        self.0.as_ref().expect("the database is taken only on drop")
     }
 }
 
@@ -52,16 +52,16 @@ impl Drop for Rocks {
     }
 }
 
-/// An open directory of RocksDB.
+/// An open RocksDB directory.
 pub struct Database {
-    // Closed before its directory may go.
+    // Declared before `home`, so that it is closed before its directory can be removed.
     pub rocks: Rocks,
-    pub damage: LastDamage,
+    pub damage: LastCorruption,
     home: Home,
 }
 
 impl Database {
-    /// Names an error, and keeps it if it tells of damage.
+    /// Converts a RocksDB error, and records it if it indicates corruption.
     pub fn failed(&self, action: &'static str, error: rocksdb::Error) -> StorageError {
         let error = explain(self.home.location(), action, error);
         if error.is_corrupt() {
@@ -74,42 +74,43 @@ impl Database {
 pub fn explain(file: String, action: &'static str, error: rocksdb::Error) -> StorageError {
     match error.kind() {
         ErrorKind::Corruption => {
-            let (expected, found) = ("what RocksDB wrote".into(), error.into_string());
+            let (expected, found) = ("valid RocksDB data".into(), error.into_string());
             StorageError::Corrupt { file, offset: 0, expected, found }
         }
         _ => StorageError::Io { file, action, offset: 0, source: io::Error::other(error) },
     }
 }
 
-/// See [`crate::storage::store::Store`], whose methods these are.
+/// The RocksDB counterpart of [`crate::storage::store::Store`], with the same methods.
 pub struct Store {
     database: Arc<Database>,
     cache: Cache,
     committed: Arc<ArcSwap<State>>,
     pub(super) draft: Draft,
     durable_txn: TxnId,
-    /// Bytes committed since the last checkpoint began, and before that if it has not ended.
+    /// Bytes committed since the last checkpoint began. `in_flight_bytes` counts the bytes committed before that, until
+    /// the checkpoint finishes.
     dirty_bytes: u64,
     in_flight_bytes: u64,
     /// Bytes of RocksDB's files after the last checkpoint.
     file_bytes: u64,
 }
 
-/// A state on its way to the disk.
+/// A checkpoint that is waiting to be written.
 pub struct Checkpoint {
     database: Arc<Database>,
     txn: TxnId,
 }
 
-/// A state that is durable; the store still has to be told.
+/// A written checkpoint, which must still be reported to the store.
 pub struct CheckpointDone {
     txn: TxnId,
 }
 
 impl Checkpoint {
-    /// Makes the state durable, and what was committed since. Blocks for as long as the disk takes.
+    /// Makes the state durable, along with any later commits. Blocks until the disk has finished.
     ///
-    /// After an error RocksDB takes no writes until it is opened again, so all of them are final.
+    /// Every error is permanent, because RocksDB then rejects writes until it is reopened.
     pub fn write(self) -> Result<CheckpointDone, StorageError> {
         let Checkpoint { database, txn } = self;
         match database.rocks.flush() {
@@ -124,17 +125,17 @@ impl Checkpoint {
 }
 
 impl Store {
-    /// Opens the store that the file `name` stands for, making an empty one when there is none.
+    /// Opens the store that the file `name` points to, or creates an empty one.
     pub fn open(
         disk: &Arc<dyn Disk>,
         name: &str,
         options: StoreOptions,
     ) -> Result<Store, StorageError> {
-        let failed = |error| explain(disk.locate(name), "make its cache", error);
+        let failed = |error| explain(disk.locate(name), "create its cache", error);
         let cache = Cache::new_lru_cache(options.cache_bytes).map_err(failed)?;
         let (home, rocks) = Home::open(disk, name, rocks_options(&cache))?;
         let rocks = Rocks(Some(rocks));
-        let database = Arc::new(Database { rocks, damage: LastDamage::default(), home });
+        let database = Arc::new(Database { rocks, damage: LastCorruption::default(), home });
         let root = read_root(&database)?;
         let floors = std::array::from_fn(|tree| vec![tree as u8]);
         let state = Committed { database: Arc::clone(&database), root, floors };
@@ -175,8 +176,8 @@ impl Store {
         let bytes = batch.size_in_bytes() as u64;
         let mut options = WriteOptions::default();
         options.disable_wal(true);
-        let written = self.database.rocks.write_opt(batch, &options);
-        written.map_err(|error| self.database.failed("commit", error))?;
+        let result = self.database.rocks.write_opt(batch, &options);
+        result.map_err(|error| self.database.failed("commit", error))?;
         self.dirty_bytes += bytes;
         let floors = self.draft.floors.get_mut().clone();
         let state = Committed { database: Arc::clone(&self.database), root, floors };
@@ -202,13 +203,13 @@ impl Store {
         }
     }
 
-    /// What the next checkpoint writes, at most: RocksDB may have written some of it.
+    /// Returns an upper bound on the size of the next checkpoint; RocksDB may have flushed part of it already.
     pub fn dirty_bytes(&self) -> u64 {
         self.dirty_bytes + self.in_flight_bytes
     }
 
-    /// `None` when the present state is durable already. Whatever becomes of the checkpoint is told to
-    /// [`Store::finish_checkpoint`]; until then there is no other.
+    /// Begins a checkpoint, or returns `None` if the current state is already durable. Its result must be passed to
+    /// [`Store::finish_checkpoint`] before another one begins.
     pub fn begin_checkpoint(&mut self) -> Result<Option<Checkpoint>, StorageError> {
         let txn = self.draft.base.txn();
         if txn == self.durable_txn {
@@ -244,7 +245,7 @@ impl Store {
 
     pub fn confine_compaction(&mut self, _: bool) {}
 
-    /// RocksDB keeps what its cache has.
+    /// Does nothing: RocksDB keeps its cache.
     pub fn give_back_cold(&mut self) {}
 
     pub fn compact_step(&mut self, _: u32) -> Result<CompactProgress, StorageError> {
@@ -264,7 +265,7 @@ fn rocks_options(cache: &Cache) -> Options {
     options
 }
 
-/// The root of the last batch that is there.
+/// Reads the root of the last persisted batch.
 fn read_root(database: &Database) -> Result<Root, StorageError> {
     let found =
         database.rocks.get(ROOT).map_err(|error| database.failed("read the root", error))?;

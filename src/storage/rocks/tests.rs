@@ -1,5 +1,5 @@
-//! What the tests of the state machine do not see: ranges from both ends over uncommitted changes, and directories that are
-//! lost, left over, damaged or of another program.
+//! Cases that the state machine's tests do not cover: ranges from both ends over uncommitted changes, and directories
+//! that are missing, left over, corrupt or written by the other engine.
 #![allow(clippy::disallowed_methods)] // the files are RocksDB's
 
 use std::collections::BTreeMap;
@@ -14,13 +14,13 @@ use rand::{Rng, SeedableRng};
 use super::range::Source;
 use super::{Range, Store};
 use crate::storage::TreeId;
-use crate::storage::cursor::Bounds;
 use crate::storage::disk::{Disk, FileDisk, MemDisk};
 use crate::storage::error::StorageError;
 use crate::storage::kv::FILE;
+use crate::storage::store::cursor::Bounds;
 use crate::storage::store::{self, StoreOptions};
 
-/// Between two others, whose entries must not show.
+/// The tree under test. It lies between two others, whose entries must not be visible.
 const T: TreeId = TreeId::new(1);
 
 fn open(disk: &Arc<dyn Disk>) -> Result<Store, StorageError> {
@@ -28,13 +28,13 @@ fn open(disk: &Arc<dyn Disk>) -> Result<Store, StorageError> {
 }
 
 fn checkpoint(store: &mut Store) {
-    if let Some(checkpoint) = store.begin_checkpoint().expect("one at a time") {
-        store.finish_checkpoint(checkpoint.write()).expect("no I/O fails");
+    if let Some(checkpoint) = store.begin_checkpoint().unwrap() {
+        store.finish_checkpoint(checkpoint.write()).unwrap();
     }
 }
 
-fn folders(place: &Path) -> Vec<String> {
-    let entries = fs::read_dir(place).expect("a directory").map(|entry| entry.expect("an entry"));
+fn folders(temp_dir: &Path) -> Vec<String> {
+    let entries = fs::read_dir(temp_dir).unwrap().map(|entry| entry.unwrap());
     let folders = entries.filter(|entry| entry.path().is_dir());
     let mut names: Vec<String> =
         folders.map(|folder| folder.file_name().into_string().expect("text")).collect();
@@ -42,7 +42,7 @@ fn folders(place: &Path) -> Vec<String> {
     names
 }
 
-/// Takes a range apart from either end, by chance.
+/// Consumes a range, picking an end at random for each entry.
 fn drain<S: Source>(mut range: Range<S>, rng: &mut StdRng) -> Vec<(Vec<u8>, Vec<u8>)> {
     let (mut front, mut back) = (Vec::new(), Vec::new());
     loop {
@@ -52,7 +52,7 @@ fn drain<S: Source>(mut range: Range<S>, rng: &mut StdRng) -> Vec<(Vec<u8>, Vec<
         };
         match next {
             Some(entry) => {
-                let (key, value) = entry.expect("no I/O fails");
+                let (key, value) = entry.unwrap();
                 side.push((key.to_vec(), value.to_vec()));
             }
             None => break,
@@ -64,32 +64,32 @@ fn drain<S: Source>(mut range: Range<S>, rng: &mut StdRng) -> Vec<(Vec<u8>, Vec<
 }
 
 #[test]
-fn ranges_are_those_of_a_map_from_both_ends_under_changes() {
+fn ranges_match_a_map_from_both_ends_with_uncommitted_changes() {
     for seed in 0..20 {
         let rng = &mut StdRng::seed_from_u64(seed);
         let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
-        let mut store = open(&disk).expect("an empty disk");
+        let mut store = open(&disk).unwrap();
         let mut map = BTreeMap::<Vec<u8>, Vec<u8>>::new();
         for round in 0..30 {
             let before = map.clone();
             let mut txn = store.begin();
             for tree in [0, 2].map(TreeId::new) {
-                txn.put(tree, &[round], b"another tree's").expect("a put");
+                txn.put(tree, &[round], b"another tree's").unwrap();
             }
             for _ in 0..rng.random_range(0..20) {
                 let key = vec![rng.random_range(0..40); rng.random_range(0..3)];
                 match rng.random_range(0..10) {
                     0..6 => {
                         let value = vec![round; rng.random_range(0..2_000)];
-                        let was_present = txn.put(T, &key, &value).expect("a put");
+                        let was_present = txn.put(T, &key, &value).unwrap();
                         assert_eq!(was_present, map.insert(key, value).is_some(), "seed {seed}");
                     }
                     6..9 => {
-                        let was_present = txn.delete(T, &key).expect("a delete");
+                        let was_present = txn.delete(T, &key).unwrap();
                         assert_eq!(was_present, map.remove(&key).is_some(), "seed {seed}");
                     }
                     _ => {
-                        let count = txn.delete_below(T, &key).expect("a delete");
+                        let count = txn.delete_below(T, &key).unwrap();
                         let kept = map.split_off(&key);
                         assert_eq!(count, map.len() as u64, "seed {seed}");
                         map = kept;
@@ -97,14 +97,14 @@ fn ranges_are_those_of_a_map_from_both_ends_under_changes() {
                 }
                 let low = vec![rng.random_range(0..40)];
                 let start = Bound::Excluded(low.clone().into());
-                let found = txn.range(T, Bounds { start, ..Bounds::ALL }).expect("a range");
-                let mut behind = map.clone();
-                behind.retain(|key, _| *key > low);
-                assert!(drain(found, rng).into_iter().eq(behind), "seed {seed}");
-                assert_eq!(txn.len(T).expect("a length"), map.len() as u64);
+                let found = txn.range(T, Bounds { start, ..Bounds::ALL }).unwrap();
+                let mut expected = map.clone();
+                expected.retain(|key, _| *key > low);
+                assert!(drain(found, rng).into_iter().eq(expected), "seed {seed}");
+                assert_eq!(txn.len(T).unwrap(), map.len() as u64);
             }
             if rng.random_ratio(3, 4) {
-                txn.commit().expect("a commit");
+                txn.commit().unwrap();
             } else {
                 map = before;
             }
@@ -115,71 +115,71 @@ fn ranges_are_those_of_a_map_from_both_ends_under_changes() {
 }
 
 #[test]
-fn each_engine_refuses_the_other_ones_file_and_names_it() {
+fn each_engine_rejects_the_file_of_the_other() {
     let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
-    drop(store::Store::open(&disk, FILE, StoreOptions::default()).expect("an empty disk"));
+    drop(store::Store::open(&disk, FILE, StoreOptions::default()).unwrap());
     let error = open(&disk).err().expect("refused");
     assert!(matches!(error, StorageError::NotInRocksDb { .. }), "{error}");
 
     let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
-    drop(open(&disk).expect("an empty disk"));
+    drop(open(&disk).unwrap());
     let refused = store::Store::open(&disk, FILE, StoreOptions::default()).err();
     assert!(matches!(refused, Some(StorageError::InRocksDb { .. })), "{refused:?}");
 }
 
 #[test]
-fn a_directory_goes_when_no_file_names_it_and_nobody_reads_it() {
-    let place = tempfile::tempdir().expect("a directory");
-    let disk: Arc<dyn Disk> = Arc::new(FileDisk::open(place.path()).expect("a disk"));
-    let mut old = open(&disk).expect("an empty disk");
+fn unreferenced_directory_is_removed_after_its_last_reader() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let disk: Arc<dyn Disk> = Arc::new(FileDisk::open(temp_dir.path()).unwrap());
+    let mut old = open(&disk).unwrap();
     let mut txn = old.begin();
-    txn.put(T, b"key", b"old").expect("a put");
-    txn.commit().expect("a commit");
-    let held = old.snapshot();
+    txn.put(T, b"key", b"old").unwrap();
+    txn.commit().unwrap();
+    let pinned = old.snapshot();
     let received = Store::open(&disk, "incoming-1.db", StoreOptions::default()).expect("another");
-    assert_eq!(folders(place.path()), ["rocks", "rocks-1"]);
+    assert_eq!(folders(temp_dir.path()), ["rocks", "rocks-1"]);
 
     drop(received);
-    disk.rename("incoming-1.db", FILE).expect("a rename");
-    let new = open(&disk).expect("what was received");
+    disk.rename("incoming-1.db", FILE).unwrap();
+    let new = open(&disk).unwrap();
     drop(old);
-    assert_eq!(held.get(T, b"key").expect("a read").as_deref(), Some(&b"old"[..]));
-    assert_eq!(folders(place.path()), ["rocks", "rocks-1"]);
-    drop(held);
-    assert_eq!(folders(place.path()), ["rocks-1"]);
+    assert_eq!(pinned.get(T, b"key").unwrap().as_deref(), Some(&b"old"[..]));
+    assert_eq!(folders(temp_dir.path()), ["rocks", "rocks-1"]);
+    drop(pinned);
+    assert_eq!(folders(temp_dir.path()), ["rocks-1"]);
 
-    // What a crash leaves of a store that never got its file.
+    // A crash leaves a directory whose pointer file was never written.
     drop(new);
-    fs::create_dir(place.path().join("rocks-7")).expect("a directory");
-    let _new = open(&disk).expect("the store");
-    assert_eq!(folders(place.path()), ["rocks-1"]);
+    fs::create_dir(temp_dir.path().join("rocks-7")).unwrap();
+    let _new = open(&disk).unwrap();
+    assert_eq!(folders(temp_dir.path()), ["rocks-1"]);
 }
 
 #[test]
-fn a_lost_directory_and_flipped_bytes_are_damage() {
-    let place = tempfile::tempdir().expect("a directory");
-    let disk: Arc<dyn Disk> = Arc::new(FileDisk::open(place.path()).expect("a disk"));
-    let mut store = open(&disk).expect("an empty disk");
+fn missing_directory_and_flipped_bytes_are_corruption() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let disk: Arc<dyn Disk> = Arc::new(FileDisk::open(temp_dir.path()).unwrap());
+    let mut store = open(&disk).unwrap();
     let rng = &mut StdRng::seed_from_u64(1);
     let mut txn = store.begin();
     for key in 0..100_u8 {
         let mut value = vec![0; 1_000];
         rng.fill(&mut value[..]);
-        txn.put(T, &[key], &value).expect("a put");
+        txn.put(T, &[key], &value).unwrap();
     }
-    txn.commit().expect("a commit");
+    txn.commit().unwrap();
     checkpoint(&mut store);
     drop(store);
 
-    let rocks = place.path().join("rocks");
-    let files = fs::read_dir(&rocks).expect("a directory").map(|file| file.expect("a file").path());
+    let rocks = temp_dir.path().join("rocks");
+    let files = fs::read_dir(&rocks).unwrap().map(|file| file.unwrap().path());
     for file in files.filter(|file| file.extension().is_some_and(|it| it == "sst")) {
-        let mut bytes = fs::read(&file).expect("a file");
+        let mut bytes = fs::read(&file).unwrap();
         let middle = bytes.len() / 2;
         bytes[middle] ^= 1;
         fs::write(&file, bytes).expect("written");
     }
-    let store = open(&disk).expect("its ends are whole");
+    let store = open(&disk).expect("only the middle of each file is corrupt");
     let refused = store.snapshot().range(T, Bounds::ALL).find_map(Result::err);
     assert!(refused.is_some_and(|error| error.is_corrupt()));
     assert!(store.reader().damage().is_some());

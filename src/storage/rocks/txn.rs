@@ -1,4 +1,4 @@
-//! Write transactions: changes in memory, and reads through them, until a commit hands them over in one batch.
+//! Write transactions. Changes are buffered in memory, visible to the transaction's reads, and committed as one batch.
 
 use std::cell::{OnceCell, RefCell};
 use std::ops::Bound;
@@ -11,23 +11,24 @@ use super::snapshot::Snapshot;
 use super::store::Store;
 use super::{joined, key_in, parts, stored};
 use crate::storage::btree::check_size;
-use crate::storage::cursor::Bounds;
+use crate::storage::btree::node::MAX_VALUE_HEAD_BYTES;
 use crate::storage::error::StorageError;
-use crate::storage::node::MAX_VALUE_HEAD_BYTES;
-use crate::storage::page::TxnId;
-use crate::storage::pager::StoredValue;
-use crate::storage::root::{Metadata, Root, TREES, TreeId};
+use crate::storage::pages::page::TxnId;
+use crate::storage::pages::pager::StoredValue;
+use crate::storage::store::cursor::Bounds;
+use crate::storage::store::root::{Metadata, Root, TREES, TreeId};
 
-/// A transaction being written.
+/// An open write transaction.
 pub struct WriteTxn<'a> {
     store: &'a mut Store,
 }
 
-/// Keys below which a state has nothing in each tree. Some trees are queues: RocksDB keeps what was removed at their front
-/// until it compacts, and would pass over all of that to find the first entry.
+/// For each tree, its *floor*: a key below which the tree has no entries, and at which scans can start. Some trees are
+/// used as queues. RocksDB keeps tombstones for the entries removed at the front until it compacts, and without the
+/// floor it would have to skip all of them to find the first entry.
 pub type Floors = [Vec<u8>; TREES];
 
-/// What the present transaction sees.
+/// The state as the current transaction sees it.
 pub struct Draft {
     pub base: Snapshot,
     pub changes: Changes,
@@ -41,7 +42,7 @@ impl Draft {
         Draft { base, changes: Changes::new(), root, floors }
     }
 
-    /// Lends what RocksDB will have at a key of its own.
+    /// Passes the value of a raw RocksDB key, including uncommitted changes, to `read`.
     fn read<T>(
         &self,
         key: &[u8],
@@ -53,7 +54,7 @@ impl Draft {
         }
     }
 
-    /// Says whether the key was there.
+    /// Sets or deletes a key. Returns whether it existed.
     fn set(
         &mut self,
         tree: TreeId,
@@ -95,13 +96,13 @@ impl Source for &Draft {
     }
 }
 
-/// What a key has when it is put over.
+/// The current value of a key that is being replaced.
 pub struct Present<'a> {
     stored: &'a StoredValue,
     kept: &'a OnceCell<KeptBody>,
 }
 
-/// The rest of a long value whose key was put over, for another entry.
+/// The body of a replaced large value, kept for reuse in another entry.
 #[must_use]
 pub struct KeptBody(Bytes);
 
@@ -120,7 +121,7 @@ impl Present<'_> {
         Ok(self.stored.body.clone())
     }
 
-    /// Keeps the rest of a long value if the key is put over. Says whether there is one.
+    /// Keeps the body of a large value if the key is replaced. Returns whether there is a body.
     pub fn keep_body(&self) -> bool {
         if !self.stored.body.is_empty() {
             self.kept.get_or_init(|| KeptBody(self.stored.body.clone()));
@@ -149,7 +150,7 @@ impl<'a> WriteTxn<'a> {
         self.store.draft.read(&key_in(tree, key), stored)
     }
 
-    /// Lends the head of a value.
+    /// Passes the head of a value to `read`.
     pub fn read_head<T>(
         &self,
         tree: TreeId,
@@ -159,7 +160,7 @@ impl<'a> WriteTxn<'a> {
         self.store.draft.read(&key_in(tree, key), |stored| read(parts(stored).0))
     }
 
-    /// The entries within `bounds`, from either end, as this transaction sees them.
+    /// Returns the entries within `bounds` as this transaction sees them, iterable from either end.
     pub fn range(
         &self,
         tree: TreeId,
@@ -180,17 +181,17 @@ impl<'a> WriteTxn<'a> {
         self.store.draft.root.metadata = metadata;
     }
 
-    /// Says which version of the format whoever reads this state has to know.
+    /// Sets the format version that a reader of this state must support.
     pub fn set_format(&mut self, format: u32) {
         self.store.draft.root.format = format;
     }
 
-    /// Nothing: RocksDB has no such call.
+    /// Does nothing: RocksDB has no equivalent.
     pub fn prefetch(&self, _: TreeId, _: &[&[u8]]) -> Result<(), StorageError> {
         Ok(())
     }
 
-    /// Sets a key; says whether it was there.
+    /// Sets a key. Returns whether it existed.
     pub fn put(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> Result<bool, StorageError> {
         self.put_parts(tree, key, &[], value)
     }
@@ -207,7 +208,7 @@ impl<'a> WriteTxn<'a> {
         self.store.draft.set(tree, key_in(tree, key), Some(joined(head, body)))
     }
 
-    /// The same with a body that [`WriteTxn::replace`] kept.
+    /// Like `put_parts`, with a body that [`WriteTxn::replace`] kept.
     pub fn put_kept(
         &mut self,
         tree: TreeId,
@@ -218,8 +219,9 @@ impl<'a> WriteTxn<'a> {
         self.put_parts(tree, key, head, &body.0)
     }
 
-    /// Sets a key to what `decide` appends to the vector, at most 255 bytes, followed by `body`, or leaves it alone: `decide`
-    /// sees what the key has, and says whether to set it. Returns what [`Present::keep_body`] kept.
+    /// Conditionally sets a key. `decide` receives the current value, appends the new head (at most 255 bytes) to the
+    /// vector, and returns whether to set the key to that head followed by `body`. Returns the body that
+    /// [`Present::keep_body`] kept.
     pub fn replace(
         &mut self,
         tree: TreeId,
@@ -239,12 +241,12 @@ impl<'a> WriteTxn<'a> {
         Ok(kept.into_inner())
     }
 
-    /// Removes a key; says whether it was there.
+    /// Removes a key. Returns whether it existed.
     pub fn delete(&mut self, tree: TreeId, key: &[u8]) -> Result<bool, StorageError> {
         self.store.draft.set(tree, key_in(tree, key), None)
     }
 
-    /// Removes all keys within `bounds`; says how many.
+    /// Removes all keys within `bounds`, and returns their number.
     pub fn delete_range(
         &mut self,
         tree: TreeId,
@@ -255,7 +257,7 @@ impl<'a> WriteTxn<'a> {
         Ok(keys.len() as u64)
     }
 
-    /// Removes all keys below `bound`; says how many.
+    /// Removes all keys below `bound`, and returns their number.
     pub fn delete_below(&mut self, tree: TreeId, bound: &[u8]) -> Result<u64, StorageError> {
         let end = Bound::Excluded(Bytes::copy_from_slice(bound));
         self.delete_range(tree, Bounds { end, ..Bounds::ALL })
@@ -266,8 +268,8 @@ impl<'a> WriteTxn<'a> {
         self.delete_range(tree, Bounds::ALL).map(drop)
     }
 
-    /// Makes the changes visible to new snapshots, all at once. Returns the transaction's number, or the one before when
-    /// nothing changed.
+    /// Atomically makes the changes visible to new snapshots. Returns the transaction's number, or that of the previous
+    /// transaction if nothing changed.
     pub fn commit(self) -> Result<TxnId, StorageError> {
         let Draft { base, changes, root, floors } = &mut self.store.draft;
         if changes.is_empty() && root == base.root() {

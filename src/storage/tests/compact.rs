@@ -1,17 +1,17 @@
-//! Compaction between commits, snapshots, checkpoints and crashes.
+//! Tests of compaction interleaved with commits, snapshots, checkpoints and crashes.
 
 use std::ops::Range;
 
 use super::*;
-use crate::storage::compact::{CompactProgress, STEP_PAGES};
 use crate::storage::disk::{Calls, Fault, PowerCut};
-use crate::storage::page::PAGE_BYTES;
+use crate::storage::pages::page::PAGE_BYTES;
+use crate::storage::store::compact::{CompactProgress, STEP_PAGES};
 
 /// More steps than any compaction here needs.
-const MOST_STEPS: u32 = 20_000;
+const MAX_STEPS: u32 = 20_000;
 
 fn key(nth: u32) -> Vec<u8> {
-    // Spread over the tree, and of different lengths.
+    // The keys are scattered over the tree and vary in length.
     let spread = nth.wrapping_mul(0x9e37_79b1).to_be_bytes();
     [&spread[..], &b"................"[..nth as usize % 16]].concat()
 }
@@ -21,7 +21,7 @@ fn value(rng: &mut StdRng, len: Range<usize>) -> Vec<u8> {
     random_bytes(rng, len)
 }
 
-/// Puts so many keys in a random order of the tree and makes them durable.
+/// Puts `keys` keys in scattered order and makes them durable.
 fn load(store: &mut Store, rng: &mut StdRng, keys: u32, len: Range<usize>) -> Model {
     let model: Model = (0..keys).map(|nth| (key(nth), value(rng, len.clone()))).collect();
     for part in (0..keys).collect::<Vec<_>>().chunks(2_000) {
@@ -33,27 +33,27 @@ fn load(store: &mut Store, rng: &mut StdRng, keys: u32, len: Range<usize>) -> Mo
     model
 }
 
-fn delete(store: &mut Store, model: &mut Model, gone: &[Vec<u8>]) {
-    for part in gone.chunks(100) {
+fn delete(store: &mut Store, model: &mut Model, removed: &[Vec<u8>]) {
+    for part in removed.chunks(100) {
         let mut txn = store.begin();
         part.iter().for_each(|key| assert!(txn.delete(T, key).unwrap()));
         txn.commit().unwrap();
     }
-    gone.iter().for_each(|key| assert!(model.remove(key).is_some()));
+    removed.iter().for_each(|key| assert!(model.remove(key).is_some()));
     checkpoint(store).unwrap();
 }
 
-fn every_second(model: &Model) -> Vec<Vec<u8>> {
+fn every_other_key(model: &Model) -> Vec<Vec<u8>> {
     model.keys().step_by(2).cloned().collect()
 }
 
-/// Steps and checkpoints to the end of one compaction, with `between` after each step; says how many
-/// checkpoints it took.
-fn compact(store: &mut Store, mut between: impl FnMut(&mut Store)) -> u32 {
+/// Runs one compaction to completion, calling `after_step` after each step. Returns the number of checkpoints that it
+/// needed.
+fn compact(store: &mut Store, mut after_step: impl FnMut(&mut Store)) -> u32 {
     let mut checkpoints = 0;
-    for _ in 0..MOST_STEPS {
+    for _ in 0..MAX_STEPS {
         let progress = store.compact_step(STEP_PAGES).unwrap();
-        between(store);
+        after_step(store);
         match progress {
             CompactProgress::Stepped => {}
             CompactProgress::NeedsCheckpoint => {
@@ -63,58 +63,59 @@ fn compact(store: &mut Store, mut between: impl FnMut(&mut Store)) -> u32 {
             CompactProgress::Done => return checkpoints,
         }
     }
-    panic!("no end after {MOST_STEPS} steps: {:?}", store.stats());
+    panic!("compaction did not finish in {MAX_STEPS} steps: {:?}", store.stats());
 }
 
 fn data_bytes(model: &Model) -> u64 {
     model.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum()
 }
 
-/// Ends with a checkpoint that has something to write, which cuts what the last one freed.
-fn assert_compact(store: &mut Store, model: &Model, what: &str) {
+/// Asserts that the file is at most a quarter larger than the data. First runs a non-empty checkpoint, which truncates
+/// what the previous one freed.
+fn assert_compact(store: &mut Store, model: &Model, context: &str) {
     put_all(store, [(&b"last"[..], &b""[..])]);
     checkpoint(store).unwrap();
     let (file, data) = (store.stats().file_bytes, data_bytes(model));
-    assert!(file * 4 <= data * 5, "{what}: {file} bytes for {data}: {:?}", store.stats());
+    assert!(file * 4 <= data * 5, "{context}: {file} bytes for {data}: {:?}", store.stats());
     store.check().unwrap();
 }
 
 #[test]
-fn after_half_of_the_keys_the_file_is_at_most_a_quarter_longer_than_what_is_left() {
+fn compaction_leaves_at_most_a_quarter_overhead() {
     for seed in 0..3 {
         let rng = &mut rng(41 + seed);
         let mut store = open(&MemDisk::new()).unwrap();
         let mut model = load(&mut store, rng, 40_000, 100..200);
-        let mut gone: Vec<Vec<u8>> = match seed {
-            0 => every_second(&model),
+        let mut removed: Vec<Vec<u8>> = match seed {
+            0 => every_other_key(&model),
             1 => model.keys().skip(5_000).take(10_000).cloned().collect(),
             _ => model.keys().filter(|_| rng.random()).cloned().collect(),
         };
-        // In no order: each commit rewrites leaves all over the tree, and the file grows.
-        for at in (1..gone.len()).rev() {
-            gone.swap(at, rng.random_range(0..=at));
+        // Shuffle, so that each commit rewrites leaves all over the tree and the file grows.
+        for at in (1..removed.len()).rev() {
+            removed.swap(at, rng.random_range(0..=at));
         }
-        delete(&mut store, &mut model, &gone);
+        delete(&mut store, &mut model, &removed);
         let before = store.stats();
         compact(&mut store, |_| {});
-        assert_holds(&store.snapshot(), &model);
-        let what = format!("seed {seed}, before {before:?}");
-        assert_compact(&mut store, &model, &what);
-        assert!(!store.wants_compaction(), "{what}");
+        assert_matches_model(&store.snapshot(), &model);
+        let context = format!("seed {seed}, before {before:?}");
+        assert_compact(&mut store, &model, &context);
+        assert!(!store.wants_compaction(), "{context}");
     }
 }
 
 #[test]
-fn writes_snapshots_and_checkpoints_go_on_meanwhile() {
+fn compaction_interleaves_with_writes_snapshots_and_checkpoints() {
     let rng = &mut rng(44);
     let mut store = open(&MemDisk::new()).unwrap();
     let mut model = load(&mut store, rng, 40_000, 50..250);
-    let gone = every_second(&model);
-    delete(&mut store, &mut model, &gone);
+    let removed = every_other_key(&model);
+    delete(&mut store, &mut model, &removed);
     let mut held: Vec<(Snapshot, Model)> = Vec::new();
     let mut round = 0;
     let mut in_flight = None;
-    let mut between = |store: &mut Store| {
+    let mut after_step = |store: &mut Store| {
         round += 1;
         let mut txn = store.begin();
         for _ in 0..4 {
@@ -130,14 +131,14 @@ fn writes_snapshots_and_checkpoints_go_on_meanwhile() {
         txn.commit().unwrap();
         if round % 10 == 0 {
             store.check().unwrap();
-            assert_holds(&store.snapshot(), &model);
+            assert_matches_model(&store.snapshot(), &model);
             held.push((store.snapshot(), model.clone()));
         }
         if held.len() > 2 {
             let (snapshot, model) = held.swap_remove(rng.random_range(0..held.len()));
-            assert_holds(&snapshot, &model);
+            assert_matches_model(&snapshot, &model);
         }
-        // Some checkpoints run beside several steps.
+        // Some checkpoints stay in flight across compaction steps.
         if round % 7 == 0 {
             in_flight = store.begin_checkpoint().unwrap();
         } else if let Some(checkpoint) = in_flight.take() {
@@ -145,9 +146,9 @@ fn writes_snapshots_and_checkpoints_go_on_meanwhile() {
         }
     };
     for step in 0.. {
-        assert!(step < MOST_STEPS, "{:?}", store.stats());
+        assert!(step < MAX_STEPS, "{:?}", store.stats());
         let progress = store.compact_step(STEP_PAGES).unwrap();
-        between(&mut store);
+        after_step(&mut store);
         if progress == CompactProgress::Done {
             break;
         }
@@ -155,31 +156,31 @@ fn writes_snapshots_and_checkpoints_go_on_meanwhile() {
     if let Some(checkpoint) = in_flight {
         store.finish_checkpoint(checkpoint.write()).unwrap();
     }
-    held.iter().for_each(|(snapshot, model)| assert_holds(snapshot, model));
+    held.iter().for_each(|(snapshot, model)| assert_matches_model(snapshot, model));
     held.clear();
-    assert_holds(&store.snapshot(), &model);
+    assert_matches_model(&store.snapshot(), &model);
     compact(&mut store, |_| {});
-    assert_holds(&store.snapshot(), &model);
+    assert_matches_model(&store.snapshot(), &model);
     store.check().unwrap();
     let stats = store.stats();
     assert!(stats.file_bytes <= 2 * data_bytes(&model), "{stats:?}");
 }
 
 #[test]
-fn long_values_move_into_the_holes() {
+fn large_values_move_into_free_runs() {
     let rng = &mut rng(45);
     let mut store = open(&MemDisk::new()).unwrap();
     let mut model = load(&mut store, rng, 1_000, 7_000..30_000);
-    let gone = every_second(&model);
-    delete(&mut store, &mut model, &gone);
+    let removed = every_other_key(&model);
+    delete(&mut store, &mut model, &removed);
     compact(&mut store, |_| {});
-    assert_holds(&store.snapshot(), &model);
-    assert_compact(&mut store, &model, "long values");
+    assert_matches_model(&store.snapshot(), &model);
+    assert_compact(&mut store, &model, "large values");
 }
 
-/// Values whose lengths differ by two orders of magnitude leave holes that few others fit.
+/// Values whose lengths differ by two orders of magnitude leave free runs that few other values fit.
 #[test]
-fn values_of_any_length_leave_no_more_than_a_quarter_of_the_file_free() {
+fn mixed_value_sizes_leave_at_most_a_quarter_overhead() {
     for (seed, lens) in [(1, 5_000..30_000), (2, 200..30_000), (3, 200..12_000), (4, 4_000..9_000)]
     {
         println!("seed {seed}, values of {lens:?} bytes");
@@ -196,11 +197,11 @@ fn values_of_any_length_leave_no_more_than_a_quarter_of_the_file_free() {
             txn.commit().unwrap();
             checkpoint(&mut store).unwrap();
         }
-        let gone: Vec<Vec<u8>> =
+        let removed: Vec<Vec<u8>> =
             model.keys().filter(|_| rng.random_range(0..3) > 0).cloned().collect();
-        delete(&mut store, &mut model, &gone);
+        delete(&mut store, &mut model, &removed);
         compact(&mut store, |_| {});
-        assert_holds(&store.snapshot(), &model);
+        assert_matches_model(&store.snapshot(), &model);
         store.check().unwrap();
         let stats = store.stats();
         assert!(stats.file_bytes * 4 <= stats.live_bytes * 5, "seed {seed}: {stats:?}");
@@ -208,13 +209,13 @@ fn values_of_any_length_leave_no_more_than_a_quarter_of_the_file_free() {
 }
 
 #[test]
-fn a_step_writes_about_its_budget() {
+fn step_respects_page_budget() {
     let rng = &mut rng(46);
     let mut store = open(&MemDisk::new()).unwrap();
     let mut model = load(&mut store, rng, 40_000, 100..200);
-    let gone = every_second(&model);
-    delete(&mut store, &mut model, &gone);
-    for _ in 0..MOST_STEPS {
+    let removed = every_other_key(&model);
+    delete(&mut store, &mut model, &removed);
+    for _ in 0..MAX_STEPS {
         let dirty = store.stats().dirty_bytes;
         let progress = store.compact_step(16).unwrap();
         let written = store.stats().dirty_bytes.saturating_sub(dirty) / PAGE_BYTES as u64;
@@ -222,66 +223,66 @@ fn a_step_writes_about_its_budget() {
         match progress {
             CompactProgress::Stepped => {}
             CompactProgress::NeedsCheckpoint => checkpoint(&mut store).unwrap(),
-            CompactProgress::Done => return assert_holds(&store.snapshot(), &model),
+            CompactProgress::Done => return assert_matches_model(&store.snapshot(), &model),
         }
     }
-    panic!("no end after {MOST_STEPS} steps: {:?}", store.stats());
+    panic!("compaction did not finish in {MAX_STEPS} steps: {:?}", store.stats());
 }
 
 #[test]
-fn a_compact_store_is_left_as_it_is() {
+fn compacting_an_already_compact_store_commits_nothing() {
     let rng = &mut rng(47);
     let mut store = open(&MemDisk::new()).unwrap();
     let mut model = load(&mut store, rng, 40_000, 100..200);
-    let gone = every_second(&model);
-    delete(&mut store, &mut model, &gone);
+    let removed = every_other_key(&model);
+    delete(&mut store, &mut model, &removed);
     assert!(store.wants_compaction(), "{:?}", store.stats());
     compact(&mut store, |_| {});
     put_all(&mut store, [(&b"last"[..], &b""[..])]);
     checkpoint(&mut store).unwrap();
     let txn = store.stats().txn;
     compact(&mut store, |_| {});
-    assert_eq!(store.stats().txn, txn, "nothing was committed");
+    assert_eq!(store.stats().txn, txn, "nothing may be committed");
     let empty = &mut open(&MemDisk::new()).unwrap();
     compact(empty, |_| {});
     assert_eq!(empty.stats().txn, 0);
 }
 
 #[test]
-fn a_snapshot_held_throughout_keeps_its_view_and_the_compaction_ends() {
+fn compaction_finishes_despite_held_snapshot() {
     let rng = &mut rng(48);
     let mut store = open(&MemDisk::new()).unwrap();
     let mut model = load(&mut store, rng, 40_000, 100..200);
-    let gone = every_second(&model);
-    delete(&mut store, &mut model, &gone);
+    let removed = every_other_key(&model);
+    delete(&mut store, &mut model, &removed);
     let held = store.snapshot();
     let before = store.stats().file_bytes;
     let checkpoints = compact(&mut store, |_| {});
     assert!(checkpoints < 30, "{checkpoints}");
     assert!(store.stats().file_bytes <= before * 5 / 4, "{:?}", store.stats());
-    assert_holds(&held, &model);
+    assert_matches_model(&held, &model);
     drop(held);
     checkpoint(&mut store).unwrap();
     compact(&mut store, |_| {});
-    assert_holds(&store.snapshot(), &model);
-    assert_compact(&mut store, &model, "when the snapshot is gone");
+    assert_matches_model(&store.snapshot(), &model);
+    assert_compact(&mut store, &model, "after the snapshot was dropped");
 }
 
-/// A disk with a store of 3,000 entries, of which half were deleted, and what is left of them.
-fn shrunk(seed: u64) -> (BTreeMap<String, Vec<u8>>, Model) {
+/// Returns the disk image of a store in which half of 3,000 entries were deleted, and the remaining entries.
+fn half_deleted_store(seed: u64) -> (BTreeMap<String, Vec<u8>>, Model) {
     let disk = MemDisk::new();
     let mut store = open(&disk).unwrap();
     let mut model = load(&mut store, &mut rng(seed), 3_000, 100..2_000);
-    let gone = every_second(&model);
-    delete(&mut store, &mut model, &gone);
+    let removed = every_other_key(&model);
+    delete(&mut store, &mut model, &removed);
     (disk.contents(), model)
 }
 
 #[test]
-fn a_power_cut_at_any_step_and_call_loses_nothing_durable() {
-    let (image, model) = shrunk(49);
+fn power_cut_during_compaction_keeps_durable_data() {
+    let (image, model) = half_deleted_store(49);
     for cut in 0.. {
-        // After a step, or at a call of the disk, which the checkpoints make.
+        // Cut the power after a step, or at one of the checkpoints' disk calls.
         for at_call in [false, true] {
             let disk = MemDisk::from_contents(image.clone());
             let mut store = open(&disk).unwrap();
@@ -289,24 +290,24 @@ fn a_power_cut_at_any_step_and_call_loses_nothing_durable() {
                 disk.cut_power_after(4 * cut);
             }
             let mut steps = 0;
-            let mut has_ended = false;
+            let mut is_finished = false;
             while at_call || steps < cut {
                 steps += 1;
-                has_ended = match store.compact_step(STEP_PAGES) {
+                is_finished = match store.compact_step(STEP_PAGES) {
                     Ok(CompactProgress::Done) => true,
                     Ok(CompactProgress::Stepped) => false,
                     Ok(CompactProgress::NeedsCheckpoint) => checkpoint(&mut store).is_err(),
                     Err(_) => true,
                 };
-                if has_ended {
+                if is_finished {
                     break;
                 }
             }
             let image = disk.crash(PowerCut::ByChance(&mut rng(cut)));
             let mut store = open(&image).unwrap();
-            assert_holds(&store.snapshot(), &model);
+            assert_matches_model(&store.snapshot(), &model);
             store.check().unwrap();
-            if has_ended && !at_call {
+            if is_finished && !at_call {
                 assert!(cut > 10, "{cut} steps");
                 return;
             }
@@ -315,8 +316,8 @@ fn a_power_cut_at_any_step_and_call_loses_nothing_durable() {
 }
 
 #[test]
-fn a_step_that_cannot_read_is_undone_and_the_next_compaction_succeeds() {
-    let (image, model) = shrunk(50);
+fn read_error_rolls_back_step_and_retry_succeeds() {
+    let (image, model) = half_deleted_store(50);
     for nth in (0..).step_by(61) {
         let disk = MemDisk::from_contents(image.clone());
         let mut store = open(&disk).unwrap(); // nothing is cached
@@ -325,7 +326,7 @@ fn a_step_that_cannot_read_is_undone_and_the_next_compaction_succeeds() {
             let txn = store.stats().txn;
             match store.compact_step(STEP_PAGES) {
                 Ok(CompactProgress::Stepped) => {}
-                // It reads too. Which of them the fault meets depends on what is in memory.
+                // A checkpoint reads too. Whether it or a step hits the fault depends on what is cached.
                 Ok(CompactProgress::NeedsCheckpoint) => {
                     checkpoint(&mut store).or_else(|_| checkpoint(&mut store)).unwrap();
                 }
@@ -344,14 +345,14 @@ fn a_step_that_cannot_read_is_undone_and_the_next_compaction_succeeds() {
         assert!(!store.is_compacting());
         store.check().unwrap();
         compact(&mut store, |_| {});
-        assert_holds(&store.snapshot(), &model);
+        assert_matches_model(&store.snapshot(), &model);
         let stats = store.stats();
         assert!(stats.file_bytes * 4 <= stats.live_bytes * 5, "read {nth}: {stats:?}");
     }
 }
 
 #[test]
-fn a_history_that_is_trimmed_as_it_grows_begins_no_compaction() {
+fn sliding_window_does_not_trigger_compaction() {
     const KEPT: u32 = 20_000;
     let rng = &mut rng(48);
     let mut store = open(&MemDisk::new()).unwrap();
@@ -368,8 +369,8 @@ fn a_history_that_is_trimmed_as_it_grows_begins_no_compaction() {
     }
     assert!(!store.wants_compaction(), "{:?}", store.stats());
     let mut model: Model = (3 * KEPT..4 * KEPT).map(|nth| (key(nth), vec![1; 1_000])).collect();
-    assert_holds(&store.snapshot(), &model);
-    let gone = every_second(&model);
-    delete(&mut store, &mut model, &gone);
+    assert_matches_model(&store.snapshot(), &model);
+    let removed = every_other_key(&model);
+    delete(&mut store, &mut model, &removed);
     assert!(store.wants_compaction(), "{:?}", store.stats());
 }

@@ -1,13 +1,17 @@
-//! Tests of the B-tree file as a whole, against a model and on a disk that fails.
+//! Tests of the whole B-tree file, against a model and with injected disk faults.
 //!
-//! Every random test runs a fixed list of seeds and names the one that failed.
+//! Every randomized test runs a fixed list of seeds and reports the one that failed.
 
 mod append;
 mod compact;
+mod corruption;
 mod crash;
-mod kept;
 mod model;
+mod overflow;
 mod scrub;
+// Included as a file, because the harness crate depends on an async runtime.
+#[path = "../../../crates/harness/src/size.rs"]
+mod size;
 mod space;
 mod syncs;
 mod trees;
@@ -20,25 +24,26 @@ use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
+pub(super) use self::size::test_size;
 use crate::storage::TreeId;
-use crate::storage::cursor::Bounds;
 use crate::storage::disk::Disk;
 use crate::storage::disk::MemDisk;
 use crate::storage::error::StorageError;
-use crate::storage::snapshot::Snapshot;
+use crate::storage::store::cursor::Bounds;
+use crate::storage::store::snapshot::Snapshot;
 use crate::storage::store::{Store, StoreOptions};
 
 const FILE: &str = "conure.db";
 
-/// The tree that most tests use, and others.
+/// The tree that most tests use, and a second one.
 const T: TreeId = TreeId::new(0);
 const U: TreeId = TreeId::new(1);
 
-/// A tree as it should be.
+/// The expected contents of a tree.
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 
 fn open(disk: &MemDisk) -> Result<Store, StorageError> {
-    // A pool of 64 pages: small enough that tests run against it.
+    // A pool of 64 pages, small enough that tests reach its limit.
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
     Store::open(&disk, FILE, StoreOptions { cache_bytes: 256 << 10 })
 }
@@ -58,7 +63,7 @@ fn checkpoint(store: &mut Store) -> Result<(), StorageError> {
     Ok(())
 }
 
-/// Everything in tree [`T`] of the snapshot.
+/// Returns all entries of tree [`T`] in the snapshot.
 fn contents(snapshot: &Snapshot) -> Result<Model, StorageError> {
     snapshot
         .range(T, Bounds::ALL)
@@ -67,14 +72,14 @@ fn contents(snapshot: &Snapshot) -> Result<Model, StorageError> {
 }
 
 #[track_caller]
-fn assert_holds(snapshot: &Snapshot, model: &Model) {
+fn assert_matches_model(snapshot: &Snapshot, model: &Model) {
     assert_eq!(snapshot.len(T), model.len() as u64);
     let mut entries = snapshot.range(T, Bounds::ALL);
     for (key, value) in model {
         let (found_key, found_value) = entries.next().expect("an entry is missing").unwrap();
         assert!(found_key == key && found_value == value, "{}", key.escape_ascii());
     }
-    assert!(entries.next().is_none(), "an entry too many");
+    assert!(entries.next().is_none(), "unexpected extra entry");
 }
 
 fn rng(seed: u64) -> StdRng {

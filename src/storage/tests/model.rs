@@ -1,7 +1,8 @@
-//! The store as a state machine beside a map: through everything that can happen between two commits.
+//! State machine test of the store against a map, covering everything that can happen between two commits.
 //!
-//! The reference draws transitions that can happen in its state, so that few of them do nothing, and a failing
-//! sequence shrinks to the shortest that still can. Values are kept as length and byte, and made when compared.
+//! The reference model generates only transitions that are valid in its state, so few of them are no-ops, and a failing
+//! sequence shrinks to the shortest valid one. Values are kept as a length and a fill byte, and expanded for
+//! comparison.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -9,10 +10,10 @@ use proptest::test_runner::RngSeed;
 use proptest_state_machine::{ReferenceStateMachine, StateMachineTest, prop_state_machine};
 
 use super::*;
-use crate::storage::checkpoint::Checkpoint;
 use crate::storage::disk::PowerCut;
+use crate::storage::store::checkpoint::Checkpoint;
 
-/// What happens. Held snapshots are chosen by number, modulo how many there are.
+/// A step of the test. A held snapshot is selected by an index, modulo their count.
 #[derive(Clone, Debug)]
 enum Transition {
     Commit(Vec<Write>),
@@ -22,13 +23,13 @@ enum Transition {
     BeginCheckpoint,
     /// Writes and finishes the checkpoint in flight.
     EndCheckpoint,
-    /// Gives it up, as after an error.
+    /// Aborts the checkpoint in flight, as after an error.
     AbortCheckpoint,
-    /// A step of a compaction, of so many pages about.
+    /// Runs a compaction step with this page budget.
     Compact(u32),
-    /// The process dies and opens the file again.
+    /// Simulates a process crash and reopens the file.
     Reopen,
-    /// The power goes, too.
+    /// Simulates a power failure and reopens the file.
     Crash(u64),
 }
 
@@ -42,7 +43,7 @@ enum Write {
 
 const KEYS: u16 = 300;
 
-/// Every seventh key is giant: 4,000 shared bytes before the number.
+/// Returns the `nth` key. Every seventh key is very long, with 4,000 shared bytes before the number.
 fn key(nth: u16) -> Vec<u8> {
     let nth = nth % KEYS;
     let padding = if nth.is_multiple_of(7) { 4_000 } else { usize::from(nth) % 40 };
@@ -66,11 +67,11 @@ fn writes() -> impl Strategy<Value = Vec<Write>> {
     vec(write, 1..40)
 }
 
-/// Keys, and the length and the byte of their values.
-type Sketch = BTreeMap<Vec<u8>, (usize, u8)>;
+/// A map from each key to the length and fill byte of its value.
+type Summary = BTreeMap<Vec<u8>, (usize, u8)>;
 
-/// Does a write to a map; the number of keys that were there and are not.
-fn write(map: &mut Sketch, write: &Write) -> usize {
+/// Applies a write to a map and returns the number of keys removed.
+fn write(map: &mut Summary, write: &Write) -> usize {
     let before = map.len();
     match *write {
         Write::Put { key: nth, len, fill } => {
@@ -93,18 +94,18 @@ fn range(from: u16, keys: u16) -> (Vec<u8>, Vec<u8>) {
 }
 
 #[track_caller]
-fn assert_is(snapshot: &Snapshot, sketch: &Sketch) {
-    let model = sketch.iter().map(|(key, (len, fill))| (key.clone(), vec![*fill; *len]));
-    assert_holds(snapshot, &model.collect());
+fn assert_matches_summary(snapshot: &Snapshot, summary: &Summary) {
+    let model = summary.iter().map(|(key, (len, fill))| (key.clone(), vec![*fill; *len]));
+    assert_matches_model(snapshot, &model.collect());
 }
 
-/// What the store should hold, in the present, durably, and in what is held of it.
+/// The expected contents of the committed root, the durable root, the checkpoint in flight and the held snapshots.
 #[derive(Clone, Debug, Default)]
 struct Maps {
-    committed: Sketch,
-    durable: Sketch,
-    in_flight: Option<Sketch>,
-    held: Vec<Sketch>,
+    committed: Summary,
+    durable: Summary,
+    in_flight: Option<Summary>,
+    held: Vec<Summary>,
 }
 
 struct Reference;
@@ -155,7 +156,7 @@ impl ReferenceStateMachine for Reference {
             Transition::Release(nth) => drop(maps.held.swap_remove(nth % maps.held.len())),
             Transition::BeginCheckpoint => maps.in_flight = Some(maps.committed.clone()),
             Transition::EndCheckpoint => {
-                maps.durable = maps.in_flight.take().expect("a precondition");
+                maps.durable = maps.in_flight.take().expect("guaranteed by the preconditions");
             }
             Transition::AbortCheckpoint => maps.in_flight = None,
             Transition::Reopen | Transition::Crash(_) => {
@@ -170,21 +171,21 @@ impl ReferenceStateMachine for Reference {
     }
 }
 
-/// The store, and what is under way.
+/// The store under test, with its snapshots and its checkpoint in flight.
 struct World {
     disk: MemDisk,
     store: Store,
     held: Vec<Snapshot>,
-    /// None, too, when there was nothing to write.
+    /// Also `None` if the checkpoint had nothing to write.
     in_flight: Option<Checkpoint>,
 }
 
 impl World {
-    /// Does the writes in one transaction, and rolls it back or commits it.
+    /// Applies the writes in one transaction, then commits it or rolls it back.
     fn write(
         &mut self,
         writes: &[Write],
-        before: &Sketch,
+        before: &Summary,
         commits: bool,
     ) -> Result<(), StorageError> {
         let mut map = before.clone();
@@ -202,8 +203,8 @@ impl World {
                     let (low, high) = range(from, keys);
                     let bounds =
                         crate::types::KeyRange { start: low.into(), end: Some(high.into()) };
-                    let gone = write(&mut map.clone(), step);
-                    assert_eq!(txn.delete_range(T, bounds)?, gone as u64);
+                    let removed = write(&mut map.clone(), step);
+                    assert_eq!(txn.delete_range(T, bounds)?, removed as u64);
                 }
                 Write::Clear => txn.clear(T)?,
             }
@@ -219,7 +220,7 @@ impl World {
     fn step(&mut self, maps: &Maps, transition: Transition) -> Result<(), StorageError> {
         match transition {
             Transition::Commit(writes) => {
-                let before = self.sketch()?;
+                let before = self.summary()?;
                 self.write(&writes, &before, true)?;
             }
             Transition::RollBack(writes) => self.write(&writes, &maps.committed, false)?,
@@ -252,11 +253,11 @@ impl World {
         self.store.check().map(drop)
     }
 
-    /// The present, as the store itself has it: what a commit is compared with before it is done.
-    fn sketch(&self) -> Result<Sketch, StorageError> {
+    /// Returns the store's current contents, which are the baseline for checking the next commit.
+    fn summary(&self) -> Result<Summary, StorageError> {
         let pairs = contents(&self.store.snapshot())?.into_iter();
-        let sketch = |value: Vec<u8>| (value.len(), value.first().copied().unwrap_or_default());
-        Ok(pairs.map(|(key, value)| (key, sketch(value))).collect())
+        let summarize = |value: Vec<u8>| (value.len(), value.first().copied().unwrap_or_default());
+        Ok(pairs.map(|(key, value)| (key, summarize(value))).collect())
     }
 }
 
@@ -278,20 +279,24 @@ impl StateMachineTest for StoreTest {
 
     fn check_invariants(world: &World, maps: &Maps) {
         assert_eq!(world.held.len(), maps.held.len());
-        assert_is(&world.store.snapshot(), &maps.committed);
+        assert_matches_summary(&world.store.snapshot(), &maps.committed);
         if let Some((snapshot, map)) = world.held.iter().zip(&maps.held).next_back() {
-            assert_is(snapshot, map);
+            assert_matches_summary(snapshot, map);
         }
     }
 
     fn teardown(world: World, maps: Maps) {
-        world.held.iter().zip(&maps.held).for_each(|(snapshot, map)| assert_is(snapshot, map));
+        world
+            .held
+            .iter()
+            .zip(&maps.held)
+            .for_each(|(snapshot, map)| assert_matches_summary(snapshot, map));
     }
 }
 
 prop_state_machine! {
     #![proptest_config(ProptestConfig {
-        cases: 100,
+        cases: super::test_size(20, 100),
         rng_seed: RngSeed::Fixed(0x00c0_94e5),
         failure_persistence: None,
         max_shrink_iters: 2_000,
@@ -299,7 +304,7 @@ prop_state_machine! {
     })]
 
     #[test]
-    fn the_store_is_a_map_through_snapshots_checkpoints_compaction_and_crashes(
+    fn store_matches_model_across_snapshots_checkpoints_compaction_and_crashes(
         sequential 1..60 => StoreTest
     );
 }

@@ -1,13 +1,13 @@
-//! The scrub finds what nobody reads, in steps of any size, while others write.
+//! Tests that the scrub finds corruption in unread pages, with any step size and with concurrent writes.
 
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::storage::page::PAGE_BYTES;
-use crate::storage::scrub::{Scrub, Scrubbed};
+use crate::storage::pages::page::PAGE_BYTES;
+use crate::storage::verify::scrub::{Scrub, ScrubReport};
 
-/// A durable store with leaves, branches, and values of their own pages; two trees.
-fn written(disk: &MemDisk) -> Store {
+/// Creates a durable store with two trees that have leaves, branches and overflow pages.
+fn populated_store(disk: &MemDisk) -> Store {
     let mut store = open(disk).unwrap();
     let rng = &mut rng(31);
     let mut txn = store.begin();
@@ -21,50 +21,50 @@ fn written(disk: &MemDisk) -> Store {
     store
 }
 
-/// A whole pass in steps of so many bytes; what it read, and the pages that it found damaged.
-fn pass(store: &Store, step_bytes: u64) -> (u64, BTreeSet<u64>) {
+/// Runs a full pass in steps of `step_bytes`. Returns the bytes read and the corrupt pages.
+fn run_pass(store: &Store, step_bytes: u64) -> (u64, BTreeSet<u64>) {
     let mut scrub = Scrub::default();
-    let (mut read_bytes, mut damaged) = (0, BTreeSet::new());
+    let (mut read_bytes, mut corrupt) = (0, BTreeSet::new());
     for _ in 0..100_000 {
-        let done: Scrubbed = scrub.step(&store.snapshot(), step_bytes);
-        read_bytes += done.read_bytes;
-        for damage in done.damages {
-            assert!(damage.error.is_corrupt() && damage.tree.is_some(), "{damage:?}");
-            damaged.insert(damage.page);
+        let report: ScrubReport = scrub.step(&store.snapshot(), step_bytes);
+        read_bytes += report.read_bytes;
+        for corruption in report.damages {
+            assert!(corruption.error.is_corrupt() && corruption.tree.is_some(), "{corruption:?}");
+            corrupt.insert(corruption.page);
         }
-        if done.is_pass_done {
-            return (read_bytes, damaged);
+        if report.is_pass_done {
+            return (read_bytes, corrupt);
         }
     }
-    panic!("the pass does not end");
+    panic!("the scrub pass did not finish");
 }
 
 #[test]
-fn a_pass_reads_every_live_page_once_when_its_steps_are_long() {
-    let store = written(&MemDisk::new());
-    let report = { written(&MemDisk::new()).check().unwrap() };
-    let (read_bytes, damaged) = pass(&store, u64::MAX);
+fn single_step_reads_every_live_page_once() {
+    let store = populated_store(&MemDisk::new());
+    let report = { populated_store(&MemDisk::new()).check().unwrap() };
+    let (read_bytes, corrupt) = run_pass(&store, u64::MAX);
     let values_bytes = report.values * 9_000_u64.next_multiple_of(PAGE_BYTES as u64);
     assert_eq!(read_bytes, report.node_bytes + values_bytes);
-    assert!(report.branches > 1 && report.values == 15 && damaged.is_empty());
+    assert!(report.branches > 1 && report.values == 15 && corrupt.is_empty());
 }
 
 #[test]
-fn short_steps_read_the_same_and_the_branches_above_again() {
-    let store = written(&MemDisk::new());
-    let (once, _) = pass(&store, u64::MAX);
+fn short_steps_have_bounded_read_overhead() {
+    let store = populated_store(&MemDisk::new());
+    let (once, _) = run_pass(&store, u64::MAX);
     for step_bytes in [1, 5_000, 20_000, 100_000] {
-        let (read_bytes, damaged) = pass(&store, step_bytes);
-        assert!(read_bytes >= once && damaged.is_empty(), "{read_bytes} in steps of {step_bytes}");
-        // A step reads a path and then a leaf or a value at least.
+        let (read_bytes, corrupt) = run_pass(&store, step_bytes);
+        assert!(read_bytes >= once && corrupt.is_empty(), "{read_bytes} in steps of {step_bytes}");
+        // A step reads a path and at least one leaf or value.
         assert!(read_bytes <= 5 * once, "{read_bytes} in steps of {step_bytes}");
     }
 }
 
 #[test]
-fn a_flipped_bit_in_any_page_is_found_in_one_pass_though_the_page_is_cached() {
+fn scrub_detects_bit_flips_in_cached_pages() {
     let disk = MemDisk::new();
-    let store = written(&disk);
+    let store = populated_store(&disk);
     let len = disk.contents()[FILE].len();
     let rng = &mut rng(32);
     let mut found = BTreeSet::new();
@@ -72,37 +72,37 @@ fn a_flipped_bit_in_any_page_is_found_in_one_pass_though_the_page_is_cached() {
         let (byte, bit) =
             (page * PAGE_BYTES + rng.random_range(0..PAGE_BYTES), rng.random_range(0..8));
         disk.flip_bit(FILE, byte as u64, bit);
-        let (_, damaged) = pass(&store, 50_000);
-        assert!(damaged.len() <= 1, "{damaged:?}");
-        found.extend(damaged);
+        let (_, corrupt) = run_pass(&store, 50_000);
+        assert!(corrupt.len() <= 1, "{corrupt:?}");
+        found.extend(corrupt);
         disk.flip_bit(FILE, byte as u64, bit);
     }
-    let report = { written(&MemDisk::new()).check().unwrap() };
+    let report = { populated_store(&MemDisk::new()).check().unwrap() };
     assert_eq!(found.len() as u64, report.leaves + report.branches + report.values);
-    assert!(pass(&store, 50_000).1.is_empty());
+    assert!(run_pass(&store, 50_000).1.is_empty());
 }
 
 #[test]
-fn behind_a_damaged_page_the_walk_goes_on_and_the_keys_are_named() {
+fn scrub_continues_past_corruption_and_reports_keys() {
     let disk = MemDisk::new();
-    let store = written(&disk);
+    let store = populated_store(&disk);
     let pages = disk.contents()[FILE].len() / PAGE_BYTES;
     (2..pages).step_by(7).for_each(|page| disk.flip_bit(FILE, (page * PAGE_BYTES) as u64 + 9, 0));
-    let (_, damaged) = pass(&store, 10_000);
-    assert!(damaged.len() > 5, "{damaged:?}");
-    assert_eq!(damaged, pass(&store, u64::MAX).1);
+    let (_, corrupt) = run_pass(&store, 10_000);
+    assert!(corrupt.len() > 5, "{corrupt:?}");
+    assert_eq!(corrupt, run_pass(&store, u64::MAX).1);
 }
 
 #[test]
-fn a_pass_over_a_store_that_is_written_meanwhile_ends_and_finds_nothing() {
+fn scrub_finishes_cleanly_under_concurrent_writes() {
     let disk = MemDisk::new();
-    let mut store = written(&disk);
+    let mut store = populated_store(&disk);
     let (mut scrub, rng) = (Scrub::default(), &mut rng(33));
     for round in 0..1_000_u32 {
-        let done = scrub.step(&store.snapshot(), 20_000);
-        assert!(done.damages.is_empty(), "{:?}", done.damages);
-        if done.is_pass_done {
-            assert!(round > 5, "steps were not short");
+        let report = scrub.step(&store.snapshot(), 20_000);
+        assert!(report.damages.is_empty(), "{:?}", report.damages);
+        if report.is_pass_done {
+            assert!(round > 5, "the pass must take several steps");
             return;
         }
         let mut txn = store.begin();
@@ -115,5 +115,5 @@ fn a_pass_over_a_store_that_is_written_meanwhile_ends_and_finds_nothing() {
         txn.commit().unwrap();
         checkpoint(&mut store).unwrap();
     }
-    panic!("the pass does not end");
+    panic!("the scrub pass did not finish");
 }

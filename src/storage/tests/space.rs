@@ -1,12 +1,13 @@
-//! Space and readers: what snapshots hold back, what comes back, and who may run beside the writer.
+//! Tests of space and concurrency: the pages that snapshots hold, their reclamation, and readers concurrent with the
+//! writer.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::*;
-use crate::storage::cache::pin;
-use crate::storage::compact::CompactProgress;
 use crate::storage::disk::{Calls, Fault, PowerCut};
-use crate::storage::page::{PAGE_BYTES, PageRef};
+use crate::storage::pages::cache::pin;
+use crate::storage::pages::page::{PAGE_BYTES, PageRef};
+use crate::storage::store::compact::CompactProgress;
 
 fn key(nth: u64) -> [u8; 8] {
     nth.to_be_bytes()
@@ -17,7 +18,7 @@ fn file_len(disk: &MemDisk) -> u64 {
 }
 
 #[test]
-fn a_held_snapshot_keeps_its_view_through_thousands_of_commits_and_costs_only_what_it_sees() {
+fn old_snapshot_is_stable_and_holds_only_its_own_pages() {
     let disk = MemDisk::new();
     let mut store = open(&disk).unwrap();
     let model: Model = (0..500).map(|nth| (key(nth).to_vec(), vec![0; 100])).collect();
@@ -34,23 +35,23 @@ fn a_held_snapshot_keeps_its_view_through_thousands_of_commits_and_costs_only_wh
             store.check().unwrap();
         }
     }
-    assert_holds(&held, &model);
+    assert_matches_model(&held, &model);
     let stats = store.stats();
     assert_eq!(stats.oldest_pinned_txn, Some(held.txn()));
-    // The snapshot's tree, the durable root's, and the newest: never one copy per commit.
+    // At most the trees of the snapshot, the durable root and the newest root exist, never one copy per commit.
     assert!(stats.held_bytes <= 2 * live, "{stats:?}");
     assert!(stats.file_bytes <= 6 * live, "{stats:?}");
 
     drop(held);
     checkpoint(&mut store).unwrap();
     let stats = store.stats();
-    assert_eq!((stats.held_bytes, stats.pinned_roots), (0, 0), "all of it came back");
+    assert_eq!((stats.held_bytes, stats.pinned_roots), (0, 0), "all held pages must be released");
     store.check().unwrap();
 }
 
-/// They are on the disk for whoever still reads them, and their frames serve the pages that replaced them.
+/// A replaced page that is clean is evicted at once to free its frame, because older snapshots can reload it.
 #[test]
-fn a_clean_page_leaves_memory_with_the_commit_that_replaces_it_and_a_dirty_one_stays() {
+fn replaced_page_is_evicted_unless_dirty() {
     let mut store = open(&MemDisk::new()).unwrap();
     let fill = |store: &mut Store, value: u8| -> (PageRef, Model) {
         let model: Model = (0..500).map(|nth| (key(nth).to_vec(), vec![value; 100])).collect();
@@ -64,17 +65,18 @@ fn a_clean_page_leaves_memory_with_the_commit_that_replaces_it_and_a_dirty_one_s
     assert!(is_in_memory(&store, clean));
     let (dirty, _) = fill(&mut store, 2);
     assert!(!is_in_memory(&store, clean));
-    let flying = store.begin_checkpoint().unwrap().unwrap();
+    let in_flight = store.begin_checkpoint().unwrap().unwrap();
     fill(&mut store, 3);
-    assert!(is_in_memory(&store, dirty), "it is to be written");
-    store.finish_checkpoint(flying.write()).unwrap();
-    assert_holds(&held, &model);
+    assert!(is_in_memory(&store, dirty), "a page of the checkpoint in flight must stay cached");
+    store.finish_checkpoint(in_flight.write()).unwrap();
+    assert_matches_model(&held, &model);
     store.check().unwrap();
 }
 
-/// What a checkpoint had written before it failed may leave memory, and is durable with the next one, whose sync covers it.
+/// Pages that a checkpoint wrote before it failed may be evicted. They become durable with the next checkpoint, whose
+/// sync covers them.
 #[test]
-fn what_a_failed_checkpoint_wrote_is_not_written_again() {
+fn pages_written_by_failed_checkpoint_are_not_rewritten() {
     let disk = MemDisk::new();
     let mut store = open(&disk).unwrap();
     let model: Model = (0..3_000).map(|nth| (key(nth).to_vec(), vec![nth as u8; 1_000])).collect();
@@ -83,53 +85,57 @@ fn what_a_failed_checkpoint_wrote_is_not_written_again() {
     disk.fail(Calls::Write, 2, Fault::Error(std::io::ErrorKind::Other));
     let error = checkpoint(&mut store).unwrap_err();
     assert!(!error.is_fatal() && disk.faults_left() == 0, "{error}");
-    let left = store.stats().dirty_bytes;
-    assert!(0 < left && left + (2 << 20) <= dirty + (64 << 10), "{left} of {dirty}");
-    assert_holds(&store.snapshot(), &model);
+    let remaining = store.stats().dirty_bytes;
+    assert!(0 < remaining && remaining + (2 << 20) <= dirty + (64 << 10), "{remaining} of {dirty}");
+    assert_matches_model(&store.snapshot(), &model);
     store.check().unwrap();
 
     let second = store.begin_checkpoint().unwrap().unwrap();
-    assert!(second.len_bytes() < left + (64 << 10));
+    assert!(second.len_bytes() < remaining + (64 << 10));
     store.finish_checkpoint(second.write()).unwrap();
     drop(store);
     let mut store = open(&disk.crash(PowerCut::KeepNone)).unwrap();
-    assert_holds(&store.snapshot(), &model);
+    assert_matches_model(&store.snapshot(), &model);
     store.check().unwrap();
 }
 
-/// A load has no use for memory that is made ahead, and would wait for it.
+/// A bulk load does not benefit from prefaulted memory, and would have to wait for it.
 #[test]
-fn memory_is_made_ahead_of_steady_commits_and_not_behind_a_load() {
+fn checkpoint_prefaults_for_steady_commits_but_not_bulk_load() {
     let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
     let options = StoreOptions { cache_bytes: 4 << 20 };
     let mut store = Store::open(&disk, FILE, options).unwrap();
     let keys: Vec<_> = (0..500).map(key).collect();
     put_all(&mut store, keys.iter().map(|key| (&key[..], &[1; 100][..])));
     checkpoint(&mut store).unwrap();
-    assert_eq!(store.pager.cache().prepared_frames(), 0);
+    assert_eq!(store.pager.cache().prefaulted_frames(), 0);
     keys.iter().for_each(|key| put_all(&mut store, [(&key[..], &[2; 100][..])]));
     let dirty_bytes = store.stats().dirty_bytes;
     checkpoint(&mut store).unwrap();
-    let prepared = u64::from(store.pager.cache().prepared_frames());
-    assert!(prepared > 0);
-    assert_eq!(prepared, dirty_bytes / PAGE_BYTES as u64 / 8);
+    let prefaulted_frames = u64::from(store.pager.cache().prefaulted_frames());
+    assert!(prefaulted_frames > 0);
+    assert_eq!(prefaulted_frames, dirty_bytes / PAGE_BYTES as u64 / 8);
 }
 
 #[test]
-fn pages_that_were_replaced_beside_their_checkpoint_leave_memory_with_its_end() {
+fn pages_replaced_during_checkpoint_are_evicted_after_it() {
     let mut store = open(&MemDisk::new()).unwrap();
     put_all(&mut store, [(&b"key"[..], &b"old"[..])]);
     let (old, leaf) = (store.snapshot(), store.root().tree(T).root.unwrap());
-    let begun = store.begin_checkpoint().unwrap().unwrap();
+    let in_flight = store.begin_checkpoint().unwrap().unwrap();
     put_all(&mut store, [(&b"key"[..], &b"new"[..])]);
     assert!(store.draft.cache.frame(leaf).is_some());
-    store.finish_checkpoint(begun.write()).unwrap();
+    store.finish_checkpoint(in_flight.write()).unwrap();
     assert_eq!(store.draft.cache.frame(leaf), None);
-    assert_eq!(old.get(T, b"key").unwrap().unwrap(), b"old"[..], "the file has it");
+    assert_eq!(
+        old.get(T, b"key").unwrap().unwrap(),
+        b"old"[..],
+        "the page must be reloaded from the file"
+    );
 }
 
 #[test]
-fn snapshots_let_go_in_any_order_give_everything_back() {
+fn snapshots_dropped_in_any_order_release_all_pages() {
     let mut store = open(&MemDisk::new()).unwrap();
     let rng = &mut rng(12);
     let mut model = Model::new();
@@ -141,7 +147,7 @@ fn snapshots_let_go_in_any_order_give_everything_back() {
         held.push((store.snapshot(), model.clone()));
         if held.len() > 20 {
             let (snapshot, model) = held.swap_remove(rng.random_range(0..held.len()));
-            assert_holds(&snapshot, &model);
+            assert_matches_model(&snapshot, &model);
         }
         store.check().unwrap();
     }
@@ -155,18 +161,18 @@ fn snapshots_let_go_in_any_order_give_everything_back() {
 fn overwriting_does_not_grow_the_file() {
     let disk = MemDisk::new();
     let mut store = open(&disk).unwrap();
-    let mut high = 0;
+    let mut peak_bytes = 0;
     for round in 0..40_u8 {
         let value = vec![round; 3_000];
         let keys: Vec<_> = (0..200).map(key).collect();
         put_all(&mut store, keys.iter().map(|key| (&key[..], &value[..])));
         checkpoint(&mut store).unwrap();
         if round == 5 {
-            high = store.stats().file_bytes;
+            peak_bytes = store.stats().file_bytes;
         }
     }
-    assert_eq!(store.stats().file_bytes, high);
-    assert_eq!(file_len(&disk), high);
+    assert_eq!(store.stats().file_bytes, peak_bytes);
+    assert_eq!(file_len(&disk), peak_bytes);
 }
 
 #[test]
@@ -180,19 +186,19 @@ fn the_file_shrinks_when_its_tail_is_free() {
     let mut txn = store.begin();
     txn.clear(T).unwrap();
     txn.commit().unwrap();
-    checkpoint(&mut store).unwrap(); // the durable root still held the pages when it began
-    // Nothing changes any more, but the tail is worth cutting: the free list makes way, then it goes.
+    checkpoint(&mut store).unwrap(); // the durable root still held the pages when this began
+    // Nothing changes any more, but the tail is worth truncating: the free map moves out of it, and then it is removed.
     checkpoint(&mut store).unwrap();
     checkpoint(&mut store).unwrap();
     assert!(file_len(&disk) < 64 << 10, "{} bytes", file_len(&disk));
-    assert!(store.begin_checkpoint().unwrap().is_none(), "and then it is quiet");
+    assert!(store.begin_checkpoint().unwrap().is_none(), "no further checkpoint may be needed");
     store.check().unwrap();
     drop(store);
     open(&disk).unwrap().check().unwrap();
 }
 
 #[test]
-fn a_rolled_back_transaction_returns_its_pages() {
+fn rollback_frees_its_pages() {
     let mut store = open(&MemDisk::new()).unwrap();
     put_all(&mut store, [(&b"a"[..], &[1; 100][..])]);
     for _ in 0..10 {
@@ -200,13 +206,13 @@ fn a_rolled_back_transaction_returns_its_pages() {
         (0..300).for_each(|nth| assert!(!txn.put(T, &key(nth), &[2; 5_000]).unwrap()));
     }
     let stats = store.stats();
-    assert_eq!(stats.live_bytes, 3 * PAGE_BYTES as u64, "metas, leaf");
+    assert_eq!(stats.live_bytes, 3 * PAGE_BYTES as u64, "expected two meta pages and one leaf");
     assert!(stats.file_bytes < 3_000_000, "{stats:?}");
     store.check().unwrap();
 }
 
 #[test]
-fn a_checkpoint_runs_beside_commits_that_replace_all_it_writes() {
+fn checkpoint_is_unaffected_by_concurrent_overwrites() {
     let disk = MemDisk::new();
     let mut store = open(&disk).unwrap();
     let keys: Vec<_> = (0..300).map(key).collect();
@@ -228,7 +234,7 @@ fn a_checkpoint_runs_beside_commits_that_replace_all_it_writes() {
     fill(&mut store, 4);
     store.finish_checkpoint(Ok(done)).unwrap();
     store.check().unwrap();
-    assert!(store.stats().dirty_bytes >= dirty, "what came later is still dirty");
+    assert!(store.stats().dirty_bytes >= dirty, "later commits must still be dirty");
     assert_eq!(store.stats().durable_txn, 1);
     drop(store);
     let mut store = open(&disk).unwrap();
@@ -238,21 +244,21 @@ fn a_checkpoint_runs_beside_commits_that_replace_all_it_writes() {
 }
 
 #[test]
-fn what_crosses_threads_may() {
-    fn crosses<T: Send>() {}
-    fn is_shared<T: Send + Sync>() {}
-    is_shared::<crate::storage::snapshot::Reader>();
-    is_shared::<Snapshot>();
-    is_shared::<crate::storage::cursor::Range<Snapshot>>();
-    crosses::<Store>();
-    crosses::<crate::storage::checkpoint::Checkpoint>();
-    crosses::<Result<crate::storage::checkpoint::CheckpointDone, StorageError>>();
+fn shared_types_are_send_and_sync() {
+    fn assert_send<T: Send>() {}
+    fn assert_send_sync<T: Send + Sync>() {}
+    assert_send_sync::<crate::storage::store::snapshot::Reader>();
+    assert_send_sync::<Snapshot>();
+    assert_send_sync::<crate::storage::store::cursor::Range<Snapshot>>();
+    assert_send::<Store>();
+    assert_send::<crate::storage::store::checkpoint::Checkpoint>();
+    assert_send::<Result<crate::storage::store::checkpoint::CheckpointDone, StorageError>>();
 }
 
-/// Readers on other threads see whole transactions only: every one rewrites all keys with one
-/// value, while the writer commits, checkpoints, and a small cache evicts under them.
+/// Readers on other threads see only whole transactions. Each transaction rewrites all keys with one value, while the
+/// writer also runs checkpoints and a small cache evicts pages under the readers.
 #[test]
-fn readers_beside_the_writer_see_whole_transactions() {
+fn concurrent_readers_see_whole_transactions() {
     const KEYS: u64 = 400;
     let disk = MemDisk::new();
     let mut store = open(&disk).unwrap();
@@ -277,7 +283,7 @@ fn readers_beside_the_writer_see_whole_transactions() {
                     assert_eq!(values.len() as u64, KEYS);
                     let round = u64::from_le_bytes(values[0][..8].try_into().unwrap());
                     assert!(values.iter().all(|value| value == &values[0]), "thread {thread}");
-                    assert!(round >= last, "snapshots do not go back");
+                    assert!(round >= last, "snapshots must not go back in time");
                     assert_eq!(snapshot.get(T, &key(round % KEYS)).unwrap().unwrap(), values[0]);
                     last = round;
                 }
@@ -296,10 +302,10 @@ fn readers_beside_the_writer_see_whole_transactions() {
     assert_eq!(store.stats().held_bytes, 0);
 }
 
-/// Many small commits, each freeing pages at once that the next one uses again: a pin that came to
-/// count too late would let a reader find another's pages. Two accounts always sum up to the same.
+/// Runs many small commits, each of which frees pages that the next one reuses immediately. If a pin took effect too
+/// late, a reader would see another transaction's pages. The sum of the two accounts must stay constant.
 #[test]
-fn pins_hold_while_pages_are_reused_as_fast_as_can_be() {
+fn pins_hold_under_rapid_page_reuse() {
     const SUM: u64 = 1_000_000;
     let mut store = open(&MemDisk::new()).unwrap();
     let transfer = |store: &mut Store, left: u64| {
@@ -334,13 +340,13 @@ fn pins_hold_while_pages_are_reused_as_fast_as_can_be() {
     });
     store.check().unwrap();
     let pages = store.stats().file_bytes / PAGE_BYTES as u64;
-    assert!(pages < 100, "{pages} pages: they were used again");
+    assert!(pages < 100, "{pages} pages: freed pages must be reused");
 }
 
-/// Pages are written, read and evicted for many times the pool's size, with half of the pool dirty when a checkpoint
-/// begins and more while it is written.
+/// Writes, reads and evicts many times the pool's size in pages. Half of the pool is dirty when a checkpoint begins,
+/// and more while it is in flight.
 #[test]
-fn memory_stays_within_the_pool_and_a_tenth() {
+fn memory_exceeds_pool_by_at_most_a_tenth() {
     const POOL_BYTES: u64 = 4 << 20;
     let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
     let options = StoreOptions { cache_bytes: POOL_BYTES as usize };
@@ -348,7 +354,7 @@ fn memory_stays_within_the_pool_and_a_tenth() {
     for keys in (0..60_000).map(key).collect::<Vec<_>>().chunks(2_000) {
         put_all(&mut store, keys.iter().map(|key| (&key[..], &[0; 150][..])));
         checkpoint(&mut store).unwrap();
-        store.pager.cache().settle();
+        store.pager.cache().wait_for_releases();
     }
     let mut rng = rng(15);
     let (mut peak, mut peak_dirty) = (0, 0);
@@ -360,7 +366,7 @@ fn memory_stays_within_the_pool_and_a_tenth() {
             for _ in 0..10 {
                 snapshot.get(T, &key(rng.random_range(0..60_000))).unwrap();
             }
-            store.pager.cache().settle();
+            store.pager.cache().wait_for_releases();
             *peak = store.stats().cached_bytes.max(*peak);
         }
     };
@@ -372,24 +378,24 @@ fn memory_stays_within_the_pool_and_a_tenth() {
         store.finish_checkpoint(checkpoint.write()).unwrap();
     }
     let live_bytes = store.stats().live_bytes;
-    assert!(live_bytes > POOL_BYTES / 2 * 3, "{live_bytes} bytes: more than the pool holds");
+    assert!(live_bytes > POOL_BYTES / 2 * 3, "{live_bytes} bytes: the data must exceed the pool");
     assert!(peak_dirty > POOL_BYTES / 10 * 7);
-    assert!(peak <= POOL_BYTES / 10 * 11, "{peak} bytes in memory, of {POOL_BYTES} at most");
+    assert!(peak <= POOL_BYTES / 10 * 11, "{peak} bytes in memory with a pool of {POOL_BYTES}");
 }
 
-/// After a large delete most of what the file would grow by is free, and the disk may be full.
+/// After a large delete, most of the pages by which the file would grow are free, and the disk may be full.
 #[test]
-fn a_checkpoint_on_a_full_disk_needs_room_for_what_it_writes_and_not_for_free_pages() {
+fn checkpoint_on_full_disk_needs_no_space_for_free_pages() {
     let disk = MemDisk::new();
     let mut store = open(&disk).unwrap();
     let model: Model = (0..400).map(|nth| (key(nth).to_vec(), vec![nth as u8; 9_000])).collect();
     put_all(&mut store, model.iter().map(|(key, value)| (&key[..], &value[..])));
     let keys: Vec<_> = model.keys().cloned().collect();
-    let (gone, left) = keys.split_at(395);
+    let (removed, remaining) = keys.split_at(395);
     let mut txn = store.begin();
-    gone.iter().for_each(|key| assert!(txn.delete(T, key).unwrap()));
+    removed.iter().for_each(|key| assert!(txn.delete(T, key).unwrap()));
     txn.commit().unwrap();
-    let model: Model = left.iter().map(|key| (key.clone(), model[key].clone())).collect();
+    let model: Model = remaining.iter().map(|key| (key.clone(), model[key].clone())).collect();
     assert!(store.stats().growth_bytes > 4 << 20, "{:?}", store.stats());
 
     disk.set_capacity(Some(200 << 10));
@@ -402,13 +408,13 @@ fn a_checkpoint_on_a_full_disk_needs_room_for_what_it_writes_and_not_for_free_pa
     assert!(store.stats().file_bytes < 100 << 10, "{:?}", store.stats());
     drop(store);
     let mut store = open(&disk.crash(PowerCut::KeepNone)).unwrap();
-    assert_holds(&store.snapshot(), &model);
+    assert_matches_model(&store.snapshot(), &model);
     store.check().unwrap();
 }
 
-/// A file system that copies on write may have no room for a page that the file has already.
+/// A copy-on-write file system may lack the space to overwrite an existing page.
 #[test]
-fn a_checkpoint_that_no_write_has_room_for_is_tried_again() {
+fn checkpoint_can_be_retried_after_any_write_hits_full_disk() {
     let model: Model = (0..300).map(|nth| (key(nth).to_vec(), vec![nth as u8; 1_000])).collect();
     for nth in 0.. {
         let disk = MemDisk::new();

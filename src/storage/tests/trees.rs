@@ -1,4 +1,4 @@
-//! Trees: loads in every order, giant keys, large values, ranges, transactions.
+//! Tests of tree operations: loads in every order, very long keys, large values, ranges and transactions.
 
 use std::ops::{Bound, ControlFlow};
 
@@ -6,11 +6,11 @@ use rand::seq::SliceRandom;
 
 use super::*;
 use crate::storage::METADATA_BYTES;
+use crate::storage::btree::node::{MAX_INLINE_VALUE_BYTES, MAX_TREE_KEY_BYTES};
 use crate::storage::disk::FileDisk;
-use crate::storage::node::{MAX_INLINE_VALUE_BYTES, MAX_TREE_KEY_BYTES};
 
-/// Puts `entries` in the given order, a transaction each, then takes them out in another.
-fn load_and_unload(entries: &[(Vec<u8>, Vec<u8>)], seed: u64) {
+/// Puts `entries` in the given order, one per transaction, then deletes them in random order.
+fn put_then_delete_all(entries: &[(Vec<u8>, Vec<u8>)], seed: u64) {
     let mut store = open(&MemDisk::new()).unwrap();
     let mut model = Model::new();
     for (nth, (key, value)) in entries.iter().enumerate() {
@@ -21,7 +21,7 @@ fn load_and_unload(entries: &[(Vec<u8>, Vec<u8>)], seed: u64) {
         }
     }
     store.check().unwrap();
-    assert_holds(&store.snapshot(), &model);
+    assert_matches_model(&store.snapshot(), &model);
     for (key, value) in &model {
         assert_eq!(store.snapshot().get(T, key).unwrap().unwrap(), value);
     }
@@ -35,71 +35,76 @@ fn load_and_unload(entries: &[(Vec<u8>, Vec<u8>)], seed: u64) {
         model.remove(key);
         if nth % 100 == 0 {
             store.check().unwrap();
-            assert_holds(&store.snapshot(), &model);
+            assert_matches_model(&store.snapshot(), &model);
         }
     }
-    assert_eq!(store.check().unwrap(), Default::default(), "nothing is left");
+    assert_eq!(store.check().unwrap(), Default::default(), "the store must be empty");
 }
 
-fn random_entries(count: usize, key: usize, value: usize, seed: u64) -> Vec<(Vec<u8>, Vec<u8>)> {
+fn random_entries(
+    count: usize,
+    key_len: usize,
+    value_len: usize,
+    seed: u64,
+) -> Vec<(Vec<u8>, Vec<u8>)> {
     let rng = &mut rng(seed);
-    (0..count).map(|_| (random_bytes(rng, key), random_bytes(rng, value))).collect()
+    (0..count).map(|_| (random_bytes(rng, key_len), random_bytes(rng, value_len))).collect()
 }
 
-/// The predecessor lost 55 of these 100.
+/// The project's predecessor lost 55 of these 100 keys.
 #[test]
-fn a_hundred_random_keys_are_all_there() {
-    load_and_unload(&random_entries(100, 24, 150, 1), 1);
+fn hundred_random_keys_round_trip() {
+    put_then_delete_all(&random_entries(100, 24, 150, 1), 1);
 }
 
-/// The predecessor panicked on these.
+/// The project's predecessor panicked on these keys.
 #[test]
-fn a_thousand_random_keys_are_all_there() {
-    load_and_unload(&random_entries(1_000, 24, 150, 2), 2);
+fn thousand_random_keys_round_trip() {
+    put_then_delete_all(&random_entries(1_000, 24, 150, 2), 2);
 }
 
 #[test]
-fn sorted_and_reverse_loads_are_all_there() {
+fn sorted_and_reverse_loads_round_trip() {
     let mut entries = random_entries(1_000, 24, 60, 3);
     entries.sort();
-    load_and_unload(&entries, 3);
+    put_then_delete_all(&entries, 3);
     entries.reverse();
-    load_and_unload(&entries, 4);
+    put_then_delete_all(&entries, 4);
 }
 
 #[test]
-fn giant_keys_make_nodes_of_several_pages() {
-    // A shared prefix of 4,000 bytes keeps separators giant too.
+fn long_keys_create_multi_page_nodes() {
+    // A shared prefix of 4,000 bytes makes the separators very long too.
     let mut entries = random_entries(200, 24, 10, 5);
     for (nth, (key, _)) in entries.iter_mut().enumerate() {
         if nth % 3 != 0 {
             key.splice(0..0, std::iter::repeat_n(b'k', 4_000));
         }
     }
-    load_and_unload(&entries, 5);
+    put_then_delete_all(&entries, 5);
 }
 
-/// Separators of 1,300 bytes leave three children to a branch: six levels instead of two.
+/// Separators of 1,300 bytes allow three children per branch, which gives six levels instead of two.
 #[test]
-fn deep_trees_are_all_there() {
+fn deep_trees_round_trip() {
     let mut entries = random_entries(500, 8, 900, 9);
     entries.iter_mut().for_each(|(key, _)| drop(key.splice(0..0, [b'k'; 1_300])));
-    load_and_unload(&entries, 9);
+    put_then_delete_all(&entries, 9);
     entries.sort();
-    load_and_unload(&entries, 10);
+    put_then_delete_all(&entries, 10);
 }
 
 #[test]
-fn the_longest_keys_and_the_empty_one_are_held_and_longer_ones_refused() {
+fn key_length_limits_are_enforced() {
     let mut entries = random_entries(40, MAX_TREE_KEY_BYTES, MAX_INLINE_VALUE_BYTES, 6);
     entries.push((Vec::new(), Vec::new()));
-    load_and_unload(&entries, 6);
+    put_then_delete_all(&entries, 6);
 
     let mut store = open(&MemDisk::new()).unwrap();
     let mut txn = store.begin();
-    let refused = txn.put(T, &[0; MAX_TREE_KEY_BYTES + 1], b"").unwrap_err();
-    assert!(matches!(refused, StorageError::KeyTooLong { .. }));
-    txn.put(T, b"a", b"1").unwrap(); // a refusal is no failure of the transaction
+    let error = txn.put(T, &[0; MAX_TREE_KEY_BYTES + 1], b"").unwrap_err();
+    assert!(matches!(error, StorageError::KeyTooLong { .. }));
+    txn.put(T, b"a", b"1").unwrap(); // a rejected key does not fail the transaction
     txn.commit().unwrap();
 }
 
@@ -114,7 +119,7 @@ fn values_grow_in_place_and_shrink_again() {
             put_all(&mut store, [(&key[..], &value[..])]);
         }
         store.check().unwrap();
-        assert_holds(&store.snapshot(), &model);
+        assert_matches_model(&store.snapshot(), &model);
     }
 }
 
@@ -127,49 +132,55 @@ fn large_values_survive_eviction_and_reopening() {
         .map(|len: usize| (len.to_be_bytes().to_vec(), random_bytes(&mut rng(len as u64), len)))
         .collect();
     put_all(&mut store, model.iter().map(|(key, value)| (&key[..], &value[..])));
-    assert_holds(&store.snapshot(), &model);
+    assert_matches_model(&store.snapshot(), &model);
     checkpoint(&mut store).unwrap();
-    assert!(store.stats().cached_bytes <= 512 << 10, "the pool, and the writer's spare frames");
-    assert_holds(&store.snapshot(), &model);
+    assert!(
+        store.stats().cached_bytes <= 512 << 10,
+        "only the pool and the writer's spare frames may be cached"
+    );
+    assert_matches_model(&store.snapshot(), &model);
     drop(store);
     let mut store = open(&disk).unwrap();
     store.check().unwrap();
-    assert_holds(&store.snapshot(), &model);
+    assert_matches_model(&store.snapshot(), &model);
 }
 
 #[test]
-fn a_store_without_a_pool_reads_all_from_the_disk() {
+fn store_without_cache_reads_from_disk() {
     let disk = MemDisk::new();
     let options = || StoreOptions { cache_bytes: 0 };
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
     let mut store = Store::open(&shared, FILE, options()).unwrap();
     let model: Model = random_entries(300, 24, 150, 13).into_iter().collect();
     put_all(&mut store, model.iter().map(|(key, value)| (&key[..], &value[..])));
-    assert_holds(&store.snapshot(), &model);
+    assert_matches_model(&store.snapshot(), &model);
     checkpoint(&mut store).unwrap();
-    assert_holds(&store.snapshot(), &model);
-    assert!(store.stats().cached_bytes <= 512 << 10, "the frames that the commit needed");
+    assert_matches_model(&store.snapshot(), &model);
+    assert!(
+        store.stats().cached_bytes <= 512 << 10,
+        "only the frames that the commit needed may be cached"
+    );
     put_all(&mut store, [(&b"a"[..], &b"1"[..])]);
     store.check().unwrap();
 }
 
-/// On a file system, where allocating, cutting and renaming are not our own code.
+/// Uses a real file system, where allocation, truncation and renaming are not simulated.
 #[test]
-fn a_store_on_a_real_disk_reads_back() {
+fn store_round_trips_on_real_disk() {
     let directory = tempfile::tempdir().unwrap();
     let disk: Arc<dyn Disk> = Arc::new(FileDisk::open(directory.path()).unwrap());
     let model: Model = random_entries(500, 24, 3_000, 14).into_iter().collect();
     for round in 0..3 {
         let mut store = Store::open(&disk, FILE, StoreOptions::default()).unwrap();
         if round > 0 {
-            assert_holds(&store.snapshot(), &model);
+            assert_matches_model(&store.snapshot(), &model);
             let mut txn = store.begin();
             txn.clear(T).unwrap();
             txn.commit().unwrap();
             (0..3).for_each(|_| checkpoint(&mut store).unwrap());
             let len = disk.open(FILE).unwrap().len().unwrap();
             assert_eq!(len, store.stats().file_bytes);
-            assert!(len < 64 << 10, "the file was cut to {len}");
+            assert!(len < 64 << 10, "the file was only truncated to {len}");
         }
         put_all(&mut store, model.iter().map(|(key, value)| (&key[..], &value[..])));
         checkpoint(&mut store).unwrap();
@@ -178,7 +189,7 @@ fn a_store_on_a_real_disk_reads_back() {
 }
 
 #[test]
-fn a_sorted_load_fills_its_pages() {
+fn sorted_load_fills_pages() {
     let mut store = open(&MemDisk::new()).unwrap();
     for nth in 0..2_000_u32 {
         put_all(&mut store, [(&nth.to_be_bytes()[..], &[7; 100][..])]);
@@ -189,7 +200,7 @@ fn a_sorted_load_fills_its_pages() {
 }
 
 #[test]
-fn deletes_join_nodes() {
+fn deletes_merge_nodes() {
     let mut store = open(&MemDisk::new()).unwrap();
     let entries = random_entries(2_000, 16, 100, 8);
     put_all(&mut store, entries.iter().map(|(key, value)| (&key[..], &value[..])));
@@ -205,7 +216,7 @@ fn deletes_join_nodes() {
 fn ranges_run_from_any_bound_in_both_directions() {
     let mut store = open(&MemDisk::new()).unwrap();
     let key = |nth: usize| format!("{nth:04}");
-    // Even numbers are there, odd ones are bounds between them.
+    // Even numbers are keys; odd numbers are bounds between them.
     let keys: Vec<String> = (0..1_000).step_by(2).map(key).collect();
     put_all(&mut store, keys.iter().map(|key| (key.as_bytes(), &[1; 50][..])));
     let snapshot = store.snapshot();
@@ -224,20 +235,23 @@ fn ranges_run_from_any_bound_in_both_directions() {
                         .is_none_or(|(order, included)| order.is_lt() || included && order.is_eq())
             };
             let expected: Vec<&String> = keys.iter().filter(is_inside).collect();
-            let forth = snapshot.range(T, bounds.clone()).keys().map(Result::unwrap);
-            assert!(forth.eq(expected.iter().map(|key| bytes(key))), "{bounds:?}");
-            let back = snapshot.range(T, bounds.clone()).rev().map(Result::unwrap);
+            let forward = snapshot.range(T, bounds.clone()).keys().map(Result::unwrap);
+            assert!(forward.eq(expected.iter().map(|key| bytes(key))), "{bounds:?}");
+            let backward = snapshot.range(T, bounds.clone()).rev().map(Result::unwrap);
             assert!(
-                back.eq(expected.iter().rev().map(|key| (bytes(key), Bytes::from(vec![1; 50]))))
+                backward
+                    .eq(expected.iter().rev().map(|key| (bytes(key), Bytes::from(vec![1; 50]))))
             );
-            // From both ends by turns, they meet.
+            // Iterating from both ends alternately yields each key once.
             let mut both = snapshot.range(T, bounds).keys();
-            let mut met = 0;
-            while let Some(key) = if met % 3 == 0 { both.next_back() } else { both.next() } {
+            let mut yielded = 0;
+            while let Some(key) = if yielded % 3 == 0 { both.next_back() } else { both.next() } {
                 key.unwrap();
-                met += 1;
+                yielded += 1;
             }
-            assert!(met == expected.len() && both.next().is_none() && both.next_back().is_none());
+            assert!(
+                yielded == expected.len() && both.next().is_none() && both.next_back().is_none()
+            );
         }
     }
 }
@@ -251,7 +265,7 @@ fn cmp(key: &str, bound: &Bound<Bytes>) -> Option<(std::cmp::Ordering, bool)> {
 }
 
 #[test]
-fn a_scan_of_keys_reads_no_values() {
+fn key_scan_reads_no_values() {
     let disk = MemDisk::new();
     let mut store = open(&disk).unwrap();
     put_all(
@@ -274,7 +288,7 @@ fn a_scan_of_keys_reads_no_values() {
 }
 
 #[test]
-fn a_transaction_sees_its_own_writes_and_its_drop_undoes_them() {
+fn transaction_reads_own_writes_and_rolls_back_on_drop() {
     let mut store = open(&MemDisk::new()).unwrap();
     put_all(&mut store, [(&b"a"[..], &b"1"[..]), (b"b", b"2")]);
     let before = (store.stats(), contents(&store.snapshot()).unwrap());
@@ -294,11 +308,15 @@ fn a_transaction_sees_its_own_writes_and_its_drop_undoes_them() {
     assert_eq!(contents(&store.snapshot()).unwrap(), before.1);
     assert_eq!(store.stats().txn, before.0.txn);
     assert_eq!(store.stats().live_bytes, before.0.live_bytes);
-    assert_eq!(store.begin().commit().unwrap(), before.0.txn, "nothing changed, nothing counted");
+    assert_eq!(
+        store.begin().commit().unwrap(),
+        before.0.txn,
+        "an empty commit must not advance the transaction number"
+    );
 }
 
 #[test]
-fn a_value_read_in_a_transaction_outlives_the_edit_of_its_page() {
+fn read_value_is_unaffected_by_later_edit() {
     let mut store = open(&MemDisk::new()).unwrap();
     let mut txn = store.begin();
     txn.put(T, b"a", b"old").unwrap();
@@ -309,7 +327,7 @@ fn a_value_read_in_a_transaction_outlives_the_edit_of_its_page() {
 }
 
 #[test]
-fn trees_are_apart_and_go_with_their_last_entry() {
+fn trees_are_independent_and_freed_when_empty() {
     let mut store = open(&MemDisk::new()).unwrap();
     let mut txn = store.begin();
     for nth in 0..500_u32 {
@@ -337,7 +355,7 @@ fn trees_are_apart_and_go_with_their_last_entry() {
 }
 
 #[test]
-fn metadata_change_with_the_data_and_come_back() {
+fn metadata_commits_atomically_and_persists() {
     let disk = MemDisk::new();
     let mut store = open(&disk).unwrap();
     let mut txn = store.begin();
@@ -352,14 +370,14 @@ fn metadata_change_with_the_data_and_come_back() {
     assert_eq!(store.snapshot().metadata(), &[7; METADATA_BYTES]);
     let mut txn = store.begin();
     txn.set_metadata([9; METADATA_BYTES]);
-    assert_eq!(txn.commit().unwrap(), 2, "metadata alone are worth a commit");
+    assert_eq!(txn.commit().unwrap(), 2, "a metadata-only change must commit");
     checkpoint(&mut store).unwrap();
     drop(store);
     assert_eq!(open(&disk).unwrap().snapshot().metadata(), &[9; METADATA_BYTES]);
 }
 
 #[test]
-fn of_a_long_value_its_head_is_read_without_the_rest() {
+fn head_of_large_value_is_read_without_body() {
     let disk = MemDisk::new();
     let mut store = open(&disk).unwrap();
     let mut txn = store.begin();
@@ -388,11 +406,11 @@ fn of_a_long_value_its_head_is_read_without_the_rest() {
     });
     assert_eq!(seen.unwrap(), None);
     assert_eq!(heads, [(b"head".to_vec(), 50_004), (b"headbody".to_vec(), 8)]);
-    assert_eq!(disk.calls() - calls, 1, "the leaf alone is read");
+    assert_eq!(disk.calls() - calls, 1, "only the leaf may be read");
 }
 
 #[test]
-fn a_walk_in_passing_leaves_the_cache_as_it_is() {
+fn uncached_scan_does_not_fill_the_cache() {
     let disk = MemDisk::new();
     let reopened = || {
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
@@ -406,14 +424,14 @@ fn a_walk_in_passing_leaves_the_cache_as_it_is() {
     drop(store);
 
     let store = reopened();
-    assert_holds(&store.snapshot().in_passing(), &model);
+    assert_matches_model(&store.snapshot().in_passing(), &model);
     let backwards = store.snapshot().in_passing().range(T, Bounds::ALL).rev();
     assert_eq!(backwards.count(), model.len());
-    let after_walks = store.stats().cached_bytes;
-    assert!(after_walks < 512 << 10, "branches alone: {after_walks}");
-    assert_holds(&store.snapshot(), &model);
+    let cached_after_scans = store.stats().cached_bytes;
+    assert!(cached_after_scans < 512 << 10, "only branches may be cached: {cached_after_scans}");
+    assert_matches_model(&store.snapshot(), &model);
     let warm = store.stats().cached_bytes;
     assert!(warm > 3 << 20, "{warm}");
-    assert_holds(&store.snapshot().in_passing(), &model);
+    assert_matches_model(&store.snapshot().in_passing(), &model);
     assert_eq!(store.stats().cached_bytes, warm);
 }

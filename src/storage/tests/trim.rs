@@ -1,27 +1,27 @@
-//! Trims: any part of any kind of tree, between appends and other changes.
+//! Tests of bulk removal: any part of any tree shape, mixed with appends and other changes.
 
 use std::ops::{Bound, RangeBounds};
 
-use super::append::{SHAPES, sorted};
+use super::append::{KEY_GENERATORS, generate_model};
 use super::*;
 
-/// Trees lose their left end in steps of all sizes, and take puts and deletes anywhere in between.
+/// Trims the left end of trees in steps of all sizes, with random puts and deletes in between.
 #[test]
-fn a_trim_removes_what_is_below_and_nothing_else() {
-    for (shape, key_of) in SHAPES.iter().enumerate() {
+fn delete_below_removes_only_smaller_keys() {
+    for (shape, key_of) in KEY_GENERATORS.iter().enumerate() {
         for seed in 0..3 {
             println!("shape {shape}, seed {seed}");
             let rng = &mut rng(1_000 * shape as u64 + seed);
-            let all = sorted(key_of, 1_500, rng);
+            let all = generate_model(key_of, 1_500, rng);
             let mut store = open(&MemDisk::new()).unwrap();
             put_all(&mut store, all.iter().map(|(key, value)| (&key[..], &value[..])));
             let mut model = all.clone();
-            let longest_step = [12, 80, 500][seed as usize];
+            let max_step = [12, 80, 500][seed as usize];
             while !model.is_empty() {
                 let mut txn = store.begin();
-                let nth = rng.random_range(0..longest_step);
+                let nth = rng.random_range(0..max_step);
                 let bound = match model.keys().nth(nth) {
-                    // Between two keys as often as on one.
+                    // Half of the bounds fall between two keys.
                     Some(key) if rng.random() => [key, &[0][..]].concat(),
                     Some(key) => key.clone(),
                     None => vec![0xff; 5_000],
@@ -42,7 +42,7 @@ fn a_trim_removes_what_is_below_and_nothing_else() {
                 assert_eq!(store.snapshot().len(T), model.len() as u64);
                 if rng.random_ratio(1, 8) {
                     store.check().unwrap();
-                    assert_holds(&store.snapshot(), &model);
+                    assert_matches_model(&store.snapshot(), &model);
                 }
             }
             assert_eq!(store.begin().delete_below(T, b"z").unwrap(), 0);
@@ -52,7 +52,7 @@ fn a_trim_removes_what_is_below_and_nothing_else() {
     }
 }
 
-/// A bound at a key that may be there.
+/// Returns a random bound at a key that may or may not exist.
 fn bound(rng: &mut StdRng, keys: u32) -> Bound<Bytes> {
     let key = Bytes::from(format!("{:06}", rng.random_range(0..keys)));
     match rng.random_range(0..5) {
@@ -63,9 +63,9 @@ fn bound(rng: &mut StdRng, keys: u32) -> Bound<Bytes> {
 }
 
 #[test]
-fn a_range_goes_leaf_by_leaf_and_nothing_beside_it() {
+fn delete_range_removes_only_keys_in_range() {
     const KEYS: u32 = 6_000;
-    for seed in 0..12 {
+    for seed in 0..super::test_size(2, 12) {
         println!("seed {seed}");
         let rng = &mut rng(seed);
         let mut store = open(&MemDisk::new()).unwrap();
@@ -87,16 +87,16 @@ fn a_range_goes_leaf_by_leaf_and_nothing_beside_it() {
             );
             let before = model.len();
             model.retain(|key, _| !RangeBounds::<[u8]>::contains(&within, &key[..]));
-            let gone = (before - model.len()) as u64;
+            let removed = (before - model.len()) as u64;
             assert_eq!(
                 txn.delete_range(T, bounds.clone()).unwrap(),
-                gone,
+                removed,
                 "round {round}: {bounds:?}"
             );
             assert_eq!(txn.delete_range(T, bounds).unwrap(), 0);
             txn.commit().unwrap();
             assert_eq!(store.check().unwrap().entries, model.len() as u64);
-            assert_holds(&store.snapshot(), &model);
+            assert_matches_model(&store.snapshot(), &model);
         }
     }
 }

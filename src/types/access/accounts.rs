@@ -1,35 +1,35 @@
-//! Users and roles as clients of etcd change them.
+//! Changes to users and roles through the etcd API.
 //!
-//! In etcd users are made first, and nobody has to sign in before `auth enable`. Over HTTP the first user closes the store. One
-//! set of users serves both by this rule:
+//! In etcd, users are created first and authentication starts with `auth enable`. In the HTTP API, the first user
+//! enables authentication. A store is *closed* if it requires authentication, and *open* otherwise. One set of users
+//! serves both APIs under these rules:
 //!
-//! * **Who makes the first user decides.** Made over HTTP it closes the store at once. Made by a client of etcd it leaves the
-//!   store open until somebody enables the login.
-//! * **A store closes only for those who can come in.** Somebody who may change users has to have a password then.
-//! * **Only one who may change users opens it again**, by disabling the login. Users, roles and tokens stay. It closes by
-//!   `auth enable`, and with the next user that is set over HTTP.
-//! * **While it is closed** the user `root` and the role `root` stay, as in etcd, and so does the last one who may change users.
-//! * **While it is open** nobody is given a token, or a passer-by could keep one for later.
+//! * **The API that creates the first user decides.** HTTP closes the store immediately. The etcd API leaves it open
+//!   until authentication is enabled.
+//! * **Closing must not lock everyone out.** An admin must have a password, or the caller a client certificate.
+//! * **Only an admin reopens the store**, by disabling authentication. Users, roles and tokens are kept. The store
+//!   closes again on `auth enable`, or when a user is next set over HTTP.
+//! * **While the store is closed**, the user `root` and the role `root` cannot be removed, as in etcd. Neither can the
+//!   last admin.
+//! * **While the store is open**, no tokens are issued, since any client could keep one for later.
 //!
-//! A right to the keys behind a prefix is stored as that prefix, so that both APIs change the same right.
+//! A permission on a range that equals a prefix is stored as that prefix, so that both APIs change the same permission.
 
 use serde::{Deserialize, Serialize};
 
 use super::super::KeyRange;
-use super::{
-    ADMIN, Access, AccessChange, AccessRefusal, MAX_PREFIX_BYTES, MAX_PREFIXES, RangeRight, User,
-};
+use super::{ADMIN, Access, AccessRefusal, MAX_PREFIX_BYTES, MAX_PREFIXES, RangePermission, User};
 use crate::api::access::Role;
 
-/// The user without whom etcd enables no login, and the role that allows everything there.
+/// The name of both the user that etcd requires for enabling authentication and etcd's superuser role.
 pub const ROOT: &str = "root";
 
-/// See the module.
+/// A change to users, roles or the authentication mode, requested through the etcd API.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AccountChange {
     Enable,
     Disable,
-    /// Without a password the user signs in by a certificate.
+    /// Adds a user. A user without a password authenticates with a certificate.
     AddUser {
         user: String,
         password: Option<String>,
@@ -55,10 +55,10 @@ pub enum AccountChange {
     RemoveRole {
         role: String,
     },
-    /// Gives a role a right in place of what it had to the same keys.
+    /// Grants a role a permission, replacing any that it had on the same range.
     GrantKeys {
         role: String,
-        right: RangeRight,
+        right: RangePermission,
     },
     RevokeKeys {
         role: String,
@@ -68,7 +68,7 @@ pub enum AccountChange {
 
 impl Access {
     pub(super) fn change_account(&mut self, change: &AccountChange) -> Result<(), AccessRefusal> {
-        let is_closed = !self.is_open();
+        let is_auth_enabled = !self.is_open();
         match change {
             AccountChange::Enable => self.enable()?,
             AccountChange::Disable => self.is_disabled = true,
@@ -80,20 +80,18 @@ impl Access {
                 let added = User { password: password.clone(), ..User::default() };
                 self.users.insert(user.clone(), added);
             }
-            AccountChange::RemoveUser { user } if is_closed && user == ROOT => {
+            AccountChange::RemoveUser { user } if is_auth_enabled && user == ROOT => {
                 return Err(AccessRefusal::RootStays);
             }
-            AccountChange::RemoveUser { user } => {
-                self.carry_out(&AccessChange::RemoveUser { name: user.clone() }, 0)?;
-            }
+            AccountChange::RemoveUser { user } => self.remove_user(user)?,
             AccountChange::SetPassword { user, password } => {
                 self.user(user)?.password = Some(password.clone());
                 self.tokens.retain(|_, token| token.user != *user);
             }
             AccountChange::GrantRole { user, role } => {
-                let is_role = role == ROOT || self.roles.contains_key(role);
+                let role_exists = role == ROOT || self.roles.contains_key(role);
                 let roles = &mut self.user(user)?.roles;
-                if !is_role {
+                if !role_exists {
                     return Err(AccessRefusal::NoRole(role.clone()));
                 }
                 if !roles.contains(role) {
@@ -101,14 +99,14 @@ impl Access {
                 }
             }
             AccountChange::RevokeRole { user, role }
-                if is_closed && user == ROOT && role == ROOT =>
+                if is_auth_enabled && user == ROOT && role == ROOT =>
             {
                 return Err(AccessRefusal::RootStays);
             }
             AccountChange::RevokeRole { user, role } => {
                 let roles = &mut self.user(user)?.roles;
                 let before = roles.len();
-                roles.retain(|its| its != role);
+                roles.retain(|existing| existing != role);
                 if roles.len() == before {
                     return Err(AccessRefusal::RoleNotGranted(role.clone()));
                 }
@@ -120,16 +118,16 @@ impl Access {
                 let added = Role { admin: role == ROOT, ..Role::default() };
                 self.roles.insert(role.clone(), added);
             }
-            AccountChange::RemoveRole { role } if is_closed && role == ROOT => {
+            AccountChange::RemoveRole { role } if is_auth_enabled && role == ROOT => {
                 return Err(AccessRefusal::RootStays);
             }
             AccountChange::RemoveRole { role } => self.remove_role(role)?,
-            AccountChange::GrantKeys { role, right } => {
-                self.take_keys(role, &right.range)?;
-                self.give_keys(role, right)?;
+            AccountChange::GrantKeys { role, right: permission } => {
+                self.revoke_range(role, &permission.range)?;
+                self.grant_range(role, permission)?;
             }
             AccountChange::RevokeKeys { role, range } => {
-                if !self.take_keys(role, range)? {
+                if !self.revoke_range(role, range)? {
                     return Err(AccessRefusal::KeysNotGranted(role.clone()));
                 }
             }
@@ -141,12 +139,13 @@ impl Access {
         self.users.get_mut(name).ok_or_else(|| AccessRefusal::NoUser(name.to_owned()))
     }
 
-    /// Closes the store. Whoever prepared `root` expects to be able to do everything by that name.
+    /// Enables authentication. If the user `root` exists, it must be an admin, as in etcd.
     fn enable(&mut self) -> Result<(), AccessRefusal> {
         if !self.is_open() {
             return Ok(());
         }
-        let is_admin = |name: &str| self.rights_of(name).is_some_and(|it| it.is_admin);
+        let is_admin =
+            |name: &str| self.permissions_of(name).is_some_and(|permissions| permissions.is_admin);
         let can_manage = |(name, user): (&String, &User)| user.password.is_some() && is_admin(name);
         let has_admin = self.users.iter().any(can_manage);
         match self.users.contains_key(ROOT) {
@@ -160,81 +159,87 @@ impl Access {
         }
     }
 
-    /// The rights of a role to keys in their order, as clients of etcd know them; `None` where there is no such role.
-    pub fn keys_of(&self, role: &str) -> Option<Vec<RangeRight>> {
-        let everything = RangeRight { range: KeyRange::default(), read: true, write: true };
+    /// Returns a role's key permissions as ranges in key order, as etcd clients expect, or `None` if the role does not
+    /// exist.
+    pub fn keys_of(&self, role: &str) -> Option<Vec<RangePermission>> {
+        let everything = RangePermission { range: KeyRange::default(), read: true, write: true };
         if role == ADMIN {
             return Some(vec![everything]);
         }
-        let known = self.roles.get(role)?;
-        if known.admin && role != ROOT {
+        let definition = self.roles.get(role)?;
+        if definition.admin && role != ROOT {
             return Some(vec![everything]);
         }
-        let mut prefixes: Vec<&String> = known.read.iter().chain(&known.write).collect();
+        let mut prefixes: Vec<&String> = definition.read.iter().chain(&definition.write).collect();
         prefixes.sort_unstable();
         prefixes.dedup();
-        let mut rights: Vec<RangeRight> = prefixes
+        let mut permissions: Vec<RangePermission> = prefixes
             .into_iter()
-            .map(|prefix| RangeRight {
+            .map(|prefix| RangePermission {
                 range: KeyRange::prefix(prefix.clone()),
-                read: known.read.contains(prefix),
-                write: known.write.contains(prefix),
+                read: definition.read.contains(prefix),
+                write: definition.write.contains(prefix),
             })
             .chain(self.ranges.get(role).into_iter().flatten().cloned())
             .collect();
-        rights.sort_by(|a, b| a.range.start.cmp(&b.range.start));
-        Some(rights)
+        permissions.sort_by(|a, b| a.range.start.cmp(&b.range.start));
+        Some(permissions)
     }
 
-    /// Takes the right to just these keys from a role; says whether there was one.
-    fn take_keys(&mut self, name: &str, range: &KeyRange) -> Result<bool, AccessRefusal> {
+    /// Revokes a role's permission on exactly this range. Returns whether it had one.
+    fn revoke_range(&mut self, name: &str, range: &KeyRange) -> Result<bool, AccessRefusal> {
         let role = self.roles.get_mut(name);
         let role = role.ok_or_else(|| AccessRefusal::NoRole(name.to_owned()))?;
         let ranges = self.ranges.entry(name.to_owned()).or_default();
-        let count = |role: &Role, ranges: &Vec<RangeRight>| {
+        let count = |role: &Role, ranges: &Vec<RangePermission>| {
             role.read.len() + role.write.len() + ranges.len()
         };
         let before = count(role, ranges);
-        match prefix_of(range) {
+        match as_prefix(range) {
             Some(prefix) => {
-                role.read.retain(|its| its != prefix);
-                role.write.retain(|its| its != prefix);
+                role.read.retain(|existing| existing != prefix);
+                role.write.retain(|existing| existing != prefix);
             }
-            None => ranges.retain(|right| right.range != *range),
+            None => ranges.retain(|permission| permission.range != *range),
         }
-        let is_taken = count(role, ranges) < before;
+        let was_revoked = count(role, ranges) < before;
         if ranges.is_empty() {
             self.ranges.remove(name);
         }
-        Ok(is_taken)
+        Ok(was_revoked)
     }
 
-    fn give_keys(&mut self, name: &str, right: &RangeRight) -> Result<(), AccessRefusal> {
+    fn grant_range(
+        &mut self,
+        name: &str,
+        permission: &RangePermission,
+    ) -> Result<(), AccessRefusal> {
         let role = self.roles.get_mut(name);
         let role = role.ok_or_else(|| AccessRefusal::NoRole(name.to_owned()))?;
-        let most = match prefix_of(&right.range) {
+        let count = match as_prefix(&permission.range) {
             Some(prefix) => {
-                role.read.extend(right.read.then(|| prefix.to_owned()));
-                role.write.extend(right.write.then(|| prefix.to_owned()));
+                role.read.extend(permission.read.then(|| prefix.to_owned()));
+                role.write.extend(permission.write.then(|| prefix.to_owned()));
                 role.read.len().max(role.write.len())
             }
             None => {
                 let ranges = self.ranges.entry(name.to_owned()).or_default();
-                ranges.push(right.clone());
+                ranges.push(permission.clone());
                 ranges.len()
             }
         };
-        if most > MAX_PREFIXES { Err(AccessRefusal::TooManyRanges) } else { Ok(()) }
+        if count > MAX_PREFIXES { Err(AccessRefusal::TooManyRanges) } else { Ok(()) }
     }
 }
 
-/// The prefix that all keys of a range have and no others, if it is one that a role can name.
-fn prefix_of(range: &KeyRange) -> Option<&str> {
+/// Returns the prefix that is equivalent to `range`, if there is one and it is valid in a role.
+fn as_prefix(range: &KeyRange) -> Option<&str> {
     let start = match &range.start[..] {
-        // The first key that there can be.
+        // The smallest possible key.
         [0] if range.end.is_none() => &[],
         start => start,
     };
-    let prefix = std::str::from_utf8(start).ok().filter(|it| it.len() <= MAX_PREFIX_BYTES)?;
+    let prefix =
+        std::str::from_utf8(start).ok().filter(|prefix| prefix.len() <= MAX_PREFIX_BYTES)?;
     (KeyRange::prefix(prefix.to_owned()).end == range.end).then_some(prefix)
 }

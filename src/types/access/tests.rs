@@ -13,69 +13,80 @@ fn set_user(name: &str, roles: &[&str]) -> AccessChange {
     AccessChange::SetUser { name: name.to_owned(), roles, password: None }
 }
 
-fn with(changes: &[AccessChange]) -> Access {
+fn access_with(changes: &[AccessChange]) -> Access {
     let mut access = Access::default();
-    changes.iter().for_each(|change| access.change(change, 0).expect("a good change"));
+    changes.iter().for_each(|change| access.change(change, 0).expect("the change is valid"));
     access
 }
 
 #[test]
-fn somebody_can_always_change_users_unless_there_are_none() {
+fn last_admin_cannot_be_removed() {
     let mut access = Access::default();
     let refused = access.change(&set_user("ada", &[]), 0);
     assert_eq!(refused, Err(AccessRefusal::NoAdminLeft));
-    let mut access = with(&[set_user("ada", &[ADMIN]), set_user("bob", &[])]);
+    let mut access = access_with(&[set_user("ada", &[ADMIN]), set_user("bob", &[])]);
     let before = access.clone();
     let remove = |name: &str| AccessChange::RemoveUser { name: name.to_owned() };
     assert_eq!(access.change(&remove("ada"), 0), Err(AccessRefusal::NoAdminLeft));
     assert_eq!(access.change(&set_user("ada", &[]), 0), Err(AccessRefusal::NoAdminLeft));
     assert_eq!(access, before, "a refused change changes nothing");
-    access.change(&remove("bob"), 0).expect("one who is no admin");
-    assert_eq!(access.change(&remove("ada"), 0), Err(AccessRefusal::NoAdminLeft), "the last one");
+    access.change(&remove("bob"), 0).expect("bob is not an admin");
+    assert_eq!(
+        access.change(&remove("ada"), 0),
+        Err(AccessRefusal::NoAdminLeft),
+        "ada is the last admin"
+    );
     assert_eq!(access.epoch, before.epoch + 1);
     let password = Some("hash".to_owned());
-    let misspelt = AccessChange::SetUser { name: "adda".to_owned(), roles: None, password };
-    assert_eq!(access.change(&misspelt, 0), Err(AccessRefusal::NoUser("adda".to_owned())));
+    let misspelled = AccessChange::SetUser { name: "adda".to_owned(), roles: None, password };
+    assert_eq!(access.change(&misspelled, 0), Err(AccessRefusal::NoUser("adda".to_owned())));
 }
 
 #[test]
-fn tokens_end_with_their_time_their_user_and_the_password() {
+fn tokens_expire_are_evicted_and_revoked_by_a_new_password() {
     let token = |hash: u8, ttl_ms| AccessChange::AddToken {
         hash: [hash; 32],
         user: "ada".to_owned(),
         ttl_ms,
     };
-    let mut access = with(&[set_user("ada", &[ADMIN]), token(1, 10), token(2, 0), token(3, 90)]);
+    let mut access =
+        access_with(&[set_user("ada", &[ADMIN]), token(1, 10), token(2, 0), token(3, 90)]);
     let epoch = access.epoch;
     assert_eq!(access.user_of(&[1; 32], 9), Some("ada"));
     assert_eq!(access.user_of(&[1; 32], 10), None);
     assert_eq!(access.user_of(&[2; 32], u64::MAX), Some("ada"));
     for hash in 4..=MAX_TOKENS_OF_USER as u8 + 10 {
-        access.change(&token(hash, 90), 10).expect("a login");
+        access.change(&token(hash, 90), 10).unwrap();
     }
     assert_eq!(access.tokens.len(), MAX_TOKENS_OF_USER);
-    assert_eq!(access.user_of(&[2; 32], 10), Some("ada"), "it lasts until it is removed");
-    assert_eq!(access.user_of(&[3; 32], 10), None, "the oldest of the others made room");
-    assert_eq!(access.epoch, epoch, "a login takes no right away");
+    assert_eq!(access.user_of(&[2; 32], 10), Some("ada"), "a non-expiring token is not evicted");
+    assert_eq!(access.user_of(&[3; 32], 10), None, "the oldest expiring token was evicted");
+    assert_eq!(access.epoch, epoch, "a login revokes no permission");
     let password = Some("hash".to_owned());
     let change = AccessChange::SetUser { name: "ada".to_owned(), roles: None, password };
-    access.change(&change, 10).expect("a new password");
+    access.change(&change, 10).unwrap();
     assert!(access.tokens.is_empty() && access.users["ada"].roles == [ADMIN]);
 }
 
 #[test]
-fn a_role_that_goes_takes_its_rights_along() {
+fn removing_a_role_revokes_its_permissions() {
     let set = AccessChange::SetRole { name: "app".to_owned(), role: role(&["app/"], &[]) };
-    let mut access = with(&[set_user("ada", &[ADMIN]), set, set_user("bob", &["app"])]);
-    let all_of = |prefix: &str| KeyRange::prefix(prefix.to_owned());
-    let may = |access: &Access| {
-        let rights = access.rights_of("bob").expect("a user");
-        (rights.may_read(&all_of("app/")), rights.may_read(&all_of("ap")), rights.may_monitor())
+    let mut access = access_with(&[set_user("ada", &[ADMIN]), set, set_user("bob", &["app"])]);
+    let prefix_range = |prefix: &str| KeyRange::prefix(prefix.to_owned());
+    let permissions_of_bob = |access: &Access| {
+        let permissions = access.permissions_of("bob").unwrap();
+        (
+            permissions.may_read(&prefix_range("app/")),
+            permissions.may_read(&prefix_range("ap")),
+            permissions.may_monitor(),
+        )
     };
-    assert_eq!(may(&access), (true, false, false));
-    access.change(&AccessChange::RemoveRole { name: "app".to_owned() }, 0).expect("it is there");
-    assert_eq!(may(&access), (false, false, false));
-    assert!(access.rights_of("nobody").is_none());
+    assert_eq!(permissions_of_bob(&access), (true, false, false));
+    access
+        .change(&AccessChange::RemoveRole { name: "app".to_owned() }, 0)
+        .expect("the role exists");
+    assert_eq!(permissions_of_bob(&access), (false, false, false));
+    assert!(access.permissions_of("nobody").is_none());
 }
 
 fn account(change: AccountChange) -> AccessChange {
@@ -96,20 +107,20 @@ fn enable() -> AccessChange {
 }
 
 #[test]
-fn users_of_etcd_guard_nothing_before_somebody_enables_it() {
+fn etcd_users_have_no_effect_until_auth_is_enabled() {
     let mut access = Access::default();
-    let mut makes = |change: AccessChange| access.change(&change, 0).map(|()| access.is_open());
-    assert_eq!(makes(enable()), Err(AccessRefusal::NoRootUser));
-    assert_eq!(makes(add_user(ROOT, None)), Ok(true));
-    assert_eq!(makes(enable()), Err(AccessRefusal::NoRootRole));
-    assert_eq!(makes(grant(ROOT, ROOT)), Ok(true));
-    assert_eq!(makes(enable()), Err(AccessRefusal::NoRootPassword), "nobody could come in");
+    let mut apply = |change: AccessChange| access.change(&change, 0).map(|()| access.is_open());
+    assert_eq!(apply(enable()), Err(AccessRefusal::NoRootUser));
+    assert_eq!(apply(add_user(ROOT, None)), Ok(true));
+    assert_eq!(apply(enable()), Err(AccessRefusal::NoRootRole));
+    assert_eq!(apply(grant(ROOT, ROOT)), Ok(true));
+    assert_eq!(apply(enable()), Err(AccessRefusal::NoRootPassword), "no admin could log in");
     let token = |hash| AccessChange::AddToken { hash, user: ROOT.to_owned(), ttl_ms: 0 };
-    assert_eq!(makes(token([1; 32])), Err(AccessRefusal::Disabled));
+    assert_eq!(apply(token([1; 32])), Err(AccessRefusal::Disabled));
     let (user, password) = (ROOT.to_owned(), "hash".to_owned());
-    assert_eq!(makes(account(AccountChange::SetPassword { user, password })), Ok(true));
-    assert_eq!(makes(enable()), Ok(false));
-    assert_eq!(makes(token([1; 32])), Ok(false));
+    assert_eq!(apply(account(AccountChange::SetPassword { user, password })), Ok(true));
+    assert_eq!(apply(enable()), Ok(false));
+    assert_eq!(apply(token([1; 32])), Ok(false));
 
     let user = || ROOT.to_owned();
     for refused in [
@@ -117,41 +128,41 @@ fn users_of_etcd_guard_nothing_before_somebody_enables_it() {
         AccountChange::RevokeRole { user: user(), role: user() },
         AccountChange::RemoveRole { role: user() },
     ] {
-        assert_eq!(makes(account(refused)), Err(AccessRefusal::RootStays));
+        assert_eq!(apply(account(refused)), Err(AccessRefusal::RootStays));
     }
     let remove = AccessChange::RemoveUser { name: user() };
-    assert_eq!(makes(remove.clone()), Err(AccessRefusal::NoAdminLeft), "over HTTP neither");
-    assert_eq!(makes(account(AccountChange::Disable)), Ok(true));
-    assert_eq!(makes(remove), Ok(true));
+    assert_eq!(apply(remove.clone()), Err(AccessRefusal::NoAdminLeft), "also refused over HTTP");
+    assert_eq!(apply(account(AccountChange::Disable)), Ok(true));
+    assert_eq!(apply(remove), Ok(true));
 }
 
 #[test]
-fn a_user_that_is_set_over_http_closes_the_store_for_those_who_can_come_in() {
-    let mut access = with(&[add_user(ROOT, None), grant(ROOT, ROOT)]);
+fn http_user_enables_auth_if_an_admin_can_log_in() {
+    let mut access = access_with(&[add_user(ROOT, None), grant(ROOT, ROOT)]);
     let bob = set_user("bob", &[]);
     assert_eq!(access.change(&bob, 0), Err(AccessRefusal::NoAdminLeft), "root has no password");
     assert!(access.is_open());
-    access.change(&set_user("ada", &[ADMIN]), 0).expect("an admin");
+    access.change(&set_user("ada", &[ADMIN]), 0).unwrap();
     assert!(!access.is_open());
 
-    let mut access = with(&[add_user(ROOT, Some("hash")), grant(ROOT, ROOT), bob]);
+    let mut access = access_with(&[add_user(ROOT, Some("hash")), grant(ROOT, ROOT), bob]);
     assert!(!access.is_open());
-    access.change(&account(AccountChange::Disable), 0).expect("root's wish");
+    access.change(&account(AccountChange::Disable), 0).expect("disabling succeeds");
     assert!(access.is_open() && access.users.len() == 2);
 }
 
 #[test]
-fn both_apis_change_the_same_right_to_what_is_behind_a_prefix() {
+fn both_apis_change_the_same_prefix_permission() {
     let set = AccessChange::SetRole { name: "app".to_owned(), role: role(&["app/"], &["app/"]) };
-    let mut access = with(&[set]);
+    let mut access = access_with(&[set]);
     let range = |start: &'static str, end: Option<&'static str>| KeyRange {
         start: start.into(),
         end: end.map(Into::into),
     };
     let grant = |access: &mut Access, range: KeyRange, read, write| {
-        let right = RangeRight { range, read, write };
-        let change = AccountChange::GrantKeys { role: "app".to_owned(), right };
-        access.change(&account(change), 0).expect("a right");
+        let permission = RangePermission { range, read, write };
+        let change = AccountChange::GrantKeys { role: "app".to_owned(), right: permission };
+        access.change(&account(change), 0).expect("the grant succeeds");
     };
     grant(&mut access, range("app/", Some("app0")), true, false);
     assert_eq!(access.roles["app"], role(&["app/"], &[]));
@@ -161,23 +172,29 @@ fn both_apis_change_the_same_right_to_what_is_behind_a_prefix() {
         let role = "app".to_owned();
         account(AccountChange::RevokeKeys { role, range })
     };
-    access.change(&revoke(range("\0", None)), 0).expect("it was given");
+    access.change(&revoke(range("\0", None)), 0).expect("the permission was granted");
     let again = access.change(&revoke(range("\0", None)), 0);
     assert_eq!(again, Err(AccessRefusal::KeysNotGranted("app".to_owned())));
 
-    // What goes on from where another right ends.
+    // Ranges adjacent to an existing permission.
     grant(&mut access, range("a", Some("app/")), true, false);
     grant(&mut access, range("app0", Some("c")), true, true);
-    access.change(&add_user("bob", None), 0).expect("a user");
-    access.change(&self::grant("bob", "app"), 0).expect("a role");
-    let rights = access.rights_of("bob").expect("a user");
-    assert!(rights.may_read(&range("a", Some("c"))) && !rights.may_read(&range("a", Some("d"))));
-    assert!(rights.may_write(&range("b", Some("c"))) && !rights.may_write(&range("a", Some("c"))));
-    assert_eq!(access.keys_of("app").expect("a role").len(), 3);
+    access.change(&add_user("bob", None), 0).unwrap();
+    access.change(&self::grant("bob", "app"), 0).unwrap();
+    let permissions = access.permissions_of("bob").unwrap();
+    assert!(
+        permissions.may_read(&range("a", Some("c")))
+            && !permissions.may_read(&range("a", Some("d")))
+    );
+    assert!(
+        permissions.may_write(&range("b", Some("c")))
+            && !permissions.may_write(&range("a", Some("c")))
+    );
+    assert_eq!(access.keys_of("app").unwrap().len(), 3);
     access
         .change(&AccessChange::SetRole { name: "app".to_owned(), role: role(&[], &[]) }, 0)
-        .expect("a role");
-    assert_eq!(access.keys_of("app"), Some(Vec::new()), "it is set as a whole");
+        .unwrap();
+    assert_eq!(access.keys_of("app"), Some(Vec::new()), "SetRole replaces all permissions");
 }
 
 fn bytes() -> impl Strategy<Value = Vec<u8>> {
@@ -185,32 +202,35 @@ fn bytes() -> impl Strategy<Value = Vec<u8>> {
 }
 
 #[test]
-fn a_prefix_opens_its_whole_range_and_not_one_key_more() {
+fn prefix_grants_exactly_its_range() {
     let role = role(&["app/"], &[]);
-    let rights = Rights { roles: vec![&role], ..Rights::default() };
+    let permissions = RolePermissions { roles: vec![&role], ..RolePermissions::default() };
     let up_to = |end: &'static str| KeyRange { start: "app/".into(), end: Some(end.into()) };
     assert_eq!(KeyRange::prefix("app/"), up_to("app0"));
     let ends = ["app/x", "app0", "app0\0", "app1", "apq/"];
-    assert_eq!(ends.map(|end| rights.may_read(&up_to(end))), [true, true, false, false, false]);
+    assert_eq!(
+        ends.map(|end| permissions.may_read(&up_to(end))),
+        [true, true, false, false, false]
+    );
 }
 
 proptest! {
     #[test]
-    fn a_key_is_judged_as_the_range_of_it_alone(read in "[ab]{0,2}", write in "[ab]{0,2}", start in "[ab]{1,2}", key in "[ab]{1,3}") {
+    fn key_is_authorized_like_its_single_key_range(read in "[ab]{0,2}", write in "[ab]{0,2}", start in "[ab]{1,2}", key in "[ab]{1,3}") {
         let role = role(&[&read], &[&write]);
-        let right = RangeRight { range: KeyRange { start: start.into(), end: None }, read: true, write: false };
-        let rights = Rights { roles: vec![&role], ranges: vec![&right], ..Rights::default() };
-        let key = crate::types::Key::new(key).expect("a key");
-        prop_assert_eq!(rights.may_read_key(&key), rights.may_read(&KeyRange::only(&key)));
-        prop_assert_eq!(rights.may_write_key(&key), rights.may_write(&KeyRange::only(&key)));
+        let permission = RangePermission { range: KeyRange { start: start.into(), end: None }, read: true, write: false };
+        let permissions = RolePermissions { roles: vec![&role], ranges: vec![&permission], ..RolePermissions::default() };
+        let key = crate::types::Key::new(key).unwrap();
+        prop_assert_eq!(permissions.may_read_key(&key), permissions.may_read(&KeyRange::only(&key)));
+        prop_assert_eq!(permissions.may_write_key(&key), permissions.may_write(&KeyRange::only(&key)));
     }
 
-    /// Against all keys of up to four bytes of the same alphabet and its neighbours.
+    /// Checks against all keys of up to four bytes from the same alphabet and its neighbouring bytes.
     #[test]
-    fn a_range_may_be_read_if_all_its_keys_may(prefixes in proptest::collection::vec(bytes(), 0..3), start in bytes(), end in proptest::option::of(bytes())) {
+    fn range_is_readable_if_all_its_keys_are(prefixes in proptest::collection::vec(bytes(), 0..3), start in bytes(), end in proptest::option::of(bytes())) {
         let texts: Vec<String> = prefixes.iter().map(|it| String::from_utf8(it.clone()).expect("ASCII")).collect();
         let role = Role { read: texts, ..Role::default() };
-        let rights = Rights { roles: vec![&role], ..Rights::default() };
+        let permissions = RolePermissions { roles: vec![&role], ..RolePermissions::default() };
         let range = KeyRange { start: start.into(), end: end.map(Into::into) };
         let alphabet = [0, b'a', b'b', b'c', 0x7f, 0x80, 0xff];
         let mut keys: Vec<Vec<u8>> = vec![Vec::new()];
@@ -220,7 +240,7 @@ proptest! {
             keys.extend(longer.iter().cloned());
         }
         let is_allowed = |key: &Vec<u8>| prefixes.iter().any(|prefix| key.starts_with(prefix));
-        if rights.may_read(&range) {
+        if permissions.may_read(&range) {
             let inside = keys.iter().filter(|key| range.contains(key));
             for key in inside {
                 prop_assert!(is_allowed(key), "{key:?} of {range:?} by {prefixes:?}");

@@ -1,8 +1,9 @@
-//! Whether a path puts a key and writes it again.
+//! Detection of transaction paths that put a key and write it again.
 //!
-//! Parts of one branch are done together; the two branches of a transaction are not. So what a branch may write is gathered
-//! part by part, and no part may put what another one may write. Of two collections the smaller one is looked up in the larger
-//! one, and joined to it: a client decides how many parts there are and how deep.
+//! The parts of one branch execute together, whereas the two branches of a transaction exclude each other. The write
+//! set of a branch is therefore accumulated part by part, and no part may put a key that another may write. The smaller
+//! of two sets is always looked up in and merged into the larger one, because the client controls the number and depth
+//! of the parts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -10,26 +11,26 @@ use std::ops::Bound;
 use super::TxnPart;
 
 impl TxnPart {
-    /// Whether there is a path that puts a key and writes it again. Deletes may overlap.
+    /// Returns whether any path puts a key and writes it again. Deletes may overlap.
     pub fn writes_twice(&self) -> bool {
-        Writes::of(self).is_none()
+        WriteSet::from_part(self).is_none()
     }
 }
 
-/// What some parts may write.
+/// The write set of some parts.
 #[derive(Default)]
-struct Writes<'a> {
+struct WriteSet<'a> {
     puts: BTreeSet<&'a [u8]>,
     deletes: Ranges<'a>,
 }
 
-/// Ranges that do not touch, by their start. Without an end: all that follows.
+/// Disjoint, non-adjacent ranges, keyed by start. An end of `None` is unbounded.
 type Ranges<'a> = BTreeMap<&'a [u8], Option<&'a [u8]>>;
 
-impl<'a> Writes<'a> {
-    /// Nothing when a key is written twice.
-    fn of(part: &'a TxnPart) -> Option<Writes<'a>> {
-        let mut writes = Writes::default();
+impl<'a> WriteSet<'a> {
+    /// Returns the write set of `part`, or `None` if it writes a key twice.
+    fn from_part(part: &'a TxnPart) -> Option<WriteSet<'a>> {
+        let mut writes = WriteSet::default();
         match part {
             TxnPart::Put { key, .. } => {
                 writes.puts.insert(key.as_bytes());
@@ -39,68 +40,70 @@ impl<'a> Writes<'a> {
             }
             TxnPart::Delete { .. } | TxnPart::Read { .. } => {}
             TxnPart::Txn(txn) => {
-                let failure = Writes::of_branch(&txn.failure)?;
-                writes = Writes::of_branch(&txn.success)?.and(failure);
+                let failure = WriteSet::from_branch(&txn.failure)?;
+                writes = WriteSet::from_branch(&txn.success)?.merge(failure);
             }
         }
         Some(writes)
     }
 
-    fn of_branch(parts: &'a [TxnPart]) -> Option<Writes<'a>> {
-        parts.iter().try_fold(Writes::default(), |others, part| {
-            let writes = Writes::of(part)?;
-            (!writes.puts_what_others_write(&others)).then(|| others.and(writes))
+    fn from_branch(parts: &'a [TxnPart]) -> Option<WriteSet<'a>> {
+        parts.iter().try_fold(WriteSet::default(), |others, part| {
+            let writes = WriteSet::from_part(part)?;
+            (!writes.conflicts_with(&others)).then(|| others.merge(writes))
         })
     }
 
-    fn puts_what_others_write(&self, others: &Writes<'_>) -> bool {
-        let (few, many) = by_size(&self.puts, &others.puts, |puts| puts.len());
-        few.iter().any(|key| many.contains(key))
-            || puts_one_of(&self.puts, &others.deletes)
-            || puts_one_of(&others.puts, &self.deletes)
+    fn conflicts_with(&self, others: &WriteSet<'_>) -> bool {
+        let (smaller, larger) = by_size(&self.puts, &others.puts, |puts| puts.len());
+        smaller.iter().any(|key| larger.contains(key))
+            || puts_overlap_deletes(&self.puts, &others.deletes)
+            || puts_overlap_deletes(&others.puts, &self.deletes)
     }
 
-    fn and(self, others: Writes<'a>) -> Writes<'a> {
-        let (few, mut puts) = by_size(self.puts, others.puts, BTreeSet::len);
-        puts.extend(few);
-        let (few, mut deletes) = by_size(self.deletes, others.deletes, BTreeMap::len);
-        few.into_iter().for_each(|(start, end)| add(&mut deletes, start, end));
-        Writes { puts, deletes }
+    fn merge(self, others: WriteSet<'a>) -> WriteSet<'a> {
+        let (smaller, mut puts) = by_size(self.puts, others.puts, BTreeSet::len);
+        puts.extend(smaller);
+        let (smaller, mut deletes) = by_size(self.deletes, others.deletes, BTreeMap::len);
+        smaller.into_iter().for_each(|(start, end)| insert_range(&mut deletes, start, end));
+        WriteSet { puts, deletes }
     }
 }
 
-/// The smaller one first.
+/// Returns both collections, the smaller one first.
 fn by_size<T>(one: T, other: T, len: fn(&T) -> usize) -> (T, T) {
     if len(&one) <= len(&other) { (one, other) } else { (other, one) }
 }
 
-fn ends_behind(end: Option<&[u8]>, key: &[u8]) -> bool {
+fn ends_after(end: Option<&[u8]>, key: &[u8]) -> bool {
     end.is_none_or(|end| key < end)
 }
 
-fn puts_one_of(puts: &BTreeSet<&[u8]>, deletes: &Ranges<'_>) -> bool {
+fn puts_overlap_deletes(puts: &BTreeSet<&[u8]>, deletes: &Ranges<'_>) -> bool {
     if puts.len() <= deletes.len() {
         let before = |key| deletes.range::<[u8], _>((Bound::Unbounded, Bound::Included(key)));
         return puts
             .iter()
-            .any(|key| before(*key).next_back().is_some_and(|(_, end)| ends_behind(*end, key)));
+            .any(|key| before(*key).next_back().is_some_and(|(_, end)| ends_after(*end, key)));
     }
     deletes.iter().any(|(start, end)| {
-        let mut behind = puts.range::<[u8], _>((Bound::Included(*start), Bound::Unbounded));
-        behind.next().is_some_and(|key| ends_behind(*end, key))
+        let mut following = puts.range::<[u8], _>((Bound::Included(*start), Bound::Unbounded));
+        following.next().is_some_and(|key| ends_after(*end, key))
     })
 }
 
-/// Adds a range, which becomes one with those that it touches.
-fn add<'a>(ranges: &mut Ranges<'a>, mut start: &'a [u8], mut end: Option<&'a [u8]>) {
+/// Adds a range, merging it with overlapping and adjacent ones.
+fn insert_range<'a>(ranges: &mut Ranges<'a>, mut start: &'a [u8], mut end: Option<&'a [u8]>) {
     loop {
         let until = end.map_or(Bound::Unbounded, Bound::Included);
         let last = ranges.range::<[u8], _>((Bound::Unbounded, until)).next_back();
         match last.map(|(start, end)| (*start, *end)) {
-            Some((its_start, its_end)) if its_end.is_none_or(|its_end| its_end >= start) => {
-                ranges.remove(its_start);
-                start = start.min(its_start);
-                end = end.and_then(|end| its_end.map(|its_end| end.max(its_end)));
+            Some((other_start, other_end))
+                if other_end.is_none_or(|other_end| other_end >= start) =>
+            {
+                ranges.remove(other_start);
+                start = start.min(other_start);
+                end = end.and_then(|end| other_end.map(|other_end| end.max(other_end)));
             }
             _ => break,
         }
@@ -120,10 +123,10 @@ mod tests {
 
     const KEYS: u8 = 6;
 
-    /// Keys of one byte, so that a range is known by the keys in it.
+    /// Generates parts with one-byte keys, so that a range is determined by the keys in it.
     fn parts() -> impl Strategy<Value = TxnPart> {
         let put = (0..KEYS).prop_map(|key| TxnPart::Put {
-            key: Key::new(vec![key]).expect("a short key"),
+            key: Key::new(vec![key]).unwrap(),
             value: Some(Bytes::new()),
             lifetime: None,
             with_previous: false,
@@ -143,7 +146,7 @@ mod tests {
         })
     }
 
-    /// Puts and deletes of each path there is.
+    /// Returns the puts and deletes of every possible path.
     fn paths(part: &TxnPart) -> Vec<Vec<&TxnPart>> {
         let TxnPart::Txn(txn) = part else { return vec![vec![part]] };
         [paths_of_branch(&txn.success), paths_of_branch(&txn.failure)].concat()
@@ -174,7 +177,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_key_is_written_twice_when_there_is_a_path_that_does_so(part in parts()) {
+        fn writes_twice_matches_brute_force_over_paths(part in parts()) {
             let expected = paths(&part).iter().any(|path| puts_and_writes_again(path));
             prop_assert_eq!(part.writes_twice(), expected);
         }

@@ -1,21 +1,21 @@
-"""A Kubernetes without containers, in which the charts are rehearsed.
+"""A Kubernetes cluster without a container engine, for testing the charts.
 
-What decides is real: kube-apiserver, kube-controller-manager, kube-scheduler, Helm and kubectl, as they are shipped
-(`plane.py`), and they keep what they know in ConureDB, by etcd's API. So the order in which pods are replaced, the
-budgets, what a Job's failure means and which fields may change are Kubernetes' own answers. What a container engine and
-a kubelet would do stands here, as little of it as the charts need:
+The control plane is real: unmodified kube-apiserver, kube-controller-manager, kube-scheduler, Helm and kubectl
+(`plane.py`), with their state stored in ConureDB through the etcd API. Kubernetes itself therefore decides the order in
+which pods are replaced, enforces disruption budgets, handles failed Jobs and rejects changes to immutable fields. This
+package simulates the kubelet and the container engine, as far as the charts need them:
 
-    agent.py      sees which pods there are, and has each of them live
-    pod.py        the life of a pod: its containers, probes, restarts, its end
-    container.py  a container: a process in namespaces of its own, on a read-only system
-    volumes.py    claims as folders, Secrets as files
-    network.py    an address for each pod, on one bridge
-    names.py      the names of Services and pods, by DNS
-    logs.py       what `kubectl logs` and Helm read
+    agent.py      watches for scheduled pods and starts a worker for each
+    pod.py        the pod lifecycle: containers, probes, restarts and termination
+    container.py  a container: a process in its own namespaces, with a read-only root
+    volumes.py    volume claims as directories, Secrets as files
+    network.py    an IP address for each pod, on one bridge
+    names.py      DNS for Services and pods
+    logs.py       the log endpoint that `kubectl logs` and Helm read
 
-All of it runs in network, mount and process namespaces that `tests/charts.sh` makes. They end with it, and so does all
-that is in them; nothing of it can be reached from outside, which is why its ports may be fixed.
+Everything runs in network, mount and PID namespaces that `tests/charts.sh` creates, and is destroyed when that script
+exits. Nothing is reachable from outside, so fixed ports are safe.
 
-Not here: images (a tag stands for a folder of programs), limits of memory and processors, network policies, and the
-virtual addresses of Services, whose names lead to the pods that are ready.
+Not simulated: images (a tag maps to a directory of binaries), memory and CPU limits, network policies, and the virtual
+IPs of Services, whose names resolve directly to the ready pods.
 """

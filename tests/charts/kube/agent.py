@@ -1,4 +1,4 @@
-"""Stands for the machines of the cluster: has the pods live that the scheduler gives them, and gives claims volumes."""
+"""Simulates the worker machines: runs the pods scheduled on them and provisions volumes for claims."""
 
 import threading
 import traceback
@@ -15,7 +15,7 @@ from kube import volumes
 from kube.logs import Logs
 from kube.names import Names
 from kube.plane import Plane
-from kube.pod import PodLife
+from kube.pod import PodWorker
 
 HOSTS = ["host-a", "host-b", "host-c"]
 CAPACITY = {"cpu": "64", "memory": "256Gi", "pods": "110"}
@@ -23,14 +23,14 @@ CAPACITY = {"cpu": "64", "memory": "256Gi", "pods": "110"}
 
 class Agent:
     def __init__(self, plane: Plane, folder: Path, images: dict[str, Path]) -> None:
-        """`images` has a folder of programs for each tag."""
+        """`images` maps each image tag to a directory of binaries."""
         folder.mkdir()
         self.images = images
         self.client = Client(config=KubeConfig.from_file(str(plane.kubeconfig)), trust_env=False)
-        self.lives: dict[str, PodLife] = {}
-        # Pods whose containers cannot start: see there.
-        self.held: set[str] = set()
-        self._is_over = False
+        self.workers: dict[str, PodWorker] = {}
+        # Pods whose containers must not start, by UID or `namespace/name`.
+        self.blocked: set[str] = set()
+        self._stopped = False
         self._folder = folder
         self._names = Names(self.client)
         self._logs = Logs(plane.certificate(), self._log_of)
@@ -45,24 +45,25 @@ class Agent:
             threading.Thread(target=follow, daemon=True).start()
 
     def stop(self) -> None:
-        lives = list(self.lives.values())
-        for life in lives:
-            life.end(0)
-        for life in lives:
-            life.join()
-        self._is_over = True
+        workers = list(self.workers.values())
+        for worker in workers:
+            worker.terminate(0)
+        for worker in workers:
+            worker.join()
+        self._stopped = True
         self._names.stop()
         self._logs.stop()
 
-    def life_of(self, namespace: str, pod: str) -> PodLife:
-        """That of the pod which has this name now."""
-        return [life for life in self.lives.values() if (life.namespace, life.name_of_pod) == (namespace, pod)][-1]
+    def worker_of(self, namespace: str, pod: str) -> PodWorker:
+        """Returns the worker of the most recent pod with this name."""
+        found = [worker for worker in self.workers.values() if (worker.namespace, worker.pod_name) == (namespace, pod)]
+        return found[-1]
 
     def _after_error(self, error: Exception, count: int) -> OnErrorResult:
-        return OnErrorResult(OnErrorAction.STOP if self._is_over else OnErrorAction.RETRY, 0.1)
+        return OnErrorResult(OnErrorAction.STOP if self._stopped else OnErrorAction.RETRY, 0.1)
 
     def register(self, host: str) -> None:
-        """Has a machine of this name join the cluster."""
+        """Registers a Kubernetes node with this name."""
         labels = {"kubernetes.io/hostname": host, "topology.kubernetes.io/zone": f"zone-of-{host}"}
         self.client.create(Node(metadata=ObjectMeta(name=host, labels=labels), spec=NodeSpec()))
         status = {
@@ -73,27 +74,27 @@ class Agent:
             "daemonEndpoints": {"kubeletEndpoint": {"Port": self._logs.port}},
         }
         self.client.patch(NodeStatus, host, {"status": status}, patch_type=PatchType.MERGE)
-        # Each new node is taken for not ready, until the controller that is not here says otherwise.
+        # New nodes are tainted as not ready. The controller that would remove the taint is disabled.
         self.client.patch(Node, host, {"spec": {"taints": None}}, patch_type=PatchType.MERGE)
 
     def _follow_pods(self) -> None:
         for event, pod in self.client.watch(Pod, namespace="*", on_error=self._after_error):
             try:
-                self._see(event, pod.to_dict())
+                self._handle_pod_event(event, pod.to_dict())
             except Exception:
                 traceback.print_exc()
 
-    def _see(self, event: str, pod: dict[str, Any]) -> None:
+    def _handle_pod_event(self, event: str, pod: dict[str, Any]) -> None:
         uid, metadata = pod["metadata"]["uid"], pod["metadata"]
-        life = self.lives.get(uid)
+        worker = self.workers.get(uid)
         if event == "DELETED":
-            if life:
-                life.end(0)
-        elif life is None and "nodeName" in pod["spec"]:
-            life = self.lives[uid] = PodLife(self.client, pod, self._folder / uid, self.images, self.held)
-            life.start()
-        if life and "deletionTimestamp" in metadata:
-            life.end(metadata.get("deletionGracePeriodSeconds", 0))
+            if worker:
+                worker.terminate(0)
+        elif worker is None and "nodeName" in pod["spec"]:
+            worker = self.workers[uid] = PodWorker(self.client, pod, self._folder / uid, self.images, self.blocked)
+            worker.start()
+        if worker and "deletionTimestamp" in metadata:
+            worker.terminate(metadata.get("deletionGracePeriodSeconds", 0))
 
     def _follow_claims(self) -> None:
         for event, claim in self.client.watch(PersistentVolumeClaim, namespace="*", on_error=self._after_error):
@@ -103,10 +104,12 @@ class Agent:
     def _follow_secrets(self) -> None:
         for event, secret in self.client.watch(Secret, namespace="*", on_error=self._after_error):
             assert secret.metadata and secret.metadata.name
-            for life in list(self.lives.values()):
-                if event == "MODIFIED" and life.namespace == secret.metadata.namespace and life.is_alive():
-                    life.refresh(secret.metadata.name)
+            for worker in list(self.workers.values()):
+                if event == "MODIFIED" and worker.namespace == secret.metadata.namespace and worker.is_alive():
+                    worker.refresh(secret.metadata.name)
 
     def _log_of(self, namespace: str, pod: str) -> Path | None:
-        found = [life.log for life in self.lives.values() if (life.namespace, life.name_of_pod) == (namespace, pod)]
+        found = [
+            worker.log for worker in self.workers.values() if (worker.namespace, worker.pod_name) == (namespace, pod)
+        ]
         return found[-1] if found else None

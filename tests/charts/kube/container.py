@@ -1,4 +1,4 @@
-"""A container: a process in namespaces of its own, on this machine's programs and a read-only root, by bubblewrap."""
+"""A container, run by bubblewrap: a process in its own namespaces, with the host's /usr and a read-only root."""
 
 import contextlib
 import json
@@ -21,18 +21,18 @@ SYSTEM = [
     *["--ro-bind", "/etc/ld.so.cache", "/etc/ld.so.cache", "--ro-bind", "/etc/passwd", "/etc/passwd"],
     *["--proc", "/proc", "--dev", "/dev"],
 ]
-# What the project's Dockerfile says.
+# These mirror the project's Dockerfile.
 ENTRYPOINT = ["conure-db"]
 ENVIRONMENT = {"PATH": "/usr/local/bin:/usr/bin:/bin", "CONURE_DATA_DIR": "/data"}
 
 
 def expand(text: str, known: dict[str, str]) -> str:
-    """`$(NAME)` as Kubernetes reads it: what is not known stays, and `$$` is a dollar."""
+    """Expands `$(NAME)` as Kubernetes does: unknown names are left as they are, and `$$` is a literal `$`."""
     return re.sub(r"\$\$|\$\(([^)]*)\)", lambda hit: "$" if hit[0] == "$$" else known.get(hit[1], hit[0]), text)
 
 
 class Container:
-    """One run of a container of a pod's manifest."""
+    """One run of a container from a pod's manifest."""
 
     def __init__(
         self, spec: dict[str, Any], pod: dict[str, Any], network: Network, image: Path, client: Client
@@ -43,9 +43,9 @@ class Container:
         self._image = image
         self._client = client
         self._process: subprocess.Popen[bytes] | None = None
-        self._inner = 0
-        # Not its number, which another process may have by the time of a signal.
-        self._handle: int | None = None
+        self._pid = 0
+        # A pidfd, because the PID could be reused before a signal is sent.
+        self._pidfd: int | None = None
 
     def environment(self) -> dict[str, str]:
         known = dict(ENVIRONMENT)
@@ -67,7 +67,7 @@ class Container:
         words = ["bwrap", "--unshare-pid", "--unshare-ipc", "--as-pid-1", "--die-with-parent", "--clearenv", *SYSTEM]
         words += ["--ro-bind", str(self._image), "/usr/local/bin", "--ro-bind", str(resolver), "/etc/resolv.conf"]
         for mount in self.spec.get("volumeMounts", []):
-            # Else what leads there would be for root alone.
+            # Otherwise only root could access the parent directories of the mount point.
             for parent in reversed(Path(mount["mountPath"]).parents[:-1]):
                 words += ["--perms", "0755", "--dir", str(parent)]
             how = "--ro-bind" if mount.get("readOnly") else "--bind"
@@ -77,34 +77,34 @@ class Container:
         if self.spec["securityContext"]["readOnlyRootFilesystem"]:
             words += ["--remount-ro", "/"]
         command = self.spec.get("command", ENTRYPOINT) + self.spec.get("args", [])
-        told, tells = os.pipe()
-        words = [*self._network.enter(), *words, "--info-fd", str(tells), "--", *self._as_user()]
+        info_read, info_write = os.pipe()
+        words = [*self._network.enter(), *words, "--info-fd", str(info_write), "--", *self._as_user()]
         with open(log, "ab") as output:
             self._process = subprocess.Popen(
                 [*words, *(expand(word, known) for word in command)],
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=output,
-                pass_fds=[tells],
+                pass_fds=[info_write],
             )
-        os.close(tells)
-        with open(told, "rb") as information:
-            self._inner = json.loads(information.read() or b"{}").get("child-pid", 0)
+        os.close(info_write)
+        with open(info_read, "rb") as information:
+            self._pid = json.loads(information.read() or b"{}").get("child-pid", 0)
         with contextlib.suppress(ProcessLookupError):
-            self._handle = os.pidfd_open(self._inner)
+            self._pidfd = os.pidfd_open(self._pid)
 
     def run_inside(self, command: list[str], timeout_s: float | None = None) -> subprocess.CompletedProcess[str]:
-        """As `kubectl exec` does."""
-        words = ["nsenter", f"--target={self._inner}", "--all", "env", "--ignore-environment"]
+        """Runs a command in the container, like `kubectl exec`."""
+        words = ["nsenter", f"--target={self._pid}", "--all", "env", "--ignore-environment"]
         words += [f"{name}={value}" for name, value in self.environment().items()]
         return subprocess.run([*words, *self._as_user(), *command], capture_output=True, text=True, timeout=timeout_s)
 
     def exit_code(self) -> int | None:
-        """`None` while it runs."""
+        """Returns the exit code, or `None` while the container is running."""
         return self._process.poll() if self._process else None
 
     def stop(self, grace_s: float) -> None:
-        """The hook before its end, SIGTERM, and SIGKILL when the grace is over."""
+        """Runs the preStop hook, sends SIGTERM, and sends SIGKILL after the grace period."""
         if self._process is None or self._process.poll() is not None:
             return
         match self.spec.get("lifecycle", {}).get("preStop"):
@@ -122,12 +122,12 @@ class Container:
             self._process.wait()
 
     def _signal(self, number: signal.Signals) -> None:
-        if self._handle is not None:
+        if self._pidfd is not None:
             with contextlib.suppress(ProcessLookupError):
-                signal.pidfd_send_signal(self._handle, number)
+                signal.pidfd_send_signal(self._pidfd, number)
 
     def _as_user(self) -> list[str]:
         context = self._pod["spec"]["securityContext"]
         user, group = context["runAsUser"], context["fsGroup"]
-        rights = ["--no-new-privs", "--bounding-set=-all", "--inh-caps=-all"]
-        return ["setpriv", f"--reuid={user}", f"--regid={group}", f"--groups={group}", *rights, "--"]
+        privileges = ["--no-new-privs", "--bounding-set=-all", "--inh-caps=-all"]
+        return ["setpriv", f"--reuid={user}", f"--regid={group}", f"--groups={group}", *privileges, "--"]

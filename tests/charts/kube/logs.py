@@ -1,4 +1,4 @@
-"""What a kubelet answers to the API server when somebody reads the log of a pod."""
+"""The kubelet endpoint from which the API server reads pod logs."""
 
 import ssl
 import threading

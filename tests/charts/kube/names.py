@@ -1,4 +1,4 @@
-"""DNS as pods expect it: a Service's name leads to its ready pods, and each pod of a headless one has a name."""
+"""Cluster DNS: a Service's name resolves to its ready pods, and each pod of a headless Service has a name."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -19,7 +19,7 @@ def write_resolver(file: Path, namespace: str) -> None:
 
 
 def addresses(client: Client, service: str, namespace: str, host: str = "") -> Iterator[str]:
-    """The addresses of a Service, or of the one pod that it calls `host`."""
+    """Yields the ready addresses of a Service, or only that of its pod named `host`."""
     for part in client.list(EndpointSlice, namespace=namespace, labels={"kubernetes.io/service-name": service}):
         for endpoint in part.endpoints or []:
             is_ready = endpoint.conditions is None or endpoint.conditions.ready is not False

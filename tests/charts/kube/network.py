@@ -1,4 +1,4 @@
-"""One bridge, and on it an address for each pod, in a network of its own."""
+"""Pod networking: each pod has its own network namespace and an address on a shared bridge."""
 
 import itertools
 import subprocess
@@ -16,7 +16,7 @@ def run(*words: str | Path) -> None:
         raise RuntimeError(f"{' '.join(map(str, words))}: {done.stderr}")
 
 
-def lay_bridge() -> None:
+def create_bridge() -> None:
     run("ip", "link", "set", "lo", "up")
     run("ip", "link", "add", BRIDGE, "type", "bridge")
     run("ip", "address", "add", f"{GATEWAY}/16", "dev", BRIDGE)
@@ -25,32 +25,32 @@ def lay_bridge() -> None:
 
 @dataclass(frozen=True)
 class Network:
-    """The network and the host name that a pod's containers share. They last as long as these files are mounted."""
+    """The network and UTS namespaces that a pod's containers share. They exist while `files` are mounted."""
 
     address: str
-    cable: str
+    veth: str
     files: tuple[Path, Path]
 
     @staticmethod
-    def of_pod(folder: Path, host_name: str) -> "Network":
+    def for_pod(folder: Path, host_name: str) -> "Network":
         number = next(_numbers)
         network = Network(f"10.77.{number // 256}.{number % 256}", f"cable{number}", (folder / "net", folder / "uts"))
         for file in network.files:
             file.touch()
         net, uts = network.files
         run("unshare", f"--net={net}", f"--uts={uts}", "hostname", host_name)
-        run("ip", "link", "add", network.cable, "type", "veth", "peer", "name", "eth0", "netns", net)
-        run("ip", "link", "set", network.cable, "master", BRIDGE, "up")
+        run("ip", "link", "add", network.veth, "type", "veth", "peer", "name", "eth0", "netns", net)
+        run("ip", "link", "set", network.veth, "master", BRIDGE, "up")
         inside = f"ip link set lo up && ip address add {network.address}/16 dev eth0 && ip link set eth0 up"
         run(*network.enter(), "sh", "-c", inside)
         return network
 
     def enter(self) -> list[str]:
-        """The words before a command that is to run there."""
+        """Returns the command prefix that runs a command in these namespaces."""
         net, uts = self.files
         return ["nsenter", f"--net={net}", f"--uts={uts}"]
 
     def remove(self) -> None:
-        run("ip", "link", "delete", self.cable)
+        run("ip", "link", "delete", self.veth)
         for file in self.files:
             run("umount", file)

@@ -1,4 +1,4 @@
-"""The control plane of Kubernetes, with a ConureDB to store in, and the file by which others reach it."""
+"""The Kubernetes control plane, with ConureDB as its store, and a kubeconfig for its clients."""
 
 import json
 import os
@@ -9,8 +9,8 @@ from pathlib import Path
 STORE = "127.0.0.1:2379"
 SERVER = "https://127.0.0.1:6443"
 TOKEN = "rehearsal"
-START_LIMIT_S = 60.0
-# Whoever keeps the nodes' leases would have to be here, too, or this one takes them for dead and evicts their pods.
+START_TIMEOUT_S = 60.0
+# No kubelet renews the node leases, so this controller would consider the nodes dead and evict their pods.
 CONTROLLERS = "*,-node-lifecycle-controller"
 
 
@@ -61,23 +61,23 @@ class Plane:
             process.wait()
 
     def certificate(self) -> tuple[Path, Path]:
-        """What the server made for itself."""
+        """Returns the paths of the API server's self-signed certificate and its key."""
         return self.folder / "apiserver.crt", self.folder / "apiserver.key"
 
     def _run(self, program: str, *flags: str) -> None:
-        # A node takes what begins so for its settings.
+        # conure-db would interpret variables with this prefix as settings.
         env = {name: value for name, value in os.environ.items() if not name.startswith("CONURE_")}
         with open(self.folder / f"{Path(program).name}.log", "wb") as log:
             process = subprocess.Popen([program, *flags], stdout=log, stderr=log, cwd=self.folder, env=env)
         self._processes.append(process)
 
     def _await_ready(self) -> None:
-        deadline = time.monotonic() + START_LIMIT_S
-        asking = ["kubectl", f"--kubeconfig={self.kubeconfig}", "get", "--raw=/readyz"]
-        while subprocess.run(asking, capture_output=True).returncode != 0:
-            ended = [process.args for process in self._processes if process.poll() is not None]
-            if ended or time.monotonic() > deadline:
-                raise RuntimeError(f"the control plane does not start: see {self.folder}/*.log; ended: {ended}")
+        deadline = time.monotonic() + START_TIMEOUT_S
+        ready_check = ["kubectl", f"--kubeconfig={self.kubeconfig}", "get", "--raw=/readyz"]
+        while subprocess.run(ready_check, capture_output=True).returncode != 0:
+            exited = [process.args for process in self._processes if process.poll() is not None]
+            if exited or time.monotonic() > deadline:
+                raise RuntimeError(f"the control plane failed to start: see {self.folder}/*.log; exited: {exited}")
             time.sleep(0.1)
 
     def _write_kubeconfig(self) -> None:

@@ -1,4 +1,4 @@
-"""Volumes as folders: claims, which outlive their pods, and Secrets."""
+"""Volumes as directories: persistent volume claims, which outlive their pods, and Secrets."""
 
 import base64
 import os
@@ -23,7 +23,7 @@ def create_classes(client: Client) -> None:
 
 
 def provide(client: Client, folder: Path, claim: PersistentVolumeClaim) -> None:
-    """Makes the volume that a new claim waits for, or has one grow that is asked to."""
+    """Provisions a volume for a pending claim, or expands a bound claim to its requested size."""
     assert claim.metadata and claim.spec and claim.spec.resources and claim.spec.resources.requests and claim.status
     assert claim.metadata.name and claim.metadata.uid
     size = claim.spec.resources.requests["storage"]
@@ -51,21 +51,21 @@ def provide(client: Client, folder: Path, claim: PersistentVolumeClaim) -> None:
 
 
 def folder_of(client: Client, namespace: str, volume: dict[str, Any], group: int, scratch: Path) -> Path | None:
-    """Where a pod's volume is, which belongs to the pod's group; `None` while it is not there."""
+    """Returns a volume's directory, accessible to the pod's group, or `None` if it is not available yet."""
     match volume:
         case {"persistentVolumeClaim": {"claimName": name}}:
             claim = client.get(PersistentVolumeClaim, name, namespace=namespace)
             if not (claim.spec and claim.spec.volumeName and claim.status and claim.status.phase == "Bound"):
                 return None
-            held = client.get(PersistentVolume, claim.spec.volumeName)
-            assert held.spec and held.spec.hostPath
-            folder = Path(held.spec.hostPath.path)
+            bound = client.get(PersistentVolume, claim.spec.volumeName)
+            assert bound.spec and bound.spec.hostPath
+            folder = Path(bound.spec.hostPath.path)
             os.chown(folder, 0, group)
             folder.chmod(0o2775)
             return folder
         case {"secret": source}:
             return _secret(client, namespace, source, group, scratch / volume["name"])
-    raise NotImplementedError(f"a volume like {volume}")
+    raise NotImplementedError(f"unsupported volume: {volume}")
 
 
 def read_secret(client: Client, namespace: str, name: str) -> dict[str, bytes]:

@@ -1,4 +1,4 @@
-//! Directories of the other kind, restored from a backup, put back from a copy, and left by a crash.
+//! KVS data directories: opened in the wrong mode, restored from a backup, rolled back to a copy, and left by a crash.
 
 use std::fs;
 use std::path::Path;
@@ -10,76 +10,89 @@ use reqwest::Method;
 use serde_json::json;
 use tokio::time::timeout;
 
-use super::nodes::Nodes;
+use super::nodes::KvsNodes;
 use crate::harness::{Node, conuresh_at, run};
 
-/// What `conure-db` says, in the nodes' directory, and whether it succeeds.
-async fn conure_db(nodes: &Nodes, arguments: &str) -> (bool, String) {
+/// Runs `conure-db` in the nodes' directory, and returns whether it succeeded and its output.
+async fn conure_db(nodes: &KvsNodes, arguments: &str) -> (bool, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_conure-db"));
-    command.env_clear().current_dir(nodes.home.path()).args(arguments.split(' '));
-    let ended = run(command).await;
-    let said = [ended.stdout, ended.stderr].concat();
-    (ended.status.success(), String::from_utf8_lossy(&said).into_owned())
+    command.env_clear().current_dir(nodes.work_dir.path()).args(arguments.split(' '));
+    let output = run(command).await;
+    let bytes = [output.stdout, output.stderr].concat();
+    (output.status.success(), String::from_utf8_lossy(&bytes).into_owned())
 }
 
 #[tokio::test]
-async fn a_directory_of_one_kind_is_refused_by_the_other_whatever_the_node_is_called() {
-    let mut nodes = Nodes::started(1);
+async fn raft_node_refuses_kvs_directory_under_any_name() {
+    let mut nodes = KvsNodes::start_all(1);
     nodes.put(1, "a", &json!(1)).await;
     nodes.kill(1);
     for (name, directory) in [("node1", "data/node1"), ("other", "data/node1"), ("node1", "data")] {
-        let [raft, http] = [(); 2].map(|()| free_port().expect("a free port"));
+        let [raft, http] = [(); 2].map(|()| free_port().unwrap());
         let addresses = format!("--raft-addr 127.0.0.1:{raft} --http-addr 127.0.0.1:{http}");
         let arguments = format!("--node-id {name} --data-dir {directory} {addresses}");
-        let (has_run, told) = conure_db(&nodes, &arguments).await;
-        assert!(!has_run && told.contains("which `conure-db kvs` runs, not `conure-db`"), "{told}");
+        let (succeeded, output) = conure_db(&nodes, &arguments).await;
+        assert!(
+            !succeeded && output.contains("must be started with `conure-db kvs`, not `conure-db`"),
+            "{output}"
+        );
     }
 }
 
 #[tokio::test]
-async fn no_node_is_made_inside_the_directory_of_a_raft_node() {
+async fn kvs_node_refuses_raft_directory() {
     let raft = Node::start("node1", &[]).await;
     raft.wait_until_ready().await;
-    let nodes = Nodes::new(1);
+    let nodes = KvsNodes::new(1);
     nodes.configure(1, 0, &format!("data_dir: {:?}", raft.data_dir()));
-    let (has_run, told) = conure_db(&nodes, "kvs node1.yaml").await;
-    assert!(!has_run && told.contains("which `conure-db` runs, not `conure-db kvs`"), "{told}");
+    let (succeeded, output) = conure_db(&nodes, "kvs node1.yaml").await;
+    assert!(
+        !succeeded && output.contains("must be started with `conure-db`, not `conure-db kvs`"),
+        "{output}"
+    );
     assert!(!raft.data_dir().join("node1").exists());
 }
 
 #[tokio::test]
-async fn a_backup_is_restored_and_started_as_the_program_says() {
-    let mut nodes = Nodes::started(1);
+async fn restored_backup_starts_as_instructed() {
+    let mut nodes = KvsNodes::start_all(1);
     nodes.put(1, "a", &json!(1)).await;
-    let home = nodes.home.path().canonicalize().expect("a directory");
-    let file = home.join("backup").display().to_string();
+    let temp_dir = nodes.work_dir.path().canonicalize().unwrap();
+    let file = temp_dir.join("backup").display().to_string();
     assert!(run(conuresh_at(&nodes.address(1), &["backup", &file])).await.status.success());
     nodes.kill(1);
     let restore = "restore --from backup --node-id node1 --data-dir";
-    let (_, told) = conure_db(&nodes, &format!("{restore} new/elsewhere")).await;
-    assert!(told.contains(&format!("rename it to {}/new/node1,", home.display())), "{told}");
-    let (_, told) = conure_db(&nodes, &format!("{restore} raft/eventual")).await;
-    assert!(told.contains(&format!("--data-dir {}/raft --eventual", home.display())), "{told}");
-    let (_, told) = conure_db(&nodes, &format!("{restore} new/node1")).await;
-    let setting = format!("data_dir: {:?}", home.join("new"));
+    let (_, output) = conure_db(&nodes, &format!("{restore} new/elsewhere")).await;
     assert!(
-        told.contains("\nstart it with `conure-db kvs FILE`") && told.contains(&setting),
-        "{told}"
+        output.contains(&format!("rename it to {}/new/node1,", temp_dir.display())),
+        "{output}"
     );
-    fs::remove_dir_all(home.join("data")).expect("it is there");
+    let (_, output) = conure_db(&nodes, &format!("{restore} raft/eventual")).await;
+    assert!(
+        output.contains(&format!("--data-dir {}/raft --eventual", temp_dir.display())),
+        "{output}"
+    );
+    let (_, output) = conure_db(&nodes, &format!("{restore} new/node1")).await;
+    let setting = format!("data_dir: {:?}", temp_dir.join("new"));
+    assert!(
+        output.contains("\nstart it with `conure-db kvs FILE`") && output.contains(&setting),
+        "{output}"
+    );
+    fs::remove_dir_all(temp_dir.join("data")).expect("the directory exists");
     nodes.configure(1, 0, &setting);
     nodes.start(1);
     nodes.wait_for(1, "/kv/a", |value| *value == 1).await;
 }
 
 #[tokio::test]
-async fn a_directory_that_is_put_back_gets_again_what_the_others_have() {
-    let mut nodes = Nodes::started(2);
+async fn rolled_back_directory_recovers_writes_from_peers() {
+    let mut nodes = KvsNodes::start_all(2);
     nodes.put(2, "before", &json!(0)).await;
     nodes.wait_until_equal(&[1, 2]).await;
-    let (data, copy) = (nodes.home.path().join("data/node2"), nodes.home.path().join("copy"));
+    let (data, copy) =
+        (nodes.work_dir.path().join("data/node2"), nodes.work_dir.path().join("copy"));
     nodes.kill(2);
-    fs::create_dir(&copy).expect("a directory");
+    fs::create_dir(&copy).unwrap();
     copy_files(&data, &copy);
     nodes.start(2);
     for number in 0..200 {
@@ -87,7 +100,7 @@ async fn a_directory_that_is_put_back_gets_again_what_the_others_have() {
     }
     nodes.wait_until_equal(&[1, 2]).await;
     nodes.kill(2);
-    fs::remove_dir_all(&data).and_then(|()| fs::create_dir(&data)).expect("it is there");
+    fs::remove_dir_all(&data).and_then(|()| fs::create_dir(&data)).expect("the directory exists");
     copy_files(&copy, &data);
     nodes.start(2);
     nodes.put(2, "after", &json!(1)).await;
@@ -98,8 +111,8 @@ async fn a_directory_that_is_put_back_gets_again_what_the_others_have() {
 }
 
 #[tokio::test]
-async fn the_first_read_after_a_crash_shows_all_of_the_log() {
-    let mut nodes = Nodes::started(1);
+async fn first_read_after_crash_sees_whole_log() {
+    let mut nodes = KvsNodes::start_all(1);
     let long = "x".repeat(1 << 20);
     for number in 0..8 {
         nodes.put(1, &format!("long/{number}"), &json!(long)).await;
@@ -107,21 +120,21 @@ async fn the_first_read_after_a_crash_shows_all_of_the_log() {
     nodes.put(1, "last", &json!(1)).await;
     nodes.kill(1);
     nodes.start(1);
-    // Without a pause, to come while the log is applied.
+    // Poll without a delay, so that the read arrives while the log is being replayed.
     let first = async {
         loop {
-            let (status, told) = nodes.ask(1, Method::GET, "/kv/last", "").await;
+            let (status, body) = nodes.request(1, Method::GET, "/kv/last", "").await;
             if !status.is_server_error() {
-                break told;
+                break body;
             }
         }
     };
-    assert_eq!(timeout(Duration::from_secs(60), first).await.expect("it starts"), "1");
+    assert_eq!(timeout(Duration::from_secs(60), first).await.unwrap(), "1");
 }
 
 fn copy_files(from: &Path, to: &Path) {
-    for entry in fs::read_dir(from).expect("a directory") {
-        let entry = entry.expect("a file");
-        fs::copy(entry.path(), to.join(entry.file_name())).expect("room");
+    for entry in fs::read_dir(from).unwrap() {
+        let entry = entry.unwrap();
+        fs::copy(entry.path(), to.join(entry.file_name())).expect("the file is written");
     }
 }

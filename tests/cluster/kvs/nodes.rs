@@ -1,7 +1,8 @@
-//! Nodes of an eventually consistent store, started as one shell does.
+//! Nodes of an eventually consistent store, started as a user would from one shell.
 
 use std::fs::{self, File};
 use std::os::unix::fs::symlink;
+use std::path::Path;
 use std::process::{Child, Command};
 
 use conure_harness::free_port;
@@ -12,30 +13,30 @@ use tempfile::TempDir;
 
 use crate::harness::until;
 
-/// Several nodes in one directory, as one shell starts them. Each has the configuration file that the original's documents
-/// have, but for its port.
-pub struct Nodes {
-    pub home: TempDir,
+/// Several nodes that share a working directory. Each uses the example configuration file from the documentation of the
+/// KVS project, with a different port. Nodes are identified by their number, starting at 1.
+pub struct KvsNodes {
+    pub work_dir: TempDir,
     pub http: reqwest::Client,
     ports: Vec<u16>,
-    pub running: Vec<Option<Child>>,
+    pub processes: Vec<Option<Child>>,
 }
 
-impl Nodes {
-    pub fn new(count: usize) -> Nodes {
-        let home = tempfile::tempdir().expect("a directory");
-        symlink(env!("CARGO_BIN_EXE_conure-db"), home.path().join("kvs")).expect("a link");
-        Nodes {
-            home,
-            http: conure_harness::http().build().expect("a client"),
-            ports: (0..count).map(|_| free_port().expect("a free port")).collect(),
-            running: (0..count).map(|_| None).collect(),
+impl KvsNodes {
+    pub fn new(count: usize) -> KvsNodes {
+        let work_dir = tempfile::tempdir().unwrap();
+        symlink(env!("CARGO_BIN_EXE_conure-db"), work_dir.path().join("kvs")).unwrap();
+        KvsNodes {
+            work_dir,
+            http: conure_harness::http().build().unwrap(),
+            ports: (0..count).map(|_| free_port().unwrap()).collect(),
+            processes: (0..count).map(|_| None).collect(),
         }
     }
 
-    /// So many nodes that run, of which each asks those before it.
-    pub fn started(count: usize) -> Nodes {
-        let mut nodes = Nodes::new(count);
+    /// Starts `count` nodes, each with the preceding nodes as its seeds.
+    pub fn start_all(count: usize) -> KvsNodes {
+        let mut nodes = KvsNodes::new(count);
         (1..=count).for_each(|id| nodes.configure(id, id - 1, ""));
         (1..=count).for_each(|id| nodes.start(id));
         nodes
@@ -45,47 +46,59 @@ impl Nodes {
         format!("127.0.0.1:{}", self.ports[id - 1])
     }
 
-    /// Writes `nodeID.yaml`, whose node asks those before it.
-    pub fn configure(&self, id: usize, seeds: usize, more: &str) {
+    /// Writes `nodeID.yaml` with the first `seeds` nodes as its seeds.
+    pub fn configure(&self, id: usize, seeds: usize, extra_config: &str) {
         let port = self.ports[id - 1];
         let seeds: Vec<String> =
             (1..=seeds).map(|seed| format!("{:?}", self.address(seed))).collect();
         let text = format!(
-            "# node{id}.yaml\nnode_id: \"node{id}\" \nport: {port}\nseed_nodes: [{}]  # Points to node1\n{more}",
+            "# node{id}.yaml\nnode_id: \"node{id}\" \nport: {port}\nseed_nodes: [{}]  # Points to node1\n{extra_config}",
             seeds.join(", ")
         );
-        fs::write(self.home.path().join(format!("node{id}.yaml")), text).expect("a file");
+        fs::write(self.work_dir.path().join(format!("node{id}.yaml")), text).unwrap();
+    }
+
+    /// Sets the binary for nodes started from now on.
+    #[allow(dead_code, reason = "only the upgrade suite uses it")]
+    pub fn set_program(&self, program: &Path) {
+        let link = self.work_dir.path().join("kvs");
+        fs::remove_file(&link).and_then(|()| symlink(program, &link)).unwrap();
     }
 
     pub fn start(&mut self, id: usize) {
         self.start_with(id, &[]);
     }
 
-    /// The same with more in its environment.
+    /// Starts a node with additional environment variables.
     pub fn start_with(&mut self, id: usize, environment: &[(&str, String)]) {
-        let log = File::create(self.home.path().join(format!("log-{id}"))).expect("a log");
-        let mut command = Command::new(self.home.path().join("kvs"));
-        command.env_clear().current_dir(self.home.path()).stderr(log).arg(format!("node{id}.yaml"));
+        let log = File::create(self.work_dir.path().join(format!("log-{id}"))).unwrap();
+        let mut command = Command::new(self.work_dir.path().join("kvs"));
+        command
+            .env_clear()
+            .current_dir(self.work_dir.path())
+            .stderr(log)
+            .arg(format!("node{id}.yaml"));
         command.envs(environment.iter().map(|(name, value)| (name, value)));
-        self.running[id - 1] = Some(command.spawn().expect("a process"));
+        self.processes[id - 1] = Some(command.spawn().unwrap());
     }
 
     pub fn kill(&mut self, id: usize) {
-        let mut process = self.running[id - 1].take().expect("it runs");
-        process.kill().and_then(|()| process.wait()).expect("it ends");
+        let mut process = self.processes[id - 1].take().expect("the node is running");
+        process.kill().and_then(|()| process.wait()).unwrap();
     }
 
     pub fn signal(&self, id: usize, signal: Signal) {
-        let process = self.running[id - 1].as_ref().expect("it runs");
-        let pid = Pid::from_raw(process.id() as i32).expect("a process");
-        kill_process(pid, signal).expect("it runs");
+        let process = self.processes[id - 1].as_ref().expect("the node is running");
+        let pid = Pid::from_raw(process.id() as i32).unwrap();
+        kill_process(pid, signal).expect("the node is running");
     }
 
     pub fn log(&self, id: usize) -> String {
-        fs::read_to_string(self.home.path().join(format!("log-{id}"))).unwrap_or_default()
+        fs::read_to_string(self.work_dir.path().join(format!("log-{id}"))).unwrap_or_default()
     }
 
-    pub async fn ask(
+    /// Sends a request to node `id`. If there is no response, returns `BAD_GATEWAY` and an empty body.
+    pub async fn request(
         &self,
         id: usize,
         method: Method,
@@ -94,35 +107,35 @@ impl Nodes {
     ) -> (StatusCode, String) {
         let url = format!("http://{}{path}", self.address(id));
         match self.http.request(method, url).body(body.to_owned()).send().await {
-            Ok(reply) => (reply.status(), reply.text().await.expect("a body")),
+            Ok(reply) => (reply.status(), reply.text().await.unwrap()),
             Err(_) => (StatusCode::BAD_GATEWAY, String::new()),
         }
     }
 
     pub async fn get(&self, id: usize, path: &str) -> Value {
-        serde_json::from_str(&self.ask(id, Method::GET, path, "").await.1).unwrap_or_default()
+        serde_json::from_str(&self.request(id, Method::GET, path, "").await.1).unwrap_or_default()
     }
 
-    /// Puts when the node takes writes; returns the uuid.
+    /// Retries a put until the node accepts it, and returns the UUID.
     pub async fn put(&self, id: usize, key: &str, value: &Value) -> String {
         until("a put", async || {
-            let (status, told) =
-                self.ask(id, Method::PUT, &format!("/kv/{key}"), &value.to_string()).await;
-            let told: Value = serde_json::from_str(&told).ok()?;
-            (status == StatusCode::OK).then(|| told["uuid"].as_str().expect("a uuid").to_owned())
+            let (status, body) =
+                self.request(id, Method::PUT, &format!("/kv/{key}"), &value.to_string()).await;
+            let body: Value = serde_json::from_str(&body).ok()?;
+            (status == StatusCode::OK).then(|| body["uuid"].as_str().unwrap().to_owned())
         })
         .await
     }
 
-    pub async fn wait_for(&self, id: usize, path: &str, is_it: impl Fn(&Value) -> bool) {
+    pub async fn wait_for(&self, id: usize, path: &str, predicate: impl Fn(&Value) -> bool) {
         until(&format!("{path} at node {id}"), async || {
-            is_it(&self.get(id, path).await).then_some(())
+            predicate(&self.get(id, path).await).then_some(())
         })
         .await;
     }
 
     pub async fn wait_until_equal(&self, ids: &[usize]) {
-        until("all nodes to be equal", async || {
+        until("all nodes to converge", async || {
             let first = self.get(ids[0], "/members/digest").await;
             for id in ids {
                 if first["digest"].is_null() || self.get(*id, "/members/digest").await != first {
@@ -135,15 +148,15 @@ impl Nodes {
     }
 }
 
-impl Drop for Nodes {
+impl Drop for KvsNodes {
     fn drop(&mut self) {
-        for place in 0..self.running.len() {
-            if let Some(process) = &mut self.running[place] {
+        for index in 0..self.processes.len() {
+            if let Some(process) = &mut self.processes[index] {
                 let _ = process.kill();
                 let _ = process.wait();
             }
             if std::thread::panicking() {
-                eprintln!("──── log of node {}:\n{}", place + 1, self.log(place + 1));
+                eprintln!("──── log of node {}:\n{}", index + 1, self.log(index + 1));
             }
         }
     }

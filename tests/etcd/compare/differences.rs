@@ -1,133 +1,180 @@
-//! All in which a node may differ from etcd, or two etcds from each other, each with its reason.
-//!
-//! Orders that there are not are never asked for: an etcd 3.4 ends when it sees one. `errors` has them.
+//! The differences from etcd 3.7 that the comparison accepts, each with its reason.
 
 use conuredb::etcd::proto::*;
 
-use super::request::{Answer, Reply, Request, Span, overlap, spans_of};
+use super::request::{Reply, Request, Response, Span, overlap, spans_of};
 
-/// Requests that are not made, since the stores would differ from there on.
-pub fn is_left_out(request: &Request) -> bool {
+/// Returns whether a request must not be sent, because the stores would diverge.
+pub fn is_excluded(request: &Request) -> bool {
     match request {
-        Request::Txn(txn) => does_both(txn),
+        Request::Txn(txn) => puts_and_deletes_same_key(txn),
         _ => false,
     }
 }
 
-/// A transaction that puts a key and deletes it. A node refuses it, as a revision does one thing to a key. So does etcd, but
-/// where it looks for that it passes over deletes without an end, and over those in a nested transaction behind the one that
-/// puts: then it does both.
-fn does_both(txn: &TxnRequest) -> bool {
+/// Returns whether a transaction puts and deletes the same key in a way that ConureDB refuses and etcd accepts. etcd's
+/// check for duplicate keys overlooks two cases: the deleted range has no upper bound, or the put and the delete are in
+/// two nested transactions, of which the one with the put comes first.
+fn puts_and_deletes_same_key(txn: &TxnRequest) -> bool {
     [&txn.success, &txn.failure].into_iter().any(|ops| {
-        let spans = |is_such: fn(&RequestOp) -> bool| {
-            let of_one = |(at, op)| spans_of(op, is_such).into_iter().map(move |span| (at, span));
-            ops.iter().enumerate().flat_map(of_one).collect::<Vec<(usize, Span)>>()
+        let spans = |predicate: fn(&RequestOp) -> bool| {
+            let indexed_spans =
+                |(index, op)| spans_of(op, predicate).into_iter().map(move |span| (index, span));
+            ops.iter().enumerate().flat_map(indexed_spans).collect::<Vec<(usize, Span)>>()
         };
         let puts = spans(|op| op.request_put.is_some());
         let deletes = spans(|op| op.request_delete_range.is_some());
-        let is_txn = |at: usize| ops[at].request_txn.is_some();
-        let is_undone = |(put, key): &(usize, Span)| {
+        let is_txn = |index: usize| ops[index].request_txn.is_some();
+        let is_deleted = |(put, key): &(usize, Span)| {
             deletes.iter().any(|(delete, range)| {
-                let is_passed_over =
+                let etcd_overlooks =
                     range.1 == "\0" || put < delete && is_txn(*put) && is_txn(*delete);
-                put != delete && is_passed_over && overlap(key, range)
+                put != delete && etcd_overlooks && overlap(key, range)
             })
         };
-        puts.iter().any(is_undone)
-            || ops.iter().filter_map(|op| op.request_txn.as_ref()).any(does_both)
+        puts.iter().any(is_deleted)
+            || ops.iter().filter_map(|op| op.request_txn.as_ref()).any(puts_and_deletes_same_key)
     })
 }
 
-/// Whether both replies are right although they differ.
-pub fn is_known(request: &Request, etcd: &Reply, other: &Reply) -> bool {
-    if let (Request::Watch(from), Ok(Answer::Watch(etcd)), Ok(Answer::Watch(other))) =
-        (request, etcd, other)
-    {
-        return has_lost_of_first(*from, etcd, other);
+/// Returns whether two different replies are both correct.
+pub fn is_accepted_difference(request: &Request, etcd: &Reply, other: &Reply) -> bool {
+    match (request, etcd, other) {
+        (Request::Watch(start), Ok(Response::Watch(etcd)), Ok(Response::Watch(other))) => {
+            *etcd == without_first_deleted_values(*start, other.clone())
+        }
+        _ => reports_another_error(request, etcd, other),
     }
-    // Of a put with two faults etcd tells the one, a node the other, as both do in a transaction: the lease is not there, and the
-    // key is not there whose value it should keep.
-    let is = |reply: &Reply, text| matches!(reply, Err((_, said)) if said.ends_with(text));
-    matches!(request, Request::Put(_))
-        && is(etcd, "requested lease not found")
-        && is(other, "key not found")
 }
 
-/// A watch may begin with the very revision that the past was compacted to. A node still tells all of it. etcd loses what its
-/// changes replaced, and an etcd 3.4.23 its deletes, too, both a moment after the compaction.
-fn has_lost_of_first(from: i64, etcd: &WatchResponse, other: &WatchResponse) -> bool {
-    let is_first = |event: &Event| event.kv.as_ref().is_some_and(|kv| kv.mod_revision == from);
-    let left = |told: &WatchResponse| {
-        let mut left = told.clone();
-        left.events.retain(|event| event.r#type == 0 || !is_first(event));
-        left.events.iter_mut().filter(|event| is_first(event)).for_each(|it| it.prev_kv = None);
-        left
+/// Clears `prev_kv` in the delete events at `start`, the first revision of a watch. If history was compacted to exactly
+/// that revision, ConureDB still has the deleted values and etcd does not.
+fn without_first_deleted_values(start: i64, mut response: WatchResponse) -> WatchResponse {
+    for event in &mut response.events {
+        if event.r#type != 0 && event.kv.as_ref().is_some_and(|kv| kv.mod_revision == start) {
+            event.prev_kv = None;
+        }
+    }
+    response
+}
+
+/// Returns whether both systems refused a request, for different reasons that both apply.
+///
+/// A request may fail for several reasons. etcd reports the first operation that fails, and within a put it checks the
+/// lease before the key. ConureDB checks puts before reads, and the key before the lease.
+fn reports_another_error(request: &Request, etcd: &Reply, other: &Reply) -> bool {
+    let is_ambiguous = |put: &PutRequest| put.ignore_value && put.lease != 0;
+    let has_ambiguous_put = match request {
+        Request::Put(put) => is_ambiguous(put),
+        Request::Txn(txn) => any_put(txn, is_ambiguous),
+        _ => false,
     };
-    other.events.len() >= etcd.events.len() && left(etcd) == left(other)
+    let fails_with =
+        |reply: &Reply, text| matches!(reply, Err((_, message)) if message.ends_with(text));
+    let (no_lease, no_key) = ("requested lease not found", "key not found");
+    let has_bad_read =
+        fails_with(etcd, "is a future revision") || fails_with(etcd, "has been compacted");
+    let has_bad_put = fails_with(other, no_lease) || fails_with(other, no_key);
+    has_ambiguous_put && fails_with(etcd, no_lease) && fails_with(other, no_key)
+        || matches!(request, Request::Txn(_)) && has_bad_read && has_bad_put
 }
 
-/// Has a range ask for what both understand in the same way.
-pub fn make_plain(range: &mut RangeRequest) {
-    // Where one with a limit names a target and no order, etcd sorts its first keys, a node all.
+fn any_put(txn: &TxnRequest, matches: fn(&PutRequest) -> bool) -> bool {
+    txn.success.iter().chain(&txn.failure).any(|op| {
+        op.request_put.as_ref().is_some_and(matches)
+            || op.request_txn.as_ref().is_some_and(|txn| any_put(txn, matches))
+    })
+}
+
+/// Restricts a range to options that both systems interpret in the same way.
+pub fn restrict_range(range: &mut RangeRequest) {
+    // With a limit, a sort target and no sort order, etcd sorts only the first keys. ConureDB sorts all of them.
     if range.limit > 0 && range.sort_target != 0 && range.sort_order == 0 {
         range.sort_order = 1;
     }
-    // In a transaction etcd may take a revision below 0 for one that is gone; else it is the present, as to a node.
+    // In a transaction etcd may report a negative revision as compacted. Elsewhere a negative revision means the
+    // current one, as it does in ConureDB.
     range.revision = range.revision.max(0);
 }
 
-/// What a reply says that is not compared.
-pub fn level(reply: &mut Reply) {
-    let Ok(answer) = reply else { return };
-    match answer {
-        Answer::Range(it) => level_header(&mut it.header),
-        Answer::Put(it) => level_header(&mut it.header),
-        Answer::DeleteRange(it) => level_header(&mut it.header),
-        Answer::Txn(it) => level_txn(it),
-        Answer::Compact(it) => level_header(&mut it.header),
-        Answer::LeaseGrant(it) => level_header(&mut it.header),
-        Answer::LeaseRevoke(it) => level_header(&mut it.header),
-        Answer::LeaseTimeToLive(it) => {
-            level_header(&mut it.header);
-            // The seconds that are left. A lease that is not there has -1.
-            it.ttl = it.ttl.min(0);
-            // etcd lists them in no order.
-            it.keys.sort_unstable();
+/// Clears the fields of a reply that are not compared.
+pub fn normalize(request: &Request, reply: &mut Reply) {
+    let Ok(body) = reply else { return };
+    match (request, &mut *body) {
+        (Request::Range(request), Response::Range(response)) => clear_leases(request, response),
+        (Request::Txn(request), Response::Txn(response)) => clear_txn_leases(request, response),
+        _ => {}
+    }
+    match body {
+        Response::Range(inner) => normalize_header(&mut inner.header),
+        Response::Put(inner) => normalize_header(&mut inner.header),
+        Response::DeleteRange(inner) => normalize_header(&mut inner.header),
+        Response::Txn(inner) => normalize_txn(inner),
+        Response::Compact(inner) => normalize_header(&mut inner.header),
+        Response::LeaseGrant(inner) => normalize_header(&mut inner.header),
+        Response::LeaseRevoke(inner) => normalize_header(&mut inner.header),
+        Response::LeaseTimeToLive(inner) => {
+            normalize_header(&mut inner.header);
+            // The remaining time depends on the clock. A missing lease has -1.
+            inner.ttl = inner.ttl.min(0);
+            // etcd does not sort the keys.
+            inner.keys.sort_unstable();
         }
-        Answer::LeaseLeases(it) => {
-            level_header(&mut it.header);
-            // Those that end first come first, which the clock decides.
-            it.leases.sort_unstable_by_key(|lease| lease.id);
+        Response::LeaseLeases(inner) => {
+            normalize_header(&mut inner.header);
+            // The order is by expiry, which depends on the clock.
+            inner.leases.sort_unstable_by_key(|lease| lease.id);
         }
-        // A node says why it ends a watch whose past is gone; etcd has the revision alone.
-        Answer::Watch(it) if it.compact_revision > 0 => it.cancel_reason.clear(),
-        Answer::Watch(_) => {}
+        // ConureDB adds a reason when it cancels a watch as compacted.
+        Response::Watch(inner) if inner.compact_revision > 0 => inner.cancel_reason.clear(),
+        Response::Watch(_) => {}
     }
 }
 
-/// Each cluster and member has an id of its own, and terms are what elections make them.
-fn level_header(header: &mut Option<ResponseHeader>) {
+/// Clears the lease IDs in a `keys_only` response. etcd 3.7 serves such a request from an index that has no lease IDs,
+/// unless it has to sort by value. Earlier etcd releases and ConureDB include the lease IDs.
+fn clear_leases(request: &RangeRequest, response: &mut RangeResponse) {
+    const SORT_BY_VALUE: i32 = 4;
+    if request.keys_only && request.sort_target != SORT_BY_VALUE {
+        response.kvs.iter_mut().for_each(|kv| kv.lease = 0);
+    }
+}
+
+fn clear_txn_leases(request: &TxnRequest, response: &mut TxnResponse) {
+    let ops = if response.succeeded { &request.success } else { &request.failure };
+    for (op, result) in ops.iter().zip(&mut response.responses) {
+        if let (Some(request), Some(response)) = (&op.request_range, &mut result.response_range) {
+            clear_leases(request, response);
+        }
+        if let (Some(request), Some(response)) = (&op.request_txn, &mut result.response_txn) {
+            clear_txn_leases(request, response);
+        }
+    }
+}
+
+/// Clears the cluster ID, the member ID and the term.
+fn normalize_header(header: &mut Option<ResponseHeader>) {
     if let Some(header) = header {
         *header = ResponseHeader { revision: header.revision, ..ResponseHeader::default() };
     }
 }
 
-fn level_txn(txn: &mut TxnResponse) {
-    level_header(&mut txn.header);
+fn normalize_txn(txn: &mut TxnResponse) {
+    normalize_header(&mut txn.header);
     for response in &mut txn.responses {
-        if let Some(it) = &mut response.response_range {
-            level_header(&mut it.header);
+        if let Some(inner) = &mut response.response_range {
+            normalize_header(&mut inner.header);
         }
-        if let Some(it) = &mut response.response_put {
-            level_header(&mut it.header);
+        if let Some(inner) = &mut response.response_put {
+            normalize_header(&mut inner.header);
         }
-        if let Some(it) = &mut response.response_delete_range {
-            level_header(&mut it.header);
+        if let Some(inner) = &mut response.response_delete_range {
+            normalize_header(&mut inner.header);
         }
-        if let Some(it) = &mut response.response_txn {
-            level_txn(it);
-            // etcd leaves it empty, a node says the revision as in all others.
-            it.header = None;
+        if let Some(inner) = &mut response.response_txn {
+            normalize_txn(inner);
+            // etcd leaves the header of a nested transaction empty. ConureDB fills in the revision.
+            inner.header = None;
         }
     }
 }

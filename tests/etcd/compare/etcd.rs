@@ -1,27 +1,30 @@
-//! An etcd of its own: the program `etcd` that is found on the `PATH`.
+//! The reference server: the `etcd` binary on the `PATH`, which `tests/conformance/etcd.sh` builds.
 
 use std::fs::File;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use conure_harness::{PATIENCE, free_port, http, until};
+use conure_harness::{DEFAULT_TIMEOUT, free_port, http, until};
 use tempfile::TempDir;
 
-const HOW_TO_GET_IT: &str = "this test needs the program etcd on the PATH. Debian's is had without the service that its package \
-    starts: apt-get download etcd-server && dpkg -x etcd-server_*.deb etcd && PATH=$PWD/etcd/usr/bin:$PATH";
+/// The etcd release whose differences the module `differences` describes.
+const VERSION: &str = "3.7.";
 
-/// A directory in memory, where there is such a thing: servers wait for their disks at each write, and nothing here has to last.
-pub fn memory() -> TempDir {
-    let memory = Path::new("/dev/shm");
-    let home = if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() };
-    home.expect("a directory")
+const INSTALL_HINT: &str = "this test needs etcd and etcdutl 3.7 on the PATH: export PATH=$(tests/conformance/etcd.sh):$PATH";
+
+/// Creates a temporary directory, in memory if possible: the servers fsync every write, and nothing here has to be
+/// durable.
+pub fn memory_dir() -> TempDir {
+    let shm = Path::new("/dev/shm");
+    let temp_dir = if shm.is_dir() { tempfile::tempdir_in(shm) } else { tempfile::tempdir() };
+    temp_dir.unwrap()
 }
 
-/// Dropped, it is killed and its directory removed.
+/// An etcd process. Dropping it kills the process and removes its directory.
 pub struct Etcd {
     pub address: String,
     process: Child,
-    home: TempDir,
+    temp_dir: TempDir,
 }
 
 impl Etcd {
@@ -29,44 +32,47 @@ impl Etcd {
         Etcd::start_with(None).await
     }
 
-    /// One that begins with what is in a snapshot.
-    pub async fn restored(snapshot: &Path) -> Etcd {
+    /// Starts an etcd restored from `snapshot`.
+    pub async fn from_snapshot(snapshot: &Path) -> Etcd {
         Etcd::start_with(Some(snapshot)).await
     }
 
     async fn start_with(snapshot: Option<&Path>) -> Etcd {
-        let home = memory();
-        let [client, peer] =
-            [(); 2].map(|()| format!("http://127.0.0.1:{}", free_port().expect("a free port")));
-        let log = File::create(home.path().join("log")).expect("a file");
-        let place = [
-            format!("--data-dir={}", home.path().join("data").display()),
+        let version = Command::new("etcd").arg("--version").output().expect(INSTALL_HINT);
+        let version = String::from_utf8_lossy(&version.stdout);
+        assert!(version.contains(&format!("Version: {VERSION}")), "{INSTALL_HINT}\n{version}");
+
+        let temp_dir = memory_dir();
+        let [client, peer] = [(); 2].map(|()| format!("http://127.0.0.1:{}", free_port().unwrap()));
+        let log = File::create(temp_dir.path().join("log")).unwrap();
+        let member_flags = [
+            format!("--data-dir={}", temp_dir.path().join("data").display()),
             "--name=it".to_owned(),
             format!("--initial-advertise-peer-urls={peer}"),
             format!("--initial-cluster=it={peer}"),
         ];
         if let Some(snapshot) = snapshot {
-            let mut restore = Command::new("etcdctl");
-            restore.env("ETCDCTL_API", "3").args(["snapshot", "restore"]).arg(snapshot);
-            let done = restore.args(&place).output().expect("etcdctl");
-            assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
+            let mut restore = Command::new("etcdutl");
+            restore.args(["snapshot", "restore"]).arg(snapshot);
+            let output = restore.args(&member_flags).output().expect(INSTALL_HINT);
+            assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         }
         let process = Command::new("etcd")
-            .args(place)
+            .args(member_flags)
             .arg("--log-level=error")
             .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
             .args(["--listen-peer-urls", &peer])
             .stdin(Stdio::null())
-            .stdout(log.try_clone().expect("a file"))
+            .stdout(log.try_clone().unwrap())
             .stderr(log)
             .spawn()
-            .unwrap_or_else(|error| panic!("{HOW_TO_GET_IT}: {error}"));
+            .unwrap_or_else(|error| panic!("{INSTALL_HINT}: {error}"));
         let address = client.trim_start_matches("http://").to_owned();
-        let mut etcd = Etcd { address, process, home };
-        let http = http().build().expect("a client");
-        until("etcd to answer", PATIENCE, async || {
-            let ended = etcd.process.try_wait().expect("a process");
-            assert!(ended.is_none(), "etcd ended: {}", etcd.log());
+        let mut etcd = Etcd { address, process, temp_dir };
+        let http = http().build().unwrap();
+        until("etcd to become healthy", DEFAULT_TIMEOUT, async || {
+            let exit_status = etcd.process.try_wait().unwrap();
+            assert!(exit_status.is_none(), "etcd exited: {}", etcd.log());
             let health = http.get(format!("{client}/health")).send().await.ok()?;
             health.status().is_success().then_some(())
         })
@@ -76,13 +82,13 @@ impl Etcd {
     }
 
     fn log(&self) -> String {
-        std::fs::read_to_string(self.home.path().join("log")).expect("text")
+        std::fs::read_to_string(self.temp_dir.path().join("log")).expect("valid UTF-8")
     }
 }
 
 impl Drop for Etcd {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The process may already have exited.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }

@@ -1,4 +1,4 @@
-//! Random requests. Keys, leases and revisions are few, so that requests meet.
+//! A random request generator. It uses few keys, leases and revisions, so that requests interact.
 
 use bytes::Bytes;
 use conuredb::etcd::proto::*;
@@ -9,7 +9,7 @@ use rand::{Rng, SeedableRng};
 use super::differences;
 use super::request::Request;
 
-/// What can be asked for. A server that has not all of it yet is asked for the others.
+/// A kind of request. A run can be restricted to the kinds that a server supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Call {
     Range,
@@ -18,7 +18,7 @@ pub enum Call {
     Txn,
     Compact,
     Lease,
-    /// One watch of everything for the whole run, and others that begin in the past.
+    /// One watch of all keys for the whole run, plus watches that start at past revisions.
     Watch,
 }
 
@@ -27,20 +27,21 @@ const KEYS: [&[u8]; 12] =
 const VALUES: [&str; 6] = ["", "0", "1", "10", "2", "a longer one"];
 const LEASES: [i64; 5] = [1, 2, 0x7b, i64::MAX, -5];
 
-/// Time to live from here on, in seconds: no lease ends by itself.
-const LONG_S: i64 = 1_000_000;
+/// The minimum TTL in seconds, long enough that no lease expires during a run.
+const MIN_TTL_SECONDS: i64 = 1_000_000;
 
-/// The longest list that a transaction may have.
+/// The maximum length of each list in a transaction.
 const MAX_OPS: usize = 128;
 
 pub struct Generator {
     random: StdRng,
     calls: Vec<Call>,
-    /// The store's revision a moment ago.
-    pub now: i64,
-    /// The last revision that the past was compacted to.
-    floor: i64,
-    /// Whether a compaction to revision 0 was asked for: etcd alone refuses the second.
+    /// A recent revision of the store.
+    pub current_revision: i64,
+    /// The revision of the last compaction.
+    compacted_revision: i64,
+    /// Whether a compaction to revision 0 was requested. It must not be repeated: etcd refuses a second one, and
+    /// ConureDB does not.
     has_compacted_to_0: bool,
 }
 
@@ -49,8 +50,8 @@ impl Generator {
         Generator {
             random: StdRng::seed_from_u64(seed),
             calls: calls.to_vec(),
-            now: 1,
-            floor: 0,
+            current_revision: 1,
+            compacted_revision: 0,
             has_compacted_to_0: false,
         }
     }
@@ -60,11 +61,11 @@ impl Generator {
             Call::Range | Call::Put | Call::Txn => 30.0,
             Call::DeleteRange | Call::Lease => 8.0,
             Call::Compact => 0.3,
-            // etcd lets it wait for 100 ms.
+            // Rare, because etcd delays a watch that starts at a past revision by 100 ms.
             Call::Watch => 0.1,
         };
         loop {
-            let call = *self.calls.choose_weighted(&mut self.random, weight).expect("a call");
+            let call = *self.calls.choose_weighted(&mut self.random, weight).unwrap();
             let request = match call {
                 Call::Range => Request::Range(self.range()),
                 Call::Put => Request::Put(self.put()),
@@ -72,60 +73,65 @@ impl Generator {
                 Call::Txn => Request::Txn(self.txn(0)),
                 Call::Compact => self.compact(),
                 Call::Lease => self.lease(),
-                Call::Watch => Request::Watch(self.beginning()),
+                Call::Watch => Request::Watch(self.watch_start()),
             };
-            if !differences::is_left_out(&request) {
+            if !differences::is_excluded(&request) {
                 return request;
             }
         }
     }
 
-    /// True once in so many times.
-    fn once_in(&mut self, times: u32) -> bool {
+    /// Returns true with a probability of one in `times`.
+    fn one_in(&mut self, times: u32) -> bool {
         self.random.random_ratio(1, times)
     }
 
-    fn one_of<T: Clone>(&mut self, all: &[T]) -> T {
-        all.choose(&mut self.random).expect("one at least").clone()
+    fn one_of<T: Clone>(&mut self, choices: &[T]) -> T {
+        choices.choose(&mut self.random).unwrap().clone()
     }
 
     fn key(&mut self) -> Bytes {
-        match self.once_in(200) {
+        match self.one_in(200) {
             true => Bytes::new(),
             false => Bytes::from_static(self.one_of(&KEYS)),
         }
     }
 
-    /// A key, a range that may be empty, all from a key on, or all keys.
+    /// Returns a single key, a possibly empty range, an open-ended range, or all keys.
     fn span(&mut self) -> (Bytes, Bytes) {
-        let rest = Bytes::from_static(b"\0");
+        let unbounded = Bytes::from_static(b"\0");
         match self.random.random_range(0..10) {
             0..5 => (self.key(), Bytes::new()),
             5..8 => (self.key(), self.key()),
-            8 => (self.key(), rest),
-            _ => (rest.clone(), rest),
+            8 => (self.key(), unbounded),
+            _ => (unbounded.clone(), unbounded),
         }
     }
 
-    /// A revision of the past, of the present, or one to come; also one that is none.
+    /// Returns a past, current, future or invalid revision.
     fn revision(&mut self) -> i64 {
         match self.random.random_range(0..20) {
-            0 => self.now + self.random.random_range(1..200),
-            1 => self.floor + self.random.random_range(-2..3),
+            0 => self.current_revision + self.random.random_range(1..200),
+            1 => self.compacted_revision + self.random.random_range(-2..3),
             2 => self.random.random_range(-1..3),
-            _ => (self.now - self.random.random_range(0..60)).max(1),
+            _ => (self.current_revision - self.random.random_range(0..60)).max(1),
         }
     }
 
-    /// Where a watch begins: often with the first revision that is left.
-    fn beginning(&mut self) -> i64 {
-        let revision = if self.once_in(3) { self.floor } else { self.revision() };
+    /// Returns the start revision of a watch, often the oldest retained one.
+    fn watch_start(&mut self) -> i64 {
+        let revision = if self.one_in(3) { self.compacted_revision } else { self.revision() };
         revision.max(1)
     }
 
-    /// Mostly none.
+    /// Returns a bound for a revision filter, usually 0 for no bound.
     fn bound(&mut self) -> i64 {
-        if self.once_in(6) { self.revision() } else { 0 }
+        if self.one_in(6) { self.revision() } else { 0 }
+    }
+
+    /// Returns a value of an enum with `count` variants, or rarely an invalid one.
+    fn variant(&mut self, count: i32) -> i32 {
+        if self.one_in(200) { count } else { self.random.random_range(0..count) }
     }
 
     fn range(&mut self) -> RangeRequest {
@@ -133,32 +139,32 @@ impl Generator {
         let mut range = RangeRequest {
             key,
             range_end,
-            limit: if self.once_in(3) { self.random.random_range(-1..6) } else { 0 },
-            revision: if self.once_in(3) { self.revision() } else { 0 },
-            sort_order: self.random.random_range(0..3),
-            sort_target: self.random.random_range(0..5),
-            serializable: self.once_in(4),
-            keys_only: self.once_in(5),
-            count_only: self.once_in(8),
+            limit: if self.one_in(3) { self.random.random_range(-1..6) } else { 0 },
+            revision: if self.one_in(3) { self.revision() } else { 0 },
+            sort_order: self.variant(3),
+            sort_target: self.variant(5),
+            serializable: self.one_in(4),
+            keys_only: self.one_in(5),
+            count_only: self.one_in(8),
             min_mod_revision: self.bound(),
             max_mod_revision: self.bound(),
             min_create_revision: self.bound(),
             max_create_revision: self.bound(),
         };
-        differences::make_plain(&mut range);
+        differences::restrict_range(&mut range);
         range
     }
 
     fn put(&mut self) -> PutRequest {
-        let (ignore_value, ignore_lease) = (self.once_in(10), self.once_in(10));
-        // A value or a lease that is given and ignored is an error.
-        let has_value = !ignore_value || self.once_in(10);
-        let has_lease = self.once_in(if ignore_lease { 20 } else { 4 });
+        let (ignore_value, ignore_lease) = (self.one_in(10), self.one_in(10));
+        // Supplying a value or lease together with its ignore flag is an error.
+        let has_value = !ignore_value || self.one_in(10);
+        let has_lease = self.one_in(if ignore_lease { 20 } else { 4 });
         PutRequest {
             key: self.key(),
             value: if has_value { self.one_of(&VALUES).into() } else { Bytes::new() },
             lease: if has_lease { self.one_of(&LEASES) } else { 0 },
-            prev_kv: self.once_in(2),
+            prev_kv: self.one_in(2),
             ignore_value,
             ignore_lease,
         }
@@ -166,7 +172,7 @@ impl Generator {
 
     fn delete(&mut self) -> DeleteRangeRequest {
         let (key, range_end) = self.span();
-        DeleteRangeRequest { key, range_end, prev_kv: self.once_in(2) }
+        DeleteRangeRequest { key, range_end, prev_kv: self.one_in(2) }
     }
 
     fn txn(&mut self, depth: u32) -> TxnRequest {
@@ -176,7 +182,7 @@ impl Generator {
             success: self.ops(depth),
             failure: self.ops(depth),
         };
-        if self.once_in(200) {
+        if self.one_in(200) {
             let count = self.random.random_range(MAX_OPS - 2..MAX_OPS + 3);
             let read =
                 RangeRequest { key: self.key(), count_only: true, ..RangeRequest::default() };
@@ -193,7 +199,7 @@ impl Generator {
     fn op(&mut self, depth: u32) -> RequestOp {
         let mut op = RequestOp::default();
         match self.random.random_range(0..100) {
-            0 => {} // None at all, which is an error.
+            0 => {} // An empty operation, which is an error.
             1..35 => op.request_range = Some(self.range()),
             35..75 => op.request_put = Some(self.put()),
             75..90 => op.request_delete_range = Some(self.delete()),
@@ -206,44 +212,50 @@ impl Generator {
     fn compare(&mut self) -> Compare {
         let (key, range_end) = self.span();
         let target = self.random.random_range(0..5);
-        // Without anything to compare with, it is 0 or empty.
-        let is_given = !self.once_in(20);
-        let given = |target_is: i32, value: i64| (is_given && target == target_is).then_some(value);
+        // A missing operand means 0 or an empty value.
+        let has_operand = !self.one_in(20);
+        let operand =
+            |for_target: i32, value: i64| (has_operand && target == for_target).then_some(value);
         Compare {
             result: self.random.random_range(0..4),
             target,
             key,
             range_end,
-            version: given(0, self.random.random_range(0..4)),
-            create_revision: given(1, if self.once_in(2) { 0 } else { self.revision() }),
-            mod_revision: given(2, self.revision()),
-            value: (is_given && target == 3).then(|| self.one_of(&VALUES).into()),
-            lease: given(4, if self.once_in(2) { 0 } else { self.one_of(&LEASES) }),
+            version: operand(0, self.random.random_range(0..4)),
+            create_revision: operand(1, if self.one_in(2) { 0 } else { self.revision() }),
+            mod_revision: operand(2, self.revision()),
+            value: (has_operand && target == 3).then(|| self.one_of(&VALUES).into()),
+            lease: operand(4, if self.one_in(2) { 0 } else { self.one_of(&LEASES) }),
         }
     }
 
     fn compact(&mut self) -> Request {
         let revision = match self.revision() {
-            0 if self.floor == 0 && std::mem::replace(&mut self.has_compacted_to_0, true) => -1,
+            0 if self.compacted_revision == 0
+                && std::mem::replace(&mut self.has_compacted_to_0, true) =>
+            {
+                -1
+            }
             revision => revision,
         };
-        if (self.floor..=self.now).contains(&revision) {
-            self.floor = revision;
+        if (self.compacted_revision..=self.current_revision).contains(&revision) {
+            self.compacted_revision = revision;
         }
-        Request::Compact(CompactionRequest { revision, physical: self.once_in(2) })
+        Request::Compact(CompactionRequest { revision, physical: self.one_in(2) })
     }
 
     fn lease(&mut self) -> Request {
         let id = self.one_of(&LEASES);
         match self.random.random_range(0..20) {
             0..9 => {
-                let too_long = self.once_in(30).then_some(9_000_000_001);
-                let ttl = too_long.unwrap_or(self.random.random_range(LONG_S..100 * LONG_S));
+                let too_long = self.one_in(30).then_some(9_000_000_001);
+                let ttl = too_long
+                    .unwrap_or(self.random.random_range(MIN_TTL_SECONDS..100 * MIN_TTL_SECONDS));
                 Request::LeaseGrant(LeaseGrantRequest { ttl, id })
             }
             9..14 => Request::LeaseRevoke(LeaseRevokeRequest { id }),
             14..19 => {
-                let keys = self.once_in(2);
+                let keys = self.one_in(2);
                 Request::LeaseTimeToLive(LeaseTimeToLiveRequest { id, keys })
             }
             _ => Request::LeaseLeases(LeaseLeasesRequest {}),

@@ -1,42 +1,46 @@
-//! The same random requests go to a real etcd and to a node, and the replies have to be equal.
+//! Differential testing: a real etcd and a node receive the same random requests, and their replies must be equal.
 //!
 //! ```text
-//! generator     random requests            request   any request and any answer
-//! side          one of the two servers     events    what a watch tells
-//! differences   what need not be equal     story     what led to a difference
-//! etcd          an etcd of its own         snapshot  what it makes of a snapshot of a node
+//! generator     generates the random requests
+//! request       request and response types that cover every call
+//! side          sends the requests to one of the two servers
+//! events        collects the watch events of a server
+//! differences   the differences that are accepted, each with its reason
+//! report        describes a difference and the writes that led to it
+//! etcd          starts an etcd process
+//! snapshot      a separate test, in which etcd restores a node's snapshot
 //! ```
 //!
-//! | variable | |
+//! | Variable | Meaning |
 //! |---|---|
-//! | `CONURE_COMPARE_SEED` | repeats a run |
-//! | `CONURE_COMPARE_REQUESTS` | how long it is |
-//! | `CONURE_COMPARE_PAIRS` | etcds and nodes side by side, each with the next seed: they wait for answers most of the time |
-//! | `CONURE_COMPARE_CALLS` | what is asked for, of the names of [`Call`]: `Put,Range` |
-//! | `CONURE_COMPARE_PROGRAM` | another `conure-db`, such as a released one, which is faster |
+//! | `CONURE_COMPARE_SEED` | the seed, to repeat a run |
+//! | `CONURE_COMPARE_REQUESTS` | the number of requests |
+//! | `CONURE_COMPARE_PAIRS` | the number of concurrent etcd/node pairs, with consecutive seeds; a pair mostly waits for replies |
+//! | `CONURE_COMPARE_CALLS` | the kinds of request to send, as names of [`Call`]: `Put,Range` |
+//! | `CONURE_COMPARE_PROGRAM` | another `conure-db` binary, such as a faster release build |
 
 mod differences;
 mod etcd;
 mod events;
 mod generator;
+mod report;
 mod request;
 mod side;
 mod snapshot;
-mod story;
 
 use std::iter::zip;
 
 use futures_util::future::try_join_all;
 
-use self::etcd::{Etcd, memory};
+use self::etcd::{Etcd, memory_dir};
 use self::generator::{Call, Generator};
+use self::report::Reporter;
 use self::request::Request;
 use self::side::Side;
-use self::story::Story;
 use crate::client::{Client, put};
 use crate::server;
 
-const ALL: &[Call] = &[
+const ALL_CALLS: &[Call] = &[
     Call::Range,
     Call::Put,
     Call::DeleteRange,
@@ -46,26 +50,30 @@ const ALL: &[Call] = &[
     Call::Watch,
 ];
 
-/// Requests after which both sides are looked at, and the generator learns their revision.
-const ROUND: usize = 50;
+/// The number of requests per round. After each round, the results of the two servers are compared, and the generator
+/// is told the current revision.
+const REQUESTS_PER_ROUND: usize = 50;
 
-/// What this run asks for.
+/// Returns the kinds of request that this run sends.
 fn calls() -> Vec<Call> {
-    let Ok(names) = std::env::var("CONURE_COMPARE_CALLS") else { return ALL.to_vec() };
-    let call = |name| ALL.iter().copied().find(|call| format!("{call:?}") == name);
-    names.split(',').map(|name| call(name).unwrap_or_else(|| panic!("no call: {name}"))).collect()
+    let Ok(names) = std::env::var("CONURE_COMPARE_CALLS") else { return ALL_CALLS.to_vec() };
+    let call = |name| ALL_CALLS.iter().copied().find(|call| format!("{call:?}") == name);
+    names
+        .split(',')
+        .map(|name| call(name).unwrap_or_else(|| panic!("unknown call: {name}")))
+        .collect()
 }
 
 fn number_from_environment(name: &str) -> Option<u64> {
     let value = std::env::var(name).ok()?;
-    Some(value.parse().unwrap_or_else(|_| panic!("{name} is no number: {value}")))
+    Some(value.parse().unwrap_or_else(|_| panic!("{name} is not a number: {value}")))
 }
 
 struct Comparison {
     generator: Generator,
     etcd: Side,
     other: Side,
-    story: Story,
+    reporter: Reporter,
     /// The first request of the next round.
     next: Option<Request>,
 }
@@ -77,29 +85,31 @@ impl Comparison {
             generator: Generator::new(seed, calls),
             etcd: Side::new(etcd, is_watched).await,
             other: Side::new(other, is_watched).await,
-            story: Story::default(),
+            reporter: Reporter::default(),
             next: None,
         }
     }
 
-    /// Asks both for the same, and tells the story of the first difference.
+    /// Sends one round of requests to both servers. The error describes the first difference and what led to it.
     async fn round(&mut self) -> Result<usize, String> {
         let requests = self.requests();
-        let (expected, found) =
-            tokio::join!(self.etcd.answer(&requests), self.other.answer(&requests));
+        let (expected, actual) =
+            tokio::join!(self.etcd.run_round(&requests), self.other.run_round(&requests));
         let count = requests.len();
-        for (request, replies) in zip(requests, zip(expected.replies, found.replies)) {
-            self.story.add(request, replies)?;
+        for (request, replies) in zip(requests, zip(expected.replies, actual.replies)) {
+            self.reporter.add(request, replies)?;
         }
-        self.story.compare_watches(&expected.events, &found.events)?;
-        self.generator.now = expected.revision;
+        self.reporter.compare_watches(&expected.events, &actual.events)?;
+        self.generator.current_revision = expected.revision;
         Ok(count)
     }
 
-    /// A compaction begins a round: a watch that has not yet told of a change may not find any more what it replaced.
+    /// Generates the requests of a round. A history compaction always starts a new round, because the watch has then
+    /// delivered all earlier changes. In the middle of a round, the compaction could discard the previous value of a
+    /// change that the watch has not delivered yet.
     fn requests(&mut self) -> Vec<Request> {
         let mut requests = Vec::from_iter(self.next.take());
-        while requests.len() < ROUND {
+        while requests.len() < REQUESTS_PER_ROUND {
             match self.generator.request() {
                 compaction @ Request::Compact(_) if !requests.is_empty() => {
                     self.next = Some(compaction);
@@ -112,48 +122,54 @@ impl Comparison {
     }
 
     async fn run(&mut self, requests: usize) -> Result<(), String> {
-        let mut done = 0;
-        while done < requests {
-            done += self.round().await?;
+        let mut sent = 0;
+        while sent < requests {
+            sent += self.round().await?;
         }
         Ok(())
     }
 }
 
-/// What an etcd and a node of their own make of the requests of a seed.
-async fn compare(seed: u64, requests: usize) -> Result<(), String> {
-    let (etcd, memory) = (Etcd::start().await, memory());
-    let mut node = server::node("node1", &[]).with_data_dir(&memory.path().join("data"));
+/// Starts a node with its data below `home`. It runs `CONURE_COMPARE_PROGRAM` if that is set.
+async fn start_node(home: &std::path::Path) -> conure_harness::node::NodeProcess {
+    let mut node = server::node("node1", &[]).with_data_dir(&home.join("data"));
     if let Some(program) = std::env::var_os("CONURE_COMPARE_PROGRAM") {
-        // A node runs in a directory of its own.
-        node.set_program(&std::path::absolute(program).expect("a path"));
+        // The path must be absolute, because a node runs in its own directory.
+        node.set_program(&std::path::absolute(program).unwrap());
     }
     node.start().await.unwrap_or_else(|error| panic!("{error}"));
-    let address = node.etcd_addr().expect("it serves etcd's API");
+    node
+}
+
+/// Starts an etcd and a node, and compares them on the requests generated from `seed`.
+async fn compare(seed: u64, requests: usize) -> Result<(), String> {
+    let (etcd, memory_home) = (Etcd::start().await, memory_dir());
+    let node = start_node(memory_home.path()).await;
+    let address = node.etcd_addr().unwrap();
     let mut comparison = Comparison::new(seed, &calls(), &etcd.address, &address).await;
-    let compared = comparison.run(requests).await;
-    compared.map_err(|story| format!("CONURE_COMPARE_SEED={seed} repeats this: {story}"))
+    let result = comparison.run(requests).await;
+    result.map_err(|report| format!("reproduce with CONURE_COMPARE_SEED={seed}: {report}"))
 }
 
 #[tokio::test]
-#[ignore = "needs an etcd, and time"]
-async fn random_requests_are_answered_as_by_etcd() {
+#[ignore = "needs etcd"]
+async fn random_requests_get_same_replies_from_etcd_and_node() {
     let seed = number_from_environment("CONURE_COMPARE_SEED").unwrap_or_else(rand::random);
     let requests = number_from_environment("CONURE_COMPARE_REQUESTS").unwrap_or(10_000) as usize;
     let pairs = number_from_environment("CONURE_COMPARE_PAIRS").unwrap_or(1);
-    println!("{pairs} times {requests} requests, from CONURE_COMPARE_SEED={seed} on");
+    println!("{pairs} pairs, {requests} requests each, starting at CONURE_COMPARE_SEED={seed}");
     let comparisons = (0..pairs).map(|pair| compare(seed.wrapping_add(pair), requests));
-    try_join_all(comparisons).await.unwrap_or_else(|story| panic!("{story}"));
+    try_join_all(comparisons).await.unwrap_or_else(|report| panic!("{report}"));
 }
 
-/// Else the comparison would show nothing.
+/// Checks that the comparison can detect a difference. Otherwise the test above would prove nothing.
 #[tokio::test]
-#[ignore = "needs an etcd, and time"]
-async fn two_etcds_are_equal_until_one_is_written_to() {
+#[ignore = "needs etcd"]
+async fn two_etcds_match_until_one_gets_extra_write() {
     let [etcd, other] = [Etcd::start().await, Etcd::start().await];
-    let mut comparison = Comparison::new(1, ALL, &etcd.address, &other.address).await;
-    comparison.run(2_000).await.unwrap_or_else(|story| panic!("{story}"));
+    let mut comparison = Comparison::new(1, ALL_CALLS, &etcd.address, &other.address).await;
+    comparison.run(2_000).await.unwrap_or_else(|report| panic!("{report}"));
     Client::connect(&other.address).await.put(put("a", "of one alone")).await;
-    let story = comparison.run(100).await.expect_err("a difference");
-    assert!(story.contains("differ"), "{story}");
+    let report = comparison.run(100).await.expect_err("a difference");
+    assert!(report.contains("differ"), "{report}");
 }

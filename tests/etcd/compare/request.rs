@@ -1,4 +1,4 @@
-//! Any request and any answer, whatever the call.
+//! Request and response types that cover every call.
 
 use bytes::Bytes;
 use conuredb::etcd::proto::*;
@@ -18,12 +18,12 @@ pub enum Request {
     LeaseRevoke(LeaseRevokeRequest),
     LeaseTimeToLive(LeaseTimeToLiveRequest),
     LeaseLeases(LeaseLeasesRequest),
-    /// The past from a revision on.
+    /// A watch of the history from this revision on.
     Watch(i64),
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub enum Answer {
+pub enum Response {
     Range(RangeResponse),
     Put(PutResponse),
     DeleteRange(DeleteRangeResponse),
@@ -36,39 +36,46 @@ pub enum Answer {
     Watch(WatchResponse),
 }
 
-pub type Reply = Result<Answer, (Code, String)>;
+pub type Reply = Result<Response, (Code, String)>;
 
-/// Keys as requests name them: a key, and an end.
+/// A key range as requests specify it: `key` and `range_end`.
 pub type Span = (Bytes, Bytes);
 
-static NO_END: Bytes = Bytes::new();
+static NO_RANGE_END: Bytes = Bytes::new();
 
 impl Request {
-    pub async fn ask(self, client: &mut Client) -> Reply {
-        let answered = match self {
-            Request::Range(it) => client.try_range(it).await.map(Answer::Range),
-            Request::Put(it) => client.try_put(it).await.map(Answer::Put),
-            Request::DeleteRange(it) => client.try_delete(it).await.map(Answer::DeleteRange),
-            Request::Txn(it) => client.ask("/etcdserverpb.KV/Txn", it).await.map(Answer::Txn),
-            Request::Compact(it) => {
-                client.ask("/etcdserverpb.KV/Compact", it).await.map(Answer::Compact)
+    pub async fn send(self, client: &mut Client) -> Reply {
+        let result = match self {
+            Request::Range(request) => client.try_range(request).await.map(Response::Range),
+            Request::Put(request) => client.try_put(request).await.map(Response::Put),
+            Request::DeleteRange(request) => {
+                client.try_delete(request).await.map(Response::DeleteRange)
             }
-            Request::LeaseGrant(it) => {
-                client.ask("/etcdserverpb.Lease/LeaseGrant", it).await.map(Answer::LeaseGrant)
+            Request::Txn(request) => {
+                client.unary("/etcdserverpb.KV/Txn", request).await.map(Response::Txn)
             }
-            Request::LeaseRevoke(it) => {
-                client.ask("/etcdserverpb.Lease/LeaseRevoke", it).await.map(Answer::LeaseRevoke)
+            Request::Compact(request) => {
+                client.unary("/etcdserverpb.KV/Compact", request).await.map(Response::Compact)
             }
-            Request::LeaseTimeToLive(it) => client
-                .ask("/etcdserverpb.Lease/LeaseTimeToLive", it)
+            Request::LeaseGrant(request) => client
+                .unary("/etcdserverpb.Lease/LeaseGrant", request)
                 .await
-                .map(Answer::LeaseTimeToLive),
-            Request::LeaseLeases(it) => {
-                client.ask("/etcdserverpb.Lease/LeaseLeases", it).await.map(Answer::LeaseLeases)
-            }
-            Request::Watch(from) => Ok(Answer::Watch(history(from, client).await)),
+                .map(Response::LeaseGrant),
+            Request::LeaseRevoke(request) => client
+                .unary("/etcdserverpb.Lease/LeaseRevoke", request)
+                .await
+                .map(Response::LeaseRevoke),
+            Request::LeaseTimeToLive(request) => client
+                .unary("/etcdserverpb.Lease/LeaseTimeToLive", request)
+                .await
+                .map(Response::LeaseTimeToLive),
+            Request::LeaseLeases(request) => client
+                .unary("/etcdserverpb.Lease/LeaseLeases", request)
+                .await
+                .map(Response::LeaseLeases),
+            Request::Watch(from) => Ok(Response::Watch(history(from, client).await)),
         };
-        answered.map_err(|status: Status| (status.code(), status.message().to_owned()))
+        result.map_err(|status: Status| (status.code(), status.message().to_owned()))
     }
 
     pub fn is_read(&self) -> bool {
@@ -76,41 +83,47 @@ impl Request {
         matches!(self, Range(_) | LeaseTimeToLive(_) | LeaseLeases(_) | Watch(_))
     }
 
-    /// Whether both are about a key.
-    pub fn meets(&self, other: &Request) -> bool {
+    /// Returns whether the two requests have a key in common.
+    pub fn overlaps(&self, other: &Request) -> bool {
         let others = other.spans();
         self.spans().iter().any(|span| others.iter().any(|other| overlap(span, other)))
     }
 
     fn spans(&self) -> Vec<Span> {
         let op = match self.clone() {
-            Request::Range(it) => RequestOp { request_range: Some(it), ..RequestOp::default() },
-            Request::Put(it) => RequestOp { request_put: Some(it), ..RequestOp::default() },
-            Request::DeleteRange(it) => {
-                RequestOp { request_delete_range: Some(it), ..RequestOp::default() }
+            Request::Range(request) => {
+                RequestOp { request_range: Some(request), ..RequestOp::default() }
             }
-            Request::Txn(it) => RequestOp { request_txn: Some(it), ..RequestOp::default() },
-            // A lease may have any key, and any key may be in the past that is gone.
+            Request::Put(request) => {
+                RequestOp { request_put: Some(request), ..RequestOp::default() }
+            }
+            Request::DeleteRange(request) => {
+                RequestOp { request_delete_range: Some(request), ..RequestOp::default() }
+            }
+            Request::Txn(request) => {
+                RequestOp { request_txn: Some(request), ..RequestOp::default() }
+            }
+            // Any key may be attached to a lease or affected by a compaction.
             _ => return vec![("\0".into(), "\0".into())],
         };
         spans_of(&op, |_| true)
     }
 }
 
-/// The keys of all such operations that it is or may do, whichever way a transaction goes.
-pub fn spans_of(op: &RequestOp, is_such: fn(&RequestOp) -> bool) -> Vec<Span> {
+/// Returns the key ranges of the operations in `op` that satisfy `predicate`, including both branches of transactions.
+pub fn spans_of(op: &RequestOp, predicate: fn(&RequestOp) -> bool) -> Vec<Span> {
     if let Some(txn) = &op.request_txn {
         let ops = txn.success.iter().chain(&txn.failure);
-        return ops.flat_map(|op| spans_of(op, is_such)).collect();
+        return ops.flat_map(|op| spans_of(op, predicate)).collect();
     }
-    let range = op.request_range.as_ref().map(|it| (&it.key, &it.range_end));
-    let put = op.request_put.as_ref().map(|it| (&it.key, &NO_END));
-    let delete = op.request_delete_range.as_ref().map(|it| (&it.key, &it.range_end));
-    let span = range.or(put).or(delete).filter(|_| is_such(op));
+    let range = op.request_range.as_ref().map(|request| (&request.key, &request.range_end));
+    let put = op.request_put.as_ref().map(|request| (&request.key, &NO_RANGE_END));
+    let delete = op.request_delete_range.as_ref().map(|request| (&request.key, &request.range_end));
+    let span = range.or(put).or(delete).filter(|_| predicate(op));
     span.into_iter().map(|(key, end)| (key.clone(), end.clone())).collect()
 }
 
-/// Whether a key lies in both.
+/// Returns whether two ranges overlap.
 pub fn overlap(a: &Span, b: &Span) -> bool {
     let begins_within = |(key, _): &Span, (start, end): &Span| match &end[..] {
         [] => key == start,

@@ -1,4 +1,4 @@
-//! One of the two servers: asked one request after the other, and watched.
+//! One of the two compared servers. It receives requests sequentially while a watch records its changes.
 
 use conuredb::etcd::proto::WatchResponse;
 
@@ -12,12 +12,12 @@ pub struct Side {
     events: Option<Events>,
 }
 
-/// What a side made of some requests.
-pub struct Told {
+/// The results of one server for a round of requests.
+pub struct RoundResult {
     pub replies: Vec<Reply>,
     /// All changes up to the last reply.
     pub events: WatchResponse,
-    /// The revision that it is at.
+    /// The server's current revision.
     pub revision: i64,
 }
 
@@ -25,24 +25,24 @@ impl Side {
     pub async fn new(address: &str, is_watched: bool) -> Side {
         let mut client = Client::connect(address).await;
         let events = match is_watched {
-            true => Some(Events::from(0, &mut client).await),
+            true => Some(Events::start_at(0, &mut client).await),
             false => None,
         };
         Side { client, events }
     }
 
-    pub async fn answer(&mut self, requests: &[Request]) -> Told {
+    pub async fn run_round(&mut self, requests: &[Request]) -> RoundResult {
         let mut replies = Vec::with_capacity(requests.len());
         for request in requests {
-            let mut reply = request.clone().ask(&mut self.client).await;
-            differences::level(&mut reply);
+            let mut reply = request.clone().send(&mut self.client).await;
+            differences::normalize(request, &mut reply);
             replies.push(reply);
         }
         let revision = revision(&self.client.range(get("any")).await.header);
         let events = match &mut self.events {
-            Some(events) => events.through(revision).await,
+            Some(events) => events.collect_up_to(revision).await,
             None => WatchResponse::default(),
         };
-        Told { replies, events, revision }
+        RoundResult { replies, events, revision }
     }
 }

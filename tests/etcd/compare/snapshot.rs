@@ -1,61 +1,62 @@
-//! A node's snapshot, restored by a real etcd: it has the same keys and leases, and goes on from there.
+//! Snapshot compatibility: a real etcd that is restored from a node's snapshot must have the same keys and leases, and
+//! must give its next write the next revision.
 
 use std::iter::zip;
 
 use bytes::Bytes;
 use conuredb::etcd::proto::*;
 
-use super::etcd::{Etcd, memory};
+use super::etcd::{Etcd, memory_dir};
 use crate::client::{Client, put, revision};
 use crate::etcdctl::{Etcdctl, text};
-use crate::lease::{grant, ids, time_to_live};
-use crate::node::client_of;
-use crate::server;
+use crate::lease::{grant, lease_ids, time_to_live};
+use crate::node::grpc_client;
 
-/// Enough for branches above branches.
+/// Enough keys for more than one level of branch pages.
 const MANY_KEYS: usize = 200_000;
 
-/// Puts in a transaction.
-const TOGETHER: usize = 128;
+/// The number of puts per transaction.
+const PUTS_PER_TXN: usize = 128;
 
-/// Keys that are read at a time.
+/// The number of keys per range request.
 const PAGE_KEYS: i64 = 5_000;
 
-/// The records from a key on.
+/// Reads one page of records, starting at `key`.
 async fn page(client: &mut Client, key: Bytes) -> RangeResponse {
     let range_end = Bytes::from_static(b"\0");
     client.range(RangeRequest { key, range_end, limit: PAGE_KEYS, ..Default::default() }).await
 }
 
-/// Restores what the node has, and compares.
+/// Restores the node's snapshot into an etcd and compares the two.
 async fn compare(node: &mut Client, endpoint: &str, keys: i64) {
-    let home = memory();
-    let file = home.path().join("snapshot");
+    let temp_dir = memory_dir();
+    let file = temp_dir.path().join("snapshot");
     let ctl = Etcdctl { endpoint: endpoint.to_owned() };
-    let saved = ctl.run(&format!("snapshot save {}", file.display())).await;
-    assert!(saved.status.success(), "{}", text(&saved.stderr));
-    let etcd = Etcd::restored(&file).await;
+    let output = ctl.run(&format!("snapshot save {}", file.display())).await;
+    assert!(output.status.success(), "{}", text(&output.stderr));
+    let etcd = Etcd::from_snapshot(&file).await;
     let mut etcd = Client::connect(&etcd.address).await;
 
     let (mut next, mut count) = (Bytes::from_static(b"\0"), 0);
     loop {
-        let (expected, found) = (page(node, next.clone()).await, page(&mut etcd, next).await);
-        assert_eq!(revision(&expected.header), revision(&found.header));
-        assert_eq!(expected.count, found.count);
-        for (expected, found) in zip(&expected.kvs, &found.kvs) {
-            assert!(expected == found, "{:?} differs", expected.key);
+        let (expected, actual) = (page(node, next.clone()).await, page(&mut etcd, next).await);
+        assert_eq!(revision(&expected.header), revision(&actual.header));
+        assert_eq!(expected.count, actual.count);
+        for (expected, actual) in zip(&expected.kvs, &actual.kvs) {
+            assert!(expected == actual, "{:?} differs", expected.key);
         }
-        count += found.kvs.len() as i64;
-        let Some(last) = found.kvs.last().filter(|_| found.more) else { break };
+        count += actual.kvs.len() as i64;
+        let Some(last) = actual.kvs.last().filter(|_| actual.more) else { break };
         next = [&last.key[..], b"\0"].concat().into();
     }
     assert_eq!(count, keys);
-    let mut leases = [ids(node).await, ids(&mut etcd).await];
+    let mut leases = [lease_ids(node).await, lease_ids(&mut etcd).await];
     leases.iter_mut().for_each(|ids| ids.sort_unstable());
     assert_eq!(leases[0], leases[1]);
     for id in &leases[0] {
-        let [expected, found] = [time_to_live(node, *id).await, time_to_live(&mut etcd, *id).await];
-        assert_eq!((expected.granted_ttl, expected.keys), (found.granted_ttl, found.keys));
+        let [expected, actual] =
+            [time_to_live(node, *id).await, time_to_live(&mut etcd, *id).await];
+        assert_eq!((expected.granted_ttl, expected.keys), (actual.granted_ttl, actual.keys));
     }
     let before = revision(&page(node, Bytes::from_static(b"\0")).await.header);
     assert_eq!(revision(&etcd.put(put("one more", "")).await.header), before + 1);
@@ -63,9 +64,9 @@ async fn compare(node: &mut Client, endpoint: &str, keys: i64) {
 
 async fn fill(client: &mut Client) {
     let keys: Vec<usize> = (0..MANY_KEYS).collect();
-    for keys in keys.chunks(TOGETHER) {
+    for keys in keys.chunks(PUTS_PER_TXN) {
         let put = |n: &usize| {
-            // Not in their order.
+            // Insert the keys out of order.
             let key = format!("{:06}", n * 7_919 % MANY_KEYS).into();
             let put = PutRequest { key, value: vec![b'v'; n % 50].into(), ..Default::default() };
             RequestOp { request_put: Some(put), ..Default::default() }
@@ -76,13 +77,12 @@ async fn fill(client: &mut Client) {
 }
 
 #[tokio::test]
-#[ignore = "needs an etcd, and time"]
-async fn etcd_restores_a_snapshot_of_a_node_and_has_the_same() {
-    let memory = memory();
-    let mut node = server::node("node1", &[]).with_data_dir(&memory.path().join("data"));
-    node.start().await.unwrap_or_else(|error| panic!("{error}"));
-    let (mut client, endpoint) =
-        (client_of(&node).await, node.etcd_addr().expect("it serves etcd's API"));
+#[ignore = "needs etcd"]
+async fn etcd_restores_node_snapshot_with_same_data() {
+    let memory = memory_dir();
+    // A debug build cannot delete `MANY_KEYS` keys within the write timeout; the gate names a release build.
+    let node = super::start_node(memory.path()).await;
+    let (mut client, endpoint) = (grpc_client(&node).await, node.etcd_addr().unwrap());
     compare(&mut client, &endpoint, 0).await;
     client.put(put("one", "1")).await;
     compare(&mut client, &endpoint, 1).await;
@@ -96,7 +96,7 @@ async fn etcd_restores_a_snapshot_of_a_node_and_has_the_same() {
     }
     compare(&mut client, &endpoint, MANY_KEYS as i64 + 4).await;
 
-    // What was written last is gone.
+    // Delete the most recently written keys.
     let (key, range_end) = (Bytes::from_static(b"\0"), Bytes::from_static(b"one"));
     client.delete(DeleteRangeRequest { key, range_end, ..Default::default() }).await;
     compare(&mut client, &endpoint, 1).await;

@@ -1,60 +1,65 @@
-//! `etcdctl watch`, which goes on until it is stopped.
+//! `etcdctl watch`, which runs until it is stopped.
 
 use std::process::Stdio;
 
-use conure_harness::{PATIENCE, until};
+use conure_harness::{DEFAULT_TIMEOUT, until};
 use tokio::io::AsyncReadExt;
 use tokio::process::Command;
 use tokio::time::timeout;
 
 use crate::client::{delete, put, revision};
-use crate::node::{client_of, started};
+use crate::node::{grpc_client, start_node};
 use crate::server::Server;
 
-fn watching(endpoint: &str, words: &[&str]) -> Command {
+fn watch_command(endpoint: &str, arguments: &[&str]) -> Command {
     let mut command = Command::new("etcdctl");
-    command.env("ETCDCTL_API", "3").env("ETCDCTL_ENDPOINTS", endpoint).arg("watch").args(words);
+    command.env("ETCDCTL_API", "3").env("ETCDCTL_ENDPOINTS", endpoint).arg("watch").args(arguments);
     command.stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
     command
 }
 
 #[tokio::test]
-async fn etcdctl_watches_from_the_past_on_as_etcd() {
+#[ignore = "needs etcdctl"]
+async fn etcdctl_watches_from_past_revision_as_etcd() {
     let server = Server::start().await;
     let mut client = server.client().await;
     let first = revision(&client.put(put("foo", "bar")).await.header);
     client.put(put("foo", "baz")).await;
     let from = format!("--rev={first}");
-    let mut watching = watching(&server.address(), &[&from, "foo"]).spawn().expect("etcdctl");
-    let mut printed = watching.stdout.take().expect("a pipe");
-    let mut prints = async |expected: &str| {
+    let mut child = watch_command(&server.address(), &[&from, "foo"]).spawn().expect("etcdctl");
+    let mut stdout = child.stdout.take().unwrap();
+    let mut assert_prints = async |expected: &str| {
         let mut text = vec![0; expected.len()];
-        let read = timeout(PATIENCE, printed.read_exact(&mut text)).await;
-        read.expect("all of it in time").expect("so much text");
+        let read = timeout(DEFAULT_TIMEOUT, stdout.read_exact(&mut text)).await;
+        read.expect("output before the timeout").expect("enough output");
         assert_eq!(String::from_utf8_lossy(&text), expected);
     };
-    prints("PUT\nfoo\nbar\nPUT\nfoo\nbaz\n").await;
+    assert_prints("PUT\nfoo\nbar\nPUT\nfoo\nbaz\n").await;
     client.delete(delete("foo")).await;
-    prints("DELETE\nfoo\n").await;
+    assert_prints("DELETE\nfoo\n").await;
 }
 
 #[tokio::test]
-async fn etcdctl_says_that_the_past_is_not_kept() {
-    let node = started("node1", &["--set=storage.history_max_changes=10"]).await;
-    let mut client = client_of(&node).await;
+#[ignore = "needs etcdctl"]
+async fn etcdctl_reports_trimmed_history() {
+    let node = start_node("node1", &["--set=storage.history_max_changes=10"]).await;
+    let mut client = grpc_client(&node).await;
     let first = revision(&client.put(put("foo", "bar")).await.header);
-    until("the past to go", PATIENCE, async || {
+    until("the history to be trimmed", DEFAULT_TIMEOUT, async || {
         client.put(put("foo", "baz")).await;
-        let past = crate::client::get("foo");
-        let past = conuredb::etcd::proto::RangeRequest { revision: first, ..past };
-        client.try_range(past).await.err()
+        let old_read = crate::client::get("foo");
+        let old_read = conuredb::etcd::proto::RangeRequest { revision: first, ..old_read };
+        client.try_range(old_read).await.err()
     })
     .await
-    .expect("a past that is not kept");
-    let endpoint = node.etcd_addr().expect("it serves etcd's API");
-    let ended = watching(&endpoint, &[&format!("--rev={first}"), "foo"]).output();
-    let ended = timeout(PATIENCE, ended).await.expect("an end in time").expect("etcdctl");
-    let said = String::from_utf8_lossy(&ended.stderr);
-    let why = "watch was canceled (etcdserver: mvcc: required revision has been compacted)\n";
-    assert!(said.starts_with(why), "{said}");
+    .expect("the history is trimmed");
+    let endpoint = node.etcd_addr().unwrap();
+    let output = watch_command(&endpoint, &[&format!("--rev={first}"), "foo"]).output();
+    let output = timeout(DEFAULT_TIMEOUT, output)
+        .await
+        .expect("an exit before the timeout")
+        .expect("etcdctl");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let expected = "watch was canceled (etcdserver: mvcc: required revision has been compacted)\n";
+    assert!(stderr.starts_with(expected), "{stderr}");
 }

@@ -1,69 +1,75 @@
-//! What clients count on beyond single watches: that one goes on through whatever happens to nodes, to connections and to what a
-//! client may read.
+//! Watch guarantees across node failures, connection failures and permission changes.
 
 use std::collections::BTreeSet;
 
-use conure_harness::{LOOK_EVERY, NodeProcess, PATIENCE, until};
+use conure_harness::{DEFAULT_TIMEOUT, NodeProcess, POLL_INTERVAL, until};
 use conuredb::api::access::Role;
 use tokio::time::{sleep, timeout};
 use tonic::Code;
 
 use super::*;
-use crate::node::{client_of, started};
-use crate::people::Ada;
+use crate::node::{grpc_client, start_node};
+use crate::test_users::Admin;
 
-/// Three voters, the first of which leads, as it has founded the cluster.
-async fn three() -> [NodeProcess; 3] {
-    let first = started("node1", &[]).await;
+/// Starts three voters. The first bootstraps the cluster and is therefore the leader.
+async fn start_three_voters() -> [NodeProcess; 3] {
+    let first = start_node("node1", &[]).await;
     let seeds = format!("--seeds={}", first.url());
     let flags = ["--bootstrap=false", &seeds];
-    let (second, third) = tokio::join!(started("node2", &flags), started("node3", &flags));
-    let mut client = client_of(&first).await;
-    until("three voters", PATIENCE, async || {
+    let (second, third) = tokio::join!(start_node("node2", &flags), start_node("node3", &flags));
+    let mut client = grpc_client(&first).await;
+    until("three voters", DEFAULT_TIMEOUT, async || {
         let members: Result<MemberListResponse, _> =
-            client.ask("/etcdserverpb.Cluster/MemberList", MemberListRequest::default()).await;
+            client.unary("/etcdserverpb.Cluster/MemberList", MemberListRequest::default()).await;
         let members = members.ok()?.members;
-        let status = client.ask("/etcdserverpb.Maintenance/Status", StatusRequest {}).await;
+        let status = client.unary("/etcdserverpb.Maintenance/Status", StatusRequest {}).await;
         let status: StatusResponse = status.ok()?;
-        let leads = status.header?.member_id == status.leader;
-        (leads && members.len() == 3 && members.iter().all(|it| !it.is_learner)).then_some(())
+        let is_leader = status.header?.member_id == status.leader;
+        (is_leader && members.len() == 3 && members.iter().all(|member| !member.is_learner))
+            .then_some(())
     })
     .await
-    .expect("a cluster");
+    .unwrap();
     [first, second, third]
 }
 
-/// Puts the key at any of the nodes that answer.
+/// Puts `key` at any node that responds.
 async fn put_anywhere(addresses: &[String], key: &str) -> i64 {
     for address in addresses.iter().cycle() {
         if let Some(mut client) = Client::try_connect(address).await {
             let request = PutRequest { key: key.to_owned().into(), ..put("", "v") };
-            if let Ok(Ok(written)) = timeout(PATIENCE, client.try_put(request)).await {
+            if let Ok(Ok(written)) = timeout(DEFAULT_TIMEOUT, client.try_put(request)).await {
                 return revision(&written.header);
             }
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
     unreachable!("there are addresses")
 }
 
-/// Watches as clients of etcd do: when a stream ends, the next node is asked from behind what was told.
-async fn watch_anywhere(addresses: &[String], mut next: i64, until: i64) -> Vec<(String, i64)> {
-    let mut told = Vec::new();
+/// Watches as etcd clients do: when a stream closes, resumes at the next node after the last delivered revision.
+async fn watch_anywhere(
+    addresses: &[String],
+    mut next: i64,
+    last_revision: i64,
+) -> Vec<(String, i64)> {
+    let mut received = Vec::new();
     for address in addresses.iter().cycle() {
         let Some(mut client) = Client::try_connect(address).await else { continue };
+        // With `hasleader`, a node closes the stream if it has no leader.
         client.metadata = vec![("hasleader", "true".to_owned())];
-        let request = WatchCreateRequest { start_revision: next, ..of_prefix("c/") };
-        let Ok(mut watching) = try_watch(&mut client, create(request)).await else {
-            sleep(LOOK_EVERY).await;
+        let request = WatchCreateRequest { start_revision: next, ..prefix_watch("c/") };
+        let Ok(mut stream) = try_watch(&mut client, create(request)).await else {
+            sleep(POLL_INTERVAL).await;
             continue;
         };
-        while let Ok(reply) = watching.try_next().await {
+        while let Ok(reply) = stream.try_next().await {
             assert!(!reply.canceled, "{reply:?}");
-            told.extend(reply.events.iter().map(|event| (shown(event).1, shown(event).2)));
-            next = told.last().map_or(next, |(_, revision)| revision + 1);
-            if next > until {
-                return told;
+            received
+                .extend(reply.events.iter().map(|event| (summarize(event).1, summarize(event).2)));
+            next = received.last().map_or(next, |(_, revision)| revision + 1);
+            if next > last_revision {
+                return received;
             }
         }
     }
@@ -71,269 +77,281 @@ async fn watch_anywhere(addresses: &[String], mut next: i64, until: i64) -> Vec<
 }
 
 #[tokio::test]
-async fn a_watch_misses_nothing_and_has_nothing_twice_when_the_leader_is_killed() {
+async fn watch_has_no_gaps_or_duplicates_across_leader_kill() {
     const KEYS: usize = 60;
-    let mut nodes = three().await;
-    let addresses = nodes.each_ref().map(|node| node.etcd_addr().expect("it serves etcd's API"));
+    let mut nodes = start_three_voters().await;
+    let addresses = nodes.each_ref().map(|node| node.etcd_addr().unwrap());
     let first = put_anywhere(&addresses, "c/first").await;
-    let writing = async {
+    let writer = async {
         let mut last = first;
         for n in 0..KEYS {
             if n == KEYS / 2 {
-                nodes[0].kill().expect("it runs");
+                nodes[0].kill().expect("the node is running");
             }
             last = put_anywhere(&addresses, &format!("c/{n:03}")).await;
         }
         last
     };
-    // How far it has to come is known when all is written: until then it watches what there is for ever.
-    let watching = watch_anywhere(&addresses, first, first + KEYS as i64);
-    let (last, mut told) = tokio::join!(writing, watching);
-    if let Some((_, revision)) = told.last().filter(|(_, revision)| *revision < last) {
-        told.extend(watch_anywhere(&addresses, revision + 1, last).await);
+    // The final revision is known only after all writes, so watch up to a lower bound first and fetch the rest
+    // afterwards.
+    let watcher = watch_anywhere(&addresses, first, first + KEYS as i64);
+    let (last, mut received) = tokio::join!(writer, watcher);
+    if let Some((_, revision)) = received.last().filter(|(_, revision)| *revision < last) {
+        received.extend(watch_anywhere(&addresses, revision + 1, last).await);
     }
-    assert!(told.is_sorted_by_key(|(_, revision)| *revision));
-    // A put whose answer was lost is made again, so the past decides what there was to tell.
-    assert_eq!(told, watch_anywhere(&addresses[1..], first, last).await);
-    let keys: BTreeSet<_> = told.iter().map(|(key, _)| key).collect();
+    assert!(received.is_sorted_by_key(|(_, revision)| *revision));
+    // A put whose response was lost is retried and may be applied twice, so compare with the stored history instead of
+    // the list of puts.
+    assert_eq!(received, watch_anywhere(&addresses[1..], first, last).await);
+    let keys: BTreeSet<_> = received.iter().map(|(key, _)| key).collect();
     assert_eq!(keys.len(), KEYS + 1);
 }
 
 #[tokio::test]
-async fn a_watch_that_wants_a_leader_may_begin_while_one_replaces_another() {
-    let [mut first, _second, third] = three().await;
-    let addresses = [third.etcd_addr().expect("it serves etcd's API")];
-    let mut client = client_of(&third).await;
+async fn require_leader_watch_can_start_during_failover() {
+    let [mut first, _second, third] = start_three_voters().await;
+    let addresses = [third.etcd_addr().unwrap()];
+    let mut client = grpc_client(&third).await;
     client.metadata = vec![("hasleader", "true".to_owned())];
-    first.kill().expect("it runs");
-    let watching = async {
+    first.kill().expect("the node is running");
+    let watcher = async {
         loop {
-            drop(watch(&mut client, of_key("l")).await);
+            drop(watch(&mut client, key_watch("l")).await);
         }
     };
     tokio::select! {
         _ = put_anywhere(&addresses, "by the next leader") => {}
-        () = watching => {}
+        () = watcher => {}
     }
 }
 
 #[tokio::test]
-async fn a_stream_that_wants_a_leader_ends_without_one() {
-    let [mut first, mut second, third] = three().await;
-    let mut client = client_of(&third).await;
-    let mut patient = watch(&mut client, of_key("l")).await;
+async fn require_leader_stream_closes_without_leader() {
+    let [mut first, mut second, third] = start_three_voters().await;
+    let mut client = grpc_client(&third).await;
+    let mut tolerant_stream = watch(&mut client, key_watch("l")).await;
     client.metadata = vec![("hasleader", "true".to_owned())];
-    let mut watching = watch(&mut client, of_key("l")).await;
-    first.kill().and_then(|()| second.kill()).expect("they run");
-    let why = watching.try_next().await.expect_err("an end");
-    assert_eq!((why.code(), why.message()), (Code::Unavailable, "etcdserver: no leader"));
-    let refused = try_watch(&mut client, create(of_key("l"))).await.err().expect("a refusal");
+    let mut stream = watch(&mut client, key_watch("l")).await;
+    first.kill().and_then(|()| second.kill()).expect("the nodes are running");
+    let status = stream.try_next().await.expect_err("the stream fails");
+    assert_eq!((status.code(), status.message()), (Code::Unavailable, "etcdserver: no leader"));
+    let refused = try_watch(&mut client, create(key_watch("l"))).await.err().unwrap();
     assert_eq!(refused.message(), "etcdserver: no leader");
-    patient.ask(ask_progress());
-    assert_eq!(patient.next().await.watch_id, NO_ID, "it goes on");
+    tolerant_stream.send(progress_request());
+    assert_eq!(
+        tolerant_stream.next().await.watch_id,
+        NO_ID,
+        "a stream that does not require a leader stays open"
+    );
 }
 
 #[tokio::test]
-async fn a_node_that_ends_tells_those_who_watch() {
-    let mut node = started("node1", &[]).await;
-    let mut client = client_of(&node).await;
-    let mut watching = watch(&mut client, of_key("e")).await;
-    let (ended, why) = tokio::join!(node.terminate(), watching.try_next());
-    assert!(ended.expect("an end").success());
-    let why = why.expect_err("an end");
-    assert_eq!((why.code(), why.message()), (Code::Unavailable, "etcdserver: server stopped"));
+async fn shutdown_notifies_watchers() {
+    let mut node = start_node("node1", &[]).await;
+    let mut client = grpc_client(&node).await;
+    let mut stream = watch(&mut client, key_watch("e")).await;
+    let (exit_status, status) = tokio::join!(node.terminate(), stream.try_next());
+    assert!(exit_status.unwrap().success());
+    let status = status.expect_err("the stream fails");
+    assert_eq!(
+        (status.code(), status.message()),
+        (Code::Unavailable, "etcdserver: server stopped")
+    );
 }
 
 #[tokio::test]
 async fn ten_thousand_watches_share_a_connection() {
     const STREAMS: usize = 500;
     const WATCHES: usize = 20;
-    /// With their parts of the streams, in a program that is not optimised.
-    const MOST_BYTES_EACH: u64 = 16 * 1024;
-    let node = started("node1", &["--set=limits.max_watchers=10000"]).await;
-    let client = client_of(&node).await;
-    let before = node.resident_bytes().expect("it runs");
+    /// The memory allowed per watch, including its share of the stream, in an unoptimized build.
+    const MAX_BYTES_PER_WATCH: u64 = 16 * 1024;
+    let node = start_node("node1", &["--set=limits.max_watchers=10000"]).await;
+    let client = grpc_client(&node).await;
+    let before = node.resident_bytes().expect("the node is running");
     let streams = (0..STREAMS).map(|stream| {
         let mut client = client.clone();
         async move {
-            let key = |watch: usize| create(of_key(&format!("t/{stream}/{watch}")));
-            let mut watching = try_watch(&mut client, key(0)).await.expect("a stream");
-            (1..WATCHES).for_each(|watch| watching.ask(key(watch)));
+            let key = |watch: usize| create(key_watch(&format!("t/{stream}/{watch}")));
+            let mut stream = try_watch(&mut client, key(0)).await.unwrap();
+            (1..WATCHES).for_each(|watch| stream.send(key(watch)));
             for id in 0..WATCHES {
-                let created = watching.next().await;
+                let created = stream.next().await;
                 assert_eq!((created.watch_id, created.canceled), (id as i64, false));
             }
-            watching
+            stream
         }
     });
     let mut streams = join_all(streams).await;
-    let each = (node.resident_bytes().expect("it runs") - before) / (STREAMS * WATCHES) as u64;
-    assert!(each < MOST_BYTES_EACH, "{each} bytes each");
+    let bytes_per_watch =
+        (node.resident_bytes().expect("the node is running") - before) / (STREAMS * WATCHES) as u64;
+    assert!(bytes_per_watch < MAX_BYTES_PER_WATCH, "{bytes_per_watch} bytes per watch");
 
     let mut client = client;
-    let mut one_more = try_watch(&mut client, create(of_key("t"))).await.expect("a stream");
-    let refused = one_more.next().await;
+    let mut extra_stream = try_watch(&mut client, create(key_watch("t"))).await.unwrap();
+    let refused = extra_stream.next().await;
     assert_eq!(
         (refused.canceled, &*refused.cancel_reason),
         (true, "etcdserver: too many requests")
     );
-    for (stream, watching) in streams.iter_mut().enumerate() {
+    for (stream, watch_stream) in streams.iter_mut().enumerate() {
         let watch = stream % WATCHES;
         let key = format!("t/{stream}/{watch}");
         client.put(PutRequest { key: key.clone().into(), ..put("", "v") }).await;
-        assert_eq!(shown(&events(watching, watch as i64, 1).await[0]).1, key);
+        assert_eq!(summarize(&next_events(watch_stream, watch as i64, 1).await[0]).1, key);
     }
-    // Those that leave make room.
+    // Closing the streams frees capacity for new watches.
     drop(streams);
-    until("room", PATIENCE, async || {
-        one_more.ask(create(of_key("t")));
-        (!one_more.next().await.canceled).then_some(())
+    until("capacity for a new watch", DEFAULT_TIMEOUT, async || {
+        extra_stream.send(create(key_watch("t")));
+        (!extra_stream.next().await.canceled).then_some(())
     })
     .await
-    .expect("room");
+    .expect("a new watch is accepted");
 }
 
 #[tokio::test]
-async fn a_client_that_reads_nothing_for_long_misses_nothing() {
+async fn slow_reader_misses_no_events() {
     const VALUE_BYTES: usize = 100_000;
-    let node = started("node1", &[]).await;
-    let mut client = client_of(&node).await;
-    let mut slow = watch(&mut client, of_key("s")).await;
-    let mut writer = client_of(&node).await;
+    let node = start_node("node1", &[]).await;
+    let mut client = grpc_client(&node).await;
+    let mut slow = watch(&mut client, key_watch("s")).await;
+    let mut writer = grpc_client(&node).await;
     let value = vec![b'v'; VALUE_BYTES];
     let mut written = Vec::new();
-    until("the feed to be cut", PATIENCE, async || {
+    until("the slow watcher to overflow its queue", DEFAULT_TIMEOUT, async || {
         for _ in 0..20 {
             let put = PutRequest { value: value.clone().into(), ..put("s", "") };
             written.push(revision(&writer.put(put).await.header));
         }
         let metrics = conure_harness::http().build().ok()?.get(format!("{}/metrics", node.url()));
         let text = metrics.send().await.ok()?.text().await.ok()?;
-        let cut =
+        let disconnects =
             text.lines().find_map(|line| line.strip_prefix("conuredb_watchers_cut_total "))?;
-        (cut != "0").then_some(())
+        (disconnects != "0").then_some(())
     })
     .await
-    .expect("it is");
-    let told = events(&mut slow, 0, written.len()).await;
-    assert!(told.iter().map(|event| shown(event).2).eq(written));
+    .unwrap();
+    let received = next_events(&mut slow, 0, written.len()).await;
+    assert!(received.iter().map(|event| summarize(event).2).eq(written));
 }
 
 #[tokio::test]
-async fn a_watch_from_what_is_no_longer_kept_says_where_one_can_begin() {
-    let node = started("node1", &["--set=storage.history_max_changes=10"]).await;
-    let mut client = client_of(&node).await;
+async fn watch_of_trimmed_revision_reports_compact_revision() {
+    let node = start_node("node1", &["--set=storage.history_max_changes=10"]).await;
+    let mut client = grpc_client(&node).await;
     let first = revision(&client.put(put("t", "0")).await.header);
-    let past = || WatchCreateRequest { start_revision: first, ..of_key("t") };
-    let canceled = until("the past to go", PATIENCE, async || {
+    let from_first = || WatchCreateRequest { start_revision: first, ..key_watch("t") };
+    let canceled = until("the history to be trimmed", DEFAULT_TIMEOUT, async || {
         for _ in 0..100 {
             client.put(put("t", "1")).await;
         }
-        let mut watching = watch(&mut client, past()).await;
-        let reply = watching.next().await;
+        let mut stream = watch(&mut client, from_first()).await;
+        let reply = stream.next().await;
         reply.canceled.then_some(reply)
     })
     .await
-    .expect("a past that is not kept");
+    .expect("the history is trimmed");
     let compacted = "etcdserver: mvcc: required revision has been compacted";
     assert_eq!((&*canceled.cancel_reason, canceled.events.len()), (compacted, 0));
     let start_revision = canceled.compact_revision;
     assert!(start_revision > first);
-    let mut watching = watch(&mut client, WatchCreateRequest { start_revision, ..past() }).await;
-    assert_eq!(shown(&watching.next().await.events[0]).2, start_revision);
+    let mut stream =
+        watch(&mut client, WatchCreateRequest { start_revision, ..from_first() }).await;
+    assert_eq!(summarize(&stream.next().await.events[0]).2, start_revision);
 }
 
 #[tokio::test]
-async fn a_silent_watch_says_how_far_it_has_come_if_it_is_to() {
-    let node = started("node1", &[]).await;
-    let mut client = client_of(&node).await;
-    let notified = WatchCreateRequest { progress_notify: true, ..of_key("quiet") };
-    let mut watching = watch(&mut client, notified).await;
+async fn idle_watch_sends_progress_notifications() {
+    let node = start_node("node1", &[]).await;
+    let mut client = grpc_client(&node).await;
+    let notified = WatchCreateRequest { progress_notify: true, ..key_watch("quiet") };
+    let mut stream = watch(&mut client, notified).await;
     let written = revision(&client.put(put("loud", "1")).await.header);
-    let progress = watching.next().await;
+    let progress = stream.next().await;
     assert_eq!((progress.watch_id, progress.events.len()), (0, 0));
     assert!(revision(&progress.header) >= written);
 }
 
 #[tokio::test]
-async fn progress_is_told_when_all_watches_of_a_stream_have_come_so_far() {
+async fn progress_waits_for_all_watches_of_stream() {
     const EVENTS: i64 = 2_000;
-    let node = started("node1", &[]).await;
-    let client = client_of(&node).await;
+    let node = start_node("node1", &[]).await;
+    let client = grpc_client(&node).await;
     let puts = (0..EVENTS).map(|_| {
         let mut client = client.clone();
         async move { revision(&client.put(put("busy", "v")).await.header) }
     });
     let written = join_all(puts).await;
     let (first, last) = (written.iter().min(), written.iter().max());
-    let (first, last) = (*first.expect("a put"), *last.expect("a put"));
+    let (first, last) = (*first.unwrap(), *last.unwrap());
 
     let mut client = client;
-    let mut watching = watch(&mut client, of_key("quiet")).await;
-    watching.ask(create(WatchCreateRequest { start_revision: first, ..of_key("busy") }));
-    watching.ask(ask_progress());
-    assert!(watching.next().await.created);
-    let mut told = 0;
+    let mut stream = watch(&mut client, key_watch("quiet")).await;
+    stream.send(create(WatchCreateRequest { start_revision: first, ..key_watch("busy") }));
+    stream.send(progress_request());
+    assert!(stream.next().await.created);
+    let mut received = 0;
     let progress = loop {
-        let reply = watching.next().await;
+        let reply = stream.next().await;
         if reply.watch_id == NO_ID {
             break reply;
         }
-        told += reply.events.len() as i64;
+        received += reply.events.len() as i64;
     };
-    assert_eq!((told, revision(&progress.header)), (EVENTS, last));
+    assert_eq!((received, revision(&progress.header)), (EVENTS, last));
 
-    // Clients go on from the revision that they are told, which must not be before one that a watch waits for.
+    // Clients resume after the revision of a progress response. If a watch is waiting for a future revision, the
+    // response must thus be delayed until the revision just before it.
     let future = last + 3;
-    watching.ask(create(WatchCreateRequest { start_revision: future, ..of_key("later") }));
-    assert!(watching.next().await.created);
-    watching.ask(ask_progress());
+    stream.send(create(WatchCreateRequest { start_revision: future, ..key_watch("later") }));
+    assert!(stream.next().await.created);
+    stream.send(progress_request());
     for _ in last..future {
         client.put(put("loud", "v")).await;
     }
-    let progress = watching.next().await;
+    let progress = stream.next().await;
     assert_eq!(progress.watch_id, NO_ID);
     assert!(revision(&progress.header) >= future - 1);
 }
 
 #[tokio::test]
-async fn a_stream_whose_token_has_ended_begins_no_watch() {
-    let node = started("node1", &["--cluster-secret=open sesame"]).await;
-    let ada = Ada::on(&node).await;
+async fn stream_with_revoked_token_creates_no_watch() {
+    let node = start_node("node1", &["--cluster-secret=open sesame"]).await;
+    let ada = Admin::create(&node).await;
     ada.set_role("app", Role { read: vec!["app/".to_owned()], ..Role::default() }).await;
-    let mut client = client_of(&node).await;
-    let token = ada.add("bob", &["app"]).await;
+    let mut client = grpc_client(&node).await;
+    let token = ada.add_user("bob", &["app"]).await;
     client.metadata = vec![("token", token.clone())];
-    let mut watching = watch(&mut client, of_prefix("app/")).await;
-    ada.end(&token).await;
-    assert!(watching.next().await.canceled);
-    watching.ask(create(of_prefix("app/")));
-    let refused = watching.next().await;
+    let mut stream = watch(&mut client, prefix_watch("app/")).await;
+    ada.revoke_token(&token).await;
+    assert!(stream.next().await.canceled);
+    stream.send(create(prefix_watch("app/")));
+    let refused = stream.next().await;
     assert_eq!((refused.watch_id, refused.created, refused.canceled), (NO_ID, true, true));
 }
 
 #[tokio::test]
-async fn one_watches_what_one_may_read_as_long_as_one_may() {
-    let node = started("node1", &["--cluster-secret=open sesame"]).await;
-    let ada = Ada::on(&node).await;
+async fn watch_requires_read_permission_throughout() {
+    let node = start_node("node1", &["--cluster-secret=open sesame"]).await;
+    let ada = Admin::create(&node).await;
     let role =
         |read: &str| Role { read: vec![read.to_owned(), "both/".to_owned()], ..Role::default() };
     ada.set_role("app", role("app/")).await;
 
-    let mut client = client_of(&node).await;
-    client.metadata = vec![("token", ada.add("bob", &["app"]).await)];
-    let mut watching = watch(&mut client, of_prefix("app/")).await;
-    watching.ask(create(of_prefix("both/")));
-    assert!(!watching.next().await.canceled);
-    watching.ask(create(of_prefix("other/")));
+    let mut client = grpc_client(&node).await;
+    client.metadata = vec![("token", ada.add_user("bob", &["app"]).await)];
+    let mut stream = watch(&mut client, prefix_watch("app/")).await;
+    stream.send(create(prefix_watch("both/")));
+    assert!(!stream.next().await.canceled);
+    stream.send(create(prefix_watch("other/")));
     let denied = "etcdserver: permission denied";
-    let refused = watching.next().await;
+    let refused = stream.next().await;
     assert_eq!((refused.created, refused.canceled, &*refused.cancel_reason), (true, true, denied));
 
     ada.set_role("app", role("other/")).await;
-    let ended = watching.next().await;
-    let WatchResponse { watch_id, created, canceled, cancel_reason, .. } = ended;
+    let cancellation = stream.next().await;
+    let WatchResponse { watch_id, created, canceled, cancel_reason, .. } = cancellation;
     assert_eq!((watch_id, created, canceled, &*cancel_reason), (0, false, true, denied));
-    watching.ask(ask_progress());
-    assert_eq!(watching.next().await.watch_id, NO_ID, "the other one goes on");
+    stream.send(progress_request());
+    assert_eq!(stream.next().await.watch_id, NO_ID, "the other watch stays active");
 }

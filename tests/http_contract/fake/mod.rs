@@ -1,4 +1,5 @@
-//! A node behind the gateway: a map with revisions, and switches for what a test needs to go wrong.
+//! A fake node behind the `Gateway`, through which the HTTP and etcd servers reach a node. It consists of a map with
+//! revisions, and of switches for fault injection.
 
 use std::collections::{BTreeMap, HashMap};
 use std::pin::Pin;
@@ -21,60 +22,60 @@ mod view;
 use store::Store;
 use view::Snapshot;
 
-/// What a watch is to tell.
-pub type Feeder = mpsc::UnboundedSender<Result<Arc<Batch>, RequestError>>;
+/// The sender through which a test feeds batches to a watch.
+pub type BatchSender = mpsc::UnboundedSender<Result<Arc<Batch>, RequestError>>;
 
 type Map = BTreeMap<Bytes, Record>;
 
-/// When all writes come, and how long after them all reads.
+/// The fake's clock: all writes happen at `NOW_MS`, and all reads `READ_DELAY_MS` later.
 pub const NOW_MS: u64 = 1_000_000;
-pub const READ_AFTER_MS: u64 = 250;
+pub const READ_DELAY_MS: u64 = 250;
 
-/// What the fake node is and does; shared by its actor and the test.
+/// The state of the fake node, shared by its actor and the test.
 pub struct Fake {
     store: Mutex<Store>,
-    /// Every request from the HTTP floor, as it came.
+    /// Every request received from the HTTP layer, unchanged.
     pub writes: Mutex<Vec<Write>>,
     pub reads: Mutex<Vec<Read>>,
     pub joins: Mutex<Vec<Join>>,
-    /// The watches that were asked for, and what feeds them.
-    pub watches: Mutex<Vec<(Watch, Feeder)>>,
-    /// What a backup is made of, and the backups that were asked for.
+    /// The requested watches, each with the sender of its batches.
+    pub watches: Mutex<Vec<(Watch, BatchSender)>>,
+    /// The chunks that a backup returns, and the backup requests received.
     pub backup: Mutex<Vec<Result<Bytes, RequestError>>>,
     pub backups: Mutex<Vec<TakeBackup>>,
-    /// Answers every request that has an error to give, while it is set.
+    /// While set, the error returned for every request that can fail.
     pub fault: Mutex<Option<RequestError>>,
-    /// What comes of every write, while it is set.
+    /// While set, the outcome of every write.
     outcome: Mutex<Option<Outcome>>,
     pub status: Mutex<Status>,
-    /// The oldest revision that is kept.
+    /// The oldest retained revision.
     pub oldest: Mutex<Revision>,
-    /// How many stores it has given up.
-    pub life: AtomicU64,
-    /// How many records scans have read.
+    /// The store generation: the number of stores that the node has discarded.
+    pub generation: AtomicU64,
+    /// The number of records read by scans.
     pub scanned: Arc<AtomicU64>,
-    /// Requests wait while it is shut.
+    /// Pauses the node: requests block while this is `false`.
     pub gate: watch::Sender<bool>,
-    /// How many requests have arrived.
-    pub arrived: watch::Sender<usize>,
-    /// Who may do what.
+    /// The number of requests received.
+    pub request_count: watch::Sender<usize>,
+    /// The users, roles and tokens.
     pub access: watch::Sender<Arc<Access>>,
     node: Mutex<Option<Addr<Node>>>,
 }
 
-struct StandingClock;
+struct FixedClock;
 
-impl Clock for StandingClock {
+impl Clock for FixedClock {
     fn unix_ms(&self) -> u64 {
         NOW_MS
     }
 }
 
-/// Numbers that differ, and are the same each time.
+/// A deterministic source of distinct numbers.
 #[derive(Default)]
-struct Drawn(AtomicU64);
+struct FakeRandom(AtomicU64);
 
-impl Random for Drawn {
+impl Random for FakeRandom {
     fn next_u64(&self) -> u64 {
         self.0.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::Relaxed)
     }
@@ -131,16 +132,17 @@ impl Fake {
             outcome: Mutex::new(None),
             status: Mutex::new(status),
             oldest: Mutex::new(0),
-            life: AtomicU64::default(),
+            generation: AtomicU64::default(),
             scanned: Arc::default(),
             gate: watch::channel(true).0,
-            arrived: watch::channel(0).0,
+            request_count: watch::channel(0).0,
             access: watch::Sender::default(),
             node: Mutex::default(),
         })
     }
 
-    /// Starts the actor. All messages go to one; the floor cannot tell.
+    /// Starts the fake's actor and returns a gateway to it. This one actor handles all message types, which makes no
+    /// difference to the HTTP layer.
     pub fn gateway(self: &Arc<Fake>) -> Gateway {
         let node = Node(self.clone()).start();
         *self.node.lock().unwrap() = Some(node.clone());
@@ -161,8 +163,8 @@ impl Fake {
             security: Security {
                 access: self.access.subscribe(),
                 log_ms: Arc::new(|| NOW_MS),
-                wall: Arc::new(StandingClock),
-                random: Arc::new(Drawn::default()),
+                wall: Arc::new(FixedClock),
+                random: Arc::new(FakeRandom::default()),
             },
             state: {
                 let fake = self.clone();
@@ -174,7 +176,8 @@ impl Fake {
                         node_id,
                         term,
                         revision,
-                        life: fake.life.load(Ordering::Relaxed),
+                        // `life` is the store generation.
+                        life: fake.generation.load(Ordering::Relaxed),
                         has_leftover: false,
                         has_leader: leader.is_some(),
                         is_learner: role == Role::Learner,
@@ -188,35 +191,39 @@ impl Fake {
         *self.fault.lock().unwrap() = Some(error);
     }
 
-    #[allow(dead_code, reason = "the tests of leases need it")]
-    pub fn answer_with(&self, outcome: Outcome) {
+    #[allow(dead_code, reason = "used by the lease tests")]
+    pub fn respond_with(&self, outcome: Outcome) {
         *self.outcome.lock().unwrap() = Some(outcome);
     }
 
-    /// Ends the node; nobody answers any more.
+    /// Stops the node, so that requests get no response.
     pub async fn stop(&self) {
         let node = self.node.lock().unwrap().clone().expect("a node that was started");
-        node.send(Stop).await.expect("it runs");
+        node.send(Stop).await.expect("the node is running");
     }
 
-    pub async fn has_received(&self, count: usize) {
-        self.arrived.subscribe().wait_for(|&arrived| arrived >= count).await.unwrap();
+    pub async fn wait_for_requests(&self, count: usize) {
+        self.request_count
+            .subscribe()
+            .wait_for(|&request_count| request_count >= count)
+            .await
+            .unwrap();
     }
 
-    /// Stores so many keys at once, with values of this length.
-    #[allow(dead_code, reason = "the test of memory needs it")]
+    /// Stores `keys` keys in one step, with values of `value_bytes` bytes.
+    #[allow(dead_code, reason = "used by the memory test")]
     pub fn fill(&self, keys: usize, value_bytes: usize) {
         let mut store = self.store();
         let value = Bytes::from(vec![b'v'; value_bytes]);
         let (create_revision, mod_revision, version) = (2, 2, 1);
-        let record = Record { create_revision, mod_revision, version, end: End::Never, value };
+        let record = Record { create_revision, mod_revision, version, end: Expiry::Never, value };
         let pairs = (0..keys).map(|n| (Bytes::from(format!("key{n:08}")), record.clone()));
         store.map = Arc::new(pairs.collect());
-        (store.revision, store.past) = (2, vec![Arc::default(); 2]);
+        (store.revision, store.history) = (2, vec![Arc::default(); 2]);
     }
 
     async fn admit(&self) -> Result<(), RequestError> {
-        self.arrived.send_modify(|arrived| *arrived += 1);
+        self.request_count.send_modify(|request_count| *request_count += 1);
         self.gate.subscribe().wait_for(|&open| open).await.unwrap();
         self.fault.lock().unwrap().clone().map_or(Ok(()), Err)
     }
@@ -252,8 +259,8 @@ impl Handler<Write> for Node {
         Box::pin(async move {
             fake.writes.lock().unwrap().push(write.clone());
             fake.admit().await?;
-            let set = fake.outcome.lock().unwrap().clone();
-            Ok(set.unwrap_or_else(|| fake.store().apply(write)))
+            let forced_outcome = fake.outcome.lock().unwrap().clone();
+            Ok(forced_outcome.unwrap_or_else(|| fake.store().apply(write)))
         })
     }
 }
@@ -271,7 +278,7 @@ impl Handler<Read> for Node {
                 revision: store.revision,
                 oldest: *fake.oldest.lock().unwrap(),
                 map: store.map.clone(),
-                past: store.past.clone(),
+                history: store.history.clone(),
                 leases: store.leases.clone(),
                 scanned: fake.scanned.clone(),
             };
@@ -279,8 +286,8 @@ impl Handler<Read> for Node {
                 Consistency::Linearizable | Consistency::AsOf { .. } | Consistency::Lease => None,
                 Consistency::Stale { .. } => Some(Duration::from_millis(120)),
             };
-            let (view, life) = (Arc::new(view), fake.life.load(Ordering::Relaxed));
-            Ok(ReadView { view, life, stale_for, now_ms: NOW_MS + READ_AFTER_MS })
+            let (view, life) = (Arc::new(view), fake.generation.load(Ordering::Relaxed));
+            Ok(ReadView { view, life, stale_for, now_ms: NOW_MS + READ_DELAY_MS })
         })
     }
 }
@@ -340,16 +347,16 @@ impl Handler<Watch> for Node {
         }
         let revision = self.0.store().revision;
         let next = watch.from.unwrap_or(revision + 1);
-        let (feeder, batches) = mpsc::unbounded_channel();
-        self.0.watches.lock().unwrap().push((watch, feeder));
-        Ok(Watching { revision, next, feed: Box::pin(Fed(batches)) })
+        let (sender, batches) = mpsc::unbounded_channel();
+        self.0.watches.lock().unwrap().push((watch, sender));
+        Ok(Watching { revision, next, feed: Box::pin(FakeWatchStream(batches)) })
     }
 }
 
-/// The feed of a watch: what a test puts in.
-struct Fed(mpsc::UnboundedReceiver<Result<Arc<Batch>, RequestError>>);
+/// The event stream of a watch, fed by the test.
+struct FakeWatchStream(mpsc::UnboundedReceiver<Result<Arc<Batch>, RequestError>>);
 
-impl Stream for Fed {
+impl Stream for FakeWatchStream {
     type Item = Result<Arc<Batch>, RequestError>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut task::Context<'_>) -> Poll<Option<Self::Item>> {
@@ -357,7 +364,7 @@ impl Stream for Fed {
     }
 }
 
-impl Tell for Fed {
+impl WatchStream for FakeWatchStream {
     fn through(&self, _: &mut task::Context<'_>) -> Revision {
         0
     }
@@ -388,7 +395,7 @@ impl Handler<TakeBackup> for Node {
     }
 }
 
-/// The HTTP API never asks for it.
+/// The HTTP API never sends this message.
 impl Handler<TakeEtcdFile> for Node {
     type Result = ResponseFuture<Result<EtcdFile, RequestError>>;
 
@@ -401,14 +408,14 @@ impl Handler<TakeEtcdFile> for Node {
 impl Handler<Compact> for Node {
     type Result = ResponseFuture<Result<Compacting, RequestError>>;
 
-    /// The first begins it, those after find it under way.
+    /// The first request starts a compaction, and later ones find it in progress.
     fn handle(&mut self, _: Compact, _: &mut Self::Context) -> Self::Result {
         let fake = self.0.clone();
         Box::pin(async move {
             fake.admit().await?;
             let mut status = fake.status.lock().unwrap();
-            let begun = !std::mem::replace(&mut status.compacting, true);
-            Ok(Compacting { begun, file_bytes: 4096, live_bytes: 2048, free_bytes: 1024 })
+            let started = !std::mem::replace(&mut status.compacting, true);
+            Ok(Compacting { begun: started, file_bytes: 4096, live_bytes: 2048, free_bytes: 1024 })
         })
     }
 }

@@ -1,12 +1,12 @@
-//! What the fake node has stored, and what writes do to it.
+//! The store of the fake node, and how it applies writes.
 
 use super::*;
 
 pub struct Store {
     pub revision: Revision,
     pub map: Arc<Map>,
-    /// What every revision up to the last was.
-    pub past: Vec<Arc<Map>>,
+    /// The state at every revision before the current one, indexed by revision.
+    pub history: Vec<Arc<Map>>,
     pub sessions: HashMap<String, (u64, Outcome)>,
     pub leases: BTreeMap<LeaseId, Lease>,
 }
@@ -17,7 +17,7 @@ impl Default for Store {
         Store {
             revision: 1,
             map: Arc::default(),
-            past: vec![Arc::default()],
+            history: vec![Arc::default()],
             sessions: HashMap::new(),
             leases: BTreeMap::new(),
         }
@@ -36,32 +36,37 @@ impl Store {
                 return Outcome::Superseded { last_sequence: *sequence };
             }
         }
-        let outcome = self.carry_out(write.operation);
+        let outcome = self.execute(write.operation);
         if let Some(id) = write.request_id {
             self.sessions.insert(id.client, (id.sequence, outcome.clone()));
         }
         outcome
     }
 
-    fn carry_out(&mut self, operation: Operation) -> Outcome {
+    fn execute(&mut self, operation: Operation) -> Outcome {
         let revision = self.revision;
         let next = revision + 1;
         let before = self.map.clone();
         let current = |map: &Map, key: &Key| map.get(key.as_bytes()).map(|r| r.mod_revision);
         let outcome = match operation {
-            // Judged before; what was judged is carried out.
-            judged @ Operation::Judged(_) => return self.carry_out(judged.unjudged()),
+            // `Judged` wraps an operation that is already authorized. Apply the inner operation.
+            authorized @ Operation::Judged(_) => {
+                return self.execute(authorized.without_authorization());
+            }
             Operation::Access(_) => return Outcome::None,
             Operation::Expire
             | Operation::Retain(_)
+            | Operation::BoundHistory(_)
             | Operation::Raise { .. }
             | Operation::ClockAhead { .. }
+            | Operation::Tick
+            | Operation::LeaseKeepAliveBatch { .. }
             | Operation::Replica(_)
             | Operation::Nested(_)
             | Operation::LeaseGrantAs { .. }
             | Operation::Compact { .. }
             | Operation::EtcdUrl { .. }
-            | Operation::SetAlarm { .. } => unreachable!("no client of this API asks for it"),
+            | Operation::SetAlarm { .. } => unreachable!("the HTTP API never sends this operation"),
             Operation::Put { lifetime: Lifetime::Lease(id), .. }
             | Operation::LeaseKeepAlive { id }
             | Operation::LeaseRevoke { id }
@@ -70,7 +75,7 @@ impl Store {
                 Outcome::NoLease(id)
             }
             Operation::LeaseGrant { ttl_ms } => {
-                let id = LeaseId::new(0xa0 + self.leases.len() as u64).expect("not 0");
+                let id = LeaseId::new(0xa0 + self.leases.len() as u64).unwrap();
                 let lease = Lease { id, ttl_ms, expires_at_ms: NOW_MS + ttl_ms, keys: 0 };
                 self.leases.insert(id, lease);
                 Outcome::Lease(lease)
@@ -83,7 +88,7 @@ impl Store {
                 let count = (before - self.map.len()) as u64;
                 Outcome::Deleted { count, revision: revision + count.min(1) }
             }
-            Operation::Txn(txn) => self.transact(&txn, next),
+            Operation::Txn(txn) => self.apply_txn(&txn, next),
             Operation::Put { key, condition, .. } | Operation::Delete { key, condition }
                 if !condition.holds(current(&self.map, &key)) =>
             {
@@ -94,7 +99,7 @@ impl Store {
                 let old = map.get(key.as_bytes());
                 let create_revision = old.map_or(next, |old| old.create_revision);
                 let version = old.map_or(1, |old| old.version + 1);
-                let (mod_revision, end) = (next, end_of(lifetime));
+                let (mod_revision, end) = (next, expiry_for(lifetime));
                 let record = Record { create_revision, mod_revision, version, end, value };
                 map.insert(key.into_bytes(), record);
                 Outcome::Put { revision: next, create_revision, version }
@@ -114,7 +119,7 @@ impl Store {
         | Outcome::Deleted { revision, .. }
         | Outcome::Txn { revision, .. } = &outcome
         {
-            self.past.resize(*revision as usize, before);
+            self.history.resize(*revision as usize, before);
             self.revision = *revision;
         }
         outcome
@@ -122,18 +127,21 @@ impl Store {
 }
 
 impl Store {
-    /// Puts, gets, and deletes without ranges; the real store is tested elsewhere.
-    fn transact(&mut self, txn: &Txn, next: Revision) -> Outcome {
+    /// Applies a transaction of single-key puts, gets and deletes. The real store is tested elsewhere.
+    fn apply_txn(&mut self, txn: &Txn, next: Revision) -> Outcome {
         let before = self.map.clone();
         let map = Arc::make_mut(&mut self.map);
-        let succeeded = txn.compare().iter().all(|it| it.holds(map.get(it.key.as_bytes())));
-        let without_lease = |operation: &TxnOp| match operation {
+        let succeeded = txn
+            .compare()
+            .iter()
+            .all(|comparison| comparison.holds(map.get(comparison.key.as_bytes())));
+        let missing_lease = |operation: &TxnOp| match operation {
             TxnOp::Put { lifetime: Lifetime::Lease(id), .. } if !self.leases.contains_key(id) => {
                 Some(*id)
             }
             _ => None,
         };
-        if let Some(id) = txn.branch(succeeded).iter().find_map(without_lease) {
+        if let Some(id) = txn.branch(succeeded).iter().find_map(missing_lease) {
             return Outcome::NoLease(id);
         }
         let results = txn.branch(succeeded).iter().map(|operation| match operation {
@@ -146,7 +154,7 @@ impl Store {
                     create_revision,
                     mod_revision,
                     version,
-                    end: end_of(*lifetime),
+                    end: expiry_for(*lifetime),
                     value,
                 };
                 map.insert(key.clone().into_bytes(), record);
@@ -158,12 +166,12 @@ impl Store {
                 TxnResult::Found { items, has_more: false }
             }
             TxnOp::Range { range, limit, .. } => {
-                let within = map.iter().filter(|(key, _)| range.contains(key));
+                let in_range = map.iter().filter(|(key, _)| range.contains(key));
                 let pair = |(key, record): (&Bytes, &Record)| {
                     (Key::new(key.clone()).unwrap(), record.clone())
                 };
-                let items: Vec<_> = within.clone().take(*limit).map(pair).collect();
-                let has_more = within.count() > *limit;
+                let items: Vec<_> = in_range.clone().take(*limit).map(pair).collect();
+                let has_more = in_range.count() > *limit;
                 TxnResult::Found { items, has_more }
             }
             TxnOp::Delete { range } => {
@@ -178,10 +186,10 @@ impl Store {
     }
 }
 
-fn end_of(lifetime: Lifetime) -> End {
+fn expiry_for(lifetime: Lifetime) -> Expiry {
     match lifetime {
-        Lifetime::Unbounded => End::Never,
-        Lifetime::Ttl { ms } => End::At { ms: NOW_MS + ms },
-        Lifetime::Lease(id) => End::WithLease(id),
+        Lifetime::Unbounded => Expiry::Never,
+        Lifetime::Ttl { ms } => Expiry::At { ms: NOW_MS + ms },
+        Lifetime::Lease(id) => Expiry::WithLease(id),
     }
 }

@@ -1,4 +1,4 @@
-//! A state of the fake node, and how it is read.
+//! A read view of the fake node's state.
 
 use std::ops::Bound;
 
@@ -9,18 +9,18 @@ pub struct Snapshot {
     pub revision: Revision,
     pub oldest: Revision,
     pub map: Arc<Map>,
-    pub past: Vec<Arc<Map>>,
+    pub history: Vec<Arc<Map>>,
     pub leases: BTreeMap<LeaseId, Lease>,
     pub scanned: Arc<AtomicU64>,
 }
 
 impl Snapshot {
     fn keys_of(&self, id: LeaseId) -> Vec<Key> {
-        let its = self.map.iter().filter(|(_, record)| record.lease() == Some(id));
-        its.map(|(key, _)| Key::new(key.clone()).unwrap()).collect()
+        let attached = self.map.iter().filter(|(_, record)| record.lease() == Some(id));
+        attached.map(|(key, _)| Key::new(key.clone()).unwrap()).collect()
     }
 
-    fn counted(&self, lease: &Lease) -> Lease {
+    fn with_key_count(&self, lease: &Lease) -> Lease {
         Lease { keys: self.keys_of(lease.id).len() as u64, ..*lease }
     }
 }
@@ -30,11 +30,13 @@ impl View for Snapshot {
         self.revision
     }
 
+    /// Returns an uncached view for a large scan. The fake has no cache, so this is a plain copy.
     fn in_passing(&self) -> Arc<dyn View> {
         Arc::new(self.clone())
     }
 
-    /// It keeps whole revisions.
+    /// Returns the state just before `change`. The fake keeps only whole revisions, so this is the state at the
+    /// previous revision.
     fn before(&self, change: ChangeId) -> Result<Arc<dyn View>, NotKept> {
         let revision = change.revision - 1;
         if revision < self.oldest {
@@ -42,9 +44,9 @@ impl View for Snapshot {
         }
         let mut state = self.clone();
         if revision != self.revision {
-            let past = self.past.get(revision as usize);
-            state.map = past.ok_or(NotKept::Future { revision: self.revision })?.clone();
-            state.past.truncate(revision as usize);
+            let state_map = self.history.get(revision as usize);
+            state.map = state_map.ok_or(NotKept::Future { revision: self.revision })?.clone();
+            state.history.truncate(revision as usize);
             state.revision = revision;
         }
         Ok(Arc::new(state))
@@ -55,7 +57,7 @@ impl View for Snapshot {
     }
 
     fn history(&self, key: &Key) -> Result<Box<dyn History>, RequestError> {
-        let states: Vec<&Arc<Map>> = self.past.iter().chain([&self.map]).collect();
+        let states: Vec<&Arc<Map>> = self.history.iter().chain([&self.map]).collect();
         let mut versions = Vec::new();
         for (revision, pair) in states.windows(2).enumerate() {
             let [before, after] = [pair[0], pair[1]].map(|map| map.get(key.as_bytes()));
@@ -66,15 +68,16 @@ impl View for Snapshot {
             let kind = if after.is_some() { ChangeKind::Put } else { ChangeKind::Delete };
             versions.push(Version { revision, kind, record: after.cloned() });
         }
-        Ok(Box::new(Versions { left: versions, is_cut: self.oldest > 0 }))
+        Ok(Box::new(Versions { remaining: versions, is_trimmed: self.oldest > 0 }))
     }
 
     fn lease(&self, id: LeaseId) -> Result<Option<Lease>, RequestError> {
-        Ok(self.leases.get(&id).map(|lease| self.counted(lease)))
+        Ok(self.leases.get(&id).map(|lease| self.with_key_count(lease)))
     }
 
     fn leases(&self, after: Option<LeaseId>) -> Leases {
-        let leases: Vec<Lease> = self.leases.values().map(|lease| self.counted(lease)).collect();
+        let leases: Vec<Lease> =
+            self.leases.values().map(|lease| self.with_key_count(lease)).collect();
         Box::new(leases.into_iter().filter(move |lease| Some(lease.id) > after).map(Ok))
     }
 
@@ -104,20 +107,20 @@ impl View for Snapshot {
 }
 
 struct Versions {
-    left: Vec<Version>,
-    is_cut: bool,
+    remaining: Vec<Version>,
+    is_trimmed: bool,
 }
 
 impl Iterator for Versions {
     type Item = Result<Version, RequestError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.left.pop().map(Ok)
+        self.remaining.pop().map(Ok)
     }
 }
 
 impl History for Versions {
     fn is_cut(&self) -> bool {
-        self.is_cut
+        self.is_trimmed
     }
 }

@@ -6,29 +6,29 @@ use crate::cluster::args::RunArgs;
 
 #[derive(Args)]
 pub struct BesideArgs {
-    /// Only these works; all of them by default
-    #[arg(long, value_delimiter = ',', value_name = "WORK")]
-    works: Vec<Work>,
-    /// Nodes of the cluster
+    /// Workloads to run [default: all]
+    #[arg(long, value_delimiter = ',', value_name = "WORKLOAD")]
+    works: Vec<Workload>,
+    /// Number of nodes in the cluster
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     pub nodes: u16,
-    /// Keys that are there
+    /// Number of keys to preload
     #[arg(long, default_value_t = 200_000,
           value_parser = clap::value_parser!(u32).range(1_000..=100_000_000))]
     pub keys: u32,
-    /// Length of every value
+    /// Size of each value in bytes
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..=1_048_576))]
     pub value_bytes: u32,
-    /// Clients that write, each with one request at a time
+    /// Number of writing clients, each with one request in flight
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub clients: u32,
-    /// Watchers of the work `watch`
+    /// Number of watchers in the `watch` workload
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub watchers: u32,
-    /// How long the clients are measured, alone and beside a work
+    /// Duration in seconds of each measurement, with and without the workload
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=3_600))]
     pub seconds: u32,
-    /// Rounds of each work; medians are printed
+    /// Number of rounds per workload; medians are reported
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub rounds: u32,
     #[command(flatten)]
@@ -36,45 +36,45 @@ pub struct BesideArgs {
 }
 
 impl BesideArgs {
-    pub fn works(&self) -> &[Work] {
-        if self.works.is_empty() { Work::value_variants() } else { &self.works }
+    pub fn workloads(&self) -> &[Workload] {
+        if self.works.is_empty() { Workload::value_variants() } else { &self.works }
     }
 }
 
-/// What runs beside the clients.
+/// A background workload that runs concurrently with the clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Work {
-    /// The leader streams all keys as NDJSON, again and again
+pub enum Workload {
+    /// The leader repeatedly streams all keys as NDJSON
     Stream,
-    /// The leader sends backups, one after the other
+    /// The leader sends backups back to back
     Backup,
-    /// Watchers of overlapping prefixes at all nodes: every write reaches about ten of them
+    /// Watchers of overlapping prefixes on all nodes; every write reaches about ten of them
     Watch,
-    /// The leader compacts its file, of which the greater part was deleted
+    /// The leader compacts its file after most of its keys were deleted
     Compact,
-    /// A node without data joins, gets a snapshot and becomes a voter
+    /// An empty node joins, receives a snapshot and becomes a voter
     Join,
 }
 
-impl Work {
+impl Workload {
     pub fn name(self) -> &'static str {
         match self {
-            Work::Stream => "stream",
-            Work::Backup => "backup",
-            Work::Watch => "watch",
-            Work::Compact => "compact",
-            Work::Join => "join",
+            Workload::Stream => "stream",
+            Workload::Backup => "backup",
+            Workload::Watch => "watch",
+            Workload::Compact => "compact",
+            Workload::Join => "join",
         }
     }
 
-    /// Of what its rate is.
+    /// Returns the unit of the workload's rate.
     pub fn unit(self) -> &'static str {
         match self {
-            Work::Stream => "keys/s",
-            Work::Backup => "MB/s",
-            Work::Watch => "events/s",
-            Work::Compact => "MB/s given back",
-            Work::Join => "joins/s",
+            Workload::Stream => "keys/s",
+            Workload::Backup => "MB/s",
+            Workload::Watch => "events/s",
+            Workload::Compact => "MB/s reclaimed",
+            Workload::Join => "joins/s",
         }
     }
 }

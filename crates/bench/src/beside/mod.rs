@@ -1,56 +1,71 @@
-//! What else a cluster can do while clients write, and what that costs them.
+//! `conure-bench beside`: an interference benchmark, which measures how much background workloads slow down writing
+//! clients.
 //!
-//! Three nodes with keys; closed-loop clients write at the leader. Each round of a work is a pair: the
-//! clients alone, then the clients beside it. What is asked of the work is checked: a stream has all keys, a backup
-//! its end, every watcher every event, a new node becomes a voter. One wrong byte ends the run.
+//! Closed-loop clients write to the leader of a preloaded cluster, by default of three nodes. Each round of a workload
+//! is a pair of measurements: the clients alone, then with the workload running. The workload is verified too: a
+//! streaming scan must return all keys, a backup must be complete, every watcher must receive every event, and a new
+//! node must become a voter. Any mismatch aborts the run.
 //!
 //! ```text
-//! args     the flags                         works   what runs beside the clients
-//! body     replies that come in pieces       watch   many watchers, each event counted
-//! report   pairs, medians, table, JSON
+//! args       the flags
+//! workloads  the background workloads
+//! watch      the watchers of the `watch` workload, which count their events
+//! body       a reader for chunked HTTP responses
+//! report     the medians and ratios of the measurements, as a table or JSON
 //! ```
 
 pub mod args;
 mod body;
 mod report;
 mod watch;
-mod works;
+mod workloads;
 
 use std::rc::Rc;
 
 use self::args::BesideArgs;
-use self::report::{Pair, Report};
-use self::works::Beside;
+use self::report::{Comparison, Report};
+use self::workloads::BackgroundWorkload;
 use crate::cluster::args::{ClusterArgs, Dist, Op, System, Via};
-use crate::cluster::client::Running;
+use crate::cluster::client::RunningSystem;
 use crate::cluster::error::ClusterError;
 use crate::cluster::keys::Keys;
 use crate::cluster::{self, round};
 use crate::data::Rng;
 
-/// Runs the works and prints what they showed.
+/// Runs the workloads and prints the results.
 pub fn run(args: &BesideArgs) -> Result<(), ClusterError> {
-    let load = args.load();
-    cluster::on_one_thread(measure(args, &load))
+    let cluster_args = args.cluster_args();
+    cluster::run_single_threaded(measure(args, &cluster_args))
 }
 
-async fn measure(args: &BesideArgs, load: &ClusterArgs) -> Result<(), ClusterError> {
-    let dir = cluster::directory(&load.run)?;
-    eprintln!("starting {} nodes", load.nodes);
-    let running = Running::start(System::Conure, load, dir.path()).await?;
-    let keys = Rc::new(Keys::new(load.keys, load.value_bytes, load.run.seed, true));
-    eprintln!("loading {} keys", load.keys);
+async fn measure(args: &BesideArgs, cluster_args: &ClusterArgs) -> Result<(), ClusterError> {
+    let dir = cluster::create_temp_dir(&cluster_args.run)?;
+    eprintln!("starting {} nodes", cluster_args.nodes);
+    let running = RunningSystem::start(System::Conure, cluster_args, dir.path()).await?;
+    let keys = Rc::new(Keys::new(
+        cluster_args.keys,
+        cluster_args.value_bytes,
+        cluster_args.run.seed,
+        true,
+    ));
+    eprintln!("loading {} keys", cluster_args.keys);
     round::load(&running, &keys).await?;
-    let mut rng = Rng::new(load.run.seed, 0);
+    let mut rng = Rng::new(cluster_args.run.seed, 0);
     let mut report = Report::default();
-    for number in 0..load.rounds {
-        for &work in args.works() {
-            let alone = round::run(&running, &keys, load, number).await?;
-            let beside = Beside::begin(work, args, &running, &keys, dir.path()).await?;
-            let with = round::run(&running, &keys, load, number).await?;
-            let did = beside.end(&running, &keys).await?;
+    for number in 0..cluster_args.rounds {
+        for &workload in args.workloads() {
+            let baseline = round::run(&running, &keys, cluster_args, number).await?;
+            let background =
+                BackgroundWorkload::start(workload, args, &running, &keys, dir.path()).await?;
+            let loaded = round::run(&running, &keys, cluster_args, number).await?;
+            let background_result = background.finish(&running, &keys).await?;
             round::verify(&running, &keys, &mut rng).await?;
-            report.record(number, load.rounds, work, Pair { alone, with, did });
+            report.record(
+                number,
+                cluster_args.rounds,
+                workload,
+                Comparison { baseline, loaded, background_result },
+            );
         }
     }
     println!("{}", report.table());
@@ -61,8 +76,8 @@ async fn measure(args: &BesideArgs, load: &ClusterArgs) -> Result<(), ClusterErr
 }
 
 impl BesideArgs {
-    /// The clients' part, in the terms of `conure-bench cluster`.
-    fn load(&self) -> ClusterArgs {
+    /// Returns the client load as arguments of `conure-bench cluster`.
+    fn cluster_args(&self) -> ClusterArgs {
         ClusterArgs {
             nodes: self.nodes,
             op: Op::Put,

@@ -1,27 +1,27 @@
-//! The pairs of all rounds, and what is printed of them: medians of the figures, and of the ratios of each
-//! pair.
+//! The report: medians over all rounds of the measurements and of each pair's ratios.
 
 use serde::Serialize;
 
-use super::args::Work;
-use super::works::Did;
-use crate::cluster::window::Figures;
+use super::args::Workload;
+use super::workloads::WorkloadResult;
+use crate::cluster::window::Measurement;
 use crate::stats::median;
 use crate::table;
 
-/// The clients alone, then beside a work, and what the work did.
-pub struct Pair {
-    pub alone: Figures,
-    pub with: Figures,
-    pub did: Did,
+/// The results of the clients without and with a workload, and of the workload itself.
+pub struct Comparison {
+    pub baseline: Measurement,
+    pub loaded: Measurement,
+    pub background_result: WorkloadResult,
 }
 
 #[derive(Default)]
 pub struct Report {
-    pairs: Vec<(Work, Pair)>,
+    comparisons: Vec<(Workload, Comparison)>,
 }
 
-/// A row: throughput ratios above 1 and p99 ratios below 1 mean that the clients gained.
+/// A row of the report. The field names are JSON keys: `work` is the workload, and `_alone` marks the baseline without
+/// it. A throughput ratio above 1 or a p99 ratio below 1 means that the clients were faster with the workload.
 #[derive(Serialize)]
 struct Row {
     work: &'static str,
@@ -37,63 +37,69 @@ struct Row {
 }
 
 impl Report {
-    pub fn record(&mut self, number: u32, rounds: u32, work: Work, pair: Pair) {
+    pub fn record(&mut self, number: u32, rounds: u32, workload: Workload, comparison: Comparison) {
         eprintln!(
-            "round {} of {rounds}: {}: {:.0} puts/s alone, {:.0} beside; p99 {:.1} and {:.1} ms",
+            "round {} of {rounds}: {}: {:.0} puts/s alone, {:.0} with the workload; p99 {:.1} and {:.1} ms",
             number + 1,
-            work.name(),
-            pair.alone.ops_per_s,
-            pair.with.ops_per_s,
-            pair.alone.p99_us / 1e3,
-            pair.with.p99_us / 1e3,
+            workload.name(),
+            comparison.baseline.ops_per_s,
+            comparison.loaded.ops_per_s,
+            comparison.baseline.p99_us / 1e3,
+            comparison.loaded.p99_us / 1e3,
         );
-        self.pairs.push((work, pair));
+        self.comparisons.push((workload, comparison));
     }
 
     fn rows(&self) -> Vec<Row> {
-        let mut works: Vec<Work> = Vec::new();
-        for (work, _) in &self.pairs {
-            if !works.contains(work) {
-                works.push(*work);
+        let mut workloads: Vec<Workload> = Vec::new();
+        for (workload, _) in &self.comparisons {
+            if !workloads.contains(workload) {
+                workloads.push(*workload);
             }
         }
-        works.into_iter().map(|work| self.row(work)).collect()
+        workloads.into_iter().map(|workload| self.row(workload)).collect()
     }
 
-    fn row(&self, work: Work) -> Row {
-        let of = |figure: fn(&Pair) -> f64| {
-            let pairs = self.pairs.iter().filter(|(other, _)| *other == work);
-            let figures: Vec<f64> = pairs.map(|(_, pair)| figure(pair)).collect();
-            median(&figures).expect("a row is of a work that ran")
+    fn row(&self, workload: Workload) -> Row {
+        let median_of = |metric: fn(&Comparison) -> f64| {
+            let comparisons = self.comparisons.iter().filter(|(other, _)| *other == workload);
+            let values: Vec<f64> = comparisons.map(|(_, comparison)| metric(comparison)).collect();
+            median(&values).expect("every row should have at least one round")
         };
         Row {
-            work: work.name(),
-            puts_per_s_alone: of(|pair| pair.alone.ops_per_s),
-            puts_per_s: of(|pair| pair.with.ops_per_s),
-            throughput_ratio: of(|pair| pair.with.ops_per_s / pair.alone.ops_per_s),
-            p99_us_alone: of(|pair| pair.alone.p99_us),
-            p99_us: of(|pair| pair.with.p99_us),
-            p99_ratio: of(|pair| pair.with.p99_us / pair.alone.p99_us),
-            work_per_s: of(|pair| pair.did.per_s),
-            work_unit: work.unit(),
-            memory_grew_bytes: of(|pair| pair.did.grew_bytes),
+            work: workload.name(),
+            puts_per_s_alone: median_of(|comparison| comparison.baseline.ops_per_s),
+            puts_per_s: median_of(|comparison| comparison.loaded.ops_per_s),
+            throughput_ratio: median_of(|comparison| {
+                comparison.loaded.ops_per_s / comparison.baseline.ops_per_s
+            }),
+            p99_us_alone: median_of(|comparison| comparison.baseline.p99_us),
+            p99_us: median_of(|comparison| comparison.loaded.p99_us),
+            p99_ratio: median_of(|comparison| {
+                comparison.loaded.p99_us / comparison.baseline.p99_us
+            }),
+            work_per_s: median_of(|comparison| comparison.background_result.rate_per_s),
+            work_unit: workload.unit(),
+            memory_grew_bytes: median_of(|comparison| {
+                comparison.background_result.memory_growth_bytes
+            }),
         }
     }
 
     pub fn table(&self) -> String {
-        let head = [
-            "beside",
-            "work done",
+        let header = [
+            "workload",
+            "unit",
             "rate",
-            "puts/s alone",
-            "beside",
-            "×",
-            "p99 alone, ms",
-            "beside",
-            "×",
-            "memory, +MB",
+            "puts/s baseline",
+            "puts/s loaded",
+            "ratio",
+            "p99 baseline, ms",
+            "p99 loaded, ms",
+            "ratio",
+            "memory growth, MB",
         ];
-        let mut rows = vec![head.map(str::to_owned).to_vec()];
+        let mut rows = vec![header.map(str::to_owned).to_vec()];
         for row in self.rows() {
             let numbers = [
                 row.work_per_s,
@@ -105,13 +111,13 @@ impl Report {
                 row.p99_ratio,
                 row.memory_grew_bytes / 1e6,
             ];
-            let words = [row.work.to_owned(), row.work_unit.to_owned()];
-            rows.push(words.into_iter().chain(numbers.map(table::figure)).collect());
+            let labels = [row.work.to_owned(), row.work_unit.to_owned()];
+            rows.push(labels.into_iter().chain(numbers.map(table::format_number)).collect());
         }
-        table::draw(&rows)
+        table::render(&rows)
     }
 
-    /// For programs, without the line's end.
+    /// Formats the report as one line of JSON, without a newline.
     pub fn json(&self) -> String {
         let document = serde_json::json!({ "results": self.rows() });
         document.to_string()
@@ -123,20 +129,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ratio_is_of_the_figures_of_one_pair() {
-        let figures = |ops_per_s: f64, p99_us: f64| Figures {
+    fn ratios_are_computed_within_each_round() {
+        let measurement = |ops_per_s: f64, p99_us: f64| Measurement {
             ops_per_s,
             p50_us: 1.0,
             p99_us,
-            ..Figures::default()
+            ..Measurement::default()
         };
         let mut report = Report::default();
-        for (alone, with) in [(100.0, 50.0), (900.0, 90.0), (200.0, 180.0)] {
-            let (alone, with) = (figures(alone, 10.0), figures(with, alone / 10.0));
-            let did = Did { per_s: alone.ops_per_s, grew_bytes: 0.0 };
-            report.record(0, 3, Work::Watch, Pair { alone, with, did });
+        for (baseline, loaded) in [(100.0, 50.0), (900.0, 90.0), (200.0, 180.0)] {
+            let (baseline, loaded) =
+                (measurement(baseline, 10.0), measurement(loaded, baseline / 10.0));
+            let background_result =
+                WorkloadResult { rate_per_s: baseline.ops_per_s, memory_growth_bytes: 0.0 };
+            report.record(
+                0,
+                3,
+                Workload::Watch,
+                Comparison { baseline, loaded, background_result },
+            );
         }
-        let row = report.row(Work::Watch);
+        let row = report.row(Workload::Watch);
         assert_eq!((row.throughput_ratio, row.p99_ratio), (0.5, 2.0));
         assert_eq!((row.puts_per_s_alone, row.work_per_s), (200.0, 200.0));
         assert_eq!(report.rows().len(), 1);

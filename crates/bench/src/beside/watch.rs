@@ -1,4 +1,4 @@
-//! Watchers of overlapping prefixes, each of which has to get every event, and none twice.
+//! Watchers of overlapping prefixes, each of which must receive every event exactly once.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -7,34 +7,35 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::args::Work;
+use super::args::Workload;
 use super::body::Body;
-use crate::cluster::client::Running;
+use crate::cluster::client::RunningSystem;
 use crate::cluster::conure;
 use crate::cluster::error::{ClientError, ClusterError};
 use crate::cluster::keys::Keys;
 
-/// How many watchers of each length of prefix a write reaches.
-const REACHED_OF_EACH_LENGTH: usize = 3;
+/// For each prefix length, the number of watchers that one write reaches.
+const WATCHERS_PER_PREFIX_LENGTH: usize = 3;
 
-/// How long the last events may take to come.
-const LAST_EVENTS: Duration = Duration::from_secs(60);
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// The timeout for the remaining events after the last write.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What the name of an event begins with, in its own line; as long as the longest that is told apart.
+/// `EVENT` starts the line that gives the type of a server-sent event, and `PUT` is that line for a put. Only the first
+/// `PUT.len()` bytes of a line are compared.
 const EVENT: &[u8] = b"event: ";
 const PUT: &[u8] = b"event: put";
 
-/// Watchers at work.
+/// The running watchers.
 pub struct Watchers {
     tasks: JoinSet<ClientError>,
-    watched: Vec<Watched>,
-    /// How often each key had been written when they began.
-    before: Vec<u32>,
+    ranges: Vec<WatchedRange>,
+    /// The write count of each key when the watchers started.
+    initial_writes: Vec<u32>,
 }
 
-/// What one of them sees: the keys from `first` on, below `end`.
-struct Watched {
+/// One watcher, which covers the keys `first..end`.
+struct WatchedRange {
     prefix: String,
     first: usize,
     end: usize,
@@ -42,18 +43,19 @@ struct Watched {
 }
 
 impl Watchers {
-    /// Connects them, evenly over all nodes, and waits until each has been told where it begins.
-    pub async fn begin(
+    /// Connects the watchers, spread evenly over all nodes, and waits for the first message of each.
+    pub async fn start(
         count: usize,
-        running: &Running,
+        running: &RunningSystem,
         keys: &Keys,
     ) -> Result<Watchers, ClusterError> {
-        let (tasks, before) = (JoinSet::new(), keys.generations());
-        let mut watchers = Watchers { tasks, watched: Vec::with_capacity(count), before };
+        let (tasks, initial_writes) = (JoinSet::new(), keys.generations());
+        let mut watchers = Watchers { tasks, ranges: Vec::with_capacity(count), initial_writes };
         let addresses = running.addresses();
-        // A watch that is not told begins where its node stands, and a follower may be a moment behind what was acknowledged.
-        let status = conure::page(&addresses[0], "/status").await;
-        let status = status.map_err(|error| wrong(error.to_string()))?;
+        // Without `from_revision` a watch starts at its node's revision, and a follower may lag behind acknowledged
+        // writes.
+        let status = conure::get_json(&addresses[0], "/status").await;
+        let status = status.map_err(|error| watch_error(error.to_string()))?;
         let from = status["revision"].as_u64().unwrap_or(0) + 1;
         for (number, (prefix, first, end)) in prefixes(keys.len()).take(count).enumerate() {
             let address = &addresses[number % addresses.len()];
@@ -64,55 +66,61 @@ impl Watchers {
             body.next().await.map_err(failed)?;
             let events = Rc::new(Cell::new(0));
             watchers.tasks.spawn_local(count_events(body, events.clone()));
-            watchers.watched.push(Watched { prefix, first, end, events });
+            watchers.ranges.push(WatchedRange { prefix, first, end, events });
         }
         Ok(watchers)
     }
 
-    /// Waits until every watcher has every event of what was written; returns how many all have got.
-    pub async fn end(mut self, keys: &Keys) -> Result<u64, ClusterError> {
-        let sums = sums_of_writes(&self.before, &keys.generations());
-        let missing = |watched: &Watched| {
-            let Watched { prefix, first, end, events } = watched;
+    /// Waits until every watcher has received the events of all writes. Returns the total number of events.
+    pub async fn finish(mut self, keys: &Keys) -> Result<u64, ClusterError> {
+        let sums = cumulative_writes(&self.initial_writes, &keys.generations());
+        let missing = |range: &WatchedRange| {
+            let WatchedRange { prefix, first, end, events } = range;
             let (writes, events) = (sums[*end] - sums[*first], events.get());
             writes.checked_sub(events).ok_or_else(|| {
-                wrong(format!("a watcher of {prefix} got {events} events of {writes} writes"))
+                watch_error(format!(
+                    "a watcher of {prefix} received {events} events for {writes} writes"
+                ))
             })
         };
-        let deadline = Instant::now() + LAST_EVENTS;
+        let deadline = Instant::now() + DRAIN_TIMEOUT;
         loop {
-            if let Some(ended) = self.tasks.try_join_next() {
-                let source =
-                    ended.unwrap_or_else(|died| std::panic::resume_unwind(died.into_panic()));
-                return Err(ClusterError::Watch { prefix: "(one of them)".into(), source });
+            if let Some(result) = self.tasks.try_join_next() {
+                let source = result.unwrap_or_else(|join_error| {
+                    std::panic::resume_unwind(join_error.into_panic())
+                });
+                return Err(ClusterError::Watch { prefix: "(unknown prefix)".into(), source });
             }
-            let all = self.watched.iter().map(missing).sum::<Result<u64, _>>()?;
-            if all == 0 {
-                return Ok(self.watched.iter().map(|watched| watched.events.get()).sum());
+            let outstanding = self.ranges.iter().map(missing).sum::<Result<u64, _>>()?;
+            if outstanding == 0 {
+                return Ok(self.ranges.iter().map(|range| range.events.get()).sum());
             }
             if Instant::now() > deadline {
-                return Err(wrong(format!("{all} events did not come within {LAST_EVENTS:?}")));
+                return Err(watch_error(format!(
+                    "timed out after {DRAIN_TIMEOUT:?} waiting for {outstanding} events"
+                )));
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-fn wrong(what: String) -> ClusterError {
-    ClusterError::Beside { work: Work::Watch.name(), what }
+fn watch_error(reason: String) -> ClusterError {
+    ClusterError::Background { workload: Workload::Watch.name(), reason }
 }
 
-/// Prefixes, the shortest first, and which keys each has: of every length as many as that a write reaches
-/// a few of them, and then those of a single key over and over.
+/// Generates prefixes, shortest first, each with the range of key numbers that it covers. The prefixes of each length
+/// are repeated `WATCHERS_PER_PREFIX_LENGTH` times. The longest ones, which cover a single key each, repeat
+/// indefinitely.
 fn prefixes(keys: usize) -> impl Iterator<Item = (String, usize, usize)> {
     let longest = Keys::DIGITS;
     (0..=longest).flat_map(move |length| {
         let block = 10_usize.pow((longest - length) as u32);
         let blocks = keys.div_ceil(block);
-        let often = if length == longest { usize::MAX } else { REACHED_OF_EACH_LENGTH };
-        // Lengths at which all keys have the same digits say nothing new.
-        let often = if blocks == 1 && length > 0 && length < longest { 0 } else { often };
-        (0..often).flat_map(move |_| {
+        let repeats = if length == longest { usize::MAX } else { WATCHERS_PER_PREFIX_LENGTH };
+        // Skip lengths at which all keys still have the same prefix.
+        let repeats = if blocks == 1 && length > 0 && length < longest { 0 } else { repeats };
+        (0..repeats).flat_map(move |_| {
             (0..blocks).map(move |number| {
                 let name = Keys::name(number * block);
                 let prefix = name[..name.len() - (longest - length)].to_owned();
@@ -122,8 +130,8 @@ fn prefixes(keys: usize) -> impl Iterator<Item = (String, usize, usize)> {
     })
 }
 
-/// How often the keys below each number were written between two counts.
-fn sums_of_writes(before: &[u32], after: &[u32]) -> Vec<u64> {
+/// Returns the running totals, by key number, of the writes between two sets of per-key write counts.
+fn cumulative_writes(before: &[u32], after: &[u32]) -> Vec<u64> {
     let writes = before.iter().zip(after).map(|(before, after)| u64::from(after - before));
     let sums = writes.scan(0, |sum, writes| {
         *sum += writes;
@@ -132,27 +140,27 @@ fn sums_of_writes(before: &[u32], after: &[u32]) -> Vec<u64> {
     std::iter::once(0).chain(sums).collect()
 }
 
-/// Counts events until the stream breaks, which it never should.
+/// Counts events until the stream fails or ends, which is always an error.
 async fn count_events(mut body: Body, events: Rc<Cell<u64>>) -> ClientError {
-    // What the line that has not ended begins with.
+    // The first bytes of the current line.
     let mut line: Vec<u8> = Vec::with_capacity(PUT.len());
     loop {
-        let piece = match body.next().await {
-            Ok(Some(piece)) => piece,
-            Ok(None) => return body.refused("the end of the events"),
+        let chunk = match body.next().await {
+            Ok(Some(chunk)) => chunk,
+            Ok(None) => return body.content_error("the event stream ended unexpectedly"),
             Err(error) => return error,
         };
-        for (number, part) in piece.split(|&byte| byte == b'\n').enumerate() {
+        for (number, part) in chunk.split(|&byte| byte == b'\n').enumerate() {
             if number > 0 {
                 if line.starts_with(PUT) {
                     events.set(events.get() + 1);
                 } else if line.starts_with(EVENT) {
-                    return body.refused(&String::from_utf8_lossy(&line));
+                    return body.content_error(&String::from_utf8_lossy(&line));
                 }
                 line.clear();
             }
-            let room = PUT.len() - line.len();
-            line.extend_from_slice(&part[..part.len().min(room)]);
+            let remaining = PUT.len() - line.len();
+            line.extend_from_slice(&part[..part.len().min(remaining)]);
         }
     }
 }
@@ -162,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_key_is_in_a_few_prefixes_of_each_length() {
+    fn every_key_matches_a_few_prefixes_of_each_length() {
         let keys = 2_345;
         let prefixes: Vec<_> = prefixes(keys).take(3 + 9 + 72 + 705 + 10).collect();
         assert_eq!(prefixes[0], ("bench-".to_owned(), 0, keys));
@@ -178,6 +186,6 @@ mod tests {
             let reached = prefixes.iter().filter(reached).count();
             assert!((12..=13).contains(&reached), "{name}: {reached}");
         }
-        assert_eq!(sums_of_writes(&[1, 1, 1], &[1, 3, 2]), [0, 0, 2, 3]);
+        assert_eq!(cumulative_writes(&[1, 1, 1], &[1, 3, 2]), [0, 0, 2, 3]);
     }
 }

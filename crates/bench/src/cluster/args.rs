@@ -5,88 +5,89 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 
-/// Bounds of what one thread can drive; a longer histogram or more sockets would measure the client.
-const MOST_CLIENTS: i64 = 10_000;
+/// The maximum number of clients that one thread can drive. With more, the benchmark would measure the load generator.
+const MAX_CLIENTS: i64 = 10_000;
 
 #[derive(Args)]
 pub struct ClusterArgs {
-    /// Nodes of each system
+    /// Number of nodes per system
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     pub nodes: u16,
-    /// What the clients do
+    /// Operation that the clients perform
     #[arg(long, value_enum, default_value_t = Op::Put)]
     pub op: Op,
-    /// Clients, each with one request at a time
-    #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=MOST_CLIENTS))]
+    /// Number of clients, each with one request in flight
+    #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=MAX_CLIENTS))]
     pub clients: u32,
-    /// Keys that a transaction puts
+    /// Number of puts per transaction
     #[arg(long, value_name = "KEYS", default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=128))]
     pub batch: u16,
-    /// Length of every value
+    /// Size of each value in bytes
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..=1_048_576))]
     pub value_bytes: u32,
-    /// How long a round is measured
+    /// Measured duration of a round in seconds
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=3_600))]
     pub seconds: u32,
-    /// Ends a round after this many operations, however long they take
+    /// End each round after this many operations instead of a fixed time
     #[arg(long, value_name = "N", conflicts_with_all = ["seconds", "warmup"],
           value_parser = clap::value_parser!(u64).range(1..))]
     pub ops: Option<u64>,
-    /// Rounds of each system, in turns; medians are printed
+    /// Number of rounds per system; the systems alternate, and medians are reported
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub rounds: u32,
-    /// Seconds at the beginning of a round that do not count
+    /// Unmeasured warm-up before each round, in seconds
     #[arg(long, value_name = "S", default_value_t = 1, value_parser = clap::value_parser!(u32).range(0..=600))]
     pub warmup: u32,
-    /// Reads the memory of nodes so many seconds after a round, and not at its end
+    /// Measure the nodes' memory this many seconds after a round instead of at its end
     #[arg(long, value_name = "S", value_parser = clap::value_parser!(u64).range(1..=3_600))]
     pub rest: Option<u64>,
-    /// Number of keys; each is written by one client only, so there have to be as many
+    /// Number of keys; must be at least --clients, because each key has a single writer
     #[arg(long, default_value_t = 100_000,
           value_parser = clap::value_parser!(u32).range(1..=100_000_000))]
     pub keys: u32,
-    /// Which keys are asked for
+    /// Distribution of the requested keys
     #[arg(long, value_enum, default_value_t = Dist::Uniform)]
     pub dist: Dist,
-    /// Which nodes the clients talk to [default: leader, or a follower for get-stale]
+    /// Nodes that the clients connect to [default: leader, or a follower for get-stale]
     #[arg(long, value_enum)]
     pub spread: Option<Spread>,
-    /// How ConureDB is asked; etcd is asked through gRPC always
+    /// Protocol for requests to ConureDB; etcd always uses gRPC
     #[arg(long, value_enum, default_value_t = Via::Http)]
     pub via: Via,
-    /// Another system to measure in turns
+    /// Compare with another system, in alternating rounds
     #[arg(long, value_enum)]
     pub vs: Option<Peer>,
-    /// The conure-db that --vs twin runs [default: the same as that of the first cluster]
+    /// The conure-db binary for --vs twin [default: the same as for the first cluster]
     #[arg(long, value_name = "FILE", requires = "vs")]
     pub twin: Option<PathBuf>,
-    /// Running nodes to measure, as URLs, instead of starting some; repeatable. Or etcd, to start and measure that alone
+    /// URLs of running nodes to measure instead of starting a cluster (repeatable), or `etcd` to start and measure only
+    /// etcd
     #[arg(long, value_name = "URL", num_args = 1.., conflicts_with = "nodes")]
     pub target: Vec<String>,
     #[command(flatten)]
     pub run: RunArgs,
 }
 
-/// What every run on a cluster needs.
+/// The options that all cluster benchmarks share.
 #[derive(Args, Clone)]
 pub struct RunArgs {
-    /// Where the nodes' files go, in a directory that is removed at the end; by default among the system's
-    /// temporary files
+    /// Parent of the nodes' temporary directory, which is removed at the end [default: the system's temporary
+    /// directory]
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
-    /// From which values and the order of keys follow
+    /// Random seed for the values and the order of keys
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    /// Ends the output with one line of JSON
+    /// Also print the results as a final line of JSON
     #[arg(long)]
     pub json: bool,
 }
 
-/// What `--target` takes instead of URLs.
+/// The value of `--target` that selects etcd instead of URLs.
 const ETCD: &str = "etcd";
 
 impl ClusterArgs {
-    /// The systems of a run, the project's first.
+    /// Returns the systems to measure, ConureDB first.
     pub fn systems(&self) -> Vec<System> {
         if self.target == [ETCD] {
             return vec![System::Etcd];
@@ -96,8 +97,8 @@ impl ClusterArgs {
             Peer::Twin => System::Twin,
             Peer::Kvs => System::Kvs,
             Peer::Tls => System::Tls,
-            Peer::Users => System::Users,
-            Peer::Guessed => System::Guessed,
+            Peer::Users => System::TokenAuth,
+            Peer::Guessed => System::AuthUnderPasswordGuessing,
             Peer::Floor => System::Floor,
         });
         std::iter::once(System::Conure).chain(peer).collect()
@@ -113,15 +114,15 @@ impl ClusterArgs {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Op {
-    /// Writes, each durable on a majority when it is answered
+    /// Writes, each durable on a majority before the response
     Put,
     /// Linearizable reads
     Get,
-    /// Reads of one node's own state (etcd: serializable)
+    /// Reads of a node's local state (etcd: serializable)
     GetStale,
-    /// As many puts as linearizable gets
+    /// Puts and linearizable gets in equal parts
     Mixed,
-    /// Linearizable reads of 100 keys in a row
+    /// Linearizable reads of 100 consecutive keys
     Scan,
     /// Transactions that put --batch keys each
     Txn,
@@ -146,51 +147,52 @@ impl Op {
 
 #[derive(Clone, Copy, ValueEnum)]
 pub enum Dist {
-    /// All alike
+    /// Every key is equally likely
     Uniform,
-    /// The key of rank n in proportion to 1/n
+    /// The key of rank n has a probability proportional to 1/n
     Zipf,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Spread {
-    /// All clients at the leader
+    /// All clients connect to the leader
     Leader,
-    /// All at one node that does not lead
+    /// All clients connect to one follower
     Follower,
-    /// Evenly over all nodes
+    /// Clients are spread evenly over all nodes
     All,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Via {
-    /// Its own API
+    /// The native HTTP API
     Http,
-    /// etcd's API
+    /// The etcd gRPC API
     Grpc,
-    /// What `--vs tls` does.
+    /// The native API over TLS, as used by `--vs tls`.
     #[value(skip)]
     Https,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Peer {
+    /// etcd, run from the binary in PATH
     Etcd,
-    /// ConureDB once more, which shows the noise; or the build that --twin names
+    /// A second ConureDB cluster, to show measurement noise or to compare with the build in --twin
     Twin,
-    /// Nodes of ConureDB that take writes alone
+    /// ConureDB as an eventually consistent store (KVS)
     Kvs,
-    /// ConureDB with TLS, between nodes too
+    /// ConureDB with TLS for clients and between nodes
     Tls,
-    /// ConureDB with users, who sign in by tokens
+    /// ConureDB with token authentication
     Users,
-    /// The same, while 100 other clients guess passwords
+    /// ConureDB with token authentication, while 100 other clients guess passwords
     Guessed,
-    /// Nodes that do nothing but the messages and flushes of one client's puts
+    /// A latency baseline: nodes that only forward and fsync one client's puts
     Floor,
 }
 
-/// What is measured.
+/// A system under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum System {
     Conure,
@@ -198,8 +200,8 @@ pub enum System {
     Twin,
     Kvs,
     Tls,
-    Users,
-    Guessed,
+    TokenAuth,
+    AuthUnderPasswordGuessing,
     Floor,
 }
 
@@ -211,8 +213,8 @@ impl System {
             System::Twin => "twin",
             System::Kvs => "kvs",
             System::Tls => "tls",
-            System::Users => "users",
-            System::Guessed => "guessed",
+            System::TokenAuth => "users",
+            System::AuthUnderPasswordGuessing => "guessed",
             System::Floor => "floor",
         }
     }

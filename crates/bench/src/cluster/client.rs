@@ -1,4 +1,4 @@
-//! A client of whichever system, and a system that runs.
+//! A running system under test, and a client for any such system.
 
 use std::path::Path;
 
@@ -10,23 +10,23 @@ use super::error::{ClientError, ClusterError};
 use super::grpc::{self, Connection};
 use super::http::HttpClient;
 use super::process::Process;
-use super::{etcd, floor, guarded, kvs};
+use super::{etcd, floor, kvs, security};
 
-/// A system whose nodes answer.
-pub struct Running {
+/// A system whose nodes are serving requests.
+pub struct RunningSystem {
     pub system: System,
     nodes: Nodes,
 }
 
-impl Running {
-    /// Starts a system's nodes in `dir`, or takes those that are given.
+impl RunningSystem {
+    /// Starts a system's nodes in `dir`, or attaches to those in `--target`.
     pub async fn start(
         system: System,
         args: &ClusterArgs,
         dir: &Path,
-    ) -> Result<Running, ClusterError> {
+    ) -> Result<RunningSystem, ClusterError> {
         let (count, dir) = (usize::from(args.nodes), &dir.join(system.name()));
-        std::fs::create_dir_all(dir).map_err(ClusterError::io("make a directory"))?;
+        std::fs::create_dir_all(dir).map_err(ClusterError::io("create a directory"))?;
         let nodes = match system {
             System::Conure if !args.target.is_empty() => {
                 conure::attach(&args.target, args.via).await?
@@ -34,49 +34,51 @@ impl Running {
             System::Conure => conure::start(count, dir, args.via, &[]).await?,
             System::Twin => {
                 let program = match &args.twin {
-                    // Nodes start in a directory of their own.
-                    Some(file) => file.canonicalize().map_err(ClusterError::io("find --twin"))?,
+                    // The nodes have another working directory, so the path must be absolute.
+                    Some(file) => file
+                        .canonicalize()
+                        .map_err(ClusterError::io("find the binary given in --twin"))?,
                     None => conure::program()?,
                 };
                 conure::start_program(&program, count, dir, args.via, &[]).await?
             }
             System::Tls => conure::start(count, dir, Via::Https, &[]).await?,
-            System::Users | System::Guessed => {
-                guarded::sign_in(conure::start(count, dir, Via::Http, &[]).await?).await?
+            System::TokenAuth | System::AuthUnderPasswordGuessing => {
+                security::enable_auth(conure::start(count, dir, Via::Http, &[]).await?).await?
             }
             System::Kvs => kvs::start(count, dir).await?,
             System::Etcd => etcd::start(count, dir).await?,
             System::Floor => floor::start(count, dir).await?,
         };
-        Ok(Running { system, nodes })
+        Ok(RunningSystem { system, nodes })
     }
 
-    /// Waits until each node shows what any of them acknowledged.
-    pub async fn settle(&self) -> Result<(), ClusterError> {
+    /// Waits until every acknowledged write is visible on every node.
+    pub async fn wait_for_convergence(&self) -> Result<(), ClusterError> {
         match self.system {
             System::Kvs => kvs::wait_until_equal(&self.nodes.addresses).await,
-            // Their reads are linearizable.
+            // Their reads are linearizable, so there is nothing to wait for.
             System::Conure
             | System::Etcd
             | System::Twin
             | System::Tls
-            | System::Users
-            | System::Guessed
+            | System::TokenAuth
+            | System::AuthUnderPasswordGuessing
             | System::Floor => Ok(()),
         }
     }
 
-    /// The nodes that were started here.
+    /// Returns the processes that this run started.
     pub fn processes(&self) -> &[Process] {
         &self.nodes.processes
     }
 
-    /// Where the nodes answer, the leader first.
+    /// Returns the client addresses of the nodes, the leader's first.
     pub fn addresses(&self) -> &[String] {
         &self.nodes.addresses
     }
 
-    /// Connects `count` clients to the nodes that `spread` names.
+    /// Connects `count` clients to the nodes that `spread` selects.
     pub async fn clients(&self, count: usize, spread: Spread) -> Result<Vec<Client>, ClusterError> {
         let addresses = match spread {
             Spread::Leader => &self.nodes.addresses[..1],
@@ -89,26 +91,31 @@ impl Running {
         let connected = self.connect(count, addresses).await;
         connected.map_err(|source| ClusterError::Request {
             system: self.system,
-            doing: "connecting before",
-            key: "(none)".into(),
+            operation: "connecting",
+            key: None,
             source,
         })
     }
 
-    async fn connect(&self, count: usize, to: &[String]) -> Result<Vec<Client>, ClientError> {
+    async fn connect(
+        &self,
+        count: usize,
+        addresses: &[String],
+    ) -> Result<Vec<Client>, ClientError> {
         let mut clients = Vec::with_capacity(count);
-        if to[0].starts_with(grpc::SCHEME) {
-            let number = count.div_ceil(grpc::CLIENTS_PER_CONNECTION).max(to.len()).min(count);
-            let mut connections = Vec::with_capacity(number);
-            for number in 0..number {
-                connections.push(Connection::open(&to[number % to.len()]).await?);
+        if addresses[0].starts_with(grpc::SCHEME) {
+            let connection_count =
+                count.div_ceil(grpc::CLIENTS_PER_CONNECTION).max(addresses.len()).min(count);
+            let mut connections = Vec::with_capacity(connection_count);
+            for number in 0..connection_count {
+                connections.push(Connection::open(&addresses[number % addresses.len()]).await?);
             }
             let shared = connections.iter().cycle().take(count);
             clients.extend(shared.map(|connection| Client::Grpc(connection.clone())));
             return Ok(clients);
         }
         for number in 0..count {
-            let client = HttpClient::connect(&to[number % to.len()]).await?;
+            let client = HttpClient::connect(&addresses[number % addresses.len()]).await?;
             clients.push(Client::Http(Box::new(client)));
         }
         Ok(clients)
@@ -118,7 +125,7 @@ impl Running {
 /// A key and its value.
 pub type Pair = (Bytes, Bytes);
 
-/// Asks one thing at a time.
+/// A client with one request in flight at a time.
 pub enum Client {
     Http(Box<HttpClient>),
     Grpc(Connection),
@@ -132,7 +139,7 @@ impl Client {
         }
     }
 
-    /// Puts all of these in one transaction.
+    /// Puts all pairs in one transaction.
     pub async fn put_all(&mut self, pairs: Vec<Pair>) -> Result<(), ClientError> {
         match self {
             Client::Http(client) => client.put_all(&pairs).await,
@@ -140,7 +147,7 @@ impl Client {
         }
     }
 
-    /// `stale`: from the node's own state.
+    /// Gets a key. With `stale`, reads the node's local state.
     pub async fn get(&mut self, key: &str, stale: bool) -> Result<Option<Bytes>, ClientError> {
         match self {
             Client::Http(client) => client.get(key, stale).await,
@@ -148,7 +155,7 @@ impl Client {
         }
     }
 
-    /// The first `limit` keys from `start` on.
+    /// Returns up to `limit` pairs, beginning at `start`.
     pub async fn scan(&mut self, start: &str, limit: usize) -> Result<Vec<Pair>, ClientError> {
         match self {
             Client::Http(client) => client.scan(start, limit).await,

@@ -1,4 +1,5 @@
-//! A ConureDB cluster: `conure-db` processes found beside this executable, or nodes that run already.
+//! A ConureDB cluster: either `conure-db` processes from the directory of this executable, or nodes that are already
+//! running.
 
 use std::path::{Path, PathBuf};
 
@@ -8,15 +9,15 @@ use super::args::{System, Via};
 use super::error::{ClientError, ClusterError};
 use super::http::HttpClient;
 use super::process::{Process, free_ports, wait_ready};
-use super::{etcd, grpc, guarded};
+use super::{etcd, grpc, security};
 
-/// What runs, and where it answers: the leader first.
+/// The processes of a cluster and their client addresses, the leader's address first.
 pub struct Nodes {
     pub processes: Vec<Process>,
     pub addresses: Vec<String>,
 }
 
-/// Starts a cluster of `count` nodes, with these settings beside the defaults, for clients that ask them `via` this.
+/// Starts a cluster of `count` nodes with the given non-default settings, for clients that use the protocol `via`.
 pub async fn start(
     count: usize,
     dir: &Path,
@@ -26,7 +27,7 @@ pub async fn start(
     start_program(&program()?, count, dir, via, settings).await
 }
 
-/// The same with this build of `conure-db`.
+/// Starts a cluster like `start`, with the given `conure-db` binary.
 pub async fn start_program(
     program: &Path,
     count: usize,
@@ -39,46 +40,47 @@ pub async fn start_program(
         std::array::from_fn(|kind| &ports[kind * count..][..count]);
     let names: Vec<String> = (1..=count).map(|number| format!("node{number}")).collect();
     let has_tls = via == Via::Https;
-    let certificates = has_tls.then(|| guarded::certificates(&names, dir)).transpose()?;
+    let certificates = has_tls.then(|| security::create_certificates(&names, dir)).transpose()?;
     let mut processes = Vec::new();
     for (index, (raft, http)) in raft_ports.iter().zip(http_ports).enumerate() {
         let seed = format!("127.0.0.1:{}", http_ports[0]);
         let seed = (index > 0).then_some(&*seed);
         let name = names[index].clone();
-        let mut more = vec![format!("--etcd-addr=127.0.0.1:{}", etcd_ports[index])];
-        more.extend(settings.iter().map(|setting| format!("--set={setting}")));
-        if let Some(made) = &certificates {
-            let (host, port) = (guarded::HOST, https_ports[index]);
-            more.push(format!("--tls-dir={}", made.join(&name).display()));
-            more.push(format!("--https-addr={host}:{port}"));
+        let mut extra_flags = vec![format!("--etcd-addr=127.0.0.1:{}", etcd_ports[index])];
+        extra_flags.extend(settings.iter().map(|setting| format!("--set={setting}")));
+        if let Some(certs_dir) = &certificates {
+            let (host, port) = (security::HOST, https_ports[index]);
+            extra_flags.push(format!("--tls-dir={}", certs_dir.join(&name).display()));
+            extra_flags.push(format!("--https-addr={host}:{port}"));
         }
-        processes.push(start_node(program, name, dir, (*raft, *http), seed, more)?);
+        processes.push(start_node(program, name, dir, (*raft, *http), seed, extra_flags)?);
     }
     let addresses: Vec<String> =
         http_ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
     wait_ready(System::Conure, &mut processes, async || all_ready(&addresses).await).await?;
     let addresses = leader_first(addresses).await?;
-    let served = |scheme: &str, ports: &[u16]| {
-        let at = |address: &String| {
-            let at = http_ports.iter().position(|port| address.ends_with(&format!(":{port}")));
-            format!("{scheme}127.0.0.1:{}", ports[at.unwrap_or_default()])
+    let with_ports = |scheme: &str, ports: &[u16]| {
+        let to_address = |address: &String| {
+            let position =
+                http_ports.iter().position(|port| address.ends_with(&format!(":{port}")));
+            format!("{scheme}127.0.0.1:{}", ports[position.unwrap_or_default()])
         };
-        addresses.iter().map(at).collect()
+        addresses.iter().map(to_address).collect()
     };
     let mut addresses: Vec<String> = match via {
         Via::Http => addresses,
-        Via::Https => served("https://", https_ports),
-        Via::Grpc => served(grpc::SCHEME, etcd_ports),
+        Via::Https => with_ports("https://", https_ports),
+        Via::Grpc => with_ports(grpc::SCHEME, etcd_ports),
     };
     if via == Via::Grpc {
-        let look = async || etcd::leader_first(&mut addresses).await;
-        wait_ready(System::Conure, &mut processes, look).await?;
+        let probe = async || etcd::leader_first(&mut addresses).await;
+        wait_ready(System::Conure, &mut processes, probe).await?;
     }
     Ok(Nodes { addresses, processes })
 }
 
-/// Starts another node, which joins those at `seed`; says where it answers.
-pub fn start_another(
+/// Starts an additional node that joins through `seed`. Returns it with its HTTP address.
+pub fn start_joining_node(
     name: &str,
     dir: &Path,
     seed: &str,
@@ -95,7 +97,7 @@ fn start_node(
     dir: &Path,
     (raft, http): (u16, u16),
     seed: Option<&str>,
-    more: Vec<String>,
+    extra_flags: Vec<String>,
 ) -> Result<Process, ClusterError> {
     let mut arguments: Vec<String> = [
         ("node-id", name.clone()),
@@ -106,12 +108,12 @@ fn start_node(
     ]
     .map(|(flag, value)| format!("--{flag}={value}"))
     .into();
-    arguments.extend(more);
+    arguments.extend(extra_flags);
     arguments.extend(seed.map(|seed| format!("--seeds=http://{seed}")));
     Process::start(program, name, dir, &arguments)
 }
 
-/// Takes nodes that run already.
+/// Attaches to nodes that are already running.
 pub async fn attach(urls: &[String], via: Via) -> Result<Nodes, ClusterError> {
     let address = |url: &String| {
         let rest = url.trim_start_matches(grpc::SCHEME).trim_start_matches("http://");
@@ -128,41 +130,41 @@ pub async fn attach(urls: &[String], via: Via) -> Result<Nodes, ClusterError> {
 }
 
 pub fn program() -> Result<PathBuf, ClusterError> {
-    let own = std::env::current_exe().map_err(ClusterError::io("find this executable"))?;
-    let program = own.with_file_name("conure-db");
+    let current_exe = std::env::current_exe().map_err(ClusterError::io("find this executable"))?;
+    let program = current_exe.with_file_name("conure-db");
     match program.is_file() {
         true => Ok(program),
         false => Err(ClusterError::NotInstalled {
-            program: "conure-db beside conure-bench",
-            remedy: "build both: `cargo build --release -p conuredb -p conure-bench`",
+            program: "conure-db in the directory of conure-bench",
+            remedy: "build both with `cargo build --release -p conuredb -p conure-bench`",
         }),
     }
 }
 
-pub async fn page(address: &str, target: &str) -> Result<Value, ClientError> {
+pub async fn get_json(address: &str, target: &str) -> Result<Value, ClientError> {
     let mut client = HttpClient::connect(address).await?;
-    let answer = client.page(target).await?;
-    match serde_json::from_slice(&answer.body) {
-        Ok(document) if answer.status == 200 => Ok(document),
-        _ => Err(ClientError::Refused {
+    let response = client.fetch(target).await?;
+    match serde_json::from_slice(&response.body) {
+        Ok(document) if response.status == 200 => Ok(document),
+        _ => Err(ClientError::UnexpectedResponse {
             address: address.to_owned(),
-            status: answer.status,
-            said: String::from_utf8_lossy(&answer.body).into_owned(),
+            status: response.status,
+            body: String::from_utf8_lossy(&response.body).into_owned(),
         }),
     }
 }
 
-/// Every node knows every other as a voter, and is ready.
+/// Checks that every node is ready and sees all nodes as voters.
 async fn all_ready(addresses: &[String]) -> Result<(), String> {
     for address in addresses {
-        let config = page(address, "/raft/config").await.map_err(|error| error.to_string())?;
+        let config = get_json(address, "/raft/config").await.map_err(|error| error.to_string())?;
         let servers = config["servers"].as_array().map_or(&[][..], Vec::as_slice);
         let voters = servers.iter().filter(|server| server["suffrage"] == "voter").count();
         if voters < addresses.len() {
-            return Err(format!("{address} knows of {voters} voters"));
+            return Err(format!("{address} reports only {voters} voters"));
         }
         let mut client = HttpClient::connect(address).await.map_err(|error| error.to_string())?;
-        let ready = client.page("/readyz").await.map_err(|error| error.to_string())?;
+        let ready = client.fetch("/readyz").await.map_err(|error| error.to_string())?;
         if ready.status != 200 {
             return Err(format!("{address}: {}", String::from_utf8_lossy(&ready.body)));
         }
@@ -170,24 +172,24 @@ async fn all_ready(addresses: &[String]) -> Result<(), String> {
     Ok(())
 }
 
-/// The same nodes, the one that leads in front.
+/// Moves the leader's address to the front.
 async fn leader_first(mut addresses: Vec<String>) -> Result<Vec<String>, ClusterError> {
-    let mut why = "none of them leads".to_owned();
+    let mut cause = "all are followers or candidates".to_owned();
     for (index, address) in addresses.iter().enumerate() {
-        match page(address, "/status").await {
+        match get_json(address, "/status").await {
             Ok(status) if status["is_leader"] == true => {
                 addresses.swap(0, index);
                 return Ok(addresses);
             }
             Ok(_) => {}
-            Err(error) => why = error.to_string(),
+            Err(error) => cause = error.to_string(),
         }
     }
-    Err(no_leader(format!("no leader among {}: {why}", addresses.join(", "))))
+    Err(no_leader(format!("no leader among {}: {cause}", addresses.join(", "))))
 }
 
-/// Nodes that should be there already cannot be measured.
-fn no_leader(what: String) -> ClusterError {
+/// Returns the error for running nodes among which no leader was found.
+fn no_leader(reason: String) -> ClusterError {
     let (system, waited) = (System::Conure, std::time::Duration::ZERO);
-    ClusterError::NotReady { system, waited, what, said: String::new() }
+    ClusterError::NotReady { system, waited, reason, log_tail: String::new() }
 }

@@ -1,4 +1,4 @@
-//! What ends a run on clusters.
+//! Errors of the cluster benchmarks.
 
 use std::io;
 use std::time::Duration;
@@ -9,57 +9,60 @@ use super::args::System;
 pub enum ClusterError {
     #[error("cannot find {program}: {remedy}")]
     NotInstalled { program: &'static str, remedy: &'static str },
-    #[error("{what}")]
-    Misuse { what: &'static str },
+    #[error("{reason}")]
+    Usage { reason: &'static str },
     #[error("cannot {action}: {source}")]
     Io { action: &'static str, source: io::Error },
-    #[error("{system} is not ready after {waited:?}: {what}\n{said}")]
-    NotReady { system: System, waited: Duration, what: String, said: String },
-    #[error("{node} ended with {status}:\n{said}")]
-    Ended { node: String, status: String, said: String },
-    #[error("{system}, {doing} the key {key}: {source}")]
-    Request { system: System, doing: &'static str, key: String, source: ClientError },
-    #[error("{system} gave wrong bytes for the key {key}: {what}")]
-    WrongBytes { system: System, key: String, what: String },
-    #[error("watching {prefix}: {source}")]
+    #[error("{system} is not ready after {waited:?}: {reason}\n{log_tail}")]
+    NotReady { system: System, waited: Duration, reason: String, log_tail: String },
+    #[error("{node} exited with {status}:\n{output}")]
+    Exited { node: String, status: String, output: String },
+    #[error(
+        "{system}: request failed while {operation}{}: {source}",
+        .key.as_ref().map(|key| format!(" key {key}")).unwrap_or_default()
+    )]
+    Request { system: System, operation: &'static str, key: Option<String>, source: ClientError },
+    #[error("{system} returned wrong data for key {key}: {reason}")]
+    WrongData { system: System, key: String, reason: String },
+    #[error("the watch on {prefix} failed: {source}")]
     Watch { prefix: String, source: ClientError },
-    #[error("{work} beside the clients: {what}")]
-    Beside { work: &'static str, what: String },
-    #[error("{system} answered no more: a round took {limit:?} longer than it should")]
-    Stuck { system: System, limit: Duration },
-    #[error("interrupted; the nodes are stopped and their files removed")]
+    #[error("background workload `{workload}` failed: {reason}")]
+    Background { workload: &'static str, reason: String },
+    #[error("{system} stopped responding: requests were still pending after a wait of {timeout:?}")]
+    Unresponsive { system: System, timeout: Duration },
+    #[error("interrupted; stopped the nodes and removed their files")]
     Interrupted,
 }
 
 impl ClusterError {
-    /// For `map_err` on a call of the system.
+    /// Returns a `map_err` adapter for an I/O error.
     pub fn io(action: &'static str) -> impl FnOnce(io::Error) -> ClusterError {
         move |source| ClusterError::Io { action, source }
     }
 
-    /// Whether it is for the caller to mend, and nothing was measured.
-    pub fn is_misuse(&self) -> bool {
-        matches!(self, ClusterError::NotInstalled { .. } | ClusterError::Misuse { .. })
+    /// Returns whether this is a usage error, in which case nothing was measured.
+    pub fn is_usage_error(&self) -> bool {
+        matches!(self, ClusterError::NotInstalled { .. } | ClusterError::Usage { .. })
     }
 }
 
-/// Why a node did not do what a client asked of it.
+/// The failure of a client request.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
-    #[error("cannot talk to {address}: {source}")]
+    #[error("the connection to {address} failed: {source}")]
     Io { address: String, source: io::Error },
-    #[error("{address} answered with something else than HTTP: {source}")]
+    #[error("{address} sent an invalid HTTP response: {source}")]
     NotHttp { address: String, source: httparse::Error },
-    #[error("{address} closed the connection in the middle of an answer")]
-    CutOff { address: String },
-    #[error("{address} answered with something else than a page of keys: {what}")]
-    NotAPage { address: String, what: String },
-    #[error("{address} answered {status}: {said}")]
-    Refused { address: String, status: u16, said: String },
-    #[error("HTTP/2 with {address}: {source}")]
+    #[error("{address} closed the connection before the response was complete")]
+    Truncated { address: String },
+    #[error("{address} sent an invalid page of keys: {reason}")]
+    InvalidPage { address: String, reason: String },
+    #[error("unexpected response from {address} (HTTP {status}): {body}")]
+    UnexpectedResponse { address: String, status: u16, body: String },
+    #[error("HTTP/2 error on the connection to {address}: {source}")]
     Http2 { address: String, source: h2::Error },
-    #[error("{address} sent a message that cannot be decoded: {what}")]
-    NotGrpc { address: String, what: String },
-    #[error("{address} answered with gRPC status {status}: {said}")]
-    GrpcStatus { address: String, status: String, said: String },
+    #[error("unexpected gRPC response from {address}: {reason}")]
+    InvalidGrpc { address: String, reason: String },
+    #[error("{address} returned gRPC status {status}: {message}")]
+    GrpcStatus { address: String, status: String, message: String },
 }

@@ -1,6 +1,7 @@
-//! An etcd cluster, from the program `etcd` in PATH with its default settings but for the quota.
+//! An etcd cluster, run from the `etcd` binary in `PATH` with default settings except for the quota.
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 use tokio::time::timeout;
@@ -11,10 +12,10 @@ use super::error::ClusterError;
 use super::grpc::{Connection, SCHEME};
 use super::process::{Process, free_ports, wait_ready};
 
-/// How long a node may take to say who leads.
-const ANSWER_LIMIT: Duration = Duration::from_secs(5);
+/// The timeout of a status request.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// etcd takes no more writes beyond its quota, and by default that is 2 GiB.
+/// The backend quota. etcd refuses writes beyond it, and the default is only 2 GiB.
 const QUOTA_BYTES: u64 = 64 << 30;
 
 /// Starts a cluster of `count` nodes.
@@ -54,22 +55,35 @@ pub async fn start(count: usize, dir: &Path) -> Result<Nodes, ClusterError> {
     Ok(Nodes { processes, addresses })
 }
 
-/// Puts the node that leads in front, once all of them answer and know of it.
+/// Moves the leader's address to the front. Fails unless all nodes respond and know a leader.
 pub async fn leader_first(addresses: &mut [String]) -> Result<(), String> {
     let mut leader = None;
     for (index, address) in addresses.iter().enumerate() {
-        let asked = async { Connection::open(address).await?.status().await };
-        let answered = timeout(ANSWER_LIMIT, asked).await;
-        let answered = answered.map_err(|_| format!("{address} is silent"))?;
-        let status = answered.map_err(|error| error.to_string())?;
+        let request = async { Connection::open(address).await?.status().await };
+        let response = timeout(STATUS_TIMEOUT, request).await;
+        let response =
+            response.map_err(|_| format!("the status request to {address} timed out"))?;
+        let status = response.map_err(|error| error.to_string())?;
         match (status.header, status.leader) {
-            (_, 0) => return Err(format!("{address} knows of no leader")),
-            (Some(header), known) if header.member_id == known => leader = Some(index),
+            (_, 0) => return Err(format!("{address} has no leader")),
+            (Some(header), leader_id) if header.member_id == leader_id => leader = Some(index),
             _ => {}
         }
     }
-    addresses.swap(0, leader.ok_or("none of them leads")?);
+    addresses.swap(0, leader.ok_or("none of the nodes is the leader")?);
     Ok(())
+}
+
+/// Returns the version of the `etcd` binary, if etcd is among `systems`.
+pub fn version(systems: &[System]) -> Result<Option<String>, ClusterError> {
+    if !systems.contains(&System::Etcd) {
+        return Ok(None);
+    }
+    let output = Command::new(program()?).arg("--version").output();
+    let output = output.map_err(ClusterError::io("run `etcd --version`"))?;
+    let text = String::from_utf8_lossy(&output.stdout);
+    let version = text.lines().find_map(|line| line.strip_prefix("etcd Version: "));
+    Ok(Some(version.unwrap_or("unknown").to_owned()))
 }
 
 fn program() -> Result<PathBuf, ClusterError> {
@@ -77,6 +91,6 @@ fn program() -> Result<PathBuf, ClusterError> {
     let found = std::env::split_paths(&path).map(|dir| dir.join("etcd")).find(|it| it.is_file());
     found.ok_or(ClusterError::NotInstalled {
         program: "etcd in PATH",
-        remedy: "install it (Debian, Ubuntu: `apt-get install etcd-server`), or leave --vs out",
+        remedy: "install it (`export PATH=$(tests/conformance/etcd.sh):$PATH`), or omit --vs",
     })
 }

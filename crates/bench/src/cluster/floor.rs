@@ -1,10 +1,12 @@
-//! About the least that a durable put of one client takes on this machine: nodes that do nothing but its messages and flushes.
+//! The *floor*: an approximate lower bound for the latency of one client's durable put on this machine. Its nodes do
+//! nothing but exchange the messages and perform the fsyncs that such a put needs.
 //!
-//! The leader passes a request on as it came, and each node writes it over zeros and syncs. The answer leaves when the leader and
-//! the first followers, a majority, have done so. One thread does all of it, and blocks. There is no consensus, no checksum and no tree;
-//! values stay in memory, so that the benchmark can check them.
+//! The leader forwards each request unchanged, and each node writes it over preallocated zeros and syncs. The leader
+//! responds once it has synced and the first followers in its list have too, as many as make a majority. One thread
+//! does all of this for a request, with blocking I/O. There is no consensus, checksum or tree; values are kept in
+//! memory so that the benchmark can verify them.
 //!
-//! Left out: the majority is always the same, where Raft takes the fastest one. So this is no strict bound.
+//! The bound is not strict: the majority is always the same nodes, whereas Raft uses the fastest ones.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -21,12 +23,13 @@ use super::conure::Nodes;
 use super::error::ClusterError;
 use super::process::{Process, free_ports, wait_ready};
 
-/// A node's log, which begins again at its end. It is written as a node's segments are, a piece of zeros at a time.
+/// The size of a node's log, which wraps around. Like a real log segment, it is preallocated with zeros, one chunk at a
+/// time.
 const LOG_BYTES: u64 = 16 << 20;
-const PIECE_BYTES: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 
-/// The whole answer to a put.
-const STORED: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n";
+/// The complete response to a put.
+const PUT_RESPONSE: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n";
 
 #[derive(Args)]
 pub struct FloorArgs {
@@ -35,7 +38,7 @@ pub struct FloorArgs {
     followers: Vec<String>,
 }
 
-/// Starts so many nodes. Clients ask the leader alone.
+/// Starts `count` nodes. Clients connect only to the leader.
 pub async fn start(count: usize, dir: &Path) -> Result<Nodes, ClusterError> {
     let program = std::env::current_exe().map_err(ClusterError::io("find this executable"))?;
     let mut addresses: Vec<String> =
@@ -49,7 +52,8 @@ pub async fn start(count: usize, dir: &Path) -> Result<Nodes, ClusterError> {
         }
         processes.push(Process::start(&program, name, dir, &arguments)?);
     }
-    let listens = |address| TcpStream::connect(address).map(drop).map_err(|why| why.to_string());
+    let listens =
+        |address| TcpStream::connect(address).map(drop).map_err(|error| error.to_string());
     let all_listen = async || addresses.iter().try_for_each(listens);
     wait_ready(System::Floor, &mut processes, all_listen).await?;
     addresses.truncate(1);
@@ -59,8 +63,8 @@ pub async fn start(count: usize, dir: &Path) -> Result<Nodes, ClusterError> {
 /// Runs a node until it is killed.
 pub fn serve(args: &FloorArgs) -> io::Result<()> {
     let mut log = File::create(&args.log)?;
-    for _ in 0..LOG_BYTES / PIECE_BYTES as u64 {
-        log.write_all(&vec![0; PIECE_BYTES])?;
+    for _ in 0..LOG_BYTES / CHUNK_BYTES as u64 {
+        log.write_all(&vec![0; CHUNK_BYTES])?;
     }
     log.sync_all()?;
     let node = &Node { log, followers: &args.followers, state: Mutex::default() };
@@ -68,8 +72,10 @@ pub fn serve(args: &FloorArgs) -> io::Result<()> {
     std::thread::scope(|threads| {
         loop {
             let (stream, _) = listener.accept()?;
-            // Its client learns of a failure by the end of the connection.
-            threads.spawn(move || node.converse(&stream).inspect_err(|why| eprintln!("{why}")));
+            // The client sees a failure as a closed connection.
+            threads.spawn(move || {
+                node.serve_connection(&stream).inspect_err(|error| eprintln!("{error}"))
+            });
         }
     })
 }
@@ -83,29 +89,29 @@ struct Node<'a> {
 #[derive(Default)]
 struct State {
     position: u64,
-    /// By the target of their requests.
+    /// The values by request target.
     values: HashMap<String, Vec<u8>>,
-    /// Each with whether it still owes the answer to the last put.
+    /// The connection to each follower, and whether its response to the last put is outstanding.
     followers: Vec<(TcpStream, bool)>,
 }
 
 impl Node<'_> {
-    fn converse(&self, mut stream: &TcpStream) -> io::Result<()> {
+    fn serve_connection(&self, mut stream: &TcpStream) -> io::Result<()> {
         stream.set_nodelay(true)?;
         let mut reader = BufReader::new(stream);
-        while let Some((head, body)) = read_request(&mut reader)? {
-            let target = head.split(' ').nth(1).unwrap_or_default();
-            if head.starts_with("PUT ") {
-                self.make_durable(&[head.as_bytes(), &body].concat())?;
+        while let Some((header, body)) = read_request(&mut reader)? {
+            let target = header.split(' ').nth(1).unwrap_or_default();
+            if header.starts_with("PUT ") {
+                self.make_durable(&[header.as_bytes(), &body].concat())?;
                 self.state().values.insert(target.to_owned(), body);
-                stream.write_all(STORED)?;
+                stream.write_all(PUT_RESPONSE)?;
                 continue;
             }
             let found = self.state().values.get(target).cloned();
             let status = if found.is_some() { "200 OK" } else { "404 Not Found" };
             let value = found.unwrap_or_default();
-            let head = format!("HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n", value.len());
-            stream.write_all(&[head.as_bytes(), &value].concat())?;
+            let header = format!("HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n", value.len());
+            stream.write_all(&[header.as_bytes(), &value].concat())?;
         }
         Ok(())
     }
@@ -117,10 +123,10 @@ impl Node<'_> {
             follower.set_nodelay(true)?;
             state.followers.push((follower, false));
         }
-        for (follower, owes) in &mut state.followers {
-            await_answer(follower, owes)?;
+        for (follower, is_pending) in &mut state.followers {
+            await_response(follower, is_pending)?;
             follower.write_all(request)?;
-            *owes = true;
+            *is_pending = true;
         }
         if state.position + request.len() as u64 > LOG_BYTES {
             state.position = 0;
@@ -128,8 +134,8 @@ impl Node<'_> {
         self.log.write_all_at(request, state.position)?;
         self.log.sync_data()?;
         state.position += request.len() as u64;
-        let mut needed = state.followers.iter_mut().take(self.followers.len().div_ceil(2));
-        needed.try_for_each(|(follower, owes)| await_answer(follower, owes))
+        let mut quorum = state.followers.iter_mut().take(self.followers.len().div_ceil(2));
+        quorum.try_for_each(|(follower, is_pending)| await_response(follower, is_pending))
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -137,23 +143,23 @@ impl Node<'_> {
     }
 }
 
-fn await_answer(follower: &mut TcpStream, owes: &mut bool) -> io::Result<()> {
-    match std::mem::take(owes) {
-        true => follower.read_exact(&mut [0; STORED.len()]),
+fn await_response(follower: &mut TcpStream, is_pending: &mut bool) -> io::Result<()> {
+    match std::mem::take(is_pending) {
+        true => follower.read_exact(&mut [0; PUT_RESPONSE.len()]),
         false => Ok(()),
     }
 }
 
-/// The head and the body of a request as the benchmark's client writes it; `None` when that has left.
+/// Reads the header and body of a request from the benchmark's client. Returns `None` at EOF.
 fn read_request(reader: &mut impl BufRead) -> io::Result<Option<(String, Vec<u8>)>> {
-    let mut head = String::new();
-    while !head.ends_with("\r\n\r\n") {
-        if reader.read_line(&mut head)? == 0 {
+    let mut header = String::new();
+    while !header.ends_with("\r\n\r\n") {
+        if reader.read_line(&mut header)? == 0 {
             return Ok(None);
         }
     }
-    let announced = head.lines().find_map(|line| line.strip_prefix("Content-Length: "));
-    let mut body = vec![0; announced.map_or(Ok(0), str::parse).map_err(io::Error::other)?];
+    let content_length = header.lines().find_map(|line| line.strip_prefix("Content-Length: "));
+    let mut body = vec![0; content_length.map_or(Ok(0), str::parse).map_err(io::Error::other)?];
     reader.read_exact(&mut body)?;
-    Ok(Some((head, body)))
+    Ok(Some((header, body)))
 }

@@ -1,13 +1,13 @@
-//! A client for etcd's API that costs little: gRPC by the crate h2, with the messages that ConureDB's own server has.
+//! A low-overhead client for the etcd API: gRPC over the `h2` crate, with the message types of ConureDB's server.
 //!
-//! A generated client would cost more for each call. Clients share connections, which is how etcd's own load generator
-//! gets the most out of it: streams of one connection share system calls.
+//! A generated client would cost more per call. Clients share connections, as in etcd's own load generator, because the
+//! streams of one connection share system calls.
 
 use std::io;
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use conuredb::etcd::gathered::Gathered;
+use conuredb::etcd::coalescing::CoalescingWriter;
 use conuredb::etcd::proto::{
     PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, StatusRequest, StatusResponse,
     TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse,
@@ -22,20 +22,20 @@ use tokio::net::TcpStream;
 use super::client::Pair;
 use super::error::ClientError;
 
-/// What stands before an address that is asked so.
+/// The prefix that marks an address as gRPC.
 pub const SCHEME: &str = "grpc://";
 
-/// Clients to a connection.
+/// The number of clients that share a connection.
 pub const CLIENTS_PER_CONNECTION: usize = 16;
 
-/// The end of a range that has none.
+/// The `range_end` of an unbounded range.
 pub const NO_END: &[u8] = &[0];
 
-/// Before each gRPC message: a byte that says "not compressed", and its length.
+/// The size of the gRPC message prefix: a compression flag and the length.
 const PREFIX_BYTES: usize = 5;
 
-/// What a server may send before it is told to go on, in a call and on a connection: a page of long values, as clients in Go
-/// come to allow by measuring.
+/// The flow-control windows of a call and of a connection. They fit a page of large values, and match what Go clients
+/// reach by dynamic window sizing.
 const CALL_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 
@@ -48,20 +48,20 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Connects to `host:port`, with the scheme before it or without.
+    /// Connects to `host:port`, with or without the scheme.
     pub async fn open(address: &str) -> Result<Connection, ClientError> {
         let address = address.strip_prefix(SCHEME).unwrap_or(address);
         let failed = |source| ClientError::Io { address: address.to_owned(), source };
         let stream = TcpStream::connect(address).await.map_err(failed)?;
         stream.set_nodelay(true).map_err(failed)?;
-        let shaken = h2::client::Builder::new()
+        let handshake = h2::client::Builder::new()
             .initial_window_size(CALL_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-            .handshake(Gathered::new(stream))
+            .handshake(CoalescingWriter::new(stream))
             .await;
-        let (sender, connection) =
-            shaken.map_err(|source| ClientError::Http2 { address: address.to_owned(), source })?;
-        // How the connection ends, its requests are told.
+        let (sender, connection) = handshake
+            .map_err(|source| ClientError::Http2 { address: address.to_owned(), source })?;
+        // Connection errors are reported through the requests.
         tokio::spawn(async move { drop(connection.await) });
         let authority = address.parse().map_err(|error| failed(io::Error::other(error)))?;
         Ok(Connection { address: address.into(), authority, sender })
@@ -74,7 +74,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Puts all of these in one transaction.
+    /// Puts all pairs in one transaction.
     pub async fn put_all(&self, pairs: Vec<Pair>) -> Result<TxnResponse, ClientError> {
         let put = |(key, value)| RequestOp {
             request_put: Some(PutRequest { key, value, ..Default::default() }),
@@ -114,31 +114,37 @@ impl Connection {
         self.call("/etcdserverpb.Maintenance/Status", &StatusRequest {}).await
     }
 
-    /// Begins a watch, on a stream of its own, and waits until the server has taken it.
+    /// Starts a watch on a new stream, and waits until the server has created it.
     pub async fn watch(&self, create: WatchCreateRequest) -> Result<Watcher, ClientError> {
         let request = WatchRequest { create_request: Some(create), ..Default::default() };
-        let (answer, asking) = self.send("/etcdserverpb.Watch/Watch", &request, false).await?;
-        let (head, body) = answer.await.map_err(|error| self.broken(error))?.into_parts();
-        if head.headers.contains_key("grpc-status") {
-            self.check(&head.headers)?;
+        let (response, request_stream) =
+            self.send("/etcdserverpb.Watch/Watch", &request, false).await?;
+        let (parts, body) = response.await.map_err(|error| self.http2_error(error))?.into_parts();
+        if parts.headers.contains_key("grpc-status") {
+            self.check_status(&parts.headers)?;
         }
         let connection = self.clone();
-        let mut watcher = Watcher { connection, body, received: BytesMut::new(), _asking: asking };
+        let mut watcher = Watcher {
+            connection,
+            body,
+            received: BytesMut::new(),
+            _request_stream: request_stream,
+        };
         match watcher.next().await? {
             WatchResponse { created: true, canceled: false, .. } => Ok(watcher),
-            refused => Err(self.not_grpc(format!("no watch: {refused:?}"))),
+            refused => Err(self.protocol_error(format!("the watch was not created: {refused:?}"))),
         }
     }
 
-    fn broken(&self, source: h2::Error) -> ClientError {
+    fn http2_error(&self, source: h2::Error) -> ClientError {
         ClientError::Http2 { address: self.address.to_string(), source }
     }
 
-    fn not_grpc(&self, what: impl ToString) -> ClientError {
-        ClientError::NotGrpc { address: self.address.to_string(), what: what.to_string() }
+    fn protocol_error(&self, reason: impl ToString) -> ClientError {
+        ClientError::InvalidGrpc { address: self.address.to_string(), reason: reason.to_string() }
     }
 
-    /// Begins a call with a message, which may be its last.
+    /// Starts a call and sends its first message. `is_last` half-closes the stream.
     async fn send(
         &self,
         method: &'static str,
@@ -148,79 +154,81 @@ impl Connection {
         let mut frame = BytesMut::with_capacity(PREFIX_BYTES + message.encoded_len());
         frame.put_u8(0);
         frame.put_u32(message.encoded_len() as u32);
-        message.encode(&mut frame).map_err(|error| self.not_grpc(error))?;
+        message.encode(&mut frame).map_err(|error| self.protocol_error(error))?;
         let uri = Uri::builder().scheme(Scheme::HTTP).authority(self.authority.clone());
         let uri = uri.path_and_query(PathAndQuery::from_static(method)).build();
-        let request = http::Request::post(uri.map_err(|error| self.not_grpc(error))?)
+        let request = http::Request::post(uri.map_err(|error| self.protocol_error(error))?)
             .header(CONTENT_TYPE, const { HeaderValue::from_static("application/grpc") })
             .header(TE, const { HeaderValue::from_static("trailers") })
             .body(())
-            .map_err(|error| self.not_grpc(error))?;
-        let mut sender = self.sender.clone().ready().await.map_err(|error| self.broken(error))?;
-        let (answer, mut stream) =
-            sender.send_request(request, false).map_err(|error| self.broken(error))?;
-        stream.send_data(frame.freeze(), is_last).map_err(|error| self.broken(error))?;
-        Ok((answer, stream))
+            .map_err(|error| self.protocol_error(error))?;
+        let mut sender =
+            self.sender.clone().ready().await.map_err(|error| self.http2_error(error))?;
+        let (response, mut stream) =
+            sender.send_request(request, false).map_err(|error| self.http2_error(error))?;
+        stream.send_data(frame.freeze(), is_last).map_err(|error| self.http2_error(error))?;
+        Ok((response, stream))
     }
 
-    /// One unary call.
+    /// Performs a unary call.
     async fn call<A: Message + Default>(
         &self,
         method: &'static str,
         message: &impl Message,
     ) -> Result<A, ClientError> {
-        let (answer, _) = self.send(method, message, true).await?;
-        let (head, mut body) = answer.await.map_err(|error| self.broken(error))?.into_parts();
+        let (response, _) = self.send(method, message, true).await?;
+        let (parts, mut body) =
+            response.await.map_err(|error| self.http2_error(error))?.into_parts();
         let mut received = BytesMut::new();
         while self.receive(&mut body, &mut received).await? {}
-        let trailers = body.trailers().await.map_err(|error| self.broken(error))?;
-        // A call that failed at once has its status in the head.
-        self.check(trailers.as_ref().unwrap_or(&head.headers))?;
+        let trailers = body.trailers().await.map_err(|error| self.http2_error(error))?;
+        // A call that fails immediately has its status in the headers instead of the trailers.
+        self.check_status(trailers.as_ref().unwrap_or(&parts.headers))?;
         if received.len() < PREFIX_BYTES {
-            return Err(self.not_grpc("an answer without a message"));
+            return Err(self.protocol_error("the response has no message"));
         }
-        A::decode(received.split_off(PREFIX_BYTES)).map_err(|error| self.not_grpc(error))
+        A::decode(received.split_off(PREFIX_BYTES)).map_err(|error| self.protocol_error(error))
     }
 
-    /// Waits for the next piece of a body; false at its end.
+    /// Appends the next chunk of `body` to `received`. Returns false at the end of the body.
     async fn receive(
         &self,
         body: &mut RecvStream,
         received: &mut BytesMut,
     ) -> Result<bool, ClientError> {
         let Some(chunk) = body.data().await else { return Ok(false) };
-        let chunk = chunk.map_err(|error| self.broken(error))?;
-        // The window this chunk took is open again.
+        let chunk = chunk.map_err(|error| self.http2_error(error))?;
+        // Return the chunk's capacity to the flow-control window.
         let released = body.flow_control().release_capacity(chunk.len());
-        released.map_err(|error| self.broken(error))?;
+        released.map_err(|error| self.http2_error(error))?;
         received.extend_from_slice(&chunk);
         Ok(true)
     }
 
-    fn check(&self, fields: &http::HeaderMap) -> Result<(), ClientError> {
+    fn check_status(&self, fields: &http::HeaderMap) -> Result<(), ClientError> {
         let text = |name| fields.get(name).and_then(|value| value.to_str().ok()).unwrap_or("none");
         match text("grpc-status") {
             "0" => Ok(()),
             status => Err(ClientError::GrpcStatus {
                 address: self.address.to_string(),
                 status: status.to_owned(),
-                said: text("grpc-message").to_owned(),
+                message: text("grpc-message").to_owned(),
             }),
         }
     }
 }
 
-/// A watch under way.
+/// An active watch.
 pub struct Watcher {
     connection: Connection,
     body: RecvStream,
     received: BytesMut,
-    /// The watch ends when the client has said its last.
-    _asking: SendStream<Bytes>,
+    /// The request stream, kept open because dropping it would end the watch.
+    _request_stream: SendStream<Bytes>,
 }
 
 impl Watcher {
-    /// Waits for what comes next. A watch has no end of its own.
+    /// Waits for the next response. The end of the stream is an error.
     pub async fn next(&mut self) -> Result<WatchResponse, ClientError> {
         loop {
             if let Some(mut prefix) = self.received.get(1..PREFIX_BYTES)
@@ -230,13 +238,13 @@ impl Watcher {
                 self.received.advance(PREFIX_BYTES);
                 let message = self.received.split_to(len_bytes);
                 return WatchResponse::decode(message)
-                    .map_err(|error| self.connection.not_grpc(error));
+                    .map_err(|error| self.connection.protocol_error(error));
             }
             if !self.connection.receive(&mut self.body, &mut self.received).await? {
                 let trailers = self.body.trailers().await;
-                let trailers = trailers.map_err(|error| self.connection.broken(error))?;
-                self.connection.check(&trailers.unwrap_or_default())?;
-                return Err(self.connection.not_grpc("the end of a watch"));
+                let trailers = trailers.map_err(|error| self.connection.http2_error(error))?;
+                self.connection.check_status(&trailers.unwrap_or_default())?;
+                return Err(self.connection.protocol_error("the watch stream ended"));
             }
         }
     }

@@ -1,6 +1,6 @@
-//! Clients that guess passwords, as fast as they are answered.
+//! Clients that guess passwords in a closed loop.
 //!
-//! Each has a name and an address of its own, all of them on this machine: a node counts wrong passwords by both.
+//! Each has its own user name and loopback source address, because a node limits failed logins by both.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -16,31 +16,31 @@ use super::http::HttpClient;
 
 const GUESSERS: u8 = 100;
 
-/// They guess until this is dropped.
-pub struct Guessers(JoinSet<ClientError>);
+/// The guessing clients, which run until this is dropped.
+pub struct PasswordGuessers(JoinSet<ClientError>);
 
-impl Guessers {
-    /// Begins to guess at a node that was started here. A token before its address is left out.
-    pub async fn begin(address: &str) -> Result<Guessers, ClusterError> {
+impl PasswordGuessers {
+    /// Starts guessing at a node that this run started. A token in `address` is ignored.
+    pub async fn start(address: &str) -> Result<PasswordGuessers, ClusterError> {
         let address = address.rsplit('@').next().unwrap_or(address);
         let mut tasks = JoinSet::new();
         for number in 1..=GUESSERS {
             let stream = connect(Ipv4Addr::new(127, 0, 1, number), address).await;
-            let stream = stream.map_err(ClusterError::io("connect a client that guesses"))?;
-            tasks.spawn_local(guess(HttpClient::over(Box::new(stream), address), number));
+            let stream = stream.map_err(ClusterError::io("connect a password-guessing client"))?;
+            tasks.spawn_local(guess(HttpClient::from_stream(Box::new(stream), address), number));
         }
-        Ok(Guessers(tasks))
+        Ok(PasswordGuessers(tasks))
     }
 
-    /// Fails if one of them got another answer than a refusal.
-    pub fn end(mut self) -> Result<(), ClusterError> {
+    /// Stops the clients. Fails if any got a result other than 401 or 429.
+    pub fn finish(mut self) -> Result<(), ClusterError> {
         match self.0.try_join_next() {
             None => Ok(()),
-            Some(Err(panicked)) => std::panic::resume_unwind(panicked.into_panic()),
+            Some(Err(join_error)) => std::panic::resume_unwind(join_error.into_panic()),
             Some(Ok(source)) => Err(ClusterError::Request {
-                system: System::Guessed,
-                doing: "guessing a password for",
-                key: "(none)".into(),
+                system: System::AuthUnderPasswordGuessing,
+                operation: "guessing a password",
+                key: None,
                 source,
             }),
         }
@@ -58,9 +58,9 @@ async fn guess(mut client: HttpClient, number: u8) -> ClientError {
     loop {
         guesses += 1;
         client.authorize(&format!("Basic {}", BASE64.encode(format!("user{number}:{guesses}"))));
-        match client.page("/whoami").await {
-            Ok(answer) if matches!(answer.status, 401 | 429) => {}
-            Ok(answer) => return client.refused(answer),
+        match client.fetch("/whoami").await {
+            Ok(response) if matches!(response.status, 401 | 429) => {}
+            Ok(response) => return client.unexpected_response(response),
             Err(error) => return error,
         }
     }

@@ -7,11 +7,11 @@ use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 use super::args::System;
-use super::conure::{Nodes, page, program};
+use super::conure::{Nodes, get_json, program};
 use super::error::ClusterError;
-use super::process::{LOOK_EVERY, Process, START_LIMIT, free_ports, wait_ready};
+use super::process::{POLL_INTERVAL, Process, START_TIMEOUT, free_ports, wait_ready};
 
-/// Starts so many nodes, of which the first knows no other.
+/// Starts `count` nodes. The first has no seeds, and is the seed of the others.
 pub async fn start(count: usize, dir: &Path) -> Result<Nodes, ClusterError> {
     let ports = free_ports(count)?;
     let addresses: Vec<String> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
@@ -22,7 +22,7 @@ pub async fn start(count: usize, dir: &Path) -> Result<Nodes, ClusterError> {
     }
     let all_ready = async || {
         for address in &addresses {
-            let health = page(address, "/health").await.map_err(|error| error.to_string())?;
+            let health = get_json(address, "/health").await.map_err(|error| error.to_string())?;
             if health["member_count"] != count || health["mode"] != "normal" {
                 return Err(format!("{address}: {health}"));
             }
@@ -33,7 +33,7 @@ pub async fn start(count: usize, dir: &Path) -> Result<Nodes, ClusterError> {
     Ok(Nodes { processes, addresses })
 }
 
-/// Starts a node, or starts it again.
+/// Starts or restarts a node.
 pub fn start_node(
     name: &str,
     dir: &Path,
@@ -48,20 +48,20 @@ pub fn start_node(
 
 /// Waits until all nodes have the same data.
 pub async fn wait_until_equal(addresses: &[String]) -> Result<(), ClusterError> {
-    let begun = Instant::now();
+    let started = Instant::now();
     loop {
         let mut digests: Vec<Value> = Vec::new();
         for address in addresses {
-            digests.push(page(address, "/members/digest").await.unwrap_or_default());
+            digests.push(get_json(address, "/members/digest").await.unwrap_or_default());
         }
         if !digests[0].is_null() && digests.iter().all(|digest| *digest == digests[0]) {
             return Ok(());
         }
-        if begun.elapsed() > START_LIMIT {
-            let (system, waited) = (System::Kvs, START_LIMIT);
-            let what = format!("the nodes have other data: {digests:?}");
-            return Err(ClusterError::NotReady { system, waited, what, said: String::new() });
+        if started.elapsed() > START_TIMEOUT {
+            let (system, waited) = (System::Kvs, START_TIMEOUT);
+            let reason = format!("the nodes have not converged; their digests are {digests:?}");
+            return Err(ClusterError::NotReady { system, waited, reason, log_tail: String::new() });
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }

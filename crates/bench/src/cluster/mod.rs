@@ -1,40 +1,47 @@
-//! Whole clusters under closed-loop clients: real processes with their files on a real disk.
+//! `conure-bench cluster`: clusters of real processes on a real disk, under closed-loop clients.
 //!
-//! The nodes of each system run on this machine throughout; the rounds alternate between the systems, and
-//! which one is first moves on. All keys are known by their last value, so every read is compared with it, and between
-//! rounds a sample is read at every node: one wrong byte ends the run.
+//! The nodes of all systems run on this machine for the whole run. The systems alternate in each round, in rotating
+//! order. The latest value of every key is known, so every read is verified, and between rounds a sample is read at
+//! every node. Any mismatch aborts the run.
 //!
 //! ```text
-//! args      the flags                      client   a system that runs, and its clients
-//! process   nodes as processes, /proc      conure · http   our nodes and a lean client for them
-//! keys      which keys, what is in them    guarded         with TLS, with users
-//!                                          guessers        clients with wrong passwords
-//!                                          etcd · grpc     etcd's, and a lean client for both systems
-//!                                          kvs             nodes of an eventually consistent store
-//!                                          floor           nodes that only pass on and flush
-//! round     the closed loops               window          what of a round is measured
-//! rival     a system from round to round   report          medians, ratios, table, JSON
+//! args       the flags
+//! contender  the state of one system under test across rounds
+//! round      one round of closed-loop clients
+//! window     the measurement window of a round
+//! keys       the choice of keys, and their expected values
+//! client     a running system, and a client for any system
+//! process    node processes, measured through /proc
+//! conure     starts ConureDB nodes
+//! security   enables TLS or authentication on ConureDB nodes
+//! guessers   clients that try wrong passwords
+//! etcd       starts etcd nodes
+//! kvs        starts nodes of an eventually consistent store
+//! floor      starts nodes that only forward and fsync, as a latency baseline
+//! http       a low-overhead HTTP client
+//! grpc       a low-overhead gRPC client for the etcd API of both systems
+//! report     the medians and ratios, as a table or JSON
 //! ```
 //!
-//! The clients share one thread of this process; their processor time is among the figures. What is left out: clients
-//! on other machines, values that compress.
+//! The clients share one thread of this process, and their CPU time is reported too. Not covered: remote clients and
+//! compressible values.
 
 pub mod args;
 pub mod client;
+mod contender;
 pub mod conure;
 pub mod error;
 pub mod etcd;
 pub mod floor;
 pub mod grpc;
-pub mod guarded;
 mod guessers;
 pub mod http;
 pub mod keys;
 pub mod kvs;
 pub mod process;
 pub mod report;
-mod rival;
 pub mod round;
+pub mod security;
 pub mod window;
 
 use tempfile::TempDir;
@@ -42,43 +49,43 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::LocalSet;
 
 use self::args::{ClusterArgs, Op, Peer, RunArgs, Via};
+use self::contender::Contender;
 use self::error::ClusterError;
 use self::report::Report;
-use self::rival::Rival;
 
-/// Runs the rounds and prints what they showed.
+/// Runs the rounds and prints the results.
 pub fn run(args: &ClusterArgs) -> Result<(), ClusterError> {
     if args.keys < args.clients {
-        let what = "--keys is below --clients: each key belongs to one client";
-        return Err(ClusterError::Misuse { what });
+        let reason = "--keys must be at least --clients, because each key has a single writer";
+        return Err(ClusterError::Usage { reason });
     }
     if args.via == Via::Grpc
         && args.vs.is_some_and(|peer| ![Peer::Etcd, Peer::Twin].contains(&peer))
     {
-        let what = "--via grpc goes with --vs etcd or twin: the other systems are asked by HTTP";
-        return Err(ClusterError::Misuse { what });
+        let reason = "--via grpc supports only --vs etcd or --vs twin; the other systems are measured over HTTP";
+        return Err(ClusterError::Usage { reason });
     }
     if args.twin.is_some() && args.vs != Some(Peer::Twin) {
-        return Err(ClusterError::Misuse { what: "--twin goes with --vs twin" });
+        return Err(ClusterError::Usage { reason: "--twin requires --vs twin" });
     }
     if args.vs == Some(Peer::Floor) && (args.op, args.clients) != (Op::Put, 1) {
-        let what = "--vs floor goes with --op put --clients 1: it flushes for each put";
-        return Err(ClusterError::Misuse { what });
+        let reason = "--vs floor requires --op put --clients 1, because a floor node fsyncs each put separately";
+        return Err(ClusterError::Usage { reason });
     }
-    on_one_thread(measure(args))
+    run_single_threaded(measure(args))
 }
 
-/// Runs to its end, or to a signal that ends the program.
-pub fn on_one_thread(
+/// Runs `measure` on a single-threaded runtime until it completes or SIGINT or SIGTERM arrives.
+pub fn run_single_threaded(
     measure: impl Future<Output = Result<(), ClusterError>>,
 ) -> Result<(), ClusterError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(ClusterError::io("start a runtime"))?;
     let local = LocalSet::new();
     local.block_on(&runtime, async {
-        let mut terminate =
-            signal(SignalKind::terminate()).map_err(ClusterError::io("wait for signals"))?;
-        // Whichever ends first, the nodes are dropped: killed, and their files removed.
+        let mut terminate = signal(SignalKind::terminate())
+            .map_err(ClusterError::io("install a signal handler"))?;
+        // In every case the nodes are dropped, which kills them and removes their files.
         tokio::select! {
             measured = measure => measured,
             _ = tokio::signal::ctrl_c() => Err(ClusterError::Interrupted),
@@ -87,32 +94,32 @@ pub fn on_one_thread(
     })
 }
 
-/// Where the nodes' files go; removed when it is dropped.
-pub fn directory(args: &RunArgs) -> Result<TempDir, ClusterError> {
+/// Creates the temporary directory for the nodes' files.
+pub fn create_temp_dir(args: &RunArgs) -> Result<TempDir, ClusterError> {
     let mut builder = tempfile::Builder::new();
     let dir = builder.prefix("conure-bench-");
     let dir = match &args.dir {
         Some(parent) => dir.tempdir_in(parent),
         None => dir.tempdir(),
     };
-    dir.map_err(ClusterError::io("make a directory for the nodes (see --dir)"))
+    dir.map_err(ClusterError::io("create a directory for the nodes (see --dir)"))
 }
 
 async fn measure(args: &ClusterArgs) -> Result<(), ClusterError> {
     let systems = args.systems();
     // Declared before the nodes, so that it is removed after they are killed.
-    let dir = directory(&args.run)?;
-    let mut rivals = Vec::new();
+    let dir = create_temp_dir(&args.run)?;
+    let mut contenders = Vec::new();
     for &system in &systems {
-        rivals.push(Rival::start(system, args, dir.path()).await?);
+        contenders.push(Contender::start(system, args, dir.path()).await?);
     }
-    let mut report = Report::default();
+    let mut report = Report::new(&systems)?;
     for number in 0..args.rounds {
-        for rival in &mut rivals {
-            let figures = rival.round(args, number).await?;
-            report.record(number, args.rounds, rival.running.system, figures);
+        for contender in &mut contenders {
+            let measurement = contender.round(args, number).await?;
+            report.record(number, args.rounds, contender.running.system, measurement);
         }
-        rivals.rotate_left(1);
+        contenders.rotate_left(1);
     }
     println!("{}", report.table(&systems));
     if args.run.json {

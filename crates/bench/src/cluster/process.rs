@@ -1,5 +1,5 @@
-//! The processes of a cluster: started with their files in one directory, measured through `/proc`, and killed
-//! when they are dropped, whatever the reason.
+//! The node processes of a cluster. They keep their files in one directory, are measured through `/proc`, and are
+//! always killed on drop.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -20,19 +20,19 @@ use super::args::System;
 use super::error::ClusterError;
 use crate::memory;
 
-/// How long a cluster may take to start, on a busy machine.
-pub const START_LIMIT: Duration = Duration::from_secs(60);
+/// The time that a cluster may take to start on a busy machine.
+pub const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Pause between two looks at whether it has.
-pub const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// The polling interval.
+pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How long a node may take to end before it is killed.
-const STOP_LIMIT: Duration = Duration::from_secs(3);
+/// The time that a node may take to exit before it is killed.
+const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Lines of a node's log that an error shows.
+/// The number of log lines to include in an error.
 const LOG_TAIL_LINES: usize = 15;
 
-/// What the statistics of block devices count in, whatever the device's own sectors are.
+/// The unit of block device statistics, regardless of the device's sector size.
 const SECTOR_BYTES: u64 = 512;
 
 /// A running node.
@@ -44,7 +44,8 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts a program; its words go to `<dir>/<name>.log`. An environment of its own keeps settings out.
+    /// Starts a binary with its output in `<dir>/<name>.log`. The environment is cleared, so that it inherits no
+    /// settings.
     pub fn start<A: AsRef<OsStr>>(
         program: &Path,
         name: String,
@@ -53,96 +54,100 @@ impl Process {
     ) -> Result<Process, ClusterError> {
         let log = dir.join(format!("{name}.log"));
         let file = File::create(&log).map_err(ClusterError::io("create a node's log"))?;
-        let other = file.try_clone().map_err(ClusterError::io("open a node's log twice"))?;
+        let stderr =
+            file.try_clone().map_err(ClusterError::io("duplicate the handle of a node's log"))?;
         let child = Command::new(program)
             .args(arguments)
             .env_clear()
             .current_dir(dir)
             .stdin(Stdio::null())
             .stdout(file)
-            .stderr(other)
+            .stderr(stderr)
             .spawn()
             .map_err(ClusterError::io("start a node"))?;
         Ok(Process { name, child, log, cpu: ThreadTimes::default() })
     }
 
-    /// An error when the process runs no more.
-    pub fn check(&mut self) -> Result<(), ClusterError> {
-        match self.child.try_wait().map_err(ClusterError::io("look after a node"))? {
+    /// Fails if the process has exited.
+    pub fn ensure_running(&mut self) -> Result<(), ClusterError> {
+        match self.child.try_wait().map_err(ClusterError::io("check whether a node is running"))? {
             None => Ok(()),
-            Some(status) => Err(ClusterError::Ended {
+            Some(status) => Err(ClusterError::Exited {
                 node: self.name.clone(),
                 status: status.to_string(),
-                said: self.last_words(),
+                output: self.log_tail(),
             }),
         }
     }
 
-    /// The end of what it said.
-    pub fn last_words(&self) -> String {
+    /// Returns the tail of its log.
+    pub fn log_tail(&self) -> String {
         let log = fs::read_to_string(&self.log).unwrap_or_default();
         let lines: Vec<&str> = log.lines().collect();
         lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n")
     }
 
-    /// Stops it, or has it go on.
+    /// Sends a signal, for example to stop or resume the process.
     pub fn signal(&self, signal: Signal) -> Result<(), ClusterError> {
         let process = Pid::from_child(&self.child);
         kill_process(process, signal)
             .map_err(|errno| ClusterError::io("signal a node")(errno.into()))
     }
 
-    fn proc(&self, file: &str) -> Result<String, ClusterError> {
+    fn read_proc(&self, file: &str) -> Result<String, ClusterError> {
         let path = format!("/proc/{}/{file}", self.child.id());
-        fs::read_to_string(path).map_err(ClusterError::io("read what /proc says of a node"))
+        fs::read_to_string(path).map_err(ClusterError::io("read a node's statistics from /proc"))
     }
 
-    /// Processor time that all its threads have used.
+    /// Returns the CPU time of all its threads.
     pub fn cpu(&self) -> Result<Duration, ClusterError> {
-        self.cpu.total(self.child.id()).map_err(ClusterError::io("read what /proc says of a node"))
+        self.cpu
+            .total(self.child.id())
+            .map_err(ClusterError::io("read a node's CPU time from /proc"))
     }
 
-    /// Its memory that is in RAM.
+    /// Returns its resident set size.
     pub fn resident_bytes(&self) -> Result<u64, ClusterError> {
-        Ok(memory::parse(&self.proc("status")?, "VmRSS:").unwrap_or(0))
+        Ok(memory::parse(&self.read_proc("status")?, "VmRSS:").unwrap_or(0))
     }
 
-    /// The most that was in RAM since [`Process::forget_peak`].
+    /// Returns its peak resident set size since [`Process::reset_peak`].
     pub fn peak_bytes(&self) -> Result<u64, ClusterError> {
-        Ok(memory::parse(&self.proc("status")?, "VmHWM:").unwrap_or(0))
+        Ok(memory::parse(&self.read_proc("status")?, "VmHWM:").unwrap_or(0))
     }
 
-    /// Lets the peak begin anew at what is in RAM now.
-    pub fn forget_peak(&self) -> Result<(), ClusterError> {
+    /// Resets the peak to the current resident set size.
+    pub fn reset_peak(&self) -> Result<(), ClusterError> {
         let path = format!("/proc/{}/clear_refs", self.child.id());
-        fs::write(path, "5").map_err(ClusterError::io("let a node's peak of memory begin anew"))
+        fs::write(path, "5").map_err(ClusterError::io("reset a node's peak memory counter"))
     }
 }
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // A node that counts for deploy/optimise.sh writes its counts only when it ends in order.
-        let deadline = Instant::now() + STOP_LIMIT;
-        if self.check().is_ok() && self.signal(Signal::TERM).is_ok() {
-            while self.check().is_ok() && Instant::now() < deadline {
-                std::thread::sleep(LOOK_EVERY);
+        // Try SIGTERM first: a node that is instrumented for profile-guided optimization (deploy/optimise.sh) writes
+        // its profile only on a clean exit.
+        let deadline = Instant::now() + STOP_TIMEOUT;
+        if self.ensure_running().is_ok() && self.signal(Signal::TERM).is_ok() {
+            while self.ensure_running().is_ok() && Instant::now() < deadline {
+                std::thread::sleep(POLL_INTERVAL);
             }
         }
-        // It may have ended by now.
+        // It may already have exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// Processor time of this process, the load generator's.
+/// Returns the CPU time of this process, the load generator.
 pub fn own_cpu() -> Duration {
-    // Time that a process has used is never negative.
+    // CPU time is never negative.
     clock_gettime(ClockId::ProcessCPUTime).try_into().unwrap_or_default()
 }
 
-/// The processor time of each thread that a process was seen with, those that have ended too.
+/// The CPU time of every observed thread of a process, including threads that have exited.
 ///
-/// `/proc/<pid>/stat` has the sum, but in ticks of 10 ms: a short round has a handful of them.
+/// `/proc/<pid>/stat` has the total, but in 10 ms ticks, which is too coarse for a short round.
 #[derive(Default)]
 struct ThreadTimes(RefCell<BTreeMap<PathBuf, Duration>>);
 
@@ -151,22 +156,22 @@ impl ThreadTimes {
         let mut times = self.0.borrow_mut();
         for thread in fs::read_dir(format!("/proc/{pid}/task"))? {
             let path = thread?.path().join("schedstat");
-            // A thread may end after it was listed.
-            let told = fs::read_to_string(&path).unwrap_or_default();
-            if let Some(Ok(ns)) = told.split(' ').next().map(str::parse) {
+            // A thread may exit after it was listed.
+            let text = fs::read_to_string(&path).unwrap_or_default();
+            if let Some(Ok(ns)) = text.split(' ').next().map(str::parse) {
                 times.insert(path, Duration::from_nanos(ns));
             }
         }
         match times.is_empty() {
-            true => {
-                Err(io::Error::other("this kernel has no schedstat: it needs CONFIG_SCHED_INFO"))
-            }
+            true => Err(io::Error::other(
+                "schedstat is missing; the kernel must be built with CONFIG_SCHED_INFO",
+            )),
             false => Ok(times.values().sum()),
         }
     }
 }
 
-/// Memory in RAM of the average node.
+/// Returns the mean resident set size of the nodes.
 pub fn mean_resident_bytes(processes: &[Process]) -> Result<u64, ClusterError> {
     let mut total = 0;
     for process in processes {
@@ -175,46 +180,49 @@ pub fn mean_resident_bytes(processes: &[Process]) -> Result<u64, ClusterError> {
     Ok(total / processes.len().max(1) as u64)
 }
 
-/// Bytes that the disk with the nodes' files has taken since the machine started. What `/proc` says of a process counts large
-/// folios whole, of which only the changed blocks are written. `None` where there is no disk.
+/// Returns the bytes written since boot to the block device with the nodes' files, or `None` if there is no such
+/// device. The per-process counter in `/proc` is not used, because it counts large page cache folios in full although
+/// only their changed blocks are written.
 pub fn disk_written_bytes(processes: &[Process]) -> Option<u64> {
     let device = fs::metadata(&processes.first()?.log).ok()?.dev();
     let stat = format!("/sys/dev/block/{}:{}/stat", major(device), minor(device));
-    let told = fs::read_to_string(stat).ok()?;
-    let sectors: u64 = told.split_whitespace().nth(6)?.parse().ok()?;
+    let text = fs::read_to_string(stat).ok()?;
+    let sectors: u64 = text.split_whitespace().nth(6)?.parse().ok()?;
     Some(sectors * SECTOR_BYTES)
 }
 
-/// Processor time of all of them.
+/// Returns the total CPU time of the processes.
 pub fn total_cpu(processes: &[Process]) -> Result<Duration, ClusterError> {
     processes.iter().map(Process::cpu).sum()
 }
 
-/// Ports that were free a moment ago. All are held until all are known, so that none comes twice.
+/// Returns ports that were free a moment ago. All are bound at the same time, so they are distinct.
 pub fn free_ports(count: usize) -> Result<Vec<u16>, ClusterError> {
     let bind = || TcpListener::bind("127.0.0.1:0");
-    let held: Result<Vec<TcpListener>, _> = (0..count).map(|_| bind()).collect();
-    let held = held.map_err(ClusterError::io("find free ports"))?;
-    let ports: Result<Vec<u16>, _> =
-        held.iter().map(|listener| listener.local_addr().map(|address| address.port())).collect();
+    let listeners: Result<Vec<TcpListener>, _> = (0..count).map(|_| bind()).collect();
+    let listeners = listeners.map_err(ClusterError::io("find free ports"))?;
+    let ports: Result<Vec<u16>, _> = listeners
+        .iter()
+        .map(|listener| listener.local_addr().map(|address| address.port()))
+        .collect();
     ports.map_err(ClusterError::io("find free ports"))
 }
 
-/// Looks again and again until `look` says that all is well, or a process ends, or it takes too long.
+/// Polls `probe` until it succeeds. Fails if a process exits or `START_TIMEOUT` elapses.
 pub async fn wait_ready(
     system: System,
     processes: &mut [Process],
-    mut look: impl AsyncFnMut() -> Result<(), String>,
+    mut probe: impl AsyncFnMut() -> Result<(), String>,
 ) -> Result<(), ClusterError> {
-    let begun = tokio::time::Instant::now();
+    let started = tokio::time::Instant::now();
     loop {
-        let Err(what) = look().await else { return Ok(()) };
-        processes.iter_mut().try_for_each(Process::check)?;
-        if begun.elapsed() > START_LIMIT {
-            let said = processes.first().map_or(String::new(), Process::last_words);
-            return Err(ClusterError::NotReady { system, waited: START_LIMIT, what, said });
+        let Err(reason) = probe().await else { return Ok(()) };
+        processes.iter_mut().try_for_each(Process::ensure_running)?;
+        if started.elapsed() > START_TIMEOUT {
+            let log_tail = processes.first().map_or(String::new(), Process::log_tail);
+            return Err(ClusterError::NotReady { system, waited: START_TIMEOUT, reason, log_tail });
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -223,17 +231,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_thread_counts_after_its_end() {
+    fn cpu_time_includes_exited_threads() {
         let (times, pid) = (ThreadTimes::default(), std::process::id());
-        let work = Duration::from_millis(50);
-        let seen = std::thread::spawn(move || {
+        let duration = Duration::from_millis(50);
+        let worker = std::thread::spawn(move || {
             let used = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime));
-            while used().expect("it is not negative") < work {}
-            (times.total(pid).expect("/proc is there"), times)
+            while used().expect("CPU time should not be negative") < duration {}
+            (times.total(pid).expect("/proc should be readable"), times)
         });
-        let (during, times) = seen.join().expect("no panic");
-        assert!(during >= work, "{during:?}");
-        assert!(times.total(pid).expect("/proc is there") >= during);
+        let (during, times) = worker.join().expect("the task should not panic");
+        assert!(during >= duration, "{during:?}");
+        assert!(times.total(pid).expect("/proc should be readable") >= during);
     }
 
     #[test]

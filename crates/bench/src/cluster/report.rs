@@ -1,22 +1,24 @@
-//! The rounds of all systems, and what is printed of them: medians, and ratios above 1 where ConureDB is better.
+//! The report of all rounds: medians, and ratios that are above 1 where ConureDB is better.
 //!
-//! A ratio is the median of the ratios of the rounds: see [`crate::results`].
+//! A ratio is the median of the per-round ratios: see [`crate::results`].
 
 use serde::Serialize;
 
 use super::args::System;
-use super::window::Figures;
+use super::error::ClusterError;
+use super::etcd;
+use super::window::Measurement;
 use crate::stats::{median, median_interval};
 use crate::table;
 
-/// A column of figures.
+/// A reported metric.
 struct Metric {
     name: &'static str,
     unit: &'static str,
-    /// What has to be multiplied to get the unit of the table.
+    /// The factor that converts a measurement to the table's unit.
     scale: f64,
-    of: fn(&Figures) -> Option<f64>,
-    /// Its name among the ratios, and whether more of it is better.
+    extract: fn(&Measurement) -> Option<f64>,
+    /// The metric's name among the ratios, and whether higher is better.
     ratio: Option<(&'static str, bool)>,
 }
 
@@ -25,97 +27,103 @@ const METRICS: [Metric; 8] = [
         name: "throughput",
         unit: "ops/s",
         scale: 1.0,
-        of: |figures| Some(figures.ops_per_s),
+        extract: |measurement| Some(measurement.ops_per_s),
         ratio: Some(("throughput", true)),
     },
     Metric {
         name: "p50",
         unit: "ms",
         scale: 1e-3,
-        of: |figures| Some(figures.p50_us),
+        extract: |measurement| Some(measurement.p50_us),
         ratio: Some(("p50", false)),
     },
     Metric {
         name: "p99",
         unit: "ms",
         scale: 1e-3,
-        of: |figures| Some(figures.p99_us),
+        extract: |measurement| Some(measurement.p99_us),
         ratio: Some(("p99", false)),
     },
     Metric {
         name: "cpu of all nodes",
         unit: "us/op",
         scale: 1.0,
-        of: |figures| figures.cpu_us_per_op,
+        extract: |measurement| measurement.cpu_us_per_op,
         ratio: Some(("cpu_per_op", false)),
     },
     Metric {
         name: "cpu of the clients",
         unit: "us/op",
         scale: 1.0,
-        of: |figures| Some(figures.client_cpu_us_per_op),
+        extract: |measurement| Some(measurement.client_cpu_us_per_op),
         ratio: None,
     },
     Metric {
         name: "memory of a node",
         unit: "MiB",
         scale: 1.0 / 1_048_576.0,
-        of: |figures| figures.rss_bytes,
+        extract: |measurement| measurement.rss_bytes,
         ratio: Some(("rss", false)),
     },
     Metric {
         name: "disk writes",
         unit: "B/B",
         scale: 1.0,
-        of: |figures| figures.written_per_byte,
+        extract: |measurement| measurement.written_per_byte,
         ratio: Some(("written_per_byte", false)),
     },
     Metric {
         name: "p50 of a page",
         unit: "ms",
         scale: 1e-3,
-        of: |figures| figures.page_p50_us,
+        extract: |measurement| measurement.page_p50_us,
         ratio: Some(("page_p50", false)),
     },
 ];
 
-/// The rounds as they come.
+/// The results of the rounds so far.
 #[derive(Default)]
 pub struct Report {
-    rounds: Vec<(System, Figures)>,
+    rounds: Vec<(System, Measurement)>,
+    etcd_version: Option<String>,
 }
 
 impl Report {
-    /// Takes a round down and tells of it on standard error.
-    pub fn record(&mut self, round: u32, rounds: u32, system: System, figures: Figures) {
+    /// Returns an empty report, which names the version of etcd if that is among `systems`.
+    pub fn new(systems: &[System]) -> Result<Report, ClusterError> {
+        Ok(Report { rounds: Vec::new(), etcd_version: etcd::version(systems)? })
+    }
+
+    /// Records a round and prints it to standard error.
+    pub fn record(&mut self, round: u32, rounds: u32, system: System, measurement: Measurement) {
         let cells: Vec<String> = METRICS
             .iter()
             .filter_map(|metric| {
-                let value = table::figure((metric.of)(&figures)? * metric.scale);
+                let value = table::format_number((metric.extract)(&measurement)? * metric.scale);
                 Some(format!("{} {value} {}", metric.name, metric.unit))
             })
             .collect();
         eprintln!("round {}/{rounds}: {system:<7} {}", round + 1, cells.join(", "));
-        self.rounds.push((system, figures));
+        self.rounds.push((system, measurement));
     }
 
     fn values(&self, system: System, metric: &Metric) -> Vec<f64> {
-        let own = self.rounds.iter().filter(|(of, _)| *of == system);
-        own.filter_map(|(_, figures)| (metric.of)(figures)).collect()
+        let ours = self.rounds.iter().filter(|(measured, _)| *measured == system);
+        ours.filter_map(|(_, measurement)| (metric.extract)(measurement)).collect()
     }
 
     fn median(&self, system: System, metric: &Metric) -> Option<f64> {
         median(&self.values(system, metric))
     }
 
-    /// Those of the rounds.
+    /// Returns the ratio of each round.
     fn ratios(&self, peer: System, metric: &Metric) -> Vec<f64> {
         let Some((_, more_is_better)) = metric.ratio else { return Vec::new() };
-        let own = self.values(System::Conure, metric);
-        let pairs = own.into_iter().zip(self.values(peer, metric));
-        let ratios = pairs.map(|(own, other)| match more_is_better {
-            true => own / other,
-            false => other / own,
+        let ours = self.values(System::Conure, metric);
+        let pairs = ours.into_iter().zip(self.values(peer, metric));
+        let ratios = pairs.map(|(ours, theirs)| match more_is_better {
+            true => ours / theirs,
+            false => theirs / ours,
         });
         ratios.filter(|ratio| ratio.is_finite()).collect()
     }
@@ -124,34 +132,38 @@ impl Report {
         median(&self.ratios(peer, metric))
     }
 
-    /// A ratio, and how sure it is where there are enough rounds.
+    /// Formats a ratio, with its confidence interval if there are enough rounds.
     fn ratio_cell(&self, peer: System, metric: &Metric) -> String {
         let ratios = self.ratios(peer, metric);
         match (median(&ratios), median_interval(&ratios)) {
             (Some(ratio), Some((low, high))) => format!("{ratio:.3} ({low:.3} to {high:.3})"),
-            (ratio, _) => ratio.map_or(String::new(), table::figure),
+            (ratio, _) => ratio.map_or(String::new(), table::format_number),
         }
     }
 
-    /// For people.
+    /// Formats the report as a table.
     pub fn table(&self, systems: &[System]) -> String {
         let mut rows = vec![vec!["median".to_owned(), "unit".to_owned()]];
         rows[0].extend(systems.iter().map(ToString::to_string));
         rows[0].extend(systems[1..].iter().map(|peer| format!("× {peer}")));
         let is_known =
-            |metric: &&Metric| self.rounds.iter().any(|(_, it)| (metric.of)(it).is_some());
+            |metric: &&Metric| self.rounds.iter().any(|(_, it)| (metric.extract)(it).is_some());
         for metric in METRICS.iter().filter(is_known) {
-            let cell = |value: Option<f64>| value.map_or(String::new(), table::figure);
+            let cell = |value: Option<f64>| value.map_or(String::new(), table::format_number);
             let mut row = vec![metric.name.to_owned(), metric.unit.to_owned()];
             let scaled = |system| self.median(system, metric).map(|value| value * metric.scale);
             row.extend(systems.iter().map(|system| cell(scaled(*system))));
             row.extend(systems[1..].iter().map(|peer| self.ratio_cell(*peer, metric)));
             rows.push(row);
         }
-        table::draw(&rows)
+        let table = table::render(&rows);
+        match &self.etcd_version {
+            Some(version) => format!("etcd {version}\n{table}"),
+            None => table,
+        }
     }
 
-    /// For programs, without the line's end.
+    /// Formats the report as one line of JSON, without a newline.
     pub fn json(&self, op: &'static str, clients: u32, systems: &[System]) -> String {
         let median = |system, index: usize| self.median(system, &METRICS[index]);
         let results = systems.iter().map(|&system| Row {
@@ -174,8 +186,10 @@ impl Report {
             })
         });
         let ratios = ratios.map(|(name, ratio)| (name.to_owned(), ratio)).collect();
-        let document = Document { results: results.collect(), ratios };
-        serde_json::to_string(&document).expect("text and finite numbers")
+        let etcd_version = self.etcd_version.clone();
+        let document = Document { results: results.collect(), ratios, etcd_version };
+        serde_json::to_string(&document)
+            .expect("the report should contain only strings and finite numbers")
     }
 }
 
@@ -183,6 +197,8 @@ impl Report {
 struct Document {
     results: Vec<Row>,
     ratios: serde_json::Map<String, serde_json::Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    etcd_version: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -206,24 +222,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ratio_above_one_is_better_for_the_project() {
-        let figures = |factor: f64| Figures {
+    fn ratio_above_one_favours_conuredb() {
+        let measurement = |factor: f64| Measurement {
             ops_per_s: 100.0 * factor,
             p50_us: 10.0 * factor,
             p99_us: 10.0,
             cpu_us_per_op: Some(5.0),
             client_cpu_us_per_op: 1.0,
-            ..Figures::default()
+            ..Measurement::default()
         };
         let mut report = Report::default();
-        for (own, other) in [(2.0, 1.0), (9.0, 3.0), (8.0, 1.0)] {
-            report.record(0, 3, System::Conure, figures(own));
-            report.record(0, 3, System::Etcd, figures(other));
+        for (ours, theirs) in [(2.0, 1.0), (9.0, 3.0), (8.0, 1.0)] {
+            report.record(0, 3, System::Conure, measurement(ours));
+            report.record(0, 3, System::Etcd, measurement(theirs));
         }
         assert_eq!(report.ratio(System::Etcd, &METRICS[0]), Some(3.0));
         assert_eq!(report.ratio(System::Etcd, &METRICS[1]), Some(1.0 / 3.0));
         assert_eq!(report.ratio(System::Etcd, &METRICS[3]), Some(1.0));
-        assert_eq!(report.ratio(System::Etcd, &METRICS[4]), None, "the clients are no part of it");
+        assert_eq!(report.ratio(System::Etcd, &METRICS[4]), None, "client CPU time has no ratio");
         assert_eq!(report.ratio(System::Etcd, &METRICS[5]), None, "never measured");
     }
 }

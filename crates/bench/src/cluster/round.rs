@@ -1,5 +1,5 @@
-//! A round: clients in closed loops, each asking again as soon as it is answered, for a set time or number of
-//! operations. All of them run on one thread, so that no lock is in what is measured.
+//! One round: closed-loop clients, each sending its next request as soon as it has a response, for a fixed time or
+//! number of operations. All clients run on one thread, so the measurement includes no locks.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -10,55 +10,55 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::args::{ClusterArgs, Op, Spread, System};
-use super::client::{Client, Running};
+use super::client::{Client, RunningSystem};
 use super::error::{ClientError, ClusterError};
-use super::keys::{Draw, Keys};
+use super::keys::{KeyPicker, Keys};
 use super::process::mean_resident_bytes;
-use super::window::{Figures, LAST_ANSWERS, Window, pin_until};
+use super::window::{Measurement, Window, join_until};
 use crate::data::Rng;
 
-/// Clients that load the keys, and read them afterwards.
-const SERVICE_CLIENTS: usize = 64;
+/// The number of clients that load and verify the keys.
+const LOAD_AND_VERIFY_CLIENTS: usize = 64;
 
-/// Keys of a scan.
+/// The number of keys per scan.
 const SCAN_KEYS: usize = 100;
 
-/// Keys that are read after each round, at all nodes.
+/// The number of keys in a verification sample, spread over all nodes.
 const SAMPLE_KEYS: usize = 2_000;
 
-/// What the clients of a round share.
+/// The state that the clients of a round share.
 struct Shared {
     system: System,
     keys: Rc<Keys>,
     op: Op,
     batch: u16,
     window: Window,
-    /// The clients that have ended.
-    done: RefCell<Vec<Client>>,
+    /// The clients that have finished.
+    finished: RefCell<Vec<Client>>,
 }
 
 /// Runs a round, with new connections.
 pub async fn run(
-    running: &Running,
+    running: &RunningSystem,
     keys: &Rc<Keys>,
     args: &ClusterArgs,
     number: u32,
-) -> Result<Figures, ClusterError> {
+) -> Result<Measurement, ClusterError> {
     let clients = running.clients(args.clients as usize, args.spread()).await?;
     Ok(run_with(clients, running, keys, args, number).await?.0)
 }
 
-/// Runs a round with these clients, and gives them back.
+/// Runs a round with the given clients, and returns them for reuse.
 pub async fn run_with(
     clients: Vec<Client>,
-    running: &Running,
+    running: &RunningSystem,
     keys: &Rc<Keys>,
     args: &ClusterArgs,
     number: u32,
-) -> Result<(Figures, Vec<Client>), ClusterError> {
+) -> Result<(Measurement, Vec<Client>), ClusterError> {
     let window = match args.ops {
-        Some(ops) => Window::of_operations(ops),
-        None => Window::of_time(args.warmup, args.seconds),
+        Some(ops) => Window::for_operations(ops),
+        None => Window::for_duration(args.warmup, args.seconds),
     };
     let shared = Rc::new(Shared {
         system: running.system,
@@ -66,14 +66,14 @@ pub async fn run_with(
         op: args.op,
         batch: args.batch,
         window: window?,
-        done: RefCell::default(),
+        finished: RefCell::default(),
     });
     let mut tasks = JoinSet::new();
     let count = clients.len();
     for (index, client) in clients.into_iter().enumerate() {
         let rng = Rng::new(args.run.seed + u64::from(number), index as u64 + 1);
-        let draw = Draw::new(rng, args.dist, keys.len(), index, count);
-        tasks.spawn_local(work(shared.clone(), client, draw));
+        let picker = KeyPicker::new(rng, args.dist, keys.len(), index, count);
+        tasks.spawn_local(run_client(shared.clone(), client, picker));
     }
     let puts = match args.op {
         Op::Put => 1,
@@ -82,46 +82,50 @@ pub async fn run_with(
     };
     let pair_bytes = Keys::name(0).len() as u64 + u64::from(args.value_bytes);
     let processes = running.processes();
-    let mut figures =
+    let mut measurement =
         shared.window.measure(tasks, running.system, processes, puts * pair_bytes).await?;
-    if let (Some(rest), Some(rss_bytes)) = (args.rest, &mut figures.rss_bytes) {
-        sleep(Duration::from_secs(rest)).await;
+    if let (Some(memory_delay_s), Some(rss_bytes)) = (args.rest, &mut measurement.rss_bytes) {
+        sleep(Duration::from_secs(memory_delay_s)).await;
         *rss_bytes = mean_resident_bytes(processes)? as f64;
     }
-    Ok((figures, shared.done.take()))
+    Ok((measurement, shared.finished.take()))
 }
 
-async fn work(shared: Rc<Shared>, mut client: Client, mut draw: Draw) -> Result<(), ClusterError> {
-    while let Some(begun) = shared.window.begin() {
-        let number = draw.next();
-        let writes = shared.op == Op::Put || shared.op == Op::Mixed && draw.coin();
+async fn run_client(
+    shared: Rc<Shared>,
+    mut client: Client,
+    mut picker: KeyPicker,
+) -> Result<(), ClusterError> {
+    while let Some(started) = shared.window.begin() {
+        let number = picker.next();
+        let is_write = shared.op == Op::Put || shared.op == Op::Mixed && picker.flip_coin();
         let (keys, system) = (&shared.keys, shared.system);
         match shared.op {
-            _ if writes => put(keys, system, &mut client, number).await?,
+            _ if is_write => put(keys, system, &mut client, number).await?,
             Op::Scan => scan(keys, system, &mut client, number).await?,
             Op::Txn => {
                 let mut numbers = BTreeSet::from([number]);
-                // Few keys may be fewer than a transaction takes.
+                // With few keys, duplicates may make the transaction smaller than `batch`.
                 for _ in 1..shared.batch {
-                    numbers.insert(draw.next());
+                    numbers.insert(picker.next());
                 }
                 put_all(keys, system, &mut client, numbers).await?;
             }
             op => get(keys, system, &mut client, number, op == Op::GetStale).await?,
         }
-        shared.window.end(begun);
+        shared.window.end(started);
     }
-    shared.done.borrow_mut().push(client);
+    shared.finished.borrow_mut().push(client);
     Ok(())
 }
 
 fn request_error(
     system: System,
-    doing: &'static str,
+    operation: &'static str,
     key: &str,
 ) -> impl FnOnce(ClientError) -> ClusterError {
     let key = key.to_owned();
-    move |source| ClusterError::Request { system, doing, key, source }
+    move |source| ClusterError::Request { system, operation, key: Some(key), source }
 }
 
 async fn put(
@@ -133,7 +137,7 @@ async fn put(
     let key = Keys::name(number);
     let written = client.put(&key, keys.next_value(number)).await;
     written.map_err(request_error(system, "writing", &key))?;
-    keys.note_written(number);
+    keys.record_write(number);
     Ok(())
 }
 
@@ -145,8 +149,9 @@ async fn put_all(
 ) -> Result<(), ClusterError> {
     let pairs = numbers.iter().map(|number| (Keys::name(*number).into(), keys.next_value(*number)));
     let written = client.put_all(pairs.collect()).await;
-    written.map_err(request_error(system, "writing", "several"))?;
-    numbers.into_iter().for_each(|number| keys.note_written(number));
+    let operation = "writing a batch of keys";
+    written.map_err(|source| ClusterError::Request { system, operation, key: None, source })?;
+    numbers.into_iter().for_each(|number| keys.record_write(number));
     Ok(())
 }
 
@@ -160,7 +165,7 @@ async fn get(
     let key = Keys::name(number);
     let found = client.get(&key, stale).await.map_err(request_error(system, "reading", &key))?;
     let checked = keys.check(number, found.as_ref());
-    checked.map_err(|what| ClusterError::WrongBytes { system, key, what })
+    checked.map_err(|reason| ClusterError::WrongData { system, key, reason })
 }
 
 async fn scan(
@@ -173,12 +178,12 @@ async fn scan(
     let found = client.scan(&key, SCAN_KEYS).await;
     let found = found.map_err(request_error(system, "scanning from", &key))?;
     let checked = keys.check_scan(first, SCAN_KEYS, &found);
-    checked.map_err(|what| ClusterError::WrongBytes { system, key, what })
+    checked.map_err(|reason| ClusterError::WrongData { system, key, reason })
 }
 
-/// Writes every key once, so that reads find something.
-pub async fn load(running: &Running, keys: &Rc<Keys>) -> Result<(), ClusterError> {
-    each(
+/// Writes every key once, so that reads find values.
+pub async fn load(running: &RunningSystem, keys: &Rc<Keys>) -> Result<(), ClusterError> {
+    for_each_key(
         running,
         Spread::Leader,
         (0..keys.len()).collect(),
@@ -188,40 +193,47 @@ pub async fn load(running: &Running, keys: &Rc<Keys>) -> Result<(), ClusterError
     .await
 }
 
-/// Reads a sample of the keys at all nodes, and compares.
-pub async fn verify(running: &Running, keys: &Rc<Keys>, rng: &mut Rng) -> Result<(), ClusterError> {
-    running.settle().await?;
+/// Reads a sample of the keys at all nodes and verifies the values.
+pub async fn verify(
+    running: &RunningSystem,
+    keys: &Rc<Keys>,
+    rng: &mut Rng,
+) -> Result<(), ClusterError> {
+    running.wait_for_convergence().await?;
     let sample = (0..SAMPLE_KEYS).map(|_| rng.below(keys.len())).collect();
-    each(running, Spread::All, sample, keys, |keys, system, client, number| {
+    for_each_key(running, Spread::All, sample, keys, |keys, system, client, number| {
         Box::pin(get(keys, system, client, number, false))
     })
     .await
 }
 
-type Doing<'a> = std::pin::Pin<Box<dyn Future<Output = Result<(), ClusterError>> + 'a>>;
+/// The time limit for loading or verifying a set of keys.
+const ALL_KEYS_TIMEOUT: Duration = Duration::from_secs(3_600);
 
-/// Does something with each of these keys.
-async fn each(
-    running: &Running,
+type KeyFuture<'a> = std::pin::Pin<Box<dyn Future<Output = Result<(), ClusterError>> + 'a>>;
+
+/// Runs `action` for each key in `numbers`, with concurrent clients.
+async fn for_each_key(
+    running: &RunningSystem,
     spread: Spread,
     numbers: Vec<usize>,
     keys: &Rc<Keys>,
-    act: for<'a> fn(&'a Keys, System, &'a mut Client, usize) -> Doing<'a>,
+    action: for<'a> fn(&'a Keys, System, &'a mut Client, usize) -> KeyFuture<'a>,
 ) -> Result<(), ClusterError> {
     let system = running.system;
     let queue = Rc::new(RefCell::new(numbers));
     let mut tasks = JoinSet::new();
-    for mut client in running.clients(SERVICE_CLIENTS, spread).await? {
+    for mut client in running.clients(LOAD_AND_VERIFY_CLIENTS, spread).await? {
         let (queue, keys) = (queue.clone(), keys.clone());
         tasks.spawn_local(async move {
             loop {
                 let Some(number) = queue.borrow_mut().pop() else { return Ok(()) };
-                act(&keys, system, &mut client, number).await?;
+                action(&keys, system, &mut client, number).await?;
             }
         });
     }
-    match pin_until(&mut tasks, Instant::now() + Duration::from_secs(3_600)).await? {
+    match join_until(&mut tasks, Instant::now() + ALL_KEYS_TIMEOUT).await? {
         true => Ok(()),
-        false => Err(ClusterError::Stuck { system, limit: LAST_ANSWERS }),
+        false => Err(ClusterError::Unresponsive { system, timeout: ALL_KEYS_TIMEOUT }),
     }
 }

@@ -1,4 +1,5 @@
-//! What of a round is measured: the operations between two moments, and what the nodes used for them.
+//! The measurement window of a round: the operations between two instants, and the resources that the nodes used for
+//! them.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
@@ -11,117 +12,118 @@ use super::args::System;
 use super::error::ClusterError;
 use super::process::{Process, disk_written_bytes, mean_resident_bytes, own_cpu, total_cpu};
 
-/// The longest latency that is told from longer ones.
-const LONGEST_US: u64 = 60_000_000;
+/// The upper bound of the latency histogram. Higher latencies are clamped.
+const MAX_LATENCY_US: u64 = 60_000_000;
 
-/// How long the last answers of a round may take to come.
-pub const LAST_ANSWERS: Duration = Duration::from_secs(60);
+/// The timeout for outstanding responses at the end of a round.
+pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What a round showed.
+/// The results of a round.
 #[derive(Clone, Copy, Default)]
-pub struct Figures {
+pub struct Measurement {
     pub ops_per_s: f64,
     pub p50_us: f64,
     pub p99_us: f64,
-    /// Of all nodes and of the clients, for an operation; `None` for nodes that were not started here.
+    /// The CPU time of all nodes per operation; `None` if this run did not start the nodes.
     pub cpu_us_per_op: Option<f64>,
     pub client_cpu_us_per_op: f64,
-    /// Of the average node.
+    /// The mean resident set size of a node.
     pub rss_bytes: Option<f64>,
-    /// Of pages that were listed beside the operations.
+    /// The median latency of the list requests that ran concurrently with the operations.
     pub page_p50_us: Option<f64>,
-    /// What the disk took of a node for each byte of keys and values that was put.
+    /// The write amplification: bytes written to disk per node for each byte of keys and values put.
     pub written_per_byte: Option<f64>,
 }
 
-/// See the module.
+/// The bounds of a measurement, and the latencies recorded within them.
 pub struct Window {
-    /// Operations that were begun before are not counted.
-    counts_from: Instant,
-    ends: Option<Instant>,
-    /// Operations that may still be begun.
-    left: Cell<u64>,
+    /// The end of the warm-up. Operations that started earlier are not counted.
+    starts_at: Instant,
+    ends_at: Option<Instant>,
+    /// The number of operations that may still start.
+    remaining: Cell<u64>,
     latencies: RefCell<Histogram<u64>>,
 }
 
-/// An empty one.
+/// Creates an empty latency histogram.
 pub fn histogram() -> Result<Histogram<u64>, ClusterError> {
-    let made = Histogram::new_with_bounds(1, LONGEST_US, 3);
-    made.map_err(std::io::Error::other).map_err(ClusterError::io("make a histogram"))
+    let histogram = Histogram::new_with_bounds(1, MAX_LATENCY_US, 3);
+    histogram.map_err(std::io::Error::other).map_err(ClusterError::io("create a histogram"))
 }
 
 impl Window {
-    /// So many seconds, after some that do not count.
-    pub fn of_time(warmup_s: u32, seconds: u32) -> Result<Window, ClusterError> {
-        let counts_from = Instant::now() + Duration::from_secs(warmup_s.into());
-        let ends = Some(counts_from + Duration::from_secs(seconds.into()));
+    /// Creates a window of `seconds` that follows a warm-up.
+    pub fn for_duration(warmup_s: u32, seconds: u32) -> Result<Window, ClusterError> {
+        let starts_at = Instant::now() + Duration::from_secs(warmup_s.into());
+        let ends_at = Some(starts_at + Duration::from_secs(seconds.into()));
         let latencies = RefCell::new(histogram()?);
-        Ok(Window { counts_from, ends, left: Cell::new(u64::MAX), latencies })
+        Ok(Window { starts_at, ends_at, remaining: Cell::new(u64::MAX), latencies })
     }
 
-    /// So many operations, however long they take.
-    pub fn of_operations(count: u64) -> Result<Window, ClusterError> {
-        let (counts_from, latencies) = (Instant::now(), RefCell::new(histogram()?));
-        Ok(Window { counts_from, ends: None, left: Cell::new(count), latencies })
+    /// Creates a window of `count` operations, with no time limit.
+    pub fn for_operations(count: u64) -> Result<Window, ClusterError> {
+        let (starts_at, latencies) = (Instant::now(), RefCell::new(histogram()?));
+        Ok(Window { starts_at, ends_at: None, remaining: Cell::new(count), latencies })
     }
 
-    /// When an operation begins; `None` when there is to be none any more.
+    /// Starts an operation and returns its start time, or `None` if the window has closed.
     pub fn begin(&self) -> Option<Instant> {
-        let (begun, left) = (Instant::now(), self.left.get());
-        if left == 0 || self.ends.is_some_and(|end| begun >= end) {
+        let (started, remaining) = (Instant::now(), self.remaining.get());
+        if remaining == 0 || self.ends_at.is_some_and(|end| started >= end) {
             return None;
         }
-        self.left.set(left - 1);
-        Some(begun)
+        self.remaining.set(remaining - 1);
+        Some(started)
     }
 
-    /// Whether what begins now counts.
-    pub fn has(&self, begun: Instant) -> bool {
-        begun >= self.counts_from && self.ends.is_none_or(|end| begun < end)
+    /// Returns whether `started` is within the window.
+    pub fn contains(&self, started: Instant) -> bool {
+        started >= self.starts_at && self.ends_at.is_none_or(|end| started < end)
     }
 
-    /// Counts an operation that is done.
-    pub fn end(&self, begun: Instant) {
+    /// Records a completed operation, if it started and finished within the window.
+    pub fn end(&self, started: Instant) {
         let now = Instant::now();
-        if self.has(begun) && self.has(now) {
-            let took = (now - begun).as_micros() as u64;
-            self.latencies.borrow_mut().saturating_record(took.max(1));
+        if self.contains(started) && self.contains(now) {
+            let elapsed = (now - started).as_micros() as u64;
+            self.latencies.borrow_mut().saturating_record(elapsed.max(1));
         }
     }
 
-    /// Lets the clients work until all of them have ended. An operation puts `bytes_per_op` of keys and values.
+    /// Runs the clients to completion and returns the results. Each operation puts `bytes_per_op` of keys and values.
     pub async fn measure(
         &self,
         mut tasks: JoinSet<Result<(), ClusterError>>,
         system: System,
         processes: &[Process],
         bytes_per_op: u64,
-    ) -> Result<Figures, ClusterError> {
-        let mut ended = pin_until(&mut tasks, self.counts_from).await?;
+    ) -> Result<Measurement, ClusterError> {
+        let mut finished = join_until(&mut tasks, self.starts_at).await?;
         let (cpu, written) = (total_cpu(processes)?, disk_written_bytes(processes));
-        let (begun, own) = (Instant::now(), own_cpu());
-        if !ended {
-            let ends = self.ends.unwrap_or(begun + Duration::from_secs(86_400));
-            ended = pin_until(&mut tasks, ends).await?;
+        let (started, client_cpu) = (Instant::now(), own_cpu());
+        if !finished {
+            let ends_at = self.ends_at.unwrap_or(started + Duration::from_secs(86_400));
+            finished = join_until(&mut tasks, ends_at).await?;
         }
-        let (took, own, cpu) = (begun.elapsed(), own_cpu() - own, total_cpu(processes)? - cpu);
+        let (elapsed, client_cpu, cpu) =
+            (started.elapsed(), own_cpu() - client_cpu, total_cpu(processes)? - cpu);
         let ops = self.latencies.borrow().len();
         let rss = mean_resident_bytes(processes)?;
         let written = disk_written_bytes(processes).zip(written).map(|(now, then)| now - then);
         let node_bytes = ops * bytes_per_op * processes.len() as u64;
-        if !ended && !pin_until(&mut tasks, Instant::now() + LAST_ANSWERS).await? {
-            return Err(ClusterError::Stuck { system, limit: LAST_ANSWERS });
+        if !finished && !join_until(&mut tasks, Instant::now() + DRAIN_TIMEOUT).await? {
+            return Err(ClusterError::Unresponsive { system, timeout: DRAIN_TIMEOUT });
         }
         let latencies = self.latencies.borrow();
         let per_op = |time: Duration| time.as_secs_f64() * 1e6 / ops.max(1) as f64;
-        let measured = !processes.is_empty();
-        Ok(Figures {
-            ops_per_s: ops as f64 / took.as_secs_f64(),
+        let has_processes = !processes.is_empty();
+        Ok(Measurement {
+            ops_per_s: ops as f64 / elapsed.as_secs_f64(),
             p50_us: latencies.value_at_quantile(0.5) as f64,
             p99_us: latencies.value_at_quantile(0.99) as f64,
-            cpu_us_per_op: measured.then(|| per_op(cpu)),
-            client_cpu_us_per_op: per_op(own),
-            rss_bytes: measured.then_some(rss as f64),
+            cpu_us_per_op: has_processes.then(|| per_op(cpu)),
+            client_cpu_us_per_op: per_op(client_cpu),
+            rss_bytes: has_processes.then_some(rss as f64),
             page_p50_us: None,
             written_per_byte: written
                 .filter(|_| node_bytes > 0)
@@ -130,17 +132,17 @@ impl Window {
     }
 }
 
-/// Lets the clients work until `until`. True when all of them have ended before; the first error ends all.
-pub async fn pin_until(
+/// Runs the clients until `deadline`. Returns true if all finished earlier, and returns the first error immediately.
+pub async fn join_until(
     tasks: &mut JoinSet<Result<(), ClusterError>>,
-    until: Instant,
+    deadline: Instant,
 ) -> Result<bool, ClusterError> {
     loop {
-        match tokio::time::timeout_at(until, tasks.join_next()).await {
+        match tokio::time::timeout_at(deadline, tasks.join_next()).await {
             Err(_) => return Ok(false),
             Ok(None) => return Ok(true),
-            Ok(Some(Ok(done))) => done?,
-            Ok(Some(Err(panicked))) => std::panic::resume_unwind(panicked.into_panic()),
+            Ok(Some(Ok(result))) => result?,
+            Ok(Some(Err(join_error))) => std::panic::resume_unwind(join_error.into_panic()),
         }
     }
 }

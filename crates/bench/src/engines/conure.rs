@@ -1,4 +1,4 @@
-//! The project's engine: the tree of `conure.db` for loads and reads, and the state machine ([`machine`]) for batches.
+//! ConureDB's engine: the B-tree of `conure.db` for loads and reads, and the state machine ([`machine`]) for batches.
 
 mod machine;
 
@@ -10,32 +10,33 @@ use std::sync::Arc;
 use bytes::Bytes;
 use conuredb::storage::TreeId;
 use conuredb::storage::backup::Export;
-use conuredb::storage::cursor::Bounds;
 use conuredb::storage::disk::{Disk, FileDisk};
 use conuredb::storage::kv::layout::{KvMetadata, RECORD_HEAD_BYTES, encode_record_head};
 use conuredb::storage::kv::{FILE, Kv, KvSnapshot};
-use conuredb::storage::snapshot::{Reader, Snapshot};
+use conuredb::storage::store::cursor::Bounds;
+use conuredb::storage::store::snapshot::{Reader, Snapshot};
+use conuredb::storage::store::txn::PREFETCH_KEYS;
 use conuredb::storage::store::{Store, StoreOptions};
-use conuredb::storage::txn::PREFETCH_KEYS;
-use conuredb::types::{End, KeyRange, Record};
+use conuredb::types::{Expiry, KeyRange, Record};
 
 pub use self::machine::ConureMachine;
-use super::{Options, Order, Pair, Seen, Tree, View};
-use crate::error::Failure;
+use super::{Options, Order, Pair, Tree, ValueVisitor, View};
+use crate::error::EngineError;
 
-/// The tree that is loaded and read, which in the state machine's file is that of the records.
+/// The tree that is loaded and read. In the state machine's file it holds the records.
 const TREE: TreeId = TreeId::new(0);
 
-/// The file of a tree that has the pairs of the run as they are. The state machine's records have a
-/// head each, which no other engine stores; its file is made of this one when it is first opened.
+/// The file of plain key-value pairs, without ConureDB's per-record headers, so that it is comparable to the files of
+/// the other engines. When the state machine is first opened, the file is converted to its format, which has these
+/// headers.
 const PLAIN_FILE: &str = "plain.db";
 
-/// Where the tree's file is, without the log.
+/// Returns the directory of the tree's file, which excludes the log.
 pub fn data_dir(dir: &Path) -> PathBuf {
     dir.join("data")
 }
 
-fn disk(dir: &Path) -> Result<Arc<dyn Disk>, Failure> {
+fn disk(dir: &Path) -> Result<Arc<dyn Disk>, EngineError> {
     Ok(Arc::new(FileDisk::open(data_dir(dir))?))
 }
 
@@ -46,24 +47,24 @@ fn store_options(options: Options) -> StoreOptions {
 pub struct ConureTree {
     store: Store,
     reader: Reader,
-    /// Bytes before each value.
-    head_len: usize,
+    /// The size of the header before each value.
+    header_len: usize,
 }
 
 impl ConureTree {
-    pub fn open(dir: &Path, options: Options) -> Result<ConureTree, Failure> {
+    pub fn open(dir: &Path, options: Options) -> Result<ConureTree, EngineError> {
         let disk = disk(dir)?;
-        let (file, head_len) = match disk.list()?.iter().any(|name| name == FILE) {
+        let (file, header_len) = match disk.list()?.iter().any(|name| name == FILE) {
             true => (FILE, RECORD_HEAD_BYTES),
             false => (PLAIN_FILE, 0),
         };
         let store = Store::open(&disk, file, store_options(options))?;
-        Ok(ConureTree { reader: store.reader(), store, head_len })
+        Ok(ConureTree { reader: store.reader(), store, header_len })
     }
 }
 
-/// Makes the state machine's file of the plain tree, unless it is there.
-fn make_records(disk: &Arc<dyn Disk>, options: Options) -> Result<(), Failure> {
+/// Converts the plain tree to the state machine's file, unless that exists.
+fn convert_to_records(disk: &Arc<dyn Disk>, options: Options) -> Result<(), EngineError> {
     let names = disk.list()?;
     let has = |file: &str| names.iter().any(|name| name == file);
     if has(FILE) || !has(PLAIN_FILE) {
@@ -75,23 +76,23 @@ fn make_records(disk: &Arc<dyn Disk>, options: Options) -> Result<(), Failure> {
         create_revision: 1,
         mod_revision: 1,
         version: 1,
-        end: End::Never,
+        end: Expiry::Never,
         value: Bytes::new(),
     };
-    let (head, len) = encode_record_head(&record.into());
+    let (header, len) = encode_record_head(&record.into());
     let mut txn = store.begin();
     for pair in plain.snapshot().range(TREE, Bounds::ALL) {
         let (key, value) = pair?;
-        txn.put_parts(TREE, &key, &head[..len], &value)?;
+        txn.put_parts(TREE, &key, &header[..len], &value)?;
     }
-    // As if one command had written all of them, and its changes were trimmed since.
+    // As if one command had written all records, and its history had been trimmed.
     txn.set_metadata(KvMetadata { revision: 1, trimmed: 1, ..KvMetadata::default() }.encode());
     txn.commit()?;
     checkpoint(&mut store)?;
     Ok(disk.remove(PLAIN_FILE)?)
 }
 
-fn checkpoint(store: &mut Store) -> Result<(), Failure> {
+fn checkpoint(store: &mut Store) -> Result<(), EngineError> {
     if let Some(checkpoint) = store.begin_checkpoint()? {
         store.finish_checkpoint(checkpoint.write())?;
     }
@@ -99,19 +100,24 @@ fn checkpoint(store: &mut Store) -> Result<(), Failure> {
 }
 
 impl Tree for ConureTree {
-    fn load(&mut self, pairs: &mut dyn Iterator<Item = Pair>, order: Order) -> Result<(), Failure> {
+    fn load(
+        &mut self,
+        pairs: &mut dyn Iterator<Item = Pair>,
+        order: Order,
+    ) -> Result<(), EngineError> {
         let mut txn = self.store.begin();
         loop {
-            let window: Vec<Pair> = (&mut *pairs).take(PREFETCH_KEYS).collect();
-            if window.is_empty() {
+            let batch: Vec<Pair> = (&mut *pairs).take(PREFETCH_KEYS).collect();
+            if batch.is_empty() {
                 break;
             }
-            // As the state machine does with a batch. Keys in order all go to the last leaf.
+            // Prefetch as the state machine does for a batch. Sorted keys need no prefetching, because they all go to
+            // the last leaf.
             if let Order::Random = order {
-                let keys: Vec<&[u8]> = window.iter().map(|pair| &pair.key[..]).collect();
+                let keys: Vec<&[u8]> = batch.iter().map(|pair| &pair.key[..]).collect();
                 txn.prefetch(TREE, &keys)?;
             }
-            for Pair { key, value } in &window {
+            for Pair { key, value } in &batch {
                 txn.put(TREE, key, value)?;
             }
         }
@@ -119,19 +125,19 @@ impl Tree for ConureTree {
         checkpoint(&mut self.store)
     }
 
-    fn view(&self) -> Result<Box<dyn View + '_>, Failure> {
+    fn view(&self) -> Result<Box<dyn View + '_>, EngineError> {
         Ok(Box::new(self.reader.snapshot()))
     }
 
-    fn get_fresh(&self, key: &[u8], seen: Seen<'_>) -> Result<(), Failure> {
-        self.reader.peek().read(TREE, key, |value| seen(&value[self.head_len..]))?;
+    fn get_fresh(&self, key: &[u8], visit: ValueVisitor<'_>) -> Result<(), EngineError> {
+        self.reader.peek().read(TREE, key, |value| visit(&value[self.header_len..]))?;
         Ok(())
     }
 }
 
 impl View for Snapshot {
-    fn get(&self, key: &[u8], seen: Seen<'_>) -> Result<(), Failure> {
-        self.read(TREE, key, seen)?;
+    fn get(&self, key: &[u8], visit: ValueVisitor<'_>) -> Result<(), EngineError> {
+        self.read(TREE, key, visit)?;
         Ok(())
     }
 
@@ -139,43 +145,43 @@ impl View for Snapshot {
         &self,
         start: &[u8],
         limit: usize,
-        seen: &mut dyn FnMut(&[u8], &[u8]),
-    ) -> Result<(), Failure> {
+        visit: &mut dyn FnMut(&[u8], &[u8]),
+    ) -> Result<(), EngineError> {
         let range = KeyRange { start: Bytes::copy_from_slice(start), end: None };
-        let mut left = limit;
-        let walked = self.range(TREE, range).visit(|entry| {
-            // Short values are lent where they lie; long ones are read.
+        let mut remaining = limit;
+        let result = self.range(TREE, range).visit(|entry| {
+            // Small values are borrowed in place; large ones must be read.
             if entry.head().len() == entry.value_len() {
-                seen(entry.key, entry.head());
+                visit(entry.key, entry.head());
             } else {
                 match entry.value() {
-                    Ok(value) => seen(entry.key, &value.into_bytes()),
+                    Ok(value) => visit(entry.key, &value.into_bytes()),
                     Err(error) => return ControlFlow::Break(Err(error)),
                 }
             }
-            left -= 1;
-            if left == 0 { ControlFlow::Break(Ok(())) } else { ControlFlow::Continue(()) }
+            remaining -= 1;
+            if remaining == 0 { ControlFlow::Break(Ok(())) } else { ControlFlow::Continue(()) }
         });
-        Ok(walked?.unwrap_or(Ok(()))?)
+        Ok(result?.unwrap_or(Ok(()))?)
     }
 }
 
-/// The file of [`data_dir`] with all of the state.
+/// The file in [`data_dir`] that holds the whole state.
 pub const STATE_FILE: &str = FILE;
 
-/// The state that a machine left, pinned.
-pub fn open_state(dir: &Path, options: Options) -> Result<KvSnapshot, Failure> {
+/// Opens the state machine's file and returns a snapshot of it.
+pub fn open_state(dir: &Path, options: Options) -> Result<KvSnapshot, EngineError> {
     Ok(Kv::open(disk(dir)?, store_options(options))?.reader().snapshot())
 }
 
-/// Sends a state as it goes to another node.
-pub fn stream(
+/// Streams a snapshot in the format in which it is sent to another node.
+pub fn stream_snapshot(
     state: &KvSnapshot,
-    to: &mut dyn FnMut(&[u8]) -> io::Result<()>,
-) -> Result<(), Failure> {
+    sink: &mut dyn FnMut(&[u8]) -> io::Result<()>,
+) -> Result<(), EngineError> {
     let mut export = Export::new(state.clone());
-    while let Some(piece) = export.next_piece()? {
-        to(&piece)?;
+    while let Some(chunk) = export.next_chunk()? {
+        sink(&chunk)?;
     }
     Ok(())
 }

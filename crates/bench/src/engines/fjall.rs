@@ -6,9 +6,10 @@ use bytes::Bytes;
 use fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode, Readable, Snapshot};
 
 use super::{
-    Beside, Durability, Machine, Options, Order, Pair, Pinned, Seen, Tree, View, count_pairs,
+    CompactionHook, Durability, Options, Order, Pair, Pinned, StateMachine, Tree, ValueVisitor,
+    View, count_pairs,
 };
-use crate::error::Failure;
+use crate::error::EngineError;
 
 pub struct Fjall {
     db: Database,
@@ -17,7 +18,11 @@ pub struct Fjall {
 }
 
 impl Fjall {
-    pub fn open(dir: &Path, options: Options, durability: Durability) -> Result<Fjall, Failure> {
+    pub fn open(
+        dir: &Path,
+        options: Options,
+        durability: Durability,
+    ) -> Result<Fjall, EngineError> {
         let db = Database::builder(dir).cache_size(options.cache_bytes as u64).open()?;
         let pairs = db.keyspace("kv", KeyspaceCreateOptions::default)?;
         let persist = match durability {
@@ -27,7 +32,7 @@ impl Fjall {
         Ok(Fjall { db, pairs, persist })
     }
 
-    fn put(&self, pairs: impl Iterator<Item = Pair>) -> Result<(), Failure> {
+    fn put(&self, pairs: impl Iterator<Item = Pair>) -> Result<(), EngineError> {
         let mut batch = self.db.batch().durability(self.persist);
         for pair in pairs {
             batch.insert(&self.pairs, &pair.key[..], &pair.value[..]);
@@ -41,20 +46,20 @@ impl Fjall {
 }
 
 impl Tree for Fjall {
-    fn load(&mut self, pairs: &mut dyn Iterator<Item = Pair>, _: Order) -> Result<(), Failure> {
-        // One by one: a batch is kept in memory, beside the memtable, until it is committed.
+    fn load(&mut self, pairs: &mut dyn Iterator<Item = Pair>, _: Order) -> Result<(), EngineError> {
+        // Insert one by one: a batch would stay in memory, in addition to the memtable, until it is committed.
         for pair in pairs {
             self.pairs.insert(&pair.key[..], &pair.value[..])?;
         }
-        self.settle()
+        self.make_durable()
     }
 
-    fn view(&self) -> Result<Box<dyn View + '_>, Failure> {
+    fn view(&self) -> Result<Box<dyn View + '_>, EngineError> {
         Ok(Box::new(self.pin_view()))
     }
 
-    fn get_fresh(&self, key: &[u8], seen: Seen<'_>) -> Result<(), Failure> {
-        View::get(&self.pin_view(), key, seen)
+    fn get_fresh(&self, key: &[u8], visit: ValueVisitor<'_>) -> Result<(), EngineError> {
+        View::get(&self.pin_view(), key, visit)
     }
 }
 
@@ -64,9 +69,9 @@ struct FjallView<'a> {
 }
 
 impl View for FjallView<'_> {
-    fn get(&self, key: &[u8], seen: Seen<'_>) -> Result<(), Failure> {
+    fn get(&self, key: &[u8], visit: ValueVisitor<'_>) -> Result<(), EngineError> {
         if let Some(value) = self.snapshot.get(self.pairs, key)? {
-            seen(&value);
+            visit(&value);
         }
         Ok(())
     }
@@ -75,22 +80,22 @@ impl View for FjallView<'_> {
         &self,
         start: &[u8],
         limit: usize,
-        seen: &mut dyn FnMut(&[u8], &[u8]),
-    ) -> Result<(), Failure> {
+        visit: &mut dyn FnMut(&[u8], &[u8]),
+    ) -> Result<(), EngineError> {
         for pair in self.snapshot.range(self.pairs, start..).take(limit) {
             let (key, value) = pair.into_inner()?;
-            seen(&key, &value);
+            visit(&key, &value);
         }
         Ok(())
     }
 }
 
-impl Machine for Fjall {
-    fn commit(&self, batch: &[Pair]) -> Result<(), Failure> {
+impl StateMachine for Fjall {
+    fn commit(&self, batch: &[Pair]) -> Result<(), EngineError> {
         self.put(batch.iter().cloned())
     }
 
-    fn delete(&self, keys: &[Bytes]) -> Result<(), Failure> {
+    fn delete(&self, keys: &[Bytes]) -> Result<(), EngineError> {
         let mut batch = self.db.batch().durability(self.persist);
         for key in keys {
             batch.remove(&self.pairs, &key[..]);
@@ -98,25 +103,25 @@ impl Machine for Fjall {
         Ok(batch.commit()?)
     }
 
-    /// Syncs the journal, and brings what is in memory to the tree's own files.
-    fn settle(&self) -> Result<(), Failure> {
+    /// Syncs the journal and flushes the memtable.
+    fn make_durable(&self) -> Result<(), EngineError> {
         self.db.persist(PersistMode::SyncAll)?;
         Ok(self.pairs.rotate_memtable_and_wait()?)
     }
 
-    fn compact(self: Box<Self>, _: Beside<'_>) -> Result<(), Failure> {
+    fn compact(self: Box<Self>, _: CompactionHook<'_>) -> Result<(), EngineError> {
         Ok(self.pairs.major_compact()?)
     }
 
-    fn read_all(&self) -> Result<usize, Failure> {
+    fn read_all(&self) -> Result<usize, EngineError> {
         count_pairs(&self.pin_view())
     }
 
-    fn pin(&self) -> Result<Box<dyn Pinned + '_>, Failure> {
+    fn pin(&self) -> Result<Box<dyn Pinned + '_>, EngineError> {
         Ok(Box::new(self.pin_view()))
     }
 
-    fn get(&self, key: &[u8], seen: Seen<'_>) -> Result<(), Failure> {
-        View::get(&self.pin_view(), key, seen)
+    fn get(&self, key: &[u8], visit: ValueVisitor<'_>) -> Result<(), EngineError> {
+        View::get(&self.pin_view(), key, visit)
     }
 }

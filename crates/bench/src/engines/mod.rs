@@ -1,11 +1,13 @@
-//! What is measured, behind two traits, with a file for each engine.
+//! The engines under test, behind two traits, with one file per engine.
 //!
-//! [`Tree`] is an engine that is loaded and read; [`Machine`] is one that takes batches, as the state
-//! machine of a node does. A peer is the same both times. The project's engine is not: its tree is read
-//! as such, so that a read is compared with a read, while its batches go through the state machine, with
-//! the revision and the applied index that a node keeps, and are made durable by the Raft log.
+//! [`Tree`] is an engine that is loaded and read. [`StateMachine`] is an engine that applies batches, like the state
+//! machine of a node. The engines that ConureDB is compared with are called *peers* in this crate (not to be confused
+//! with the nodes of a cluster), and implement both traits with one type.
 //!
-//! `conure` and `raft_log` are the only modules that name the project's storage.
+//! ConureDB has two types. Its tree is read directly, so that reads are comparable. Its batches go through the real
+//! state machine, which also maintains the revision and the applied index, and are made durable by the Raft log.
+//!
+//! `conure` and `raft_log` are the only modules that use ConureDB's storage.
 
 mod btreemap;
 mod conure;
@@ -24,51 +26,57 @@ use bytes::Bytes;
 use clap::ValueEnum;
 use clap::builder::PossibleValue;
 
-use crate::error::{BenchError, Failure};
+use crate::error::{BenchError, EngineError};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum EngineKind {
     Conure,
     Lmdb,
     Redb,
     Fjall,
     Btreemap,
-    /// No engine but plain writes to a file, beside which the log is measured.
+    /// Not an engine, but plain file writes: the baseline for the log.
     Raw,
 }
 
-impl Kind {
-    /// In the order of the columns.
-    pub const ALL: [Kind; 6] =
-        [Kind::Conure, Kind::Lmdb, Kind::Redb, Kind::Fjall, Kind::Btreemap, Kind::Raw];
+impl EngineKind {
+    /// All kinds, in column order.
+    pub const ALL: [EngineKind; 6] = [
+        EngineKind::Conure,
+        EngineKind::Lmdb,
+        EngineKind::Redb,
+        EngineKind::Fjall,
+        EngineKind::Btreemap,
+        EngineKind::Raw,
+    ];
 
     pub fn name(self) -> &'static str {
         match self {
-            Kind::Conure => "conure",
-            Kind::Lmdb => "lmdb",
-            Kind::Redb => "redb",
-            Kind::Fjall => "fjall",
-            Kind::Btreemap => "btreemap",
-            Kind::Raw => "raw",
+            EngineKind::Conure => "conure",
+            EngineKind::Lmdb => "lmdb",
+            EngineKind::Redb => "redb",
+            EngineKind::Fjall => "fjall",
+            EngineKind::Btreemap => "btreemap",
+            EngineKind::Raw => "raw",
         }
     }
 
-    /// Whether it leaves files behind that can be measured and opened again.
+    /// Returns whether the engine has files that can be measured and reopened.
     pub fn has_files(self) -> bool {
-        self != Kind::Btreemap
+        self != EngineKind::Btreemap
     }
 }
 
-impl fmt::Display for Kind {
+impl fmt::Display for EngineKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(self.name())
     }
 }
 
-impl ValueEnum for Kind {
-    /// Those that one can ask for by name.
-    fn value_variants<'a>() -> &'a [Kind] {
-        &Kind::ALL[..5]
+impl ValueEnum for EngineKind {
+    /// Returns the kinds that can be selected on the command line.
+    fn value_variants<'a>() -> &'a [EngineKind] {
+        &EngineKind::ALL[..5]
     }
 
     fn to_possible_value(&self) -> Option<PossibleValue> {
@@ -76,96 +84,102 @@ impl ValueEnum for Kind {
     }
 }
 
-/// A key and its value, shared and not copied.
+/// A key and its value, both reference-counted.
 #[derive(Clone)]
 pub struct Pair {
     pub key: Bytes,
     pub value: Bytes,
 }
 
-/// In which order the keys of a load come.
+/// The key order of a load.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Order {
     Random,
     Sorted,
 }
 
-/// What a commit of a [`Machine`] promises when it returns.
+/// The guarantee of a [`StateMachine`] commit when it returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Durability {
-    /// That it is visible.
+    /// The commit is visible.
     None,
-    /// That it survives a power cut.
+    /// The commit survives a power loss.
     EachCommit,
 }
 
-/// How an engine is opened.
+/// The options for opening an engine.
 #[derive(Clone, Copy)]
 pub struct Options {
     pub cache_bytes: usize,
-    /// Whether the project's state machine takes a checkpoint when a node would; peers have none.
-    pub takes_checkpoints: bool,
+    /// Whether ConureDB's state machine takes checkpoints automatically, at the same thresholds as a node. Other
+    /// engines ignore this.
+    pub auto_checkpoint: bool,
 }
 
-/// Takes a value that was found; not called when there is none.
-pub type Seen<'a> = &'a mut dyn FnMut(&[u8]);
+/// A callback for the value of a get; not called if the key is absent.
+pub type ValueVisitor<'a> = &'a mut dyn FnMut(&[u8]);
 
-/// One state of an engine, read by one thread.
+/// A snapshot of an engine, read by one thread.
 pub trait View {
-    fn get(&self, key: &[u8], seen: Seen<'_>) -> Result<(), Failure>;
-    /// Up to `limit` pairs from `start` on.
+    fn get(&self, key: &[u8], visit: ValueVisitor<'_>) -> Result<(), EngineError>;
+    /// Visits up to `limit` pairs, beginning at `start`.
     fn scan(
         &self,
         start: &[u8],
         limit: usize,
-        seen: &mut dyn FnMut(&[u8], &[u8]),
-    ) -> Result<(), Failure>;
+        visit: &mut dyn FnMut(&[u8], &[u8]),
+    ) -> Result<(), EngineError>;
 }
 
-/// One state of an engine, held while it goes on.
+/// A snapshot of an engine that is held while writes continue.
 pub trait Pinned {
-    fn get(&self, key: &[u8], seen: Seen<'_>) -> Result<(), Failure>;
+    fn get(&self, key: &[u8], visit: ValueVisitor<'_>) -> Result<(), EngineError>;
 }
 
 impl<V: View> Pinned for V {
-    fn get(&self, key: &[u8], seen: Seen<'_>) -> Result<(), Failure> {
-        View::get(self, key, seen)
+    fn get(&self, key: &[u8], visit: ValueVisitor<'_>) -> Result<(), EngineError> {
+        View::get(self, key, visit)
     }
 }
 
 /// An engine that is loaded, and then read by several threads.
 pub trait Tree: Send + Sync {
-    /// Fills the empty engine in one transaction, if it has them, and returns when all of it is durable.
-    /// Several would leave as many old versions of the tree in the file, and measure that.
-    fn load(&mut self, pairs: &mut dyn Iterator<Item = Pair>, order: Order) -> Result<(), Failure>;
-    fn view(&self) -> Result<Box<dyn View + '_>, Failure>;
-    /// Opens a view for this one key and closes it again.
-    fn get_fresh(&self, key: &[u8], seen: Seen<'_>) -> Result<(), Failure>;
+    /// Fills the empty engine and returns when the data is durable. Uses a single transaction where the engine has
+    /// them: several would leave old versions of the tree in the file and distort the result.
+    fn load(
+        &mut self,
+        pairs: &mut dyn Iterator<Item = Pair>,
+        order: Order,
+    ) -> Result<(), EngineError>;
+    fn view(&self) -> Result<Box<dyn View + '_>, EngineError>;
+    /// Gets one key through a new snapshot, which is taken for this get alone.
+    fn get_fresh(&self, key: &[u8], visit: ValueVisitor<'_>) -> Result<(), EngineError>;
 }
 
-/// Uses an engine that is busy otherwise.
-pub type Beside<'a> = &'a mut dyn FnMut(&dyn Machine) -> Result<(), Failure>;
+/// A callback that uses an engine during its compaction.
+pub type CompactionHook<'a> = &'a mut dyn FnMut(&dyn StateMachine) -> Result<(), EngineError>;
 
-/// An engine that takes batches, each in one transaction.
-pub trait Machine: Send + Sync {
-    fn commit(&self, batch: &[Pair]) -> Result<(), Failure>;
-    fn delete(&self, keys: &[Bytes]) -> Result<(), Failure>;
-    /// Makes durable, in the engine's own files, what was committed when it was called.
-    fn settle(&self) -> Result<(), Failure>;
-    /// Gives back what space it can, and closes. An engine that can be used meanwhile calls `beside` whenever it
-    /// pauses; one that compacts alone, or in one go, never does.
-    fn compact(self: Box<Self>, beside: Beside<'_>) -> Result<(), Failure>;
-    /// Reads all pairs; how many there are.
-    fn read_all(&self) -> Result<usize, Failure>;
-    fn pin(&self) -> Result<Box<dyn Pinned + '_>, Failure>;
-    fn get(&self, key: &[u8], seen: Seen<'_>) -> Result<(), Failure>;
+/// An engine that applies batches, each in one transaction.
+pub trait StateMachine: Send + Sync {
+    fn commit(&self, batch: &[Pair]) -> Result<(), EngineError>;
+    fn delete(&self, keys: &[Bytes]) -> Result<(), EngineError>;
+    /// Makes all earlier commits durable in the engine's own files.
+    fn make_durable(&self) -> Result<(), EngineError>;
+    /// Reclaims as much space as possible and closes the engine. An engine that compacts incrementally while it serves
+    /// requests calls `between_steps` after each step. One that needs exclusive access, or compacts in a single step,
+    /// never calls it.
+    fn compact(self: Box<Self>, between_steps: CompactionHook<'_>) -> Result<(), EngineError>;
+    /// Reads all pairs and returns their number.
+    fn read_all(&self) -> Result<usize, EngineError>;
+    fn pin(&self) -> Result<Box<dyn Pinned + '_>, EngineError>;
+    fn get(&self, key: &[u8], visit: ValueVisitor<'_>) -> Result<(), EngineError>;
 }
 
-pub use conure::{STATE_FILE, open_state, stream};
+pub use conure::{STATE_FILE, open_state, stream_snapshot};
 
-/// Reads all pairs of a view; how many there are.
+/// Reads all pairs of a view and returns their number.
 #[cfg(feature = "bench-peers")]
-fn count_pairs(view: &dyn View) -> Result<usize, Failure> {
+fn count_pairs(view: &dyn View) -> Result<usize, EngineError> {
     let mut pairs = 0;
     view.scan(&[], usize::MAX, &mut |key, value| {
         std::hint::black_box((key, value));
@@ -174,54 +188,60 @@ fn count_pairs(view: &dyn View) -> Result<usize, Failure> {
     Ok(pairs)
 }
 
-/// The directory of the files that hold the data of an engine opened in `dir`. A log that serves Raft is
-/// not among them: a node has it anyway, with its own bounds.
-pub fn data_dir(kind: Kind, dir: &Path) -> PathBuf {
+/// Returns the directory with the data files of an engine opened in `dir`. The Raft log is excluded: a node needs it
+/// with any engine, and it has its own bounds.
+pub fn data_dir(kind: EngineKind, dir: &Path) -> PathBuf {
     match kind {
-        Kind::Conure => conure::data_dir(dir),
+        EngineKind::Conure => conure::data_dir(dir),
         _ => dir.to_owned(),
     }
 }
 
-/// Refuses engines that were left out of this build.
-pub fn check_built(kind: Kind) -> Result<(), BenchError> {
+/// Fails for an engine that is not included in this build.
+pub fn check_built(kind: EngineKind) -> Result<(), BenchError> {
     match kind {
-        Kind::Lmdb | Kind::Redb | Kind::Fjall if !cfg!(feature = "bench-peers") => {
+        EngineKind::Lmdb | EngineKind::Redb | EngineKind::Fjall
+            if !cfg!(feature = "bench-peers") =>
+        {
             Err(BenchError::NotBuilt { engine: kind })
         }
         _ => Ok(()),
     }
 }
 
-pub fn open_tree(kind: Kind, dir: &Path, options: Options) -> Result<Box<dyn Tree>, Failure> {
+pub fn open_tree(
+    kind: EngineKind,
+    dir: &Path,
+    options: Options,
+) -> Result<Box<dyn Tree>, EngineError> {
     match kind {
-        Kind::Conure => Ok(Box::new(conure::ConureTree::open(dir, options)?)),
-        Kind::Btreemap => Ok(Box::new(btreemap::Map::default())),
+        EngineKind::Conure => Ok(Box::new(conure::ConureTree::open(dir, options)?)),
+        EngineKind::Btreemap => Ok(Box::new(btreemap::Map::default())),
         #[cfg(feature = "bench-peers")]
-        Kind::Lmdb => Ok(Box::new(lmdb::Lmdb::open_tree(dir)?)),
+        EngineKind::Lmdb => Ok(Box::new(lmdb::Lmdb::open_tree(dir)?)),
         #[cfg(feature = "bench-peers")]
-        Kind::Redb => Ok(Box::new(redb::Redb::open(dir, options, Durability::None)?)),
+        EngineKind::Redb => Ok(Box::new(redb::Redb::open(dir, options, Durability::None)?)),
         #[cfg(feature = "bench-peers")]
-        Kind::Fjall => Ok(Box::new(fjall::Fjall::open(dir, options, Durability::None)?)),
+        EngineKind::Fjall => Ok(Box::new(fjall::Fjall::open(dir, options, Durability::None)?)),
         _ => Err(BenchError::NotBuilt { engine: kind }.into()),
     }
 }
 
-/// Opens what [`Tree::load`] left.
+/// Opens the files that [`Tree::load`] wrote.
 pub fn open_machine(
-    kind: Kind,
+    kind: EngineKind,
     dir: &Path,
     options: Options,
     durability: Durability,
-) -> Result<Box<dyn Machine>, Failure> {
+) -> Result<Box<dyn StateMachine>, EngineError> {
     match kind {
-        Kind::Conure => Ok(Box::new(conure::ConureMachine::open(dir, options, durability)?)),
+        EngineKind::Conure => Ok(Box::new(conure::ConureMachine::open(dir, options, durability)?)),
         #[cfg(feature = "bench-peers")]
-        Kind::Lmdb => Ok(Box::new(lmdb::Lmdb::open_machine(dir, durability)?)),
+        EngineKind::Lmdb => Ok(Box::new(lmdb::Lmdb::open_machine(dir, durability)?)),
         #[cfg(feature = "bench-peers")]
-        Kind::Redb => Ok(Box::new(redb::Redb::open(dir, options, durability)?)),
+        EngineKind::Redb => Ok(Box::new(redb::Redb::open(dir, options, durability)?)),
         #[cfg(feature = "bench-peers")]
-        Kind::Fjall => Ok(Box::new(fjall::Fjall::open(dir, options, durability)?)),
+        EngineKind::Fjall => Ok(Box::new(fjall::Fjall::open(dir, options, durability)?)),
         _ => Err(BenchError::NotBuilt { engine: kind }.into()),
     }
 }

@@ -4,42 +4,43 @@ use std::path::Path;
 
 use bytes::Bytes;
 use redb::{
-    Database, Durability as Promise, ReadOnlyTable, ReadableDatabase, TableDefinition,
+    Database, Durability as RedbDurability, ReadOnlyTable, ReadableDatabase, TableDefinition,
     WriteTransaction,
 };
 
 use super::{
-    Beside, Durability, Machine, Options, Order, Pair, Pinned, Seen, Tree, View, count_pairs,
+    CompactionHook, Durability, Options, Order, Pair, Pinned, StateMachine, Tree, ValueVisitor,
+    View, count_pairs,
 };
-use crate::error::Failure;
+use crate::error::EngineError;
 
 const TABLE: TableDefinition<'static, &'static [u8], &'static [u8]> = TableDefinition::new("kv");
 
 pub struct Redb {
     db: Database,
-    promise: Promise,
+    durability_level: RedbDurability,
 }
 
 impl Redb {
-    pub fn open(dir: &Path, options: Options, durability: Durability) -> Result<Redb, Failure> {
+    pub fn open(dir: &Path, options: Options, durability: Durability) -> Result<Redb, EngineError> {
         let mut builder = Database::builder();
         builder.set_cache_size(options.cache_bytes);
         let db = builder.create(dir.join("data.redb"))?;
-        let promise = match durability {
-            Durability::None => Promise::None,
-            Durability::EachCommit => Promise::Immediate,
+        let durability_level = match durability {
+            Durability::None => RedbDurability::None,
+            Durability::EachCommit => RedbDurability::Immediate,
         };
-        Ok(Redb { db, promise })
+        Ok(Redb { db, durability_level })
     }
 
-    fn begin(&self, promise: Promise) -> Result<WriteTransaction, Failure> {
+    fn begin(&self, durability_level: RedbDurability) -> Result<WriteTransaction, EngineError> {
         let mut txn = self.db.begin_write()?;
-        txn.set_durability(promise)?;
+        txn.set_durability(durability_level)?;
         Ok(txn)
     }
 
-    fn put(&self, pairs: impl Iterator<Item = Pair>) -> Result<(), Failure> {
-        let txn = self.begin(self.promise)?;
+    fn put(&self, pairs: impl Iterator<Item = Pair>) -> Result<(), EngineError> {
+        let txn = self.begin(self.durability_level)?;
         let mut table = txn.open_table(TABLE)?;
         for pair in pairs {
             table.insert(&pair.key[..], &pair.value[..])?;
@@ -48,23 +49,23 @@ impl Redb {
         Ok(txn.commit()?)
     }
 
-    fn pin_view(&self) -> Result<RedbView, Failure> {
+    fn pin_view(&self) -> Result<RedbView, EngineError> {
         Ok(RedbView { table: self.db.begin_read()?.open_table(TABLE)? })
     }
 }
 
 impl Tree for Redb {
-    fn load(&mut self, pairs: &mut dyn Iterator<Item = Pair>, _: Order) -> Result<(), Failure> {
+    fn load(&mut self, pairs: &mut dyn Iterator<Item = Pair>, _: Order) -> Result<(), EngineError> {
         self.put(pairs)?;
-        self.settle()
+        self.make_durable()
     }
 
-    fn view(&self) -> Result<Box<dyn View + '_>, Failure> {
+    fn view(&self) -> Result<Box<dyn View + '_>, EngineError> {
         Ok(Box::new(self.pin_view()?))
     }
 
-    fn get_fresh(&self, key: &[u8], seen: Seen<'_>) -> Result<(), Failure> {
-        View::get(&self.pin_view()?, key, seen)
+    fn get_fresh(&self, key: &[u8], visit: ValueVisitor<'_>) -> Result<(), EngineError> {
+        View::get(&self.pin_view()?, key, visit)
     }
 }
 
@@ -73,9 +74,9 @@ struct RedbView {
 }
 
 impl View for RedbView {
-    fn get(&self, key: &[u8], seen: Seen<'_>) -> Result<(), Failure> {
+    fn get(&self, key: &[u8], visit: ValueVisitor<'_>) -> Result<(), EngineError> {
         if let Some(value) = self.table.get(key)? {
-            seen(value.value());
+            visit(value.value());
         }
         Ok(())
     }
@@ -84,23 +85,23 @@ impl View for RedbView {
         &self,
         start: &[u8],
         limit: usize,
-        seen: &mut dyn FnMut(&[u8], &[u8]),
-    ) -> Result<(), Failure> {
+        visit: &mut dyn FnMut(&[u8], &[u8]),
+    ) -> Result<(), EngineError> {
         for pair in self.table.range::<&[u8]>(start..)?.take(limit) {
             let (key, value) = pair?;
-            seen(key.value(), value.value());
+            visit(key.value(), value.value());
         }
         Ok(())
     }
 }
 
-impl Machine for Redb {
-    fn commit(&self, batch: &[Pair]) -> Result<(), Failure> {
+impl StateMachine for Redb {
+    fn commit(&self, batch: &[Pair]) -> Result<(), EngineError> {
         self.put(batch.iter().cloned())
     }
 
-    fn delete(&self, keys: &[Bytes]) -> Result<(), Failure> {
-        let txn = self.begin(self.promise)?;
+    fn delete(&self, keys: &[Bytes]) -> Result<(), EngineError> {
+        let txn = self.begin(self.durability_level)?;
         let mut table = txn.open_table(TABLE)?;
         for key in keys {
             table.remove(&key[..])?;
@@ -109,25 +110,25 @@ impl Machine for Redb {
         Ok(txn.commit()?)
     }
 
-    /// A durable commit takes those before it along.
-    fn settle(&self) -> Result<(), Failure> {
-        Ok(self.begin(Promise::Immediate)?.commit()?)
+    /// Makes an empty durable commit, which also persists all earlier commits.
+    fn make_durable(&self) -> Result<(), EngineError> {
+        Ok(self.begin(RedbDurability::Immediate)?.commit()?)
     }
 
-    fn compact(mut self: Box<Self>, _: Beside<'_>) -> Result<(), Failure> {
+    fn compact(mut self: Box<Self>, _: CompactionHook<'_>) -> Result<(), EngineError> {
         while self.db.compact()? {}
         Ok(())
     }
 
-    fn read_all(&self) -> Result<usize, Failure> {
+    fn read_all(&self) -> Result<usize, EngineError> {
         count_pairs(&self.pin_view()?)
     }
 
-    fn pin(&self) -> Result<Box<dyn Pinned + '_>, Failure> {
+    fn pin(&self) -> Result<Box<dyn Pinned + '_>, EngineError> {
         Ok(Box::new(self.pin_view()?))
     }
 
-    fn get(&self, key: &[u8], seen: Seen<'_>) -> Result<(), Failure> {
-        View::get(&self.pin_view()?, key, seen)
+    fn get(&self, key: &[u8], visit: ValueVisitor<'_>) -> Result<(), EngineError> {
+        View::get(&self.pin_view()?, key, visit)
     }
 }

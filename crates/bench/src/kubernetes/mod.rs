@@ -1,12 +1,14 @@
-//! What Kubernetes asks of its store: API servers update objects, each only if it is as they saw it last, watch every
-//! kind of them, and list them in pages of one revision.
+//! `conure-bench kubernetes`: the workload of Kubernetes API servers. They update objects by compare-and-swap, watch
+//! every kind of object, and list objects in pages at one revision.
 //!
-//! ConureDB and etcd are asked by the same client through etcd's API, in turns. Everything that is read is checked, and
-//! every update has to be told by each watch. No past is given up in a run: API servers do that every five minutes.
+//! The same client drives ConureDB and etcd alternately, through the etcd API. Every read is verified, and each watch
+//! must deliver every update. History is not compacted during a run, whereas API servers compact it every five minutes.
 //!
 //! ```text
-//! args      the flags                          objects   names, contents, what was seen last
-//! clients   updates, and lists beside them     watches   each event counted
+//! args     the flags
+//! objects  the keys, values and cached revisions of the objects
+//! clients  the clients that update objects, and the one that lists them
+//! watches  the watches, which verify and count their events
 //! ```
 
 pub mod args;
@@ -24,33 +26,33 @@ use tokio::time::Instant;
 
 use self::args::KubernetesArgs;
 use self::clients::Shared;
-use self::objects::{Objects, Seen};
+use self::objects::{CachedVersion, Objects};
 use self::watches::Watches;
 use crate::cluster::args::{System, Via};
 use crate::cluster::conure::{self, Nodes};
 use crate::cluster::error::{ClientError, ClusterError};
 use crate::cluster::grpc::{CLIENTS_PER_CONNECTION, Connection};
 use crate::cluster::report::Report;
-use crate::cluster::window::{Figures, Window, histogram};
+use crate::cluster::window::{Measurement, Window, histogram};
 use crate::cluster::{self, etcd};
 use crate::data::Rng;
 
-/// Room for the past of a run, which neither system keeps by default.
+/// History limits large enough for a whole run. The default limits of both systems are too small.
 const CONURE_SETTINGS: [&str; 2] =
     ["storage.history_max_changes=1000000000", "storage.history_max_bytes=1024GiB"];
 
-/// Clients that write the objects before the rounds, and what each puts at once.
+/// The number of clients that load the objects before the rounds, and the limits of each transaction.
 const LOADERS: usize = 8;
-const LOAD_BYTES: usize = 512 * 1024;
-const MOST_LOADED: usize = 100;
+const MAX_LOAD_BYTES: usize = 512 * 1024;
+const MAX_LOAD_OBJECTS: usize = 100;
 
-/// Runs the rounds and prints what they showed.
+/// Runs the rounds and prints the results.
 pub fn run(args: &KubernetesArgs) -> Result<(), ClusterError> {
-    cluster::on_one_thread(measure(args))
+    cluster::run_single_threaded(measure(args))
 }
 
 /// A system with its objects.
-struct Store {
+struct SystemUnderTest {
     system: System,
     nodes: Nodes,
     objects: Rc<Objects>,
@@ -60,20 +62,20 @@ struct Store {
 async fn measure(args: &KubernetesArgs) -> Result<(), ClusterError> {
     let systems = args.systems();
     // Declared before the nodes, so that it is removed after they are killed.
-    let dir = cluster::directory(&args.run)?;
-    let mut stores = Vec::new();
+    let dir = cluster::create_temp_dir(&args.run)?;
+    let mut targets = Vec::new();
     for &system in &systems {
-        stores.push(Store::start(system, args, dir.path()).await?);
+        targets.push(SystemUnderTest::start(system, args, dir.path()).await?);
     }
-    let mut report = Report::default();
+    let mut report = Report::new(&systems)?;
     for number in 0..args.rounds {
-        let first = number as usize % stores.len();
-        stores.rotate_left(first);
-        for store in &mut stores {
-            let figures = store.round(args, number).await?;
-            report.record(number, args.rounds, store.system, figures);
+        let first = number as usize % targets.len();
+        targets.rotate_left(first);
+        for target in &mut targets {
+            let measurement = target.round(args, number).await?;
+            report.record(number, args.rounds, target.system, measurement);
         }
-        stores.rotate_right(first);
+        targets.rotate_right(first);
     }
     println!("{}", report.table(&systems));
     if args.run.json {
@@ -82,34 +84,38 @@ async fn measure(args: &KubernetesArgs) -> Result<(), ClusterError> {
     Ok(())
 }
 
-impl Store {
+impl SystemUnderTest {
     async fn start(
         system: System,
         args: &KubernetesArgs,
         dir: &Path,
-    ) -> Result<Store, ClusterError> {
-        eprintln!("{system}: starting, and loading {} objects", args.objects);
+    ) -> Result<SystemUnderTest, ClusterError> {
+        eprintln!("{system}: starting and loading {} objects", args.objects);
         let (count, dir) = (usize::from(args.nodes), &dir.join(system.name()));
-        std::fs::create_dir_all(dir).map_err(ClusterError::io("make a directory"))?;
+        std::fs::create_dir_all(dir).map_err(ClusterError::io("create a directory"))?;
         let nodes = match system {
             System::Etcd => etcd::start(count, dir).await?,
             _ => conure::start(count, dir, Via::Grpc, &CONURE_SETTINGS).await?,
         };
         let (objects, address) = (Rc::new(Objects::new(args)), &nodes.addresses[0]);
-        let begun = Instant::now();
+        let started = Instant::now();
         load(address, &objects, args.object_bytes as usize).await.map_err(|source| {
-            ClusterError::Request { system, doing: "loading", key: "(several)".into(), source }
+            ClusterError::Request { system, operation: "loading the objects", key: None, source }
         })?;
-        eprintln!("{system}: loaded in {:.1} s", begun.elapsed().as_secs_f64());
-        let watches = Watches::begin(args.watches, system, address, &objects).await?;
-        Ok(Store { system, nodes, objects, watches })
+        eprintln!("{system}: loaded in {:.1} s", started.elapsed().as_secs_f64());
+        let watches = Watches::start(args.watches, system, address, &objects).await?;
+        Ok(SystemUnderTest { system, nodes, objects, watches })
     }
 
-    async fn round(&mut self, args: &KubernetesArgs, number: u32) -> Result<Figures, ClusterError> {
+    async fn round(
+        &mut self,
+        args: &KubernetesArgs,
+        number: u32,
+    ) -> Result<Measurement, ClusterError> {
         let failed = |source| ClusterError::Request {
             system: self.system,
-            doing: "connecting before",
-            key: "(none)".into(),
+            operation: "connecting",
+            key: None,
             source,
         };
         let address = &self.nodes.addresses[0];
@@ -121,9 +127,9 @@ impl Store {
         let shared = Rc::new(Shared {
             system: self.system,
             objects: self.objects.clone(),
-            window: Window::of_time(args.warmup, args.seconds)?,
+            window: Window::for_duration(args.warmup, args.seconds)?,
             page_every: args.page_every.into(),
-            pages: Semaphore::new(0),
+            page_permits: Semaphore::new(0),
             page_latencies: RefCell::new(histogram()?),
         });
         let mut tasks = JoinSet::new();
@@ -135,17 +141,17 @@ impl Store {
         tasks.spawn_local(clients::list(shared.clone(), lister));
         let bytes = self.objects.key(0).len() as u64 + u64::from(args.object_bytes);
         let processes = &self.nodes.processes;
-        let figures = shared.window.measure(tasks, self.system, processes, bytes).await?;
-        self.watches.settle(&self.objects).await?;
+        let measurement = shared.window.measure(tasks, self.system, processes, bytes).await?;
+        self.watches.wait_for_events(&self.objects).await?;
         let pages = shared.page_latencies.borrow();
         let page_p50_us = (!pages.is_empty()).then(|| pages.value_at_quantile(0.5) as f64);
-        Ok(Figures { page_p50_us, ..figures })
+        Ok(Measurement { page_p50_us, ..measurement })
     }
 }
 
 /// Writes the first version of every object, several in a transaction.
 async fn load(address: &str, objects: &Rc<Objects>, len_bytes: usize) -> Result<(), ClientError> {
-    let batch = (LOAD_BYTES / len_bytes).clamp(1, MOST_LOADED);
+    let batch = (MAX_LOAD_BYTES / len_bytes).clamp(1, MAX_LOAD_OBJECTS);
     let mut tasks = JoinSet::new();
     for loader in 0..LOADERS {
         let (connection, objects) = (Connection::open(address).await?, objects.clone());
@@ -153,15 +159,17 @@ async fn load(address: &str, objects: &Rc<Objects>, len_bytes: usize) -> Result<
             for first in (loader * batch..objects.len()).step_by(LOADERS * batch) {
                 let numbers = first..objects.len().min(first + batch);
                 let pair = |number| (objects.key(number).into(), objects.value(number, 1));
-                let done = connection.put_all(numbers.clone().map(pair).collect()).await?;
-                let mod_revision = done.header.map_or(0, |header| header.revision);
-                numbers.for_each(|number| objects.see(number, Seen { mod_revision, version: 1 }));
+                let result = connection.put_all(numbers.clone().map(pair).collect()).await?;
+                let mod_revision = result.header.map_or(0, |header| header.revision);
+                numbers.for_each(|number| {
+                    objects.update_cache(number, CachedVersion { mod_revision, version: 1 })
+                });
             }
             Ok(())
         });
     }
-    while let Some(done) = tasks.join_next().await {
-        done.unwrap_or_else(|died| std::panic::resume_unwind(died.into_panic()))?;
+    while let Some(result) = tasks.join_next().await {
+        result.unwrap_or_else(|join_error| std::panic::resume_unwind(join_error.into_panic()))?;
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
-//! The objects: their names, what they hold, and what the clients know of them.
+//! The objects: their keys, their values, and the clients' cached view of them.
 //!
-//! What an object holds follows from its number and its version, which the server counts. So everybody who reads one can
-//! tell whether it is right, whoever wrote it.
+//! An object's value is determined by its number and its version, which the server maintains. Any reader can therefore
+//! verify it, regardless of which client wrote it.
 
 use std::cell::{Cell, RefCell};
 
@@ -13,25 +13,25 @@ use conuredb::etcd::proto::{
 use super::args::KubernetesArgs;
 use crate::data::Values;
 
-/// Digits at the end of every name.
+/// The number of digits at the end of a key.
 const DIGITS: usize = 8;
 
-/// What a comparison is about: the revision of the last change.
+/// The comparison target `MOD`: the revision of the last change.
 const MOD: i32 = 2;
 
-/// An object as a client saw it last, which may be out of date.
+/// The last observed state of an object, which may be stale.
 #[derive(Clone, Copy, Default)]
-pub struct Seen {
+pub struct CachedVersion {
     pub mod_revision: i64,
     pub version: i64,
 }
 
-/// See the module.
+/// All objects of a system.
 pub struct Objects {
     values: Values,
-    seen: RefCell<Vec<Seen>>,
-    of_a_kind: usize,
-    /// Updates that were acknowledged.
+    cached: RefCell<Vec<CachedVersion>>,
+    per_kind: usize,
+    /// The number of acknowledged updates.
     pub updates: Cell<u64>,
 }
 
@@ -39,74 +39,75 @@ impl Objects {
     pub fn new(args: &KubernetesArgs) -> Objects {
         Objects {
             values: Values::new(args.object_bytes as usize, args.run.seed),
-            seen: RefCell::new(vec![Seen::default(); args.objects as usize]),
-            of_a_kind: args.objects.div_ceil(args.kinds) as usize,
+            cached: RefCell::new(vec![CachedVersion::default(); args.objects as usize]),
+            per_kind: args.objects.div_ceil(args.kinds) as usize,
             updates: Cell::new(0),
         }
     }
 
     pub fn len(&self) -> usize {
-        self.seen.borrow().len()
+        self.cached.borrow().len()
     }
 
     pub fn kinds(&self) -> usize {
-        self.len().div_ceil(self.of_a_kind)
+        self.len().div_ceil(self.per_kind)
     }
 
-    /// The numbers of a kind's objects.
-    pub fn of_kind(&self, kind: usize) -> std::ops::Range<usize> {
-        kind * self.of_a_kind..self.len().min((kind + 1) * self.of_a_kind)
+    /// Returns the numbers of a kind's objects.
+    pub fn numbers_of_kind(&self, kind: usize) -> std::ops::Range<usize> {
+        kind * self.per_kind..self.len().min((kind + 1) * self.per_kind)
     }
 
-    /// The keys of a kind, as a range from the first bound to the other.
+    /// Returns the start and end of a kind's key range.
     pub fn bounds(kind: usize) -> (Bytes, Bytes) {
-        // A zero is what comes behind a slash.
+        // '0' is the byte after '/'.
         let bound = |last| format!("/registry/kind{kind:03}{last}").into();
         (bound('/'), bound('0'))
     }
 
     pub fn key(&self, number: usize) -> String {
-        format!("/registry/kind{:03}/default/{number:0DIGITS$}", number / self.of_a_kind)
+        format!("/registry/kind{:03}/default/{number:0DIGITS$}", number / self.per_kind)
     }
 
     pub fn value(&self, number: usize, version: i64) -> Bytes {
         self.values.value(number, version as u32)
     }
 
-    pub fn seen(&self, number: usize) -> Seen {
-        self.seen.borrow()[number]
+    pub fn cached(&self, number: usize) -> CachedVersion {
+        self.cached.borrow()[number]
     }
 
-    /// Notes what a reply told. Replies may overtake each other.
-    pub fn see(&self, number: usize, told: Seen) {
-        let seen = &mut self.seen.borrow_mut()[number];
-        if told.mod_revision > seen.mod_revision {
-            *seen = told;
+    /// Caches the state from a response, unless a newer one is cached: responses may arrive out of order.
+    pub fn update_cache(&self, number: usize, observed: CachedVersion) {
+        let cached = &mut self.cached.borrow_mut()[number];
+        if observed.mod_revision > cached.mod_revision {
+            *cached = observed;
         }
     }
 
-    /// The number of the object that a record is, if the record is right.
+    /// Verifies a record and returns the number of its object.
     pub fn check(&self, record: &KeyValue) -> Result<usize, String> {
         let name = record.key.len().checked_sub(DIGITS).map(|at| &record.key[at..]);
         let number = name.and_then(|digits| std::str::from_utf8(digits).ok()?.parse().ok());
         let number = number.filter(|it| *it < self.len() && self.key(*it).as_bytes() == record.key);
-        let number = number.ok_or("a key that nobody wrote")?;
+        let number = number.ok_or("the key was never written")?;
         match record.value == self.value(number, record.version) {
             true => Ok(number),
-            false => Err(format!("not the bytes of its version {}", record.version)),
+            false => Err(format!("the value does not match version {}", record.version)),
         }
     }
 
-    /// Puts the next version if the object is as it was `seen`, and else reads it: how an API server writes.
-    pub fn update(&self, number: usize, seen: Seen) -> TxnRequest {
+    /// Builds the update transaction of an API server: if the object still has the revision in `cached`, put its next
+    /// version; otherwise read the object.
+    pub fn update(&self, number: usize, cached: CachedVersion) -> TxnRequest {
         let key: Bytes = self.key(number).into();
         let compare = Compare {
             target: MOD,
             key: key.clone(),
-            mod_revision: Some(seen.mod_revision),
+            mod_revision: Some(cached.mod_revision),
             ..Default::default()
         };
-        let value = self.value(number, seen.version + 1);
+        let value = self.value(number, cached.version + 1);
         let put = PutRequest { key: key.clone(), value, ..Default::default() };
         let read = RangeRequest { key, ..Default::default() };
         TxnRequest {
@@ -117,7 +118,7 @@ impl Objects {
     }
 }
 
-/// The record that was read since the comparison failed.
-pub fn found_instead(responses: Vec<ResponseOp>) -> Option<KeyValue> {
+/// Returns the record that the failure branch read.
+pub fn conflicting_record(responses: Vec<ResponseOp>) -> Option<KeyValue> {
     responses.into_iter().next()?.response_range?.kvs.into_iter().next()
 }

@@ -1,4 +1,5 @@
-//! Watches of all kinds, which last as long as their system: each has to tell every update, with the object before it.
+//! Watches of every kind of Kubernetes object, open for the whole run. Each must deliver every update together with the
+//! previous version of the object.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -13,27 +14,27 @@ use crate::cluster::args::System;
 use crate::cluster::error::ClusterError;
 use crate::cluster::grpc::{Connection, Watcher};
 
-/// How long the last events of a round may take to come.
-const LAST_EVENTS: Duration = Duration::from_secs(60);
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+/// The timeout for the remaining events at the end of a round.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 pub struct Watches {
     tasks: JoinSet<ClusterError>,
-    /// How many watch each kind.
-    of_each_kind: u64,
-    told: Rc<Cell<u64>>,
+    /// The number of watches per kind.
+    per_kind: u64,
+    received: Rc<Cell<u64>>,
 }
 
 impl Watches {
-    /// Begins so many of each kind, with a connection for each row of them, as an API server has one.
-    pub async fn begin(
-        of_each_kind: u32,
+    /// Starts `per_kind` sets of watches. Each set watches all kinds over one connection, as an API server does.
+    pub async fn start(
+        per_kind: u32,
         system: System,
         address: &str,
         objects: &Rc<Objects>,
     ) -> Result<Watches, ClusterError> {
-        let (mut tasks, told) = (JoinSet::new(), Rc::new(Cell::new(0)));
-        for _ in 0..of_each_kind {
+        let (mut tasks, received) = (JoinSet::new(), Rc::new(Cell::new(0)));
+        for _ in 0..per_kind {
             let failed = |source| ClusterError::Watch { prefix: "/registry/".into(), source };
             let connection = Connection::open(address).await.map_err(failed)?;
             for kind in 0..objects.kinds() {
@@ -46,41 +47,47 @@ impl Watches {
                     ..Default::default()
                 };
                 let watcher = connection.watch(create).await.map_err(failed)?;
-                tasks.spawn_local(follow(watcher, system, kind, objects.clone(), told.clone()));
+                tasks.spawn_local(verify_events(
+                    watcher,
+                    system,
+                    kind,
+                    objects.clone(),
+                    received.clone(),
+                ));
             }
         }
-        Ok(Watches { tasks, of_each_kind: of_each_kind.into(), told })
+        Ok(Watches { tasks, per_kind: per_kind.into(), received })
     }
 
-    /// Waits until every update was told by each.
-    pub async fn settle(&mut self, objects: &Objects) -> Result<(), ClusterError> {
-        let deadline = Instant::now() + LAST_EVENTS;
+    /// Waits until every watch has delivered every update.
+    pub async fn wait_for_events(&mut self, objects: &Objects) -> Result<(), ClusterError> {
+        let deadline = Instant::now() + DRAIN_TIMEOUT;
         loop {
-            if let Some(ended) = self.tasks.try_join_next() {
-                return Err(
-                    ended.unwrap_or_else(|died| std::panic::resume_unwind(died.into_panic()))
-                );
+            if let Some(result) = self.tasks.try_join_next() {
+                return Err(result.unwrap_or_else(|join_error| {
+                    std::panic::resume_unwind(join_error.into_panic())
+                }));
             }
-            let (told, due) = (self.told.get(), objects.updates.get() * self.of_each_kind);
-            if told == due {
+            let (received, expected) = (self.received.get(), objects.updates.get() * self.per_kind);
+            if received == expected {
                 return Ok(());
             }
-            if Instant::now() > deadline || told > due {
-                let what = format!("{told} events were told, and not {due}");
-                return Err(ClusterError::Beside { work: "watches", what });
+            if Instant::now() > deadline || received > expected {
+                let reason = format!("received {received} events, expected {expected}");
+                return Err(ClusterError::Background { workload: "watches", reason });
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-/// Counts what is told until the watch breaks, which it never should.
-async fn follow(
+/// Verifies and counts events until the watch fails or ends, which is always an error.
+async fn verify_events(
     mut watcher: Watcher,
     system: System,
     kind: usize,
     objects: Rc<Objects>,
-    told: Rc<Cell<u64>>,
+    received: Rc<Cell<u64>>,
 ) -> ClusterError {
     loop {
         let response = match watcher.next().await {
@@ -90,30 +97,30 @@ async fn follow(
             }
         };
         if response.canceled {
-            let what = format!("kind {kind}: {}", response.cancel_reason);
-            return ClusterError::Beside { work: "watches", what };
+            let reason = format!("kind {kind}: {}", response.cancel_reason);
+            return ClusterError::Background { workload: "watches", reason };
         }
         for event in &response.events {
-            if let Err(what) = check(event, kind, &objects) {
+            if let Err(reason) = check(event, kind, &objects) {
                 let key = event.kv.as_ref().map_or(&[][..], |record| &record.key);
                 let key = String::from_utf8_lossy(key).into_owned();
-                return ClusterError::WrongBytes { system, key, what };
+                return ClusterError::WrongData { system, key, reason };
             }
-            told.set(told.get() + 1);
+            received.set(received.get() + 1);
         }
     }
 }
 
 fn check(event: &Event, kind: usize, objects: &Objects) -> Result<(), String> {
-    let (Some(record), Some(before)) = (&event.kv, &event.prev_kv) else {
-        return Err("an event without its object, or without the one before".into());
+    let (Some(record), Some(previous)) = (&event.kv, &event.prev_kv) else {
+        return Err("the event is missing its current or previous value".into());
     };
     let number = objects.check(record)?;
-    if objects.check(before)? != number || before.version + 1 != record.version {
-        return Err(format!("version {} after {}", record.version, before.version));
+    if objects.check(previous)? != number || previous.version + 1 != record.version {
+        return Err(format!("version {} follows version {}", record.version, previous.version));
     }
-    match objects.of_kind(kind).contains(&number) {
+    match objects.numbers_of_kind(kind).contains(&number) {
         true => Ok(()),
-        false => Err(format!("an event for who watches kind {kind}")),
+        false => Err(format!("the event was delivered to the watch of kind {kind}")),
     }
 }

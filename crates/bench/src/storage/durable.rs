@@ -1,79 +1,83 @@
-//! Batches of 100 overwrites that are durable when they return: `log_apply100_p50` and `write_amp`.
+//! Durable batches of 100 overwrites: `log_apply100_p50` and `write_amp`.
 //!
-//! Peers commit with their own durability. The project appends to the Raft log, waits for its fsync, and
-//! applies, with a checkpoint when a node would take one.
+//! The other engines use their own durable commits. ConureDB appends the batch to the Raft log, waits for the fsync and
+//! applies the batch. It takes checkpoints at the same thresholds as a node.
 
 use std::time::Instant;
 
-use super::round::{Database, Open, Round, failed};
+use super::round::{Database, OpenDatabase, Round, engine_error};
 use super::warm::warm;
-use super::works::Work;
-use super::writes::{BATCH, finish};
+use super::workloads::Workload;
+use super::writes::{BATCH_KEYS, finish};
 use crate::data::Data;
-use crate::engines::{Durability, Machine};
+use crate::engines::{Durability, StateMachine};
 use crate::error::BenchError;
 use crate::files::written_bytes;
 use crate::stats::percentile;
 
-pub const WORKS: [Work; 2] = [Work::LogApply100P50, Work::WriteAmp];
+pub const WORKLOADS: [Workload; 2] = [Workload::LogApply100P50, Workload::WriteAmp];
 
 const P50_COMMITS: usize = 300;
 
-/// Commits of `write_amp`, of the keys there are. At a million keys and more they make exactly the entries
-/// after which a node takes a checkpoint, so that one is counted, and one only.
+/// `write_amp` makes one commit per this many keys in the database, up to `MAX_COMMITS`. With a million keys or more,
+/// that makes 200,000 log entries, which is a node's checkpoint interval, so the measurement includes exactly one
+/// checkpoint.
 const KEYS_PER_COMMIT: usize = 500;
-const MOST_COMMITS: usize = 2_000;
+const MAX_COMMITS: usize = 2_000;
 
 pub fn run(round: &mut Round<'_>, databases: Vec<Database>) -> Result<Vec<Database>, BenchError> {
     let data = round.data;
-    let mut machines = round.open_machines(databases, Durability::EachCommit, WORKS[0])?;
-    warm(&mut machines, data, WORKS[0])?;
-    for work in WORKS.into_iter().filter(|work| round.works.contains(work)) {
-        for turn in round.turns(work, machines.len()) {
+    let mut machines = round.open_machines(databases, Durability::EachCommit, WORKLOADS[0])?;
+    warm(&mut machines, data, WORKLOADS[0])?;
+    for workload in WORKLOADS.into_iter().filter(|workload| round.workloads.contains(workload)) {
+        for turn in round.rotation(workload, machines.len()) {
             let open = &mut machines[turn];
-            // Every work begins with nothing left to do, and with files that are there.
-            commits(open, data, work, 1)?;
-            open.engine.settle().map_err(failed(open.database.kind, work))?;
-            let value = match work {
-                Work::LogApply100P50 => p50_ms(open, data),
+            // Start every workload with no pending work and with all files created.
+            commits(open, data, workload, 1)?;
+            open.engine.make_durable().map_err(engine_error(open.database.kind, workload))?;
+            let value = match workload {
+                Workload::LogApply100P50 => p50_ms(open, data),
                 _ => amplification(open, data),
             }?;
-            round.record(work, open.database.kind, value);
+            round.record(workload, open.database.kind, value);
         }
     }
-    finish(data, machines, WORKS[0])
+    finish(data, machines, WORKLOADS[0])
 }
 
-/// Commits so many batches, and returns the milliseconds of each.
+/// Commits `count` batches, and returns the latency of each in milliseconds.
 fn commits(
-    open: &mut Open<dyn Machine>,
+    open: &mut OpenDatabase<dyn StateMachine>,
     data: &Data,
-    work: Work,
+    workload: Workload,
     count: usize,
 ) -> Result<Vec<f64>, BenchError> {
-    let fail = failed(open.database.kind, work);
+    let to_error = engine_error(open.database.kind, workload);
     let mut commit = || {
-        let batch = open.database.keeper.overwrites(data, BATCH);
-        let begun = Instant::now();
-        open.engine.commit(&batch).map_err(&fail)?;
-        Ok(begun.elapsed().as_secs_f64() * 1e3)
+        let batch = open.database.model.overwrites(data, BATCH_KEYS);
+        let started = Instant::now();
+        open.engine.commit(&batch).map_err(&to_error)?;
+        Ok(started.elapsed().as_secs_f64() * 1e3)
     };
     (0..count).map(|_| commit()).collect()
 }
 
-fn p50_ms(open: &mut Open<dyn Machine>, data: &Data) -> Result<f64, BenchError> {
-    let times = commits(open, data, Work::LogApply100P50, P50_COMMITS)?;
-    Ok(percentile(&times, 50.0).expect("there were commits"))
+fn p50_ms(open: &mut OpenDatabase<dyn StateMachine>, data: &Data) -> Result<f64, BenchError> {
+    let times = commits(open, data, Workload::LogApply100P50, P50_COMMITS)?;
+    Ok(percentile(&times, 50.0).expect("there should be at least one sample"))
 }
 
-/// Bytes that went to the disk for a byte of key and value.
-fn amplification(open: &mut Open<dyn Machine>, data: &Data) -> Result<f64, BenchError> {
-    let work = Work::WriteAmp;
-    let count = (data.len() / KEYS_PER_COMMIT).clamp(1, MOST_COMMITS);
+/// Measures the bytes written to disk per byte of keys and values.
+fn amplification(
+    open: &mut OpenDatabase<dyn StateMachine>,
+    data: &Data,
+) -> Result<f64, BenchError> {
+    let workload = Workload::WriteAmp;
+    let count = (data.len() / KEYS_PER_COMMIT).clamp(1, MAX_COMMITS);
     let before = written_bytes()?;
-    commits(open, data, work, count)?;
-    open.engine.settle().map_err(failed(open.database.kind, work))?;
+    commits(open, data, workload, count)?;
+    open.engine.make_durable().map_err(engine_error(open.database.kind, workload))?;
     let written = written_bytes()? - before;
     let payload_bytes = data.payload_bytes(0..data.len()) / data.len() as u64;
-    Ok(written as f64 / (payload_bytes * (count * BATCH) as u64) as f64)
+    Ok(written as f64 / (payload_bytes * (count * BATCH_KEYS) as u64) as f64)
 }

@@ -1,48 +1,61 @@
-//! `conure-bench storage`: all works on all engines, a few rounds of them, and the medians.
+//! `conure-bench storage`: runs all workloads on all engines for a few rounds, and reports the medians.
 //!
-//! A round begins with empty directories. Its works run in a fixed order, since each needs what those before
-//! it left: load, read, write batches, write durable batches, delete. Copies of the loaded files grow; the
-//! loads in key order, the log, and the processes have directories of their own. Every work runs on one engine after
-//! the other, and the first one moves on from work to work and from round to round, so that nobody always comes first.
-//! What writes is warmed up first.
+//! A round starts with empty directories. Its workloads run in a fixed order, because each needs the state that the
+//! previous ones left: load, read, write batches, write durable batches, delete. The file growth workloads use copies
+//! of the loaded files. The sorted-load and Raft-log workloads, and those that run in a child process, use separate
+//! directories.
+//!
+//! Each workload runs on one engine at a time, and the engine that goes first rotates between workloads and rounds to
+//! avoid ordering bias. Write workloads are preceded by a warm-up.
 //!
 //! ```text
-//! works  the list      round  directories and turns     load · reads · growth · writes · durable · snapshots   on one database
-//! keeper which key has which value                      logs · reopen · peak   on their own   child  processes
-//! warm   before writes are timed
+//! workloads  the names and units of all workloads
+//! round      one round: its directories and the order of the engines
+//! model      the expected value of every key
+//! warm       the warm-up before write workloads
+//! child      starts the child processes of `reopen` and `peak`
+//! load       workloads: filling an empty engine, and the resulting file size
+//! reads      workloads: gets and scans
+//! growth     workloads: file growth under overwrites
+//! writes     workloads: batches without durability, and compaction
+//! durable    workloads: durable batches and write amplification
+//! snapshots  workloads: taking and streaming snapshots
+//! logs       workloads: appends to the Raft log
+//! reopen     workloads: opening a database after a kill
+//! peak       workload: peak memory
 //! ```
 
 mod child;
 mod durable;
 mod growth;
-mod keeper;
 mod load;
 mod logs;
+mod model;
 pub mod peak;
 mod reads;
 pub mod reopen;
 mod round;
 mod snapshots;
 mod warm;
-pub mod works;
+pub mod workloads;
 mod writes;
 
 use std::io::Write;
 
 use crate::cli::StorageArgs;
 use crate::data::Data;
-use crate::engines::{self, Kind};
+use crate::engines::{self, EngineKind};
 use crate::error::BenchError;
 use crate::results::Results;
 use crate::{json, table};
 use round::Round;
-use works::Work;
+use workloads::Workload;
 
-/// Runs the works and prints what came out.
+/// Runs the workloads and prints the results.
 pub fn run(args: &StorageArgs) -> Result<(), BenchError> {
     args.peers.iter().try_for_each(|kind| engines::check_built(*kind))?;
     let parent = args.dir.clone().unwrap_or_else(std::env::temp_dir);
-    let works = chosen(args);
+    let workloads = selected_workloads(args);
     let mut data = Data::new(&args.data);
     data.read_whole = args.read_whole;
     let mut results = Results::new();
@@ -50,18 +63,18 @@ pub fn run(args: &StorageArgs) -> Result<(), BenchError> {
         let dir = tempfile::Builder::new()
             .prefix("conure-bench-")
             .tempdir_in(&parent)
-            .map_err(BenchError::io("make a directory in", &parent))?;
+            .map_err(BenchError::io("create a directory in", &parent))?;
         let mut round = Round {
             number,
             dir: dir.path(),
             args: &args.data,
             data: &data,
-            works: &works,
-            engines: engines_of(args),
+            workloads: &workloads,
+            engines: selected_engines(args),
             results: &mut results,
         };
         round.run()?;
-        dir.close().map_err(BenchError::io("remove the directory of a round in", &parent))?;
+        dir.close().map_err(BenchError::io("remove the round's directory in", &parent))?;
     }
     let mut text = table::table(&results);
     if args.json {
@@ -72,12 +85,12 @@ pub fn run(args: &StorageArgs) -> Result<(), BenchError> {
     out.map_err(BenchError::io("write to", "standard output".as_ref()))
 }
 
-fn chosen(args: &StorageArgs) -> Vec<Work> {
-    let is_chosen = |work: &Work| args.works.is_empty() || args.works.contains(work);
-    Work::ALL.into_iter().filter(is_chosen).collect()
+fn selected_workloads(args: &StorageArgs) -> Vec<Workload> {
+    let is_selected = |workload: &Workload| args.works.is_empty() || args.works.contains(workload);
+    Workload::ALL.into_iter().filter(is_selected).collect()
 }
 
-fn engines_of(args: &StorageArgs) -> Vec<Kind> {
-    let is_chosen = |kind: &Kind| *kind == Kind::Conure || args.peers.contains(kind);
-    Kind::ALL.into_iter().filter(is_chosen).collect()
+fn selected_engines(args: &StorageArgs) -> Vec<EngineKind> {
+    let is_selected = |kind: &EngineKind| *kind == EngineKind::Conure || args.peers.contains(kind);
+    EngineKind::ALL.into_iter().filter(is_selected).collect()
 }

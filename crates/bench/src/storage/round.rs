@@ -1,15 +1,15 @@
-//! One round: which works need which database, and whose turn it is.
+//! One round: the databases that each workload needs, and the order of the engines.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::keeper::Keeper;
-use super::works::Work;
+use super::model::Model;
+use super::workloads::Workload;
 use super::{durable, growth, load, logs, peak, reads, reopen, snapshots, writes};
 use crate::cli::DataArgs;
 use crate::data::Data;
-use crate::engines::{self, Durability, Kind, Machine, Options, Tree};
-use crate::error::{BenchError, Failure};
+use crate::engines::{self, Durability, EngineKind, Options, StateMachine, Tree};
+use crate::error::{BenchError, EngineError};
 use crate::results::Results;
 
 pub struct Round<'a> {
@@ -17,91 +17,105 @@ pub struct Round<'a> {
     pub dir: &'a Path,
     pub args: &'a DataArgs,
     pub data: &'a Data,
-    pub works: &'a [Work],
-    /// The project's engine and its peers.
-    pub engines: Vec<Kind>,
+    pub workloads: &'a [Workload],
+    /// ConureDB's engine and the engines that it is compared with.
+    pub engines: Vec<EngineKind>,
     pub results: &'a mut Results,
 }
 
-/// A database of this round, and what it should hold.
+/// A database of this round, with its expected contents.
 pub struct Database {
-    pub kind: Kind,
+    pub kind: EngineKind,
     pub dir: PathBuf,
-    pub keeper: Keeper,
+    pub model: Model,
 }
 
-/// A database with its engine running.
-pub struct Open<T: ?Sized> {
+/// A database with its open engine.
+pub struct OpenDatabase<T: ?Sized> {
     pub database: Database,
     pub engine: Box<T>,
 }
 
-/// Names the engine and the work in an engine's error.
-pub fn failed(engine: Kind, work: Work) -> impl Fn(Failure) -> BenchError {
-    move |source| BenchError::Engine { engine, work: work.name(), source }
+/// Returns a `map_err` adapter that adds the engine and the workload to an error.
+pub fn engine_error(engine: EngineKind, workload: Workload) -> impl Fn(EngineError) -> BenchError {
+    move |source| BenchError::Engine { engine, workload: workload.name(), source }
 }
 
 impl Round<'_> {
     pub fn run(&mut self) -> Result<(), BenchError> {
-        let on_random =
-            [Work::LoadRandom, Work::FileRandom, Work::CompactRatio, Work::SnapshotStream];
-        let groups =
-            [&on_random[..], &reads::WORKS, &growth::WORKS, &writes::WORKS, &durable::WORKS];
-        if self.wants(&groups.concat()) {
+        let on_randomly_loaded = [
+            Workload::LoadRandom,
+            Workload::FileRandom,
+            Workload::CompactRatio,
+            Workload::SnapshotStream,
+        ];
+        let groups = [
+            &on_randomly_loaded[..],
+            &reads::WORKLOADS,
+            &growth::WORKLOADS,
+            &writes::WORKLOADS,
+            &durable::WORKLOADS,
+        ];
+        if self.any_selected(&groups.concat()) {
             let mut trees = load::random(self)?;
-            if self.wants(&reads::WORKS) {
+            if self.any_selected(&reads::WORKLOADS) {
                 reads::run(self, &mut trees)?;
             }
             let mut databases = close(trees);
             databases.retain(|database| database.kind.has_files());
             growth::run(self, &databases)?;
-            if self.wants(&writes::WORKS) {
+            if self.any_selected(&writes::WORKLOADS) {
                 databases = writes::run(self, databases)?;
             }
-            if self.wants(&durable::WORKS) {
+            if self.any_selected(&durable::WORKLOADS) {
                 databases = durable::run(self, databases)?;
             }
-            if self.wants(&[Work::SnapshotStream]) {
+            if self.any_selected(&[Workload::SnapshotStream]) {
                 snapshots::stream(self, &databases)?;
             }
-            if self.wants(&[Work::CompactRatio]) {
+            if self.any_selected(&[Workload::CompactRatio]) {
                 writes::compact(self, databases)?;
             }
         }
-        if self.wants(&[Work::LoadSorted, Work::FileSorted]) {
+        if self.any_selected(&[Workload::LoadSorted, Workload::FileSorted]) {
             load::sorted(self)?;
         }
-        if self.wants(&logs::WORKS) {
+        if self.any_selected(&logs::WORKLOADS) {
             logs::run(self)?;
         }
-        if self.wants(&reopen::WORKS) {
+        if self.any_selected(&reopen::WORKLOADS) {
             reopen::run(self)?;
         }
-        if self.wants(&[Work::RssPeak]) {
+        if self.any_selected(&[Workload::RssPeak]) {
             peak::run(self)?;
         }
         Ok(())
     }
 
-    pub fn wants(&self, works: &[Work]) -> bool {
-        works.iter().any(|work| self.works.contains(work))
+    pub fn any_selected(&self, workloads: &[Workload]) -> bool {
+        workloads.iter().any(|workload| self.workloads.contains(workload))
     }
 
-    /// Takes a figure down, if it was asked for.
-    pub fn record(&mut self, work: Work, engine: Kind, value: f64) {
-        if self.works.contains(&work) {
-            self.results.record(self.number, work, engine, value);
+    /// Records a measurement, if its workload was selected.
+    pub fn record(&mut self, workload: Workload, engine: EngineKind, value: f64) {
+        if self.workloads.contains(&workload) {
+            self.results.record(self.number, workload, engine, value);
         }
     }
 
-    /// The numbers below `count` in the order of their turns at `work`.
-    pub fn turns(&self, work: Work, count: usize) -> impl Iterator<Item = usize> + use<> {
-        let first = self.number as usize + work as usize;
+    /// Returns the order in which `count` engines take their turns: `0..count`, rotated according to the round and
+    /// `workload`.
+    pub fn rotation(
+        &self,
+        workload: Workload,
+        count: usize,
+    ) -> impl Iterator<Item = usize> + use<> {
+        let first = self.number as usize + workload as usize;
         (0..count).map(move |turn| (first + turn) % count)
     }
 
-    /// A new directory of this round.
-    pub fn make_dir(&self, name: &str) -> Result<PathBuf, BenchError> {
+    /// Creates a directory for this round.
+    pub fn create_dir(&self, name: &str) -> Result<PathBuf, BenchError> {
         let dir = self.dir.join(name);
         fs::create_dir(&dir).map_err(BenchError::io("create", &dir))?;
         Ok(dir)
@@ -109,24 +123,24 @@ impl Round<'_> {
 
     pub fn open_tree(
         &self,
-        kind: Kind,
+        kind: EngineKind,
         dir: &Path,
-        work: Work,
+        workload: Workload,
     ) -> Result<Box<dyn Tree>, BenchError> {
-        engines::open_tree(kind, dir, self.options()).map_err(failed(kind, work))
+        engines::open_tree(kind, dir, self.options()).map_err(engine_error(kind, workload))
     }
 
     pub fn open_machines(
         &self,
         databases: Vec<Database>,
         durability: Durability,
-        work: Work,
-    ) -> Result<Vec<Open<dyn Machine>>, BenchError> {
+        workload: Workload,
+    ) -> Result<Vec<OpenDatabase<dyn StateMachine>>, BenchError> {
         let open = |database: Database| {
             let (kind, dir) = (database.kind, &database.dir);
             let engine = engines::open_machine(kind, dir, self.options(), durability)
-                .map_err(failed(kind, work))?;
-            Ok(Open { database, engine })
+                .map_err(engine_error(kind, workload))?;
+            Ok(OpenDatabase { database, engine })
         };
         databases.into_iter().map(open).collect()
     }
@@ -136,13 +150,13 @@ impl Round<'_> {
     }
 }
 
-pub fn options(args: &DataArgs, takes_checkpoints: bool) -> Options {
-    Options { cache_bytes: (args.cache_mib as usize) << 20, takes_checkpoints }
+pub fn options(args: &DataArgs, auto_checkpoint: bool) -> Options {
+    Options { cache_bytes: (args.cache_mib as usize) << 20, auto_checkpoint }
 }
 
-/// Closes the engines; their files stay.
-pub fn close<T: ?Sized>(open: Vec<Open<T>>) -> Vec<Database> {
-    open.into_iter().map(|Open { database, .. }| database).collect()
+/// Closes the engines and keeps their files.
+pub fn close<T: ?Sized>(open: Vec<OpenDatabase<T>>) -> Vec<Database> {
+    open.into_iter().map(|OpenDatabase { database, .. }| database).collect()
 }
 
 pub fn remove(dir: &Path) -> Result<(), BenchError> {

@@ -1,58 +1,63 @@
-//! `snapshot_pin` and `snapshot_stream`: what a snapshot costs who takes it, and how fast it goes to somebody.
+//! `snapshot_pin` and `snapshot_stream`: the cost of taking a snapshot, and the speed of streaming it.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::Path;
 use std::time::Instant;
 
-use super::round::{Database, Open, Round, failed};
-use super::works::Work;
-use super::writes::BATCH;
+use super::round::{Database, OpenDatabase, Round, engine_error};
+use super::workloads::Workload;
+use super::writes::BATCH_KEYS;
 use crate::data::Data;
-use crate::engines::{self, Kind, Machine, data_dir};
-use crate::error::{BenchError, Failure};
+use crate::engines::{self, EngineKind, StateMachine, data_dir};
+use crate::error::{BenchError, EngineError};
 use crate::stats::percentile;
 
-/// Snapshots taken, each of another state.
+/// The number of snapshots to take, each of a different state.
 const PINS: usize = 500;
 
-/// Pieces in which the plain copy goes; the project's stream has pieces of the same length.
+/// The chunk size of the plain copy, equal to that of ConureDB's stream.
 const COPY_BYTES: usize = 256 << 10;
 
-/// The microseconds of the median snapshot, with a batch committed before each, so that none finds what the
-/// one before left.
-pub fn pin_us(open: &mut Open<dyn Machine>, data: &Data) -> Result<f64, BenchError> {
-    let fail = failed(open.database.kind, Work::SnapshotPin);
-    let Open { database: Database { keeper, .. }, engine } = open;
+/// Measures the median time to take a snapshot, in microseconds. A batch is committed before each snapshot, so that an
+/// engine cannot reuse the previous snapshot.
+pub fn pin_us(open: &mut OpenDatabase<dyn StateMachine>, data: &Data) -> Result<f64, BenchError> {
+    let to_error = engine_error(open.database.kind, Workload::SnapshotPin);
+    let OpenDatabase { database: Database { model, .. }, engine } = open;
     let mut times = Vec::with_capacity(PINS);
     for _ in 0..PINS {
-        engine.commit(&keeper.overwrites(data, BATCH)).map_err(&fail)?;
-        let begun = Instant::now();
-        let pinned = engine.pin().map_err(&fail)?;
-        times.push(begun.elapsed().as_secs_f64() * 1e6);
+        engine.commit(&model.overwrites(data, BATCH_KEYS)).map_err(&to_error)?;
+        let started = Instant::now();
+        let pinned = engine.pin().map_err(&to_error)?;
+        times.push(started.elapsed().as_secs_f64() * 1e6);
         drop(pinned);
     }
-    Ok(percentile(&times, 50.0).expect("there were snapshots"))
+    Ok(percentile(&times, 50.0).expect("there should be at least one sample"))
 }
 
-/// Streams the project's state into a file, as it goes to another node, and copies its database as it lies. Both are
-/// synced, and written where nothing was.
+/// Streams ConureDB's state to a file, as for a snapshot transfer, and compares that with a plain copy of the database
+/// file. Both write a new file and sync it.
 pub fn stream(round: &mut Round<'_>, databases: &[Database]) -> Result<(), BenchError> {
-    let work = Work::SnapshotStream;
-    let own = databases.iter().find(|database| database.kind == Kind::Conure);
-    let Database { dir, .. } = own.expect("the project's engine always takes part");
-    let state = engines::open_state(dir, round.options()).map_err(failed(Kind::Conure, work))?;
-    let source = data_dir(Kind::Conure, dir).join(engines::STATE_FILE);
-    // Both read what is in memory.
-    engines::stream(&state, &mut |_| Ok(())).map_err(failed(Kind::Conure, work))?;
-    copy(&source, &mut |_| Ok(())).map_err(failed(Kind::Raw, work))?;
-    for turn in round.turns(work, 2) {
+    let workload = Workload::SnapshotStream;
+    let ours = databases.iter().find(|database| database.kind == EngineKind::Conure);
+    let Database { dir, .. } = ours.expect("ConureDB's engine is part of every run");
+    let state = engines::open_state(dir, round.options())
+        .map_err(engine_error(EngineKind::Conure, workload))?;
+    let source = data_dir(EngineKind::Conure, dir).join(engines::STATE_FILE);
+    // Warm the caches, so that both read from memory.
+    engines::stream_snapshot(&state, &mut |_| Ok(()))
+        .map_err(engine_error(EngineKind::Conure, workload))?;
+    copy(&source, &mut |_| Ok(())).map_err(engine_error(EngineKind::Raw, workload))?;
+    for turn in round.rotation(workload, 2) {
         let target = round.dir.join("stream");
         let (kind, rate) = match turn {
-            0 => (Kind::Conure, timed(&target, &mut |to| engines::stream(&state, to))),
-            _ => (Kind::Raw, timed(&target, &mut |to| copy(&source, to))),
+            0 => (
+                EngineKind::Conure,
+                measure_throughput(&target, &mut |sink| engines::stream_snapshot(&state, sink)),
+            ),
+            _ => (EngineKind::Raw, measure_throughput(&target, &mut |sink| copy(&source, sink))),
         };
-        round.record(work, kind, rate.map_err(failed(kind, work))?);
+        round.record(workload, kind, rate.map_err(engine_error(kind, workload))?);
         std::fs::remove_file(&target).map_err(BenchError::io("remove", &target))?;
     }
     Ok(())
@@ -60,30 +65,30 @@ pub fn stream(round: &mut Round<'_>, databases: &[Database]) -> Result<(), Bench
 
 type Sink<'a> = &'a mut dyn FnMut(&[u8]) -> io::Result<()>;
 
-/// GB a second of what `send` writes, until it is durable.
-fn timed(
+/// Returns the rate in GB/s at which `send` writes to `target`, including the final sync.
+fn measure_throughput(
     target: &Path,
-    send: &mut dyn FnMut(Sink<'_>) -> Result<(), Failure>,
-) -> Result<f64, Failure> {
-    let begun = Instant::now();
+    send: &mut dyn FnMut(Sink<'_>) -> Result<(), EngineError>,
+) -> Result<f64, EngineError> {
+    let started = Instant::now();
     let mut file = File::create_new(target)?;
     let mut bytes = 0;
-    send(&mut |piece| {
-        bytes += piece.len();
-        file.write_all(piece)
+    send(&mut |chunk| {
+        bytes += chunk.len();
+        file.write_all(chunk)
     })?;
     file.sync_data()?;
-    Ok(bytes as f64 / 1e9 / begun.elapsed().as_secs_f64())
+    Ok(bytes as f64 / 1e9 / started.elapsed().as_secs_f64())
 }
 
-fn copy(source: &Path, to: Sink<'_>) -> Result<(), Failure> {
+fn copy(source: &Path, sink: Sink<'_>) -> Result<(), EngineError> {
     let mut file = File::open(source)?;
-    let mut piece = vec![0; COPY_BYTES];
+    let mut chunk = vec![0; COPY_BYTES];
     loop {
-        let len = file.read(&mut piece)?;
+        let len = file.read(&mut chunk)?;
         if len == 0 {
             return Ok(());
         }
-        to(&piece[..len])?;
+        sink(&chunk[..len])?;
     }
 }

@@ -1,41 +1,47 @@
-//! Warming up before batches are timed, alike for every engine: all pairs are read, so that caches and maps
-//! hold what they can, and as many keys as a timed work has are overwritten and made durable, so that the memory and
-//! the parts of the files which batches use have been used before. Else the first work that an engine does
-//! would be charged with page faults and growth of files.
+//! The warm-up before timed batches, identical for every engine.
+//!
+//! All pairs are read, to fill caches and memory maps. Then as many keys as a timed workload writes are overwritten and
+//! made durable, so that the memory and file regions that batches use have been touched. Otherwise an engine's first
+//! workload would pay for page faults and file growth.
 
-use super::round::{Database, Open, failed};
-use super::works::Work;
+use super::round::{Database, OpenDatabase, engine_error};
+use super::workloads::Workload;
 use crate::data::Data;
-use crate::engines::Machine;
+use crate::engines::StateMachine;
 use crate::error::BenchError;
 
-/// Overwritten keys, of the keys there are: most leaves of a million keys get one.
+/// One overwrite per this many keys in the database. With a million keys, that touches most leaves.
 const KEYS_PER_OVERWRITE: usize = 5;
-const MOST_OVERWRITES: usize = 200_000;
+const MAX_OVERWRITES: usize = 200_000;
 
-/// Of a commit of the warm-up: large ones, since their durability is not what is to be warm.
+/// The limits of a warm-up commit. Commits can be large, because only the touched pages matter, and the per-commit cost
+/// of durability needs no warm-up.
 const COMMIT_KEYS: usize = 10_000;
 const COMMIT_BYTES: usize = 16 << 20;
 
-pub fn warm(machines: &mut [Open<dyn Machine>], data: &Data, work: Work) -> Result<(), BenchError> {
-    for Open { database: Database { kind, keeper, .. }, engine } in machines {
-        let fail = failed(*kind, work);
-        read_all(&**engine, data).map_err(&fail)?;
+pub fn warm(
+    machines: &mut [OpenDatabase<dyn StateMachine>],
+    data: &Data,
+    workload: Workload,
+) -> Result<(), BenchError> {
+    for OpenDatabase { database: Database { kind, model, .. }, engine } in machines {
+        let to_error = engine_error(*kind, workload);
+        read_all(&**engine, data).map_err(&to_error)?;
         let commit_keys = (COMMIT_BYTES / data.value_bytes()).clamp(1, COMMIT_KEYS);
-        let keys = (data.len() / KEYS_PER_OVERWRITE).min(MOST_OVERWRITES);
+        let keys = (data.len() / KEYS_PER_OVERWRITE).min(MAX_OVERWRITES);
         for _ in 0..keys.div_ceil(commit_keys) {
-            engine.commit(&keeper.overwrites(data, commit_keys)).map_err(&fail)?;
+            engine.commit(&model.overwrites(data, commit_keys)).map_err(&to_error)?;
         }
-        engine.settle().map_err(&fail)?;
+        engine.make_durable().map_err(&to_error)?;
     }
     Ok(())
 }
 
-/// Reads all pairs of an engine, which holds all keys.
-pub fn read_all(engine: &dyn Machine, data: &Data) -> Result<(), crate::error::Failure> {
+/// Reads all pairs of an engine, and checks that their number matches `data`.
+pub fn read_all(engine: &dyn StateMachine, data: &Data) -> Result<(), crate::error::EngineError> {
     let found = engine.read_all()?;
     if found != data.len() {
-        return Err(format!("{found} keys are there instead of {}", data.len()).into());
+        return Err(format!("found {found} keys, expected {}", data.len()).into());
     }
     Ok(())
 }

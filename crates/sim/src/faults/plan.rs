@@ -1,15 +1,16 @@
-//! The kinds of faults, and which of them a seed has.
+//! The kinds of faults, and the subset that a seed uses.
 
 use std::time::Duration;
 
 use conuredb::env::Random;
 
-/// A kind of fault, under the name that reports count it by.
+/// A kind of fault. `KINDS` gives its name in reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     Crash,
     CrashAll,
     CrashInRecovery,
+    /// A power cut after a random number of disk calls.
     CrashAtCall,
     Kill,
     Partition,
@@ -26,14 +27,15 @@ pub enum Kind {
     DiskFull,
     WriteError,
     SyncError,
-    SyncForgets,
+    /// A failed fsync whose data later fsyncs skip, as on Linux.
+    SyncLosesWrites,
     ReadError,
     FlipPage,
     FlipLog,
     LoseDisk,
     DeleteDirectory,
     Transfer,
-    Members,
+    RemoveAndRejoin,
 }
 
 const KINDS: [(Kind, &str); 27] = [
@@ -56,53 +58,54 @@ const KINDS: [(Kind, &str); 27] = [
     (Kind::DiskFull, "disk_full"),
     (Kind::WriteError, "write_error"),
     (Kind::SyncError, "fsync_error"),
-    (Kind::SyncForgets, "fsync_forgets"),
+    (Kind::SyncLosesWrites, "fsync_forgets"),
     (Kind::ReadError, "read_error"),
     (Kind::FlipPage, "bit_flip_page"),
     (Kind::FlipLog, "bit_flip_log"),
     (Kind::LoseDisk, "disk_lost"),
     (Kind::DeleteDirectory, "directory_deleted"),
     (Kind::Transfer, "leader_transfer"),
-    (Kind::Members, "member_removed_and_joined"),
+    (Kind::RemoveAndRejoin, "member_removed_and_joined"),
 ];
 
 impl Kind {
-    /// Whether it costs a machine what its disk held, so that the cluster can spare no other.
-    pub fn hurts(self) -> bool {
+    /// Returns whether the fault destroys data on a disk. The cluster may then be unable to tolerate the loss of
+    /// another node.
+    pub fn destroys_data(self) -> bool {
         matches!(self, Kind::FlipPage | Kind::FlipLog | Kind::LoseDisk | Kind::DeleteDirectory)
     }
 }
 
-/// What a seed has in store.
+/// The fault plan of a seed.
 pub struct Plan {
     pub(super) kinds: Vec<(Kind, &'static str)>,
     /// Longest time between two faults.
-    pub(super) pause: Duration,
-    /// How long faults go on.
-    pub(super) lasts: Duration,
-    /// The machine whose disk may be damaged.
+    pub(super) max_interval: Duration,
+    /// The duration of the fault phase.
+    pub(super) duration: Duration,
+    /// The index of the only machine whose disk may be corrupted or lost.
     pub(super) victim: usize,
 }
 
 impl Plan {
-    pub fn draw(random: &dyn Random, machines: usize) -> Plan {
+    pub fn generate(random: &dyn Random, machines: usize) -> Plan {
         let mut kinds: Vec<_> = KINDS.into_iter().filter(|_| random.below(2) == 0).collect();
-        if kinds.iter().any(|(kind, _)| kind.hurts()) {
-            // Without a voter and with another damaged there would be no quorum.
-            kinds.retain(|(kind, _)| *kind != Kind::Members);
+        if kinds.iter().any(|(kind, _)| kind.destroys_data()) {
+            // With one voter removed and another corrupted, there would be no quorum.
+            kinds.retain(|(kind, _)| *kind != Kind::RemoveAndRejoin);
         }
         if kinds.is_empty() {
             kinds.push(KINDS[0]);
         }
         Plan {
             kinds,
-            pause: Duration::from_millis(200 + random.below(1_500)),
-            lasts: Duration::from_millis(3_000 + random.below(5_000)),
+            max_interval: Duration::from_millis(200 + random.below(1_500)),
+            duration: Duration::from_millis(3_000 + random.below(5_000)),
             victim: random.below(machines as u64) as usize,
         }
     }
 
-    /// Whether disks run full, for which nodes shorten the past.
+    /// Returns whether the plan fills disks, which makes nodes trim their history.
     pub fn fills_disks(&self) -> bool {
         self.kinds.iter().any(|(kind, _)| *kind == Kind::DiskFull)
     }

@@ -1,79 +1,80 @@
-//! Histories written by hand: those that an order explains, and those that none does.
+//! Scripted histories, both linearizable and not.
 
-use super::super::history::Seen;
+use super::super::history::ObservedRecord;
 use super::*;
 
-/// Writes one history: `put(value, revision)` and so on, from `invoked` to `returned`. Single calls are on key 0.
+/// A history builder. Each call takes its invocation and return times. Single-key calls use key 0.
 #[derive(Default)]
 struct Script(Vec<Call>, Revisions);
 
-fn put_answer(revision: u64, version: u64) -> Answer {
-    done(true, Some(revision), vec![Told::Put { version }])
+fn put_response(revision: u64, version: u64) -> Response {
+    done(true, Some(revision), vec![StepResult::Put { version }])
 }
 
-fn done(succeeded: bool, revision: Option<u64>, told: Vec<Told>) -> Answer {
-    Answer::Done { succeeded, revision, told }
+fn done(succeeded: bool, revision: Option<u64>, results: Vec<StepResult>) -> Response {
+    Response::Done { succeeded, revision, results }
 }
 
 impl Script {
-    fn call(mut self, from: u64, action: Action, returned: Option<(u64, Answer)>) -> Script {
-        self.0.push(Call { by: "test".into(), action, invoked: from, returned });
+    fn call(mut self, from: u64, action: Action, returned: Option<(u64, Response)>) -> Script {
+        self.0.push(Call { caller: "test".into(), action, invoked: from, returned });
         self
     }
 
-    fn note(mut self, slot: Slot, value: ValueId, revision: u64, version: u64) -> Script {
-        self.1.note(slot, Seen { value, version, revision }).expect("a consistent script");
+    fn observe(mut self, slot: Slot, value: ValueId, revision: u64, version: u64) -> Script {
+        self.1.observe(slot, ObservedRecord { value, version, revision }).unwrap();
         self
     }
 
     fn put(self, from: u64, to: u64, value: ValueId, revision: u64, version: u64) -> Script {
-        let action = Action::just(Step::Put(0, value));
-        let script = self.note(0, value, revision, version);
-        script.call(from, action, Some((to, put_answer(revision, version))))
+        let action = Action::single(Step::Put(0, value));
+        let script = self.observe(0, value, revision, version);
+        script.call(from, action, Some((to, put_response(revision, version))))
     }
 
-    fn lost_put(self, from: u64, value: ValueId) -> Script {
-        self.call(from, Action::just(Step::Put(0, value)), None)
+    fn put_without_response(self, from: u64, value: ValueId) -> Script {
+        self.call(from, Action::single(Step::Put(0, value)), None)
     }
 
-    fn put_if(self, from: u64, to: u64, condition: Condition, answer: Answer) -> Script {
+    fn put_if(self, from: u64, to: u64, condition: Condition, response: Response) -> Script {
         let checks = vec![(0, Check::Condition(condition))];
-        let action = Action { checks, ..Action::just(Step::Put(0, 99)) };
-        self.call(from, action, Some((to, answer)))
+        let action = Action { checks, ..Action::single(Step::Put(0, 99)) };
+        self.call(from, action, Some((to, response)))
     }
 
     fn read(self, from: u64, to: u64, seen: Option<(ValueId, u64, u64)>) -> Script {
         let script = match seen {
-            Some((value, revision, version)) => self.note(0, value, revision, version),
+            Some((value, revision, version)) => self.observe(0, value, revision, version),
             None => self,
         };
-        let seen = seen.map(|(value, revision, version)| Seen { value, version, revision });
-        let answer = done(true, None, vec![Told::Seen(seen)]);
-        script.call(from, Action::just(Step::Get(0)), Some((to, answer)))
+        let seen =
+            seen.map(|(value, revision, version)| ObservedRecord { value, version, revision });
+        let response = done(true, None, vec![StepResult::Record(seen)]);
+        script.call(from, Action::single(Step::Get(0)), Some((to, response)))
     }
 
-    /// A delete, with its revision if there was something to delete.
+    /// Adds a delete, with its revision if the key existed.
     fn delete(self, from: u64, to: u64, revision: Option<u64>) -> Script {
-        let answer = done(true, revision, vec![Told::Deleted(revision.is_some())]);
-        self.call(from, Action::just(Step::Delete(0)), Some((to, answer)))
+        let response = done(true, revision, vec![StepResult::Deleted(revision.is_some())]);
+        self.call(from, Action::single(Step::Delete(0)), Some((to, response)))
     }
 
-    /// Puts a value to keys 0 and 1 if key 0 has `value`.
-    fn put_both_if(self, from: u64, to: u64, value: ValueId, answer: Answer) -> Script {
+    /// Adds a transaction that puts keys 0 and 1 if key 0 has `value`, and otherwise reads key 0.
+    fn put_both_if(self, from: u64, to: u64, value: ValueId, response: Response) -> Script {
         let success = vec![Step::Put(0, 50), Step::Put(1, 51)];
         let checks = vec![(0, Check::Value(value))];
         let action = Action { checks, success, failure: vec![Step::Get(0)] };
-        self.call(from, action, Some((to, answer)))
+        self.call(from, action, Some((to, response)))
     }
 
     fn scan(self, from: u64, to: u64, all: [Option<(ValueId, u64, u64)>; MAX_SLOTS]) -> Script {
-        let seen = |(value, revision, version)| Seen { value, version, revision };
-        let told = Told::All(all.map(|held| held.map(seen)));
-        let answer = done(true, None, vec![told]);
-        self.call(from, Action::just(Step::GetAll), Some((to, answer)))
+        let seen = |(value, revision, version)| ObservedRecord { value, version, revision };
+        let result = StepResult::All(all.map(|record| record.map(seen)));
+        let response = done(true, None, vec![result]);
+        self.call(from, Action::single(Step::GetAll), Some((to, response)))
     }
 
-    /// The end of what key 0 has, as the history of the store tells it.
+    /// Adds an expiry of key 0, as taken from the timeline.
     fn expiry(self, revision: u64) -> Script {
         self.delete(0, u64::MAX, Some(revision))
     }
@@ -82,7 +83,7 @@ impl Script {
         check(&self.0, &self.1)
     }
 
-    fn is_fine(&self) -> bool {
+    fn is_linearizable(&self) -> bool {
         match self.verdict() {
             Verdict::Linearizable => true,
             Verdict::Violation(_) => false,
@@ -92,10 +93,10 @@ impl Script {
 }
 
 #[test]
-fn calls_that_overlap_may_stand_in_either_order() {
+fn concurrent_calls_linearize_in_either_order() {
     for seen in [None, Some((1, 10, 1))] {
         let script = Script::default().put(1, 4, 1, 10, 1).read(2, 3, seen);
-        assert!(script.is_fine(), "{seen:?}");
+        assert!(script.is_linearizable(), "{seen:?}");
     }
     let script = Script::default()
         .put(1, 9, 1, 10, 1)
@@ -105,105 +106,110 @@ fn calls_that_overlap_may_stand_in_either_order() {
         .delete(10, 11, Some(12))
         .delete(12, 13, None)
         .put(14, 15, 3, 13, 1);
-    assert!(script.is_fine());
+    assert!(script.is_linearizable());
 }
 
 #[test]
-fn a_stale_read_is_found() {
+fn stale_read_is_detected() {
     let script =
         Script::default().put(1, 2, 1, 10, 1).put(3, 4, 2, 11, 2).read(5, 6, Some((1, 10, 1)));
-    assert!(!script.is_fine());
+    assert!(!script.is_linearizable());
 }
 
 #[test]
-fn a_read_that_goes_back_behind_another_is_found() {
+fn non_monotonic_read_is_detected() {
     let script = Script::default()
         .put(1, 2, 1, 10, 1)
         .put(3, 20, 2, 11, 2)
         .read(5, 6, Some((2, 11, 2)))
         .read(7, 8, Some((1, 10, 1)));
-    assert!(!script.is_fine());
+    assert!(!script.is_linearizable());
 }
 
 #[test]
-fn a_lost_write_is_found() {
-    assert!(!Script::default().put(1, 2, 1, 10, 1).read(3, 4, None).is_fine());
-    let overwritten_by_nothing = Script::default()
+fn lost_write_is_detected() {
+    assert!(!Script::default().put(1, 2, 1, 10, 1).read(3, 4, None).is_linearizable());
+    let repeated_version = Script::default()
         .put(1, 2, 1, 10, 1)
         .put(3, 4, 2, 11, 2)
         .put(5, 6, 3, 12, 2)
         .read(7, 8, Some((3, 12, 2)));
-    assert!(!overwritten_by_nothing.is_fine(), "a version is missing");
+    assert!(!repeated_version.is_linearizable(), "a version is missing");
 }
 
 #[test]
-fn a_write_that_was_applied_twice_is_found() {
+fn duplicate_write_is_detected() {
     let by_version = Script::default().put(1, 2, 1, 10, 1).read(3, 4, Some((1, 11, 2)));
-    assert!(!by_version.is_fine());
+    assert!(!by_version.is_linearizable());
     let by_value = Script::default()
         .put(1, 2, 1, 10, 1)
         .put(3, 4, 2, 11, 2)
         .read(5, 6, Some((2, 11, 2)))
         .read(7, 8, Some((1, 10, 1)));
-    assert!(!by_value.is_fine());
+    assert!(!by_value.is_linearizable());
 }
 
 #[test]
-fn a_write_of_unknown_outcome_takes_effect_late_or_never_but_once() {
-    let never = Script::default().put(1, 2, 1, 10, 1).lost_put(3, 2).read(4, 5, Some((1, 10, 1)));
-    assert!(never.is_fine());
+fn write_with_unknown_outcome_applies_at_most_once() {
+    let never = Script::default().put(1, 2, 1, 10, 1).put_without_response(3, 2).read(
+        4,
+        5,
+        Some((1, 10, 1)),
+    );
+    assert!(never.is_linearizable());
     let late = Script::default()
-        .lost_put(1, 2)
+        .put_without_response(1, 2)
         .put(3, 4, 1, 10, 1)
         .read(5, 6, Some((1, 10, 1)))
         .read(7, 8, Some((2, 11, 2)));
-    assert!(late.is_fine());
+    assert!(late.is_linearizable());
     let twice = Script::default()
-        .lost_put(1, 2)
+        .put_without_response(1, 2)
         .read(3, 4, Some((2, 9, 1)))
         .put(5, 6, 1, 10, 2)
         .read(7, 8, Some((2, 11, 3)));
-    assert!(!twice.is_fine());
-    let early = Script::default().read(1, 2, Some((2, 9, 1))).lost_put(3, 2);
-    assert!(!early.is_fine(), "it was read before it was called");
+    assert!(!twice.is_linearizable());
+    let early = Script::default().read(1, 2, Some((2, 9, 1))).put_without_response(3, 2);
+    assert!(!early.is_linearizable(), "the value was read before its write was invoked");
 }
 
 #[test]
-fn writes_that_nobody_saw_explain_what_others_saw() {
-    let script = Script::default().lost_put(1, 7).lost_put(2, 8).put(3, 4, 1, 10, 3);
-    assert!(script.is_fine(), "two unseen writes came before");
-    let script = Script::default().lost_put(1, 7).put(3, 4, 1, 10, 3);
-    assert!(!script.is_fine(), "only one unseen write was there");
+fn unobserved_writes_explain_version_gaps() {
+    let script =
+        Script::default().put_without_response(1, 7).put_without_response(2, 8).put(3, 4, 1, 10, 3);
+    assert!(script.is_linearizable(), "two unobserved writes explain the version");
+    let script = Script::default().put_without_response(1, 7).put(3, 4, 1, 10, 3);
+    assert!(!script.is_linearizable(), "one unobserved write cannot explain the version");
 }
 
 #[test]
-fn conditions_are_judged_where_they_stand() {
+fn conditions_are_evaluated_at_the_linearization_point() {
     let put = || Script::default().put(1, 2, 1, 10, 1);
     let (absent, at) = (Condition::Absent, Condition::ModRevision);
-    let refused = |current| Answer::Refused { current };
-    assert!(put().put_if(3, 4, absent, refused(Some(10))).is_fine());
-    assert!(!put().put_if(3, 4, absent, put_answer(11, 2)).is_fine());
-    assert!(put().put_if(3, 4, at(10), put_answer(11, 2)).is_fine());
-    assert!(!put().put_if(3, 4, at(10), refused(Some(10))).is_fine());
+    let refused = |current| Response::ConditionFailed { current };
+    assert!(put().put_if(3, 4, absent, refused(Some(10))).is_linearizable());
+    assert!(!put().put_if(3, 4, absent, put_response(11, 2)).is_linearizable());
+    assert!(put().put_if(3, 4, at(10), put_response(11, 2)).is_linearizable());
+    assert!(!put().put_if(3, 4, at(10), refused(Some(10))).is_linearizable());
     let replaced = put().put(3, 4, 2, 11, 2);
-    assert!(!replaced.put_if(5, 6, at(10), put_answer(12, 3)).is_fine());
+    assert!(!replaced.put_if(5, 6, at(10), put_response(12, 3)).is_linearizable());
 }
 
 #[test]
-fn revisions_in_another_order_than_time_are_found() {
-    assert!(!Script::default().put(1, 2, 1, 11, 1).put(3, 4, 2, 10, 2).is_fine());
+fn revisions_out_of_real_time_order_are_detected() {
+    assert!(!Script::default().put(1, 2, 1, 11, 1).put(3, 4, 2, 10, 2).is_linearizable());
 }
 
 #[test]
 fn a_revision_has_one_value() {
     let mut revisions = Revisions::default();
-    let seen = Seen { value: 1, version: 1, revision: 5 };
-    assert!(revisions.note(0, seen).is_ok() && revisions.note(0, seen).is_ok());
-    assert!(revisions.note(0, Seen { value: 2, ..seen }).is_err());
-    assert!(revisions.note(0, Seen { version: 2, ..seen }).is_err());
+    let seen = ObservedRecord { value: 1, version: 1, revision: 5 };
+    assert!(revisions.observe(0, seen).is_ok() && revisions.observe(0, seen).is_ok());
+    assert!(revisions.observe(0, ObservedRecord { value: 2, ..seen }).is_err());
+    assert!(revisions.observe(0, ObservedRecord { version: 2, ..seen }).is_err());
 }
 
-/// The longest history there may be, with many unanswered writes, is decided.
+/// The checker decides a history of maximum length with many writes that have no response.
 #[test]
 fn the_longest_history_is_decided() {
     let mut script = Script::default();
@@ -211,51 +217,70 @@ fn the_longest_history_is_decided() {
     for number in 0..MAX_CALLS as u64 / 4 {
         let at = number * 10;
         version += 2;
-        // Every second unanswered write took effect, unseen, before the one that was answered.
-        script = script.lost_put(at, 10_000 + number).lost_put(at + 1, 20_000 + number);
+        // One of the two puts without a response took effect, unobserved, before the acknowledged one.
+        script = script
+            .put_without_response(at, 10_000 + number)
+            .put_without_response(at + 1, 20_000 + number);
         script = script.put(at + 2, at + 3, number, 1_000 + number, version);
         script = script.read(at + 4, at + 5, Some((number, 1_000 + number, version)));
     }
-    assert!(script.is_fine());
+    assert!(script.is_linearizable());
     let end = 10 * MAX_CALLS as u64;
     script.0.pop();
-    assert!(!script.read(end, end + 1, Some((0, 1_000, 2))).is_fine());
+    assert!(!script.read(end, end + 1, Some((0, 1_000, 2))).is_linearizable());
 }
 
 #[test]
-fn a_transaction_is_seen_whole_or_not_at_all() {
+fn transaction_is_visible_atomically() {
     let both = || {
-        let answer = done(true, Some(11), vec![Told::Put { version: 2 }, Told::Put { version: 1 }]);
-        let script = Script::default().put(1, 2, 1, 10, 1).put_both_if(3, 9, 1, answer);
-        script.note(0, 50, 11, 2).note(1, 51, 11, 1)
+        let response = done(
+            true,
+            Some(11),
+            vec![StepResult::Put { version: 2 }, StepResult::Put { version: 1 }],
+        );
+        let script = Script::default().put(1, 2, 1, 10, 1).put_both_if(3, 9, 1, response);
+        script.observe(0, 50, 11, 2).observe(1, 51, 11, 1)
     };
     let (before, first, second) = (Some((1, 10, 1)), Some((50, 11, 2)), Some((51, 11, 1)));
-    assert!(both().scan(4, 5, [before, None, None]).is_fine());
-    assert!(both().scan(4, 5, [first, second, None]).is_fine());
-    assert!(!both().scan(4, 5, [first, None, None]).is_fine(), "a half");
-    assert!(!both().scan(4, 5, [before, second, None]).is_fine(), "the other half");
-    assert!(!both().scan(10, 11, [before, None, None]).is_fine(), "it was answered");
+    assert!(both().scan(4, 5, [before, None, None]).is_linearizable());
+    assert!(both().scan(4, 5, [first, second, None]).is_linearizable());
+    assert!(
+        !both().scan(4, 5, [first, None, None]).is_linearizable(),
+        "only the first key of the transaction is visible"
+    );
+    assert!(
+        !both().scan(4, 5, [before, second, None]).is_linearizable(),
+        "only the second key of the transaction is visible"
+    );
+    assert!(
+        !both().scan(10, 11, [before, None, None]).is_linearizable(),
+        "the transaction was acknowledged before the scan"
+    );
 }
 
 #[test]
-fn a_transaction_takes_the_branch_that_the_state_before_it_says() {
+fn transaction_branch_depends_on_preceding_state() {
     let put = || Script::default().put(1, 2, 1, 10, 1);
-    let seen = |value, revision| Seen { value, version: 1, revision };
-    let failed = |seen| done(false, None, vec![Told::Seen(Some(seen))]);
-    assert!(put().put_both_if(3, 4, 7, failed(seen(1, 10))).is_fine());
-    assert!(!put().put_both_if(3, 4, 1, failed(seen(1, 10))).is_fine(), "the check held");
-    let succeeded = done(true, Some(11), vec![Told::Put { version: 2 }, Told::Put { version: 1 }]);
-    assert!(!put().put_both_if(3, 4, 7, succeeded).is_fine(), "the check did not hold");
-    let forgotten = done(false, None, vec![Told::Forgotten]);
-    assert!(put().put_both_if(3, 4, 7, forgotten).is_fine());
+    let seen = |value, revision| ObservedRecord { value, version: 1, revision };
+    let failed = |seen| done(false, None, vec![StepResult::Record(Some(seen))]);
+    assert!(put().put_both_if(3, 4, 7, failed(seen(1, 10))).is_linearizable());
+    assert!(!put().put_both_if(3, 4, 1, failed(seen(1, 10))).is_linearizable(), "the check held");
+    let succeeded =
+        done(true, Some(11), vec![StepResult::Put { version: 2 }, StepResult::Put { version: 1 }]);
+    assert!(!put().put_both_if(3, 4, 7, succeeded).is_linearizable(), "the check did not hold");
+    let omitted = done(false, None, vec![StepResult::Omitted]);
+    assert!(put().put_both_if(3, 4, 7, omitted).is_linearizable());
 }
 
 #[test]
-fn a_record_ends_at_the_revision_of_its_expiry_and_not_before() {
+fn record_disappears_only_at_its_expiry_revision() {
     let put = || Script::default().put(1, 2, 1, 10, 1);
-    assert!(put().expiry(11).read(3, 4, Some((1, 10, 1))).read(5, 6, None).is_fine());
-    assert!(!put().read(3, 4, None).is_fine(), "it was hidden without an expiry");
-    let ended = || put().expiry(11).put(3, 4, 2, 12, 1);
-    assert!(ended().is_fine());
-    assert!(!ended().read(5, 6, None).is_fine(), "the expiry is of the record before");
+    assert!(put().expiry(11).read(3, 4, Some((1, 10, 1))).read(5, 6, None).is_linearizable());
+    assert!(!put().read(3, 4, None).is_linearizable(), "it was hidden without an expiry");
+    let recreated = || put().expiry(11).put(3, 4, 2, 12, 1);
+    assert!(recreated().is_linearizable());
+    assert!(
+        !recreated().read(5, 6, None).is_linearizable(),
+        "the expiry applies to the previous record"
+    );
 }

@@ -1,4 +1,5 @@
-//! Clients of an eventually consistent store: they write and read at any node, and remember what must not be lost.
+//! Clients of the eventually consistent store. They write and read at any node, and record the writes that must not be
+//! lost.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,7 +11,7 @@ use tokio::time::{sleep, timeout};
 
 use conuredb::actors::messages::replica::AwaitVersion;
 use conuredb::actors::messages::{Consistency, Read, Write};
-use conuredb::eventual::{Moment, Stamp};
+use conuredb::eventual::{HybridTimestamp, Stamp};
 use conuredb::types::{Condition, Key, Lifetime, Operation, Outcome};
 
 use crate::report::Findings;
@@ -21,37 +22,38 @@ const KEYS: u64 = 8;
 
 /// A write that was acknowledged.
 #[derive(Debug, Clone)]
-struct Written {
+struct AcknowledgedWrite {
     node: String,
     stamp: Stamp,
-    /// Nothing of a deletion.
+    /// `None` for a delete.
     value: Option<Bytes>,
-    /// Perhaps nobody has it any more.
-    is_unsure: bool,
+    /// Whether every copy of the write may have been lost.
+    may_be_lost: bool,
 }
 
 pub struct Load<'a> {
     world: &'a World,
     findings: &'a Findings,
     names: Vec<String>,
-    /// Whether nodes may return, and give versions another time.
-    loses: bool,
-    written: RefCell<BTreeMap<Key, Vec<Written>>>,
-    /// All that was ever to be written.
+    /// Whether nodes may do a full resync, which can change the timestamps of versions.
+    loses_directories: bool,
+    written: RefCell<BTreeMap<Key, Vec<AcknowledgedWrite>>>,
+    /// Every value that a client tried to write, with its key.
     values: RefCell<BTreeMap<Bytes, Key>>,
-    /// Keys of which a delete was not answered.
-    deletes: RefCell<BTreeSet<Key>>,
-    next: Cell<u64>,
-    is_over: Cell<bool>,
+    /// Keys with a delete that got no response.
+    unacknowledged_deletes: RefCell<BTreeSet<Key>>,
+    value_counter: Cell<u64>,
+    is_stopped: Cell<bool>,
 }
 
-/// All keys that clients write.
+/// Returns all keys that clients write.
 pub fn keys() -> impl Iterator<Item = Key> {
     (0..KEYS).map(key)
 }
 
 fn key(number: u64) -> Key {
-    Key::new(Bytes::from(format!("key/{number}"))).expect("a short key")
+    Key::new(Bytes::from(format!("key/{number}")))
+        .expect("the workload's keys are short and not empty")
 }
 
 impl<'a> Load<'a> {
@@ -59,16 +61,26 @@ impl<'a> Load<'a> {
         world: &'a World,
         findings: &'a Findings,
         names: Vec<String>,
-        loses: bool,
+        loses_directories: bool,
     ) -> Load<'a> {
-        let (written, values, deletes) =
+        let (written, values, unacknowledged_deletes) =
             (RefCell::default(), RefCell::default(), RefCell::default());
-        let (next, is_over) = (Cell::new(0), Cell::new(false));
-        Load { world, findings, names, loses, written, values, deletes, next, is_over }
+        let (value_counter, is_stopped) = (Cell::new(0), Cell::new(false));
+        Load {
+            world,
+            findings,
+            names,
+            loses_directories,
+            written,
+            values,
+            unacknowledged_deletes,
+            value_counter,
+            is_stopped,
+        }
     }
 
     pub fn stop(&self) {
-        self.is_over.set(true);
+        self.is_stopped.set(true);
     }
 
     pub async fn run(&self) {
@@ -77,7 +89,7 @@ impl<'a> Load<'a> {
 
     async fn client(&self) {
         let random = &self.world.random;
-        while !self.is_over.get() {
+        while !self.is_stopped.get() {
             sleep(Duration::from_millis(random.below(100))).await;
             let node = self.names[random.below(self.names.len() as u64) as usize].clone();
             let key = key(random.below(KEYS));
@@ -89,15 +101,15 @@ impl<'a> Load<'a> {
         }
     }
 
-    async fn write(&self, node: String, key: Key, is_deleted: bool) {
+    async fn write(&self, node: String, key: Key, is_delete: bool) {
         let Some(gateway) = self.world.gateway(&node) else { return };
         if gateway.replica.as_ref().is_none_or(|replicas| replicas.mode.is_syncing()) {
             return;
         }
-        self.next.set(self.next.get() + 1);
+        self.value_counter.set(self.value_counter.get() + 1);
         let (value, condition) =
-            (Bytes::from(format!("{} by {node}", self.next.get())), Condition::None);
-        let operation = match is_deleted {
+            (Bytes::from(format!("{} by {node}", self.value_counter.get())), Condition::None);
+        let operation = match is_delete {
             true => Operation::Delete { key: key.clone(), condition },
             false => {
                 let (key, value, lifetime) = (key.clone(), value.clone(), Lifetime::Unbounded);
@@ -105,65 +117,74 @@ impl<'a> Load<'a> {
                 Operation::Put { key, value, condition, lifetime }
             }
         };
-        let start = self.world.starts(&node);
-        let limit = Duration::from_secs(2);
-        let write =
-            Write { operation, request_id: None, timeout: limit, forward: false, trace: None };
-        let answered = timeout(2 * limit, gateway.write.send(write)).await;
-        let is_there = self.world.starts(&node) == start && self.world.runs(&node);
-        let Ok(Ok(Ok(Outcome::Stamped { stamp, .. }))) = answered.as_ref().map(|it| it.as_ref())
+        let start_count = self.world.start_count(&node);
+        let node_timeout = Duration::from_secs(2);
+        let write = Write {
+            operation,
+            request_id: None,
+            timeout: node_timeout,
+            forward: false,
+            trace: None,
+        };
+        let response = timeout(2 * node_timeout, gateway.write.send(write)).await;
+        let is_still_running =
+            self.world.start_count(&node) == start_count && self.world.is_running(&node);
+        let Ok(Ok(Ok(Outcome::Stamped { stamp, .. }))) = response.as_ref().map(|it| it.as_ref())
         else {
-            if is_deleted {
-                self.deletes.borrow_mut().insert(key);
+            if is_delete {
+                self.unacknowledged_deletes.borrow_mut().insert(key);
             }
             return;
         };
         let stamp = *stamp;
-        if !is_there {
-            // The answer of a node that is gone reaches nobody.
-            if is_deleted {
-                self.deletes.borrow_mut().insert(key);
+        if !is_still_running {
+            // A response from a node that has died would not reach the client.
+            if is_delete {
+                self.unacknowledged_deletes.borrow_mut().insert(key);
             }
             return;
         }
         self.findings.checked(1);
-        self.world.note(format_args!(
-            "{node} has {key} {stamp:?} {}",
-            if is_deleted { "deleted" } else { "put" }
+        self.world.trace(format_args!(
+            "{node} acknowledged {key} {stamp:?} {}",
+            if is_delete { "deleted" } else { "put" }
         ));
-        let value = (!is_deleted).then_some(value);
-        let written = Written { node: node.clone(), stamp, value, is_unsure: false };
+        let value = (!is_delete).then_some(value);
+        let written = AcknowledgedWrite { node: node.clone(), stamp, value, may_be_lost: false };
         self.written.borrow_mut().entry(key.clone()).or_default().push(written);
-        self.check_shown(&node, &key, &stamp);
+        self.check_visible(&node, &key, &stamp);
         if self.world.random.below(4) == 0 {
-            self.check_after(key, &stamp).await;
+            self.check_await_version(key, &stamp).await;
         }
     }
 
-    /// Any node that was asked to wait for a version shows it, or what is greater.
-    async fn check_after(&self, key: Key, written: &Stamp) {
+    /// Checks that a random node, after waiting for a version, returns that version or a newer one.
+    async fn check_await_version(&self, key: Key, written: &Stamp) {
         let node = &self.names[self.world.random.below(self.names.len() as u64) as usize];
         let Some(replicas) = self.world.gateway(node).and_then(|it| it.replica) else { return };
-        let (start, limit) = (self.world.starts(node), Duration::from_millis(100));
-        let wanted = AwaitVersion { key: key.clone(), version: written.name, timeout: limit };
+        let (start_count, node_timeout) =
+            (self.world.start_count(node), Duration::from_millis(100));
+        let request =
+            AwaitVersion { key: key.clone(), version: written.name, timeout: node_timeout };
         let has_arrived =
-            matches!(timeout(2 * limit, replicas.wait.send(wanted)).await, Ok(Ok(Ok(()))));
-        if has_arrived && self.world.starts(node) == start {
+            matches!(timeout(2 * node_timeout, replicas.wait.send(request)).await, Ok(Ok(Ok(()))));
+        if has_arrived && self.world.start_count(node) == start_count {
             self.findings.checked(1);
-            self.check_shown(node, &key, written);
+            self.check_visible(node, &key, written);
         }
     }
 
-    /// A node shows a version that it said it has, or what is greater.
-    fn check_shown(&self, node: &str, key: &Key, written: &Stamp) {
+    /// Checks that a node has the version `written`, or a newer one.
+    fn check_visible(&self, node: &str, key: &Key, written: &Stamp) {
         let Some(state) = self.world.state(node) else { return };
-        if self.loses {
+        if self.loses_directories {
             return;
         }
-        let shown = state.stamp(key).expect("memory does not fail");
-        if shown.is_some_and(|shown| written.beats(&shown)) {
-            let what = format!("{node} shows {shown:?} of {key} after it had {written:?}");
-            self.findings.violation(self.world, what);
+        let current = state.stamp(key).expect("in-memory storage failed");
+        if current.is_some_and(|current| written.beats(&current)) {
+            let message =
+                format!("{node} returned {current:?} for {key} after it had the newer {written:?}");
+            self.findings.violation(self.world, message);
         }
     }
 
@@ -179,82 +200,92 @@ impl<'a> Load<'a> {
         if !is_known {
             self.findings.violation(
                 self.world,
-                format_args!("{node} shows {value:?} of {key}, which nobody wrote there"),
+                format_args!(
+                    "{node} returned {value:?} for {key}, which no client wrote to that key"
+                ),
             );
         }
         Some(value)
     }
 
-    /// The disk of a node is gone, or is an older one: what no other node that runs has may be lost.
-    pub fn note_lost(&self, node: &str) {
+    /// Notes that a node's disk was lost or rolled back. The writes that it acknowledged may be lost unless another
+    /// running node has them.
+    pub fn record_disk_loss(&self, node: &str) {
         let others = self.names.iter().filter(|other| *other != node);
-        let known = others.filter_map(|other| self.world.state(other)?.replica().ok()?);
+        let replicas = others.filter_map(|other| self.world.state(other)?.replica().ok()?);
+        // Collect the version vectors of the nodes that are not in a full resync (`before` is set during one).
         let vectors: Vec<_> =
-            known.filter(|it| it.before.is_none()).map(|it| it.standing.vector).collect();
+            replicas.filter(|it| it.before.is_none()).map(|it| it.standing.vector).collect();
         for written in self.written.borrow_mut().values_mut().flatten() {
             let dot = written.stamp.name;
-            let is_held = written.node != node || vectors.iter().any(|vector| vector.covers(dot));
-            written.is_unsure |= !is_held;
+            let has_copy = written.node != node || vectors.iter().any(|vector| vector.covers(dot));
+            written.may_be_lost |= !has_copy;
         }
     }
 
-    /// Each key has, at every node, a version that may be the last.
-    pub async fn judge(&self) {
+    /// Checks that the converged version of each key is a possible last writer.
+    pub async fn verify(&self) {
         let all = self.written.borrow().clone();
         for (key, written) in &all {
             let node = &self.names[0];
-            let shown = self.read(node, key).await;
+            let current = self.read(node, key).await;
             let Some(state) = self.world.state(node) else { return };
-            let stamp = state.stamp(key).expect("memory does not fail");
-            // A delete that was not answered may have been carried out.
-            let is_doubtful = self.deletes.borrow().contains(key);
-            for lost in written.iter().filter(|written| !written.is_unsure) {
-                let is_later =
-                    |by: &&Written| by.stamp.beats(&lost.stamp) && by.stamp.name != lost.stamp.name;
-                let is_won = match (&shown, &stamp) {
-                    (Some(value), _) if Some(value) == lost.value.as_ref() => true,
-                    (Some(_), Some(stamp)) => stamp.beats(&lost.stamp),
+            let stamp = state.stamp(key).expect("in-memory storage failed");
+            // A delete without a response may have been applied.
+            let may_be_deleted = self.unacknowledged_deletes.borrow().contains(key);
+            for write in written.iter().filter(|written| !written.may_be_lost) {
+                let is_later = |other: &&AcknowledgedWrite| {
+                    other.stamp.beats(&write.stamp) && other.stamp.name != write.stamp.name
+                };
+                let is_accounted_for = match (&current, &stamp) {
+                    (Some(value), _) if Some(value) == write.value.as_ref() => true,
+                    (Some(_), Some(stamp)) => stamp.beats(&write.stamp),
                     _ => {
-                        lost.value.is_none()
-                            || written.iter().any(|by| by.value.is_none() && is_later(&by))
-                            || is_doubtful
+                        write.value.is_none()
+                            || written.iter().any(|other| other.value.is_none() && is_later(&other))
+                            || may_be_deleted
                     }
                 };
-                let is_forgotten =
-                    shown.as_ref().is_some_and(|value| is_forgotten(written, value, lost));
-                // A node that returned may have given a version another time.
-                if !is_won && !is_forgotten && !self.loses {
+                let was_purged =
+                    current.as_ref().is_some_and(|value| was_purged(written, value, write));
+                // A full resync may have changed the timestamp of a version.
+                if !is_accounted_for && !was_purged && !self.loses_directories {
                     self.findings.lost(
                         self.world,
-                        format_args!("{key}: {lost:?}; there is {shown:?} {stamp:?}"),
+                        format_args!(
+                            "{key}: {write:?}; the converged version is {current:?} {stamp:?}"
+                        ),
                     );
                 }
             }
-            if shown.is_none() && self.loses {
+            if current.is_none() && self.loses_directories {
                 let has_deletion =
-                    written.iter().any(|written| written.value.is_none() || written.is_unsure);
-                if !has_deletion && !is_doubtful {
-                    self.findings
-                        .lost(self.world, format_args!("{key} is gone, and nobody deleted it"));
+                    written.iter().any(|written| written.value.is_none() || written.may_be_lost);
+                if !has_deletion && !may_be_deleted {
+                    self.findings.lost(
+                        self.world,
+                        format_args!("{key} is missing, but no client deleted it"),
+                    );
                 }
             }
         }
     }
 }
 
-/// Whether a version was deleted, and that forgotten, before the one was written that there is, or one that this followed upon.
-/// That one replaced nothing, so its time may be any.
-fn is_forgotten(written: &[Written], shown: &Bytes, lost: &Written) -> bool {
-    let is_deletion = |by: &Written| {
-        by.value.is_none() && (by.stamp == lost.stamp || by.stamp.beats(&lost.stamp))
+/// Returns whether `write` was deleted, and its tombstone purged, before the current version or one of its ancestors
+/// (the versions that it overwrote, transitively) was written. That later write found the key absent, so its timestamp
+/// may be lower than that of `write`.
+fn was_purged(written: &[AcknowledgedWrite], current: &Bytes, write: &AcknowledgedWrite) -> bool {
+    let is_deletion = |other: &AcknowledgedWrite| {
+        other.value.is_none() && (other.stamp == write.stamp || other.stamp.beats(&write.stamp))
     };
-    let mut at = written.iter().position(|by| by.value.as_ref() == Some(shown));
-    while let Some(found) = at {
-        let base = written[found].stamp.base;
-        if base == Moment::default() {
-            return written[..found].iter().any(is_deletion);
+    let mut at = written.iter().position(|other| other.value.as_ref() == Some(current));
+    while let Some(index) = at {
+        let base = written[index].stamp.base;
+        if base == HybridTimestamp::default() {
+            return written[..index].iter().any(is_deletion);
         }
-        at = written[..found].iter().position(|by| by.stamp.time == base);
+        at = written[..index].iter().position(|other| other.stamp.time == base);
     }
     false
 }

@@ -1,7 +1,7 @@
-//! A watcher that keeps a copy of its node's records by events alone.
+//! A watcher that maintains a copy of its node's records from events alone.
 //!
-//! Each event has to replace what the copy has, and the copy has to be the node's state whenever it has come as far. So a change
-//! that is not told shows, whether a client made it, a merge, or a node that returns.
+//! The previous record of each event must match the copy, and the copy must equal the node's state whenever both are at
+//! the same revision. This detects a change without an event, whether it comes from a client, a merge or a full resync.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,62 +18,71 @@ use crate::client;
 use crate::report::Findings;
 use crate::world::World;
 
-/// How often it looks whether its node still runs, and the node says how far it has come.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// The interval of progress notifications, and of checks that the node is still running.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 type Records = BTreeMap<Key, Record>;
 
-/// Watches one of these nodes after the other, each for as long as it runs.
+/// Watches randomly chosen nodes one after another, each for as long as it runs.
 pub async fn follow(world: &World, findings: &Findings, names: &[String]) {
     loop {
         let node = &names[world.random.below(names.len() as u64) as usize];
-        if let Err(what) = watch(world, findings, node).await {
-            findings.violation(world, format_args!("a watch at {node}: {what}"));
+        if let Err(message) = watch(world, findings, node).await {
+            findings.violation(world, format_args!("watch at {node}: {message}"));
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 async fn watch(world: &World, findings: &Findings, node: &str) -> Result<(), String> {
-    let start = world.starts(node);
-    let state = || world.state(node).filter(|_| world.starts(node) == start);
+    let start_count = world.start_count(node);
+    let state = || world.state(node).filter(|_| world.start_count(node) == start_count);
     let Some((mut copy, revision)) = state().map(|it| (records(&it), it.revision())) else {
         return Ok(());
     };
-    let question = Watch {
+    let request = Watch {
         range: KeyRange::prefix(""),
         from: Some(revision + 1),
         previous: true,
-        progress_every: Some(LOOK_EVERY),
+        progress_every: Some(POLL_INTERVAL),
     };
-    let Ok(mut watching) = client::watch(world, node, question).await else { return Ok(()) };
+    let Ok(mut watching) = client::watch(world, node, request).await else { return Ok(()) };
     loop {
-        let told = timeout(LOOK_EVERY, watching.feed.next()).await;
+        let received = timeout(POLL_INTERVAL, watching.feed.next()).await;
         let Some(state) = state() else { return Ok(()) };
-        let Ok(told) = told else { continue };
-        let batch = told.ok_or("it ended without a reason")?.map_err(|error| error.to_string())?;
-        take(&mut copy, &batch)?;
+        let Ok(received) = received else { continue };
+        let batch = received
+            .ok_or("the stream ended without an error")?
+            .map_err(|error| error.to_string())?;
+        apply_batch(&mut copy, &batch)?;
         findings.checked(batch.events.len() as u64);
         if batch.through == state.revision() && copy != records(&state) {
-            return Err(format!("events make {copy:?} of {:?}", records(&state)));
+            return Err(format!(
+                "the events produce {copy:?}, but the node has {:?}",
+                records(&state)
+            ));
         }
     }
 }
 
-fn take(copy: &mut Records, batch: &Batch) -> Result<(), String> {
+fn apply_batch(copy: &mut Records, batch: &Batch) -> Result<(), String> {
     for event in &batch.events {
         let replaced = match event.record.clone() {
             Some(record) => copy.insert(event.key.clone(), record),
             None => copy.remove(&event.key),
         };
         if replaced != event.previous {
-            return Err(format!("{} had {replaced:?}, not {:?}", event.key, event.previous));
+            return Err(format!(
+                "the copy of {} was {replaced:?}, but the event's previous record is {:?}",
+                event.key, event.previous
+            ));
         }
     }
     Ok(())
 }
 
 fn records(state: &KvSnapshot) -> Records {
-    let record = |key: Key| Some((key.clone(), state.get(&key).expect("memory does not fail")?));
+    let record =
+        |key: Key| Some((key.clone(), state.get(&key).expect("in-memory storage failed")?));
     load::keys().filter_map(record).collect()
 }

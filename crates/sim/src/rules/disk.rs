@@ -1,26 +1,26 @@
-//! What a node of the model keeps on its disk.
+//! The persistent state of a model node.
 
-use conuredb::eventual::{Moment, Settled, Stamp, Standing, Vector};
+use conuredb::eventual::{GcHorizon, HybridTimestamp, Stamp, SyncState, Vector};
 use conuredb::types::Revision;
 
-use super::{BrokenRule, NODES, Rules};
+use super::{BrokenRule, MAX_NODES, RunOptions};
 
 pub(super) const KEYS: usize = 4;
 
-/// A set of writes, by number.
+/// A bit set of write numbers.
 pub(super) type Writes = u128;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Record {
     pub stamp: Stamp,
     pub is_deleted: bool,
-    /// When it ends by itself.
-    pub end: Option<Moment>,
-    /// Which write it is: the checks' name of it, which the rules do not know.
+    /// The expiry time.
+    pub expiry: Option<HybridTimestamp>,
+    /// The number of the write. Only the checks use it, not the protocol.
     pub write: usize,
 }
 
-/// One entry of the list of members. The greater count wins.
+/// One entry of the member list. `count` is the version of the entry: when two lists are merged, the greater one wins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, PartialOrd)]
 pub(super) struct Member {
     pub count: u16,
@@ -30,36 +30,38 @@ pub(super) struct Member {
 #[derive(Clone, Default)]
 pub(super) struct Disk {
     pub records: [Option<Record>; KEYS],
-    pub standing: Standing,
-    /// The vector from before it began to return. While there is one, the node gives no data.
-    pub returning: Option<Vector>,
+    pub sync_state: SyncState,
+    /// The version vector from before a full resync. While it is set, the node sends no data.
+    pub resync_vector: Option<Vector>,
     pub revision: Revision,
-    /// The changes of its present origin, oldest first, trimmed at the front: revision, key and the version then.
+    /// The change index: the writes of the current origin, each as its revision, its key and the version that it wrote.
+    /// The oldest come first and are trimmed first.
     pub changes: Vec<(Revision, usize, Record)>,
+    /// The revision of the last change that was trimmed from `changes`.
     pub trimmed: Revision,
-    pub members: [Member; NODES],
-    /// For the checks: the writes that it has of each key, or had and lost to others.
+    pub members: [Member; MAX_NODES],
+    /// For the checks: per key, the writes that the node has, or had until they were superseded.
     pub known: [Writes; KEYS],
-    /// The same from before it began to return.
+    /// The value of `known` before the full resync.
     pub known_before: [Writes; KEYS],
 }
 
 impl Record {
-    pub fn is_gone(&self, settled: &Settled) -> bool {
-        settled.removes(&self.stamp, self.is_deleted, self.end)
+    pub fn is_purged(&self, horizon: &GcHorizon) -> bool {
+        horizon.removes(&self.stamp, self.is_deleted, self.expiry)
     }
 
-    /// Whether it ends a key, now or later.
-    pub fn ends(&self) -> bool {
-        self.is_deleted || self.end.is_some()
+    /// Returns whether this is a tombstone or a record that expires.
+    pub fn is_collectable(&self) -> bool {
+        self.is_deleted || self.expiry.is_some()
     }
 }
 
 impl Disk {
-    /// Takes what arrives for a key, if it is greater.
-    pub fn merge(&mut self, rules: Rules, key: usize, new: Record) {
+    /// Merges a received version by last-writer-wins.
+    pub fn merge(&mut self, options: RunOptions, key: usize, new: Record) {
         self.known[key] |= 1 << new.write;
-        let wins = match (self.records[key], rules.broken) {
+        let wins = match (self.records[key], options.broken) {
             (None, _) | (Some(_), Some(BrokenRule::ArrivingWins)) => true,
             (Some(old), Some(BrokenRule::TiesByArrival)) => new.stamp.time >= old.stamp.time,
             (Some(old), _) => new.stamp.beats(&old.stamp),
@@ -69,13 +71,13 @@ impl Disk {
         }
     }
 
-    /// Takes over what others have settled, and removes it.
-    pub fn settle(&mut self, settled: Settled) {
+    /// Adopts a GC horizon, and purges the tombstones and expired records that it covers.
+    pub fn advance_horizon(&mut self, horizon: GcHorizon) {
         for record in &mut self.records {
-            if record.is_some_and(|record| record.is_gone(&settled)) {
+            if record.is_some_and(|record| record.is_purged(&horizon)) {
                 *record = None;
             }
         }
-        self.standing.settled = settled;
+        self.sync_state.settled = horizon;
     }
 }

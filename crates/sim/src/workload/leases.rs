@@ -1,177 +1,216 @@
-//! Leases: a client holds one at a time, attaches keys to it, keeps it alive, and gives it up or forgets it.
+//! The lease workload. A client holds one lease at a time, attaches keys, renews it, and finally revokes or abandons
+//! it.
 //!
-//! A turn is one step of that, so that all else goes on in between. Checked as the answers come:
-//! * a lease has the time to live that was asked for;
-//! * it counts the keys that were attached and are;
-//! * it is gone only when its time has passed since it was granted or kept alive, or was given up, and then for good.
+//! Each lease action of a client is one such step, so that other requests interleave. Checked as responses arrive:
+//! * a lease has the requested TTL;
+//! * its key count matches the keys that are attached;
+//! * it disappears only when it is revoked or its TTL has passed since the last grant or renewal, and then permanently.
+//!   Time without a leader only extends a lease; `tests/simulation/lease_clock.rs` checks by how much.
 //!
-//! Checked at the end against the store's history, which itself has to show that all keys of a lease end at once
-//! ([`Timeline::check`]): every key that was attached was there; no lease ended before the time that its holder was
-//! promised; and who gave one up was told what that did.
+//! Checked at the end against the timeline, in which all keys of a lease must expire atomically ([`Timeline::check`]):
+//! every attached key existed, no lease expired before the time promised to its holder, and the response to each
+//! revocation matches its effect.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
 use super::super::client::key_of;
-use super::super::group::Witness;
+use super::super::group::Observer;
 use super::super::history::ValueId;
+use super::super::recorder::Recorder;
 use super::super::timeline::Timeline;
 use super::super::timeline_recorder::TimelineRecorder;
 use super::super::values::body;
 use super::Workload;
 use conuredb::actors::messages::ChangeKind;
-use conuredb::types::{Condition, Key, Lease, LeaseId, Lifetime, Operation, Outcome, Revision};
+use conuredb::types::{
+    Condition, Key, Lease, LeaseId, Lifetime, Operation, Outcome, Renewal, Revision,
+};
 
-/// Times to live: some end between two turns of their holder, most are kept up.
+/// Lease TTLs. Some leases expire between two steps of their holder; most are renewed in time.
 pub(super) const TTL_MS: std::ops::Range<u64> = 600..3_000;
 
 /// A lease, as its holder knows it.
-pub(super) struct Held {
+pub(super) struct HeldLease {
     id: LeaseId,
     ttl_ms: u64,
-    /// Until when it lives at the least: what was answered last was done after its call began.
-    until_ms: u64,
+    /// The earliest allowed expiry: the start of the last acknowledged grant or renewal, plus the TTL.
+    earliest_expiry_ms: u64,
     /// Keys that are attached, with the values that they were put with.
     keys: BTreeSet<(Key, ValueId)>,
-    /// Puts and deletes of keys whose outcome is not known.
-    unsure: u64,
-    /// Whether it was given up, perhaps without an answer.
-    is_given_up: bool,
-    /// What it was told then.
-    given_up: Option<(u64, Revision)>,
+    /// The number of puts and deletes of the lease's keys whose outcome is unknown.
+    unknown_writes: u64,
+    /// Whether the lease was revoked, or may have been.
+    is_revoked: bool,
+    /// The response to the revocation: the number of deleted keys, and the revision.
+    revocation: Option<(u64, Revision)>,
 }
 
 impl Workload {
-    /// One step of a client with its lease.
-    pub(super) async fn take_lease_turn(&self, client: usize, node: &str) {
-        let held = self.notes.borrow().held.get(&client).copied();
-        let Some(at) = held else { return self.grant(client, node).await };
+    /// Performs one random step on a client's lease.
+    pub(super) async fn step_lease(&self, client: usize, node: &str) {
+        let held = self.state.borrow().current_leases.get(&client).copied();
+        let Some(index) = held else { return self.grant(client, node).await };
         match self.below(16) {
-            0..7 => self.attach(client, node, at).await,
-            7..12 => self.keep_alive(client, node, at).await,
-            12 | 13 => self.detach(client, node, at).await,
-            14 => self.give_up(client, node, at).await,
-            // Its time will end it.
-            _ => drop(self.notes.borrow_mut().held.remove(&client)),
+            0..7 => self.attach(client, node, index).await,
+            7..10 => self.keep_alive(client, node, index).await,
+            10 | 11 => self.keep_alive_in_batch(client, node, index).await,
+            12 | 13 => self.detach(client, node, index).await,
+            14 => self.revoke_lease(client, node, index).await,
+            // Abandon the lease and let it expire.
+            _ => drop(self.state.borrow_mut().current_leases.remove(&client)),
         }
     }
 
-    /// Sends an operation of a client on its lease; the outcome, if it is known, whether it may be done without an answer, and
-    /// when the call began.
-    async fn of_lease(
+    /// Sends a lease operation. Returns the outcome if it is known, whether the operation may have been applied without
+    /// a response, and the start time of the call.
+    async fn send_lease_operation(
         &self,
         client: usize,
         node: &str,
         operation: Operation,
     ) -> (Option<Outcome>, bool, u64) {
         let request_id = (self.below(3) > 0).then(|| self.request_id(client));
-        let what = format!("{operation:?}").chars().take(120).collect::<String>();
+        let description = format!("{operation:?}").chars().take(120).collect::<String>();
         let called_ms = self.world.now_ms();
-        let sent = self.send(client, node, &what, operation, request_id).await;
+        let sent = self.send(client, node, &description, operation, request_id).await;
         self.findings.checked(1);
-        let is_unsure = matches!(sent, Ok(None));
-        (sent.ok().flatten(), is_unsure, called_ms)
+        let is_unknown = matches!(sent, Ok(None));
+        (sent.ok().flatten(), is_unknown, called_ms)
     }
 
     async fn grant(&self, client: usize, node: &str) {
         let ttl_ms = TTL_MS.start + self.world.random.below(TTL_MS.end - TTL_MS.start);
-        let grant = Operation::LeaseGrant { ttl_ms };
-        let (Some(outcome), _, called_ms) = self.of_lease(client, node, grant).await else {
+        let chosen = LeaseId::new(self.world.random.next_u64() >> 1).filter(|_| self.below(2) == 0);
+        let grant = match chosen {
+            Some(id) => Operation::LeaseGrantAs { id, ttl_ms },
+            None => Operation::LeaseGrant { ttl_ms },
+        };
+        let (Some(outcome), _, called_ms) = self.send_lease_operation(client, node, grant).await
+        else {
             return;
         };
         let Outcome::Lease(lease) = outcome else {
-            return self.violation(format!("a grant came to {outcome:?}"));
+            return self.violation(format!("a lease grant returned {outcome:?}"));
         };
-        let held = Held {
-            id: lease.id,
+        if chosen.is_some() {
+            self.findings.record_coverage("lease_with_chosen_id");
+        }
+        let held = HeldLease {
+            id: chosen.unwrap_or(lease.id),
             ttl_ms,
-            until_ms: 0,
+            earliest_expiry_ms: 0,
             keys: BTreeSet::new(),
-            unsure: 0,
-            is_given_up: false,
-            given_up: None,
+            unknown_writes: 0,
+            is_revoked: false,
+            revocation: None,
         };
-        let at = {
-            let mut notes = self.notes.borrow_mut();
-            if notes.leases.iter().any(|other| other.id == lease.id) {
+        let index = {
+            let mut state = self.state.borrow_mut();
+            if state.leases.iter().any(|other| other.id == lease.id) {
                 self.violation(format!("{lease:?} was granted twice"));
             }
-            notes.leases.push(held);
-            let at = notes.leases.len() - 1;
-            notes.held.insert(client, at);
-            at
+            state.leases.push(held);
+            let index = state.leases.len() - 1;
+            state.current_leases.insert(client, index);
+            index
         };
-        self.take_lease(at, lease, called_ms);
+        self.record_lease(index, lease, called_ms);
     }
 
-    /// Takes note of a lease as the store told it.
-    fn take_lease(&self, at: usize, lease: Lease, called_ms: u64) {
-        let mut notes = self.notes.borrow_mut();
-        let held = &mut notes.leases[at];
+    /// Checks and records a lease returned by the store.
+    fn record_lease(&self, index: usize, lease: Lease, called_ms: u64) {
+        let mut state = self.state.borrow_mut();
+        let held = &mut state.leases[index];
         if (lease.id, lease.ttl_ms) != (held.id, held.ttl_ms) {
-            self.violation(format!("{lease:?} for lease {} of {} ms", held.id, held.ttl_ms));
+            self.violation(format!(
+                "got {lease:?}, expected lease {} with a TTL of {} ms",
+                held.id, held.ttl_ms
+            ));
         }
         let attached = held.keys.len() as u64;
-        let most = attached + held.unsure;
-        if lease.keys > most || lease.keys < attached.saturating_sub(held.unsure) {
-            self.violation(format!("{lease:?}, it has {attached} keys or up to {most}"));
+        let max_keys = attached + held.unknown_writes;
+        if lease.keys > max_keys || lease.keys < attached.saturating_sub(held.unknown_writes) {
+            self.violation(format!("wrong key count in {lease:?}: {attached} keys are attached, at most {max_keys} counting unknown outcomes"));
         }
-        held.until_ms = called_ms + lease.ttl_ms;
+        held.earliest_expiry_ms = called_ms + lease.ttl_ms;
     }
 
-    /// The store says that there is no such lease any more.
-    fn lose_lease(&self, client: usize, at: usize) {
-        let mut notes = self.notes.borrow_mut();
-        let held = &notes.leases[at];
+    /// Handles a response that the lease does not exist, and checks that it did not expire early.
+    fn handle_missing_lease(&self, client: usize, index: usize) {
+        let mut state = self.state.borrow_mut();
+        let held = &state.leases[index];
         let now_ms = self.world.now_ms();
-        if !held.is_given_up && now_ms < held.until_ms {
-            let (id, until_ms) = (held.id, held.until_ms);
-            self.violation(format!("lease {id} is gone at {now_ms}, before {until_ms}"));
+        if !held.is_revoked && now_ms < held.earliest_expiry_ms {
+            let (id, earliest_expiry_ms) = (held.id, held.earliest_expiry_ms);
+            self.violation(format!("lease {id} is gone at {now_ms} ms, before its earliest expiry at {earliest_expiry_ms} ms"));
         }
-        notes.held.remove(&client);
+        state.current_leases.remove(&client);
     }
 
-    async fn keep_alive(&self, client: usize, node: &str, at: usize) {
-        let id = self.notes.borrow().leases[at].id;
-        let keep = Operation::LeaseKeepAlive { id };
-        match self.of_lease(client, node, keep).await {
-            (Some(Outcome::Lease(lease)), _, called_ms) => self.take_lease(at, lease, called_ms),
-            (Some(Outcome::NoLease(_)), ..) => self.lose_lease(client, at),
-            (Some(other), ..) => self.violation(format!("a keepalive came to {other:?}")),
+    async fn keep_alive(&self, client: usize, node: &str, index: usize) {
+        let id = self.state.borrow().leases[index].id;
+        let operation = Operation::LeaseKeepAlive { id };
+        match self.send_lease_operation(client, node, operation).await {
+            (Some(Outcome::Lease(lease)), _, called_ms) => {
+                self.record_lease(index, lease, called_ms)
+            }
+            (Some(Outcome::NoLease(_)), ..) => self.handle_missing_lease(client, index),
+            (Some(other), ..) => self.violation(format!("a keep-alive returned {other:?}")),
             (None, ..) => {}
         }
     }
 
-    /// Puts a new key that ends with the lease.
-    async fn attach(&self, client: usize, node: &str, at: usize) {
-        let id = self.notes.borrow().leases[at].id;
-        let number = self.event();
+    /// Renews the lease with a batched keep-alive, as the etcd API does. The batch also contains an ID that no lease
+    /// has.
+    async fn keep_alive_in_batch(&self, client: usize, node: &str, index: usize) {
+        let HeldLease { id, ttl_ms, .. } = self.state.borrow().leases[index];
+        let ids = vec![LeaseId::new(1).expect("the lease ID is nonzero"), id];
+        let (batch, called_ms) = (Operation::LeaseKeepAliveBatch { ids }, self.world.now_ms());
+        let sent = self.send(client, node, &format!("{batch:?}"), batch, None).await;
+        let Ok(Some(outcome)) = sent else { return };
+        self.findings.checked(1);
+        let matches_renewal =
+            |renewal| outcome == Outcome::Renewals(vec![Renewal::NotFound, renewal]);
+        if matches_renewal(Renewal::Renewed { ttl_ms }) {
+            self.state.borrow_mut().leases[index].earliest_expiry_ms = called_ms + ttl_ms;
+        } else if matches_renewal(Renewal::NotFound) {
+            self.handle_missing_lease(client, index);
+        } else {
+            self.violation(format!("a batch with lease {id} of {ttl_ms} ms returned {outcome:?}"));
+        }
+    }
+
+    /// Puts a new key that is attached to the lease.
+    async fn attach(&self, client: usize, node: &str, index: usize) {
+        let id = self.state.borrow().leases[index].id;
+        let number = self.next_event();
         let key = key_of(&format!("lease/{client}/{number}"));
         let value = self.new_value(&key);
-        self.notes.borrow_mut().leased.insert(value, id);
+        self.state.borrow_mut().leased.insert(value, id);
         let put = Operation::Put {
             key: key.clone(),
             value: Bytes::from(body(value)),
             condition: Condition::None,
             lifetime: Lifetime::Lease(id),
         };
-        let (outcome, is_unsure, _) = self.of_lease(client, node, put).await;
+        let (outcome, is_unknown, _) = self.send_lease_operation(client, node, put).await;
         match outcome {
             Some(Outcome::Put { revision, .. }) => {
-                self.learn(revision);
-                self.notes.borrow_mut().leases[at].keys.insert((key, value));
+                self.observe_revision(revision);
+                self.state.borrow_mut().leases[index].keys.insert((key, value));
             }
-            Some(Outcome::NoLease(_)) => self.lose_lease(client, at),
-            Some(other) => self.violation(format!("a put with a lease came to {other:?}")),
-            None => self.notes.borrow_mut().leases[at].unsure += u64::from(is_unsure),
+            Some(Outcome::NoLease(_)) => self.handle_missing_lease(client, index),
+            Some(other) => self.violation(format!("a put with a lease returned {other:?}")),
+            None => self.state.borrow_mut().leases[index].unknown_writes += u64::from(is_unknown),
         }
     }
 
-    /// Puts a key of the lease again, to stay, or deletes it.
-    async fn detach(&self, client: usize, node: &str, at: usize) {
-        let first = self.notes.borrow().leases[at].keys.first().cloned();
-        let Some((key, former)) = first else { return };
+    /// Detaches a key from the lease, by overwriting it without a lease or by deleting it.
+    async fn detach(&self, client: usize, node: &str, index: usize) {
+        let first = self.state.borrow().leases[index].keys.first().cloned();
+        let Some((key, previous)) = first else { return };
         let condition = Condition::Present;
         let operation = match self.below(2) {
             0 => Operation::Delete { key: key.clone(), condition },
@@ -181,63 +220,67 @@ impl Workload {
                 Operation::Put { key: key.clone(), value, condition, lifetime }
             }
         };
-        let (outcome, is_unsure, _) = self.of_lease(client, node, operation).await;
+        let (outcome, is_unknown, _) = self.send_lease_operation(client, node, operation).await;
         match outcome {
             Some(Outcome::Put { revision, .. } | Outcome::Deleted { revision, count: 1 }) => {
-                self.learn(revision);
-                self.notes.borrow_mut().leases[at].keys.remove(&(key, former));
+                self.observe_revision(revision);
+                self.state.borrow_mut().leases[index].keys.remove(&(key, previous));
             }
-            // The lease is over, and its keys with it; unless this key left before, and nobody knew.
+            // The lease has expired with its keys, unless a write with an unknown outcome removed this key.
             Some(Outcome::ConditionFailed { .. }) => {
-                let is_sure = self.notes.borrow().leases[at].unsure == 0;
-                self.notes.borrow_mut().leases[at].keys.remove(&(key, former));
-                if is_sure {
-                    self.lose_lease(client, at);
+                let is_certain = self.state.borrow().leases[index].unknown_writes == 0;
+                self.state.borrow_mut().leases[index].keys.remove(&(key, previous));
+                if is_certain {
+                    self.handle_missing_lease(client, index);
                 }
             }
-            Some(other) => self.violation(format!("a key that leaves its lease: {other:?}")),
-            None => self.notes.borrow_mut().leases[at].unsure += u64::from(is_unsure),
+            Some(other) => {
+                self.violation(format!("detaching a key from its lease returned {other:?}"))
+            }
+            None => self.state.borrow_mut().leases[index].unknown_writes += u64::from(is_unknown),
         }
     }
 
-    async fn give_up(&self, client: usize, node: &str, at: usize) {
+    async fn revoke_lease(&self, client: usize, node: &str, index: usize) {
         let id = {
-            let mut notes = self.notes.borrow_mut();
-            notes.held.remove(&client);
-            notes.leases[at].id
+            let mut state = self.state.borrow_mut();
+            state.current_leases.remove(&client);
+            state.leases[index].id
         };
         let revoke = Operation::LeaseRevoke { id };
-        let (outcome, is_unsure, _) = self.of_lease(client, node, revoke).await;
+        let (outcome, is_unknown, _) = self.send_lease_operation(client, node, revoke).await;
         match outcome {
             Some(Outcome::Deleted { count, revision }) => {
-                let held = &mut self.notes.borrow_mut().leases[at];
-                (held.is_given_up, held.given_up) = (true, Some((count, revision)));
+                let held = &mut self.state.borrow_mut().leases[index];
+                (held.is_revoked, held.revocation) = (true, Some((count, revision)));
             }
-            Some(Outcome::NoLease(_)) => self.lose_lease(client, at),
-            Some(other) => self.violation(format!("a lease that is given up: {other:?}")),
-            None => self.notes.borrow_mut().leases[at].is_given_up |= is_unsure,
+            Some(Outcome::NoLease(_)) => self.handle_missing_lease(client, index),
+            Some(other) => self.violation(format!("a lease revocation returned {other:?}")),
+            None => self.state.borrow_mut().leases[index].is_revoked |= is_unknown,
         }
     }
 
-    /// Holds what became of each lease against the history.
-    pub(super) fn judge_leases(&self, timeline: &Timeline, timeline_recorder: &TimelineRecorder) {
-        let notes = self.notes.borrow();
-        for held in &notes.leases {
+    /// Checks the outcome of each lease against the timeline.
+    pub(super) fn check_leases(&self, timeline: &Timeline, timeline_recorder: &TimelineRecorder) {
+        let state = self.state.borrow();
+        for held in &state.leases {
             for (key, value) in &held.keys {
-                let mut deeds = timeline.of_key(key, Revision::MAX);
-                if !deeds.any(|deed| deed.record.is_some_and(|it| it.value == *value)) {
+                let mut changes = timeline.changes_of_key(key, Revision::MAX);
+                if !changes.any(|change| change.record.is_some_and(|it| it.value == *value)) {
                     self.findings.lost(&self.world, format!("{key} of lease {}", held.id));
                 }
             }
             let id = held.id;
-            let of_it = timeline.deeds().iter().filter(|deed| {
-                deed.previous.is_some_and(|previous| previous.end.lease() == Some(id))
+            let lease_changes = timeline.changes().iter().filter(|change| {
+                change.previous.is_some_and(|previous| previous.expiry.lease() == Some(id))
             });
             let (mut expired, mut deleted) = (None, 0);
-            for deed in of_it {
-                match deed.kind {
-                    ChangeKind::Expire => expired = Some(deed.revision),
-                    ChangeKind::Delete if held.given_up.map(|it| it.1) == Some(deed.revision) => {
+            for change in lease_changes {
+                match change.kind {
+                    ChangeKind::Expire => expired = Some(change.revision),
+                    ChangeKind::Delete
+                        if held.revocation.map(|it| it.1) == Some(change.revision) =>
+                    {
                         deleted += 1;
                     }
                     ChangeKind::Put | ChangeKind::Delete => {}
@@ -245,20 +288,21 @@ impl Workload {
             }
             if let Some(revision) = expired {
                 self.findings.checked(1);
-                let (seen_ms, until_ms) = (timeline_recorder.seen_ms(revision), held.until_ms);
-                if seen_ms < until_ms {
-                    self.violation(format!("lease {id} ended at {seen_ms}, before {until_ms}"));
+                let (seen_ms, earliest_expiry_ms) =
+                    (timeline_recorder.seen_ms(revision), held.earliest_expiry_ms);
+                if seen_ms < earliest_expiry_ms {
+                    self.violation(format!("lease {id} expired at {seen_ms} ms, before its earliest expiry at {earliest_expiry_ms} ms"));
                 }
             }
-            if let Some((count, revision)) = held.given_up
-                // Without keys it made no revision of its own.
+            if let Some((count, revision)) = held.revocation
+                // Revoking a lease without keys creates no revision.
                 && (count > 0 && count != deleted
                     || expired.is_some()
                     || timeline.lease(id).is_some())
             {
                 self.violation(format!(
-                    "lease {id} was given up with {count} keys at revision {revision}, where {deleted} went; \
-                     expired: {expired:?}, still there: {:?}",
+                    "revoking lease {id} reported {count} keys at revision {revision}, and the history has \
+                     {deleted} deletions; expired: {expired:?}, still stored: {:?}",
                     timeline.lease(id)
                 ));
             }

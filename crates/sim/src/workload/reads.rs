@@ -1,249 +1,210 @@
-//! What clients read: of now, of a node's own state, and of the past.
+//! Client reads: linearizable, stale and historical.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
 
 use super::super::client::{status, view};
-use super::super::group::{self, Keys, Witness};
-use super::super::history::{Action, Answer, Call, Seen, Step, Told};
+use super::super::group::{self, Keys, Observer};
+use super::super::history::{Step, StepResult};
 use super::super::plans;
-use super::super::timeline::Written;
-use super::{Account, Life, Sighting, Workload};
+use super::super::recorder::{Read, Recorder};
+use super::super::timeline::RecordInfo;
+use super::{HistoryRead, Incarnation, Workload};
 use conuredb::actors::messages::{Consistency, NotKept, RequestError, View};
-use conuredb::types::{Key, Record, Revision};
+use conuredb::types::{Key, Record};
 
 impl Workload {
     pub(super) async fn read(&self, client: usize, node: &str) {
-        let Some((group, keys)) = self.any_group() else { return };
-        let step = self.draw_read(&keys);
+        let Some((group, keys)) = self.reserve_random_group() else { return };
+        let step = self.random_read(&keys);
         self.read_group(&format!("c{client}"), Some(client), node, group, step).await;
         self.end_call(group);
     }
 
-    fn draw_read(&self, keys: &Keys) -> Step {
-        plans::read(keys.slots, |bound| self.below(bound))
+    fn random_read(&self, keys: &Keys) -> Step {
+        plans::random_read(keys.slots, |bound| self.below(bound))
     }
 
-    /// A linearizable read, by the lease or not. False when no answer came.
+    /// Performs a linearizable read, by read lease or read index. Returns `false` if it failed.
     pub(super) async fn read_group(
         &self,
-        by: &str,
+        caller: &str,
         client: Option<usize>,
         node: &str,
         group: usize,
         step: Step,
     ) -> bool {
-        let keys = self.notes.borrow().groups[group].keys.clone();
-        let consistency = match self.world.random.below(2) {
-            0 => Consistency::Lease,
+        let keys = self.history.borrow().groups[group].keys.clone();
+        let consistency = match self.world.random.below(4) {
+            0 | 1 => Consistency::Lease,
+            2 => Consistency::AsOf { arrived: Instant::now() },
             _ => Consistency::Linearizable,
         };
-        let (invoked, newest) = (self.event(), self.notes.borrow().newest);
-        let start = self.world.starts(node);
+        let invocation = self.invoke(format!("{caller} at {node}"), client, group);
+        let is_as_of = matches!(consistency, Consistency::AsOf { .. });
+        if is_as_of {
+            // Wait, so that this read can reuse a read index that another read obtains in the meantime.
+            sleep(Duration::from_millis(self.world.random.below(40))).await;
+            self.findings.record_coverage("read_as_of_arrival");
+        }
+        let start_count = self.world.start_count(node);
         let result = view(&self.world, node, consistency).await;
         let result =
-            result.and_then(|it| Ok((it.view.revision(), self.look(&*it.view, &keys, step)?)));
-        let (revision, told) = match result {
+            result.and_then(|it| Ok((it.view.revision(), self.read_view(&*it.view, &keys, step)?)));
+        let (revision, step_result) = match result {
             Ok(read) => read,
             Err(error) => {
-                self.note_refusal(node, start, &error);
+                self.record_read_error(node, start_count, &error);
                 return false;
             }
         };
-        let returned = self.event();
-        if revision < newest {
-            let what = format!("{node} showed revision {revision} after {newest} was seen");
-            self.violation(what);
-        }
-        self.learn(revision);
-        let by = format!("{by} at {node}");
-        self.world.note(format_args!(
-            "{by} read {step:?} of group {group} ({consistency:?}): {told:?} of {revision}"
+        let caller = &invocation.caller;
+        // Keep the `Instant` out of the trace, because it prints differently in every process.
+        let consistency = if is_as_of { "AsOf".to_owned() } else { format!("{consistency:?}") };
+        self.world.trace(format_args!(
+            "{caller} read {step:?} of group {group} ({consistency}): {step_result:?} at revision {revision}"
         ));
-        self.note_told(&by, client, group, step, told, revision);
-        let answer = Answer::Done { succeeded: true, revision: None, told: vec![told] };
-        let (action, returned) = (Action::just(step), Some((returned, answer)));
-        let call = Call { by, action, invoked, returned };
-        self.notes.borrow_mut().groups[group].calls.push(call);
+        self.record_read(invocation, Read { step, result: step_result, revision: Some(revision) });
         true
     }
 
-    /// What a state shows of a key, or of a group.
-    fn look(&self, view: &dyn View, keys: &Keys, step: Step) -> Result<Told, RequestError> {
+    /// Reads a key or a whole group from a view.
+    fn read_view(
+        &self,
+        view: &dyn View,
+        keys: &Keys,
+        step: Step,
+    ) -> Result<StepResult, RequestError> {
         match step {
             Step::Get(slot) => {
                 let key = keys.key(slot);
                 let record = view.get(&key)?;
-                Ok(Told::Seen(record.and_then(|record| self.see(&key, &record))))
+                Ok(StepResult::Record(record.and_then(|record| self.identify(&key, &record))))
             }
             _ => {
                 let items: Vec<(Key, Record)> =
                     view.scan(&keys.range(), false, false).collect::<Result<_, _>>()?;
-                Ok(group::told_of_all(keys, &items, self))
+                Ok(group::scan_result(keys, &items, self))
             }
-        }
-    }
-
-    /// Takes note of what a read of a group showed; `at` is the revision that it was of.
-    fn note_told(
-        &self,
-        by: &str,
-        client: Option<usize>,
-        group: usize,
-        step: Step,
-        told: Told,
-        at: Revision,
-    ) {
-        let noted = self.notes.borrow_mut().groups[group].note_shown(client, step, told);
-        if let Err(what) = noted {
-            self.violation(what);
-        }
-        self.note_sighting(by, group, step, told, at);
-    }
-
-    /// What was seen of the state of a revision.
-    pub(super) fn note_sighting(
-        &self,
-        by: &str,
-        group: usize,
-        step: Step,
-        told: Told,
-        revision: Revision,
-    ) {
-        let notes = &mut *self.notes.borrow_mut();
-        let keys = &notes.groups[group].keys;
-        for (slot, seen) in step.shown(told, keys.slots) {
-            let sighting = Sighting { by: by.to_string(), key: keys.key(slot), revision, seen };
-            notes.sightings.push(sighting);
         }
     }
 
     pub(super) async fn read_stale(&self, client: usize, node: &str) {
-        let (group, keys) = self.any_keys();
-        let (step, start) = (self.draw_read(&keys), self.world.starts(node));
-        let Some(before) = self.life(node).await else { return };
+        let (group, keys) = self.random_group_keys();
+        let (step, start_count) = (self.random_read(&keys), self.world.start_count(node));
+        let Some(before) = self.incarnation(node).await else { return };
         let result = view(&self.world, node, Consistency::Stale { max_stale: None }).await;
         let result =
-            result.and_then(|it| Ok((it.view.revision(), self.look(&*it.view, &keys, step)?)));
-        let (revision, told) = match result {
+            result.and_then(|it| Ok((it.view.revision(), self.read_view(&*it.view, &keys, step)?)));
+        let (revision, step_result) = match result {
             Ok(read) => read,
-            Err(error) => return self.note_refusal(node, start, &error),
+            Err(error) => return self.record_read_error(node, start_count, &error),
         };
-        let by = format!("c{client}, stale, at {node}");
-        self.world
-            .note(format_args!("{by} read {step:?} of group {group}: {told:?} of {revision}"));
+        let caller = format!("c{client}, stale, at {node}");
+        self.world.trace(format_args!(
+            "{caller} read {step:?} of group {group}: {step_result:?} at revision {revision}"
+        ));
         self.findings.checked(1);
-        let life = self.life(node).await;
-        {
-            let mut notes = self.notes.borrow_mut();
-            let connection = notes.connections.entry((client, node.to_string())).or_default();
-            if life == Some(before) && connection.0 == before && revision < connection.1 {
-                let before = connection.1;
-                let what =
-                    format!("{node} went back from revision {before} to {revision} for c{client}");
-                self.violation(what);
-            }
-            *connection = (before, revision);
-        }
-        self.note_told(&by, None, group, step, told, revision);
+        let is_same_incarnation = self.incarnation(node).await == Some(before);
+        let connection = format!("c{client} at {node}, incarnation {before:?}");
+        let read = Read { step, result: step_result, revision: Some(revision) };
+        self.record_stale_read(&connection, is_same_incarnation, group, read);
     }
 
-    async fn life(&self, node: &str) -> Option<Life> {
-        let start = self.world.starts(node);
-        Some((start, status(&self.world, node).await?.node_id))
+    async fn incarnation(&self, node: &str) -> Option<Incarnation> {
+        let start_count = self.world.start_count(node);
+        Some((start_count, status(&self.world, node).await?.node_id))
     }
 
-    /// A node's own state, and its revision.
-    async fn own_state(&self, node: &str) -> Option<std::sync::Arc<dyn View>> {
-        let start = self.world.starts(node);
+    /// Returns a stale view of a node's local state.
+    async fn local_view(&self, node: &str) -> Option<std::sync::Arc<dyn View>> {
+        let start_count = self.world.start_count(node);
         match view(&self.world, node, Consistency::Stale { max_stale: None }).await {
             Ok(read) => Some(read.view),
             Err(error) => {
-                self.note_refusal(node, start, &error);
+                self.record_read_error(node, start_count, &error);
                 None
             }
         }
     }
 
-    /// Reads an earlier revision, of which a node may not know yet.
-    pub(super) async fn read_past(&self, client: usize, node: &str) {
-        let (group, keys) = self.any_keys();
-        let (step, start) = (self.draw_read(&keys), self.world.starts(node));
-        let revision = self.world.random.below(self.notes.borrow().newest + 1);
-        let Some(view) = self.own_state(node).await else { return };
-        let told = match view.at(revision) {
-            Ok(past) if past.revision() == revision => self.look(&*past, &keys, step),
-            Err(NotKept::Future { revision: its }) if its < revision => return,
+    /// Reads at an earlier revision, which a lagging node may not have reached yet.
+    pub(super) async fn read_at_revision(&self, client: usize, node: &str) {
+        let (group, keys) = self.random_group_keys();
+        let (step, start_count) = (self.random_read(&keys), self.world.start_count(node));
+        let revision = self.world.random.below(self.history.borrow().newest_revision + 1);
+        let Some(view) = self.local_view(node).await else { return };
+        let step_result = match view.at(revision) {
+            Ok(historical) if historical.revision() == revision => {
+                self.read_view(&*historical, &keys, step)
+            }
+            Err(NotKept::Future { revision: current }) if current < revision => return,
             Err(NotKept::Trimmed { oldest })
-                if self.load.forgets && oldest > revision && oldest == view.oldest_revision() =>
+                if self.options.trims_history
+                    && oldest > revision
+                    && oldest == view.oldest_revision() =>
             {
                 return;
             }
             Ok(other) => {
-                let what = format!("{node} shows {} for revision {revision}", other.revision());
-                return self.violation(what);
+                let message = format!(
+                    "{node} served revision {} for a read at revision {revision}",
+                    other.revision()
+                );
+                return self.violation(message);
             }
-            Err(why) => {
-                let what = format!("{node} does not show revision {revision}: {why:?}");
-                return self.violation(what);
+            Err(reason) => {
+                let message = format!("{node} failed to serve revision {revision}: {reason:?}");
+                return self.violation(message);
             }
         };
-        match told {
-            Ok(told) => {
-                let by = format!("c{client}, of the past, at {node}");
-                self.world.note(format_args!("{by} read {step:?} of group {group} at {revision}"));
-                self.note_told(&by, None, group, step, told, revision);
+        match step_result {
+            Ok(step_result) => {
+                let caller = format!("c{client}, historical, at {node}");
+                self.world
+                    .trace(format_args!("{caller} read {step:?} of group {group} at {revision}"));
+                let read = Read { step, result: step_result, revision: Some(revision) };
+                self.observe_read(&caller, None, group, read);
             }
-            Err(error) => self.note_refusal(node, start, &error),
+            Err(error) => self.record_read_error(node, start_count, &error),
         }
     }
 
     /// Reads the history of a key.
     pub(super) async fn read_history(&self, client: usize, node: &str) {
-        let (_, keys) = self.any_keys();
+        let (_, keys) = self.random_group_keys();
         let key = keys.key(self.below(keys.slots));
-        let start = self.world.starts(node);
-        let Some(view) = self.own_state(node).await else { return };
+        let start_count = self.world.start_count(node);
+        let Some(view) = self.local_view(node).await else { return };
         let mut versions = Vec::new();
-        let walk = match view.history(&key) {
-            Ok(walk) => walk,
-            Err(error) => return self.note_refusal(node, start, &error),
+        let history = match view.history(&key) {
+            Ok(history) => history,
+            Err(error) => return self.record_read_error(node, start_count, &error),
         };
-        for version in walk {
+        for version in history {
             let version = match version {
                 Ok(version) => version,
-                Err(error) => return self.note_refusal(node, start, &error),
+                Err(error) => return self.record_read_error(node, start_count, &error),
             };
-            let record = version.record.map(|record| Written::of(&key, &record)).transpose();
+            let record =
+                version.record.map(|record| RecordInfo::from_record(&key, &record)).transpose();
             match record {
                 Ok(record) => versions.push((version.revision, version.kind, record)),
-                Err(what) => return self.violation(what),
+                Err(message) => return self.violation(message),
             }
         }
-        let (by, revision) = (format!("c{client} at {node}"), view.revision());
-        self.world.note(format_args!("{by} read {} versions of {key}", versions.len()));
-        let kept_after = view.oldest_revision();
-        let account = Account { by, key, revision, kept_after, versions };
-        self.notes.borrow_mut().accounts.push(account);
+        let (caller, revision) = (format!("c{client} at {node}"), view.revision());
+        self.world.trace(format_args!("{caller} read {} versions of {key}", versions.len()));
+        let retained_after = view.oldest_revision();
+        let read = HistoryRead { caller, key, revision, retained_after, versions };
+        self.state.borrow_mut().history_reads.push(read);
     }
 
-    pub(super) fn note_refusal(&self, node: &str, start: u64, error: &RequestError) {
+    pub(super) fn record_read_error(&self, node: &str, start_count: u64, error: &RequestError) {
         if let RequestError::Storage { detail } = error {
-            self.world.note(format_args!("{node} refused a read: {detail}"));
-            self.findings.complain(node, start);
+            self.world.trace(format_args!("{node} refused a read: {detail}"));
+            self.findings.record_storage_error(node, start_count);
         }
-    }
-}
-
-impl Witness for Workload {
-    fn see(&self, key: &Key, record: &Record) -> Option<Seen> {
-        match Written::of(key, record) {
-            Ok(written) => Some(written.seen()),
-            Err(what) => {
-                self.violation(what);
-                None
-            }
-        }
-    }
-
-    fn violation(&self, what: String) {
-        self.findings.violation(&self.world, what);
     }
 }

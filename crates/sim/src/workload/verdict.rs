@@ -1,49 +1,41 @@
-//! The reads at the end of a run, and what is then held against everything that clients saw.
+//! The final reads of a run, and the checks of all client observations.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::super::client::{key_of, view};
-use super::super::group::Witness;
-use super::super::history::{Action, Answer, Call, Step, Told, ValueId};
-use super::super::linearizable::{Verdict, check};
-use super::super::timeline::{Deed, Timeline};
+use super::super::group::Observer;
+use super::super::history::{Action, Call, Response, Step, StepResult, ValueId};
+use super::super::recorder::Recorder;
+use super::super::timeline::{KeyChange, Timeline};
 use super::super::timeline_recorder::TimelineRecorder;
-use super::super::values::body;
-use super::{Brief, Workload};
+use super::{Ttl, Workload};
 use conuredb::actors::messages::{ChangeKind, Consistency};
-use conuredb::types::{Key, Revision};
+use conuredb::types::Revision;
 
 impl Workload {
-    /// Reads everything from a node that is well. False when it refused a read.
+    /// Reads all data from a healthy node. Returns `false` if it refused a read.
     pub async fn read_all(&self, node: &str) -> bool {
-        for group in 0..self.load.groups {
-            if !self.read_group("at the end", None, node, group, Step::GetAll).await {
+        for group in 0..self.options.groups {
+            if !self.read_group("final read", None, node, group, Step::GetAll).await {
                 return false;
             }
         }
-        let start = self.world.starts(node);
+        let start_count = self.world.start_count(node);
         let view = match view(&self.world, node, Consistency::Linearizable).await {
             Ok(view) => view.view,
             Err(error) => {
-                self.note_refusal(node, start, &error);
+                self.record_read_error(node, start_count, &error);
                 return false;
             }
         };
-        for (key, value) in &self.notes.borrow().once {
+        for (key, value) in &self.history.borrow().write_once {
             match view.get(&key_of(key)) {
                 Ok(None) => self.findings.lost(&self.world, format!("{key}, at {node}")),
                 Ok(Some(record)) => {
-                    if record.version != 1 {
-                        let what = format!("{key} is in version {} at {node}", record.version);
-                        self.findings.duplicated(&self.world, what);
-                    }
-                    if record.value != body(*value) {
-                        let what = format!("{key} at {node} has bytes that nobody wrote");
-                        self.violation(what);
-                    }
+                    self.check_write_once(key, *value, node, record.version, &record.value)
                 }
                 Err(error) => {
-                    self.note_refusal(node, start, &error);
+                    self.record_read_error(node, start_count, &error);
                     return false;
                 }
             }
@@ -51,124 +43,119 @@ impl Workload {
         true
     }
 
-    /// Holds what the clients saw against the history of the store, and looks for an order that explains it.
-    pub fn judge(&self, timeline: &Timeline, timeline_recorder: &TimelineRecorder) {
-        if let Err(what) = timeline.check() {
-            self.violation(what);
+    /// Checks the clients' observations against the timeline, and for linearizability.
+    pub fn verify(&self, timeline: &Timeline, timeline_recorder: &TimelineRecorder) {
+        if let Err(message) = timeline.check() {
+            self.violation(message);
         }
-        self.judge_values(timeline);
-        self.judge_sightings(timeline);
-        self.judge_deadlines(timeline, timeline_recorder);
-        self.judge_leases(timeline, timeline_recorder);
-        self.judge_rights(timeline);
-        for group in 0..self.load.groups {
-            self.judge_answers(timeline, group);
-            self.judge_order(timeline, group);
+        self.check_values(timeline);
+        self.check_reads(timeline);
+        self.check_expiries(timeline, timeline_recorder);
+        self.check_leases(timeline, timeline_recorder);
+        self.check_permissions(timeline);
+        self.check_etcd(timeline);
+        for group in 0..self.options.groups {
+            self.check_responses(timeline, group);
+            self.check_group(timeline, group);
         }
     }
 
-    /// Every value is where it was put, once.
-    fn judge_values(&self, timeline: &Timeline) {
-        let notes = self.notes.borrow();
+    /// Checks that every value appears once, under its own key and with its requested expiry.
+    fn check_values(&self, timeline: &Timeline) {
+        let state = self.state.borrow();
         let mut put = BTreeSet::new();
-        for deed in timeline.deeds() {
-            let Some(record) = deed.record else { continue };
-            if notes.values.get(record.value as usize) != Some(&deed.key) {
-                self.violation(format!("value {} stands at {}", record.value, deed.key));
+        for change in timeline.changes() {
+            let Some(record) = change.record else { continue };
+            if state.values.get(record.value as usize) != Some(&change.key) {
+                self.violation(format!(
+                    "value {} is stored under the wrong key {}",
+                    record.value, change.key
+                ));
             }
             if !put.insert(record.value) {
-                let what = format!("value {} was put again: {deed:?}", record.value);
-                self.findings.duplicated(&self.world, what);
+                let message = format!("value {} was applied twice: {change:?}", record.value);
+                self.findings.duplicated(&self.world, message);
             }
-            let is_brief = notes.brief.contains_key(&record.value);
-            let lease = notes.leased.get(&record.value).copied();
-            if record.end.at_ms().is_some() != is_brief || record.end.lease() != lease {
-                self.violation(format!("an end that nobody set, or none: {deed:?}"));
+            let has_ttl = state.ttls.contains_key(&record.value);
+            let lease = state.leased.get(&record.value).copied();
+            if record.expiry.at_ms().is_some() != has_ttl || record.expiry.lease() != lease {
+                self.violation(format!("the expiry differs from the requested one: {change:?}"));
             }
         }
     }
 
-    /// What was read at a revision is what the history has there.
-    fn judge_sightings(&self, timeline: &Timeline) {
-        let notes = self.notes.borrow();
-        for sighting in &notes.sightings {
-            let record = timeline.record_at(&sighting.key, sighting.revision);
-            if record.map(|record| record.seen()) != sighting.seen {
+    /// Checks that every read at a revision matches the timeline at that revision.
+    fn check_reads(&self, timeline: &Timeline) {
+        let state = self.state.borrow();
+        for observation in &state.key_observations {
+            let record = timeline.record_at(&observation.key, observation.revision);
+            if record.map(|record| record.to_observed()) != observation.seen {
                 self.violation(format!(
-                    "{} saw {:?} of {} at revision {}, where the history has {record:?}",
-                    sighting.by, sighting.seen, sighting.key, sighting.revision
+                    "{} observed {:?} for {} at revision {}, but the history has {record:?}",
+                    observation.caller, observation.seen, observation.key, observation.revision
                 ));
             }
         }
-        for account in &notes.accounts {
-            // The newest that is not kept is told, too, where it is a record, which the change behind it holds.
-            let mut is_kept = true;
-            let deeds = timeline.of_key(&account.key, account.revision).rev().take_while(|deed| {
-                let was_kept = std::mem::replace(&mut is_kept, deed.revision > account.kept_after);
-                was_kept && (is_kept || deed.record.is_some())
-            });
-            if !deeds.map(|it| (it.revision, it.kind, it.record)).eq(account.versions.clone()) {
+        for read in &state.history_reads {
+            // Each change stores the record that it replaced, so a history read also returns the newest trimmed
+            // version, unless that version is a deletion.
+            let mut is_retained = true;
+            let changes =
+                timeline.changes_of_key(&read.key, read.revision).rev().take_while(|change| {
+                    let was_retained =
+                        std::mem::replace(&mut is_retained, change.revision > read.retained_after);
+                    was_retained && (is_retained || change.record.is_some())
+                });
+            if !changes.map(|it| (it.revision, it.kind, it.record)).eq(read.versions.clone()) {
                 self.violation(format!(
-                    "{} was told another history of {} up to revision {}",
-                    account.by, account.key, account.revision
+                    "{} received a wrong history of {} up to revision {}",
+                    read.caller, read.key, read.revision
                 ));
             }
         }
-        self.findings.checked((notes.sightings.len() + notes.accounts.len()) as u64);
+        self.findings.checked((state.key_observations.len() + state.history_reads.len()) as u64);
     }
 
-    /// No record ends before its time has passed since it was put.
-    fn judge_deadlines(&self, timeline: &Timeline, timeline_recorder: &TimelineRecorder) {
-        let notes = self.notes.borrow();
-        for deed in timeline.deeds().iter().filter(|deed| deed.kind == ChangeKind::Expire) {
-            let brief = deed.previous.and_then(|previous| notes.brief.get(&previous.value));
-            let Some(Brief { until_ms, .. }) = brief else { continue };
+    /// Checks that no record expired before its TTL had passed.
+    fn check_expiries(&self, timeline: &Timeline, timeline_recorder: &TimelineRecorder) {
+        let state = self.state.borrow();
+        for change in timeline.changes().iter().filter(|change| change.kind == ChangeKind::Expire) {
+            let ttl = change.previous.and_then(|previous| state.ttls.get(&previous.value));
+            let Some(Ttl { earliest_expiry_ms, .. }) = ttl else { continue };
             self.findings.checked(1);
-            let seen_ms = timeline_recorder.seen_ms(deed.revision);
-            if seen_ms < *until_ms {
-                self.violation(format!("it ended at {seen_ms}, before {until_ms}: {deed:?}"));
+            let seen_ms = timeline_recorder.seen_ms(change.revision);
+            if seen_ms < *earliest_expiry_ms {
+                self.violation(format!("a record expired at {seen_ms} ms, before its earliest expiry at {earliest_expiry_ms} ms: {change:?}"));
             }
         }
     }
 
-    /// Every acknowledged write is in the history under its revision, whole and alone; and of an unanswered one all
-    /// or nothing.
-    fn judge_answers(&self, timeline: &Timeline, group: usize) {
-        let notes = self.notes.borrow();
-        let by_value = by_value(timeline);
-        let group = &notes.groups[group];
+    /// Checks that every acknowledged write accounts for exactly the changes of its revision, and that a write without
+    /// a response was applied entirely or not at all.
+    fn check_responses(&self, timeline: &Timeline, group: usize) {
+        let history = self.history.borrow();
+        let by_value = revisions_by_value(timeline);
+        let group = &history.groups[group];
         for call in &group.calls {
-            let done: Vec<(Key, ChangeKind, Option<ValueId>)> = match call.answer() {
-                Some(Answer::Done { revision: Some(_), .. }) => call
-                    .done()
-                    .filter_map(|(step, told)| match (step, told) {
-                        (Step::Put(slot, value), _) => {
-                            Some((group.keys.key(slot), ChangeKind::Put, Some(value)))
-                        }
-                        (Step::Delete(slot), Told::Deleted(true)) => {
-                            Some((group.keys.key(slot), ChangeKind::Delete, None))
-                        }
-                        _ => None,
-                    })
-                    .collect(),
-                Some(_) => continue,
-                None => {
-                    self.judge_unanswered(call, &by_value);
-                    continue;
-                }
+            if call.response().is_none() {
+                self.check_unacknowledged(call, &by_value);
+            }
+            let Some(revision) = call.revision() else { continue };
+            let expected = call.changes().map(|(slot, value)| {
+                let kind = if value.is_some() { ChangeKind::Put } else { ChangeKind::Delete };
+                (group.keys.key(slot), kind, value)
+            });
+            let changes = timeline.changes_at(revision);
+            let summarize = |change: &KeyChange| {
+                (change.key.clone(), change.kind, change.record.map(|it| it.value))
             };
-            let Some(Answer::Done { revision: Some(revision), .. }) = call.answer() else {
-                continue;
-            };
-            let deeds = timeline.of_revision(*revision);
-            let of = |deed: &Deed| (deed.key.clone(), deed.kind, deed.record.map(|it| it.value));
-            if !deeds.iter().map(of).eq(done) {
-                self.violation(format!("revision {revision} is {deeds:?}, and {call:?} was told"));
+            if !changes.iter().map(summarize).eq(expected) {
+                self.violation(format!("the changes of revision {revision} are {changes:?}, which do not match the response to {call:?}"));
             }
         }
     }
 
-    fn judge_unanswered(&self, call: &Call, by_value: &BTreeMap<ValueId, Revision>) {
+    fn check_unacknowledged(&self, call: &Call, by_value: &BTreeMap<ValueId, Revision>) {
         let revisions = |steps: &[Step]| -> Vec<Option<Revision>> {
             let puts = steps.iter().filter_map(|step| match step {
                 Step::Put(_, value) => Some(by_value.get(value).copied()),
@@ -177,76 +164,78 @@ impl Workload {
             puts.collect()
         };
         let Action { success, failure, .. } = &call.action;
-        let (of_one, of_other) = (revisions(success), revisions(failure));
-        let is_even = |of: &[Option<Revision>]| of.windows(2).all(|pair| pair[0] == pair[1]);
-        let is_done = |of: &[Option<Revision>]| of.iter().any(Option::is_some);
-        if !is_even(&of_one) || !is_even(&of_other) || is_done(&of_one) && is_done(&of_other) {
-            self.violation(format!("a part of {call:?} was done: {of_one:?}, {of_other:?}"));
+        let (success_revisions, failure_revisions) = (revisions(success), revisions(failure));
+        let is_atomic =
+            |branch: &[Option<Revision>]| branch.windows(2).all(|pair| pair[0] == pair[1]);
+        let is_applied = |branch: &[Option<Revision>]| branch.iter().any(Option::is_some);
+        if !is_atomic(&success_revisions)
+            || !is_atomic(&failure_revisions)
+            || is_applied(&success_revisions) && is_applied(&failure_revisions)
+        {
+            self.violation(format!("{call:?} was not applied atomically: success branch {success_revisions:?}, failure branch {failure_revisions:?}"));
         }
     }
 
-    /// Looks for an order that explains a group.
-    fn judge_order(&self, timeline: &Timeline, group: usize) {
-        let mut notes = self.notes.borrow_mut();
-        let group = &mut notes.groups[group];
+    /// Checks the calls on one key group for linearizability.
+    fn check_group(&self, timeline: &Timeline, group: usize) {
+        let mut history = self.history.borrow_mut();
+        let group = &mut history.groups[group];
         let mut calls = std::mem::take(&mut group.calls);
         self.findings.checked(calls.len() as u64);
-        let by_value = by_value(timeline);
-        // What put something, or could do nothing else, was not done if the history has nothing of it.
+        let by_value = revisions_by_value(timeline);
+        // Drop calls without a response that cannot have had an effect: the timeline has none of their puts, and
+        // neither branch deletes without also putting.
         let puts = |steps: &[Step]| steps.iter().any(|step| matches!(step, Step::Put(..)));
         let deletes = |steps: &[Step]| steps.iter().any(|step| matches!(step, Step::Delete(_)));
-        let shows = |steps: &[Step]| puts(steps) || !deletes(steps);
+        let is_detectable_by_puts = |steps: &[Step]| puts(steps) || !deletes(steps);
         calls.retain(|call| {
             let Action { success, failure, .. } = &call.action;
             let is_in_history = call.action.puts().any(|value| by_value.contains_key(&value));
-            call.returned.is_some() || is_in_history || !(shows(success) && shows(failure))
+            call.returned.is_some()
+                || is_in_history
+                || !(is_detectable_by_puts(success) && is_detectable_by_puts(failure))
         });
         for slot in 0..group.keys.slots {
             let key = group.keys.key(slot);
-            for deed in timeline.of_key(&key, Revision::MAX) {
-                if let Some(record) = deed.record
-                    && let Err(what) = group.knowledge.revisions.note(slot, record.seen())
+            for change in timeline.changes_of_key(&key, Revision::MAX) {
+                if let Some(record) = change.record
+                    && let Err(message) =
+                        group.observations.revisions.observe(slot, record.to_observed())
                 {
-                    self.violation(format!("{key}: {what}"));
+                    self.violation(format!("{key}: {message}"));
                 }
             }
         }
         calls.extend(expiries(timeline, &group.keys.prefix));
-        match check(&calls, &group.knowledge.revisions) {
-            Verdict::Linearizable => {}
-            Verdict::Violation(how) => {
-                self.violation(format!("{} is not linearizable: {how}", group.keys.prefix));
-            }
-            Verdict::Undecided => self.findings.undecided(&self.world, &group.keys.prefix),
-        }
+        self.check_linearizable(&group.keys.prefix, &calls, &group.observations.revisions);
     }
 }
 
-/// The revision of each value.
-fn by_value(timeline: &Timeline) -> BTreeMap<ValueId, Revision> {
-    let put = |deed: &Deed| Some((deed.record?.value, deed.revision));
-    timeline.deeds().iter().filter_map(put).collect()
+/// Returns the revision of each value.
+pub(super) fn revisions_by_value(timeline: &Timeline) -> BTreeMap<ValueId, Revision> {
+    let put = |change: &KeyChange| Some((change.record?.value, change.revision));
+    timeline.changes().iter().filter_map(put).collect()
 }
 
-/// What expired of a group, as the checker of orders has it.
+/// Returns the expiries in a key group as calls for the linearizability checker.
 fn expiries(timeline: &Timeline, prefix: &str) -> Vec<Call> {
-    let mut ends: BTreeMap<Revision, Vec<Step>> = BTreeMap::new();
-    for deed in timeline.deeds().iter().filter(|deed| deed.kind == ChangeKind::Expire) {
-        let slot = deed.key.as_bytes().strip_prefix(prefix.as_bytes());
+    let mut deletes: BTreeMap<Revision, Vec<Step>> = BTreeMap::new();
+    for change in timeline.changes().iter().filter(|change| change.kind == ChangeKind::Expire) {
+        let slot = change.key.as_bytes().strip_prefix(prefix.as_bytes());
         if let Some([digit]) = slot {
             let slot = usize::from(digit.wrapping_sub(b'0'));
-            ends.entry(deed.revision).or_default().push(Step::Delete(slot));
+            deletes.entry(change.revision).or_default().push(Step::Delete(slot));
         }
     }
     let call = |(revision, success): (Revision, Vec<Step>)| {
-        let told = vec![Told::Deleted(true); success.len()];
-        let answer = Answer::Done { succeeded: true, revision: Some(revision), told };
+        let results = vec![StepResult::Deleted(true); success.len()];
+        let response = Response::Done { succeeded: true, revision: Some(revision), results };
         Call {
-            by: "time".into(),
+            caller: "expiry".into(),
             action: Action { success, ..Action::default() },
             invoked: 0,
-            returned: Some((u64::MAX, answer)),
+            returned: Some((u64::MAX, response)),
         }
     };
-    ends.into_iter().map(call).collect()
+    deletes.into_iter().map(call).collect()
 }

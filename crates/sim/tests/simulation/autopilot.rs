@@ -1,4 +1,4 @@
-//! What a leader changes by itself: who is gone for long is removed, and the number of voters is kept odd.
+//! Autopilot: the leader removes dead members and keeps the number of voters odd.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use tokio::time::sleep;
 
 const NODES: [&str; 4] = ["n1", "n2", "n3", "n4"];
 const DEAD_AFTER: Duration = Duration::from_secs(20);
-const REMOVES: Rules = Rules {
+const REMOVE_DEAD: Rules = Rules {
     remove_dead_after: Some(DEAD_AFTER),
     odd_voters: false,
     replace_damaged: true,
@@ -26,8 +26,8 @@ async fn start(world: &World, name: &str, seeds: &[&str], rules: Rules) {
     world.try_start(name, options).await.unwrap_or_else(|error| panic!("{name}: {error}"));
 }
 
-/// Four nodes under these rules, joined one after the other.
-async fn found(world: &World, rules: Rules) {
+/// Starts four nodes with these rules, and joins them one after another.
+async fn start_cluster(world: &World, rules: Rules) {
     start(world, NODES[0], &[], rules).await;
     wait_for_voters(world, &NODES[..1], 1).await;
     for name in &NODES[1..] {
@@ -41,81 +41,91 @@ async fn found(world: &World, rules: Rules) {
 }
 
 async fn members(world: &World, at: &str) -> Vec<Member> {
-    clients::members(world, at).await.expect("members")
+    clients::members(world, at).await.expect("member list request failed")
 }
 
-fn names(members: &[Member], of_voters: bool) -> Vec<&str> {
-    let of = members.iter().filter(|member| member.voter || !of_voters);
-    of.map(|member| member.name.as_str()).collect()
+fn names(members: &[Member], voters_only: bool) -> Vec<&str> {
+    let selected = members.iter().filter(|member| member.voter || !voters_only);
+    selected.map(|member| member.name.as_str()).collect()
 }
 
-fn others<'a>(of: &[&'a str], without: &[&str]) -> Vec<&'a str> {
-    of.iter().copied().filter(|name| !without.contains(name)).collect()
+fn others<'a>(all: &[&'a str], without: &[&str]) -> Vec<&'a str> {
+    all.iter().copied().filter(|name| !without.contains(name)).collect()
 }
 
 #[test]
-fn the_dead_are_removed_but_never_below_three_voters() {
+fn dead_members_are_removed_down_to_three_voters() {
     World::run(21, |world| async move {
-        found(&world, REMOVES).await;
+        start_cluster(&world, REMOVE_DEAD).await;
         wait_for_voters(&world, &NODES, 4).await;
-        put(&world, "n1", "k", b"v", None).await.expect("a write");
-        let leads = leader(&world, &NODES).await;
-        let gone = others(&NODES, &[&leads])[0];
-        world.crash(gone);
+        put(&world, "n1", "k", b"v", None).await.expect("write failed");
+        let leader_name = leader(&world, &NODES).await;
+        let dead = others(&NODES, &[&leader_name])[0];
+        world.crash(dead);
         sleep(DEAD_AFTER / 2).await;
-        assert_eq!(members(&world, &leads).await.len(), 4, "not before its time");
-        let left = others(&NODES, &[gone]);
-        wait_for_voters(&world, &left, 3).await;
-        assert_eq!(names(&members(&world, &leads).await, false), left);
+        assert_eq!(
+            members(&world, &leader_name).await.len(),
+            4,
+            "the member was removed too early"
+        );
+        let remaining = others(&NODES, &[dead]);
+        wait_for_voters(&world, &remaining, 3).await;
+        assert_eq!(names(&members(&world, &leader_name).await, false), remaining);
 
-        let leads = leader(&world, &left).await;
-        let second = others(&left, &[&leads])[0];
+        let leader_name = leader(&world, &remaining).await;
+        let second = others(&remaining, &[&leader_name])[0];
         world.crash(second);
         sleep(DEAD_AFTER * 4).await;
-        assert_eq!(members(&world, &leads).await.len(), 3, "two voters would be left");
-        put(&world, &leads, "k", b"by two", None).await.expect("a write by two of three");
+        assert_eq!(
+            members(&world, &leader_name).await.len(),
+            3,
+            "a removal must not leave only two voters"
+        );
+        put(&world, &leader_name, "k", b"by two", None)
+            .await
+            .expect("two of three voters must accept a write");
 
-        // Who was removed is told when it is back, and comes in again when it is joined.
-        start(&world, gone, &[&leads], REMOVES).await;
-        wait_for(&world, "the removed node to know", async |world| {
-            let status = status(world, gone).await?;
+        // A removed node learns of its removal when it restarts, and can be joined again.
+        start(&world, dead, &[&leader_name], REMOVE_DEAD).await;
+        wait_for(&world, "the removed node to learn of its removal", async |world| {
+            let status = status(world, dead).await?;
             status.not_ready.iter().any(|reason| reason.contains("removed")).then_some(())
         })
         .await;
-        join(&world, &leads, gone).await.expect("it joins again");
-        wait_for(&world, "the second dead one to be removed", async |world| {
-            let members = clients::members(world, &leads).await?;
+        join(&world, &leader_name, dead).await.expect("rejoin failed");
+        wait_for(&world, "the second dead node to be removed", async |world| {
+            let members = clients::members(world, &leader_name).await?;
             (names(&members, true) == others(&NODES, &[second])).then_some(())
         })
         .await;
-        let read = get(&world, gone, "k").await.expect("a read");
+        let read = get(&world, dead, "k").await.expect("read failed");
         assert_eq!(read.as_deref(), Some(&b"by two"[..]));
     });
 }
 
 #[test]
-fn a_leader_that_is_cut_off_removes_nobody_and_is_removed_itself() {
+fn partitioned_leader_removes_no_member_and_is_removed() {
     World::run(22, |world| async move {
-        found(&world, REMOVES).await;
+        start_cluster(&world, REMOVE_DEAD).await;
         wait_for_voters(&world, &NODES, 4).await;
         let old = leader(&world, &NODES).await;
-        let left = others(&NODES, &[&old]);
-        super::cut_off(&world, &old, &left);
-        wait_for_voters(&world, &left, 3).await;
+        let remaining = others(&NODES, &[&old]);
+        super::isolate(&world, &old, &remaining);
+        wait_for_voters(&world, &remaining, 3).await;
         world.network.heal();
-        wait_for(&world, "the former leader to know", async |world| {
+        wait_for(&world, "the previous leader to learn of its removal", async |world| {
             let status = status(world, &old).await?;
             status.not_ready.iter().any(|reason| reason.contains("removed")).then_some(())
         })
         .await;
-        assert_eq!(names(&members(&world, left[0]).await, false), left);
+        assert_eq!(names(&members(&world, remaining[0]).await, false), remaining);
     });
 }
 
 #[test]
-fn voters_are_kept_odd_and_a_learner_that_waits_replaces_a_dead_voter() {
+fn voter_count_stays_odd_and_learner_replaces_dead_voter() {
     World::run(23, |world| async move {
-        found(&world, Rules { odd_voters: true, ..REMOVES }).await;
+        start_cluster(&world, Rules { odd_voters: true, ..REMOVE_DEAD }).await;
         let voters = wait_for(&world, "three voters", async |world| {
             let members = clients::members(world, "n1").await?;
             let voters: Vec<String> =
@@ -124,16 +134,20 @@ fn voters_are_kept_odd_and_a_learner_that_waits_replaces_a_dead_voter() {
         })
         .await;
         sleep(DEAD_AFTER).await;
-        assert_eq!(names(&members(&world, "n1").await, true), voters, "the fourth one waits");
+        assert_eq!(
+            names(&members(&world, "n1").await, true),
+            voters,
+            "the fourth node must stay a learner"
+        );
 
-        let leads = leader(&world, &NODES).await;
-        let gone = voters.iter().find(|name| **name != leads).expect("another voter");
-        world.crash(gone);
-        let left = others(&NODES, &[gone]);
-        wait_for_voters(&world, &left, 3).await;
-        wait_for(&world, "the dead one to be removed", async |world| {
-            let members = clients::members(world, left[0]).await?;
-            (names(&members, false) == left).then_some(())
+        let leader_name = leader(&world, &NODES).await;
+        let dead = voters.iter().find(|name| **name != leader_name).unwrap();
+        world.crash(dead);
+        let remaining = others(&NODES, &[dead]);
+        wait_for_voters(&world, &remaining, 3).await;
+        wait_for(&world, "the dead node to be removed", async |world| {
+            let members = clients::members(world, remaining[0]).await?;
+            (names(&members, false) == remaining).then_some(())
         })
         .await;
     });

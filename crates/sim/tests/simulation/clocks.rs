@@ -1,22 +1,23 @@
-//! Wall clocks that are days off, under leases: what counts is the time that passed.
+//! Leases and TTLs under wall clocks that are days off: only elapsed time counts.
 
 use std::time::Duration;
 
-use conure_simulation::client as clients;
-use conure_simulation::net::Weather;
+use conure_simulation::client::{self as clients, key_of};
+use conure_simulation::net::LinkQuality;
 use conure_simulation::world::World;
-use conuredb::types::{Lease, LeaseId, Operation, Outcome};
+use conuredb::types::{Condition, Lease, LeaseId, Lifetime, Operation, Outcome};
 use tokio::time::sleep;
 
-use super::{NAMES, found, others_than};
+use super::{NAMES, other_nodes, start_three_nodes};
 
 const DAY_MS: i64 = 86_400_000;
 
-/// A look of the leader's, a write, and what a new leader waits for.
-const LATE: Duration = Duration::from_millis(3_500);
+/// The allowed delay of an expiry: the leader's check interval, a write, and the grace period in which a new leader
+/// expires nothing.
+const MAX_EXPIRY_DELAY: Duration = Duration::from_millis(3_500);
 
-/// What is lost at most when a cluster was down as a whole.
-const UNSURE: Duration = Duration::from_secs(1);
+/// The maximum downtime of the whole cluster that may fail to count toward a TTL.
+const MAX_UNCOUNTED_TIME: Duration = Duration::from_secs(1);
 
 async fn grant(world: &World, ttl: Duration) -> LeaseId {
     let ttl_ms = ttl.as_millis() as u64;
@@ -25,7 +26,8 @@ async fn grant(world: &World, ttl: Duration) -> LeaseId {
     id
 }
 
-/// Hands the leadership over until this node has it: over a slow link another may win.
+/// Repeats a leadership transfer until this node is the leader, because another node may win the election when a link
+/// is slow.
 async fn make_leader(world: &World, name: &str) {
     clients::wait_for(world, "the new leader", async |world| {
         let _ = clients::transfer(world, "n1", name).await;
@@ -34,90 +36,97 @@ async fn make_leader(world: &World, name: &str) {
     .await;
 }
 
-async fn is_there(world: &World, id: LeaseId) -> bool {
+async fn lease_exists(world: &World, id: LeaseId) -> bool {
     let leader = clients::leader(world, &NAMES).await;
-    world.state(&leader).expect("it runs").lease(id).expect("a read").is_some()
+    world.state(&leader).expect("the node is not running").lease(id).expect("read failed").is_some()
 }
 
-/// Sets the wall clocks of all machines, each to another time.
+/// Shifts the wall clock of each machine by its own number of days.
 fn set_clocks(world: &World, days: [i64; 3]) {
     for (name, days) in NAMES.iter().zip(days) {
-        world.clock(name).expect("a machine").jump(days * DAY_MS);
+        world.clock(name).expect("unknown machine").jump(days * DAY_MS);
     }
 }
 
 #[test]
-fn a_lease_ends_when_its_time_has_passed_though_all_wall_clocks_are_set_and_the_leader_goes() {
+fn lease_expires_on_time_despite_clock_jumps_and_leader_change() {
     for (seed, days) in [[9, 9, 9], [-9, -9, -9], [9, 0, -9], [-1, 20, 20]].into_iter().enumerate()
     {
         World::run(seed as u64, |world| async move {
-            found(&world).await;
+            start_three_nodes(&world).await;
             // Longer than an election takes.
             let ttl = Duration::from_secs(20);
             let lease = grant(&world, ttl).await;
-            let begun = world.elapsed();
+            let started_at = world.elapsed();
             set_clocks(&world, days);
             sleep(Duration::from_secs(3)).await;
             let leader = clients::leader(&world, &NAMES).await;
-            clients::transfer(&world, "n1", others_than(&leader)[0]).await.expect("a transfer");
-            sleep(begun + ttl - Duration::from_millis(200) - world.elapsed()).await;
-            assert!(is_there(&world, lease).await, "too early with {days:?}");
-            sleep(LATE).await;
-            assert!(!is_there(&world, lease).await, "too late with {days:?}");
+            clients::transfer(&world, "n1", other_nodes(&leader)[0])
+                .await
+                .expect("leadership transfer failed");
+            sleep(started_at + ttl - Duration::from_millis(200) - world.elapsed()).await;
+            assert!(lease_exists(&world, lease).await, "too early with {days:?}");
+            sleep(MAX_EXPIRY_DELAY).await;
+            assert!(!lease_exists(&world, lease).await, "too late with {days:?}");
         });
     }
 }
 
-/// Answers that travel long leave a follower unsure of its leader's time. What it grants when it leads itself lives as long
-/// under the next leader.
+/// Slow responses leave a follower with an imprecise estimate of its leader's clock. If that follower becomes the
+/// leader and grants a lease, the lease must still last its full TTL under the next leader.
 #[test]
-fn a_lease_of_a_leader_whose_clock_is_behind_ends_no_earlier_under_the_next() {
-    for seed in 0..24 {
+fn lease_from_leader_with_lagging_clock_does_not_expire_early() {
+    for seed in 0..conure_harness::test_size(3, 24) {
         World::run(seed, |world| async move {
-            found(&world).await;
+            start_three_nodes(&world).await;
             let first = clients::leader(&world, &NAMES).await;
-            let second = others_than(&first)[0];
+            let second = other_nodes(&first)[0];
             let delay = Duration::from_millis(250);
-            world.network.spoil(&first, second, Weather { delay, ..Weather::default() });
+            world.network.degrade(&first, second, LinkQuality { delay, ..LinkQuality::default() });
             world.crash(second);
             world.start(second, &[]).await;
-            // It asks what time it is.
+            // Let the restarted follower query the leader's clock.
             sleep(Duration::from_secs(1)).await;
             make_leader(&world, second).await;
             let ttl = Duration::from_secs(4);
-            let begun = world.elapsed();
+            let started_at = world.elapsed();
             let lease = grant(&world, ttl).await;
             world.network.heal();
             sleep(Duration::from_millis(500)).await;
             make_leader(&world, &first).await;
-            sleep(begun + ttl - Duration::from_millis(2) - world.elapsed()).await;
-            assert!(is_there(&world, lease).await, "too early with seed {seed}");
-            sleep(LATE).await;
-            assert!(!is_there(&world, lease).await, "too late with seed {seed}");
+            sleep(started_at + ttl - Duration::from_millis(2) - world.elapsed()).await;
+            assert!(lease_exists(&world, lease).await, "too early with seed {seed}");
+            sleep(MAX_EXPIRY_DELAY).await;
+            assert!(!lease_exists(&world, lease).await, "too late with seed {seed}");
         });
     }
 }
 
 #[test]
-fn time_counts_while_no_node_runs_though_the_clock_of_the_log_is_not_that_of_the_wall() {
+fn ttl_counts_cluster_downtime_despite_wall_clock_offsets() {
     for (seed, days) in [[9, 9, 9], [-9, -9, -9], [0, 0, 9], [-9, 0, 0]].into_iter().enumerate() {
         World::run(seed as u64, |world| async move {
-            found(&world).await;
+            start_three_nodes(&world).await;
             let ttl = Duration::from_secs(60);
-            let lease = grant(&world, ttl).await;
-            let begun = world.elapsed();
+            let (key, lifetime) = (key_of("k"), Lifetime::Ttl { ms: ttl.as_millis() as u64 });
+            let put =
+                Operation::Put { key, value: "v".into(), condition: Condition::None, lifetime };
+            clients::write(&world, "n1", put, None).await.expect("write failed");
+            let key_exists =
+                async || clients::get(&world, "n1", "k").await.expect("read failed").is_some();
+            let started_at = world.elapsed();
             set_clocks(&world, days);
-            // The leader writes down what the clocks show.
+            // Let the leader log the new wall-clock readings.
             sleep(Duration::from_secs(3)).await;
             NAMES.iter().for_each(|name| world.crash(name));
             sleep(Duration::from_secs(30)).await;
             for name in NAMES {
                 world.start(name, &["n1", "n2", "n3"]).await;
             }
-            sleep(begun + ttl - Duration::from_millis(200) - world.elapsed()).await;
-            assert!(is_there(&world, lease).await, "too early with {days:?}");
-            sleep(LATE + UNSURE).await;
-            assert!(!is_there(&world, lease).await, "too late with {days:?}");
+            sleep(started_at + ttl - Duration::from_millis(200) - world.elapsed()).await;
+            assert!(key_exists().await, "too early with {days:?}");
+            sleep(MAX_EXPIRY_DELAY + MAX_UNCOUNTED_TIME).await;
+            assert!(!key_exists().await, "too late with {days:?}");
         });
     }
 }

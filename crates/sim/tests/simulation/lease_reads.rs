@@ -1,4 +1,5 @@
-//! Reads by the leader's lease: without a quorum while it holds, never after, and what the others do for it.
+//! Lease reads: the leader needs no quorum while its lease is valid and refuses afterwards, and followers honor the
+//! lease.
 
 use std::time::Duration;
 
@@ -9,59 +10,63 @@ use conuredb::actors::messages::{Consistency, RequestError, Role};
 use conuredb::types::Key;
 use tokio::time::{Instant, sleep};
 
-use super::{NAMES, cut_off, found, others_than};
+use super::{NAMES, isolate, other_nodes, start_three_nodes};
 
 /// The shortest election timeout of a simulated node.
-const TIMEOUT: Duration = Duration::from_millis(300);
+const MIN_ELECTION_TIMEOUT: Duration = Duration::from_millis(300);
 
 async fn read(world: &World, node: &str) -> Result<Vec<u8>, RequestError> {
     let view = clients::view(world, node, Consistency::Lease).await?.view;
-    let record = view.get(&Key::new(&b"k"[..]).expect("a short key"))?;
-    Ok(record.expect("the key is there").value.to_vec())
+    let record = view.get(&Key::new(&b"k"[..]).expect("invalid key"))?;
+    Ok(record.expect("the key is missing").value.to_vec())
 }
 
 #[test]
-fn a_leader_reads_without_its_quorum_until_its_lease_ends() {
+fn leader_reads_without_quorum_until_its_lease_expires() {
     for seed in 0..4 {
         World::run(seed, |world| async move {
-            found(&world).await;
+            start_three_nodes(&world).await;
             let leader = clients::leader(&world, &NAMES).await;
-            clients::put(&world, &leader, "k", b"v", None).await.expect("a write");
-            cut_off(&world, &leader, &NAMES);
-            let asked = Instant::now();
-            assert_eq!(read(&world, &leader).await.expect("a read by the lease"), b"v");
-            assert!(asked.elapsed() < Duration::from_millis(50), "it asked nobody: seed {seed}");
-            // A heartbeat that was under way may have come through.
-            sleep(TIMEOUT + Duration::from_millis(10)).await;
-            let refused = read(&world, &leader).await.expect_err("a read after the lease");
+            clients::put(&world, &leader, "k", b"v", None).await.expect("write failed");
+            isolate(&world, &leader, &NAMES);
+            let sent_at = Instant::now();
+            assert_eq!(read(&world, &leader).await.expect("lease read failed"), b"v");
+            assert!(
+                sent_at.elapsed() < Duration::from_millis(50),
+                "a lease read must not contact peers: seed {seed}"
+            );
+            // A heartbeat in flight may still have arrived.
+            sleep(MIN_ELECTION_TIMEOUT + Duration::from_millis(10)).await;
+            let refused =
+                read(&world, &leader).await.expect_err("a read after the lease expired must fail");
             assert!(matches!(refused, RequestError::NoLeader { .. }), "seed {seed}: {refused}");
-            let rest = others_than(&leader);
-            clients::leader(&world, &rest).await;
-            assert_eq!(read(&world, rest[0]).await.expect("a read elsewhere"), b"v");
+            let others = other_nodes(&leader);
+            clients::leader(&world, &others).await;
+            assert_eq!(read(&world, others[0]).await.expect("read on another node failed"), b"v");
         });
     }
 }
 
 #[test]
-fn a_node_that_restarts_keeps_its_leader_from_being_replaced_for_the_shortest_timeout() {
-    for seed in 0..12 {
+fn restarted_follower_withholds_its_vote_for_the_minimum_election_timeout() {
+    for seed in 0..conure_harness::test_size(3, 12) {
         World::run(seed, |world| async move {
-            found(&world).await;
+            start_three_nodes(&world).await;
             let old = clients::leader(&world, &NAMES).await;
-            let rest = others_than(&old);
-            let (away, voter) = (rest[0], rest[1]);
-            // One follower misses the leader and stands for election; the other follows, and does not vote for it.
-            cut_off(&world, &old, &[away]);
+            let others = other_nodes(&old);
+            let (candidate, voter) = (others[0], others[1]);
+            // One follower loses the leader and campaigns. The other keeps following and refuses its vote.
+            isolate(&world, &old, &[candidate]);
             sleep(Duration::from_secs(3)).await;
-            let status = clients::status(&world, voter).await.expect("a status");
+            let status = clients::status(&world, voter).await.expect("status request failed");
             assert_eq!(status.leader.map(|leader| leader.name), Some(old.clone()), "seed {seed}");
 
             let restarted = Instant::now();
             world.crash(voter);
-            cut_off(&world, &old, &[voter]);
-            world.try_start(voter, options(voter, &[])).await.expect("a start");
+            isolate(&world, &old, &[voter]);
+            world.try_start(voter, options(voter, &[])).await.expect("node failed to start");
             clients::wait_for(&world, "another leader", async |world| {
-                for name in [away, voter] {
+                for name in [candidate, voter] {
                     let role = clients::status(world, name).await?.role;
                     if role == Role::Leader {
                         return Some(());
@@ -70,7 +75,11 @@ fn a_node_that_restarts_keeps_its_leader_from_being_replaced_for_the_shortest_ti
                 None
             })
             .await;
-            assert!(restarted.elapsed() >= TIMEOUT, "seed {seed}: {:?}", restarted.elapsed());
+            assert!(
+                restarted.elapsed() >= MIN_ELECTION_TIMEOUT,
+                "seed {seed}: {:?}",
+                restarted.elapsed()
+            );
         });
     }
 }

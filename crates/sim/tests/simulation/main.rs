@@ -1,24 +1,25 @@
-//! Simulated clusters: what one does in a given situation, told step by step. Random runs are those of
-//! `conure-sim`, in `crates/sim/tests/conure_sim.rs`.
+//! Scripted scenarios on simulated clusters. Randomized runs use `conure-sim`, and are tested in
+//! `crates/sim/tests/conure_sim.rs`.
 
+mod addresses;
 mod autopilot;
 mod batches;
+mod bootstrap;
 mod clocks;
-mod damage;
+mod corruption;
+mod fast_failover;
 mod fence;
-mod founding;
 mod full_disk;
+mod lease_clock;
 mod lease_reads;
-mod levels;
 mod membership;
-mod reach;
+mod protocol_levels;
 mod read_rounds;
 mod removal;
 mod rollback;
 mod slow_disk;
 mod stale_reads;
 mod stall;
-mod takeover;
 
 use conure_simulation::client as clients;
 use conure_simulation::world::World;
@@ -26,30 +27,30 @@ use conuredb::actors::messages::Role;
 
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 
-/// Two nodes: one founds a cluster, the other joins it by its seed.
-async fn found_two(world: &World) {
+/// Starts a cluster of two nodes: one bootstraps it, and the other joins through its seed.
+async fn start_two_nodes(world: &World) {
     world.start("n1", &[]).await;
     world.start("n2", &["n1"]).await;
     clients::wait_for_voters(world, &["n1", "n2"], 2).await;
 }
 
-/// Three nodes that found a cluster and join it by their seeds.
-async fn found(world: &World) {
+/// Starts a cluster of three nodes: one bootstraps it, and the others join through their seeds.
+async fn start_three_nodes(world: &World) {
     world.start("n1", &[]).await;
     world.start("n2", &["n1"]).await;
     world.start("n3", &["n1", "n2"]).await;
     clients::wait_for_voters(world, &NAMES, 3).await;
-    world.note("three voters");
+    world.trace("three voters");
 }
 
-/// The names of the others.
-fn others_than(name: &str) -> Vec<&'static str> {
+/// Returns the names of the other nodes.
+fn other_nodes(name: &str) -> Vec<&'static str> {
     NAMES.into_iter().filter(|other| *other != name).collect()
 }
 
-/// Lets nothing pass between a machine and others, of which it may be one, in either direction.
-fn cut_off(world: &World, name: &str, from: &[&str]) {
-    world.note(format_args!("cut {name} off from {from:?}"));
+/// Cuts the links between `name` and the other machines in `from`, in both directions.
+fn isolate(world: &World, name: &str, from: &[&str]) {
+    world.trace(format_args!("cut {name} off from {from:?}"));
     for peer in from.iter().filter(|peer| **peer != name) {
         world.network.cut(name, peer);
         world.network.cut(peer, name);
@@ -57,22 +58,22 @@ fn cut_off(world: &World, name: &str, from: &[&str]) {
 }
 
 #[test]
-fn a_cluster_forms_and_serves_and_moves_its_leader() {
+fn cluster_bootstraps_serves_and_transfers_leadership() {
     World::run(1, |world| async move {
-        found(&world).await;
+        start_three_nodes(&world).await;
         for round in 0..3u64 {
             let leader = clients::leader(&world, &NAMES).await;
             let key = format!("round-{round}");
-            clients::put(&world, "n2", &key, b"value", None).await.expect("a write");
+            clients::put(&world, "n2", &key, b"value", None).await.expect("write failed");
             for name in NAMES {
-                let read = clients::get(&world, name, &key).await.expect("a read");
+                let read = clients::get(&world, name, &key).await.expect("read failed");
                 assert_eq!(read.as_deref(), Some(&b"value"[..]), "from {name}");
             }
-            let next = others_than(&leader)[0];
-            clients::transfer(&world, "n1", next).await.expect("a transfer");
+            let next = other_nodes(&leader)[0];
+            clients::transfer(&world, "n1", next).await.expect("leadership transfer failed");
             assert_eq!(clients::leader(&world, &NAMES).await, next);
         }
-        let status = clients::status(&world, "n3").await.expect("a status");
+        let status = clients::status(&world, "n3").await.expect("status request failed");
         assert!(status.not_ready.is_empty(), "{:?}", status.not_ready);
         assert_ne!(status.role, Role::Learner);
     });

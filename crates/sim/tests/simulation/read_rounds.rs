@@ -1,4 +1,4 @@
-//! Linearizable reads, for which a leader asks as few voters as make a quorum.
+//! Read-index rounds, in which the leader contacts only as many voters as a quorum needs.
 
 use std::time::Duration;
 
@@ -7,60 +7,69 @@ use conure_simulation::world::World;
 use conuredb::actors::messages::Consistency;
 use tokio::time::{Instant, sleep};
 
-use super::{NAMES, cut_off, found, others_than};
+use super::{NAMES, isolate, other_nodes, start_three_nodes};
 
 #[test]
-fn reads_go_on_at_once_whichever_follower_falls_silent() {
+fn reads_stay_fast_when_any_follower_is_unreachable() {
     World::run(1, |world| async move {
-        found(&world).await;
-        let leads = leader(&world, &NAMES).await;
-        put(&world, &leads, "k", b"v", None).await.expect("a write");
-        for silent in others_than(&leads) {
-            cut_off(&world, silent, &NAMES);
-            let asked = Instant::now();
-            assert_eq!(get(&world, &leads, "k").await.expect("a read").as_deref(), Some(&b"v"[..]));
-            assert!(asked.elapsed() < Duration::from_millis(50), "{:?}", asked.elapsed());
+        start_three_nodes(&world).await;
+        let leader_name = leader(&world, &NAMES).await;
+        put(&world, &leader_name, "k", b"v", None).await.expect("write failed");
+        for follower in other_nodes(&leader_name) {
+            isolate(&world, follower, &NAMES);
+            let sent_at = Instant::now();
+            assert_eq!(
+                get(&world, &leader_name, "k").await.expect("read failed").as_deref(),
+                Some(&b"v"[..])
+            );
+            assert!(sent_at.elapsed() < Duration::from_millis(50), "{:?}", sent_at.elapsed());
             world.network.heal();
         }
     });
 }
 
-/// Its followers take it for dead, and replace it before it misses them. Then it reaches them again.
+/// The followers consider the leader dead and replace it before it notices. Then the links heal.
 #[test]
-fn a_leader_that_was_replaced_unawares_shows_nothing_old() {
+fn deposed_leader_serves_no_stale_read() {
     let unaware = (0..8).filter(|seed| {
         World::run(*seed, |world| async move {
-            found(&world).await;
+            start_three_nodes(&world).await;
             let old = leader(&world, &NAMES).await;
-            put(&world, &old, "k", b"old", None).await.expect("a write");
-            let rest = others_than(&old);
-            rest.iter().for_each(|other| world.network.refuse(&old, other));
-            while put(&world, rest[0], "k", b"new", None).await.is_err() {
+            put(&world, &old, "k", b"old", None).await.expect("write failed");
+            let others = other_nodes(&old);
+            others.iter().for_each(|other| world.network.refuse(&old, other));
+            while put(&world, others[0], "k", b"new", None).await.is_err() {
                 sleep(Duration::from_millis(1)).await;
             }
-            let is_unaware = world.leads(&old);
+            let is_unaware = world.is_leader(&old);
             world.network.heal();
-            assert_eq!(get(&world, &old, "k").await.expect("a read").as_deref(), Some(&b"new"[..]));
+            assert_eq!(
+                get(&world, &old, "k").await.expect("read failed").as_deref(),
+                Some(&b"new"[..])
+            );
             is_unaware
         })
         .0
     });
-    assert!(unaware.count() > 0, "each leader knew of its end before it was asked");
+    assert!(unaware.count() > 0, "every old leader had stepped down before the read");
 }
 
 #[test]
-fn a_round_counts_for_the_reads_that_had_arrived_when_it_began_and_for_no_others() {
+fn round_serves_only_reads_that_arrived_before_it() {
     World::run(2, |world| async move {
-        found(&world).await;
-        let leads = leader(&world, &NAMES).await;
+        start_three_nodes(&world).await;
+        let leader_name = leader(&world, &NAMES).await;
         let read =
-            async |arrived| view(&world, &leads, Consistency::AsOf { arrived }).await.is_ok();
+            async |arrived| view(&world, &leader_name, Consistency::AsOf { arrived }).await.is_ok();
         let before = Instant::now();
         sleep(Duration::from_millis(1)).await;
-        let begun = Instant::now();
-        assert!(read(begun).await);
-        cut_off(&world, &leads, &NAMES);
-        assert!(read(before).await, "it needs no round of its own");
-        assert!(!read(begun).await, "it may have arrived when the round had begun");
+        let started_at = Instant::now();
+        assert!(read(started_at).await);
+        isolate(&world, &leader_name, &NAMES);
+        assert!(read(before).await, "an earlier read must reuse the completed round");
+        assert!(
+            !read(started_at).await,
+            "a read that may have arrived after the round began must not reuse it"
+        );
     });
 }

@@ -1,10 +1,10 @@
-//! Members that are removed, and what they know of it; a removed node does not come back by itself.
+//! Member removal: a removed node learns of it, and does not rejoin automatically.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use conure_simulation::client::{
-    ask_to_join, get, join, joining, leader, put, remove, status, transfer, wait_for,
+    get, join, join_request, leader, put, remove, send_join, status, transfer, wait_for,
     wait_for_voters,
 };
 use conure_simulation::environment::options;
@@ -16,49 +16,58 @@ use conuredb::types::AskedBy;
 use tokio::time::sleep;
 
 use super::membership::{id_of, members, names};
-use super::{NAMES, cut_off, found, found_two, others_than};
+use super::{NAMES, isolate, other_nodes, start_three_nodes, start_two_nodes};
 
 #[test]
-fn a_removed_node_stops_serving_says_why_and_can_come_back() {
+fn removed_node_stops_serving_reports_why_and_can_rejoin() {
     World::run(4, |world| async move {
-        found(&world).await;
-        put(&world, "n1", "k", b"before", None).await.expect("a write");
-        let leads = leader(&world, &["n1", "n2", "n3"]).await;
-        let out = ["n1", "n2", "n3"].into_iter().find(|name| *name != leads).unwrap();
-        let former = id_of(&world, &leads, out).await;
-        remove(&world, out, out).await.expect("a follower passes its own removal on");
-        wait_for(&world, "the removed node to know", async |world| {
-            let status = status(world, out).await?;
+        start_three_nodes(&world).await;
+        put(&world, "n1", "k", b"before", None).await.expect("write failed");
+        let leader_name = leader(&world, &["n1", "n2", "n3"]).await;
+        let target = ["n1", "n2", "n3"].into_iter().find(|name| *name != leader_name).unwrap();
+        let previous_id = id_of(&world, &leader_name, target).await;
+        remove(&world, target, target).await.expect("a follower must forward its own removal");
+        wait_for(&world, "the removed node to learn of its removal", async |world| {
+            let status = status(world, target).await?;
             status.not_ready.iter().any(|reason| reason.contains("removed")).then_some(())
         })
         .await;
-        let refused = put(&world, out, "k", b"after", None).await.expect_err("a removed node");
+        let refused = put(&world, target, "k", b"after", None)
+            .await
+            .expect_err("a removed node must refuse writes");
         assert!(refused.to_string().contains("removed"), "{refused}");
-        let refused = get(&world, out, "k").await.expect_err("a removed node");
+        let refused = get(&world, target, "k").await.expect_err("a removed node must refuse reads");
         assert!(refused.to_string().contains("removed"), "{refused}");
 
-        // It still knows after a restart.
-        world.crash(out);
-        world.start(out, &[&leads]).await;
-        assert!(put(&world, out, "k", b"after", None).await.is_err());
+        // The node remembers its removal after a restart.
+        world.crash(target);
+        world.start(target, &[&leader_name]).await;
+        assert!(put(&world, target, "k", b"after", None).await.is_err());
 
-        join(&world, &leads, out).await.expect("it joins again");
+        join(&world, &leader_name, target).await.expect("rejoin failed");
         wait_for_voters(&world, &["n1", "n2", "n3"], 3).await;
-        assert_ne!(id_of(&world, &leads, out).await, former, "an id was used twice");
-        assert_eq!(get(&world, out, "k").await.expect("a read").as_deref(), Some(&b"before"[..]));
+        assert_ne!(id_of(&world, &leader_name, target).await, previous_id, "an id was used twice");
+        assert_eq!(
+            get(&world, target, "k").await.expect("read failed").as_deref(),
+            Some(&b"before"[..])
+        );
     });
 }
 
 #[test]
-fn a_leader_removes_itself_after_handing_over() {
+fn leader_removes_itself_after_transferring_leadership() {
     World::run(5, |world| async move {
-        found(&world).await;
-        let leads = leader(&world, &["n1", "n2", "n3"]).await;
-        remove(&world, &leads, &leads).await.expect("the leader removes itself");
-        let rest: Vec<&str> =
-            ["n1", "n2", "n3"].into_iter().filter(|name| *name != leads).collect();
-        wait_for_voters(&world, &rest, 2).await;
-        put(&world, rest[0], "k", b"v", None).await.expect("a write by the other two");
+        start_three_nodes(&world).await;
+        let leader_name = leader(&world, &["n1", "n2", "n3"]).await;
+        remove(&world, &leader_name, &leader_name)
+            .await
+            .expect("the leader failed to remove itself");
+        let others: Vec<&str> =
+            ["n1", "n2", "n3"].into_iter().filter(|name| *name != leader_name).collect();
+        wait_for_voters(&world, &others, 2).await;
+        put(&world, others[0], "k", b"v", None)
+            .await
+            .expect("the remaining voters must accept a write");
     });
 }
 
@@ -67,56 +76,60 @@ fn the_last_voter_cannot_be_removed() {
     World::run(6, |world| async move {
         world.start("n1", &[]).await;
         wait_for_voters(&world, &["n1"], 1).await;
-        let refused = remove(&world, "n1", "n1").await.expect_err("the last voter");
+        let refused =
+            remove(&world, "n1", "n1").await.expect_err("removing the last voter must fail");
         assert!(matches!(refused, RequestError::Refused { .. }), "{refused:?}");
     });
 }
 
 #[test]
-fn a_removed_node_does_not_ask_its_seeds_to_come_back() {
+fn removed_node_does_not_rejoin_through_seeds() {
     World::run(8, |world| async move {
-        found(&world).await;
-        remove(&world, "n1", "n3").await.expect("a removal");
+        start_three_nodes(&world).await;
+        remove(&world, "n1", "n3").await.expect("removal failed");
         sleep(Duration::from_secs(30)).await;
         assert_eq!(names(&world, "n1").await, ["n1", "n2"]);
     });
 }
 
-/// It was let in by a request whose answer never came, so it would ask again.
+/// The response to the node's join request was lost, so it would retry.
 #[test]
-fn a_removed_node_that_still_waits_for_a_seeds_answer_does_not_come_back() {
+fn removed_node_with_pending_join_does_not_rejoin() {
     World::run(10, |world| async move {
-        found_two(&world).await;
-        world.seeds_answer.store(false, Ordering::Relaxed);
+        start_two_nodes(&world).await;
+        world.delivers_join_responses.store(false, Ordering::Relaxed);
         world.start("n3", &["n1"]).await;
         wait_for_voters(&world, &NAMES, 3).await;
-        remove(&world, "n1", "n3").await.expect("a removal");
+        remove(&world, "n1", "n3").await.expect("removal failed");
         sleep(Duration::from_secs(30)).await;
         assert_eq!(names(&world, "n1").await, ["n1", "n2"]);
     });
 }
 
-/// It was let in and removed while nothing of the log reached it, so that it knows of neither.
+/// The node is admitted and removed before any log entry reaches it, so it knows of neither.
 #[test]
-fn a_removed_node_that_never_knew_that_it_was_in_does_not_come_back() {
+fn node_removed_before_learning_of_its_join_does_not_rejoin() {
     World::run(11, |world| async move {
-        found_two(&world).await;
+        start_two_nodes(&world).await;
         world.start("n3", &["n1"]).await;
         while names(&world, "n1").await.len() < 3 {
             sleep(Duration::from_micros(100)).await;
         }
-        cut_off(&world, "n3", &["n1", "n2"]);
+        isolate(&world, "n3", &["n1", "n2"]);
         let removed = id_of(&world, "n1", "n3").await;
-        remove(&world, "n1", "n3").await.expect("a removal");
-        assert!(!names(&world, "n3").await.contains(&"n3".to_owned()), "it knows that it was in");
-        // The leader that removed it forgets what only memory had.
+        remove(&world, "n1", "n3").await.expect("removal failed");
+        assert!(
+            !names(&world, "n3").await.contains(&"n3".to_owned()),
+            "n3 learned of its membership before the partition"
+        );
+        // Restart the members, so that the leader loses its volatile knowledge of the removal.
         for name in ["n1", "n2"] {
             world.crash(name);
             world.start(name, &[]).await;
         }
         wait_for_voters(&world, &["n1", "n2"], 2).await;
         world.network.heal();
-        wait_for(&world, "the removed node to know", async |world| {
+        wait_for(&world, "the removed node to learn of its removal", async |world| {
             let status = status(world, "n3").await?;
             status.not_ready.iter().any(|reason| reason.contains("removed")).then_some(())
         })
@@ -124,121 +137,124 @@ fn a_removed_node_that_never_knew_that_it_was_in_does_not_come_back() {
         sleep(Duration::from_secs(30)).await;
         assert_eq!(names(&world, "n1").await, ["n1", "n2"]);
 
-        join(&world, "n1", "n3").await.expect("an operator joins it again");
+        join(&world, "n1", "n3").await.expect("rejoin by an operator failed");
         wait_for_voters(&world, &NAMES, 3).await;
         assert_ne!(id_of(&world, "n1", "n3").await, removed);
     });
 }
 
-/// What a node asked for before it was removed may be carried out behind the removal.
+/// A join request that a node sent before its removal may be processed after it.
 #[test]
-fn a_node_that_was_removed_is_not_let_in_by_what_it_asked_for_before() {
+fn delayed_join_request_does_not_readmit_removed_node() {
     World::run(12, |world| async move {
-        found(&world).await;
-        let leads = leader(&world, &NAMES).await;
-        let out = others_than(&leads)[0];
-        remove(&world, &leads, out).await.expect("a removal");
-        let late = joining(out, AskedBy::Node);
-        let refused = ask_to_join(&world, &leads, late).await.expect_err("it was removed");
+        start_three_nodes(&world).await;
+        let leader_name = leader(&world, &NAMES).await;
+        let target = other_nodes(&leader_name)[0];
+        remove(&world, &leader_name, target).await.expect("removal failed");
+        let late = join_request(target, AskedBy::Node);
+        let refused = send_join(&world, &leader_name, late)
+            .await
+            .expect_err("the join of a removed node must be refused");
         assert!(matches!(refused, RequestError::Refused { .. }), "{refused:?}");
-        assert!(refused.to_string().contains("does not come back by itself"), "{refused}");
-        assert_eq!(members(&world, &leads).await.len(), 2);
+        assert!(refused.to_string().contains("cannot rejoin automatically"), "{refused}");
+        assert_eq!(members(&world, &leader_name).await.len(), 2);
     });
 }
 
-/// Every member that it knows follows a leader that it does not know.
+/// While the removed node was down, a new member that it does not know became the leader. The removed node can
+/// therefore contact only followers.
 #[test]
-fn a_node_that_was_removed_while_it_was_down_learns_it_from_followers() {
+fn node_removed_while_down_learns_of_removal_from_followers() {
     World::run(7, |world| async move {
-        found(&world).await;
-        transfer(&world, "n1", "n3").await.expect("a transfer");
+        start_three_nodes(&world).await;
+        transfer(&world, "n1", "n3").await.expect("leadership transfer failed");
         world.kill("n1");
-        remove(&world, "n2", "n1").await.expect("a removal");
-        transfer(&world, "n2", "n2").await.expect("a transfer");
-        remove(&world, "n2", "n3").await.expect("a removal");
+        remove(&world, "n2", "n1").await.expect("removal failed");
+        transfer(&world, "n2", "n2").await.expect("leadership transfer failed");
+        remove(&world, "n2", "n3").await.expect("removal failed");
         world.kill("n3");
         world.lose_disk("n3");
         world.start("n3", &["n2"]).await;
         wait_for_voters(&world, &["n2", "n3"], 2).await;
-        transfer(&world, "n2", "n3").await.expect("a transfer");
+        transfer(&world, "n2", "n3").await.expect("leadership transfer failed");
         assert_eq!(leader(&world, &["n2", "n3"]).await, "n3");
 
         world.start("n1", &[]).await;
-        wait_for(&world, "n1 to know that it was removed", async |world| {
+        wait_for(&world, "n1 to learn of its removal", async |world| {
             let reasons = status(world, "n1").await?.not_ready;
             reasons.iter().any(|reason| reason.contains("removed")).then_some(())
         })
         .await;
-        join(&world, "n2", "n1").await.expect("a join");
+        join(&world, "n2", "n1").await.expect("join failed");
         wait_for_voters(&world, &NAMES, 3).await;
     });
 }
 
 /// The next leader finishes the removal, and may be the removed node itself.
 #[test]
-fn a_node_learns_of_a_removal_whose_leader_died_in_the_middle() {
-    let removals = (0..40).filter(|&seed| {
+fn node_learns_of_removal_interrupted_by_leader_crash() {
+    let removals = (0..40).step_by(conure_harness::test_size(9, 1)).filter(|&seed| {
         World::run(seed, |world| async move {
-            found(&world).await;
-            let leads = leader(&world, &NAMES).await;
-            let out = others_than(&leads)[0];
-            let dies = async {
+            start_three_nodes(&world).await;
+            let leader_name = leader(&world, &NAMES).await;
+            let target = other_nodes(&leader_name)[0];
+            let kill_leader = async {
                 sleep(Duration::from_millis(seed % 20)).await;
-                world.kill(&leads);
+                world.kill(&leader_name);
             };
-            let _ = tokio::join!(remove(&world, &leads, out), dies);
-            world.start(&leads, &[]).await;
+            let _ = tokio::join!(remove(&world, &leader_name, target), kill_leader);
+            world.start(&leader_name, &[]).await;
             sleep(Duration::from_secs(20)).await;
-            let is_removed = names(&world, &leads).await.len() == 2;
-            let reasons = status(&world, out).await.expect("it runs").not_ready;
+            let is_removed = names(&world, &leader_name).await.len() == 2;
+            let reasons = status(&world, target).await.expect("the node is not running").not_ready;
             let knows = reasons.iter().any(|reason| reason.contains("removed"));
             assert_eq!(knows, is_removed, "seed {seed}: {reasons:?}");
             is_removed
         })
         .0
     });
-    assert!(removals.count() > 0, "each leader died before it began");
+    assert!(removals.count() > 0, "every leader died before starting the removal");
 }
 
-async fn start_returning(world: &World, name: &str, seeds: &[&str]) {
+async fn start_with_rejoin(world: &World, name: &str, seeds: &[&str]) {
     let rules = Rules { rejoins: true, ..Rules::default() };
     let options = NodeOptions { rules, ..options(name, seeds) };
-    world.try_start(name, options).await.expect("its data can be opened");
+    world.try_start(name, options).await.expect("node failed to start");
 }
 
 #[test]
-fn a_removed_node_that_is_set_to_comes_back_at_its_next_start_and_not_before() {
+fn rejoin_setting_applies_only_at_the_next_start() {
     World::run(13, |world| async move {
-        found_two(&world).await;
-        start_returning(&world, "n3", &["n1"]).await;
+        start_two_nodes(&world).await;
+        start_with_rejoin(&world, "n3", &["n1"]).await;
         wait_for_voters(&world, &NAMES, 3).await;
-        let former = id_of(&world, "n1", "n3").await;
-        remove(&world, "n1", "n3").await.expect("a removal");
+        let previous_id = id_of(&world, "n1", "n3").await;
+        remove(&world, "n1", "n3").await.expect("removal failed");
         sleep(Duration::from_secs(30)).await;
         assert_eq!(names(&world, "n1").await, ["n1", "n2"]);
 
         world.kill("n3");
-        start_returning(&world, "n3", &["n1"]).await;
+        start_with_rejoin(&world, "n3", &["n1"]).await;
         wait_for_voters(&world, &NAMES, 3).await;
-        assert_ne!(id_of(&world, "n1", "n3").await, former);
+        assert_ne!(id_of(&world, "n1", "n3").await, previous_id);
 
-        // What brought it back does not bring it back again.
-        remove(&world, "n1", "n3").await.expect("a removal");
+        // The rejoin happens once per start, so it does not undo a second removal.
+        remove(&world, "n1", "n3").await.expect("removal failed");
         sleep(Duration::from_secs(30)).await;
         assert_eq!(names(&world, "n1").await, ["n1", "n2"]);
     });
 }
 
-/// It starts as a member, and hears from the others that it is none.
+/// The node starts as a member, and learns of its removal from the others.
 #[test]
-fn a_node_that_was_removed_while_it_was_down_comes_back_if_it_is_set_to() {
+fn node_removed_while_down_rejoins_if_configured() {
     World::run(14, |world| async move {
-        found(&world).await;
-        let leads = leader(&world, &NAMES).await;
-        let out = others_than(&leads)[0];
-        world.kill(out);
-        remove(&world, &leads, out).await.expect("a removal");
-        start_returning(&world, out, &[&leads]).await;
+        start_three_nodes(&world).await;
+        let leader_name = leader(&world, &NAMES).await;
+        let target = other_nodes(&leader_name)[0];
+        world.kill(target);
+        remove(&world, &leader_name, target).await.expect("removal failed");
+        start_with_rejoin(&world, target, &[&leader_name]).await;
         wait_for_voters(&world, &NAMES, 3).await;
     });
 }

@@ -1,19 +1,20 @@
-//! Disks that are put back as they were: their nodes have forgotten what they acknowledged.
+//! Disk rollback: a node restored from an older copy has lost entries that it acknowledged.
 
 use conure_simulation::client::{self as clients, wait_for};
 use conure_simulation::world::World;
 
-use super::{NAMES, found, others_than};
+use super::{NAMES, other_nodes, start_three_nodes};
 
-/// What the node says of itself then.
-const REASON: &str = "older than what it has acknowledged";
+/// The not-ready reason of such a node.
+const REASON: &str = "has lost entries that it had acknowledged";
 
-/// Copies the disk of a follower, lets it acknowledge more, and puts the copy back. Names leader and follower.
-async fn go_back(world: &World) -> (String, &'static str) {
-    found(world).await;
+/// Copies a follower's disk, lets it acknowledge more writes, and restores the copy. Returns the leader and that
+/// follower.
+async fn roll_back_follower(world: &World) -> (String, &'static str) {
+    start_three_nodes(world).await;
     let leader = clients::leader(world, &NAMES).await;
-    let victim = others_than(&leader)[0];
-    clients::put(world, &leader, "before", b"v", None).await.expect("a write");
+    let victim = other_nodes(&leader)[0];
+    clients::put(world, &leader, "before", b"v", None).await.expect("write failed");
     world.kill(victim);
     let copy = world.disk(victim).unwrap().fork();
     world.start(victim, &[&leader]).await;
@@ -21,18 +22,18 @@ async fn go_back(world: &World) -> (String, &'static str) {
     for number in 0..20 {
         clients::put(world, &leader, &format!("since/{number}"), b"v", None)
             .await
-            .expect("a write");
+            .expect("write failed");
     }
-    // It has applied, so acknowledged, all of them.
-    assert!(clients::get(world, victim, "since/19").await.expect("a read").is_some());
+    // The follower has applied all of them, and has therefore acknowledged them.
+    assert!(clients::get(world, victim, "since/19").await.expect("read failed").is_some());
     world.kill(victim);
-    world.put_back(victim, copy);
+    world.roll_back_disk(victim, copy);
     world.start(victim, &[&leader]).await;
     (leader, victim)
 }
 
-async fn says_why(world: &World, victim: &str) {
-    wait_for(world, "the node to say that it went back in time", async |world| {
+async fn wait_for_rollback_report(world: &World, victim: &str) {
+    wait_for(world, "the node to report the rollback", async |world| {
         let reasons = clients::status(world, victim).await?.not_ready;
         reasons.iter().any(|reason| reason.contains(REASON)).then_some(())
     })
@@ -40,19 +41,21 @@ async fn says_why(world: &World, victim: &str) {
 }
 
 #[test]
-fn a_node_that_lost_what_it_acknowledged_takes_no_part_and_comes_back_with_an_empty_disk() {
+fn rolled_back_node_stops_participating_until_wiped() {
     World::run(1, |world| async move {
-        let (leader, victim) = go_back(&world).await;
-        says_why(&world, victim).await;
-        assert_eq!(world.gave_up(&leader), None, "the leader goes on");
-        clients::put(&world, &leader, "after", b"v", None).await.expect("the others go on");
+        let (leader, victim) = roll_back_follower(&world).await;
+        wait_for_rollback_report(&world, victim).await;
+        assert_eq!(world.fatal_error(&leader), None, "the leader must keep running");
+        clients::put(&world, &leader, "after", b"v", None)
+            .await
+            .expect("the other nodes must accept writes");
 
-        // It knows after a restart, with nobody there to tell it.
+        // The node remembers the rollback after a restart, without a leader to report it.
         world.kill(victim);
         let other = NAMES.into_iter().find(|name| *name != leader && *name != victim).unwrap();
         world.kill(other);
         world.start(victim, &[&leader]).await;
-        says_why(&world, victim).await;
+        wait_for_rollback_report(&world, victim).await;
         let refused = clients::put(&world, victim, "k", b"v", None).await;
         assert!(refused.is_err_and(|error| error.to_string().contains(REASON)));
         world.start(other, &[]).await;
@@ -61,18 +64,18 @@ fn a_node_that_lost_what_it_acknowledged_takes_no_part_and_comes_back_with_an_em
         world.lose_disk(victim);
         world.start(victim, &[&leader]).await;
         clients::wait_for_voters(&world, &NAMES, 3).await;
-        assert!(clients::get(&world, victim, "after").await.expect("a read").is_some());
+        assert!(clients::get(&world, victim, "after").await.expect("read failed").is_some());
     });
 }
 
 #[test]
-fn a_node_that_lost_what_it_acknowledged_can_be_removed_and_joined_again() {
+fn rolled_back_node_can_be_removed_and_rejoined() {
     World::run(2, |world| async move {
-        let (leader, victim) = go_back(&world).await;
-        says_why(&world, victim).await;
-        clients::remove(&world, &leader, victim).await.expect("a removal");
-        clients::join(&world, &leader, victim).await.expect("a join");
+        let (leader, victim) = roll_back_follower(&world).await;
+        wait_for_rollback_report(&world, victim).await;
+        clients::remove(&world, &leader, victim).await.expect("removal failed");
+        clients::join(&world, &leader, victim).await.expect("join failed");
         clients::wait_for_voters(&world, &NAMES, 3).await;
-        assert!(clients::get(&world, victim, "since/19").await.expect("a read").is_some());
+        assert!(clients::get(&world, victim, "since/19").await.expect("read failed").is_some());
     });
 }

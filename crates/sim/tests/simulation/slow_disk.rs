@@ -1,4 +1,4 @@
-//! A leader whose disk is slower than those of its followers: what waits for it has a bound, and it goes on.
+//! A leader whose disk is slower than its followers' bounds its backlog and keeps running.
 
 use std::time::Duration;
 
@@ -7,22 +7,22 @@ use conure_simulation::world::World;
 use futures_util::future::join_all;
 use tokio::time::sleep;
 
-use super::{NAMES, found, others_than};
+use super::{NAMES, other_nodes, start_three_nodes};
 
-/// Three times of what a log of the simulation may have waiting for its disk.
+/// Together, the values are three times the bytes that a simulated log may buffer for its disk.
 const VALUES: usize = 300;
 const VALUE_BYTES: usize = 40 << 10;
 
-/// Shorter than what makes a leader step aside.
+/// The length of each disk stall: too short to make the leader transfer leadership.
 const PAUSE: Duration = Duration::from_millis(700);
 
 #[test]
-fn a_leader_whose_disk_lags_behind_goes_on() {
-    for seed in 0..8 {
+fn leader_with_slow_disk_keeps_running() {
+    for seed in 0..conure_harness::test_size(1, 8) {
         World::run(seed, |world| async move {
-            found(&world).await;
+            start_three_nodes(&world).await;
             let leader = clients::leader(&world, &NAMES).await;
-            let follower = others_than(&leader)[0];
+            let follower = other_nodes(&leader)[0];
             let puts =
                 join_all((0..VALUES).map(|number| {
                     let (world, value) = (&world, vec![number as u8; VALUE_BYTES]);
@@ -32,24 +32,24 @@ fn a_leader_whose_disk_lags_behind_goes_on() {
                 }));
             let lagging = async {
                 loop {
-                    world.hold(&leader, true);
+                    world.set_paused(&leader, true);
                     sleep(PAUSE).await;
-                    world.hold(&leader, false);
+                    world.set_paused(&leader, false);
                     sleep(PAUSE / 70).await;
                 }
             };
             let outcomes = tokio::select! {
                 outcomes = puts => outcomes,
-                () = lagging => unreachable!("it has no end"),
+                () = lagging => unreachable!("the loop never finishes"),
             };
-            world.hold(&leader, false);
-            assert_eq!(world.gave_up(&leader), None, "seed {seed}");
+            world.set_paused(&leader, false);
+            assert_eq!(world.fatal_error(&leader), None, "seed {seed}");
             assert!(outcomes.iter().any(Result::is_ok), "seed {seed}: {:?}", outcomes[0]);
             for (number, outcome) in outcomes.iter().enumerate() {
                 if outcome.is_ok() {
                     let read = clients::get(&world, &leader, &format!("k{number}")).await;
-                    let is_there = read.is_ok_and(|value| value.is_some());
-                    assert!(is_there, "seed {seed}: k{number} was acknowledged");
+                    let exists = read.is_ok_and(|value| value.is_some());
+                    assert!(exists, "seed {seed}: k{number} was acknowledged but is missing");
                 }
             }
         });

@@ -1,4 +1,5 @@
-//! What `max_stale` and readiness promise: a node that is behind says so, however well it hears its leader.
+//! The guarantees of `max_stale` and readiness: a lagging node reports its lag even while it is in contact with the
+//! leader.
 
 use std::time::Duration;
 
@@ -13,18 +14,18 @@ use tokio::time::{Instant, sleep};
 
 use super::NAMES;
 
-const BOUND: Duration = Duration::from_millis(500);
+const MAX_STALE: Duration = Duration::from_millis(500);
 
-/// What a read of `k` gives that may be older by no more than [`BOUND`]; `None` when the node has nothing that new.
+/// Reads `k` with a staleness of at most [`MAX_STALE`]. Returns `None` if the node's state is too old.
 async fn read(world: &World, node: &str) -> Option<Option<Vec<u8>>> {
-    let consistency = Consistency::Stale { max_stale: Some(BOUND) };
+    let consistency = Consistency::Stale { max_stale: Some(MAX_STALE) };
     match clients::view(world, node, consistency).await {
         Ok(read) => {
-            let record = read.view.get(&clients::key_of("k")).expect("a sound store");
+            let record = read.view.get(&clients::key_of("k")).expect("read failed");
             Some(record.map(|record| record.value.to_vec()))
         }
         Err(RequestError::TooStale { .. } | RequestError::NotReady { .. }) => None,
-        Err(error) => panic!("a stale read is refused otherwise: {error}"),
+        Err(error) => panic!("a stale read failed unexpectedly: {error}"),
     }
 }
 
@@ -34,47 +35,55 @@ async fn is_ready(world: &World, node: &str) -> bool {
 
 /// Starts a node that sends snapshots so slowly that one takes seconds.
 async fn start(world: &World, name: &str, seeds: &[&str]) {
-    let usual = options(name, seeds);
-    let timing = RaftTiming { snapshot_bytes_per_second: 64 << 10, ..usual.timing };
-    world.try_start(name, NodeOptions { timing, ..usual }).await.expect("a start");
+    let defaults = options(name, seeds);
+    let timing = RaftTiming { snapshot_bytes_per_second: 64 << 10, ..defaults.timing };
+    world.try_start(name, NodeOptions { timing, ..defaults }).await.expect("node failed to start");
 }
 
 #[test]
-fn a_follower_that_gets_a_snapshot_is_not_ready_and_shows_nothing_older_than_was_asked_for() {
+fn follower_receiving_snapshot_is_not_ready_and_honors_max_stale() {
     World::run(3, |world| async move {
         start(&world, "n1", &[]).await;
         start(&world, "n2", &["n1"]).await;
         start(&world, "n3", &["n1"]).await;
         clients::wait_for_voters(&world, &NAMES, 3).await;
-        clients::put(&world, "n1", "k", b"old", None).await.expect("a write");
-        clients::wait_for(&world, "n3 to have it", async |world| {
+        clients::put(&world, "n1", "k", b"old", None).await.expect("write failed");
+        clients::wait_for(&world, "n3 to apply the write", async |world| {
             (read(world, "n3").await? == Some(b"old".to_vec())).then_some(())
         })
         .await;
         world.kill("n3");
         for number in 0..60 {
             let (key, value) = (format!("other-{number}"), vec![number; 8 << 10]);
-            clients::put(&world, "n1", &key, &value, None).await.expect("a write");
+            clients::put(&world, "n1", &key, &value, None).await.expect("write failed");
         }
-        clients::put(&world, "n1", "k", b"new", None).await.expect("a write");
+        clients::put(&world, "n1", "k", b"new", None).await.expect("write failed");
         let acknowledged = Instant::now();
-        sleep(2 * BOUND).await;
+        sleep(2 * MAX_STALE).await;
         start(&world, "n3", &["n1"]).await;
 
-        let (mut refused, mut heard) = (0, 0);
-        let shown = loop {
+        let (mut refused, mut in_contact) = (0, 0);
+        let value = loop {
             let is_ready = is_ready(&world, "n3").await;
             match read(&world, "n3").await {
-                Some(shown) => break shown,
+                Some(value) => break value,
                 None => refused += 1,
             }
-            assert!(!is_ready, "it is ready with a state from before {:?}", acknowledged.elapsed());
-            let status = clients::status(&world, "n3").await.expect("a status");
-            heard += usize::from(status.last_contact.is_some_and(|silence| silence < BOUND));
+            assert!(
+                !is_ready,
+                "the node is ready, but is missing a write acknowledged {:?} ago",
+                acknowledged.elapsed()
+            );
+            let status = clients::status(&world, "n3").await.expect("status request failed");
+            in_contact +=
+                usize::from(status.last_contact.is_some_and(|elapsed| elapsed < MAX_STALE));
             sleep(Duration::from_millis(20)).await;
         };
-        assert_eq!(shown.as_deref(), Some(&b"new"[..]), "{:?}", acknowledged.elapsed());
-        assert!(refused > 50 && heard > 50, "a snapshot takes seconds: {refused}, {heard}");
+        assert_eq!(value.as_deref(), Some(&b"new"[..]), "{:?}", acknowledged.elapsed());
+        assert!(
+            refused > 50 && in_contact > 50,
+            "the snapshot finished too quickly: {refused} refused reads, {in_contact} polls with leader contact"
+        );
         clients::wait_for(&world, "n3 to be ready", async |world| {
             is_ready(world, "n3").await.then_some(())
         })
@@ -83,35 +92,37 @@ fn a_follower_that_gets_a_snapshot_is_not_ready_and_shows_nothing_older_than_was
 }
 
 #[test]
-fn a_node_that_replays_its_log_is_not_ready_and_shows_nothing_from_before_it() {
+fn node_replaying_its_log_is_not_ready_and_serves_no_old_state() {
     for seed in 0..4 {
         World::run(seed, |world| async move {
             world.start("n1", &[]).await;
             clients::wait_for_voters(&world, &["n1"], 1).await;
             for number in 0..30 {
                 let value = format!("{number}");
-                clients::put(&world, "n1", "k", value.as_bytes(), None).await.expect("a write");
+                clients::put(&world, "n1", "k", value.as_bytes(), None)
+                    .await
+                    .expect("write failed");
             }
             world.kill("n1");
             world.start("n1", &[]).await;
             let deadline = Instant::now() + Duration::from_secs(10);
-            // Replaying takes no simulated time, so the node is asked at every step.
-            let shown = loop {
+            // Replay takes no simulated time, so query the node at every scheduler step.
+            let value = loop {
                 let is_ready = is_ready(&world, "n1").await;
-                if let Some(shown) = read(&world, "n1").await {
-                    break shown;
+                if let Some(value) = read(&world, "n1").await {
+                    break value;
                 }
-                assert!(!is_ready, "it is ready and has nothing to show: seed {seed}");
-                assert!(Instant::now() < deadline, "it shows nothing");
+                assert!(!is_ready, "the node is ready but refuses reads: seed {seed}");
+                assert!(Instant::now() < deadline, "timed out waiting for a read to succeed");
                 for _ in 0..20 {
                     yield_now().await;
-                    if let Some(shown) = read(&world, "n1").await {
-                        assert_eq!(shown.as_deref(), Some(&b"29"[..]), "seed {seed}");
+                    if let Some(value) = read(&world, "n1").await {
+                        assert_eq!(value.as_deref(), Some(&b"29"[..]), "seed {seed}");
                     }
                 }
                 sleep(Duration::from_millis(1)).await;
             };
-            assert_eq!(shown.as_deref(), Some(&b"29"[..]), "seed {seed}");
+            assert_eq!(value.as_deref(), Some(&b"29"[..]), "seed {seed}");
         });
     }
 }

@@ -1,4 +1,4 @@
-//! A leader whose disk stands still does not stay one.
+//! A leader whose disk stalls transfers leadership.
 
 use std::time::Duration;
 
@@ -6,41 +6,52 @@ use conure_simulation::client as clients;
 use conure_simulation::world::World;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{NAMES, found, others_than};
+use super::{NAMES, other_nodes, start_three_nodes};
 
-/// Twice the longest election timeout, an election, and a look or two.
-const LIMIT: Duration = Duration::from_millis(2_500);
+/// Twice the longest election timeout, plus an election and one or two check intervals.
+const TRANSFER_TIMEOUT: Duration = Duration::from_millis(2_500);
 
 #[test]
-fn a_leader_whose_disk_stands_still_gives_leadership_away() {
-    for seed in 0..8 {
+fn leader_with_stalled_disk_transfers_leadership() {
+    for seed in 0..conure_harness::test_size(2, 8) {
         World::run(seed, |world| async move {
-            found(&world).await;
+            start_three_nodes(&world).await;
             let old = clients::leader(&world, &NAMES).await;
-            let rest = others_than(&old);
-            clients::put(&world, rest[0], "k", b"before", None).await.expect("a write");
+            let others = other_nodes(&old);
+            clients::put(&world, others[0], "k", b"before", None).await.expect("write failed");
 
-            // Without anything to write a disk that stands still harms nobody.
-            world.hold(&old, true);
-            sleep(LIMIT).await;
-            assert_eq!(clients::status(&world, rest[0]).await.unwrap().leader.unwrap().name, old);
+            // A stalled disk is harmless while there is nothing to write.
+            world.set_paused(&old, true);
+            sleep(TRANSFER_TIMEOUT).await;
+            assert_eq!(clients::status(&world, others[0]).await.unwrap().leader.unwrap().name, old);
 
-            // Whoever asks now may be told that nobody knows.
-            let begun = Instant::now();
-            let _ =
-                timeout(LIMIT / 5, clients::put(&world, rest[0], "k", b"meanwhile", None)).await;
-            while clients::status(&world, rest[0]).await.unwrap().leader.map(|it| it.name).as_ref()
+            // The outcome of this write may be unknown.
+            let started_at = Instant::now();
+            let _ = timeout(
+                TRANSFER_TIMEOUT / 5,
+                clients::put(&world, others[0], "k", b"meanwhile", None),
+            )
+            .await;
+            while clients::status(&world, others[0])
+                .await
+                .unwrap()
+                .leader
+                .map(|it| it.name)
+                .as_ref()
                 == Some(&old)
             {
-                assert!(begun.elapsed() < LIMIT, "seed {seed}: {old} leads still");
+                assert!(
+                    started_at.elapsed() < TRANSFER_TIMEOUT,
+                    "seed {seed}: {old} is still the leader"
+                );
                 sleep(Duration::from_millis(20)).await;
             }
-            clients::leader(&world, &rest).await;
-            clients::put(&world, rest[1], "k", b"after", None).await.expect("a write");
+            clients::leader(&world, &others).await;
+            clients::put(&world, others[1], "k", b"after", None).await.expect("write failed");
 
-            world.hold(&old, false);
-            let now = clients::get(&world, &old, "k").await.expect("a read");
-            assert_eq!(now.as_deref(), Some(&b"after"[..]), "seed {seed}");
+            world.set_paused(&old, false);
+            let value = clients::get(&world, &old, "k").await.expect("read failed");
+            assert_eq!(value.as_deref(), Some(&b"after"[..]), "seed {seed}");
         });
     }
 }

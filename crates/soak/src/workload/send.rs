@@ -1,54 +1,53 @@
-//! How either kind of client sends a write, and what becomes of it.
+//! Sending a write with either kind of client, and classifying the result.
 
 use bytes::Bytes;
+use conure_simulation::recorder::SendResult;
 use conuredb::client::{
-    Applied, Client as Persistent, ClientError, Item, TxnAnswer, TxnDone, Written, txn_document,
+    Applied, Client as RetryingClient, ClientError, Item, TxnDone, TxnOpResult, Written,
+    txn_document,
 };
-use conuredb::types::{Condition, End, Key, Operation, Outcome, Record, Revision, TxnResult};
+use conuredb::types::{Condition, Expiry, Key, Operation, Outcome, Record, Revision, TxnResult};
 use rand::Rng;
 use reqwest::Method;
 
 use super::{Client, Workload};
-use crate::http::{Lost, Reply};
+use crate::http::{Reply, SendError};
 
-/// How often a plain client sends a write with an idempotency key.
+/// The number of attempts for a plain client's write with an idempotency key.
 const ATTEMPTS: u32 = 3;
-
-/// What became of a write.
-pub enum Sent {
-    Answered(Outcome),
-    /// Surely without effect: nobody may ever see it.
-    Refused,
-    Unknown,
-}
 
 impl Workload {
     pub(super) async fn send(
         &self,
         client: &mut Client,
-        what: &str,
+        context: &str,
         operation: &Operation,
-    ) -> Sent {
-        let sent = match client.persistent.clone() {
-            Some(persistent) => send_until_known(&persistent, operation).await,
+    ) -> SendResult {
+        let sent = match client.retrying.clone() {
+            Some(retrying) => send_until_known(&retrying, operation).await,
             None => None,
         };
         match sent {
-            None => self.send_plain(client, what, operation).await,
-            Some(Ok(outcome)) => Sent::Answered(outcome),
+            None => self.send_plain(client, context, operation).await,
+            Some(Ok(outcome)) => SendResult::Completed(outcome),
             Some(Err(error)) => {
-                if error.problem().is_some_and(|problem| is_odd(problem.status)) {
-                    self.findings.violation(format_args!("{what}: {error}"));
+                if error.problem().is_some_and(|problem| is_unexpected(problem.status)) {
+                    self.findings.violation(format_args!("{context}: {error}"));
                 }
                 match error.applied() {
-                    Applied::No => Sent::Refused,
-                    Applied::Unknown => Sent::Unknown,
+                    Applied::No => SendResult::Refused,
+                    Applied::Unknown => SendResult::Unknown,
                 }
             }
         }
     }
 
-    async fn send_plain(&self, client: &mut Client, what: &str, operation: &Operation) -> Sent {
+    async fn send_plain(
+        &self,
+        client: &mut Client,
+        context: &str,
+        operation: &Operation,
+    ) -> SendResult {
         let mut headers = vec![("accept", "application/json".to_owned())];
         let mut attempts = 1;
         if client.rng.random_range(0..3) > 0 {
@@ -67,7 +66,7 @@ impl Workload {
                 let document = Bytes::from(txn_document(txn).to_string());
                 (Method::POST, "/txn".to_owned(), document, Condition::None)
             }
-            other => unreachable!("no client of a run sends {other:?}"),
+            other => unreachable!("soak clients never send {other:?}"),
         };
         match condition {
             Condition::None => {}
@@ -79,47 +78,59 @@ impl Workload {
         }
         let mut is_unknown = false;
         for _ in 0..attempts {
-            let url = format!("{}{path}", self.stations[self.any_node(client)].url);
+            let url = format!("{}{path}", self.endpoints[self.random_node(client)].url);
             match client.http.send(method.clone(), url, &headers, value.clone()).await {
-                Ok(reply) => match self.plain_outcome(what, operation, &reply) {
-                    Some(outcome) => return Sent::Answered(outcome),
+                Ok(reply) => match self.plain_outcome(context, operation, &reply) {
+                    Some(outcome) => return SendResult::Completed(outcome),
                     None if reply.was_refused() => {}
                     None => is_unknown = true,
                 },
-                Err(Lost::Unsent) => {}
-                Err(Lost::Unanswered) => is_unknown = true,
+                Err(SendError::NotSent) => {}
+                Err(SendError::NoResponse) => is_unknown = true,
             }
         }
         match is_unknown {
-            true => Sent::Unknown,
-            false => Sent::Refused,
+            true => SendResult::Unknown,
+            false => SendResult::Refused,
         }
     }
 
-    /// What a reply tells of a write; `None` when it was not carried out, or who knows.
-    fn plain_outcome(&self, what: &str, operation: &Operation, reply: &Reply) -> Option<Outcome> {
+    /// Converts a response to the write's outcome. Returns `None` if the write was refused or its outcome is unknown.
+    fn plain_outcome(
+        &self,
+        context: &str,
+        operation: &Operation,
+        reply: &Reply,
+    ) -> Option<Outcome> {
         match (reply.status, operation) {
-            (200, Operation::Put { .. }) => serde_json::from_slice(&reply.body).ok().map(put),
+            (200, Operation::Put { .. }) => {
+                serde_json::from_slice(&reply.body).ok().map(put_outcome)
+            }
             (200, Operation::Delete { .. }) => {
-                let existed = reply.number("x-conure-deleted") == Some(1);
-                Some(deleted(existed, reply.number("x-conure-revision")))
+                let existed = reply.numeric_header("x-conure-deleted") == Some(1);
+                Some(delete_outcome(existed, reply.numeric_header("x-conure-revision")))
             }
             (200, Operation::Txn(_)) => match serde_json::from_slice(&reply.body) {
-                Ok(answer) => Some(done(answer)),
+                Ok(response) => Some(txn_outcome(response)),
                 Err(error) => {
-                    self.findings
-                        .violation(format_args!("{what}: {error} in the answer {}", reply.text()));
+                    self.findings.violation(format_args!(
+                        "{context}: failed to parse the response ({error}): {}",
+                        reply.text()
+                    ));
                     None
                 }
             },
             (412, Operation::Put { .. } | Operation::Delete { .. }) => {
                 let current = reply.json()["current_revision"].as_u64();
-                let revision = reply.number("x-conure-revision").unwrap_or_default();
+                let revision = reply.numeric_header("x-conure-revision").unwrap_or_default();
                 Some(Outcome::ConditionFailed { current, revision })
             }
             (status, _) => {
-                if is_odd(status) {
-                    self.findings.violation(format_args!("{what}: {status} {}", reply.text()));
+                if is_unexpected(status) {
+                    self.findings.violation(format_args!(
+                        "{context}: unexpected status {status}: {}",
+                        reply.text()
+                    ));
                 }
                 None
             }
@@ -127,59 +138,62 @@ impl Workload {
     }
 }
 
-/// Sends a write by the Rust client; nothing when it is one that plain requests are for.
+/// Sends a write with the Rust client. Returns `None` for operations that are sent as plain requests.
 async fn send_until_known(
-    client: &Persistent,
+    client: &RetryingClient,
     operation: &Operation,
 ) -> Option<Result<Outcome, ClientError>> {
     Some(match operation {
         Operation::Put { key, value, condition: Condition::None, .. } => {
-            client.put(key.as_bytes(), value.clone(), Condition::None).await.map(put)
+            client.put(key.as_bytes(), value.clone(), Condition::None).await.map(put_outcome)
         }
         Operation::Delete { key, condition: Condition::None } => {
-            let gone = client.delete(key.as_bytes(), Condition::None).await;
-            gone.map(|gone| deleted(gone.existed, gone.revision))
+            let response = client.delete(key.as_bytes(), Condition::None).await;
+            response.map(|response| delete_outcome(response.existed, response.revision))
         }
-        Operation::Txn(txn) => client.txn(txn).await.map(done),
+        Operation::Txn(txn) => client.txn(txn).await.map(txn_outcome),
         _ => return None,
     })
 }
 
-/// A status that no fault explains: the request was good, and whoever cannot serve it says 5xx or 429.
-fn is_odd(status: u16) -> bool {
+/// Returns whether no fault can explain this status. The requests are valid, so the only legitimate errors are 408, 429
+/// and 5xx.
+fn is_unexpected(status: u16) -> bool {
     (400..500).contains(&status) && !matches!(status, 408 | 429)
 }
 
-fn put(Written { revision, create_revision, version }: Written) -> Outcome {
+fn put_outcome(Written { revision, create_revision, version }: Written) -> Outcome {
     Outcome::Put { revision, create_revision, version }
 }
 
-fn deleted(existed: bool, revision: Option<Revision>) -> Outcome {
+fn delete_outcome(existed: bool, revision: Option<Revision>) -> Outcome {
     Outcome::Deleted { count: existed.into(), revision: revision.unwrap_or_default() }
 }
 
-fn done(TxnDone { succeeded, revision, results }: TxnDone) -> Outcome {
+fn txn_outcome(TxnDone { succeeded, revision, results }: TxnDone) -> Outcome {
     let found = |items: Vec<Item>, has_more| {
-        let items = items.into_iter().map(record).collect();
+        let items = items.into_iter().map(to_record).collect();
         TxnResult::Found { items, has_more }
     };
-    let result = |answer| match answer {
-        TxnAnswer::Put { create_revision, version } => TxnResult::Put { create_revision, version },
-        TxnAnswer::Delete { deleted } => TxnResult::Deleted { count: deleted },
-        TxnAnswer::Get { forgotten: true, .. } | TxnAnswer::Range { forgotten: true, .. } => {
+    let result = |op_result| match op_result {
+        TxnOpResult::Put { create_revision, version } => {
+            TxnResult::Put { create_revision, version }
+        }
+        TxnOpResult::Delete { deleted } => TxnResult::Deleted { count: deleted },
+        TxnOpResult::Get { forgotten: true, .. } | TxnOpResult::Range { forgotten: true, .. } => {
             TxnResult::Forgotten
         }
-        TxnAnswer::Get { item, too_large, .. } => found(item.into_iter().collect(), too_large),
-        TxnAnswer::Range { items, more, .. } => found(items, more),
+        TxnOpResult::Get { item, too_large, .. } => found(item.into_iter().collect(), too_large),
+        TxnOpResult::Range { items, more, .. } => found(items, more),
     };
     Outcome::Txn { succeeded, revision, results: results.into_iter().map(result).collect() }
 }
 
-pub(super) fn record(item: Item) -> (Key, Record) {
+pub(super) fn to_record(item: Item) -> (Key, Record) {
     let end = match (item.expires_at_ms, item.lease) {
-        (Some(ms), _) => End::At { ms },
-        (None, Some(lease)) => End::WithLease(lease),
-        (None, None) => End::Never,
+        (Some(ms), _) => Expiry::At { ms },
+        (None, Some(lease)) => Expiry::WithLease(lease),
+        (None, None) => Expiry::Never,
     };
     let record = Record {
         create_revision: item.create_revision,
@@ -188,5 +202,5 @@ pub(super) fn record(item: Item) -> (Key, Record) {
         end,
         value: item.value.unwrap_or_default(),
     };
-    (Key::new(item.key).expect("what is stored has a key"), record)
+    (Key::new(item.key).expect("a stored key is valid"), record)
 }

@@ -14,97 +14,99 @@ fn info(cluster: u128, node_id: NodeId) -> PeerInfo {
     }
 }
 
-type Met = (Result<PeerInfo, HandshakeError>, Result<Caller, HandshakeError>);
+type HandshakeResults = (Result<PeerInfo, HandshakeError>, Result<Caller, HandshakeError>);
 
-async fn meet(
+async fn run_handshake(
     caller: PeerInfo,
     purpose: Purpose,
-    answerer: PeerInfo,
+    listener: PeerInfo,
     secrets: (&'static str, &'static str),
-) -> Met {
+) -> HandshakeResults {
     let versions = versions(NEWEST_LEVEL, FIRST_LEVEL);
-    meet_in(NEWEST_LEVEL, &versions, caller, purpose, answerer, secrets).await
+    run_handshake_at(NEWEST_LEVEL, &versions, caller, purpose, listener, secrets).await
 }
 
-async fn meet_in(
+async fn run_handshake_at(
     version: Level,
     versions: &Versions,
     caller: PeerInfo,
     purpose: Purpose,
-    answerer: PeerInfo,
+    listener: PeerInfo,
     secrets: (&'static str, &'static str),
-) -> Met {
+) -> HandshakeResults {
     let (mut a, b) = tokio::io::duplex(1024);
     let mut b = Opened::plain(Box::new(b));
     let (ours, theirs) = (Secret::new(secrets.0), Secret::new(secrets.1));
     tokio::join!(
         async move { call(&mut a, version, caller, purpose, &ours, 1).await },
-        async move { answer(&mut b, answerer, &theirs, versions, 2).await },
+        async move { answer(&mut b, listener, &theirs, versions, 2).await },
     )
 }
 
-/// Those of a node whose newest is this, in a cluster of this level.
+/// Returns the versions of a node that supports up to `newest`, in a cluster at `level`.
 fn versions(newest: Level, level: Level) -> Versions {
     Versions::new(newest, watch::Sender::new(level).subscribe())
 }
 
 #[tokio::test]
-async fn members_of_one_cluster_learn_each_others_cards() {
+async fn members_of_one_cluster_exchange_peer_info() {
     let purpose = Purpose::Member { expect: 2 };
-    let (called, answered) = meet(info(9, 1), purpose, info(9, 2), ("s", "s")).await;
-    assert_eq!(called.unwrap(), info(9, 2));
+    let (caller_result, listener_result) =
+        run_handshake(info(9, 1), purpose, info(9, 2), ("s", "s")).await;
+    assert_eq!(caller_result.unwrap(), info(9, 2));
     let caller = Caller { info: info(9, 1), purpose, version: NEWEST_LEVEL };
-    assert_eq!(answered.unwrap(), caller);
+    assert_eq!(listener_result.unwrap(), caller);
 }
 
 #[tokio::test]
-async fn the_callers_version_is_spoken_if_the_answerer_and_its_cluster_do() {
+async fn caller_version_is_used_if_listener_and_cluster_support_it() {
     const NEW: Level = NEWEST_LEVEL;
     const OLD: Level = FIRST_LEVEL;
-    let (member, stranger) = (Purpose::Member { expect: 2 }, Purpose::Introduction);
-    // What is called in, what the answerer's newest is, its cluster's level, and whether they meet.
+    let (member, introduction) = (Purpose::Member { expect: 2 }, Purpose::Introduction);
+    // Caller's version, listener's newest version, its cluster's level, purpose, and whether the handshake succeeds.
     let cases = [
         (NEW, NEW, OLD, member, true),
         (OLD, NEW, OLD, member, true),
         (OLD, OLD, OLD, member, true),
         (NEW, OLD, OLD, member, false),
         (OLD, NEW, NEW, member, false),
-        (OLD, NEW, NEW, stranger, true),
-        (OLD - 1, NEW, OLD, stranger, false),
-        (NEW + 1, NEW, OLD, stranger, false),
+        (OLD, NEW, NEW, introduction, true),
+        (OLD - 1, NEW, OLD, introduction, false),
+        (NEW + 1, NEW, OLD, introduction, false),
     ];
-    for (version, newest, level, purpose, is_met) in cases {
+    for (version, newest, level, purpose, succeeds) in cases {
         let (versions, secrets) = (versions(newest, level), ("s", "s"));
-        let met = meet_in(version, &versions, info(9, 1), purpose, info(9, 2), secrets).await;
-        let case = format!("{version} to {newest} at level {level}: {met:?}");
-        match met {
-            (Ok(_), Ok(caller)) => assert!(is_met && caller.version == version, "{case}"),
-            (Err(HandshakeError::Rejected(told)), Err(_)) => {
-                assert!(!is_met, "{case}");
-                assert_eq!(told, Reject::Version { theirs: newest, ours: version }, "{case}");
+        let results =
+            run_handshake_at(version, &versions, info(9, 1), purpose, info(9, 2), secrets).await;
+        let case = format!("{version} to {newest} at level {level}: {results:?}");
+        match results {
+            (Ok(_), Ok(caller)) => assert!(succeeds && caller.version == version, "{case}"),
+            (Err(HandshakeError::Rejected(reject)), Err(_)) => {
+                assert!(!succeeds, "{case}");
+                assert_eq!(reject, Reject::Version { theirs: newest, ours: version }, "{case}");
             }
             _ => panic!("{case}"),
         }
     }
 }
 
-/// The bytes that nodes of the release before send and take.
+/// Pins the encoding that nodes of protocol version 6 send and expect.
 #[test]
-fn what_is_said_in_the_first_version_stays_as_it_is() {
+fn version_6_encoding_is_stable() {
     let (purpose, info) = (Purpose::Member { expect: 2 }, info(9, 1));
     let hello = Hello { magic: MAGIC, version: 6, purpose, info: info.clone(), nonce: 3 };
-    let said = b"ConureDB\x06\0\x02\x09\x01\x05node1\x03a:1\x0ahttp://a:2\x03";
-    assert_eq!(codec::encode(&hello).unwrap(), said);
+    let expected = b"ConureDB\x06\0\x02\x09\x01\x05node1\x03a:1\x0ahttp://a:2\x03";
+    assert_eq!(codec::encode(&hello).unwrap(), expected);
     let welcome = Welcome { version: 6, info, nonce: 4 };
-    let said = b"\0\x06\x09\x01\x05node1\x03a:1\x0ahttp://a:2\x04";
-    let answer = codec::encode(&Answer::Welcome { welcome, proof: [7; 32] }).unwrap();
-    assert_eq!(answer, [&said[..], &[7; 32]].concat());
-    let reject = Answer::Reject(Reject::Version { theirs: 7, ours: 6 });
+    let expected = b"\0\x06\x09\x01\x05node1\x03a:1\x0ahttp://a:2\x04";
+    let encoded = codec::encode(&Reply::Welcome { welcome, proof: [7; 32] }).unwrap();
+    assert_eq!(encoded, [&expected[..], &[7; 32]].concat());
+    let reject = Reply::Reject(Reject::Version { theirs: 7, ours: 6 });
     assert_eq!(codec::encode(&reject).unwrap(), [2, 0, 7, 6]);
 }
 
 #[tokio::test]
-async fn a_wrong_cluster_node_or_secret_is_refused_by_name_on_both_sides() {
+async fn wrong_cluster_node_or_secret_is_rejected_with_a_reason() {
     let cases = [
         (info(8, 1), Purpose::Member { expect: 2 }, ("s", "s"), "belongs to cluster"),
         (info(0, 1), Purpose::Member { expect: 2 }, ("s", "s"), "belongs to cluster"),
@@ -113,41 +115,44 @@ async fn a_wrong_cluster_node_or_secret_is_refused_by_name_on_both_sides() {
         (info(9, 1), Purpose::Introduction, ("", "t"), "secrets differ"),
     ];
     for (caller, purpose, secrets, reason) in cases {
-        let (called, answered) = meet(caller, purpose, info(9, 2), secrets).await;
-        assert!(called.unwrap_err().to_string().contains(reason), "{reason}");
-        assert!(answered.is_err(), "{reason}");
+        let (caller_result, listener_result) =
+            run_handshake(caller, purpose, info(9, 2), secrets).await;
+        assert!(caller_result.unwrap_err().to_string().contains(reason), "{reason}");
+        assert!(listener_result.is_err(), "{reason}");
     }
 }
 
 #[tokio::test]
-async fn who_went_astray_is_known_when_it_has_proven_the_secret() {
+async fn foreign_peer_is_identified_only_after_proving_the_secret() {
     let member = Purpose::Member { expect: 3 };
-    let (called, answered) = meet(info(8, 1), member, info(9, 2), ("s", "s")).await;
-    assert!(matches!(called, Err(HandshakeError::Rejected(Reject::WrongNode { .. }))));
-    let caller = match answered {
+    let (caller_result, listener_result) =
+        run_handshake(info(8, 1), member, info(9, 2), ("s", "s")).await;
+    assert!(matches!(caller_result, Err(HandshakeError::Rejected(Reject::WrongNode { .. }))));
+    let caller = match listener_result {
         Err(HandshakeError::Astray { caller, .. }) => *caller,
         other => panic!("{other:?}"),
     };
     assert_eq!(caller, info(8, 1));
-    let (_, answered) = meet(info(8, 1), member, info(9, 2), ("t", "s")).await;
-    assert!(!matches!(answered, Err(HandshakeError::Astray { .. })));
+    let (_, listener_result) = run_handshake(info(8, 1), member, info(9, 2), ("t", "s")).await;
+    assert!(!matches!(listener_result, Err(HandshakeError::Astray { .. })));
 }
 
 #[tokio::test]
-async fn strangers_may_introduce_themselves_across_clusters() {
-    let (called, answered) = meet(info(8, 1), Purpose::Introduction, info(9, 2), ("s", "s")).await;
-    assert!(called.is_ok() && answered.is_ok());
+async fn introductions_work_across_clusters() {
+    let (caller_result, listener_result) =
+        run_handshake(info(8, 1), Purpose::Introduction, info(9, 2), ("s", "s")).await;
+    assert!(caller_result.is_ok() && listener_result.is_ok());
 }
 
 #[tokio::test(start_paused = true)]
-async fn garbage_and_silence_end_within_the_time_limit() {
+async fn invalid_or_missing_hello_fails_within_the_timeout() {
     for garbage in [&b"GET / HTTP/1.1\r\nHost: a\r\n\r\n"[..], &[0xff; 64], b""] {
         let (mut a, b) = tokio::io::duplex(1024);
         a.write_all(garbage).await.unwrap();
         let versions = versions(NEWEST_LEVEL, FIRST_LEVEL);
-        let ended =
+        let result =
             answer(&mut Opened::plain(Box::new(b)), info(9, 2), &Secret::default(), &versions, 2)
                 .await;
-        assert!(ended.is_err());
+        assert!(result.is_err());
     }
 }

@@ -1,4 +1,4 @@
-//! Commands that make an entry: how many of them fit, and which is too long for any.
+//! The batch of commands that forms one log entry, and its size limits.
 
 use tokio::sync::oneshot;
 
@@ -8,39 +8,41 @@ use crate::actors::raft::write::Attempt;
 use crate::codec;
 use crate::types::Command;
 
-/// Most commands of an entry, so that applying one stays a matter of milliseconds.
-const ENTRY_COMMANDS: usize = 512;
+/// The maximum number of commands per entry, so that applying one takes only milliseconds.
+const MAX_ENTRY_COMMANDS: usize = 512;
 
-/// Bytes up to which an entry takes more than one command. It bounds how long others wait for one to be written and sent.
-const ENTRY_BYTES: usize = 256 * 1024;
+/// The maximum size of an entry with several commands. It bounds how long other writes wait for an entry to be written
+/// and sent.
+const MAX_ENTRY_BYTES: usize = 256 * 1024;
 
-/// Bytes from which an entry goes though more are not committed: what it costs is mostly its bytes by then.
-const LARGE_BYTES: usize = 64 * 1024;
+/// The size at which a batch is proposed even if it holds fewer commands than are uncommitted. Above this size, the
+/// cost of an entry is mostly proportional to its bytes.
+const LARGE_BATCH_BYTES: usize = 64 * 1024;
 
-/// Where the log takes only short entries, several commands take this part of one at most: how long they become is known
-/// about, before they are encoded.
-const LOG_PART: usize = 2;
+/// A batch of several commands uses at most `1 / RECORD_LIMIT_DIVISOR` of the log's record limit, because sizes are
+/// only estimated before encoding.
+const RECORD_LIMIT_DIVISOR: usize = 2;
 
-/// What an entry and the request that brings it to a peer have beside the commands, at most.
-const REQUEST_BYTES: usize = 1024;
+/// The maximum overhead of an entry and the request that replicates it.
+const REQUEST_OVERHEAD_BYTES: usize = 1024;
 
-/// A command, and who waits for what becomes of it.
+/// A command and the channel for its outcome.
 pub struct Proposal {
     pub command: Command,
     pub reply: oneshot::Sender<Attempt>,
 }
 
-/// Commands that make an entry, and who waits for them.
+/// The encoded commands of one entry and their reply channels.
 pub struct Batch {
-    sealed: Vec<u8>,
+    payload: Vec<u8>,
     waiting: Vec<oneshot::Sender<Attempt>>,
-    /// Longest entry that the log takes.
-    record_bytes: usize,
+    /// The size of the largest entry that the log accepts.
+    max_record_bytes: usize,
 }
 
 impl Batch {
-    pub fn new(record_bytes: usize) -> Batch {
-        Batch { sealed: Vec::new(), waiting: Vec::new(), record_bytes }
+    pub fn new(max_record_bytes: usize) -> Batch {
+        Batch { payload: Vec::new(), waiting: Vec::new(), max_record_bytes }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -53,62 +55,73 @@ impl Batch {
 
     pub fn has_room_for(&self, command: &Command) -> bool {
         let len_bytes = command.operation.payload_bytes() + ENVELOPE_BYTES;
-        let most_bytes = ENTRY_BYTES.min(self.record_bytes / LOG_PART);
+        let max_bytes = MAX_ENTRY_BYTES.min(self.max_record_bytes / RECORD_LIMIT_DIVISOR);
         self.is_empty()
-            || self.len() < ENTRY_COMMANDS && self.sealed.len() + len_bytes <= most_bytes
+            || self.len() < MAX_ENTRY_COMMANDS && self.payload.len() + len_bytes <= max_bytes
     }
 
-    /// Whether it is not worth a wait, with so many commands not committed.
+    /// Returns whether the batch is large enough to propose without waiting, given `uncommitted` commands in flight.
+    pub fn is_large_enough(&self, uncommitted: usize) -> bool {
+        self.len() >= uncommitted.min(MAX_ENTRY_COMMANDS) || self.payload.len() >= LARGE_BATCH_BYTES
+    }
+
+    #[doc(hidden)]
     pub fn is_large_beside(&self, uncommitted: usize) -> bool {
-        self.len() >= uncommitted.min(ENTRY_COMMANDS) || self.sealed.len() >= LARGE_BYTES
+        self.is_large_enough(uncommitted)
     }
 
-    /// After how many more commands like its own it is large beside so many.
+    /// Estimates how many more commands of the current average size would make `is_large_enough` true.
+    pub fn missing_commands(&self, uncommitted: usize) -> usize {
+        let by_bytes = (LARGE_BATCH_BYTES * self.len()).div_ceil(self.payload.len().max(1));
+        uncommitted.min(MAX_ENTRY_COMMANDS).min(by_bytes).saturating_sub(self.len())
+    }
+
+    #[doc(hidden)]
     pub fn lacks_beside(&self, uncommitted: usize) -> usize {
-        let by_bytes = (LARGE_BYTES * self.len()).div_ceil(self.sealed.len().max(1));
-        uncommitted.min(ENTRY_COMMANDS).min(by_bytes).saturating_sub(self.len())
+        self.missing_commands(uncommitted)
     }
 
-    /// Adds a command for which there is room, or tells who waits for it why that cannot be.
+    /// Adds a command, or replies with an error if it cannot be encoded or is too large. `has_room_for` must be true.
     pub fn add(&mut self, Proposal { command, reply }: Proposal) {
-        // Whoever gave up was told that nobody knows; what was not proposed is not applied.
+        // The caller has given up and reported an unknown outcome, so the command can be dropped.
         if reply.is_closed() {
             return;
         }
-        let before = self.sealed.len();
-        self.sealed.reserve(command.operation.payload_bytes() + ENVELOPE_BYTES);
-        let encoded = codec::encode_behind(&command, &mut self.sealed);
+        let before = self.payload.len();
+        self.payload.reserve(command.operation.payload_bytes() + ENVELOPE_BYTES);
+        let encoded = codec::encode_append(&command, &mut self.payload);
         match encoded.map_err(|error| error.to_string()).and_then(|()| self.check_len(before)) {
             Ok(()) => self.waiting.push(reply),
             Err(detail) => {
-                self.sealed.truncate(before);
+                self.payload.truncate(before);
                 let _ = reply.send(Attempt::Refused(RequestError::Refused { detail }));
             }
         }
     }
 
-    /// An append that the log refuses ends consensus on the node, and an entry that no frame holds reaches no peer.
+    /// Rejects an oversized entry. A failed append would stop Raft on this node, and an entry larger than a frame
+    /// cannot be replicated.
     fn check_len(&self, before: usize) -> Result<(), String> {
-        let most_bytes = self.record_bytes.saturating_sub(REQUEST_BYTES);
-        if self.sealed.len() <= most_bytes {
+        let max_bytes = self.max_record_bytes.saturating_sub(REQUEST_OVERHEAD_BYTES);
+        if self.payload.len() <= max_bytes {
             return Ok(());
         }
         Err(format!(
-            "the command has {} bytes, and an entry of the log at most {most_bytes}",
-            self.sealed.len() - before
+            "the command is too large: it has {} bytes, and a log entry holds at most {max_bytes}",
+            self.payload.len() - before
         ))
     }
 
-    /// Takes all commands out. The next entry is much like this one, so it begins with as much room.
+    /// Takes all commands out. The next batch is likely to be similar, so the same capacity is reserved for it.
     pub fn take(&mut self) -> Batch {
-        let sealed = Vec::with_capacity(ENTRY_BYTES.min(self.sealed.len() + ENVELOPE_BYTES));
+        let payload = Vec::with_capacity(MAX_ENTRY_BYTES.min(self.payload.len() + ENVELOPE_BYTES));
         let waiting = Vec::with_capacity(self.len());
-        std::mem::replace(self, Batch { sealed, waiting, record_bytes: self.record_bytes })
+        std::mem::replace(self, Batch { payload, waiting, max_record_bytes: self.max_record_bytes })
     }
 
-    /// What the entry holds, and who waits for it.
+    /// Returns the entry's payload and the reply channels.
     pub fn into_parts(self) -> (Vec<u8>, Vec<oneshot::Sender<Attempt>>) {
-        (self.sealed, self.waiting)
+        (self.payload, self.waiting)
     }
 }
 
@@ -126,59 +139,63 @@ mod tests {
 
     fn put(len_bytes: usize) -> (Proposal, oneshot::Receiver<Attempt>) {
         let operation = Operation::Put {
-            key: Key::new(Bytes::from_static(b"key")).expect("a key"),
+            key: Key::new(Bytes::from_static(b"key")).unwrap(),
             value: Bytes::from(vec![7; len_bytes]),
             condition: Condition::None,
             lifetime: Lifetime::Unbounded,
         };
-        let (reply, answer) = oneshot::channel();
-        (Proposal { command: Command { time_ms: 0, request_id: None, operation }, reply }, answer)
+        let (reply, response) = oneshot::channel();
+        (Proposal { command: Command { time_ms: 0, request_id: None, operation }, reply }, response)
     }
 
     #[test]
-    fn a_command_that_no_record_holds_is_refused_and_leaves_nothing() {
+    fn oversized_command_is_refused_and_leaves_the_batch_empty() {
         let mut batch = Batch::new(4 << 10);
-        let (longest, mut answer_longest) = put((4 << 10) - REQUEST_BYTES - ENVELOPE_BYTES);
+        let (longest, mut longest_response) =
+            put((4 << 10) - REQUEST_OVERHEAD_BYTES - ENVELOPE_BYTES);
         assert!(batch.has_room_for(&longest.command));
         batch.add(longest);
-        assert!(answer_longest.try_recv().is_err(), "it is told only when it is applied");
-        let taken = batch.into_parts().0.len();
-        assert!(taken + REQUEST_BYTES <= 4 << 10);
+        assert!(
+            longest_response.try_recv().is_err(),
+            "the reply is sent only once the command is applied"
+        );
+        let payload_bytes = batch.into_parts().0.len();
+        assert!(payload_bytes + REQUEST_OVERHEAD_BYTES <= 4 << 10);
 
         let mut batch = Batch::new(4 << 10);
-        let (too_long, mut answer) = put(4 << 10);
+        let (too_long, mut response) = put(4 << 10);
         batch.add(too_long);
-        match answer.try_recv() {
+        match response.try_recv() {
             Ok(Attempt::Refused(RequestError::Refused { detail })) => {
                 assert!(detail.contains("at most 3072"), "{detail}");
             }
-            _ => panic!("it is refused"),
+            _ => panic!("the command must be refused"),
         }
         assert!(batch.is_empty());
-        let (short, _answer) = put(10);
+        let (short, _response) = put(10);
         assert!(batch.has_room_for(&short.command));
         batch.add(short);
-        let (sealed, waiting) = batch.into_parts();
+        let (payload, waiting) = batch.into_parts();
         assert_eq!(waiting.len(), 1);
-        assert!(sealed.len() < 10 + ENVELOPE_BYTES, "{} bytes", sealed.len());
+        assert!(payload.len() < 10 + ENVELOPE_BYTES, "{} bytes", payload.len());
     }
 
     #[test]
     fn the_longest_entry_fits_into_a_request_to_a_peer() {
-        let most = LogId { term: u64::MAX, index: u64::MAX };
-        let sealed = EncodedBatch::new(vec![7; codec::MAX_ENCODED_BYTES - REQUEST_BYTES]);
+        let max_id = LogId { term: u64::MAX, index: u64::MAX };
+        let payload = EncodedBatch::new(vec![7; codec::MAX_ENCODED_BYTES - REQUEST_OVERHEAD_BYTES]);
         let request = Request::Append(AppendEntriesRequest {
             vote: Vote::new_committed(u64::MAX, u64::MAX),
-            prev_log_id: Some(raft_log_id(most)),
+            prev_log_id: Some(raft_log_id(max_id)),
             entries: vec![Entry {
-                log_id: raft_log_id(most),
-                payload: EntryPayload::Normal(sealed),
+                log_id: raft_log_id(max_id),
+                payload: EntryPayload::Normal(payload),
             }],
-            leader_commit: Some(raft_log_id(most)),
+            leader_commit: Some(raft_log_id(max_id)),
         });
-        let encoded = codec::encode(&request).expect("it fits");
+        let encoded = codec::encode(&request).unwrap();
         let decoded: Request =
-            codec::decode(&encoded).expect("it fits by the decoder's count, too");
+            codec::decode(&encoded).expect("the request is within the decoder's limit too");
         assert!(matches!(decoded, Request::Append(append) if append.entries.len() == 1));
     }
 }

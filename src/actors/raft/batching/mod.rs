@@ -1,11 +1,15 @@
-//! How commands become entries of the log.
+//! Group commit: batching of commands into log entries.
 //!
-//! * [`propose`]: the task that proposes;
-//! * `queue`: the commands that wait for it;
-//! * [`batch`]: the commands of an entry, and who waits for their outcomes;
-//! * [`pace`]: for how many commands the next entry waits.
+//! * [`propose`]: the proposer task;
+//! * `queue`: the commands waiting for the proposer;
+//! * [`batch`]: the commands of one entry and their reply channels;
+//! * [`window`]: the adaptive batching window.
 
 pub mod batch;
-pub mod pace;
 pub mod propose;
 mod queue;
+pub mod window;
+
+// Module names of release 0.2.
+#[doc(hidden)]
+pub use self::window as pace;

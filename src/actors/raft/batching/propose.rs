@@ -1,18 +1,21 @@
-//! The way of commands into the log: commands that wait together become one entry.
+//! The proposer, which implements group commit: commands that are queued together become one log entry.
 //!
-//! Most of an entry's cost does not depend on its size: openraft's bookkeeping, an encoding for the log and for each peer,
-//! a flush on every node. So commands queue here, and one task proposes them. It proposes the next entry when
+//! Most of an entry's cost is independent of its size: openraft's bookkeeping, encoding for the log and for each peer,
+//! and an fsync on every node. Commands are therefore queued here, and a single task proposes the next entry when one
+//! of these holds:
 //!
-//! * nothing is in flight: at once, so a single client waits for nothing;
-//! * the last entry is flushed here, or committed without this disk, and the queue holds as many commands as are
-//!   uncommitted and as many as `pace` expects, or enough for a large entry;
-//! * the last entry was full, or the next one has waited for two milliseconds, and for longer where `pace` expects many.
+//! * Nothing is in flight. The entry is proposed immediately, so a single client never waits.
+//! * The previous entry has been flushed locally or committed without the local disk, and enough
+//!   commands are queued: either their bytes make a large entry, or their number has reached both
+//!   the number of uncommitted commands and the target size that the module `window` estimates.
+//! * The previous entry was full, or the next one has waited for two milliseconds (longer if
+//!   `window` expects many commands).
 //!
-//! While the last entry is neither flushed nor committed nothing is proposed: the next flush would begin no sooner. A leader
-//! whose disk lags behind proposes nothing until it has caught up, or has lost its leadership.
+//! Nothing is proposed while the previous entry is neither flushed nor committed, because the next flush could not
+//! start any sooner. A leader whose disk lags proposes nothing until the disk catches up or it loses leadership.
 //!
-//! The outcomes come back as they were proposed, one for each command of an entry. An entry is applied whole or not at
-//! all, so what is known of one that failed holds of each of its commands.
+//! Each command of an entry gets its own outcome, in proposal order. An entry is applied completely or not at all, so
+//! the failure of an entry applies to each of its commands.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -31,8 +34,8 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use super::batch::{Batch, Proposal};
-use super::pace::BatchWindow;
 use super::queue;
+use super::window::BatchWindow;
 use crate::actors::messages::RequestError;
 use crate::actors::peer::Spawner;
 use crate::actors::raft::purge::CatchUps;
@@ -41,25 +44,27 @@ use crate::actors::raft::write::Attempt;
 use crate::storage::log::Log;
 use crate::types::Command;
 
-/// Commands that may wait for an entry: more than clients and peers may have under way by default.
+/// The capacity of the command queue. It exceeds the default limit on requests in flight from clients and peers.
 const QUEUE_COMMANDS: usize = 8 * 1024;
 
-/// How often a proposer that waits for a disk that lags looks whether it leads still.
-const CATCH_UP: Duration = Duration::from_secs(1);
+/// The interval at which a proposer that waits for a lagging disk checks whether this node is still the leader.
+const LEADERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// For so long after a read peers hear at once what is committed: the read's own node may be one of them, and more reads may
-/// follow.
-const HURRY: Duration = Duration::from_millis(10);
+/// The time after a read during which peers are sent the commit index without delay. The read may be waiting for the
+/// index on one of those peers, and more reads may follow.
+const NO_DELAY_PERIOD: Duration = Duration::from_millis(10);
 
-/// A Raft that runs, and the way of commands into it.
-pub struct Running {
+/// A running Raft instance and its proposal queue.
+pub struct RaftHandle {
     raft: Raft,
     proposals: queue::Sender<Proposal>,
     hurry_until: watch::Sender<Instant>,
     catch_ups: CatchUps,
 }
+#[doc(hidden)]
+pub use self::RaftHandle as Running;
 
-impl Deref for Running {
+impl Deref for RaftHandle {
     type Target = Raft;
 
     fn deref(&self) -> &Raft {
@@ -67,38 +72,38 @@ impl Deref for Running {
     }
 }
 
-impl Running {
-    /// `turns` are those that the log of this Raft tells of its flushes, `hurry_until` is what its network listens to, and
-    /// `catch_ups` what it tells.
+impl RaftHandle {
+    /// Wraps `raft` and spawns its proposer. Its log store reports flushes to `sequence`. Its network layer observes
+    /// `hurry_until` and updates `catch_ups`.
     pub fn new(
         raft: Raft,
         log: &Log,
-        turns: Arc<Turns>,
+        sequence: Arc<BatchSequence>,
         hurry_until: watch::Sender<Instant>,
         catch_ups: CatchUps,
         spawner: &Spawner,
-    ) -> Running {
+    ) -> RaftHandle {
         let (proposals, queue) = queue::bounded(QUEUE_COMMANDS);
-        let (raft_of_queue, log) = (raft.clone(), log.clone());
-        let proposer = Proposer { raft: raft_of_queue, log, queue, turns };
+        let (proposer_raft, log) = (raft.clone(), log.clone());
+        let proposer = Proposer { raft: proposer_raft, log, queue, sequence };
         spawner.spawn(proposer.run());
-        Running { raft, proposals, hurry_until, catch_ups }
+        RaftHandle { raft, proposals, hurry_until, catch_ups }
     }
 
-    /// The followers that the log is kept for.
+    /// Returns the followers for which the log is retained while they catch up.
     pub fn catch_ups(&self) -> &CatchUps {
         &self.catch_ups
     }
 
-    /// Has peers asked and told without a pause for a while: reads wait for it.
+    /// Temporarily disables the delay on commit index updates and quorum checks, because reads are waiting for them.
     pub fn hurry(&self) {
-        self.hurry_until.send_replace(Instant::now() + HURRY);
+        self.hurry_until.send_replace(Instant::now() + NO_DELAY_PERIOD);
     }
 
-    /// Proposes a command on this node, which leads or believes so, and waits for its outcome.
+    /// Proposes a command on this node, which believes that it is the leader, and waits for the outcome.
     pub fn propose(&self, command: Command, deadline: Instant) -> impl Future<Output = Attempt> {
-        let (reply, answer) = oneshot::channel();
-        // In a box, so that writes which find room carry neither their command nor a second timer.
+        let (reply, response) = oneshot::channel();
+        // Boxed, so that in the common case the future holds neither the command nor a second timer.
         let queueing = self.proposals.try_send(Proposal { command, reply }).err();
         let queueing = queueing.map(|unsent| Box::pin(self.queue(unsent.into_inner(), deadline)));
         async move {
@@ -107,107 +112,112 @@ impl Running {
             {
                 return attempt;
             }
-            match timeout_at(deadline, answer).await {
+            match timeout_at(deadline, response).await {
                 Ok(Ok(attempt)) => attempt,
-                Ok(Err(_)) => Attempt::Unknown { reason: "consensus stopped".into() },
-                Err(_) => Attempt::Unknown { reason: "no quorum acknowledged it in time".into() },
+                Ok(Err(_)) => Attempt::Unknown { reason: "Raft stopped".into() },
+                Err(_) => Attempt::Unknown {
+                    reason: "timed out waiting for a quorum to acknowledge the write".into(),
+                },
             }
         }
     }
 
-    /// Waits for a place in the queue.
+    /// Waits for space in the queue.
     async fn queue(&self, proposal: Proposal, deadline: Instant) -> Result<(), Attempt> {
         match timeout_at(deadline, self.proposals.send(proposal)).await {
             Ok(Ok(())) => Ok(()),
-            Ok(Err(_)) => Err(Attempt::NotTaken { reason: "this node is closing".into() }),
+            Ok(Err(_)) => Err(Attempt::NotTaken { reason: "this node is shutting down".into() }),
             Err(_) => {
-                let waiting_for = "a place among the writes that wait for the log".into();
+                let waiting_for = "space in the write queue".into();
                 Err(Attempt::Refused(RequestError::TimedOut { waiting_for }))
             }
         }
     }
 }
 
-/// What the next entry waits for.
+/// The condition that the next entry waits for.
 #[derive(Clone, Copy)]
-enum Turn {
-    /// That one has ended.
-    Ends(u64),
-    /// That the log lags no more, or that this node does not lead any more.
-    CatchesUp,
+enum WaitCondition {
+    /// The turn with this number ends: its entry has been flushed, committed or refused.
+    TurnEnds(u64),
+    /// The log stops lagging, or this node loses leadership.
+    LogCatchesUp,
 }
 
-/// Entries that were proposed, counted, up to which of them the next need not wait any more, and flushes.
-pub struct Turns {
-    begun: AtomicU64,
-    /// Commands of the entry that was proposed last.
+/// Progress shared by the proposer and the log store. Each proposed entry gets a sequence number, called its *turn*.
+/// The turn ends when the entry has been flushed, committed or refused, after which the next entry may be proposed.
+pub struct BatchSequence {
+    current: AtomicU64,
+    /// The number of commands in the last proposed entry.
     commands: AtomicUsize,
     ended: watch::Sender<u64>,
     flushes: watch::Sender<()>,
 }
+#[doc(hidden)]
+pub use self::BatchSequence as Turns;
 
-impl Default for Turns {
-    fn default() -> Turns {
+impl Default for BatchSequence {
+    fn default() -> BatchSequence {
         let (ended, flushes) = (watch::Sender::new(0), watch::Sender::new(()));
-        Turns { begun: AtomicU64::new(0), commands: AtomicUsize::new(0), ended, flushes }
+        BatchSequence { current: AtomicU64::new(0), commands: AtomicUsize::new(0), ended, flushes }
     }
 }
 
-impl Turns {
-    /// Begins the turn of an entry of so many commands.
+impl BatchSequence {
+    /// Starts the turn of an entry with `commands` commands and returns its number.
     pub fn begin(&self, commands: usize) -> u64 {
         self.commands.store(commands, Ordering::Relaxed);
-        self.begun.fetch_add(1, Ordering::AcqRel) + 1
+        self.current.fetch_add(1, Ordering::AcqRel) + 1
     }
 
-    /// The turn of the entry that was proposed last.
+    /// Returns the turn of the last proposed entry.
     pub fn begun(&self) -> u64 {
-        self.begun.load(Ordering::Acquire)
+        self.current.load(Ordering::Acquire)
     }
 
-    /// How many commands that entry has.
+    /// Returns the number of commands in the last proposed entry.
     pub fn commands(&self) -> usize {
         self.commands.load(Ordering::Relaxed)
     }
 
-    /// Ends a turn and those before it, whose entries are flushed.
+    /// Reports that the entries up to `turn` have been flushed, which ends their turns.
     pub fn flushed(&self, turn: u64) {
         self.flushes.send_replace(());
         self.end(turn);
     }
 
-    fn watch(&self) -> Watched {
-        Watched { ended: self.ended.subscribe(), flushes: self.flushes.subscribe() }
+    fn subscribe(&self) -> SequenceSubscription {
+        SequenceSubscription { ended: self.ended.subscribe(), flushes: self.flushes.subscribe() }
     }
 
-    /// Ends a turn and those before it.
+    /// Ends `turn` and all earlier turns.
     fn end(&self, turn: u64) {
         self.ended.send_if_modified(|ended| {
-            let is_news = turn > *ended;
+            let has_advanced = turn > *ended;
             *ended = turn.max(*ended);
-            is_news
+            has_advanced
         });
     }
 }
 
-/// An entry that is committed, or was refused.
+/// An entry that has been committed or refused.
 struct Committed {
-    taken: Result<(), Fatal<TypeConfig>>,
+    submitted: Result<(), Fatal<TypeConfig>>,
     is_committed: bool,
-    /// The time since it was proposed.
-    flight: Duration,
+    /// The time from its proposal to its commit or refusal.
+    commit_latency: Duration,
     completed: OneshotReceiverOf<TypeConfig, ClientWriteResult<TypeConfig>>,
     waiting: Vec<oneshot::Sender<Attempt>>,
 }
 
 impl Committed {
-    /// Waits until it is applied, and tells those who wait.
-    async fn answer(self) {
-        let result = match self.taken {
+    /// Waits until the entry is applied and replies to each of its commands.
+    async fn reply_when_applied(self) {
+        let result = match self.submitted {
             Ok(()) => self.completed.await.map_err(|_| Fatal::Stopped),
             Err(fatal) => Err(fatal),
         };
-        tell(self.waiting, result);
+        send_outcomes(self.waiting, result);
     }
 }
 
@@ -215,133 +225,152 @@ struct Proposer {
     raft: Raft,
     log: Log,
     queue: queue::Receiver<Proposal>,
-    turns: Arc<Turns>,
+    sequence: Arc<BatchSequence>,
 }
 
 impl Proposer {
-    /// Runs until nobody can propose any more.
+    /// Runs until all senders of the queue have been dropped.
     async fn run(mut self) {
-        let (mut committing, mut answering) = (FuturesUnordered::new(), FuturesUnordered::new());
-        let mut turns = self.turns.watch();
-        let mut turn = None;
-        let mut gathered = Batch::new(self.log.max_payload_bytes());
-        // Commands of the entries that are committing.
+        let (mut committing, mut replying) = (FuturesUnordered::new(), FuturesUnordered::new());
+        let mut sequence = self.sequence.subscribe();
+        let mut condition = None;
+        let mut next_batch = Batch::new(self.log.max_payload_bytes());
+        // The number of commands in uncommitted entries.
         let mut uncommitted = 0;
-        let mut pace = BatchWindow::default();
-        // Since when what is gathered waits to become more.
-        let mut held_since = None;
+        let mut window = BatchWindow::default();
+        // The time at which the current batch started waiting for more commands.
+        let mut waiting_since = None;
         loop {
-            let lacking = gathered.lacks_beside(uncommitted.max(pace.company()));
+            let missing = next_batch.missing_commands(uncommitted.max(window.target_size()));
             tokio::select! {
                 biased;
-                Some(()) = answering.next() => continue,
+                Some(()) = replying.next() => continue,
                 Some(entry) = committing.next() => {
                     let entry: Committed = entry;
                     uncommitted -= entry.waiting.len();
                     if entry.is_committed {
-                        let waiting = gathered.len() + self.queue.waiting();
-                        pace.committed(entry.waiting.len(), entry.flight, uncommitted, waiting);
+                        let waiting = next_batch.len() + self.queue.waiting();
+                        window.committed(entry.waiting.len(), entry.commit_latency, uncommitted, waiting);
                     }
-                    answering.push(entry.answer());
+                    replying.push(entry.reply_when_applied());
                 }
-                () = turns.pass(turn, &self.log, &self.raft), if turn.is_some() => turn = None,
-                () = passing_of(held_since.map(|since| since + pace.hold())) => {}
-                is_open = self.queue.wait_for(lacking), if turn.is_none() => if !is_open { break },
+                () = sequence.wait_for(condition, &self.log, &self.raft), if condition.is_some() => condition = None,
+                () = sleep_until_some(waiting_since.map(|since| since + window.max_wait())) => {}
+                is_open = self.queue.wait_for(missing), if condition.is_none() => if !is_open { break },
             }
-            if turn.is_some() {
+            if condition.is_some() {
                 continue;
             }
-            let is_full = self.gather(&mut gathered);
-            if gathered.is_empty() {
+            let is_full = self.fill_batch(&mut next_batch);
+            if next_batch.is_empty() {
                 continue;
             }
             let now = Instant::now();
-            let has_waited = now >= *held_since.get_or_insert(now) + pace.hold();
-            let company = uncommitted.max(pace.company());
-            if is_full || gathered.is_large_beside(company) || has_waited {
-                held_since = None;
-                pace.proposed(gathered.len(), has_waited);
-                let batch = gathered.take();
+            let has_waited = now >= *waiting_since.get_or_insert(now) + window.max_wait();
+            let target_size = uncommitted.max(window.target_size());
+            if is_full || next_batch.is_large_enough(target_size) || has_waited {
+                waiting_since = None;
+                window.proposed(next_batch.len(), has_waited);
+                let batch = next_batch.take();
                 uncommitted += batch.len();
-                let (begun, committed) = self.propose(batch).await;
+                let (number, committed) = self.propose(batch).await;
                 if is_full {
-                    // openraft appends in a task of its own, and what it appended is looked at here.
+                    // openraft appends in its own task. Let it run before checking the log's lag.
                     yield_now().await;
                 }
-                turn = match self.log.lags() {
-                    true => Some(Turn::CatchesUp),
-                    // One that is full is followed at once.
-                    false => (!is_full).then_some(Turn::Ends(begun)),
+                condition = match self.log.is_backlogged() {
+                    true => Some(WaitCondition::LogCatchesUp),
+                    // The entry after a full one need not wait.
+                    false => (!is_full).then_some(WaitCondition::TurnEnds(number)),
                 };
                 committing.push(committed);
             }
         }
         while let Some(entry) = committing.next().await {
-            answering.push(entry.answer());
+            replying.push(entry.reply_when_applied());
         }
-        while answering.next().await.is_some() {}
+        while replying.next().await.is_some() {}
     }
 
-    /// Adds what waits, up to an entry's worth. Says whether a command is left for which it has no room.
-    fn gather(&mut self, batch: &mut Batch) -> bool {
+    /// Moves queued commands into `batch`. Returns whether a command is left that does not fit.
+    fn fill_batch(&mut self, batch: &mut Batch) -> bool {
         while let Some(next) = self.queue.peek() {
             if !batch.has_room_for(&next.command) {
                 return true;
             }
-            batch.add(self.queue.pop().expect("it was peeked at"));
+            batch.add(
+                self.queue
+                    .pop()
+                    .expect("`peek` has just returned an item, so the queue is not empty"),
+            );
         }
         false
     }
 
-    /// Proposes an entry. What is returned waits until it is committed, or will not be.
+    /// Proposes an entry. Returns its turn and a future that completes when the entry is committed or refused.
     async fn propose(&self, batch: Batch) -> (u64, impl Future<Output = Committed> + use<>) {
-        let (sealed, waiting) = batch.into_parts();
+        let (payload, waiting) = batch.into_parts();
         let (responder, committed, completed) = ProgressResponder::new();
-        let (turns, turn) = (self.turns.clone(), self.turns.begin(waiting.len()));
+        let (sequence, turn) = (self.sequence.clone(), self.sequence.begin(waiting.len()));
         let proposed = Instant::now();
-        let taken = self.raft.client_write_ff(EncodedBatch::new(sealed), Some(responder)).await;
+        let submitted =
+            self.raft.client_write_ff(EncodedBatch::new(payload), Some(responder)).await;
         let committed = async move {
-            // It fails when the entry is refused.
-            let is_committed = taken.is_ok() && committed.await.is_ok();
-            turns.end(turn);
-            Committed { taken, is_committed, flight: proposed.elapsed(), completed, waiting }
+            // `committed` fails if the entry is refused.
+            let is_committed = submitted.is_ok() && committed.await.is_ok();
+            sequence.end(turn);
+            Committed {
+                submitted,
+                is_committed,
+                commit_latency: proposed.elapsed(),
+                completed,
+                waiting,
+            }
         };
         (turn, committed)
     }
 }
 
-/// What a proposer sees of the turns.
-struct Watched {
+/// The proposer's subscription to `BatchSequence`.
+struct SequenceSubscription {
     ended: watch::Receiver<u64>,
     flushes: watch::Receiver<()>,
 }
 
-impl Watched {
-    /// Waits until the next entry may go.
-    async fn pass(&mut self, turn: Option<Turn>, log: &Log, raft: &Raft) {
+impl SequenceSubscription {
+    /// Waits until the next entry may be proposed.
+    async fn wait_for(&mut self, condition: Option<WaitCondition>, log: &Log, raft: &Raft) {
         let leads = || raft.metrics().borrow_watched().state.is_leader();
-        // The waits fail when nobody can end them any more.
-        match turn {
+        // The waits fail only if the sender has been dropped.
+        match condition {
             None => {}
-            Some(Turn::Ends(turn)) => drop(self.ended.wait_for(|ended| *ended >= turn).await),
-            Some(Turn::CatchesUp) => {
-                while log.lags() && leads() {
-                    drop(timeout(CATCH_UP, self.flushes.wait_for(|()| !log.lags())).await);
+            Some(WaitCondition::TurnEnds(turn)) => {
+                drop(self.ended.wait_for(|ended| *ended >= turn).await)
+            }
+            Some(WaitCondition::LogCatchesUp) => {
+                while log.is_backlogged() && leads() {
+                    drop(
+                        timeout(
+                            LEADERSHIP_CHECK_INTERVAL,
+                            self.flushes.wait_for(|()| !log.is_backlogged()),
+                        )
+                        .await,
+                    );
                 }
             }
         }
     }
 }
 
-/// Waits until a time, if there is one.
-async fn passing_of(time: Option<Instant>) {
+/// Sleeps until `time`, or indefinitely if it is `None`.
+async fn sleep_until_some(time: Option<Instant>) {
     match time {
         Some(time) => sleep_until(time).await,
         None => std::future::pending().await,
     }
 }
 
-fn tell(
+fn send_outcomes(
     waiting: Vec<oneshot::Sender<Attempt>>,
     result: Result<ClientWriteResult<TypeConfig>, Fatal<TypeConfig>>,
 ) {

@@ -1,7 +1,7 @@
-//! Commands on their way from the clients' threads to the proposer.
+//! The queue of commands from the client threads to the proposer.
 //!
-//! A wake of another thread costs more than a command does. So a proposer that waits for several commands is woken by the last
-//! of them alone.
+//! Waking another thread costs more than processing a command. A proposer that waits for several commands is therefore
+//! woken only by the last of them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -9,22 +9,26 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::mpsc::error::{SendError, TrySendError};
 use tokio::sync::{Notify, mpsc};
 
-/// A queue for at most so many items.
-pub fn bounded<T>(most: usize) -> (Sender<T>, Receiver<T>) {
-    let (sender, items) = mpsc::channel(most);
-    let wanted = Arc::new(Wanted { items: AtomicUsize::new(usize::MAX), came: Notify::new() });
-    (Sender { items: sender, wanted: wanted.clone() }, Receiver { items, first: None, wanted })
+/// Creates a queue with a capacity of `capacity` items.
+pub fn bounded<T>(capacity: usize) -> (Sender<T>, Receiver<T>) {
+    let (sender, items) = mpsc::channel(capacity);
+    let threshold =
+        Arc::new(WakeThreshold { items: AtomicUsize::new(usize::MAX), reached: Notify::new() });
+    (
+        Sender { items: sender, threshold: threshold.clone() },
+        Receiver { items, first: None, threshold },
+    )
 }
 
-/// For how many items in the channel the receiver waits.
-struct Wanted {
+/// The number of items in the channel at which the receiver wants to be woken.
+struct WakeThreshold {
     items: AtomicUsize,
-    came: Notify,
+    reached: Notify,
 }
 
 pub struct Sender<T> {
     items: mpsc::Sender<T>,
-    wanted: Arc<Wanted>,
+    threshold: Arc<WakeThreshold>,
 }
 
 impl<T> Sender<T> {
@@ -32,24 +36,24 @@ impl<T> Sender<T> {
         self.items.send(item).await.inspect(|()| self.wake())
     }
 
-    /// The same, unless it would have to wait for room.
+    /// Like `send`, but fails instead of waiting if the queue is full.
     pub fn try_send(&self, item: T) -> Result<(), TrySendError<T>> {
         self.items.try_send(item).inspect(|()| self.wake())
     }
 
     fn wake(&self) {
         let waiting = self.items.max_capacity() - self.items.capacity();
-        if waiting >= self.wanted.items.load(Ordering::SeqCst) {
-            self.wanted.came.notify_one();
+        if waiting >= self.threshold.items.load(Ordering::SeqCst) {
+            self.threshold.reached.notify_one();
         }
     }
 }
 
 pub struct Receiver<T> {
     items: mpsc::Receiver<T>,
-    /// What was taken out of the channel, and still waits.
+    /// An item that has been taken from the channel but not yet popped.
     first: Option<T>,
-    wanted: Arc<Wanted>,
+    threshold: Arc<WakeThreshold>,
 }
 
 impl<T> Receiver<T> {
@@ -57,7 +61,7 @@ impl<T> Receiver<T> {
         self.items.len() + usize::from(self.first.is_some())
     }
 
-    /// The item that is next, if one waits.
+    /// Returns the next item without removing it.
     pub fn peek(&mut self) -> Option<&T> {
         self.first = self.pop();
         self.first.as_ref()
@@ -67,16 +71,17 @@ impl<T> Receiver<T> {
         self.first.take().or_else(|| self.items.try_recv().ok())
     }
 
-    /// Waits until so many items wait. False when none will come any more, which only a wait for one item finds out.
+    /// Waits until `items` items are queued. Returns `false` if the queue is closed, but detects that only if `items`
+    /// is at most 1.
     pub async fn wait_for(&mut self, items: usize) -> bool {
         if items <= 1 && self.first.is_none() {
             self.first = self.items.recv().await;
             return self.first.is_some();
         }
         let in_channel = items.saturating_sub(usize::from(self.first.is_some()));
-        self.wanted.items.store(in_channel, Ordering::SeqCst);
+        self.threshold.items.store(in_channel, Ordering::SeqCst);
         while self.items.len() < in_channel {
-            self.wanted.came.notified().await;
+            self.threshold.reached.notified().await;
         }
         true
     }
@@ -99,12 +104,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_last_of_the_items_that_are_waited_for_wakes_and_all_keep_their_order() {
-        the_last_wakes(async |sender, item| sender.send(item).await.unwrap()).await;
-        the_last_wakes(async |sender, item| sender.try_send(item).unwrap()).await;
+    async fn only_the_last_awaited_item_wakes_and_order_is_kept() {
+        assert_last_item_wakes(async |sender, item| sender.send(item).await.unwrap()).await;
+        assert_last_item_wakes(async |sender, item| sender.try_send(item).unwrap()).await;
     }
 
-    async fn the_last_wakes(send: impl AsyncFn(&Sender<u32>, u32)) {
+    async fn assert_last_item_wakes(send: impl AsyncFn(&Sender<u32>, u32)) {
         let (sender, mut receiver) = bounded(8);
         sender.send(1).await.unwrap();
         assert_eq!(receiver.peek(), Some(&1));

@@ -1,20 +1,23 @@
-//! How long consensus waits for what.
+//! Raft timeouts and checkpoint thresholds.
 
 use std::time::Duration;
 
-/// Applied entries after which a checkpoint is taken, whatever their size: bounds the replay of small
-/// entries after a crash to about a second. A checkpoint of random writes to a million records writes most
-/// leaves however many writes it is for (docs/DESIGN.md, "A Raft snapshot is a checkpoint").
+use crate::knobs;
+
+/// The default number of applied entries between checkpoints, regardless of size. It bounds the replay of small entries
+/// after a crash to about a second. With random writes to a million records, a checkpoint writes most leaves no matter
+/// how many writes it covers (docs/design/storage.md, "Checkpoints and snapshots").
 pub const USUAL_CHECKPOINT_ENTRIES: u64 = 200_000;
 
-/// Bytes of log between two checkpoints where nobody has said, and the most that a load stretches them to.
+/// The default log size between checkpoints, and the maximum to which heavy load can raise it.
 pub const USUAL_CHECKPOINT_BYTES: u64 = 64 << 20;
-const MOST_CHECKPOINT_BYTES: u64 = 1 << 30;
+const MAX_CHECKPOINT_BYTES: u64 = 1 << 30;
 
-/// A stretched checkpoint writes so many bytes for each byte of the log that it replaces.
-const PAGES_PER_LOG: u64 = 3;
+/// Under heavy load, the threshold is chosen so that a checkpoint writes this many bytes of pages per byte of log that
+/// it covers.
+const PAGE_BYTES_PER_LOG_BYTE: u64 = 3;
 
-/// Timing of consensus.
+/// The timing and checkpoint settings of Raft.
 #[derive(Debug, Clone, Copy)]
 pub struct RaftTiming {
     pub heartbeat_interval: Duration,
@@ -22,59 +25,78 @@ pub struct RaftTiming {
     pub election_timeout_max: Duration,
     /// Applied entries after which a checkpoint is taken.
     pub checkpoint_entries: u64,
-    /// Bytes of log after which a checkpoint is taken; 0 for what the load calls for.
+    /// Bytes of log after which a checkpoint is taken; 0 adapts the threshold to the load.
     pub checkpoint_bytes: u64,
-    /// Entries kept behind the last checkpoint, for followers that lag a little.
+    /// Entries retained before the last checkpoint, for followers that lag slightly.
     pub keep_entries: u64,
-    /// How fast a snapshot is sent to a follower; 0 for as fast as it goes.
+    /// The rate limit for sending a snapshot to a follower; 0 means unlimited.
     pub snapshot_bytes_per_second: u64,
-    /// By how much the clocks of two nodes may differ after the shortest election timeout; `None` where nobody has said, and
-    /// no read goes by the lease.
+    /// The maximum clock drift between two nodes over the minimum election timeout. `None` disables lease reads.
     pub lease_clock_drift: Option<Duration>,
 }
 
 impl RaftTiming {
-    /// Bytes of log after which a checkpoint is taken, unless a load stretches them.
+    /// Returns the log size after which a checkpoint is taken under normal load.
     pub fn usual_checkpoint_bytes(&self) -> u64 {
-        if self.checkpoint_bytes == 0 { USUAL_CHECKPOINT_BYTES } else { self.checkpoint_bytes }
-    }
-
-    /// The same while many writes come, which have left so many bytes of pages to be written. Writes that are strewn over a
-    /// large store change a page each, so a later checkpoint writes hardly more than an early one.
-    pub fn busy_checkpoint_bytes(&self, dirty_bytes: u64) -> u64 {
         match self.checkpoint_bytes {
-            0 => (dirty_bytes / PAGES_PER_LOG).clamp(USUAL_CHECKPOINT_BYTES, MOST_CHECKPOINT_BYTES),
-            set => set,
+            0 => scaled(USUAL_CHECKPOINT_BYTES),
+            configured => configured,
         }
     }
 
-    /// For how long after a quorum last acknowledged it a leader may take itself for one: openraft's leader
-    /// lease. Followers vote for another only after it.
+    /// Returns the threshold under heavy write load, given `dirty_bytes` of dirty pages. Scattered writes to a large
+    /// store dirty one page each, so a later checkpoint writes little more than an earlier one.
+    pub fn busy_checkpoint_bytes(&self, dirty_bytes: u64) -> u64 {
+        match self.checkpoint_bytes {
+            0 => (dirty_bytes / PAGE_BYTES_PER_LOG_BYTE)
+                .clamp(scaled(USUAL_CHECKPOINT_BYTES), scaled(MAX_CHECKPOINT_BYTES)),
+            configured => configured,
+        }
+    }
+
+    /// Returns openraft's leader lease: how long a leader remains one after its last quorum acknowledgement. Followers
+    /// do not vote for another node before it expires.
     pub fn leader_lease(&self) -> Duration {
         self.election_timeout_max
     }
 
-    /// For how long after it was sent what a quorum acknowledged a leader answers reads without asking.
+    /// Returns the duration of the read lease: how long a leader may serve lease reads, counted from when it sent the
+    /// request that a quorum last acknowledged. `None` if lease reads are disabled.
     pub fn lease_of_reads(&self) -> Option<Duration> {
         Some(self.election_timeout_min.saturating_sub(self.lease_clock_drift?))
     }
 
-    /// After how long a silence a follower takes its leader for lost. Others may have stood for election by then, and more
-    /// than once; that none was won says that no quorum is within reach.
-    pub fn leader_silence(&self) -> Duration {
+    /// Returns the time without contact after which a follower considers its leader lost. It allows for more than one
+    /// election, so if none has succeeded by then, no quorum is reachable.
+    pub fn contact_timeout(&self) -> Duration {
         self.election_timeout_max * 2
     }
 
-    /// How long a request that nobody took goes on looking for a leader: several elections, of which the
+    #[doc(hidden)]
+    pub fn leader_silence(&self) -> Duration {
+        self.contact_timeout()
+    }
+
+    /// Returns how long a request that no leader has accepted keeps retrying. It covers several elections, although the
     /// first usually succeeds.
-    pub fn patience(&self) -> Duration {
+    pub fn no_leader_timeout(&self) -> Duration {
         self.election_timeout_max * 4
     }
 
-    /// How long a request waits before it looks again where the leader is.
+    #[doc(hidden)]
+    pub fn patience(&self) -> Duration {
+        self.no_leader_timeout()
+    }
+
+    /// Returns the delay before a request checks for a leader again.
     pub fn retry_pause(&self) -> Duration {
         self.heartbeat_interval / 4
     }
+}
+
+/// Scales a log size down in simulations.
+pub(crate) fn scaled(log_bytes: u64) -> u64 {
+    log_bytes >> knobs::get().checkpoint_shift
 }
 
 #[cfg(test)]
@@ -82,14 +104,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dirty_pages_stretch_checkpoints_within_bounds_unless_their_distance_is_set() {
-        let mib = |set_mib: u64, dirty_mib: u64| {
+    fn dirty_pages_raise_the_checkpoint_threshold_unless_it_is_configured() {
+        let mib = |configured_mib: u64, dirty_mib: u64| {
             let timing = RaftTiming {
                 heartbeat_interval: Duration::ZERO,
                 election_timeout_min: Duration::ZERO,
                 election_timeout_max: Duration::ZERO,
                 checkpoint_entries: 0,
-                checkpoint_bytes: set_mib << 20,
+                checkpoint_bytes: configured_mib << 20,
                 keep_entries: 0,
                 snapshot_bytes_per_second: 0,
                 lease_clock_drift: None,
@@ -98,6 +120,6 @@ mod tests {
             (timing.usual_checkpoint_bytes() >> 20, busy_bytes >> 20)
         };
         assert_eq!([0, 900, 9_000].map(|dirty| mib(0, dirty)), [(64, 64), (64, 300), (64, 1_024)]);
-        assert_eq!([1, 64].map(|set| mib(set, 900)), [(1, 1), (64, 64)]);
+        assert_eq!([1, 64].map(|configured| mib(configured, 900)), [(1, 1), (64, 64)]);
     }
 }

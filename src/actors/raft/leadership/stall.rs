@@ -1,12 +1,13 @@
-//! A leader whose disk stands still gives leadership away.
+//! Leadership transfer when the leader's disk stalls.
 //!
-//! Its followers' disks are a quorum, so that entries go on being committed without it. But they wait in its memory, which has a
-//! bound, and it applies nothing when its checkpoint waits for the disk too, or a vote. So when a flush of the log does not end in twice the
-//! longest election timeout, the most up-to-date other voter takes over, and does it again as long as this node leads. A full disk
-//! is another thing: reads and deletes go on then ([`crate::actors::space`]), and the others' may be as full.
+//! The followers' disks form a quorum, so entries still commit without the leader's disk. But they accumulate in its
+//! memory, which is bounded, and it stops applying once a checkpoint or a vote also waits for the disk. If a log flush
+//! takes longer than twice the maximum election timeout, the leader therefore transfers leadership to the most
+//! up-to-date other voter, and retries as long as it remains the leader. A full disk does not trigger this: reads and
+//! deletes still work ([`crate::actors::space`]), and the other disks may be just as full.
 //!
-//! Left out: a disk that is slow and not still. How slow is too slow only an operator knows: the metrics tell, and `POST /transfer`
-//! moves leadership.
+//! A disk that is merely slow is not handled, because only an operator knows how slow is too slow. The metrics show it,
+//! and `POST /transfer` moves leadership.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,26 +15,26 @@ use std::time::Duration;
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::Instant;
 
-use crate::actors::raft::batching::propose::Running;
+use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::Context;
 use crate::actors::raft::leadership::step_aside;
+use crate::actors::raft::monitor::is_running;
 use crate::actors::raft::types::has_one_voter;
-use crate::actors::raft::watch::is_running;
-use crate::actors::space::Room;
+use crate::actors::space::SpaceState;
 use crate::storage::log::Lsn;
 
-/// How often the log is looked at within the time that a flush may take.
-const LOOKS: u32 = 12;
+/// The number of checks per stall timeout.
+const CHECKS_PER_TIMEOUT: u32 = 12;
 
-/// Since when no flush has ended, though there is something to flush.
+/// A detector that tracks how long staged data has waited without any flush completing.
 #[derive(Default)]
-struct Stall {
+struct StallDetector {
     since: Option<(Lsn, Instant)>,
 }
 
-impl Stall {
-    /// How long the log has stood still at `durable`.
-    fn look(&mut self, has_staged: bool, durable: Lsn, now: Instant) -> Duration {
+impl StallDetector {
+    /// Returns how long the log has been stuck at `durable`.
+    fn stalled_for(&mut self, has_staged: bool, durable: Lsn, now: Instant) -> Duration {
         if !has_staged {
             self.since = None;
             return Duration::ZERO;
@@ -48,28 +49,31 @@ impl Stall {
     }
 }
 
-/// Watches the flushes of the log, until this Raft ends.
-pub async fn follow(context: Arc<Context>, raft: Arc<Running>) {
-    let limit = context.timing.leader_silence();
-    let mut stall = Stall::default();
+/// Monitors log flushes until this Raft instance stops.
+pub async fn follow(context: Arc<Context>, raft: Arc<RaftHandle>) {
+    let stall_timeout = context.timing.contact_timeout();
+    let mut detector = StallDetector::default();
     loop {
-        context.next_look(limit / LOOKS).await;
+        context.next_tick(stall_timeout / CHECKS_PER_TIMEOUT).await;
         let Some(log) = context.log.load_full() else { return };
         if !is_running(&context, &raft) {
             return;
         }
-        let stalled = stall.look(log.staged_bytes() > 0, log.durable(), Instant::now());
-        if stalled < limit || context.space.room() != Room::Enough || !context.leads(&raft) {
+        let stalled = detector.stalled_for(log.staged_bytes() > 0, log.durable(), Instant::now());
+        if stalled < stall_timeout
+            || context.space.state() != SpaceState::Enough
+            || !context.leads(&raft)
+        {
             continue;
         }
         if has_one_voter(&raft.metrics().borrow_watched().membership_config) {
-            continue; // nobody could take over
+            continue; // no other voter could take over
         }
         log::warn!(
-            "no flush of the log has ended for {stalled:?}: the disk of this leader stands still"
+            "the leader's disk has stalled: no log flush has completed for {stalled:?}; transferring leadership"
         );
-        step_aside(&context, &raft, Instant::now() + limit).await;
-        stall = Stall::default();
+        step_aside(&context, &raft, Instant::now() + stall_timeout).await;
+        detector = StallDetector::default();
     }
 }
 
@@ -78,17 +82,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_waits_while_nothing_becomes_durable_is_a_stall() {
-        let (mut stall, begun) = (Stall::default(), Instant::now());
-        let mut look = |has_staged, durable, after_ms| {
-            let now = begun + Duration::from_millis(after_ms);
-            stall.look(has_staged, Lsn(durable), now).as_millis()
+    fn staged_data_without_flush_progress_is_a_stall() {
+        let (mut detector, started) = (StallDetector::default(), Instant::now());
+        let mut stalled_for = |has_staged, durable, after_ms| {
+            let now = started + Duration::from_millis(after_ms);
+            detector.stalled_for(has_staged, Lsn(durable), now).as_millis()
         };
-        assert_eq!(look(true, 5, 0), 0);
-        assert_eq!(look(true, 5, 100), 100);
-        assert_eq!(look(true, 6, 200), 0, "a flush has ended");
-        assert_eq!(look(true, 6, 300), 100);
-        assert_eq!(look(false, 6, 400), 0, "nothing waits");
-        assert_eq!(look(true, 6, 900), 0, "it did not wait all the time");
+        assert_eq!(stalled_for(true, 5, 0), 0);
+        assert_eq!(stalled_for(true, 5, 100), 100);
+        assert_eq!(stalled_for(true, 6, 200), 0, "a flush has completed");
+        assert_eq!(stalled_for(true, 6, 300), 100);
+        assert_eq!(stalled_for(false, 6, 400), 0, "nothing is staged");
+        assert_eq!(stalled_for(true, 6, 900), 0, "idle time does not count");
     }
 }

@@ -1,18 +1,20 @@
-//! A leader that is gone ([`super::signs`]) is replaced at once, without the usual election's wait.
+//! Fast failover: a leader that has failed ([`super::detector`]) is replaced without waiting for the election timeout.
 //!
 //! ```text
-//! 1. its process has ended, or its machine is silent           each survivor sees that for itself
-//! 2. "is it gone for you, too, and where does your log end?"   to all other voters
-//! 3. a majority of the voters says so: who has the longest log stands for election, of several the one with the lowest id
-//! 4. a voter votes, if the leader is gone for it, too
+//! 1. Each surviving voter detects that the leader's process has exited or its machine is unreachable.
+//! 2. It queries the other voters for whether they see the failure too, and for their last log id.
+//! 3. If a majority agrees, the one with the most up-to-date log campaigns. The lowest id breaks ties.
+//! 4. A voter grants its vote only if it has detected the failure too.
 //! ```
 //!
-//! Raft's own rules stay as they are, so a wrong guess can cost an election and no write. What an election timeout protects
-//! beside quiet is reads by the leader's lease. So who stands and who votes waits until no such lease can hold, unless the
-//! leader has said that it reads by none; and from then on until the vote is decided it does not listen to that leader.
+//! Raft's safety rules are unchanged, so a false positive can cost an election but never a write. However, the election
+//! timeout does not only keep leadership stable: lease reads rely on it too. Candidates and voters therefore wait until
+//! any read lease of the old leader has expired, unless that leader has confirmed that it serves no lease reads. From
+//! the end of that wait until the vote is decided, they reject the old leader's messages, so that it cannot renew its
+//! lease.
 //!
-//! The usual election replaces a leader whose port accepts connections: one that hangs, one behind a proxy, and one that was started
-//! again before anybody looked.
+//! A leader whose port still accepts connections is replaced by a normal election. This applies if it hangs, is behind
+//! a proxy, or restarted before it was probed.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -23,137 +25,153 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::departures::Ignoring;
-use super::signs::{self, Followed};
+use super::detector::{self, FollowedLeader};
+use super::failure_tracker::IgnoreGuard;
 use crate::actors::messages::RequestError;
-use crate::actors::raft::batching::propose::Running;
+use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::Context;
+use crate::actors::raft::monitor::is_running;
 use crate::actors::raft::replication::peers::Lane;
 use crate::actors::raft::rpc::{Request, Response};
 use crate::actors::raft::types::{Metrics, TypeConfig, Vote};
-use crate::actors::raft::watch::is_running;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::types::{Level, LogId, NodeId};
 
-/// The level from which on members understand these questions.
-const LEVEL: Level = 7;
+/// The protocol level that introduced the takeover requests.
+const TAKEOVER_LEVEL: Level = 7;
 
-/// How long somebody who is asked, or who votes, waits until it sees the same.
-const PATIENCE: Duration = Duration::from_millis(50);
+/// The time that a node waits to detect the failure itself before it responds to a query or a vote request.
+const DETECTION_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// How often a node asks for the same leader, and for how long it waits each time until somebody leads.
-const ROUNDS: usize = 8;
+/// The number of takeover attempts per failure. Each waits up to `DETECTION_TIMEOUT` for an election.
+const MAX_ATTEMPTS: usize = 8;
 
-/// How often the others are asked something, so that there is a connection when it matters; sooner at first, since they may
-/// not have been of one level before.
-const GREET_EVERY: Duration = Duration::from_secs(30);
-const GREET_FIRST: Duration = Duration::from_millis(500);
+/// The interval between requests that keep connections to the other voters open for a failover. It starts short and
+/// doubles, because the cluster may not have reached the required protocol level at first.
+const MAX_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
+const INITIAL_KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Replaces leaders that are gone, until this Raft ends.
-pub async fn follow(context: Arc<Context>, raft: Arc<Running>) {
+/// Replaces failed leaders until this Raft instance stops.
+pub async fn follow(context: Arc<Context>, raft: Arc<RaftHandle>) {
     if context.is_eventual() {
         return;
     }
     tokio::select! {
         biased;
-        () = keep_greeting(&context, &raft) => {}
-        () = keep_replacing(&context, &raft) => {}
+        () = keep_connections_open(&context, &raft) => {}
+        () = replace_failed_leaders(&context, &raft) => {}
     }
 }
 
-async fn keep_replacing(context: &Context, raft: &Arc<Running>) {
-    while let Some((Followed { leader, then }, sign)) = signs::next(context, raft).await {
-        if context.level() >= LEVEL {
-            log::info!("{} {sign}", name(&then, leader));
-            context.departures.note_gone(leader, sign);
-            replace(context, raft, leader, &then).await;
+async fn replace_failed_leaders(context: &Context, raft: &Arc<RaftHandle>) {
+    while let Some((FollowedLeader { leader, metrics_before }, signal)) =
+        detector::next_failure(context, raft).await
+    {
+        if context.level() >= TAKEOVER_LEVEL {
+            log::info!("leader {} has failed: {signal}", leader_name(&metrics_before, leader));
+            context.departures.note_failed(leader, signal);
+            run_takeover(context, raft, leader, &metrics_before).await;
         }
     }
 }
 
-async fn keep_greeting(context: &Arc<Context>, raft: &Arc<Running>) {
-    let mut pause = GREET_FIRST;
+async fn keep_connections_open(context: &Arc<Context>, raft: &Arc<RaftHandle>) {
+    let mut interval = INITIAL_KEEPALIVE_INTERVAL;
     loop {
-        sleep(pause).await;
+        sleep(interval).await;
         if !is_running(context, raft) {
             return;
         }
         let metrics = raft.metrics().borrow_watched().clone();
-        greet(context.clone(), metrics).await;
-        pause = (2 * pause).min(GREET_EVERY);
+        query_voter_leases(context.clone(), metrics).await;
+        interval = (2 * interval).min(MAX_KEEPALIVE_INTERVAL);
     }
 }
 
-fn name(metrics: &Metrics, leader: NodeId) -> &str {
-    metrics.membership_config.get_node(&leader).map_or("the leader", |node| &node.name)
+fn leader_name(metrics: &Metrics, leader: NodeId) -> &str {
+    metrics.membership_config.get_node(&leader).map_or("(name unknown)", |node| &node.name)
 }
 
-/// Asks each voter whether it answers reads by its lease when it leads, and so is connected with it. To be done as soon as
-/// another one leads.
-pub async fn greet(context: Arc<Context>, metrics: Metrics) {
-    if context.level() < LEVEL || metrics.current_leader.is_none_or(|leader| leader == metrics.id) {
+/// Queries each voter for whether it serves lease reads as leader, which also opens a connection to it. Should be
+/// called as soon as another node becomes the leader.
+pub async fn query_voter_leases(context: Arc<Context>, metrics: Metrics) {
+    if context.level() < TAKEOVER_LEVEL
+        || metrics.current_leader.is_none_or(|leader| leader == metrics.id)
+    {
         return;
     }
     let membership = &metrics.membership_config;
     let limit = context.timing.election_timeout_max;
-    let asks = membership.voter_ids().filter(|id| *id != metrics.id).map(async |id| {
+    let requests = membership.voter_ids().filter(|id| *id != metrics.id).map(async |id| {
         let node = membership.get_node(&id)?;
-        let asked = context.peers.ask(id, node, Lane::Forward, &Request::AskLease, limit).await;
-        matches!(asked, Ok(Response::Lease { reads: false })).then_some(id)
+        let response = context.peers.ask(id, node, Lane::Forward, &Request::AskLease, limit).await;
+        matches!(response, Ok(Response::Lease { reads: false })).then_some(id)
     });
-    let without: Vec<NodeId> = join_all(asks).await.into_iter().flatten().collect();
-    if metrics.current_leader.is_some_and(|leader| without.contains(&leader)) {
+    let without_lease: Vec<NodeId> = join_all(requests).await.into_iter().flatten().collect();
+    if metrics.current_leader.is_some_and(|leader| without_lease.contains(&leader)) {
         context.departures.note_without_lease(metrics.vote);
     }
 }
 
-/// Sees to it that somebody leads in place of a leader that is gone.
-async fn replace(context: &Context, raft: &Running, leader: NodeId, then: &Metrics) {
+/// Runs the takeover protocol for a failed leader.
+async fn run_takeover(
+    context: &Context,
+    raft: &RaftHandle,
+    leader: NodeId,
+    metrics_before: &Metrics,
+) {
     let mut changes = raft.metrics();
-    for _ in 0..ROUNDS {
-        let successor = successor(context, leader, then).await;
-        let is_news = changes.borrow_watched().vote != then.vote;
-        if is_news || !context.departures.is_gone(leader) {
+    for _ in 0..MAX_ATTEMPTS {
+        let successor = choose_successor(context, leader, metrics_before).await;
+        let has_vote_changed = changes.borrow_watched().vote != metrics_before.vote;
+        if has_vote_changed || !context.departures.is_known_failed(leader) {
             return;
         }
-        // Nobody listens to it until somebody leads, or this takes too long.
+        // Reject the old leader's messages until the vote changes or this attempt times out.
         let mut _ignoring = None;
-        if successor == Some(then.id) {
-            match quiet(context, leader, &then.vote).await {
+        if successor == Some(metrics_before.id) {
+            match wait_for_lease_expiry(context, leader, &metrics_before.vote).await {
                 Some(ignoring) => _ignoring = Some(ignoring),
                 None => return,
             }
-            log::info!("this node stands for election in the place of {}", name(then, leader));
-            context.departures.stand(then.vote.leader_id.term + 1, leader);
-            let request = TransferLeaderRequest::new(then.vote, then.id, None);
+            log::info!(
+                "starting an election to replace the failed leader {}",
+                leader_name(metrics_before, leader)
+            );
+            context.departures.note_candidacy(metrics_before.vote.leader_id.term + 1, leader);
+            let request = TransferLeaderRequest::new(metrics_before.vote, metrics_before.id, None);
             if !matches!(raft.handle_transfer_leader(request).await, Ok(Ok(()))) {
                 return;
             }
         }
-        let deadline = Instant::now() + PATIENCE;
-        while changes.borrow_watched().vote == then.vote {
-            let left = deadline.saturating_duration_since(Instant::now());
-            if !matches!(timeout(left, changes.changed()).await, Ok(Ok(()))) {
+        let deadline = Instant::now() + DETECTION_TIMEOUT;
+        while changes.borrow_watched().vote == metrics_before.vote {
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            if !matches!(timeout(remaining, changes.changed()).await, Ok(Ok(()))) {
                 break;
             }
         }
     }
 }
 
-/// Who is to lead next: of a majority of the voters for which the leader is gone, the one with the longest log.
-async fn successor(context: &Context, leader: NodeId, then: &Metrics) -> Option<NodeId> {
-    let membership = &then.membership_config;
-    let others = membership.voter_ids().filter(|id| *id != then.id && *id != leader);
-    let asks = others.map(async |id| {
+/// Returns the voter with the most up-to-date log among those that have detected the failure, if they form a majority.
+async fn choose_successor(
+    context: &Context,
+    leader: NodeId,
+    metrics_before: &Metrics,
+) -> Option<NodeId> {
+    let membership = &metrics_before.membership_config;
+    let others = membership.voter_ids().filter(|id| *id != metrics_before.id && *id != leader);
+    let requests = others.map(async |id| {
         let node = membership.get_node(&id)?;
         let request = Request::AskGone { leader };
-        match context.peers.ask(id, node, Lane::Forward, &request, 2 * PATIENCE).await {
+        match context.peers.ask(id, node, Lane::Forward, &request, 2 * DETECTION_TIMEOUT).await {
             Ok(Response::Gone { last }) => Some((last, Reverse(id))),
             _ => None,
         }
     });
-    let mut agreeing: Vec<_> = join_all(asks).await.into_iter().flatten().collect();
-    agreeing.push((last_of_log(context), Reverse(then.id)));
+    let mut agreeing: Vec<_> = join_all(requests).await.into_iter().flatten().collect();
+    agreeing.push((last_log_id(context), Reverse(metrics_before.id)));
     let is_majority = |voters: &std::collections::BTreeSet<NodeId>| {
         agreeing.iter().filter(|(_, Reverse(id))| voters.contains(id)).count() > voters.len() / 2
     };
@@ -161,61 +179,75 @@ async fn successor(context: &Context, leader: NodeId, then: &Metrics) -> Option<
     agreeing.iter().max().filter(|_| is_agreed).map(|(_, Reverse(id))| *id)
 }
 
-fn last_of_log(context: &Context) -> Option<LogId> {
+fn last_log_id(context: &Context) -> Option<LogId> {
     context.log.load_full()?.state().last
 }
 
-/// Waits until the former leader can have no lease that this node is a part of, and does not listen to it from then on.
-/// Nothing when it is heard again.
-async fn quiet<'a>(context: &'a Context, leader: NodeId, vote: &Vote) -> Option<Ignoring<'a>> {
-    let reads_by_lease =
+/// Waits until the old leader can hold no read lease based on this node's acknowledgement, and returns a guard that
+/// rejects its messages from then on. Returns `None` if the leader makes contact again.
+async fn wait_for_lease_expiry<'a>(
+    context: &'a Context,
+    leader: NodeId,
+    vote: &Vote,
+) -> Option<IgnoreGuard<'a>> {
+    let may_serve_lease_reads =
         !context.departures.is_without_lease(vote) && !planted(PlantedBug::LeaseNotAwaited);
-    let left = || {
-        // What this node acknowledged before it started it does not know.
-        let silence = context.freshness.silence().unwrap_or_else(|| context.started.elapsed());
-        let lease =
-            if reads_by_lease { context.timing.election_timeout_min } else { Duration::ZERO };
-        lease.saturating_sub(silence)
+    let remaining = || {
+        // If there has been no contact since this node started, it may have acknowledged the leader just before the
+        // restart, so count from the startup.
+        let since_contact =
+            context.freshness.time_since_contact().unwrap_or_else(|| context.started.elapsed());
+        let lease = if may_serve_lease_reads {
+            context.timing.election_timeout_min
+        } else {
+            Duration::ZERO
+        };
+        lease.saturating_sub(since_contact)
     };
-    for _ in 0..ROUNDS {
-        // Only then looked at: what it said before that is counted.
+    for _ in 0..MAX_ATTEMPTS {
+        // Take the guard first, so that every message accepted before it is included in `remaining`.
         let ignoring = context.departures.ignore(leader);
-        let left = left();
-        if left.is_zero() {
-            return context.departures.is_gone(leader).then_some(ignoring);
+        let remaining = remaining();
+        if remaining.is_zero() {
+            return context.departures.is_known_failed(leader).then_some(ignoring);
         }
         drop(ignoring);
-        sleep(left).await;
+        sleep(remaining).await;
     }
     None
 }
 
-fn not_gone() -> RequestError {
-    RequestError::NotReady { reason: "the leader is not gone for this node".into() }
+fn leader_not_failed() -> RequestError {
+    RequestError::NotReady { reason: "this node does not consider the leader failed".into() }
 }
 
-/// Answers [`Request::AskGone`].
-pub async fn tell_gone(context: &Context, leader: NodeId) -> Result<Response, RequestError> {
-    match context.departures.wait_until_gone(leader, PATIENCE).await {
-        true => Ok(Response::Gone { last: last_of_log(context) }),
-        false => Err(not_gone()),
+/// Handles [`Request::AskGone`].
+pub async fn handle_failure_query(
+    context: &Context,
+    leader: NodeId,
+) -> Result<Response, RequestError> {
+    match context.departures.wait_until_failed(leader, DETECTION_TIMEOUT).await {
+        true => Ok(Response::Gone { last: last_log_id(context) }),
+        false => Err(leader_not_failed()),
     }
 }
 
-/// Votes for the successor of a leader, if that is gone for this node, too, and was the last one that it followed.
+/// Handles a takeover vote request. Passes it to Raft only if `leader` is the last leader that this node followed, and
+/// this node has also detected its failure.
 pub async fn vote(
     context: &Context,
     leader: NodeId,
     request: VoteRequest<TypeConfig>,
 ) -> Result<VoteResponse<TypeConfig>, RequestError> {
     let raft = context.raft()?;
-    let is_gone = context.departures.wait_until_gone(leader, PATIENCE).await;
+    let has_failed = context.departures.wait_until_failed(leader, DETECTION_TIMEOUT).await;
     let followed = raft.metrics().borrow_watched().vote;
-    let is_next = request.vote.leader_id.term == followed.leader_id.term + 1;
-    if !is_gone || !is_next || followed.leader_id.voted_for != leader {
-        return Err(not_gone());
+    let is_next_term = request.vote.leader_id.term == followed.leader_id.term + 1;
+    if !has_failed || !is_next_term || followed.leader_id.voted_for != leader {
+        return Err(leader_not_failed());
     }
-    let _ignoring = quiet(context, leader, &followed).await.ok_or_else(not_gone)?;
+    let _ignoring =
+        wait_for_lease_expiry(context, leader, &followed).await.ok_or_else(leader_not_failed)?;
     let voted = raft.vote(request).await;
-    voted.map_err(|error| RequestError::NotReady { reason: format!("consensus stopped: {error}") })
+    voted.map_err(|error| RequestError::NotReady { reason: format!("Raft stopped: {error}") })
 }

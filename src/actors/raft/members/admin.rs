@@ -1,7 +1,8 @@
-//! Changes of the membership, and of who leads: the mechanisms. What is changed when is decided by
-//! [`crate::actors::membership`], which sees none of openraft's types.
+//! The mechanisms of membership changes and leadership transfer. The policy is in [`crate::actors::membership`], which
+//! uses none of openraft's types.
 
 mod calls;
+mod local;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::actors::messages::{Member, RequestError};
 use crate::actors::raft::context::Context;
-use crate::actors::raft::leadership::{hand_over, step_aside};
+use crate::actors::raft::leadership::transfer_leadership;
 use crate::actors::raft::read::rounds::confirm;
 use crate::actors::raft::read::wait_applied;
 use crate::actors::raft::state_machine::stored_members;
@@ -23,22 +24,22 @@ use crate::actors::raft::types::{PeerNode, Raft, members};
 use crate::actors::raft::write::inner_timeout;
 use crate::types::NodeId;
 
-/// A change of the membership; each is one or two log entries.
+/// A membership change. Each takes one or two log entries.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MemberChange {
-    /// Adds a learner that shall become a voter when caught up, if `wants_vote`.
+    /// Adds a learner. If `wants_vote` is set, it is promoted once it has caught up.
     AddLearner { member: Member, wants_vote: bool },
-    /// Makes learners voters.
+    /// Promotes learners to voters.
     Promote(BTreeSet<NodeId>),
-    /// Corrects a member's addresses.
+    /// Updates a member's addresses and whether it is eligible for promotion.
     Readdress { member: Member, wants_vote: bool },
-    /// Makes a voter a learner, which stays a candidate.
+    /// Demotes a voter to a learner, which remains eligible for promotion.
     Demote(NodeId),
-    /// Takes a member out, voter or not.
+    /// Removes a voter or learner.
     Remove(NodeId),
 }
 
-/// The administrative side of a running Raft, shared with the membership actor.
+/// The administrative interface to the running Raft instance, used by the membership actor.
 #[derive(Clone)]
 pub struct Admin {
     context: Arc<Context>,
@@ -48,20 +49,21 @@ pub struct Admin {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Peer {
     pub member: Member,
-    /// Whether it is the leader.
+    /// Whether this member is the leader.
     pub leads: bool,
-    /// A learner that shall become a voter.
+    /// Whether this member is a learner that awaits promotion.
     pub wants_vote: bool,
-    /// Entries it lacks; `None` before its first answer. Counted from the commit index: what is still on
-    /// its way to everybody is nobody's lag.
+    /// The number of committed entries that it is missing; `None` before its first response. Uncommitted entries are
+    /// still in flight to all members and do not count.
     pub lag: Option<u64>,
-    /// Whether it has called this node: a leader that it does not reach is of no use to it.
+    /// Whether it has connected to this node. A member that cannot reach its leader cannot serve clients.
     pub calls: bool,
-    /// Time since it answered last: the longest if it has not answered since this node leads, none for the leader itself.
+    /// The time since its last response: `Duration::MAX` if it has never responded to this leader, and zero for the
+    /// leader.
     pub silent_for: Duration,
 }
 
-fn node(member: &Member, wants_vote: bool) -> PeerNode {
+fn peer_node(member: &Member, wants_vote: bool) -> PeerNode {
     PeerNode {
         name: member.name.clone(),
         raft_addr: member.raft_addr.clone(),
@@ -70,17 +72,17 @@ fn node(member: &Member, wants_vote: bool) -> PeerNode {
     }
 }
 
-/// The change in openraft's terms. A removed voter leaves the membership at once, a demoted one stays as a
-/// learner; a learner is removed by another name.
-fn change_of(raft: &Raft, change: MemberChange) -> ChangeMembers<NodeId, PeerNode> {
+/// Converts a change to openraft's form. Removal and demotion of a voter both use `RemoveVoters`; the caller specifies
+/// whether it is retained as a learner. A learner is removed with `RemoveNodes`.
+fn to_raft_change(raft: &Raft, change: MemberChange) -> ChangeMembers<NodeId, PeerNode> {
     match change {
-        MemberChange::AddLearner { member, wants_vote } => {
-            ChangeMembers::AddNodes(BTreeMap::from([(member.node_id, node(&member, wants_vote))]))
-        }
+        MemberChange::AddLearner { member, wants_vote } => ChangeMembers::AddNodes(BTreeMap::from(
+            [(member.node_id, peer_node(&member, wants_vote))],
+        )),
         MemberChange::Promote(ids) => ChangeMembers::AddVoterIds(ids),
-        MemberChange::Readdress { member, wants_vote } => {
-            ChangeMembers::SetNodes(BTreeMap::from([(member.node_id, node(&member, wants_vote))]))
-        }
+        MemberChange::Readdress { member, wants_vote } => ChangeMembers::SetNodes(BTreeMap::from(
+            [(member.node_id, peer_node(&member, wants_vote))],
+        )),
         MemberChange::Demote(id) => ChangeMembers::RemoveVoters(BTreeSet::from([id])),
         MemberChange::Remove(id) => match raft.voter_ids().any(|voter| voter == id) {
             true => ChangeMembers::RemoveVoters(BTreeSet::from([id])),
@@ -98,13 +100,13 @@ impl Admin {
         &self.context
     }
 
-    /// Waits until this node has applied what was committed before.
+    /// Waits until this node has applied everything committed before the call.
     pub async fn catch_up(&self, deadline: Instant) -> Result<(), RequestError> {
         let index = self.context.rounds.next().await?;
         wait_applied(&self.context, index, deadline).await
     }
 
-    /// Whether this node leads, as far as it knows.
+    /// Returns whether this node believes that it is the leader.
     pub fn leads(&self) -> bool {
         self.leader().is_some_and(|member| member.node_id == self.context.own_id())
     }
@@ -113,13 +115,13 @@ impl Admin {
         self.context.members().leader
     }
 
-    /// Has a quorum confirm that this node leads.
+    /// Confirms this node's leadership with a quorum.
     pub async fn confirm_leadership(&self) -> Result<(), RequestError> {
         let raft = self.context.raft()?;
         confirm(&raft, self.context.timing.election_timeout_max).await.map(|_| ())
     }
 
-    /// Proposes a change and waits until it is committed. A change that is under way is waited for.
+    /// Proposes a change and waits until it is committed. If another change is in progress, waits for that first.
     pub async fn change(
         &self,
         change: MemberChange,
@@ -127,21 +129,25 @@ impl Admin {
     ) -> Result<(), RequestError> {
         loop {
             let raft = self.context.raft()?;
-            // A task of its own: a change of voters has two steps, and the second has to be proposed
-            // also when nobody waits for it any more.
-            let proposed = change_of(&raft, change.clone());
-            let stays = matches!(change, MemberChange::Demote(_));
+            // Use a separate task: a change of voters has two phases, and the second must be proposed even if the
+            // caller has stopped waiting.
+            let proposed = to_raft_change(&raft, change.clone());
+            let retain_as_learner = matches!(change, MemberChange::Demote(_));
             let proposing =
-                tokio::spawn(async move { raft.change_membership(proposed, stays).await });
+                tokio::spawn(
+                    async move { raft.change_membership(proposed, retain_as_learner).await },
+                );
             let proposed = timeout_at(deadline, proposing).await;
-            let proposed = proposed.map(|ended| {
-                ended.unwrap_or(Err(RaftError::Fatal(openraft::errors::Fatal::Stopped)))
+            let proposed = proposed.map(|joined| {
+                joined.unwrap_or(Err(RaftError::Fatal(openraft::errors::Fatal::Stopped)))
             });
             let reason = match proposed {
                 Ok(Ok(_)) => return Ok(()),
-                // The first of two steps may be committed.
+                // The first of the two phases may have been committed.
                 Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
-                    return Err(RequestError::OutcomeUnknown { reason: "leadership moved".into() });
+                    return Err(RequestError::OutcomeUnknown {
+                        reason: "the leader changed".into(),
+                    });
                 }
                 Ok(Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
                     error @ (ChangeMembershipError::InProgress(_)
@@ -154,17 +160,20 @@ impl Admin {
                     return Err(RequestError::OutcomeUnknown { reason: error.to_string() });
                 }
                 Err(_) => {
-                    let reason = "no quorum acknowledged the change of membership in time".into();
+                    let reason =
+                        "timed out waiting for a quorum to acknowledge the membership change"
+                            .into();
                     return Err(RequestError::OutcomeUnknown { reason });
                 }
             };
             if !self.context.pause(deadline).await {
-                return Err(RequestError::TimedOut { waiting_for: reason });
+                let waiting_for = format!("an earlier log entry to commit: {reason}");
+                return Err(RequestError::TimedOut { waiting_for });
             }
         }
     }
 
-    /// Whether the membership is between two sets of voters (joint consensus).
+    /// Returns whether the membership is in joint consensus.
     pub fn is_joint(&self) -> bool {
         self.context.raft.load_full().is_some_and(|raft| {
             let metrics = raft.metrics();
@@ -172,19 +181,21 @@ impl Admin {
         })
     }
 
-    /// All members as this node sees them if it leads; else none.
+    /// Returns all members with their progress if this node is the leader, and an empty list otherwise.
     pub fn peers(&self) -> Vec<Peer> {
         let Some(raft) = self.context.raft.load_full() else { return Vec::new() };
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
-        let (Some(replication), Some(heard)) = (&metrics.replication, &metrics.heartbeat) else {
+        let (Some(replication), Some(heartbeats)) = (&metrics.replication, &metrics.heartbeat)
+        else {
             return Vec::new();
         };
         let committed = metrics.local_committed.map_or(0, |id| id.index);
         let peer = |member: Member| {
             let id = member.node_id;
             let node = metrics.membership_config.get_node(&id);
-            let answered = heard.get(&id).and_then(|at| at.as_ref()).map(|at| at.elapsed());
+            let since_response =
+                heartbeats.get(&id).and_then(|at| at.as_ref()).map(|at| at.elapsed());
             let leads = id == metrics.id;
             Peer {
                 leads,
@@ -196,7 +207,7 @@ impl Admin {
                 calls: leads || self.context.reach.is_called_by(id),
                 silent_for: match leads {
                     true => Duration::ZERO,
-                    false => answered.unwrap_or(Duration::MAX),
+                    false => since_response.unwrap_or(Duration::MAX),
                 },
                 member,
             }
@@ -204,12 +215,17 @@ impl Admin {
         members(&metrics.membership_config).into_iter().map(peer).collect()
     }
 
-    /// The silence up to which a member counts as answering.
-    pub fn answers_within(&self) -> Duration {
+    /// Returns how recently a member must have responded to count as responsive.
+    pub fn response_timeout(&self) -> Duration {
         self.context.timing.election_timeout_max * 2
     }
 
-    /// The members as this node knows them, also while it takes no part.
+    #[doc(hidden)]
+    pub fn answers_within(&self) -> Duration {
+        self.response_timeout()
+    }
+
+    /// Returns the members from Raft if it is running, and from the store otherwise.
     pub fn known_members(&self) -> Vec<Member> {
         match self.context.raft.load().is_some() {
             true => self.context.members().members,
@@ -217,8 +233,8 @@ impl Admin {
         }
     }
 
-    /// Whether this incarnation was a member and is none any more, as the log up to the membership that this node has
-    /// says.
+    /// Returns whether the incarnation `node_id` is a removed member. First waits until the latest membership entry is
+    /// applied.
     pub async fn was_removed(
         &self,
         node_id: NodeId,
@@ -229,11 +245,11 @@ impl Admin {
         if let Some(index) = changed {
             wait_applied(&self.context, index, deadline).await?;
         }
-        let known = self.context.reader.snapshot().was_removed(node_id);
-        known.map_err(|error| RequestError::Storage { detail: error.to_string() })
+        let is_removed = self.context.reader.snapshot().was_removed(node_id);
+        is_removed.map_err(|error| RequestError::Storage { detail: error.to_string() })
     }
 
-    /// Whether this node takes part, and what it has applied knows it as a member, present or former.
+    /// Returns whether this node participates in Raft and its applied state lists it as a current or removed member.
     pub fn was_member(&self) -> bool {
         if !self.context.takes_part() {
             return false;
@@ -243,24 +259,45 @@ impl Admin {
             || state.was_removed(own).unwrap_or(false)
     }
 
-    /// Moves leadership to `to`.
-    pub async fn hand_over(&self, to: &Member, deadline: Instant) -> Result<(), RequestError> {
+    /// Transfers leadership to `to`.
+    pub async fn transfer_leadership_to(
+        &self,
+        to: &Member,
+        deadline: Instant,
+    ) -> Result<(), RequestError> {
         let raft = self.context.raft()?;
-        hand_over(&self.context, &raft, to, deadline).await
+        transfer_leadership(&self.context, &raft, to, deadline).await
     }
 
-    /// Gives leadership to the most up-to-date other voter, if this node leads.
-    pub async fn step_aside(&self, deadline: Instant) -> Result<(), RequestError> {
+    #[doc(hidden)]
+    pub async fn hand_over(&self, to: &Member, deadline: Instant) -> Result<(), RequestError> {
+        self.transfer_leadership_to(to, deadline).await
+    }
+
+    /// Transfers leadership to the most up-to-date other voter, if this node is the leader.
+    pub async fn transfer_to_best_voter(&self, deadline: Instant) -> Result<(), RequestError> {
         let raft = self.context.raft()?;
         step_aside(&self.context, &raft, deadline).await;
         match self.leads() {
-            true => Err(RequestError::NotReady { reason: "no other voter could take over".into() }),
+            true => Err(RequestError::NotReady {
+                reason: "no other voter could take over leadership".into(),
+            }),
             false => Ok(()),
         }
     }
 
-    /// What a node gives the next one of its time.
+    #[doc(hidden)]
+    pub async fn step_aside(&self, deadline: Instant) -> Result<(), RequestError> {
+        self.transfer_to_best_voter(deadline).await
+    }
+
+    /// Returns the timeout for a forwarded request: a fraction of `timeout`, which leaves time for the response to
+    /// arrive.
     pub fn inner_timeout(timeout: Duration) -> Duration {
         inner_timeout(timeout)
     }
 }
+
+// A re-export for compatibility with release 0.1.
+#[doc(hidden)]
+pub use crate::actors::raft::leadership::step_aside;

@@ -1,11 +1,12 @@
-//! What callers may ask, by the membership as this node has it.
+//! Authorization of peer requests against the local view of the membership.
 //!
-//! * What carries the requests of clients comes from members alone, under their names.
-//! * Raft's own messages also come from nodes that this one does not know yet (Ongaro's dissertation, 4.1): else a node that was
-//!   away would never come back. So here the membership forbids and does not allow: an incarnation that was removed is refused,
-//!   and one that it has under another name.
+//! * Forwarded client requests are accepted only from members, under their registered names.
+//! * Raft's own messages are also accepted from unknown nodes (Raft dissertation, section 4.1); otherwise a node with
+//!   an outdated membership could never catch up. For these the membership acts as a deny list: it rejects removed
+//!   incarnations and members that use another name.
 //!
-//! Certificates and the secret say that a caller is of this cluster's owner, and not that it belongs to the cluster now.
+//! Certificates and the cluster secret prove only that the cluster's operator issued the caller's credentials, not that
+//! the caller is currently a member.
 
 use openraft::async_runtime::WatchReceiver;
 
@@ -14,8 +15,9 @@ use crate::actors::peer::handshake::PeerInfo;
 use crate::actors::raft::context::Context;
 use crate::actors::raft::rpc::Request;
 
-/// What a node asks that belongs to the cluster no more, or not yet: whether it is a member, and to be let in. A damaged one
-/// that has lost its vote, and with it the answer, asks again.
+/// Returns whether a non-member may send `request`: a membership query (`Request::Standing`), or a join for itself. A
+/// corrupt node can thus also repeat its replacement request if the first one ended its membership but the response was
+/// lost.
 fn is_open_to_all(caller: &str, request: &Request) -> bool {
     match request {
         Request::Standing { .. } => true,
@@ -24,56 +26,56 @@ fn is_open_to_all(caller: &str, request: &Request) -> bool {
     }
 }
 
-/// What this node knows of a caller.
+/// The membership status of a caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Known {
+enum CallerStatus {
     Member,
-    /// A member has its id, under another name.
+    /// A member has the caller's id but a different name.
     Renamed,
     Removed,
     Unknown,
 }
 
-/// Refuses what this caller may not ask.
+/// Checks that `caller` may send `request`.
 pub fn check(context: &Context, caller: &PeerInfo, request: &Request) -> Result<(), RequestError> {
     if is_open_to_all(&caller.name, request) {
         return Ok(());
     }
-    // A node that takes no part refuses for itself.
+    // Without a running Raft instance, the request's handler refuses it.
     let Ok(raft) = context.raft() else { return Ok(()) };
-    let is_its_name = {
+    let name_matches = {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
-        // A removal that is not committed yet may never be.
+        // Check the committed membership too: an uncommitted removal may never commit.
         let memberships = [&metrics.membership_config, &metrics.committed_membership_config];
         let node = memberships.into_iter().find_map(|it| it.get_node(&caller.node_id));
         node.map(|node| node.name == caller.name)
     };
     let was_removed = || context.reader.snapshot().was_removed(caller.node_id).unwrap_or(false);
-    let known = match is_its_name {
-        Some(true) => Known::Member,
-        Some(false) => Known::Renamed,
-        None if was_removed() => Known::Removed,
-        None => Known::Unknown,
+    let status = match name_matches {
+        Some(true) => CallerStatus::Member,
+        Some(false) => CallerStatus::Renamed,
+        None if was_removed() => CallerStatus::Removed,
+        None => CallerStatus::Unknown,
     };
-    judge(known, request.is_of_clients()).map_err(|why| {
+    authorize(status, request.is_client_request()).map_err(|why| {
         let detail = format!("{} ({:016x}) {why}", caller.name, caller.node_id);
-        match request.is_of_clients() {
-            // A client does well to ask a member in its place.
+        match request.is_client_request() {
+            // `NotReady` makes the client retry on another node.
             true => RequestError::NotReady { reason: detail },
             false => RequestError::Refused { detail },
         }
     })
 }
 
-/// Why such a caller is refused, if it is.
-fn judge(known: Known, is_of_clients: bool) -> Result<(), &'static str> {
-    match known {
-        Known::Member => Ok(()),
-        Known::Renamed => Err("has another name among the members"),
-        Known::Removed => Err("was removed from the cluster"),
-        Known::Unknown if is_of_clients => Err("is no member"),
-        Known::Unknown => Ok(()),
+/// Returns the reason to refuse a caller with this status, if any.
+fn authorize(status: CallerStatus, is_client_request: bool) -> Result<(), &'static str> {
+    match status {
+        CallerStatus::Member => Ok(()),
+        CallerStatus::Renamed => Err("is registered in the membership under another name"),
+        CallerStatus::Removed => Err("was removed from the cluster"),
+        CallerStatus::Unknown if is_client_request => Err("is not a member"),
+        CallerStatus::Unknown => Ok(()),
     }
 }
 
@@ -89,7 +91,7 @@ mod tests {
     use crate::types::AskedBy;
 
     #[test]
-    fn a_node_outside_asks_to_be_let_in_itself_and_for_nobody_else() {
+    fn non_member_may_request_only_its_own_join() {
         let join = |name: &str| {
             Request::Join(Join {
                 name: name.to_owned(),
@@ -108,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_removed_node_gets_no_vote_and_no_answer_and_one_that_is_new_may_ask_for_votes() {
+    fn removed_node_is_refused_and_unknown_node_may_request_votes() {
         let vote = VoteRequest::new(Vote::new(3, 2), None);
         let append = AppendEntriesRequest {
             vote: vote.vote,
@@ -122,14 +124,17 @@ mod tests {
             Request::Succeed { leader: 1, vote },
             Request::Append(append),
         ] {
-            assert!(!is_open_to_all("node2", &request) && !request.is_of_clients());
+            assert!(!is_open_to_all("node2", &request) && !request.is_client_request());
         }
-        for is_of_clients in [true, false] {
-            assert_eq!(judge(Known::Removed, is_of_clients), Err("was removed from the cluster"));
-            assert!(judge(Known::Renamed, is_of_clients).is_err());
-            assert_eq!(judge(Known::Member, is_of_clients), Ok(()));
+        for is_client_request in [true, false] {
+            assert_eq!(
+                authorize(CallerStatus::Removed, is_client_request),
+                Err("was removed from the cluster")
+            );
+            assert!(authorize(CallerStatus::Renamed, is_client_request).is_err());
+            assert_eq!(authorize(CallerStatus::Member, is_client_request), Ok(()));
         }
-        assert_eq!(judge(Known::Unknown, false), Ok(()));
-        assert_eq!(judge(Known::Unknown, true), Err("is no member"));
+        assert_eq!(authorize(CallerStatus::Unknown, false), Ok(()));
+        assert_eq!(authorize(CallerStatus::Unknown, true), Err("is not a member"));
     }
 }

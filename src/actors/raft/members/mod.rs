@@ -1,17 +1,23 @@
-//! Who takes part in Raft.
+//! Raft membership.
 //!
-//! * [`admin`]: changes of the membership, for the membership actor; [`level`]: what all members understand;
-//! * [`founding`]: how a cluster begins, with one member;
-//! * [`etcd`]: what a member tells clients of etcd;
-//! * [`callers`]: what other nodes may ask of this one;
-//! * [`hindrance`]: why a node with a working Raft does not serve; [`removal`]: nodes that may take part no more;
-//! * [`recover`]: what a survivor of a lost quorum holds.
+//! * [`admin`]: membership changes, for the membership actor;
+//! * [`level`]: protocol level upgrades;
+//! * [`bootstrap`]: bootstrap of a single-node cluster;
+//! * [`etcd`]: publication of a member's etcd client URL;
+//! * [`callers`]: authorization of peer requests;
+//! * [`not_ready`]: reasons outside Raft for which a node does not serve;
+//! * [`removal`]: nodes that must stop participating;
+//! * [`recover`]: recovery from one survivor after a permanent loss of quorum.
 
 pub mod admin;
+pub mod bootstrap;
 pub mod callers;
 pub mod etcd;
-pub mod founding;
-pub mod hindrance;
 pub mod level;
+pub mod not_ready;
 pub mod recover;
 pub mod removal;
+
+// Module names of release 0.2.
+#[doc(hidden)]
+pub use self::{bootstrap as founding, not_ready as hindrance};

@@ -1,16 +1,16 @@
-//! What one node holds when the quorum of its cluster is lost for good.
+//! Disaster recovery from a single surviving node after the quorum is permanently lost.
 //!
-//! Its checkpoint and all entries of its log behind it, as one state. One node alone cannot tell which of the last
-//! entries were committed, so all count:
+//! The recovered state is the node's checkpoint plus all later entries of its log. A single node cannot determine which
+//! of the last entries were committed, so all are applied:
 //!
-//! * every acknowledged write that this node received is in;
-//! * a write that was never acknowledged may be in;
-//! * an acknowledged write that this node had not received is missing, and nothing here can tell how many there are.
+//! * Every acknowledged write that this node received is included.
+//! * A write that was never acknowledged may be included.
+//! * Acknowledged writes that this node never received are missing, and their number is unknown.
 //!
-//! The directory is opened as a node opens it, which finishes what a crash left: to leave it as it is, open it through
-//! an [`OverlayDisk`](crate::storage::disk::OverlayDisk). The entries are applied in memory. The state goes on from
-//! here as a backup does ([`crate::storage::backup::restore`]), into another directory and a cluster of its own. So the
-//! lost nodes, should they ever come back, and the recovered one refuse each other.
+//! The directory is opened as at a normal start, which includes crash recovery. To leave it unmodified, open it through
+//! an [`OverlayDisk`](crate::storage::disk::OverlayDisk). The entries are applied in memory. The state is then restored
+//! like a backup ([`crate::storage::backup::restore`]), into another directory and as a new cluster. If the lost nodes
+//! ever return, they and the recovered node reject each other.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -33,20 +33,20 @@ use crate::types::LogId;
 /// Bytes of entries that are read and applied at once.
 const READ_BYTES: u64 = 4 << 20;
 
-/// Why a directory does not serve.
+/// The reason why a directory cannot be used for recovery.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
-    #[error("{directory} is no node's data directory: it has no file {}", identity::FILE)]
+    #[error("{directory} is not a node's data directory: the file {} is missing", identity::FILE)]
     NoNode { directory: String },
     #[error(
-        "{file} says that this node was {what}: what it holds is not the cluster's; recover from another one"
+        "according to {file}, this node was {what}, so its data is not the cluster's current state; recover from another node"
     )]
     Outside { file: String, what: &'static str },
-    #[error("{directory} holds nothing of a cluster yet: there is nothing to recover")]
+    #[error("{directory} holds no cluster data yet; there is nothing to recover")]
     Empty { directory: String },
     #[error(
-        "the store ends at log index {applied:?}, but the log begins after {purged}: one of the two was damaged or \
-         replaced; recover from another node, or restore a backup"
+        "{}. One of them is damaged or was replaced; recover from another node, or restore a backup",
+        describe_gap(.applied, .purged)
     )]
     Gap { applied: Option<LogId>, purged: LogId },
     #[error(transparent)]
@@ -55,45 +55,57 @@ pub enum RecoverError {
     Log(#[from] LogError),
     #[error(transparent)]
     Storage(#[from] StorageError),
-    #[error("an entry of the log or the membership cannot be read: {0}")]
+    #[error("failed to decode a log entry or the membership: {0}")]
     Entry(io::Error),
 }
 
-/// What a node holds.
+/// Describes a log that was purged beyond the last entry that the store has applied.
+pub(crate) fn describe_gap(applied: &Option<LogId>, purged: &LogId) -> String {
+    let store = match applied {
+        Some(applied) => format!("ends at log index {}", applied.index),
+        None => "has applied no entries".to_owned(),
+    };
+    format!(
+        "gap between the store and the log: the store {store}, but the log starts after index {}",
+        purged.index
+    )
+}
+
+/// The state recovered from a surviving node.
 pub struct Survivor {
     pub identity: Identity,
-    /// Where its last checkpoint stood.
+    /// The log id of its last checkpoint.
     pub checkpoint: Option<LogId>,
-    /// Entries of its log behind that.
+    /// The number of log entries replayed after the checkpoint.
     pub replayed: u64,
     /// Its last entry.
     pub last: LogId,
-    /// The members of the cluster that is lost, as far as this node knows.
+    /// The members of the lost cluster, as far as this node knows.
     pub members: Vec<Member>,
     state: KvSnapshot,
 }
 
 impl Survivor {
-    /// Reads a data directory on which no node runs.
+    /// Reads a data directory. No node may be running on it.
     pub fn open(disk: &Arc<dyn Disk>) -> Result<Survivor, RecoverError> {
         let identity = Identity::load(disk)?;
         let identity =
             identity.ok_or_else(|| RecoverError::NoNode { directory: disk.locate("") })?;
-        let outside = match identity.standing {
-            // What is damaged is refused below; the rest may be all that is left.
+        let unusable = match identity.standing {
+            // Corrupt files are rejected below. If they open, they may be the only copy left.
             Standing::Invited | Standing::Founder | Standing::Damaged => None,
             Standing::Removed => Some("removed from its cluster"),
-            Standing::Resetting => Some("giving up a former life"),
+            Standing::Resetting => Some("being reset"),
             Standing::Restoring => Some("being restored from a backup"),
-            Standing::LogRegressed => Some("put back to an older state"),
+            Standing::LogRegressed => Some("rolled back to an older state"),
         };
-        if let Some(what) = outside {
+        if let Some(what) = unusable {
             return Err(RecoverError::Outside { file: disk.locate(identity::FILE), what });
         }
         let (log, _writer, _) = Log::open(disk.clone(), LogOptions::default())?;
         let mut kv = Kv::open(disk.clone(), StoreOptions::default())?;
         let checkpoint = kv.reader().snapshot().applied();
-        if let Some(purged) = log.state().gap_behind(checkpoint) {
+        if let Some(purged) = log.state().gap_after(checkpoint) {
             return Err(RecoverError::Gap { applied: checkpoint, purged });
         }
         let replayed = replay(&log, &mut kv)?;
@@ -105,48 +117,51 @@ impl Survivor {
         Ok(Survivor { identity, checkpoint, replayed, last, members, state })
     }
 
-    /// All that the node holds, as the bytes of a backup.
+    /// Returns the recovered state as the bytes of a backup.
     ///
     /// # Panics
-    /// Never: a survivor holds something.
+    /// Never: `open` rejects an empty state.
     pub fn into_backup(self, now_ms: u64) -> impl Read {
         let backup = Backup::new(self.state, self.identity.cluster_id, now_ms);
-        Chunks { backup: backup.expect("the state has a last entry"), rest: Bytes::new() }
+        BackupReader {
+            backup: backup.expect("`Survivor::open` rejects a state that has applied no entry"),
+            unread: Bytes::new(),
+        }
     }
 }
 
-/// Applies what the log has beyond the store; says how many entries that is.
+/// Applies the log entries that the store does not have yet. Returns their number.
 fn replay(log: &Log, kv: &mut Kv) -> Result<u64, RecoverError> {
     let mut next = kv.reader().snapshot().applied().map_or(0, |applied| applied.index + 1);
     let end = log.state().last.map_or(0, |last| last.index + 1);
-    let begin = next;
+    let first = next;
     while next < end {
         let entries = log.read(next..end, READ_BYTES)?;
         next += entries.len() as u64;
-        let mut steps = Vec::with_capacity(entries.len());
+        let mut decoded = Vec::with_capacity(entries.len());
         for entry in &entries {
             let entry = codec::decode::<Entry>(&entry.payload).map_err(io::Error::other);
             let entry = entry.and_then(committed).map_err(RecoverError::Entry)?;
-            entry.open_into(&mut steps).map_err(io::Error::other).map_err(RecoverError::Entry)?;
+            entry.open_into(&mut decoded).map_err(io::Error::other).map_err(RecoverError::Entry)?;
         }
-        kv.apply(steps)?;
+        kv.apply(decoded)?;
     }
-    Ok(end.saturating_sub(begin))
+    Ok(end.saturating_sub(first))
 }
 
-/// A backup as it is made, to be read.
-struct Chunks {
+/// A `Read` adapter that generates a backup on demand.
+struct BackupReader {
     backup: Backup,
-    rest: Bytes,
+    unread: Bytes,
 }
 
-impl Read for Chunks {
+impl Read for BackupReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.rest.is_empty() {
-            self.rest = self.backup.next_chunk().map_err(io::Error::other)?.unwrap_or_default();
+        if self.unread.is_empty() {
+            self.unread = self.backup.next_chunk().map_err(io::Error::other)?.unwrap_or_default();
         }
-        let len = buffer.len().min(self.rest.len());
-        self.rest.copy_to_slice(&mut buffer[..len]);
+        let len = buffer.len().min(self.unread.len());
+        self.unread.copy_to_slice(&mut buffer[..len]);
         Ok(len)
     }
 }

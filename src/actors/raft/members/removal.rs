@@ -1,84 +1,90 @@
-//! Nodes that may take part no more: removed from their cluster, found to have lost what they acknowledged, or damaged.
+//! Nodes that must stop participating in Raft: removed, corrupt, or found to have lost acknowledged entries.
 //!
-//! A log never goes back, unless somebody gives the node an older copy of its disk. Then it lacks entries that it has
-//! acknowledged, and a quorum that counts on it may lose them; its vote may be of a term that it has voted in. The leader
-//! that was told of these entries finds out at its first words to the node (`crate::actors::raft::replication::network`) and tells it. What
-//! it cannot know, it cannot tell: a leader that was elected meanwhile never heard from the node.
+//! A node's log *regresses*, that is, loses acknowledged entries, only if the node is given an older copy of its disk.
+//! A quorum that relies on that node may then lose those entries, and the node may vote twice in one term. The leader
+//! that received the acknowledgements detects the regression on its first contact
+//! (`crate::actors::raft::replication::network`) and notifies the node. A leader elected in the meantime never received
+//! the acknowledgements, and cannot detect it.
 //!
-//! Either way the node notes where it stands, durably, stops its Raft and serves stale reads only. It comes back as
-//! a new incarnation: by an empty disk, or when it is removed (if it was not) and joined again. A damaged one does not
-//! wait for that, its peers replace it (`crate::actors::membership`).
+//! In each case the node durably records its status, stops Raft and serves only stale reads. It can return only as a
+//! new incarnation: with an empty disk, or by being removed (if it is still a member) and joined again. A corrupt node
+//! is replaced automatically by its peers (`crate::actors::membership`).
 
 use actix::prelude::*;
 
-use crate::actors::raft::actor::{Parts, RaftActor};
+use crate::actors::raft::actor::{RaftActor, Shared};
 use crate::storage::identity::{Identity, Standing};
 use crate::types::NodeId;
 
-/// Tells this node that it was removed.
+/// A notification that this node was removed.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct NoteRemoval {
     pub node_id: NodeId,
 }
 
-/// Tells this node that it lacks entries that it has acknowledged.
+/// A notification that this node is missing entries that it has acknowledged.
 #[derive(Message)]
 #[rtype(result = "()")]
-pub struct NoteWayBack {
+pub struct NoteLogRegression {
     pub node_id: NodeId,
-    /// It had the log up to here.
+    /// The highest log index that it had acknowledged.
     pub acknowledged: u64,
 }
+#[doc(hidden)]
+pub use self::NoteLogRegression as NoteWayBack;
 
-/// Says why a node that starts takes no part.
-pub fn tell(identity: &Identity) {
+/// Logs why this node does not participate in Raft.
+pub fn log_status(identity: &Identity) {
     let cluster = identity.cluster_id;
     match identity.standing {
         Standing::LogRegressed => log::error!(
-            "the data directory is older than what this node has acknowledged to cluster {cluster}: it takes no part, \
-             and serves stale reads only. Stop it, move the directory away and start it with an empty one"
+            "the data directory is missing entries that this node acknowledged to cluster {cluster}; it no \
+             longer participates and serves only stale reads. Stop it, move the directory away and restart it \
+             with an empty one"
         ),
         Standing::Damaged => log::error!(
-            "this node of cluster {cluster} takes no part, since its data is damaged: it waits for its peers to give it \
-             anew"
+            "this node's data is corrupt; it no longer participates in cluster {cluster} and is waiting for \
+             its peers to replace the data"
         ),
-        _ => log::warn!("this node was removed from cluster {cluster}; it serves stale reads only"),
+        _ => log::warn!("this node was removed from cluster {cluster}; it serves only stale reads"),
     }
 }
+#[doc(hidden)]
+pub use self::log_status as tell;
 
-/// Stops taking part, for good.
-async fn expel(parts: Parts, node_id: NodeId, standing: Standing) {
-    let _life = parts.life.lock().await;
-    let identity = parts.place.identity();
-    // A node that went back can still be removed, and then joined; not the other way round.
-    let is_known = identity.standing == standing || identity.standing == Standing::Removed;
-    if identity.node_id != node_id || is_known {
+/// Records `standing` durably and stops Raft for this incarnation.
+async fn stop_participating(shared: Shared, node_id: NodeId, standing: Standing) {
+    let _guard = shared.lifecycle_lock.lock().await;
+    let identity = shared.identity_store.identity();
+    // A node whose log regressed can still become `Removed`, and then rejoin, but not the reverse.
+    let is_recorded = identity.standing == standing || identity.standing == Standing::Removed;
+    if identity.node_id != node_id || is_recorded {
         return;
     }
-    if let Err(error) = parts.place.change(|identity| identity.standing = standing) {
-        (parts.context.on_fatal)(error.to_string());
+    if let Err(error) = shared.identity_store.change(|identity| identity.standing = standing) {
+        (shared.context.on_fatal)(error.to_string());
     }
-    tell(&parts.place.identity());
-    parts.stop().await;
+    log_status(&shared.identity_store.identity());
+    shared.stop().await;
 }
 
 impl Handler<NoteRemoval> for RaftActor {
     type Result = ResponseFuture<()>;
 
     fn handle(&mut self, message: NoteRemoval, _: &mut Self::Context) -> Self::Result {
-        Box::pin(expel(self.parts(), message.node_id, Standing::Removed))
+        Box::pin(stop_participating(self.shared(), message.node_id, Standing::Removed))
     }
 }
 
-impl Handler<NoteWayBack> for RaftActor {
+impl Handler<NoteLogRegression> for RaftActor {
     type Result = ResponseFuture<()>;
 
-    fn handle(&mut self, message: NoteWayBack, _: &mut Self::Context) -> Self::Result {
+    fn handle(&mut self, message: NoteLogRegression, _: &mut Self::Context) -> Self::Result {
         log::error!(
-            "this node had acknowledged the log up to entry {}, and lacks some of it",
+            "log regression detected: this node had acknowledged entries up to index {}, but some of them are missing",
             message.acknowledged
         );
-        Box::pin(expel(self.parts(), message.node_id, Standing::LogRegressed))
+        Box::pin(stop_participating(self.shared(), message.node_id, Standing::LogRegressed))
     }
 }

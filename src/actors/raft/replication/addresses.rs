@@ -1,69 +1,85 @@
-//! Where to dial each member: at the address in the membership, or at the one that it gave in its last handshake.
+//! Address selection for peers: the address in the membership, or the one from the peer's last handshake.
 //!
-//! To change the membership takes a quorum, of which the members that moved may be a part. But a member that moved calls the
-//! others and says where it is. Each address that fails gives way to the other one, and the one that answers stays in
-//! use, so a caller never takes a link from an address that works. Nothing of this outlives the process.
+//! Updating the membership needs a quorum, which may include members that have moved. But such a member connects to the
+//! others and advertises its new address. After a failure the dialer switches to the other address, and it keeps using
+//! one that works, so an incoming connection can never divert a working link. None of this is persisted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::types::NodeId;
 
-/// Nodes whose words on where they are a node keeps that knows of no members yet.
-const MAX_MET: usize = 64;
+/// The maximum number of advertised addresses to remember while no membership is known.
+const MAX_ADVERTISED: usize = 64;
 
-/// See the module.
+/// The known addresses of each peer.
 #[derive(Default)]
 pub struct Addresses {
-    /// As the membership says.
-    known: BTreeMap<NodeId, String>,
-    /// As members themselves said that are elsewhere.
-    met: BTreeMap<NodeId, String>,
-    /// Those who are called there, since they were not found where they are known to be.
+    /// The addresses in the membership.
+    registered: BTreeMap<NodeId, String>,
+    /// The addresses advertised in handshakes, where they differ from the membership.
+    advertised: BTreeMap<NodeId, String>,
+    /// The members that are dialed at their advertised address, because the one in the membership failed.
     moved: BTreeSet<NodeId>,
 }
 
 impl Addresses {
-    /// Where to call a node, if anything is known of it.
+    /// Returns the address at which to dial a node, if one is known.
+    pub fn get(&self, node_id: NodeId) -> Option<&str> {
+        let advertised = self.advertised.get(&node_id).filter(|_| self.moved.contains(&node_id));
+        advertised.or_else(|| self.registered.get(&node_id)).map(String::as_str)
+    }
+
+    #[doc(hidden)]
     pub fn of(&self, node_id: NodeId) -> Option<&str> {
-        let met = self.met.get(&node_id).filter(|_| self.moved.contains(&node_id));
-        met.or_else(|| self.known.get(&node_id)).map(String::as_str)
+        self.get(node_id)
     }
 
-    /// Takes note of the membership. What a member said of itself before the membership moved it is forgotten.
+    /// Records a new membership. Discards a member's advertised address if its address in the membership has changed.
     pub fn remember(&mut self, members: BTreeMap<NodeId, String>) {
-        let Addresses { known, met, moved } = self;
-        met.retain(|node_id, met| {
+        let Addresses { registered, advertised, moved } = self;
+        advertised.retain(|node_id, advertised| {
             let address = members.get(node_id);
-            let is_news = known.get(node_id).is_some_and(|known| Some(known) != address);
-            address.is_some_and(|address| address != met) && !is_news
+            let has_changed =
+                registered.get(node_id).is_some_and(|registered| Some(registered) != address);
+            address.is_some_and(|address| address != advertised) && !has_changed
         });
-        moved.retain(|node_id| met.contains_key(node_id));
-        *known = members;
+        moved.retain(|node_id| advertised.contains_key(node_id));
+        *registered = members;
     }
 
-    /// Takes note of where a node that called says it is.
-    pub fn meet(&mut self, node_id: NodeId, address: &str) {
-        // Early in a start no member is known yet; whoever proved the secret until then is taken for one.
-        let may_be_member = self.known.is_empty() && self.met.len() < MAX_MET;
-        match self.known.get(&node_id) {
-            Some(known) if known == address => {
-                self.met.remove(&node_id);
+    /// Records the address that a node advertised in a handshake.
+    pub fn note_advertised(&mut self, node_id: NodeId, address: &str) {
+        // Early in startup no members are known. Until they are, treat any node that proved the secret as a member.
+        let may_be_member = self.registered.is_empty() && self.advertised.len() < MAX_ADVERTISED;
+        match self.registered.get(&node_id) {
+            Some(registered) if registered == address => {
+                self.advertised.remove(&node_id);
                 self.moved.remove(&node_id);
             }
             None if !may_be_member => {}
-            _ => drop(self.met.insert(node_id, address.to_owned())),
+            _ => drop(self.advertised.insert(node_id, address.to_owned())),
         }
     }
 
-    /// Takes note that a node cannot be reached at an address. The next call goes to the other, if there is one: it is
-    /// returned when it is the one that the membership does not have.
-    pub fn miss(&mut self, node_id: NodeId, address: &str) -> Option<&str> {
-        let met = self.met.get(&node_id)?;
-        if met == address {
+    #[doc(hidden)]
+    pub fn meet(&mut self, node_id: NodeId, address: &str) {
+        self.note_advertised(node_id, address)
+    }
+
+    /// Records that a node is unreachable at `address`, so that the next attempt uses its other address, if any.
+    /// Returns the advertised address if this call switches to it.
+    pub fn note_unreachable(&mut self, node_id: NodeId, address: &str) -> Option<&str> {
+        let advertised = self.advertised.get(&node_id)?;
+        if advertised == address {
             self.moved.remove(&node_id);
             return None;
         }
-        self.moved.insert(node_id).then_some(met)
+        self.moved.insert(node_id).then_some(advertised)
+    }
+
+    #[doc(hidden)]
+    pub fn miss(&mut self, node_id: NodeId, address: &str) -> Option<&str> {
+        self.note_unreachable(node_id, address)
     }
 }
 
@@ -76,53 +92,54 @@ mod tests {
     }
 
     #[test]
-    fn an_address_that_fails_gives_way_to_the_other_and_one_that_works_to_none() {
+    fn only_a_failure_switches_to_the_other_address() {
         let mut addresses = Addresses::default();
         addresses.remember(members(&[(1, "old"), (2, "b")]));
-        addresses.meet(1, "new");
-        assert_eq!(addresses.of(1), Some("old"), "it may be there all the same");
-        assert_eq!(addresses.miss(1, "old"), Some("new"));
-        assert_eq!(addresses.of(1), Some("new"));
-        // Another link found out too.
-        assert_eq!(addresses.miss(1, "old"), None);
-        assert_eq!(addresses.of(1), Some("new"));
-        // A failure that passes does not lose the address.
-        addresses.miss(1, "new");
-        assert_eq!(addresses.of(1), Some("old"));
-        assert_eq!(addresses.miss(1, "old"), Some("new"));
-        assert_eq!(addresses.miss(2, "b"), None);
-        assert_eq!(addresses.of(2), Some("b"));
+        addresses.note_advertised(1, "new");
+        assert_eq!(addresses.get(1), Some("old"), "the old address may still work");
+        assert_eq!(addresses.note_unreachable(1, "old"), Some("new"));
+        assert_eq!(addresses.get(1), Some("new"));
+        // A second link reports the same failure.
+        assert_eq!(addresses.note_unreachable(1, "old"), None);
+        assert_eq!(addresses.get(1), Some("new"));
+        // A transient failure does not discard the address.
+        addresses.note_unreachable(1, "new");
+        assert_eq!(addresses.get(1), Some("old"));
+        assert_eq!(addresses.note_unreachable(1, "old"), Some("new"));
+        assert_eq!(addresses.note_unreachable(2, "b"), None);
+        assert_eq!(addresses.get(2), Some("b"));
     }
 
     #[test]
-    fn what_the_membership_says_later_counts() {
+    fn membership_change_overrides_the_advertised_address() {
         let mut addresses = Addresses::default();
         for later in ["new", "third"] {
             addresses.remember(members(&[(1, "old")]));
-            addresses.meet(1, "new");
-            addresses.miss(1, "old");
+            addresses.note_advertised(1, "new");
+            addresses.note_unreachable(1, "old");
             addresses.remember(members(&[(1, "old"), (2, "b")]));
-            assert_eq!(addresses.of(1), Some("new"), "nothing was said of it");
+            assert_eq!(addresses.get(1), Some("new"), "its address in the membership is unchanged");
             addresses.remember(members(&[(1, later)]));
-            assert_eq!(addresses.miss(1, later), None);
-            assert_eq!(addresses.of(1), Some(later));
-            addresses.meet(1, later);
-            assert_eq!(addresses.of(1), Some(later));
+            assert_eq!(addresses.note_unreachable(1, later), None);
+            assert_eq!(addresses.get(1), Some(later));
+            addresses.note_advertised(1, later);
+            assert_eq!(addresses.get(1), Some(later));
         }
-        addresses.meet(1, "new");
+        addresses.note_advertised(1, "new");
         addresses.remember(members(&[]));
-        assert_eq!(addresses.of(1), None);
+        assert_eq!(addresses.get(1), None);
     }
 
     #[test]
-    fn a_node_that_knows_no_members_remembers_a_bounded_number_of_callers() {
+    fn advertised_addresses_are_bounded_without_a_membership() {
         let mut addresses = Addresses::default();
-        (0..2 * MAX_MET as NodeId).for_each(|node_id| addresses.meet(node_id, "new"));
-        assert_eq!(addresses.met.len(), MAX_MET);
+        (0..2 * MAX_ADVERTISED as NodeId)
+            .for_each(|node_id| addresses.note_advertised(node_id, "new"));
+        assert_eq!(addresses.advertised.len(), MAX_ADVERTISED);
         addresses.remember(members(&[(1, "old")]));
-        assert_eq!(addresses.met.len(), 1);
-        assert_eq!(addresses.miss(1, "old"), Some("new"));
-        addresses.meet(9, "stranger");
-        assert_eq!(addresses.of(9), None);
+        assert_eq!(addresses.advertised.len(), 1);
+        assert_eq!(addresses.note_unreachable(1, "old"), Some("new"));
+        addresses.note_advertised(9, "stranger");
+        assert_eq!(addresses.get(9), None);
     }
 }

@@ -1,12 +1,19 @@
-//! How entries and snapshots travel to the other nodes.
+//! Replication of entries and snapshots to other nodes.
 //!
-//! * [`peers`]: a link to each; [`addresses`]: where it is dialed; [`reach`]: who reaches whom;
-//! * [`network`]: openraft's way to them; [`pipeline`]: several requests on one connection;
-//! * [`transfer`]: snapshots, in pieces.
+//! * [`peers`]: the links to each peer;
+//! * [`addresses`]: the choice of the address at which to dial a peer;
+//! * [`reachability`]: whether a follower can connect to its leader;
+//! * [`network`]: openraft's network layer;
+//! * [`pipeline`]: pipelined appends;
+//! * [`transfer`]: chunked snapshot transfer.
 
 pub mod addresses;
 pub mod network;
 pub mod peers;
 pub mod pipeline;
-pub mod reach;
+pub mod reachability;
 pub mod transfer;
+
+// Module names of release 0.2.
+#[doc(hidden)]
+pub use self::reachability as reach;

@@ -1,9 +1,10 @@
-//! openraft's network over the peer links.
+//! openraft's network layer, implemented on the peer links.
 //!
-//! Here is where a leader finds out that a peer has lost what it acknowledged (see [`crate::actors::raft::members::removal`]). A log that
-//! had an entry under a leader has it for as long as that leader leads: nobody else could make it give the entry up.
-//! So a peer that had acknowledged an entry before it was asked whether it has it, and then answers that it has not,
-//! has gone back in time. Every heartbeat asks for the newest entry that the peer has acknowledged.
+//! This is also where a leader detects that a peer has lost acknowledged entries (see
+//! [`crate::actors::raft::members::removal`]). An entry that a peer acknowledged to a leader stays in the peer's log
+//! for the rest of that leadership, because no other node can make the peer truncate its log. If the peer acknowledged
+//! an entry before a request was sent and then reports a conflict at that entry, its log has regressed. Every heartbeat
+//! makes this check, because it names the newest entry that the peer has acknowledged.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -27,44 +28,47 @@ use openraft::{OptionalSend, RaftNetworkV2, StorageError};
 use tokio::time::Instant;
 
 use super::peers::{Lane, PeerError, Peers};
-use super::pipeline::{self, PATIENCE, Signals};
+use super::pipeline::{self, EMPTY_REQUEST_DELAY, Signals};
 use super::transfer::{self, Pace, SendError};
 use crate::actors::peer::link::LinkError;
-use crate::actors::raft::leadership::departures::Departures;
+use crate::actors::raft::leadership::failure_tracker::FailureTracker;
 use crate::actors::raft::purge::CatchUps;
 use crate::actors::raft::rpc::{Request, Response};
 use crate::actors::raft::state_machine::SnapshotData;
 use crate::actors::raft::types::{PeerNode, TypeConfig, Vote};
 use crate::types::NodeId;
 
-/// Makes a client for each peer.
+/// The factory that creates a client for each peer.
 pub struct NetworkFactory {
     own_id: NodeId,
     peers: Peers,
     acknowledged: Acknowledged,
     signals: Signals,
     catch_ups: CatchUps,
-    /// How fast snapshots are sent to each peer; 0 for as fast as it goes.
+    /// The rate limit for snapshots to each peer; 0 means unlimited.
     snapshot_bytes_per_second: u64,
-    departures: Arc<Departures>,
+    failure_tracker: Arc<FailureTracker>,
 }
 
-/// By peer: up to which entry it has acknowledged the log, and to which leadership of this node. Shared by all
+/// The highest log index that each peer has acknowledged, with the leader vote under which it did so. Shared by all
 /// clients of a factory.
 #[derive(Clone, Default)]
 struct Acknowledged(Arc<Mutex<BTreeMap<NodeId, (Vote, u64)>>>);
 
 impl Acknowledged {
-    /// What the peer has acknowledged to this leadership so far.
-    fn of(&self, peer: NodeId, vote: &Vote) -> Option<u64> {
-        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        all.get(&peer).filter(|(to, _)| to == vote).map(|(_, index)| *index)
+    /// Returns the highest index that `peer` has acknowledged under `vote`.
+    fn get(&self, peer: NodeId, vote: &Vote) -> Option<u64> {
+        let by_peer = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        by_peer.get(&peer).filter(|(leader_vote, _)| leader_vote == vote).map(|(_, index)| *index)
     }
 
     fn note(&self, peer: NodeId, vote: Vote, index: u64) {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let newest = all.get(&peer).filter(|(to, _)| *to == vote).map_or(0, |(_, known)| *known);
-        all.insert(peer, (vote, index.max(newest)));
+        let mut by_peer = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let newest = by_peer
+            .get(&peer)
+            .filter(|(leader_vote, _)| *leader_vote == vote)
+            .map_or(0, |(_, acknowledged_index)| *acknowledged_index);
+        by_peer.insert(peer, (vote, index.max(newest)));
     }
 }
 
@@ -75,7 +79,7 @@ impl NetworkFactory {
         signals: Signals,
         catch_ups: CatchUps,
         snapshot_bytes_per_second: u64,
-        departures: Arc<Departures>,
+        failure_tracker: Arc<FailureTracker>,
     ) -> NetworkFactory {
         let acknowledged = Acknowledged::default();
         NetworkFactory {
@@ -85,7 +89,7 @@ impl NetworkFactory {
             signals,
             catch_ups,
             snapshot_bytes_per_second,
-            departures,
+            failure_tracker,
         }
     }
 }
@@ -104,7 +108,7 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
             catch_ups: self.catch_ups.clone(),
             lane: Lane::Raft,
             snapshot_bytes_per_second: self.snapshot_bytes_per_second,
-            departures: self.departures.clone(),
+            failure_tracker: self.failure_tracker.clone(),
         }
     }
 
@@ -113,7 +117,7 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
     }
 }
 
-/// Raft's RPCs to one peer.
+/// The client for Raft RPCs to one peer.
 pub struct PeerClient {
     own_id: NodeId,
     target: NodeId,
@@ -124,15 +128,15 @@ pub struct PeerClient {
     catch_ups: CatchUps,
     lane: Lane,
     snapshot_bytes_per_second: u64,
-    departures: Arc<Departures>,
+    failure_tracker: Arc<FailureTracker>,
 }
 
-/// Time for a peer to take entries: well above the worst fsync, and enough for the largest entry on a slow
-/// network. openraft's own limit is made for heartbeats; an answer that comes later than that still counts.
-const APPEND_LIMIT: Duration = Duration::from_secs(5);
+/// The timeout of an append with entries: well above the slowest fsync, and enough for the largest entry on a slow
+/// network. openraft's own timeout is meant for heartbeats, and a later response is still useful.
+const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl PeerClient {
-    async fn ask(
+    async fn send_rpc(
         &self,
         request: Request,
         timeout: Duration,
@@ -151,44 +155,53 @@ impl PeerClient {
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         let limit = match rpc.entries.is_empty() {
             true => option.soft_ttl(),
-            false => APPEND_LIMIT.max(option.soft_ttl()),
+            false => APPEND_TIMEOUT.max(option.soft_ttl()),
         };
-        let (vote, behind) = (rpc.vote, rpc.prev_log_id.map(|id| id.index));
-        let last = rpc.entries.last().map(|entry| entry.log_id.index).or(behind);
-        // Before the question is sent: what is acknowledged after it may be younger than the answer.
-        let known = self.acknowledged.of(self.target, &vote);
-        let response = match self.ask(Request::Append(rpc), limit, RPCTypes::AppendEntries).await? {
-            Response::Append(response) => response,
-            _ => return mismatch(),
-        };
-        let now = match &response {
+        let (vote, prev_index) = (rpc.vote, rpc.prev_log_id.map(|id| id.index));
+        let last = rpc.entries.last().map(|entry| entry.log_id.index).or(prev_index);
+        // Read this before sending. An acknowledgement recorded later may be newer than this request's response.
+        let acknowledged_index = self.acknowledged.get(self.target, &vote);
+        let response =
+            match self.send_rpc(Request::Append(rpc), limit, RPCTypes::AppendEntries).await? {
+                Response::Append(response) => response,
+                _ => return mismatch(),
+            };
+        let matched = match &response {
             AppendEntriesResponse::Success => last,
             AppendEntriesResponse::PartialSuccess(upto) => upto.map(|id| id.index),
-            AppendEntriesResponse::Conflict if behind.is_some() && behind <= known => {
-                return Err(self.tell_way_back(known.unwrap_or_default(), limit).await);
+            AppendEntriesResponse::Conflict
+                if prev_index.is_some() && prev_index <= acknowledged_index =>
+            {
+                return Err(self
+                    .notify_log_regression(acknowledged_index.unwrap_or_default(), limit)
+                    .await);
             }
             AppendEntriesResponse::Conflict | AppendEntriesResponse::HigherVote(_) => None,
         };
-        if let Some(index) = now {
+        if let Some(index) = matched {
             self.acknowledged.note(self.target, vote, index);
         }
         Ok(response)
     }
 
-    /// Tells a peer that it has lost entries. openraft takes it for unreachable: what it would send is what the peer
-    /// cannot take.
-    async fn tell_way_back(&self, acknowledged: u64, limit: Duration) -> RPCError<TypeConfig> {
+    /// Notifies a peer that its log has regressed. Returns `Unreachable` to openraft, because the peer could not accept
+    /// anything that openraft would send it.
+    async fn notify_log_regression(
+        &self,
+        acknowledged: u64,
+        limit: Duration,
+    ) -> RPCError<TypeConfig> {
         let error = LogRegressed { name: self.node.name.clone(), acknowledged };
         log::error!("{error}");
         let request = Request::LogRegressed { node_id: self.target, acknowledged };
-        let told = self.peers.ask(self.target, &self.node, Lane::Forward, &request, limit).await;
-        if let Err(reason) = told {
-            log::warn!("{} cannot be told that it went back in time: {reason}", self.node.name);
+        let result = self.peers.ask(self.target, &self.node, Lane::Forward, &request, limit).await;
+        if let Err(reason) = result {
+            log::warn!("failed to notify {} that its log has regressed: {reason}", self.node.name);
         }
         RPCError::Unreachable(Unreachable::new(&error))
     }
 
-    /// Unreachable backs off, a timeout or a broken connection is retried at once.
+    /// Converts a peer error for openraft, which backs off after `Unreachable` and retries a `Timeout` immediately.
     fn rpc_error(
         &self,
         error: PeerError,
@@ -202,7 +215,7 @@ impl PeerClient {
             PeerError::Link(LinkError::Lost { .. }) => {
                 RPCError::Timeout(Timeout { action, id: self.own_id, target: self.target, timeout })
             }
-            // The peer is there but cannot serve (it starts, or is being reset).
+            // The peer is reachable but cannot serve, for example while it starts or is being reset.
             PeerError::Failed(error) => RPCError::Unreachable(Unreachable::new(&error)),
             error @ (PeerError::Codec(_) | PeerError::Mismatch | PeerError::Replaced) => {
                 RPCError::Unreachable(Unreachable::new(&error))
@@ -211,10 +224,11 @@ impl PeerClient {
     }
 }
 
-/// The peer lacks entries that it has acknowledged.
+/// The error for a peer that is missing entries that it has acknowledged.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "{name} had acknowledged the log up to entry {acknowledged}, and lacks some of it: its disk is an older copy"
+    "log regression on {name}: it had acknowledged entries up to index {acknowledged}, but some are missing; \
+     its disk was replaced by an older copy"
 )]
 struct LogRegressed {
     name: String,
@@ -246,14 +260,16 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
     {
         let client: &'s PeerClient = self;
         let signals = client.signals.clone();
-        // A heartbeat is one request, whose answer openraft takes when the stream has ended.
-        let patience = match client.lane {
+        // A heartbeat is a single request whose response openraft consumes only when the stream ends, so do not delay
+        // it.
+        let empty_request_delay = match client.lane {
             Lane::Heartbeat => Duration::ZERO,
-            _ => PATIENCE,
+            _ => EMPTY_REQUEST_DELAY,
         };
-        let answers =
-            pipeline::run(input, signals, patience, move |rpc| client.append(rpc, option.clone()));
-        Box::pin(std::future::ready(Ok(answers)))
+        let responses = pipeline::run(input, signals, empty_request_delay, move |rpc| {
+            client.append(rpc, option.clone())
+        });
+        Box::pin(std::future::ready(Ok(responses)))
     }
 
     async fn vote(
@@ -261,16 +277,18 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        // A leader that hands over says so itself, and its followers vote at once. Nobody can ask one that is gone.
+        // In a voluntary transfer the leader notifies its followers, which then vote immediately. A failed leader
+        // cannot, so a takeover uses `Succeed`, which has each voter verify the failure.
         let term = rpc.vote.leader_id.term;
-        let former = self.departures.stood_for(term).filter(|_| rpc.leadership_transfer);
-        let (request, lane) = match former {
+        let failed_leader =
+            self.failure_tracker.replaced_leader(term).filter(|_| rpc.leadership_transfer);
+        let (request, lane) = match failed_leader {
             Some(leader) => (Request::Succeed { leader, vote: rpc }, Lane::Forward),
             None => (Request::Vote(rpc), self.lane),
         };
         let limit = option.soft_ttl();
-        let asked = self.peers.ask(self.target, &self.node, lane, &request, limit).await;
-        match asked.map_err(|error| self.rpc_error(error, RPCTypes::Vote, limit))? {
+        let result = self.peers.ask(self.target, &self.node, lane, &request, limit).await;
+        match result.map_err(|error| self.rpc_error(error, RPCTypes::Vote, limit))? {
             Response::Vote(response) => Ok(response),
             _ => mismatch(),
         }
@@ -281,7 +299,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        match self.ask(Request::PreVote(rpc), option.soft_ttl(), RPCTypes::Vote).await? {
+        match self.send_rpc(Request::PreVote(rpc), option.soft_ttl(), RPCTypes::Vote).await? {
             Response::Vote(response) => Ok(response),
             _ => mismatch(),
         }
@@ -293,7 +311,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
         let request = Request::TransferLeader(request);
-        match self.ask(request, option.soft_ttl(), RPCTypes::TransferLeader).await? {
+        match self.send_rpc(request, option.soft_ttl(), RPCTypes::TransferLeader).await? {
             Response::TransferLeader(response) => Ok(response),
             _ => mismatch(),
         }
@@ -310,31 +328,32 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         let pace =
             Pace { timeout: option.soft_ttl(), bytes_per_second: self.snapshot_bytes_per_second };
         let metrics = self.peers.dialer().metrics.clone();
-        let begun = Instant::now();
+        let started = Instant::now();
         let upto = snapshot.meta.last_log_id.as_ref().map_or(0, |id| id.index);
-        let mut catch_up = self.catch_ups.begin(self.target, &self.node.name, upto);
+        let mut catch_up = self.catch_ups.register(self.target, &self.node.name, upto);
         let sending = transfer::send(link, vote, snapshot, pace, &metrics);
         let sent: Result<_, StreamingError<TypeConfig>> = tokio::select! {
             biased;
             closed = cancel => Err(closed.into()),
-            () = catch_up.useless() => {
-                let gone = io::Error::other("the log behind the snapshot is gone");
-                Err(RPCError::Network(NetworkError::new(&gone)).into())
+            () = catch_up.cancelled() => {
+                let purged = io::Error::other("the log entries after the snapshot have been purged");
+                Err(RPCError::Network(NetworkError::new(&purged)).into())
             }
             sent = sending => sent.map_err(|error| match error {
                 SendError::Peer(error) => {
                     self.rpc_error(error, RPCTypes::InstallSnapshot, option.soft_ttl()).into()
                 }
-                // A leader that cannot read its state would keep whoever needs it from ever catching up.
+                // Report a storage error: a leader that cannot read its own state would prevent the follower from ever
+                // catching up.
                 SendError::Own(error) => {
                     StorageError::read_snapshot(None, TypeConfig::err_from_error(&error)).into()
                 }
             }),
         };
         match &sent {
-            Ok(_) => metrics.snapshot_send.observe(begun.elapsed()),
+            Ok(_) => metrics.snapshot_send.observe(started.elapsed()),
             Err(_) => {
-                self.catch_ups.give_up(self.target, catch_up.number);
+                self.catch_ups.unregister(self.target, catch_up.number);
                 metrics.snapshot_send_failures.inc();
             }
         }

@@ -1,10 +1,10 @@
-//! The links to other nodes, by node and by what they are used for.
+//! The links to other nodes, one per node and lane.
 //!
-//! Heartbeats, log entries, forwarded requests and snapshots each have a connection of their own, so that
-//! neither a snapshot nor a large entry delays a heartbeat.
+//! Heartbeats, log entries, forwarded requests and snapshots each have their own connection, so that neither a snapshot
+//! nor a large entry delays a heartbeat.
 //!
-//! Addresses come from the membership as it is now ([`Peers::remember`]), and from members that moved and call from
-//! elsewhere (`addresses.rs`): openraft keeps a client for as long as a node is a member, also when its address changes.
+//! Addresses come from the current membership ([`Peers::remember`]) and from the handshakes of members that have moved
+//! (`addresses.rs`). They are looked up here because openraft keeps a member's client even when its address changes.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -23,7 +23,7 @@ use crate::actors::raft::types::PeerNode;
 use crate::codec;
 use crate::types::{Level, NodeId};
 
-/// What a link is used for.
+/// The kind of traffic that a link carries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Lane {
     Heartbeat,
@@ -33,7 +33,7 @@ pub enum Lane {
 }
 
 impl Lane {
-    /// Its name in the metrics.
+    /// Returns the lane's label in the metrics.
     fn name(self) -> &'static str {
         match self {
             Lane::Heartbeat => "heartbeat",
@@ -52,23 +52,23 @@ pub struct Peers {
     addresses: Arc<Mutex<Addresses>>,
 }
 
-/// Why a peer gave no answer.
+/// The error of a peer request.
 #[derive(Debug, thiserror::Error)]
 pub enum PeerError {
     #[error(transparent)]
     Link(#[from] LinkError),
-    #[error("cannot encode the request or decode the answer: {0}")]
+    #[error("failed to encode the request or decode the response: {0}")]
     Codec(#[from] codec::CodecError),
     #[error("{0}")]
     Failed(RequestError),
-    #[error("the answer does not belong to the question")]
+    #[error("the response does not match the request")]
     Mismatch,
-    #[error("the leader was replaced before it answered")]
+    #[error("the leader was replaced before it responded")]
     Replaced,
 }
 
 impl PeerError {
-    /// Whether the peer surely did not act on the request.
+    /// Returns whether the request was certainly never sent.
     pub fn surely_unsent(&self) -> bool {
         matches!(self, PeerError::Link(LinkError::Unreachable { .. } | LinkError::TakenBack { .. }))
     }
@@ -79,12 +79,12 @@ impl Peers {
         Peers { dialer, links: Arc::default(), addresses: Arc::default() }
     }
 
-    /// Where a member is now.
+    /// Returns the address at which to dial a member.
     pub fn address(&self, node_id: NodeId, node: &PeerNode) -> String {
-        self.addresses().of(node_id).unwrap_or(&node.raft_addr).to_owned()
+        self.addresses().get(node_id).unwrap_or(&node.raft_addr).to_owned()
     }
 
-    /// The link to a member. A changed address makes a new link.
+    /// Returns the link to a member. Opens a new one if the address has changed.
     pub fn link(&self, node_id: NodeId, node: &PeerNode, lane: Lane) -> Link {
         let address = self.address(node_id, node);
         let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
@@ -99,46 +99,51 @@ impl Peers {
         }
     }
 
-    /// The version in which a member answers heartbeats; `None` while there is no connection for them.
+    /// Returns the protocol version of the heartbeat connection to a member, or `None` if there is none.
     pub fn version(&self, node_id: NodeId) -> Option<Level> {
         let links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
         links.get(&(node_id, Lane::Heartbeat))?.version()
     }
 
-    /// Has the next heartbeat ask a member anew which version it speaks.
+    /// Makes the next heartbeat reconnect and renegotiate the protocol version.
     pub fn ask_version_again(&self, node_id: NodeId) {
         if let Some(link) = self.close(node_id, Lane::Heartbeat) {
             self.dialer.versions.forget(link.address());
         }
     }
 
-    /// Has the next request make a new link. The old one ends with its last request.
+    /// Removes a link, so that the next request opens a new one. The old link closes after its last request.
     pub fn close(&self, node_id: NodeId, lane: Lane) -> Option<Link> {
         self.links.lock().unwrap_or_else(PoisonError::into_inner).remove(&(node_id, lane))
     }
 
-    /// Takes note of where the members are now, and forgets the links to nodes that are none.
+    /// Records the members' current addresses and drops the links to non-members.
     pub fn remember(&self, members: BTreeMap<NodeId, String>) {
         let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
         links.retain(|(node_id, _), _| members.contains_key(node_id));
         self.addresses().remember(members);
     }
 
-    /// Takes note of where a member that called says it is.
+    /// Records the address that a member advertised in its handshake.
+    pub fn note_advertised(&self, info: &PeerInfo) {
+        self.addresses().note_advertised(info.node_id, &info.raft_addr);
+    }
+
+    #[doc(hidden)]
     pub fn meet(&self, info: &PeerInfo) {
-        self.addresses().meet(info.node_id, &info.raft_addr);
+        self.note_advertised(info)
     }
 
     fn addresses(&self) -> MutexGuard<'_, Addresses> {
         self.addresses.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Forgets all links and addresses: this node begins a new life.
+    /// Discards all links and addresses, for a new incarnation.
     pub fn forget(&self) {
         self.remember(BTreeMap::new());
     }
 
-    /// Asks a member.
+    /// Sends a request to a member and waits for the response.
     pub async fn ask(
         &self,
         node_id: NodeId,
@@ -150,7 +155,7 @@ impl Peers {
         self.ask_soon(node_id, node, lane, request, None, timeout).await
     }
 
-    /// The same. With `send_within`, a request that waits longer for a connection is taken back: it was surely not sent.
+    /// Like `ask`, but withdraws the request if it has not been sent within `send_within`. It is then certainly unsent.
     pub async fn ask_soon(
         &self,
         node_id: NodeId,
@@ -160,25 +165,28 @@ impl Peers {
         send_within: Option<Duration>,
         timeout: Duration,
     ) -> Result<Response, PeerError> {
-        let asked = Instant::now();
+        let started = Instant::now();
         let link = self.link(node_id, node, lane);
-        let answer = ask_soon(&link, request, send_within, timeout).await;
-        if let Err(PeerError::Link(LinkError::Unreachable { .. })) = &answer {
+        let response = ask_soon(&link, request, send_within, timeout).await;
+        if let Err(PeerError::Link(LinkError::Unreachable { .. })) = &response {
             let address = link.address();
-            if let Some(met) = self.addresses().miss(node_id, address) {
-                log::info!("{} is not at {address}, and looked for at {met}", node.name);
+            if let Some(advertised) = self.addresses().note_unreachable(node_id, address) {
+                log::info!(
+                    "{} is unreachable at {address}; trying its advertised address {advertised}",
+                    node.name
+                );
             }
         }
-        let measured = &self.dialer.metrics.peers;
-        match &answer {
+        let peer_metrics = &self.dialer.metrics.peers;
+        match &response {
             Err(PeerError::Link(LinkError::TakenBack { .. })) => {}
-            Err(PeerError::Link(_)) => measured.count_failure(lane.name()),
+            Err(PeerError::Link(_)) => peer_metrics.count_failure(lane.name()),
             Ok(_) if lane == Lane::Heartbeat => {
-                measured.observe_round_trip(&node.name, asked.elapsed());
+                peer_metrics.observe_round_trip(&node.name, started.elapsed());
             }
             _ => {}
         }
-        answer
+        response
     }
 
     pub fn dialer(&self) -> &Dialer {
@@ -186,7 +194,7 @@ impl Peers {
     }
 }
 
-/// Asks over a link; an answer that says "failed" becomes an error.
+/// Sends a request over `link`. Converts a `Response::Failed` into an error.
 pub async fn ask(link: &Link, request: &Request, timeout: Duration) -> Result<Response, PeerError> {
     ask_soon(link, request, None, timeout).await
 }
@@ -198,10 +206,10 @@ async fn ask_soon(
     timeout: Duration,
 ) -> Result<Response, PeerError> {
     let payload = Bytes::from(codec::encode_expecting(request, request.expected_bytes())?);
-    let asked = Instant::now();
-    let send_by = send_within.map(|within| asked + within);
-    let answer = link.call_soon(payload, send_by, asked + timeout).await?;
-    match codec::decode(&answer)? {
+    let started = Instant::now();
+    let send_by = send_within.map(|within| started + within);
+    let response = link.call_soon(payload, send_by, started + timeout).await?;
+    match codec::decode(&response)? {
         Response::Failed(error) => Err(PeerError::Failed(error)),
         response => Ok(response),
     }

@@ -1,19 +1,20 @@
-//! Entries on their way to a peer: several requests on the connection, answered in their order.
+//! Pipelined appends: several requests in flight on one connection, with responses processed in order.
 //!
-//! openraft makes requests as there are entries, and by itself sends one when the one before was answered. A connection
-//! keeps order and the peer answers in order, so that here a request leaves while others are under way, up to a
-//! bound in number and in bytes. The peer makes durable at once what came meanwhile.
+//! By default openraft sends a request only after the previous response. The connection preserves order and the peer
+//! responds in order, so requests can be pipelined, up to a limit on their number and size. The peer flushes everything
+//! that has arrived in the meantime together.
 //!
-//! A request without entries tells the peer the commit index. It leaves when nothing has been in flight for [`PATIENCE`]; otherwise
-//! the next entries carry the index. It does not wait while followers read, which need the commit index, nor while
-//! openraft asks a quorum, which it does by such requests.
+//! An empty request carries the commit index. It is sent once nothing has been in flight for [`EMPTY_REQUEST_DELAY`], unless new
+//! entries carry the index first. The delay is skipped while follower reads wait for the commit index, and while
+//! openraft confirms its quorum, which also uses empty requests.
 //!
-//! None leaves while a request that ends at the same log id is in flight. openraft counts one answer for all such requests, and
-//! takes it as proof that the peer still followed when the newest of them was made. Leases and reads rely on that time.
-//! If it happens all the same, the earlier answers are held back and the answer to the newest stands for them.
+//! An empty request is not sent while another request that ends at the same log id is in flight. openraft could not
+//! tell their responses apart: it would take the first response as proof that the peer still followed this leader when
+//! the newest of those requests was created. Leases and reads rely on that time being correct. If such requests overlap
+//! anyway, the earlier responses are suppressed and only the newest is reported.
 //!
-//! The first answer that is not a plain success ends the stream. What was sent behind it may still arrive:
-//! Raft bears that from any network.
+//! The first response that is not a complete success ends the stream. Requests sent after it may still arrive, which
+//! Raft tolerates on any network.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -26,49 +27,54 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendRe
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-use crate::actors::raft::batching::propose::Turns;
+use crate::actors::raft::batching::propose::BatchSequence;
 use crate::actors::raft::types::{RaftLogId, TypeConfig, expected_bytes};
 
 type Request = AppendEntriesRequest<TypeConfig>;
-type Answer = std::result::Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>>;
+type RpcResult = std::result::Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>>;
 
-/// What openraft is told of a request.
+/// The result of a request as reported to openraft.
 pub type Result = std::result::Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
-/// Requests under way to one peer, at most.
-const REQUESTS: usize = 32;
+/// The maximum number of requests in flight to one peer.
+const MAX_IN_FLIGHT_REQUESTS: usize = 32;
 
-/// Bytes of entries under way to one peer from which on the next request waits: what a peer that hangs can hold.
-const BYTES: usize = 8 * 1024 * 1024;
+/// The bytes in flight to one peer at which the next request waits. It bounds the memory that a hung peer can tie up.
+const MAX_IN_FLIGHT_BYTES: usize = 8 * 1024 * 1024;
 
-/// Time for the next entries to tell a peer what is committed, before a request of its own does: one client that writes
-/// without a pause sends its next put sooner. A peer applies that much later, and promises nobody to be sooner.
-pub const PATIENCE: Duration = Duration::from_millis(1);
+/// The time to wait for new entries to carry the commit index before sending an empty request. A single client that
+/// writes continuously sends its next put within this time. The peer applies committed entries up to this much later,
+/// which breaks no guarantee.
+pub const EMPTY_REQUEST_DELAY: Duration = Duration::from_millis(1);
+#[doc(hidden)]
+pub use self::EMPTY_REQUEST_DELAY as PATIENCE;
 
-/// Many clients take longer to come back than one. So each so many commands of the last entry add that time again, up to a bound.
-const COMMANDS_PER_PATIENCE: usize = 8;
-const MOST_PATIENCES: usize = 8;
+/// A large group of clients takes longer to send its next writes than a single client. The delay therefore grows by
+/// `EMPTY_REQUEST_DELAY` for every `COMMANDS_PER_DELAY_STEP` commands in the last entry, up to a total of
+/// `MAX_DELAY_STEPS` times that delay.
+const COMMANDS_PER_DELAY_STEP: usize = 8;
+const MAX_DELAY_STEPS: usize = 8;
 
-/// What a request is about: the entry before its own, its last one, and the bytes of all.
+/// A summary of a request: its previous log id, its last log id and the size of its entries.
 #[derive(Clone, Copy)]
-struct About {
-    before: Option<RaftLogId>,
+struct RequestSummary {
+    prev: Option<RaftLogId>,
     last: Option<RaftLogId>,
     len_bytes: usize,
 }
 
-impl About {
-    fn of(request: &Request) -> About {
-        About {
-            before: request.prev_log_id,
+impl RequestSummary {
+    fn new(request: &Request) -> RequestSummary {
+        RequestSummary {
+            prev: request.prev_log_id,
             last: request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id),
             len_bytes: expected_bytes(&request.entries),
         }
     }
 
-    /// What openraft wants to know of an answer, and whether there can be more behind it.
-    fn result(self, answer: Answer) -> (Result, bool) {
-        let response = match answer {
+    /// Converts a response for openraft, and returns whether the stream may continue.
+    fn result(self, rpc_result: RpcResult) -> (Result, bool) {
+        let response = match rpc_result {
             Ok(response) => response,
             Err(error) => return (Err(error), false),
         };
@@ -76,9 +82,9 @@ impl About {
             &response,
             AppendEntriesResponse::PartialSuccess(upto) if *upto != self.last
         );
-        let result = response.into_stream_result(self.before, self.last);
-        let goes_on = result.is_ok() && !stops_short;
-        (Ok(result), goes_on)
+        let result = response.into_stream_result(self.prev, self.last);
+        let may_continue = result.is_ok() && !stops_short;
+        (Ok(result), may_continue)
     }
 }
 
@@ -87,124 +93,125 @@ where
     A: Future,
 {
     requests: Pin<Box<S>>,
-    /// Whether there may be more of them.
-    goes_on: bool,
+    /// Whether `requests` may yield more.
+    has_more_requests: bool,
     send: F,
     signals: Signals,
-    patience: Duration,
-    /// The index behind the last entry of the last request.
+    empty_request_delay: Duration,
+    /// The index after the last entry of the last request.
     requested_end: u64,
-    /// When a request without entries may leave.
-    tells_at: Instant,
-    under_way: FuturesOrdered<A>,
-    bytes_under_way: usize,
-    /// So many answers are kept back.
-    kept_back: usize,
+    /// The earliest time at which an empty request may be sent.
+    empty_request_at: Instant,
+    in_flight: FuturesOrdered<A>,
+    bytes_in_flight: usize,
+    /// The number of responses still to suppress.
+    to_suppress: usize,
 }
 
-/// What requests depend on besides openraft.
+/// The inputs from outside openraft that determine when requests are sent.
 #[derive(Clone)]
 pub struct Signals {
-    /// The index behind the last entry of the log that the requests are made from.
+    /// The index after the last entry of the local log.
     pub log_end: watch::Receiver<u64>,
-    /// Until then requests without entries leave at once: reads go by their answers.
+    /// The time until which empty requests are sent without delay, because reads depend on them.
     pub hurry_until: watch::Receiver<Instant>,
-    /// What was proposed.
-    pub turns: Arc<Turns>,
+    /// The proposer's progress, which provides the size of the last entry.
+    pub turns: Arc<BatchSequence>,
 }
 
-/// Sends `requests` by `send`, those without entries with so much `patience`, and gives what openraft wants to know of the answers.
+/// Pipelines `requests` through `send`, delaying empty ones by `empty_request_delay`. Returns the stream of results for openraft.
 pub fn run<'a, S, F, A>(
     requests: S,
     signals: Signals,
-    patience: Duration,
+    empty_request_delay: Duration,
     send: F,
 ) -> BoxStream<'a, Result>
 where
     S: Stream<Item = Request> + Send + 'a,
     F: Fn(Request) -> A + Send + 'a,
-    A: Future<Output = Answer> + Send + 'a,
+    A: Future<Output = RpcResult> + Send + 'a,
 {
-    let send = move |about: About, request| {
-        let answer = send(request);
-        async move { (about, answer.await) }
+    let send = move |summary: RequestSummary, request| {
+        let rpc_result = send(request);
+        async move { (summary, rpc_result.await) }
     };
     let pipeline = Pipeline {
         requests: Box::pin(requests),
-        goes_on: true,
+        has_more_requests: true,
         send,
         signals,
-        patience,
+        empty_request_delay,
         requested_end: 0,
-        tells_at: Instant::now(),
-        under_way: FuturesOrdered::new(),
-        bytes_under_way: 0,
-        kept_back: 0,
+        empty_request_at: Instant::now(),
+        in_flight: FuturesOrdered::new(),
+        bytes_in_flight: 0,
+        to_suppress: 0,
     };
     Box::pin(stream::unfold(Some(pipeline), async |pipeline| {
         let mut pipeline = pipeline?;
-        let (result, goes_on) = pipeline.next_result().await?;
-        Some((result, goes_on.then_some(pipeline)))
+        let (result, may_continue) = pipeline.next_result().await?;
+        Some((result, may_continue.then_some(pipeline)))
     }))
 }
 
 impl<S, F, A> Pipeline<S, F, A>
 where
     S: Stream<Item = Request>,
-    F: Fn(About, Request) -> A,
-    A: Future<Output = (About, Answer)>,
+    F: Fn(RequestSummary, Request) -> A,
+    A: Future<Output = (RequestSummary, RpcResult)>,
 {
-    /// What the next answer amounts to, while requests leave; `None` after the last.
+    /// Sends due requests while waiting for the next result. Returns `None` after the last one.
     async fn next_result(&mut self) -> Option<(Result, bool)> {
         loop {
-            let is_idle = self.under_way.is_empty();
-            let has_room = self.under_way.len() < REQUESTS && self.bytes_under_way < BYTES;
+            let is_idle = self.in_flight.is_empty();
+            let has_capacity = self.in_flight.len() < MAX_IN_FLIGHT_REQUESTS
+                && self.bytes_in_flight < MAX_IN_FLIGHT_BYTES;
             let is_due = self.is_due();
             tokio::select! {
                 biased;
-                Some((about, answer)) = self.under_way.next() => {
-                    self.bytes_under_way -= about.len_bytes;
-                    let times = 1 + self.signals.turns.commands() / COMMANDS_PER_PATIENCE;
-                    self.tells_at = Instant::now() + self.patience * times.min(MOST_PATIENCES) as u32;
-                    let (result, goes_on) = about.result(answer);
-                    let is_kept_back = self.kept_back > 0 && goes_on;
-                    self.kept_back = self.kept_back.saturating_sub(1);
-                    if !is_kept_back {
-                        return Some((result, goes_on));
+                Some((summary, rpc_result)) = self.in_flight.next() => {
+                    self.bytes_in_flight -= summary.len_bytes;
+                    let steps = 1 + self.signals.turns.commands() / COMMANDS_PER_DELAY_STEP;
+                    self.empty_request_at = Instant::now() + self.empty_request_delay * steps.min(MAX_DELAY_STEPS) as u32;
+                    let (result, may_continue) = summary.result(rpc_result);
+                    let is_suppressed = self.to_suppress > 0 && may_continue;
+                    self.to_suppress = self.to_suppress.saturating_sub(1);
+                    if !is_suppressed {
+                        return Some((result, may_continue));
                     }
                 }
-                request = self.requests.next(), if self.goes_on && has_room && is_due => {
+                request = self.requests.next(), if self.has_more_requests && has_capacity && is_due => {
                     match request {
-                        Some(request) => self.begin(request),
-                        None => self.goes_on = false,
+                        Some(request) => self.send_request(request),
+                        None => self.has_more_requests = false,
                     }
                 }
-                Ok(()) = self.signals.log_end.changed(), if self.goes_on && !is_due => {}
-                Ok(()) = self.signals.hurry_until.changed(), if self.goes_on && !is_due && is_idle => {}
-                () = sleep_until(self.tells_at), if self.goes_on && !is_due && is_idle => {}
+                Ok(()) = self.signals.log_end.changed(), if self.has_more_requests && !is_due => {}
+                Ok(()) = self.signals.hurry_until.changed(), if self.has_more_requests && !is_due && is_idle => {}
+                () = sleep_until(self.empty_request_at), if self.has_more_requests && !is_due && is_idle => {}
                 else => return None,
             }
         }
     }
 
-    /// Whether openraft's next request may leave, by what it can be.
+    /// Returns whether to pull openraft's next request: there are new entries, or an empty request may be sent.
     fn is_due(&mut self) -> bool {
         let has_entries = *self.signals.log_end.borrow_and_update() > self.requested_end;
-        let mut may_tell = || {
+        let mut may_send_empty = || {
             let now = Instant::now();
-            now >= self.tells_at || now < *self.signals.hurry_until.borrow_and_update()
+            now >= self.empty_request_at || now < *self.signals.hurry_until.borrow_and_update()
         };
-        has_entries || self.under_way.is_empty() && may_tell()
+        has_entries || self.in_flight.is_empty() && may_send_empty()
     }
 
-    fn begin(&mut self, request: Request) {
-        let about = About::of(&request);
+    fn send_request(&mut self, request: Request) {
+        let summary = RequestSummary::new(&request);
         if request.entries.is_empty() {
-            self.kept_back = self.under_way.len();
+            self.to_suppress = self.in_flight.len();
         }
-        self.requested_end = about.last.map_or(0, |id| id.index + 1);
-        self.bytes_under_way += about.len_bytes;
-        self.under_way.push_back((self.send)(about, request));
+        self.requested_end = summary.last.map_or(0, |id| id.index + 1);
+        self.bytes_in_flight += summary.len_bytes;
+        self.in_flight.push_back((self.send)(summary, request));
     }
 }
 

@@ -1,13 +1,12 @@
-//! Snapshots between nodes: pieces out, pieces in.
+//! Chunked snapshot transfer between nodes.
 //!
-//! The sender walks a pinned state and sends it piece by piece, each acknowledged before the next, so that a
-//! slow receiver slows the sender down and neither holds more than a piece. It sends no faster than it is told
-//! ([`Pace`]), so that the writes of clients go on beside it. The receiver builds a
-//! store beside the present one and puts it in place in one rename (`crate::storage::backup`).
+//! The sender streams a pinned state and waits for each chunk to be acknowledged before it sends the next. A slow
+//! receiver thus applies backpressure, and neither side buffers more than one chunk. The transfer is rate-limited
+//! ([`Pace`]) to leave capacity for client writes. The receiver builds a new store next to the current one and installs
+//! it with one rename (`crate::storage::backup`).
 //!
-//! A transfer whose connection breaks goes on over the next one: the sender gives the same piece again, for
-//! ten seconds at most, and the receiver takes a piece that it has already for well. When one of the two
-//! starts again, the transfer does, too; nothing of it is kept.
+//! If the connection breaks, the sender resends the current chunk over a new one for up to ten seconds, and the
+//! receiver acknowledges duplicates. If either node restarts, the transfer starts over; no progress is persisted.
 
 use std::io;
 use std::time::Duration;
@@ -20,7 +19,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::peers::{PeerError, ask};
 use crate::actors::messages::RequestError;
-use crate::actors::messages::inside::{
+use crate::actors::messages::internal::{
     BeginReceive, DropReceived, FinishReceive, Install, Receive,
 };
 use crate::actors::peer::link::Link;
@@ -33,38 +32,38 @@ use crate::storage::backup::Export;
 use crate::storage::error::StorageError;
 use crate::storage::kv::KvSnapshot;
 
-/// Why a snapshot was not sent.
+/// The error from sending a snapshot.
 #[derive(Debug, thiserror::Error)]
 pub enum SendError {
-    /// The receiver, or the way to it.
+    /// The receiver or the network failed.
     #[error(transparent)]
     Peer(#[from] PeerError),
-    /// This node cannot read its own state.
+    /// A local storage error: this node cannot read the state that it is sending.
     #[error(transparent)]
     Own(#[from] StorageError),
 }
 
-/// How long a piece is given again over new connections.
-const RESUME_LIMIT: Duration = Duration::from_secs(10);
+/// The time for which a chunk is retried over new connections.
+const RESUME_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Pause before it is given again.
-const RESUME_PAUSE: Duration = Duration::from_millis(100);
+/// The delay between those retries.
+const RESUME_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// How fast a snapshot is sent.
+/// The timeout and rate limit of a snapshot transfer.
 #[derive(Debug, Clone, Copy)]
 pub struct Pace {
-    /// Time for the receiver to answer a piece.
+    /// The time that the receiver has to acknowledge a chunk.
     pub timeout: Duration,
-    /// Over the whole, with pauses between the pieces; 0 for as fast as it goes.
+    /// The average rate, enforced by sleeping between chunks; 0 means unlimited.
     pub bytes_per_second: u64,
 }
 
 impl Pace {
-    /// How long a piece of this length fills the time for.
-    fn share(&self, piece_bytes: usize) -> Duration {
+    /// Returns the time that a chunk of this size takes at the configured rate.
+    fn time_for(&self, chunk_bytes: usize) -> Duration {
         match self.bytes_per_second {
             0 => Duration::ZERO,
-            rate => Duration::from_secs_f64(piece_bytes as f64 / rate as f64),
+            rate => Duration::from_secs_f64(chunk_bytes as f64 / rate as f64),
         }
     }
 }
@@ -78,25 +77,25 @@ pub async fn send(
     metrics: &Metrics,
 ) -> Result<SnapshotResponse<TypeConfig>, SendError> {
     let SnapshotData::Pinned(pinned) = snapshot.snapshot else {
-        let detail = "a received snapshot is not sent on before it is installed".into();
+        let detail = "cannot send a received snapshot before it is installed".into();
         return Err(PeerError::Failed(RequestError::Storage { detail }).into());
     };
-    let begun = ask(&link, &Request::SnapshotBegin, pace.timeout).await?;
-    let Response::SnapshotBegun { transfer } = begun else {
+    let response = ask(&link, &Request::SnapshotBegin, pace.timeout).await?;
+    let Response::SnapshotBegun { transfer } = response else {
         return Err(PeerError::Mismatch.into());
     };
     let mut export = Export::new(*pinned);
     let mut sequence = 0;
-    while let Some(piece) = export.next_piece()? {
-        let next_at = Instant::now() + pace.share(piece.len());
-        let piece_bytes = piece.len() as u64;
-        let request = Request::SnapshotPiece { transfer, sequence, piece: Bytes::from(piece) };
+    while let Some(chunk) = export.next_chunk()? {
+        let next_at = Instant::now() + pace.time_for(chunk.len());
+        let chunk_bytes = chunk.len() as u64;
+        let request = Request::SnapshotPiece { transfer, sequence, piece: Bytes::from(chunk) };
         deliver(&link, &request, pace.timeout).await?;
-        metrics.snapshot_sent_bytes.inc_by(piece_bytes);
+        metrics.snapshot_sent_bytes.inc_by(chunk_bytes);
         sequence += 1;
         sleep_until(next_at).await;
     }
-    log::info!("sent a snapshot of {sequence} pieces to {}", link.address());
+    log::info!("sent a snapshot of {sequence} chunks to {}", link.address());
     let end = Request::SnapshotEnd { transfer, vote, meta: snapshot.meta };
     match ask(&link, &end, pace.timeout).await? {
         Response::SnapshotEnd(response) => Ok(response),
@@ -104,66 +103,70 @@ pub async fn send(
     }
 }
 
-/// Gives the receiver a piece, over as many connections as it takes.
-async fn deliver(link: &Link, piece: &Request, timeout: Duration) -> Result<(), PeerError> {
-    let give_up = Instant::now() + RESUME_LIMIT;
+/// Sends one chunk, reconnecting for up to `RESUME_TIMEOUT`.
+async fn deliver(link: &Link, chunk: &Request, timeout: Duration) -> Result<(), PeerError> {
+    let deadline = Instant::now() + RESUME_TIMEOUT;
     loop {
-        match ask(link, piece, timeout).await {
+        match ask(link, chunk, timeout).await {
             Ok(_) => return Ok(()),
-            Err(PeerError::Link(error)) if Instant::now() < give_up => {
-                log::info!("a snapshot is interrupted: {error}");
-                sleep(RESUME_PAUSE).await;
+            Err(PeerError::Link(error)) if Instant::now() < deadline => {
+                log::info!("snapshot transfer interrupted, retrying: {error}");
+                sleep(RESUME_RETRY_DELAY).await;
             }
             Err(error) => return Err(error),
         }
     }
 }
 
-/// Puts a pinned state of another store in place of the present one, without a network between.
+/// Replaces the local store with a pinned state of another store in the same process.
 pub async fn copy(
     storage: &Addr<StorageActor>,
-    life: u64,
+    generation: u64,
     pinned: KvSnapshot,
 ) -> Result<(), io::Error> {
-    let closed = |_| io::Error::other("the storage actor is closed");
+    let closed = |_| io::Error::other("the storage actor has stopped");
     let transfer = storage.send(BeginReceive).await.map_err(closed)??;
     let mut export = Export::new(pinned);
     let mut sequence = 0;
-    while let Some(piece) = export.next_piece().map_err(io::Error::other)? {
-        let piece = Bytes::from(piece);
-        storage.send(Receive { transfer, sequence, piece }).await.map_err(closed)??;
+    while let Some(chunk) = export.next_chunk().map_err(io::Error::other)? {
+        let chunk = Bytes::from(chunk);
+        storage.send(Receive { transfer, sequence, piece: chunk }).await.map_err(closed)??;
         sequence += 1;
     }
     storage.send(FinishReceive { transfer }).await.map_err(closed)??;
-    storage.send(Install { life, transfer }).await.map_err(closed)?
+    storage.send(Install { life: generation, transfer }).await.map_err(closed)?
 }
 
 fn unavailable(error: impl std::fmt::Display) -> RequestError {
     RequestError::NotReady { reason: error.to_string() }
 }
 
-fn stored<T>(result: Result<T, io::Error>) -> Result<T, RequestError> {
+fn map_storage_error<T>(result: Result<T, io::Error>) -> Result<T, RequestError> {
     result.map_err(|error| RequestError::Storage { detail: error.to_string() })
 }
 
-/// Receiver: begins a transfer.
+/// Starts receiving a snapshot.
 pub async fn begin(storage: &Addr<StorageActor>) -> Result<Response, RequestError> {
-    let transfer = stored(storage.send(BeginReceive).await.map_err(unavailable)?)?;
+    let transfer = map_storage_error(storage.send(BeginReceive).await.map_err(unavailable)?)?;
     Ok(Response::SnapshotBegun { transfer })
 }
 
-/// Receiver: takes a piece.
-pub async fn piece(
+/// Stores a received chunk.
+pub async fn receive_chunk(
     storage: &Addr<StorageActor>,
     transfer: u64,
     sequence: u64,
-    piece: Bytes,
+    chunk: Bytes,
 ) -> Result<Response, RequestError> {
-    stored(storage.send(Receive { transfer, sequence, piece }).await.map_err(unavailable)?)?;
+    map_storage_error(
+        storage.send(Receive { transfer, sequence, piece: chunk }).await.map_err(unavailable)?,
+    )?;
     Ok(Response::SnapshotPieceTaken)
 }
+#[doc(hidden)]
+pub use self::receive_chunk as piece;
 
-/// Receiver: the last piece came; checks the state against its metadata and lets Raft install it.
+/// Finishes receiving a snapshot: verifies it against its metadata and has Raft install it.
 pub async fn end(
     storage: &Addr<StorageActor>,
     raft: &Raft,
@@ -171,13 +174,14 @@ pub async fn end(
     vote: Vote,
     meta: SnapshotMeta,
 ) -> Result<Response, RequestError> {
-    let received = stored(storage.send(FinishReceive { transfer }).await.map_err(unavailable)?)?;
+    let received =
+        map_storage_error(storage.send(FinishReceive { transfer }).await.map_err(unavailable)?)?;
     let response = if received.last.map(raft_log_id) == meta.last_log_id {
         let snapshot = openraft::Snapshot { meta, snapshot: SnapshotData::Received { transfer } };
         raft.install_full_snapshot(vote, snapshot).await.map_err(unavailable)
     } else {
         let detail = format!(
-            "the snapshot was announced up to {:?} but holds {:?}",
+            "snapshot mismatch: its metadata ends at {:?}, but its data ends at {:?}",
             meta.last_log_id, received.last
         );
         Err(RequestError::Storage { detail })

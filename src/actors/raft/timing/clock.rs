@@ -1,15 +1,18 @@
-//! The clock of the log between its entries: leases and times to live run by it, at the speed of monotonic clocks.
+//! The log clock as it runs between log entries. It governs leases and TTLs, and advances at the rate of the monotonic
+//! clock.
 //!
-//! The log has a clock: the greatest time that a command carried (`storage::kv`'s `deadlines`). Each node carries it on
-//! from there by the time that passes, and follows that of the leader (`clocks`). So the next leader goes on where the
-//! last one was, time without a leader counts, and a wall clock that is set, or is wrong, moves no deadline.
+//! The replicated log clock is the greatest timestamp of any command (see `deadlines` in `storage::kv`). Each node
+//! extrapolates it with elapsed time and synchronizes with the leader (`clock_sync`). A new leader therefore continues
+//! where the previous one stopped, time without a leader counts, and a wall clock that is stepped or wrong moves no
+//! deadline.
 //!
-//! A node's clock is behind that of the leader whom it follows, by as much as an answer travels, and never ahead of it. What
-//! a leader granted would end early under a later one whose clock was ahead of its.
+//! A follower's clock trails its leader's by the latency of a response and is never ahead of it. Otherwise a lease
+//! would expire early once that follower became the leader.
 //!
-//! A node that started, and has heard of no leader since, does not know what passed before: then the log's clock is only a
-//! lower bound, and wall clocks say what it is. By how much it is ahead of them stands in the state, and may be less than nothing: they
-//! were set since the log began.
+//! A node that has had no leader contact since it started does not know how much time passed while it was down. The
+//! replicated log clock is then only a lower bound, and the current time is estimated from wall clocks. For this, the
+//! replicated state records the offset of the log clock from the wall clocks, which is negative if they have been
+//! stepped forward.
 
 use std::sync::Arc;
 
@@ -18,29 +21,29 @@ use tokio::time::Instant;
 
 use crate::env::Clock;
 
-/// See the module.
+/// This node's local view of the log clock.
 pub struct LogClock {
     wall: Arc<dyn Clock>,
-    /// Whether the log has no clock but that on the wall.
+    /// Whether the log clock is simply the wall clock.
     is_wall: bool,
-    /// Every request reads it, on any thread, and takes no lock for that.
-    reckoning: ArcSwap<Reckoning>,
+    /// The latest reading. Lock-free, because every request on every thread reads it.
+    reading: ArcSwap<ClockReading>,
 }
 
-/// What the clock of the log showed at a moment.
+/// A reading of the log clock and the instant at which it was taken.
 #[derive(Clone, Copy)]
-struct Reckoning {
+struct ClockReading {
     ms: u64,
     at: Instant,
-    /// Whether that holds all time that passed.
-    is_whole: bool,
-    /// By how much the log's clock is ahead of the wall clocks, as the state has it.
+    /// Whether the reading accounts for all elapsed time, including that before this node started.
+    is_synchronized: bool,
+    /// The offset of the log clock from the wall clocks, according to the replicated state.
     ahead_ms: i64,
 }
 
-impl Reckoning {
-    fn begin() -> Reckoning {
-        Reckoning { ms: 0, at: Instant::now(), is_whole: false, ahead_ms: 0 }
+impl ClockReading {
+    fn new() -> ClockReading {
+        ClockReading { ms: 0, at: Instant::now(), is_synchronized: false, ahead_ms: 0 }
     }
 
     fn now_ms(&self) -> u64 {
@@ -59,83 +62,89 @@ impl Reckoning {
 }
 
 impl LogClock {
-    /// That of a node which writes apart from others `is_wall`: what it says of a version's time is compared with their
-    /// clocks, so it shows what the wall clock does, set back or not.
+    /// Creates a log clock. A KVS node sets `is_wall`: its version timestamps are compared with those of other nodes,
+    /// so its clock follows the wall clock, even backwards.
     pub fn new(wall: Arc<dyn Clock>, is_wall: bool) -> LogClock {
-        LogClock { wall, is_wall, reckoning: ArcSwap::from_pointee(Reckoning::begin()) }
+        LogClock { wall, is_wall, reading: ArcSwap::from_pointee(ClockReading::new()) }
     }
 
-    /// Whether it shows what the wall clock does, and nobody has to be asked.
+    /// Returns whether this is simply the wall clock, which needs no synchronization.
     pub fn is_wall(&self) -> bool {
         self.is_wall
     }
 
-    /// Takes note of the clock of the applied state, which this one is never behind, and of by how much it is ahead of
-    /// the wall clocks.
+    /// Advances the clock to at least that of the applied state, and records the state's offset from the wall clocks.
     pub fn apply(&self, applied_ms: u64, ahead_ms: i64) {
-        self.change(|reckoning| {
-            reckoning.advance(applied_ms);
-            reckoning.ahead_ms = ahead_ms;
+        self.change(|reading| {
+            reading.advance(applied_ms);
+            reading.ahead_ms = ahead_ms;
         });
     }
 
-    /// What it shows now, as far as this node can tell.
+    /// Returns the best local estimate of the current time.
     pub fn now_ms(&self) -> u64 {
         if self.is_wall {
             return self.wall.unix_ms();
         }
-        let reckoning = self.reckoning.load();
-        match reckoning.is_whole {
-            true => reckoning.now_ms(),
-            false => reckoning
-                .now_ms()
-                .max(self.wall.unix_ms().saturating_add_signed(reckoning.ahead_ms)),
+        let reading = self.reading.load();
+        match reading.is_synchronized {
+            true => reading.now_ms(),
+            false => {
+                reading.now_ms().max(self.wall.unix_ms().saturating_add_signed(reading.ahead_ms))
+            }
         }
     }
 
-    /// What it shows now, for others to rely on; `None` where this node does not know what passed before it started.
-    pub fn sure_ms(&self) -> Option<u64> {
+    /// Returns the current time if it is authoritative, or `None` if the clock has not been synchronized since this
+    /// node started.
+    pub fn synchronized_ms(&self) -> Option<u64> {
         if self.is_wall {
             return Some(self.wall.unix_ms());
         }
-        let reckoning = self.reckoning.load();
-        reckoning.is_whole.then(|| reckoning.now_ms())
+        let reading = self.reading.load();
+        reading.is_synchronized.then(|| reading.now_ms())
     }
 
-    /// Follows another node's, whose answer showed `ms`.
+    #[doc(hidden)]
+    pub fn sure_ms(&self) -> Option<u64> {
+        self.synchronized_ms()
+    }
+
+    /// Synchronizes with another node's log clock, which read `ms`.
     pub fn follow(&self, ms: u64) {
-        self.change(|reckoning| {
-            reckoning.set(ms);
-            reckoning.is_whole = true;
+        self.change(|reading| {
+            reading.set(ms);
+            reading.is_synchronized = true;
         });
     }
 
-    /// Begins where no node knows better: with what wall clocks show, if that is ahead of the log.
+    /// Initializes the clock from wall time plus the recorded offset, unless it is already later. Used if no node has a
+    /// synchronized clock.
     pub fn begin(&self, wall_ms: u64) {
-        self.change(|reckoning| {
-            if !reckoning.is_whole {
-                let ms = wall_ms.saturating_add_signed(reckoning.ahead_ms);
-                reckoning.advance(ms);
-                reckoning.is_whole = true;
+        self.change(|reading| {
+            if !reading.is_synchronized {
+                let ms = wall_ms.saturating_add_signed(reading.ahead_ms);
+                reading.advance(ms);
+                reading.is_synchronized = true;
             }
         });
     }
 
-    /// By how much it is ahead of the wall clocks, as the state has it.
+    /// Returns the offset from the wall clocks, according to the replicated state.
     pub fn ahead_ms(&self) -> i64 {
-        self.reckoning.load().ahead_ms
+        self.reading.load().ahead_ms
     }
 
-    /// Forgets what it knows: this node begins a new life.
+    /// Resets the clock for a new incarnation.
     pub fn forget(&self) {
-        self.reckoning.store(Arc::new(Reckoning::begin()));
+        self.reading.store(Arc::new(ClockReading::new()));
     }
 
-    fn change(&self, change: impl Fn(&mut Reckoning)) {
-        self.reckoning.rcu(|before| {
-            let mut reckoning = **before;
-            change(&mut reckoning);
-            reckoning
+    fn change(&self, change: impl Fn(&mut ClockReading)) {
+        self.reading.rcu(|before| {
+            let mut reading = **before;
+            change(&mut reading);
+            reading
         });
     }
 }
@@ -167,25 +176,25 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn time_is_what_passes_whatever_the_wall_clock_shows() {
+    async fn log_clock_ignores_wall_clock_steps() {
         let (wall, clock) = clock(1_000);
-        assert_eq!((clock.now_ms(), clock.sure_ms()), (1_000, None));
+        assert_eq!((clock.now_ms(), clock.synchronized_ms()), (1_000, None));
         clock.begin(1_000);
-        for (shown_ms, now_ms) in [(1_000_000, 1_250), (0, 1_500)] {
-            wall.0.store(shown_ms, Ordering::Relaxed);
+        for (wall_ms, now_ms) in [(1_000_000, 1_250), (0, 1_500)] {
+            wall.0.store(wall_ms, Ordering::Relaxed);
             advance(ms(250)).await;
-            assert_eq!((clock.now_ms(), clock.sure_ms()), (now_ms, Some(now_ms)));
+            assert_eq!((clock.now_ms(), clock.synchronized_ms()), (now_ms, Some(now_ms)));
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_log_that_is_ahead_goes_on_at_the_right_speed_and_counts_an_outage() {
+    async fn log_clock_ahead_of_wall_time_keeps_its_rate_and_counts_outages() {
         let (_, first) = clock(1_000);
         first.apply(500_000, 0);
         first.begin(1_000);
         advance(ms(250)).await;
         assert_eq!(first.now_ms(), 500_250);
-        // The state knows by how much it is ahead, and the next start is an hour later.
+        // The state records the offset, and the next start is an hour later.
         let (_, next) = clock(3_601_250);
         next.apply(500_250, 499_000);
         next.begin(3_601_250);
@@ -196,9 +205,9 @@ mod tests {
     async fn a_follower_is_never_ahead_of_its_leader() {
         let (_, clock) = clock(0);
         clock.apply(1_000, 0);
-        for told_ms in [5_000, 2_000, 2_010] {
-            clock.follow(told_ms);
-            assert_eq!(clock.sure_ms(), Some(told_ms));
+        for leader_ms in [5_000, 2_000, 2_010] {
+            clock.follow(leader_ms);
+            assert_eq!(clock.synchronized_ms(), Some(leader_ms));
             advance(ms(30)).await;
         }
     }

@@ -1,14 +1,15 @@
-//! Expiry: while this node leads, it proposes the end of records and leases whose time is up.
+//! Expiry: while this node leads, it proposes the removal of expired records and leases, and keeps the lease clock running.
 //!
-//! What an end is, and by which clock, stands in `storage::kv`'s `deadlines`. Here is only who says when: the
-//! leader, who looks every `LOOK_EVERY` at the first deadline, which is one lookup however much waits.
-//! Its time is that of [`super::clock`]. A leader that is none any more proposes in vain, and a proposal that nothing came
-//! of is made again: none of that can end what is not due, since the log's clock decides.
+//! The modules `deadlines` and `lease_clock` in `storage::kv` define what has expired. This task only decides when to
+//! propose: it polls the earliest deadline, at a cost that does not depend on the number of deadlines. A stale or
+//! repeated proposal cannot remove anything early, because the state machine decides by the log clock
+//! ([`super::clock`]).
 //!
-//! A new leader waits for `GRACE` first. While there was none, nobody could put a record anew or keep a lease alive;
-//! clients that kept trying get through before their records and leases expire.
+//! A new leader waits for [`GRACE`] before it expires anything, so that clients can reconnect and renew first. The wait
+//! is skipped once a lease is overdue by that much on the lease clock; otherwise frequent elections would keep the
+//! lease alive indefinitely.
 //!
-//! A burst is worked off in entries of bounded work, one at a time, so that other writes come between.
+//! A burst of expirations is processed in entries of bounded size, one at a time, so that other writes are not held up.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,85 +18,111 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::actors::messages::Write;
-use crate::actors::raft::batching::propose::Running;
+use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::Context;
-use crate::actors::raft::watch::is_running;
+use crate::actors::raft::monitor::is_running;
 use crate::actors::raft::write::{Attempt, propose};
-use crate::types::{Operation, Outcome};
+use crate::storage::error::StorageError;
+use crate::storage::kv::KvSnapshot;
+use crate::types::{LEASE_LEVEL, LEASE_TICK_MS, Operation, Outcome};
 
-/// How often deadlines are looked at: how late a record may be gone on an idle cluster, beside the time of a write.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// The deadline polling interval. On an idle cluster a record expires at most this late, plus the time of a write.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The same of a node that writes apart from others, while nothing ends so soon and nothing is written.
-const IDLE_LOOK_EVERY: Duration = Duration::from_secs(1);
+/// The polling interval of a KVS node while nothing is written and nothing is about to expire.
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a new leader ends nothing: a client that goes on trying tries again after a second at the latest, with
-/// as much left for the answer.
+/// The time in which a new leader expires nothing. A client retries within a second, which leaves another second for
+/// the write.
 pub const GRACE: Duration = Duration::from_secs(2);
 
-/// How long to wait for a proposal before looking again.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// The time to wait for the outcome of an `Expire` before checking again.
+const EXPIRE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Expires what is due, until this Raft ends.
-pub async fn follow(context: Arc<Context>, raft: Arc<Running>) {
-    let mut leads_since = None;
+/// Expires what is due, until this Raft instance stops.
+pub async fn follow(context: Arc<Context>, raft: Arc<RaftHandle>) {
+    let mut leader_since = None;
     let (mut applied, mut is_idle) = (context.applied.clone(), false);
     loop {
-        next_look(&context, &mut applied, std::mem::take(&mut is_idle)).await;
+        next_poll(&context, &mut applied, std::mem::take(&mut is_idle)).await;
         if !is_running(&context, &raft) {
             return;
         }
         if !context.leads(&raft) {
-            leads_since = None;
+            leader_since = None;
             continue;
         }
-        let leads_since = *leads_since.get_or_insert_with(Instant::now);
+        let is_new_leader = leader_since.get_or_insert_with(Instant::now).elapsed() < GRACE;
         applied.borrow_and_update();
-        while leads_since.elapsed() >= GRACE
-            && context.leads(&raft)
-            && is_due(&context, Duration::ZERO)
-        {
-            let expire = Write {
-                operation: Operation::Expire,
-                request_id: None,
-                timeout: PATIENCE,
-                forward: false,
-                trace: None,
-            };
-            match propose(&context, &raft, &expire, Instant::now() + PATIENCE).await {
-                Attempt::Done(Outcome::Expired { keys, leases, .. }) => {
-                    context.metrics.expired_keys.inc_by(keys);
-                    context.metrics.expired_leases.inc_by(leases);
-                }
-                _ => break, // it is looked at again
-            }
+        let has_work =
+            || if is_new_leader { has_overdue_lease(&context) } else { is_due(&context, 0) };
+        while context.leads(&raft) && has_work() {
+            let attempt = submit(&context, &raft, Operation::Expire, EXPIRE_TIMEOUT).await;
+            let Attempt::Done(Outcome::Expired { keys, leases, .. }) = attempt else { break };
+            context.metrics.expired_keys.inc_by(keys);
+            context.metrics.expired_leases.inc_by(leases);
         }
-        is_idle = context.is_eventual() && !is_due(&context, IDLE_LOOK_EVERY);
+        if needs_tick(&context, is_new_leader) {
+            // A longer wait could hide a loss of the quorum from this loop.
+            submit(&context, &raft, Operation::Tick, context.timing.leader_lease()).await;
+        }
+        is_idle = context.is_eventual() && !is_due(&context, IDLE_POLL_INTERVAL.as_millis() as u64);
     }
 }
 
-async fn next_look(context: &Context, applied: &mut watch::Receiver<u64>, is_idle: bool) {
+async fn next_poll(context: &Context, applied: &mut watch::Receiver<u64>, is_idle: bool) {
     if is_idle {
         tokio::select! {
             biased;
             _ = applied.changed() => {}
-            () = context.next_look(IDLE_LOOK_EVERY) => return,
+            () = context.next_tick(IDLE_POLL_INTERVAL) => return,
         }
     }
-    context.next_look(LOOK_EVERY).await;
+    context.next_tick(POLL_INTERVAL).await;
 }
 
-/// Whether a deadline has passed, or will have in so much time.
-fn is_due(context: &Context, ahead: Duration) -> bool {
+async fn submit(
+    context: &Context,
+    raft: &RaftHandle,
+    operation: Operation,
+    timeout: Duration,
+) -> Attempt {
+    let write = Write { operation, request_id: None, timeout, forward: false, trace: None };
+    propose(context, raft, &write, Instant::now() + timeout).await
+}
+
+/// Returns whether the lease clock needs an entry to advance. A new leader proposes a tick at every poll, so that the
+/// clock advances even during short terms.
+fn needs_tick(context: &Context, is_new_leader: bool) -> bool {
     let state = context.reader.snapshot();
-    match state.next_deadline_ms() {
-        Ok(deadline_ms) => {
-            let now_ms = context.log_ms().max(state.clock_ms());
-            let until_ms = now_ms.saturating_add(ahead.as_millis() as u64);
-            deadline_ms.is_some_and(|deadline_ms| deadline_ms <= until_ms)
-        }
+    let is_idle = || context.log_ms().saturating_sub(state.clock_ms()) >= LEASE_TICK_MS;
+    state.level() >= LEASE_LEVEL && state.lease_count() > 0 && (is_new_leader || is_idle())
+}
+
+/// Returns whether a deadline has passed or will pass within `ahead_ms`.
+fn is_due(context: &Context, ahead_ms: u64) -> bool {
+    has_passed(context, |state| Ok(state.next_deadline_ms()?.map(|ms| ms.saturating_sub(ahead_ms))))
+}
+
+/// Returns whether a lease is overdue by at least [`GRACE`] on the lease clock, which does not count time without a
+/// leader.
+fn has_overdue_lease(context: &Context) -> bool {
+    let overdue_ms = |deadline_ms: u64| deadline_ms.saturating_add(GRACE.as_millis() as u64);
+    context.level() >= LEASE_LEVEL
+        && has_passed(context, |state| Ok(state.next_lease_deadline_ms()?.map(overdue_ms)))
+}
+
+/// Returns whether the log clock has reached the time that `read_ms` finds in the current state.
+fn has_passed(
+    context: &Context,
+    read_ms: impl FnOnce(&KvSnapshot) -> Result<Option<u64>, StorageError>,
+) -> bool {
+    let state = context.reader.snapshot();
+    let now_ms = context.log_ms().max(state.clock_ms());
+    match read_ms(&state.observed_at(now_ms)) {
+        Ok(time_ms) => time_ms.is_some_and(|time_ms| time_ms <= now_ms),
         Err(error) => {
-            (context.on_fatal)(format!("the index of deadlines cannot be read: {error}"));
+            (context.on_fatal)(format!("failed to read the deadline index: {error}"));
             false
         }
     }

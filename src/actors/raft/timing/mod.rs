@@ -1,9 +1,13 @@
-//! What time it is, and what ends by it.
+//! Time in the cluster: the log clock, expiry and history retention.
 //!
-//! * [`clock`]: the clock of the log; [`clocks`]: how nodes agree on it;
-//! * [`expiry`]: when records and leases end; [`retention`]: and the past.
+//! * [`clock`]: the log clock; [`clock_sync`]: its synchronization across nodes;
+//! * [`expiry`]: expiry of records and leases; [`retention`]: history trimming.
 
 pub mod clock;
-pub mod clocks;
+pub mod clock_sync;
 pub mod expiry;
 pub mod retention;
+
+// Module names of release 0.2.
+#[doc(hidden)]
+pub use self::clock_sync as clocks;

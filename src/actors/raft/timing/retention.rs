@@ -1,15 +1,14 @@
-//! How long the past is kept: while this node leads, its settings count, and what is too old goes.
+//! The leader's role in history retention: it proposes its retention settings, and the entries that trim old history.
 //!
-//! The retention is a part of the replicated state (`storage::kv`'s `retention`). When the leader's settings differ
-//! from what is in force, it proposes its own, once: so nodes that are configured differently do not trim differently,
-//! the last leader's settings count, and each of the others says that it is of another mind.
+//! The retention is part of the replicated state (`storage::kv`'s `retention`). A leader whose settings differ from the effective ones
+//! proposes its own. So nodes with different settings still trim identically, the last leader's settings apply, and every other node
+//! logs the difference. A leader whose disk is short of space proposes lower limits.
 //!
-//! While the leader's disk has little room it keeps less: a delete puts what it deletes into the past, and gives no room back
-//! before that is gone.
-//!
-//! A store that nobody writes to trims nothing by itself. When something of it is too old, the leader proposes the
-//! same again, which trims a bounded part, until nothing is left to trim. So goes what a client gave up, too, but not before
-//! the second look at it: who watches is a moment behind, and has read it by then.
+//! Applying a client write trims history only to the hard limits, and an idle store trims nothing by itself. Whenever
+//! history is too old or too large, the leader therefore proposes the retention again. Each such entry trims a bounded
+//! amount, and the leader repeats it until nothing is left to trim. The changes that a history compaction has discarded
+//! are physically removed in the same way, but one check later, so that watches that are slightly behind can still read
+//! them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,75 +16,122 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::actors::messages::Write;
-use crate::actors::raft::batching::propose::Running;
+use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::Context;
-use crate::actors::raft::watch::is_running;
+use crate::actors::raft::monitor::is_running;
 use crate::actors::raft::write::{Attempt, propose};
 use crate::storage::error::StorageError;
-use crate::types::{Operation, Retention, Revision};
+use crate::storage::kv::KvSnapshot;
+use crate::types::{HISTORY_LEVEL, Operation, Retention, Revision};
 
-/// How often the state is looked at: how late changes may go on an idle cluster.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// The interval between checks, and so the longest delay before history is trimmed.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long to wait for a proposal before looking again.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// The time to wait for a proposal before checking again.
+const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What this node knows from its looks before.
+/// State carried over from earlier checks.
 #[derive(Default)]
-struct Seen {
-    /// The retention of which it has said that it is not its own.
-    told: Option<Retention>,
-    /// The oldest revision that could be read at the last one.
+struct CheckState {
+    /// The retention that was last logged as differing from this node's settings.
+    logged: Option<Retention>,
+    /// The oldest readable revision at the last check.
     oldest: Revision,
 }
 
-/// Sees to the retention, until this Raft ends.
-pub async fn follow(context: Arc<Context>, raft: Arc<Running>) {
-    let mut seen = Seen::default();
+/// Enforces the retention until this Raft instance stops.
+pub async fn follow(context: Arc<Context>, raft: Arc<RaftHandle>) {
+    let mut checks = CheckState::default();
     loop {
-        context.next_look(LOOK_EVERY).await;
+        context.next_tick(CHECK_INTERVAL).await;
         if !is_running(&context, &raft) {
             return;
         }
-        if let Err(error) = see_to_it(&context, &raft, &mut seen).await {
-            (context.on_fatal)(format!("the retention of changes cannot be read: {error}"));
+        if let Err(error) = enforce(&context, &raft, &mut checks).await {
+            (context.on_fatal)(format!("failed to read the history retention: {error}"));
             return;
         }
     }
 }
 
-async fn see_to_it(context: &Context, raft: &Running, seen: &mut Seen) -> Result<(), StorageError> {
+async fn enforce(
+    context: &Context,
+    raft: &RaftHandle,
+    checks: &mut CheckState,
+) -> Result<(), StorageError> {
     loop {
-        let leads = context.leads(raft);
-        let own = match leads {
-            true => context.space.retention(context.retention),
-            false => context.retention,
-        };
-        let state = context.reader.snapshot();
-        let in_force = state.retention()?;
-        if in_force != own && seen.told != Some(in_force) {
-            log::info!("history is kept by {in_force:?}, and this node is set to {own:?}");
-            seen.told = Some(in_force);
-        }
-        let is_new_leftover = state.has_leftover() && state.oldest_revision() != seen.oldest;
-        seen.oldest = state.oldest_revision();
-        let now_ms = context.log_ms().max(state.clock_ms());
-        if !leads || in_force == own && (is_new_leftover || !state.keeps_too_much(now_ms)?) {
-            return Ok(());
-        }
-        if in_force != own {
-            log::info!("this node leads: from now on history is kept by {own:?}");
-        }
-        let retain = Write {
-            operation: Operation::Retain(own),
-            request_id: None,
-            timeout: PATIENCE,
-            forward: false,
-            trace: None,
-        };
-        let proposed = propose(context, raft, &retain, Instant::now() + PATIENCE).await;
+        let next = next_operation(context, context.leads(raft), checks)?;
+        let Some(operation) = next else { return Ok(()) };
+        let timeout = PROPOSAL_TIMEOUT;
+        let write = Write { operation, request_id: None, timeout, forward: false, trace: None };
+        let proposed = propose(context, raft, &write, Instant::now() + timeout).await;
         if !matches!(proposed, Attempt::Done(_)) {
-            return Ok(()); // it is looked at again
+            return Ok(()); // retried at the next check
         }
     }
+}
+
+/// Returns the entry that this node should propose now, if any.
+fn next_operation(
+    context: &Context,
+    leads: bool,
+    checks: &mut CheckState,
+) -> Result<Option<Operation>, StorageError> {
+    let own = if leads { context.space.retention(context.retention) } else { context.retention };
+    let state = context.reader.snapshot();
+    let effective = state.retention()?;
+    if effective != own && checks.logged != Some(effective) {
+        log::info!(
+            "history retention differs from this node's settings: the cluster uses {}; this node has {}",
+            describe(effective),
+            describe(own)
+        );
+        checks.logged = Some(effective);
+    }
+    let is_newly_compacted = state.has_leftover() && state.oldest_revision() != checks.oldest;
+    checks.oldest = state.oldest_revision();
+    if !leads {
+        return Ok(None);
+    }
+    if let Some(bounds) = changed_bounds(context, &state)? {
+        return Ok(Some(bounds));
+    }
+    if effective != own {
+        log::info!("applying this leader's history retention: {}", describe(own));
+        return Ok(Some(Operation::Retain(own)));
+    }
+    let now_ms = context.log_ms().max(state.clock_ms());
+    Ok((!is_newly_compacted && state.needs_trimming(now_ms)?).then_some(Operation::Retain(own)))
+}
+
+/// Returns the entry that sets this node's history bounds, if they differ from the effective ones.
+fn changed_bounds(
+    context: &Context,
+    state: &KvSnapshot,
+) -> Result<Option<Operation>, StorageError> {
+    if state.level() < HISTORY_LEVEL {
+        return Ok(None);
+    }
+    let effective = state.history_bounds()?;
+    let own = context.space.history_bounds(context.retention, effective, state.kept_changes().1);
+    if own.space_bytes != effective.space_bytes {
+        match own.space_bytes {
+            Some(bytes) => log::info!(
+                "history retention is limited to {bytes} bytes by the available disk space"
+            ),
+            None => log::info!("history retention is no longer limited by disk space"),
+        }
+    }
+    Ok((own != effective).then_some(Operation::BoundHistory(own)))
+}
+
+/// Formats the limits for a log line.
+fn describe(Retention { changes, bytes, age_ms }: Retention) -> String {
+    let age = match age_ms {
+        Some(ms) => {
+            format!("a maximum age of {}", humantime::format_duration(Duration::from_millis(ms)))
+        }
+        None => "no age limit".to_owned(),
+    };
+    format!("{changes} changes, {bytes} bytes and {age}")
 }

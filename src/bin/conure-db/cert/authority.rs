@@ -1,4 +1,4 @@
-//! A CA: signs certificates, and says which of them count no more.
+//! The certificate authority: signs certificates and revocation lists.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
@@ -17,108 +17,114 @@ use rustls::pki_types::CertificateDer;
 use x509_parser::pem::Pem;
 use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
-use super::{CertError, FORMER_KEYS, read, read_if_there};
+use super::{CertError, PREVIOUS_KEYS_FILE, read, read_if_exists};
 
-/// The kind of new keys. P-384 doubles the processor time of a handshake.
-static KEYS: &SignatureAlgorithm = &PKCS_ECDSA_P256_SHA256;
+/// The algorithm of new keys. P-384 would double the CPU time of a handshake.
+static KEY_ALGORITHM: &SignatureAlgorithm = &PKCS_ECDSA_P256_SHA256;
 
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 
-/// How long the CA is valid, and a list of revoked certificates.
-const AUTHORITY_FOR: Duration = Duration::from_secs(3_652 * 24 * 3_600);
+/// Validity period of the CA and of a revocation list.
+const CA_VALIDITY: Duration = Duration::from_secs(3_652 * 24 * 3_600);
 
-/// How long other certificates are: the most that Apple's systems take.
-const CERTIFICATE_FOR: Duration = Duration::from_secs(825 * 24 * 3_600);
+/// Validity period of other certificates: the maximum that Apple's systems accept.
+const CERTIFICATE_VALIDITY: Duration = Duration::from_secs(825 * 24 * 3_600);
 
-/// Certificates are valid a little before they are made: clocks differ.
-const CLOCKS_DIFFER_BY: Duration = Duration::from_secs(3_600);
+/// Certificates are backdated by this much, to allow for clock skew.
+const CLOCK_SKEW: Duration = Duration::from_secs(3_600);
 
-/// For whom a certificate is.
+/// The kind of subject of a certificate.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Whose {
+pub enum Subject {
     Node,
-    /// All that are at its hosts.
-    Nodes,
+    /// Any node at one of the certificate's hosts.
+    SharedByNodes,
     User,
 }
 
 /// A certificate with its key, both as PEM.
-pub struct Made {
+pub struct IssuedCertificate {
     pub certificate: String,
     pub key: String,
-    /// The day on which it ends.
-    pub until: String,
-    /// Its number, in hexadecimal digits.
+    /// The expiry date.
+    pub expiry_date: String,
+    /// The serial number, in hexadecimal.
     pub serial: String,
 }
 
-/// See the module.
+/// A CA with its signing key.
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     path: PathBuf,
 }
 
-fn bad(path: &Path) -> impl Fn(rcgen::Error) -> CertError + '_ {
+fn certificate_error(path: &Path) -> impl Fn(rcgen::Error) -> CertError + '_ {
     move |source| CertError::Certificate { path: path.to_owned(), source }
 }
 
-fn params(valid: Duration) -> (CertificateParams, String) {
+/// Returns the parameters for a certificate that is valid from now for `validity`, and its expiry date.
+fn params(validity: Duration) -> (CertificateParams, String) {
     let now = SystemTime::now();
-    let until = now + valid;
-    let day = humantime::format_rfc3339_seconds(until).to_string();
+    let expires_at = now + validity;
+    let expiry_rfc3339 = humantime::format_rfc3339_seconds(expires_at).to_string();
     let mut params = CertificateParams::default();
-    params.not_before = (now - CLOCKS_DIFFER_BY).into();
-    params.not_after = until.into();
+    params.not_before = (now - CLOCK_SKEW).into();
+    params.not_after = expires_at.into();
     params.use_authority_key_identifier_extension = true;
-    (params, day.split('T').next().unwrap_or_default().to_owned())
+    (params, expiry_rfc3339.split('T').next().unwrap_or_default().to_owned())
 }
 
 impl Authority {
-    /// A new one, and the day on which it ends.
-    pub fn make() -> Result<(Made, String), CertError> {
-        let bad = bad(Path::new("ca.crt"));
-        let (mut params, until) = params(AUTHORITY_FOR);
-        // Named apart, so that two of them can be trusted at a time.
+    /// Creates a new CA. Also returns its expiry date.
+    pub fn create() -> Result<(IssuedCertificate, String), CertError> {
+        let to_error = certificate_error(Path::new("ca.crt"));
+        let (mut params, expiry_date) = params(CA_VALIDITY);
+        // Give each CA a unique name, so that two can be trusted at the same time.
         let name = format!("ConureDB CA {:08x}", OsRandom.next_u64() as u32);
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let key = KeyPair::generate_for(KEYS).map_err(&bad)?;
-        let certificate = params.self_signed(&key).map_err(&bad)?;
-        let made = Made {
+        let key = KeyPair::generate_for(KEY_ALGORITHM).map_err(&to_error)?;
+        let certificate = params.self_signed(&key).map_err(&to_error)?;
+        let issued = IssuedCertificate {
             certificate: certificate.pem(),
             key: key.serialize_pem(),
-            until: until.clone(),
+            expiry_date: expiry_date.clone(),
             serial: String::new(),
         };
-        Ok((made, until))
+        Ok((issued, expiry_date))
     }
 
-    /// The one in this directory that signs.
+    /// Opens the current CA in this directory.
     pub fn open(dir: &Path) -> Result<Authority, CertError> {
-        // The newest stands first.
-        all(dir)?.into_iter().next().ok_or_else(|| CertError::NoAuthority(dir.to_owned()))
+        // `load_all` returns the current CA first.
+        load_all(dir)?.into_iter().next().ok_or_else(|| CertError::NoAuthority(dir.to_owned()))
     }
 
-    pub fn sign(&self, name: &str, whose: Whose, hosts: &[String]) -> Result<Made, CertError> {
-        let bad = bad(&self.path);
+    pub fn sign(
+        &self,
+        name: &str,
+        subject: Subject,
+        hosts: &[String],
+    ) -> Result<IssuedCertificate, CertError> {
+        let to_error = certificate_error(&self.path);
         let serial = OsRandom.next_u128() >> 1;
-        let (mut params, until) = params(CERTIFICATE_FOR);
+        let (mut params, expiry_date) = params(CERTIFICATE_VALIDITY);
         params.distinguished_name.push(DnType::CommonName, name);
         params.serial_number = Some(SerialNumber::from_slice(&serial.to_be_bytes()));
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages = vec![match whose {
-            Whose::Node | Whose::Nodes => ExtendedKeyUsagePurpose::ServerAuth,
-            Whose::User => ExtendedKeyUsagePurpose::ClientAuth,
+        params.extended_key_usages = vec![match subject {
+            Subject::Node | Subject::SharedByNodes => ExtendedKeyUsagePurpose::ServerAuth,
+            Subject::User => ExtendedKeyUsagePurpose::ClientAuth,
         }];
-        if whose != Whose::User {
-            let text = |text: &str| text.try_into().map_err(&bad);
-            let of_machine = [IpAddr::from(Ipv4Addr::LOCALHOST), IpAddr::from(Ipv6Addr::LOCALHOST)];
+        if subject != Subject::User {
+            let text = |text: &str| text.try_into().map_err(&to_error);
+            let loopback = [IpAddr::from(Ipv4Addr::LOCALHOST), IpAddr::from(Ipv6Addr::LOCALHOST)];
             let mut names = vec![SanType::DnsName(text("localhost")?)];
-            if whose == Whose::Node {
+            if subject == Subject::Node {
                 names.push(SanType::URI(text(&format!("{NODE_URN}{name}"))?));
             }
-            names.extend(of_machine.map(SanType::IpAddress));
+            names.extend(loopback.map(SanType::IpAddress));
             for host in hosts {
                 let name = match host.parse() {
                     Ok(ip) => SanType::IpAddress(ip),
@@ -130,14 +136,19 @@ impl Authority {
             }
             params.subject_alt_names = names;
         }
-        let key = KeyPair::generate_for(KEYS).map_err(&bad)?;
-        let certificate = params.signed_by(&key, &self.issuer).map_err(&bad)?;
+        let key = KeyPair::generate_for(KEY_ALGORITHM).map_err(&to_error)?;
+        let certificate = params.signed_by(&key, &self.issuer).map_err(&to_error)?;
         let serial = format!("{serial:032x}");
-        Ok(Made { certificate: certificate.pem(), key: key.serialize_pem(), until, serial })
+        Ok(IssuedCertificate {
+            certificate: certificate.pem(),
+            key: key.serialize_pem(),
+            expiry_date,
+            serial,
+        })
     }
 
-    /// A list of certificates that count no more, of those that this CA has signed.
-    fn list(&self, serials: &[Vec<u8>]) -> Result<String, CertError> {
+    /// Signs a revocation list with these serial numbers.
+    fn sign_revocation_list(&self, serials: &[Vec<u8>]) -> Result<String, CertError> {
         let now = SystemTime::now();
         let revoked = |serial: &Vec<u8>| RevokedCertParams {
             serial_number: SerialNumber::from_slice(serial),
@@ -145,67 +156,69 @@ impl Authority {
             reason_code: None,
             invalidity_date: None,
         };
-        let since = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        let since_epoch = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         let list = CertificateRevocationListParams {
             this_update: (now - DAY).into(),
-            next_update: (now + AUTHORITY_FOR).into(),
-            crl_number: SerialNumber::from(since.as_secs()),
+            next_update: (now + CA_VALIDITY).into(),
+            crl_number: SerialNumber::from(since_epoch.as_secs()),
             issuing_distribution_point: None,
             revoked_certs: serials.iter().map(revoked).collect(),
             key_identifier_method: KeyIdMethod::Sha256,
         };
-        let signed = list.signed_by(&self.issuer).map_err(bad(&self.path))?;
-        signed.pem().map_err(bad(&self.path))
+        let signed = list.signed_by(&self.issuer).map_err(certificate_error(&self.path))?;
+        signed.pem().map_err(certificate_error(&self.path))
     }
 }
 
-/// The keys in a directory, that of the present CA first.
+/// Returns the CA keys in a directory, that of the current CA first.
 pub fn keys(dir: &Path) -> Result<String, CertError> {
-    Ok(read(&dir.join("ca.key"))? + &read_if_there(&dir.join(FORMER_KEYS))?)
+    Ok(read(&dir.join("ca.key"))? + &read_if_exists(&dir.join(PREVIOUS_KEYS_FILE))?)
 }
 
-/// All CAs in a directory that there are keys for, the present one first.
-fn all(dir: &Path) -> Result<Vec<Authority>, CertError> {
+/// Returns all CAs in a directory whose keys are available, the current one first.
+fn load_all(dir: &Path) -> Result<Vec<Authority>, CertError> {
     let path = dir.join("ca.crt");
     if !path.exists() || !dir.join("ca.key").exists() {
         return Err(CertError::NoAuthority(dir.to_owned()));
     }
     let keys = keys(dir)?;
     let certificates = read(&path)?;
-    let mut all = Vec::new();
+    let mut authorities = Vec::new();
     for certificate in Pem::iter_from_buffer(certificates.as_bytes()).flatten() {
-        let Ok(of) = certificate.parse_x509() else { continue };
+        let Ok(parsed) = certificate.parse_x509() else { continue };
         for key in Pem::iter_from_buffer(keys.as_bytes()).flatten() {
-            let key = KeyPair::try_from(key.contents).map_err(bad(&path))?;
-            if key.subject_public_key_info() == of.public_key().raw {
+            let key = KeyPair::try_from(key.contents).map_err(certificate_error(&path))?;
+            if key.subject_public_key_info() == parsed.public_key().raw {
                 let certificate = CertificateDer::from(certificate.contents.clone());
-                let issuer = Issuer::from_ca_cert_der(&certificate, key).map_err(bad(&path))?;
-                all.push(Authority { issuer, path: path.clone() });
+                let issuer = Issuer::from_ca_cert_der(&certificate, key)
+                    .map_err(certificate_error(&path))?;
+                authorities.push(Authority { issuer, path: path.clone() });
             }
         }
     }
-    Ok(all)
+    Ok(authorities)
 }
 
-/// Lists of these and of all that the lists before name, one by each CA: a list counts for what its own CA has signed.
-pub fn revoke(dir: &Path, serials: &[String], before: &str) -> Result<String, CertError> {
+/// Returns revocation lists that contain `serials` and all serial numbers in `existing_lists`. Every CA signs its own
+/// list, since a list applies only to certificates of the CA that signed it.
+pub fn revoke(dir: &Path, serials: &[String], existing_lists: &str) -> Result<String, CertError> {
     let number = |text: &String| u128::from_str_radix(text, 16).ok();
     let mut revoked: Vec<Vec<u8>> =
         serials.iter().filter_map(number).map(|it| it.to_be_bytes().to_vec()).collect();
-    for list in Pem::iter_from_buffer(before.as_bytes()).flatten() {
+    for list in Pem::iter_from_buffer(existing_lists.as_bytes()).flatten() {
         for serial in revoked_in(&list.contents) {
             if !revoked.contains(&serial) {
                 revoked.push(serial);
             }
         }
     }
-    all(dir)?.iter().map(|authority| authority.list(&revoked)).collect()
+    load_all(dir)?.iter().map(|authority| authority.sign_revocation_list(&revoked)).collect()
 }
 
-/// The serial numbers in a list.
+/// Returns the serial numbers in a revocation list.
 fn revoked_in(list: &[u8]) -> Vec<Vec<u8>> {
     let Ok((_, list)) = CertificateRevocationList::from_der(list) else { return Vec::new() };
-    // As long as those that are signed here, whatever zeros the encoding leaves out or adds.
+    // Normalize to the 16 bytes used here, whatever leading zeros the encoding dropped or added.
     let padded = |serial: &[u8]| {
         let digits = serial.iter().skip_while(|byte| **byte == 0).copied().collect::<Vec<u8>>();
         [vec![0; 16_usize.saturating_sub(digits.len())], digits].concat()

@@ -1,5 +1,5 @@
-//! The nodes of a demo. Each has a thread with an actix system of its own, so that it can end as a process does:
-//! alone, and at any time.
+//! The nodes of a demo. Each has its own thread and actix system, so that it can be stopped like a process:
+//! independently and at any time.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -24,30 +24,32 @@ use super::journal;
 use super::links::Links;
 use crate::cert;
 use crate::listen::{Listeners, open_tls};
-use crate::serve::{NodeSetup, Serving};
+use crate::serve::{NodeSetup, RunningNode};
 
-/// How long the cluster may take to form, and a dead node to let go of its directory.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Timeout for the cluster to form, and for a killed node to release its directory.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Pause between two looks at a condition.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// Interval for polling a condition.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Less memory and disk than a node of its own machine takes: several share this one.
+/// The page cache size. Like the segment size below, it is smaller than the default, because several nodes share this
+/// machine.
 const CACHE_BYTES: usize = 32 * 1024 * 1024;
-/// The least that holds the longest value.
+/// The smallest segment size that holds the largest value.
 const LOG_SEGMENT_BYTES: u64 = 10 * 1024 * 1024;
 
-/// Elections that a busy machine does not start by itself, and that a person can watch.
+/// The Raft timing is slow enough that a busy machine triggers no spurious elections, and that a person can watch an
+/// election.
 const HEARTBEAT: Duration = Duration::from_millis(150);
 const ELECTION_MIN: Duration = Duration::from_millis(600);
 const ELECTION_MAX: Duration = Duration::from_millis(1_200);
 
-/// How a node is to end.
-enum End {
-    /// As the death of its process.
+/// The way in which a node is stopped.
+enum StopMode {
+    /// Abruptly, as if its process had died.
     Kill,
-    /// In order.
-    Close,
+    /// Gracefully.
+    Graceful,
 }
 
 /// All nodes, running or not.
@@ -56,16 +58,16 @@ pub struct Cluster {
     pub links: Links,
     log: LogSwitch,
     secret: String,
-    /// The file of the CA, if the nodes have certificates.
+    /// The CA certificate file, if the nodes use TLS.
     ca: Option<PathBuf>,
 }
 
-/// What outlives a node: its settings, which have its ports and its directory.
+/// A node of the demo. Its settings, including its ports and its directory, are kept across restarts.
 struct Member {
     config: Config,
-    /// The sockets of its first life, bound before there is a node so that all ports are known.
+    /// The sockets for its first start, bound in advance so that all ports are known.
     sockets: Mutex<Option<Sockets>>,
-    life: tokio::sync::Mutex<Option<Life>>,
+    running: tokio::sync::Mutex<Option<NodeThread>>,
 }
 
 struct Sockets {
@@ -74,14 +76,14 @@ struct Sockets {
 }
 
 /// A thread that runs a node.
-struct Life {
-    ends: mpsc::UnboundedSender<End>,
+struct NodeThread {
+    stop_sender: mpsc::UnboundedSender<StopMode>,
     thread: JoinHandle<()>,
 }
 
 impl Cluster {
-    /// Nodes `node1` to `node<count>` with directories in `home` and ports that are free. None runs yet.
-    pub fn new(count: usize, home: &Path, log: LogSwitch) -> io::Result<Cluster> {
+    /// Configures nodes `node1` to `node<count>`, with directories in `base_dir` and free ports. Does not start them.
+    pub fn new(count: usize, base_dir: &Path, log: LogSwitch) -> io::Result<Cluster> {
         let secret = format!("{:032x}", rand::random::<u128>());
         let mut nodes: Vec<Member> = Vec::new();
         for number in 1..=count {
@@ -89,10 +91,10 @@ impl Cluster {
             let local = |port| HostPort { host: "127.0.0.1".to_owned(), port };
             let mut config = Config {
                 node_id: format!("node{number}"),
-                data_dir: home.join(format!("node{number}")),
+                data_dir: base_dir.join(format!("node{number}")),
                 raft_addr: local(sockets.raft.local_addr()?.port()),
                 http_addr: local(sockets.http.local_addr()?.port()),
-                // The first founds the cluster, the others ask it to let them in.
+                // The first node bootstraps the cluster, and the others join through it.
                 seeds: nodes
                     .first()
                     .map(|first| first.config.http_advertise())
@@ -106,18 +108,18 @@ impl Cluster {
             config.raft.election_timeout_max = ELECTION_MAX;
             config.storage.cache_bytes = CACHE_BYTES;
             config.storage.log_segment_bytes = LOG_SEGMENT_BYTES;
-            let (sockets, life) = (Mutex::new(Some(sockets)), tokio::sync::Mutex::new(None));
-            nodes.push(Member { config, sockets, life });
+            let (sockets, running) = (Mutex::new(Some(sockets)), tokio::sync::Mutex::new(None));
+            nodes.push(Member { config, sockets, running });
         }
         let addresses = nodes.iter().map(|node| node.config.raft_addr.to_string());
         let links = Links::new(addresses.collect::<Vec<_>>().into_iter());
         Ok(Cluster { nodes, links, log, secret, ca: None })
     }
 
-    /// The same with certificates that are made in `dir`: the nodes speak TLS alone.
+    /// Creates certificates in `dir` and configures the nodes to use only TLS.
     pub fn with_tls(mut self, dir: &Path) -> Result<Cluster, String> {
         let names: Vec<&str> = (0..self.count()).map(|number| self.name(number)).collect();
-        cert::make_all(dir, &names).map_err(|error| error.to_string())?;
+        cert::create_all(dir, &names).map_err(|error| error.to_string())?;
         for Member { config, .. } in &mut self.nodes {
             config.tls_dir = Some(dir.join(&config.node_id));
             config.https_addr = Some(config.http_addr.clone());
@@ -130,13 +132,14 @@ impl Cluster {
         self.ca.as_deref()
     }
 
-    /// A client of all nodes.
+    /// Returns a client for all nodes.
     pub fn client(&self, mut options: ClientOptions) -> Result<Client, String> {
         options.tls.ca = self.ca().map(read_ca).transpose().map_err(|error| error.to_string())?;
         Client::new(self.urls(), options).map_err(|error| error.to_string())
     }
 
-    /// What opens the status of a node for some minutes, whichever users there are.
+    /// Returns credentials derived from the cluster secret. They grant access to a node's status for a few minutes,
+    /// even after authentication has been enabled.
     pub fn credentials(&self) -> Credentials {
         Credentials::Header(proof::header(self.secret.as_bytes(), OsClock.unix_ms()))
     }
@@ -161,111 +164,113 @@ impl Cluster {
         &self.nodes[number].config.data_dir
     }
 
-    /// Whether the node was started and has not ended.
-    pub async fn runs(&self, number: usize) -> bool {
-        let life = self.nodes[number].life.lock().await;
-        life.as_ref().is_some_and(|life| !life.thread.is_finished())
+    /// Returns whether the node is running.
+    pub async fn is_running(&self, number: usize) -> bool {
+        let running = self.nodes[number].running.lock().await;
+        running.as_ref().is_some_and(|running| !running.thread.is_finished())
     }
 
-    /// Starts a node that does not run, on its directory and its ports.
+    /// Starts a stopped node on its directory and its ports.
     pub async fn start(&self, number: usize) -> Result<(), String> {
         let node = &self.nodes[number];
-        let mut life = node.life.lock().await;
-        if life.as_ref().is_some_and(|life| !life.thread.is_finished()) {
-            return Err(format!("{} runs already", node.config.node_id));
+        let mut running = node.running.lock().await;
+        if running.as_ref().is_some_and(|running| !running.thread.is_finished()) {
+            return Err(format!("{} is already running", node.config.node_id));
         }
-        let disk = free_directory(&node.config.data_dir).await?;
+        let disk = open_when_unlocked(&node.config.data_dir).await?;
         let sockets = node.sockets.lock().unwrap_or_else(PoisonError::into_inner).take();
         let (raft, http) = match sockets {
             Some(sockets) => (Some(sockets.raft), sockets.http),
             None => (
                 None,
                 TcpListener::bind(address(&node.config.http_addr)?).map_err(|error| {
-                    format!("another program took {} meanwhile: {error}", node.config.http_addr)
+                    format!(
+                        "cannot listen on {} again; another process may be using the port: {error}",
+                        node.config.http_addr
+                    )
                 })?,
             ),
         };
-        let (ends, orders) = mpsc::unbounded_channel();
-        let (name, fatal) = (node.config.node_id.clone(), ends.clone());
+        let (stop_sender, stop_requests) = mpsc::unbounded_channel();
+        let (name, fatal) = (node.config.node_id.clone(), stop_sender.clone());
         let tls = open_tls(&node.config, false)?;
-        let place = NodeSetup {
+        let setup = NodeSetup {
             disk: Arc::new(disk),
             http: Listeners::only(http, tls.as_ref()),
             log: self.log.clone(),
-            network: self.links.of(number, raft, tls.as_ref()),
+            network: self.links.network_for(number, raft, tls.as_ref()),
             tls,
             eventual: None,
-            beside: None,
+            companion_disk: None,
             on_fatal: Arc::new(move |reason| {
-                journal::tell(&format!(
-                    "{name} stops, since it could not keep its promises: {reason}"
-                ));
-                // Nobody listens where it ends already.
-                let _ = fatal.send(End::Kill);
+                journal::report_error(&format!("{name} stopped after a fatal error: {reason}"));
+                // The send fails if the node is already stopping.
+                let _ = fatal.send(StopMode::Kill);
             }),
         };
         let (started, has_started) = oneshot::channel();
         let config = node.config.clone();
         let thread = thread::Builder::new()
             .name(config.node_id.clone())
-            .spawn(move || live(&config, place, started, orders))
+            .spawn(move || run_node(&config, setup, started, stop_requests))
             .map_err(|error| format!("cannot start a thread: {error}"))?;
-        *life = Some(Life { ends, thread });
-        has_started.await.unwrap_or_else(|_| Err("its thread panicked".to_owned()))
+        *running = Some(NodeThread { stop_sender, thread });
+        has_started.await.unwrap_or_else(|_| Err("the node's thread panicked".to_owned()))
     }
 
-    /// Ends a node as SIGKILL would end its process. An error when it does not run.
+    /// Stops a node as SIGKILL would stop its process. Fails if the node is not running.
     pub async fn kill(&self, number: usize) -> Result<(), String> {
-        match self.end(number, End::Kill).await {
+        match self.stop(number, StopMode::Kill).await {
             true => Ok(()),
-            false => Err(format!("{} does not run", self.name(number))),
+            false => Err(format!("{} is not running", self.name(number))),
         }
     }
 
-    /// Ends all nodes, and waits for their threads: nothing uses their directories any more.
+    /// Kills all nodes and waits for their threads, after which their directories are unused.
     pub async fn kill_all(&self) {
         for number in 0..self.count() {
-            self.end(number, End::Kill).await;
+            self.stop(number, StopMode::Kill).await;
         }
     }
 
-    /// Closes all nodes in order.
+    /// Shuts all nodes down gracefully.
     pub async fn close_all(&self) {
         for number in 0..self.count() {
-            self.end(number, End::Close).await;
+            self.stop(number, StopMode::Graceful).await;
         }
     }
 
-    /// False when it did not run.
-    async fn end(&self, number: usize, end: End) -> bool {
-        let Some(life) = self.nodes[number].life.lock().await.take() else { return false };
-        let ran = life.ends.send(end).is_ok();
-        // It fails for a thread that panicked, which then has ended as well.
-        let _ = tokio::task::spawn_blocking(move || life.thread.join()).await;
-        ran
+    /// Stops a node. Returns `false` if it was not running.
+    async fn stop(&self, number: usize, stop: StopMode) -> bool {
+        let Some(running) = self.nodes[number].running.lock().await.take() else { return false };
+        let was_running = running.stop_sender.send(stop).is_ok();
+        // The join fails if the thread panicked, in which case it has also exited.
+        let _ = tokio::task::spawn_blocking(move || running.thread.join()).await;
+        was_running
     }
 
-    /// Waits until every node knows that all vote, and who leads. From then on any majority can go on: a node that
-    /// has not heard of the last change of voters yet could need one that is killed next.
-    pub async fn formed(&self) -> Result<(), String> {
+    /// Waits until every node knows the leader and knows that all nodes are voters. From then on, any majority can make
+    /// progress. Before that, a node with an older membership could need the vote of a node that the user is about to
+    /// kill.
+    pub async fn wait_until_formed(&self) -> Result<(), String> {
         let client = self.client(ClientOptions::new(rand::random()))?;
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + STARTUP_TIMEOUT;
         for number in 0..self.count() {
-            while !self.knows_all(&client, number).await {
+            while !self.sees_all_voters(&client, number).await {
                 if Instant::now() > deadline {
                     let name = self.name(number);
                     return Err(format!(
-                        "after {PATIENCE:?} {name} does not know that all vote; the log says more"
+                        "timed out after {STARTUP_TIMEOUT:?} waiting for {name} to see all nodes as voters; see the log"
                     ));
                 }
-                sleep(LOOK_EVERY).await;
+                sleep(POLL_INTERVAL).await;
             }
         }
         Ok(())
     }
 
-    async fn knows_all(&self, client: &Client, number: usize) -> bool {
-        let Ok(members) = client.members_of(&self.url(number), PATIENCE).await else {
+    async fn sees_all_voters(&self, client: &Client, number: usize) -> bool {
+        let Ok(members) = client.members_of(&self.url(number), STARTUP_TIMEOUT).await else {
             return false;
         };
         let voters = members.servers.iter().filter(|member| member.suffrage == "voter").count();
@@ -273,33 +278,33 @@ impl Cluster {
     }
 }
 
-/// The life of a node, in its own thread.
-fn live(
+/// Runs a node until it is stopped. This is the body of the node's thread.
+fn run_node(
     config: &Config,
-    place: NodeSetup,
+    setup: NodeSetup,
     started: oneshot::Sender<Result<(), String>>,
-    mut orders: mpsc::UnboundedReceiver<End>,
+    mut stop_requests: mpsc::UnboundedReceiver<StopMode>,
 ) {
     let system = System::new();
     journal::name_system(System::current().id(), &config.node_id);
     system.block_on(async {
-        let serving = match Serving::start(config, place).await {
-            Ok(serving) => serving,
+        let node = match RunningNode::start(config, setup).await {
+            Ok(node) => node,
             Err(reason) => {
                 let _ = started.send(Err(format!("{}: {reason}", config.node_id)));
                 return;
             }
         };
         let _ = started.send(Ok(()));
-        match orders.recv().await {
-            Some(End::Close) => serving.close().await,
-            Some(End::Kill) | None => serving.kill().await,
+        match stop_requests.recv().await {
+            Some(StopMode::Graceful) => node.close().await,
+            Some(StopMode::Kill) | None => node.kill().await,
         }
     });
-    // Ends the threads that the system still knows, those of HTTP, and drops what runs on this one.
+    // Stop the system's remaining threads, the HTTP workers, and drop the tasks on this thread.
     System::current().stop();
     if let Err(error) = system.run() {
-        log::warn!("{}: the actix system: {error}", config.node_id);
+        log::warn!("{}: the actix system failed: {error}", config.node_id);
     }
 }
 
@@ -311,15 +316,15 @@ fn address(at: &HostPort) -> Result<SocketAddr, String> {
     at.to_string().parse().map_err(|error| format!("{at}: {error}"))
 }
 
-/// The directory, as soon as the last thread of a node that was killed has let it go.
-async fn free_directory(path: &PathBuf) -> Result<FileDisk, String> {
-    let deadline = Instant::now() + PATIENCE;
+/// Opens the directory as soon as the last thread of a killed node has released its lock.
+async fn open_when_unlocked(path: &PathBuf) -> Result<FileDisk, String> {
+    let deadline = Instant::now() + STARTUP_TIMEOUT;
     loop {
         match FileDisk::open(path) {
             Err(error)
                 if error.kind() == io::ErrorKind::ResourceBusy && Instant::now() < deadline =>
             {
-                sleep(LOOK_EVERY).await;
+                sleep(POLL_INTERVAL).await;
             }
             opened => return opened.map_err(|error| error.to_string()),
         }

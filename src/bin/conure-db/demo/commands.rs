@@ -1,17 +1,18 @@
-//! What the shell of a demo can do to its nodes.
+//! The shell commands that control the nodes of a demo.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use conuredb::client::Client;
+use conuredb::shell::for_terminal_or_script;
 use conuredb::shell::{Done, Extra, Spec, columns};
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
 
 use super::cluster::Cluster;
 
-/// How long a node may take to say what it is.
-const LOOK_LIMIT: Duration = Duration::from_secs(2);
+/// Timeout for a node's status response.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub struct Commands {
     cluster: Arc<Cluster>,
@@ -23,7 +24,7 @@ static COMMANDS: &[Spec] = &[
         name: "nodes",
         aliases: &[],
         usage: "nodes",
-        about: "list the nodes of this demo: which run, who leads, who cannot reach whom",
+        about: "list the demo's nodes with their state, role and partitions",
         options: &[],
         arguments: 0..=0,
         examples: &["nodes"],
@@ -32,7 +33,7 @@ static COMMANDS: &[Spec] = &[
         name: "kill",
         aliases: &[],
         usage: "kill ID",
-        about: "end a node where it stands, as kill -9 would; ID is node2, or 2",
+        about: "stop a node abruptly, like kill -9; ID is a name such as node2, or just 2",
         options: &[],
         arguments: 1..=1,
         examples: &["kill 1", "kill node1"],
@@ -41,7 +42,7 @@ static COMMANDS: &[Spec] = &[
         name: "start",
         aliases: &[],
         usage: "start ID",
-        about: "start a node that was killed, on its data",
+        about: "restart a killed node with its existing data",
         options: &[],
         arguments: 1..=1,
         examples: &["start 1"],
@@ -50,7 +51,7 @@ static COMMANDS: &[Spec] = &[
         name: "partition",
         aliases: &["cut"],
         usage: "partition ID [ID]",
-        about: "cut the network between two nodes, or between one and all others; clients still reach it",
+        about: "partition two nodes, or one node from all others; clients can still reach every node",
         options: &[],
         arguments: 1..=2,
         examples: &["partition 1", "partition 1 3"],
@@ -59,7 +60,7 @@ static COMMANDS: &[Spec] = &[
         name: "heal",
         aliases: &[],
         usage: "heal",
-        about: "mend the network between all nodes",
+        about: "remove all network partitions",
         options: &[],
         arguments: 0..=0,
         examples: &["heal"],
@@ -72,95 +73,107 @@ impl Commands {
     }
 
     async fn nodes(&self) -> Done {
-        let client = self.client.clone().signed_in(&self.cluster.credentials());
+        let client = self.client.clone().with_credentials(&self.cluster.credentials());
         let (mut rows, mut nodes) = (Vec::new(), Vec::new());
         for number in 0..self.cluster.count() {
             let (name, url) = (self.cluster.name(number), self.cluster.url(number));
-            let runs = self.cluster.runs(number).await;
-            let status = match runs {
-                true => client.status_of(&url, LOOK_LIMIT).await.ok(),
+            let is_running = self.cluster.is_running(number).await;
+            let status = match is_running {
+                true => client.status_of(&url, STATUS_TIMEOUT).await.ok(),
                 false => None,
             };
             let role = status.map_or_else(|| "-".to_owned(), |status| status.role);
-            let apart = self.apart_from(number);
-            let state = if runs { "runs" } else { "is killed" };
+            let partitioned = self.partitioned_from(number);
+            let state = if is_running {
+                for_terminal_or_script("running", "runs")
+            } else {
+                for_terminal_or_script("killed", "is killed")
+            };
             let dir = self.cluster.data_dir(number).display().to_string();
             nodes.push(json!({
-                "id": name, "runs": runs, "role": role, "http_address": url, "cut_from": apart, "data_dir": dir,
+                "id": name, "runs": is_running, "role": role, "http_address": url, "cut_from": partitioned, "data_dir": dir,
             }));
-            let apart = if apart.is_empty() { "-".to_owned() } else { apart.join(" ") };
-            rows.push(vec![name.to_owned(), state.to_owned(), role, apart, url, dir]);
+            let partitioned =
+                if partitioned.is_empty() { "-".to_owned() } else { partitioned.join(" ") };
+            rows.push(vec![name.to_owned(), state.to_owned(), role, partitioned, url, dir]);
         }
-        let headings = ["NODE", "STATE", "ROLE", "CUT FROM", "HTTP", "DATA"];
+        let headings = [
+            "NODE",
+            "STATE",
+            "ROLE",
+            for_terminal_or_script("PARTITIONED FROM", "CUT FROM"),
+            "HTTP",
+            "DATA",
+        ];
         let text = columns::table(&headings, &rows).trim_end().to_owned();
         Done { text, json: Value::from(nodes) }
     }
 
     async fn kill(&self, id: &str) -> Result<Done, String> {
-        let number = self.number(id)?;
+        let number = self.node_index(id)?;
         self.cluster
             .kill(number)
             .await
-            .map_err(|error| format!("{error}; `start {id}` starts it"))?;
-        let (name, left) = (self.cluster.name(number), self.running().await);
-        let all = self.cluster.count();
-        let outlook = match left * 2 > all {
-            true => format!("{left} of {all} nodes go on"),
+            .map_err(|error| format!("{error}; start it with `start {id}`"))?;
+        let (name, remaining) = (self.cluster.name(number), self.running_count().await);
+        let total = self.cluster.count();
+        let quorum_note = match remaining * 2 > total {
+            true => format!("{remaining} of {total} nodes are still running"),
             false => format!(
-                "{left} of {all} nodes are no majority: nothing is written until one more starts"
+                "{remaining} of {total} nodes are not a majority, so writes fail until another node starts"
             ),
         };
-        let text = format!("{name} is killed; {outlook}. `start {id}` brings it back");
-        Ok(Done { text, json: json!({ "killed": name, "running": left }) })
+        let text = format!("killed {name}; {quorum_note}. Restart it with `start {id}`");
+        Ok(Done { text, json: json!({ "killed": name, "running": remaining }) })
     }
 
     async fn start(&self, id: &str) -> Result<Done, String> {
-        let number = self.number(id)?;
+        let number = self.node_index(id)?;
         self.cluster.start(number).await?;
         let name = self.cluster.name(number);
-        let text = format!("{name} runs again, on what it had, and fetches what it missed");
-        Ok(Done { text, json: json!({ "started": name, "running": self.running().await }) })
+        let text = format!("restarted {name} with its existing data; it is catching up");
+        Ok(Done { text, json: json!({ "started": name, "running": self.running_count().await }) })
     }
 
     fn partition(&self, ids: &[String]) -> Result<Done, String> {
-        let numbers = ids.iter().map(|id| self.number(id)).collect::<Result<Vec<_>, _>>()?;
+        let numbers = ids.iter().map(|id| self.node_index(id)).collect::<Result<Vec<_>, _>>()?;
         let others = |one: usize| (0..self.cluster.count()).filter(move |other| *other != one);
-        let (one, apart): (usize, Vec<usize>) = match numbers[..] {
+        let (one, partitioned): (usize, Vec<usize>) = match numbers[..] {
             [one] => (one, others(one).collect()),
             [one, other] if one != other => (one, vec![other]),
             _ => {
                 return Err(
-                    "a node cannot be parted from itself; name two, or one alone".to_owned()
+                    "cannot partition a node from itself; give two different nodes, or only one"
+                        .to_owned(),
                 );
             }
         };
-        for other in &apart {
-            self.cluster.links.cut(one, *other);
+        for other in &partitioned {
+            self.cluster.links.partition(one, *other);
         }
-        let names: Vec<&str> = apart.iter().map(|other| self.cluster.name(*other)).collect();
+        let names: Vec<&str> = partitioned.iter().map(|other| self.cluster.name(*other)).collect();
         let name = self.cluster.name(one);
-        let text =
-            format!("{name} and {} cannot reach each other; `heal` mends it", names.join(", "));
+        let text = format!("partitioned {name} from {}; undo it with `heal`", names.join(", "));
         Ok(Done { text, json: json!({ "node": name, "cut_from": names }) })
     }
 
     fn heal(&self) -> Done {
         self.cluster.links.heal();
-        Done { text: "all nodes reach each other".to_owned(), json: json!({ "healed": true }) }
+        Done { text: "removed all partitions".to_owned(), json: json!({ "healed": true }) }
     }
 
-    async fn running(&self) -> usize {
-        let mut running = 0;
+    async fn running_count(&self) -> usize {
+        let mut running_count = 0;
         for number in 0..self.cluster.count() {
-            running += usize::from(self.cluster.runs(number).await);
+            running_count += usize::from(self.cluster.is_running(number).await);
         }
-        running
+        running_count
     }
 
-    /// The names of the nodes that one is cut from.
-    fn apart_from(&self, number: usize) -> Vec<&str> {
-        let cuts = self.cluster.links.cuts().into_iter();
-        let others = cuts.filter_map(|(one, other)| match number {
+    /// Returns the names of the nodes from which this one is partitioned.
+    fn partitioned_from(&self, number: usize) -> Vec<&str> {
+        let partitions = self.cluster.links.partitions().into_iter();
+        let others = partitions.filter_map(|(one, other)| match number {
             _ if number == one => Some(other),
             _ if number == other => Some(one),
             _ => None,
@@ -168,12 +181,12 @@ impl Commands {
         others.map(|other| self.cluster.name(other)).collect()
     }
 
-    /// The node called `id`, which may be its number alone.
-    fn number(&self, id: &str) -> Result<usize, String> {
-        let is_it =
+    /// Returns the index of the node `id`, which is its name or just its number.
+    fn node_index(&self, id: &str) -> Result<usize, String> {
+        let matches_id =
             |number: &usize| id == self.cluster.name(*number) || id == (number + 1).to_string();
-        let found = (0..self.cluster.count()).find(is_it);
-        found.ok_or_else(|| format!("there is no node {id:?}; `nodes` lists those of this demo"))
+        let found = (0..self.cluster.count()).find(matches_id);
+        found.ok_or_else(|| format!("node {id:?} not found; `nodes` lists the nodes of this demo"))
     }
 }
 
@@ -194,7 +207,7 @@ impl Extra for Commands {
                 ("start", [id]) => self.start(id).await,
                 ("partition", ids) => self.partition(ids),
                 ("heal", []) => Ok(self.heal()),
-                _ => unreachable!("{command} of the table is done nowhere with {arguments:?}"),
+                _ => unreachable!("no handler for the command {command} with {arguments:?}"),
             }
         })
     }

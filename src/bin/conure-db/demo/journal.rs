@@ -1,4 +1,4 @@
-//! What the nodes of a demo say: their log goes to a file, so that it does not run through the shell's lines.
+//! The log of a demo's nodes. It goes to a file, so that it does not interleave with the shell's output.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -8,24 +8,30 @@ use std::sync::{Arc, Mutex, PoisonError};
 use actix::System;
 use conuredb::logs::LogSwitch;
 
-/// The actix systems of the nodes and their names. Every thread knows its system, and so the log its node. One more
-/// for each start.
+/// Maps actix systems to node names. Every thread knows its system, so each log line can be attributed to a node. Grows
+/// by one entry per node start.
 static NAMES: Mutex<Vec<(usize, String)>> = Mutex::new(Vec::new());
 
-/// Lets the lines of a system's threads begin with `name`.
+/// Labels the log lines of a system's threads with `name`.
 pub fn name_system(id: usize, name: &str) {
     NAMES.lock().unwrap_or_else(PoisonError::into_inner).push((id, name.to_owned()));
 }
 
-/// Sets the log up: lines of all nodes, each with its node, into the file at `path`. The nodes share what of them is
-/// told: who changes it at one changes it for all.
+/// Sets up logging of all nodes to the file at `path`, each line labelled with its node. The nodes share one filter:
+/// changing it on one node changes it for all.
 pub fn open(path: &Path, filter: &str) -> io::Result<LogSwitch> {
     let file = Arc::new(File::create(path)?);
     let log = LogSwitch::to(filter, move |builder| {
         builder.target(env_logger::Target::Pipe(Box::new(file.clone())));
         builder.format(|out, record| {
             let (time, level) = (out.timestamp_millis(), record.level());
-            writeln!(out, "{time} {level:5} {} {}: {}", name(), record.target(), record.args())
+            writeln!(
+                out,
+                "{time} {level:5} {} {}: {}",
+                current_node_name(),
+                record.target(),
+                record.args()
+            )
         });
     });
     let log = log.map_err(io::Error::other)?;
@@ -33,17 +39,17 @@ pub fn open(path: &Path, filter: &str) -> io::Result<LogSwitch> {
     Ok(log)
 }
 
-/// The node on whose thread this is called, `-` for none.
-fn name() -> String {
+/// Returns the name of the current thread's node, or `-` if there is none.
+fn current_node_name() -> String {
     let names = NAMES.lock().unwrap_or_else(PoisonError::into_inner);
-    let own = System::try_current().map(|system| system.id());
-    let found = names.iter().find(|(id, _)| Some(*id) == own);
+    let current = System::try_current().map(|system| system.id());
+    let found = names.iter().find(|(id, _)| Some(*id) == current);
     found.map_or_else(|| "-".to_owned(), |(_, name)| name.clone())
 }
 
-/// Tells the person at the terminal, and the log.
-pub fn tell(text: &str) {
+/// Writes an error to both the log and the terminal.
+pub fn report_error(text: &str) {
     log::error!("{text}");
-    // At a prompt the line may be in the midst of being edited, in raw mode.
+    // The prompt may be editing a line, with the terminal in raw mode.
     let _ = write!(io::stderr(), "\r\n{text}\r\n");
 }

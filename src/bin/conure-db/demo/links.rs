@@ -1,8 +1,9 @@
-//! The network between the nodes of a demo: real sockets whose connections can be cut by pair.
+//! The network between the nodes of a demo: real sockets, with partitions between pairs of nodes.
 //!
-//! A cut behaves as a firewall that drops packets: what is under way waits, a new connection gets no answer, nobody is
-//! told. When it is healed, what waited arrives, as TCP would send it again; most callers have given up by then, and
-//! connect anew. Only the calling side of a connection is watched, which sees both directions of it.
+//! A partition behaves like a firewall that drops packets: data in flight is delayed, new connections get no response,
+//! and neither side is notified. After healing, the delayed data arrives, as if TCP had retransmitted it; most callers
+//! have timed out by then and reconnect. Only the connecting node's end of a connection is intercepted, which suffices
+//! because the data of both directions passes through it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -16,8 +17,8 @@ use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
 
-/// What one direction of a connection holds back at most, beside what the system buffers.
-const HELD_BYTES: usize = 64 * 1024;
+/// Maximum bytes held back in one direction of a connection, in addition to the OS buffers.
+const BUFFER_BYTES: usize = 64 * 1024;
 
 /// Two nodes by their numbers, the lower first.
 type Pair = (usize, usize);
@@ -26,67 +27,68 @@ fn pair(one: usize, other: usize) -> Pair {
     (one.min(other), one.max(other))
 }
 
-/// Who is where, and which pairs are cut. Clones share both.
+/// The addresses of the nodes, and the partitioned pairs. Clones share both.
 #[derive(Clone)]
 pub struct Links {
     nodes: Arc<BTreeMap<String, usize>>,
-    cuts: Arc<watch::Sender<BTreeSet<Pair>>>,
+    partitions: Arc<watch::Sender<BTreeSet<Pair>>>,
 }
 
 impl Links {
-    /// Links between nodes at these addresses; a node's number is its place in the list.
+    /// Creates links between the nodes at these addresses. A node's number is its index in the list.
     pub fn new(addresses: impl Iterator<Item = String>) -> Links {
         let nodes = addresses.enumerate().map(|(number, address)| (address, number)).collect();
-        Links { nodes: Arc::new(nodes), cuts: Arc::new(watch::channel(BTreeSet::new()).0) }
+        Links { nodes: Arc::new(nodes), partitions: Arc::new(watch::channel(BTreeSet::new()).0) }
     }
 
-    pub fn cut(&self, one: usize, other: usize) {
-        self.cuts.send_modify(|cuts| {
-            cuts.insert(pair(one, other));
+    pub fn partition(&self, one: usize, other: usize) {
+        self.partitions.send_modify(|partitions| {
+            partitions.insert(pair(one, other));
         });
     }
 
     pub fn heal(&self) {
-        self.cuts.send_replace(BTreeSet::new());
+        self.partitions.send_replace(BTreeSet::new());
     }
 
-    /// The pairs that are cut, in order.
-    pub fn cuts(&self) -> Vec<(usize, usize)> {
-        self.cuts.borrow().iter().copied().collect()
+    /// Returns the partitioned pairs, in order.
+    pub fn partitions(&self) -> Vec<(usize, usize)> {
+        self.partitions.borrow().iter().copied().collect()
     }
 
-    /// The network as node `number` sees it, with the socket that is bound for it already, if there is one.
-    pub fn of(
+    /// Returns the network as node `number` sees it, using its pre-bound socket if there is one.
+    pub fn network_for(
         &self,
         number: usize,
         socket: Option<TcpListener>,
         tls: Option<&Arc<Tls>>,
     ) -> Arc<dyn Network> {
         let tls = tls.map(|tls| Arc::new(TlsNetwork::new(tls, false)));
-        Arc::new(LinksOf { links: self.clone(), number, socket: Mutex::new(socket), tls })
+        Arc::new(NodeNetwork { links: self.clone(), number, socket: Mutex::new(socket), tls })
     }
 }
 
-struct LinksOf {
+struct NodeNetwork {
     links: Links,
     number: usize,
     socket: Mutex<Option<TcpListener>>,
     tls: Option<Arc<TlsNetwork>>,
 }
 
-impl LinksOf {
-    fn below(&self) -> &dyn Network {
+impl NodeNetwork {
+    fn inner(&self) -> &dyn Network {
         self.tls.as_deref().map_or(&TcpNetwork, |tls| tls)
     }
 }
 
-impl Network for LinksOf {
+impl Network for NodeNetwork {
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
-        let connecting = self.below().connect(address);
+        let connecting = self.inner().connect(address);
         let Some(&other) = self.links.nodes.get(address) else { return connecting };
-        let gate = Gate { pair: pair(self.number, other), cuts: self.links.cuts.subscribe() };
+        let gate =
+            Gate { pair: pair(self.number, other), partitions: self.links.partitions.subscribe() };
         Box::pin(async move {
-            gate.clone().passed().await;
+            gate.clone().wait_until_open().await;
             Ok(gated(connecting.await?, gate))
         })
     }
@@ -96,47 +98,51 @@ impl Network for LinksOf {
         match (socket, self.tls.clone()) {
             (Some(socket), Some(tls)) => Box::pin(async move { tls.listen_on(socket) }),
             (Some(socket), None) => Box::pin(async move { listen_on(socket) }),
-            (None, _) => self.below().listen(address),
+            (None, _) => self.inner().listen(address),
         }
     }
 }
 
-/// Open while its pair is not cut.
+/// A gate that is open unless its pair is partitioned.
 #[derive(Clone)]
 struct Gate {
     pair: Pair,
-    cuts: watch::Receiver<BTreeSet<Pair>>,
+    partitions: watch::Receiver<BTreeSet<Pair>>,
 }
 
 impl Gate {
-    /// Waits while the pair is cut.
-    async fn passed(&mut self) {
+    /// Waits while the pair is partitioned.
+    async fn wait_until_open(&mut self) {
         let pair = self.pair;
-        // It fails when the demo is over, and then nobody is kept apart any more.
-        let _ = self.cuts.wait_for(|cuts| !cuts.contains(&pair)).await;
+        // This fails only when the demo is over, and then the partition no longer matters.
+        let _ = self.partitions.wait_for(|partitions| !partitions.contains(&pair)).await;
     }
 }
 
-/// The other end of a pipe through which `inner` is reached while the gate is open. The two tasks end with either
-/// end, and with the runtime of the node that connected.
+/// Wraps `inner` in a pipe that passes data only while the gate is open. The two tasks exit when either end closes, or
+/// with the runtime of the connecting node.
 fn gated(inner: Box<dyn Stream>, gate: Gate) -> Box<dyn Stream> {
-    let (near, far) = tokio::io::duplex(HELD_BYTES);
+    let (near, far) = tokio::io::duplex(BUFFER_BYTES);
     let (from_node, to_node) = tokio::io::split(far);
     let (from_peer, to_peer) = tokio::io::split(inner);
-    tokio::spawn(carry(from_node, to_peer, gate.clone()));
-    tokio::spawn(carry(from_peer, to_node, gate));
+    tokio::spawn(forward(from_node, to_peer, gate.clone()));
+    tokio::spawn(forward(from_peer, to_node, gate));
     Box::new(near)
 }
 
-/// Carries bytes while the gate is open, until an end closes or fails.
-async fn carry(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin, mut gate: Gate) {
-    let mut held = vec![0; HELD_BYTES];
-    while let Ok(len_bytes @ 1..) = from.read(&mut held).await {
-        gate.passed().await;
-        if to.write_all(&held[..len_bytes]).await.is_err() || to.flush().await.is_err() {
+/// Copies bytes while the gate is open, until either end closes or fails.
+async fn forward(
+    mut from: impl AsyncRead + Unpin,
+    mut to: impl AsyncWrite + Unpin,
+    mut gate: Gate,
+) {
+    let mut buffer = vec![0; BUFFER_BYTES];
+    while let Ok(len_bytes @ 1..) = from.read(&mut buffer).await {
+        gate.wait_until_open().await;
+        if to.write_all(&buffer[..len_bytes]).await.is_err() || to.flush().await.is_err() {
             return;
         }
     }
-    gate.passed().await;
+    gate.wait_until_open().await;
     let _ = to.shutdown().await;
 }

@@ -1,22 +1,28 @@
-//! The segments of the log, and the records of one.
+//! Dumps the list of log segments, or the records of one segment.
 
 use std::io::Write;
 
+use conuredb::shell::for_terminal_or_script;
 use conuredb::storage::disk::Disk;
 use conuredb::storage::log::inspect::{dump, survey};
 use conuredb::storage::log::{LogError, LogState};
 
-use crate::offline::{Failure, Verdict, count, or, vote};
+use crate::offline::{Failure, Verdict, display_or, format_count, format_vote};
 
 pub fn segments(out: &mut dyn Write, disk: &dyn Disk) -> Result<Verdict, Failure> {
-    let survey = survey(disk).map_err(Failure::unopened)?;
+    let survey = survey(disk).map_err(Failure::cannot_open)?;
     writeln!(
         out,
         "log: {}, {}",
-        count(survey.segments.len(), "segment"),
-        count(survey.spares, "spare")
+        format_count(survey.segments.len(), "segment"),
+        format_count(survey.spares, "spare")
     )?;
-    writeln!(out, "  ends with {}", state(&survey.state))?;
+    writeln!(
+        out,
+        "  {} {}",
+        for_terminal_or_script("final state:", "ends with"),
+        format_state(&survey.state)
+    )?;
     for segment in &survey.segments {
         writeln!(
             out,
@@ -30,32 +36,43 @@ pub fn segments(out: &mut dyn Write, disk: &dyn Disk) -> Result<Verdict, Failure
         )?;
     }
     if let Some(torn) = &survey.torn {
-        writeln!(out, "  torn at byte {} of {}", torn.offset, torn.segment)?;
+        writeln!(
+            out,
+            "  {} at byte {} of {}",
+            for_terminal_or_script("torn write", "torn"),
+            torn.offset,
+            torn.segment
+        )?;
     }
-    for damage in &survey.damages {
-        writeln!(out, "  DAMAGED: {damage}")?;
+    for corruption in &survey.damages {
+        writeln!(out, "  DAMAGED: {corruption}")?;
     }
-    Ok(if survey.damages.is_empty() { Verdict::Sound } else { Verdict::Damaged })
+    Ok(if survey.damages.is_empty() { Verdict::Intact } else { Verdict::Corrupt })
 }
 
 pub fn segment(out: &mut dyn Write, disk: &dyn Disk, sequence: u32) -> Result<Verdict, Failure> {
     let segment = match dump(disk, sequence) {
         Ok(Some(segment)) => segment,
         Ok(None) => {
-            let what = format!("{}: there is no segment {sequence}", disk.locate(""));
-            return Err(Failure::Unopened(what));
+            let message = format!("{}: segment {sequence} not found", disk.locate(""));
+            return Err(Failure::CannotOpen(message));
         }
         Err(error @ LogError::Corrupt { .. }) => {
             writeln!(out, "DAMAGED: {error}")?;
-            return Ok(Verdict::Damaged);
+            return Ok(Verdict::Corrupt);
         }
-        Err(error) => return Err(Failure::unopened(error)),
+        Err(error) => return Err(Failure::cannot_open(error)),
     };
     writeln!(out, "{}, {} bytes", segment.file, segment.len_bytes)?;
     writeln!(out, "  sequence      {}", segment.sequence)?;
     writeln!(out, "  nonce         {:016x}", segment.nonce)?;
     writeln!(out, "  first record  {}", segment.first_record)?;
-    writeln!(out, "  before it     {}", state(&segment.state))?;
+    writeln!(
+        out,
+        "  {:<13} {}",
+        for_terminal_or_script("prior state", "before it"),
+        format_state(&segment.state)
+    )?;
     writeln!(
         out,
         "{:>10} {:>10} {:>10}  {:<9} {:<14} payload",
@@ -69,29 +86,29 @@ pub fn segment(out: &mut dyn Write, disk: &dyn Disk, sequence: u32) -> Result<Ve
             record.number,
             record.synced,
             record.kind,
-            or(record.id, ""),
+            display_or(record.id, ""),
             record.payload_bytes
         )?;
     }
     writeln!(out, "{:>10} end of the records", segment.end)?;
     match segment.tail {
-        Ok(None) => Ok(Verdict::Sound),
+        Ok(None) => Ok(Verdict::Intact),
         Ok(Some(torn)) => {
-            writeln!(out, "{:>10} torn: what follows was never acknowledged", torn.offset)?;
-            Ok(Verdict::Sound)
+            writeln!(out, "{:>10} torn write: the rest was never acknowledged", torn.offset)?;
+            Ok(Verdict::Intact)
         }
-        Err(damage) => {
-            writeln!(out, "DAMAGED: {damage}")?;
-            Ok(Verdict::Damaged)
+        Err(corruption) => {
+            writeln!(out, "DAMAGED: {corruption}")?;
+            Ok(Verdict::Corrupt)
         }
     }
 }
 
-fn state(state: &LogState) -> String {
+fn format_state(state: &LogState) -> String {
     format!(
         "last {}, purged {}, vote {}",
-        or(state.last, "none"),
-        or(state.purged, "none"),
-        or(state.vote.as_deref().map(vote), "none")
+        display_or(state.last, "none"),
+        display_or(state.purged, "none"),
+        display_or(state.vote.as_deref().map(format_vote), "none")
     )
 }

@@ -1,23 +1,27 @@
-//! One page of the store.
+//! Dumps one page of the store.
 
 use std::io::{self, Write};
 
+use conuredb::shell::for_terminal_or_script;
 use conuredb::storage::inspect::StoreFile;
-use conuredb::storage::inspect::page::{Body, Carried, Content, NodeDump};
+use conuredb::storage::inspect::page::{Body, CellPayload, Content, NodeDump};
 
-use super::{place, print_meta};
-use crate::offline::{Failure, Verdict, or, quoted};
+use super::{format_page_ref, print_meta};
+use crate::offline::{Failure, Verdict, display_or, quoted};
 
 pub fn show(out: &mut dyn Write, store: &StoreFile, number: u64) -> Result<Verdict, Failure> {
-    let Some(page) = store.page(number).map_err(Failure::unopened)? else {
+    let Some(page) = store.page(number).map_err(Failure::cannot_open)? else {
         let len = store.len_bytes();
-        let what = format!("{}: page {number} is behind its {len} bytes", store.location());
-        return Err(Failure::Unopened(what));
+        let message = format!(
+            "{}: page {number} is beyond the end of the file ({len} bytes)",
+            store.location()
+        );
+        return Err(Failure::CannotOpen(message));
     };
     let state = match page.is_live {
         Some(true) => "live",
-        Some(false) => "free: what stands there is of the past, or nothing",
-        None => "live or free, which the map cannot say",
+        Some(false) => "free (contents are stale or empty)",
+        None => "live or free (the free map cannot tell)",
     };
     writeln!(out, "page {number}, byte {}, {} bytes, {state}", page.offset, page.len_bytes)?;
     let is_free = page.is_live == Some(false);
@@ -25,27 +29,35 @@ pub fn show(out: &mut dyn Write, store: &StoreFile, number: u64) -> Result<Verdi
         Content::Meta { meta, in_force } => {
             let meta = meta.as_deref();
             print_meta(out, number, meta, in_force)?;
-            Ok(if meta.is_ok() { Verdict::Sound } else { Verdict::Damaged })
+            Ok(if meta.is_ok() { Verdict::Intact } else { Verdict::Corrupt })
         }
         Content::Other { first_bytes } => {
             writeln!(out, "no page begins here; the first bytes are {}", quoted(&first_bytes))?;
-            Ok(Verdict::Sound)
+            Ok(Verdict::Intact)
         }
-        Content::Extent { kind, reference, checksum, damage, body } => {
+        Content::Extent { kind, reference, checksum, damage: corruption, body } => {
             let kind = kind.map(|kind| format!("{kind:?}").to_lowercase());
-            writeln!(out, "  kind      {}", or(kind, "unknown"))?;
-            writeln!(out, "  says      {}", place(reference))?;
-            let agrees =
+            writeln!(out, "  kind      {}", display_or(kind, "unknown"))?;
+            writeln!(
+                out,
+                "  {:<9} {}",
+                for_terminal_or_script("header", "says"),
+                format_page_ref(reference)
+            )?;
+            let comparison =
                 if checksum.stored == checksum.computed { "matches" } else { "does NOT match" };
             let (stored, computed) = (checksum.stored, checksum.computed);
-            writeln!(out, "  checksum  {stored:08x} stored, {computed:08x} computed: {agrees}")?;
+            writeln!(
+                out,
+                "  checksum  {stored:08x} stored, {computed:08x} computed: {comparison}"
+            )?;
             if let Some(body) = body {
                 print_body(out, &body)?;
             }
-            let Some(damage) = damage else { return Ok(Verdict::Sound) };
-            writeln!(out, "  DAMAGED: {damage}")?;
-            // Nobody reads a free page.
-            Ok(if is_free { Verdict::Sound } else { Verdict::Damaged })
+            let Some(corruption) = corruption else { return Ok(Verdict::Intact) };
+            writeln!(out, "  DAMAGED: {corruption}")?;
+            // Corruption in a free page is harmless, since the page is never read.
+            Ok(if is_free { Verdict::Intact } else { Verdict::Corrupt })
         }
     }
 }
@@ -59,7 +71,7 @@ fn print_body(out: &mut dyn Write, body: &Body) -> io::Result<()> {
         Body::MapRoot(groups) => {
             writeln!(out, "  map root of {} groups", groups.len())?;
             for (number, (page, free)) in groups.iter().enumerate() {
-                let page = or(page.map(place), "no page, all of it is free");
+                let page = display_or(page.map(format_page_ref), "no page (entirely free)");
                 writeln!(out, "  group {number:<5} {free:>6} free, {page}")?;
             }
             Ok(())
@@ -74,7 +86,7 @@ fn print_body(out: &mut dyn Write, body: &Body) -> io::Result<()> {
             )
         }
         Body::MapGroup { pages: None, live } => {
-            writeln!(out, "  map that the map root does not name: {live} live")
+            writeln!(out, "  map page not referenced by the map root: {live} live")
         }
     }
 }
@@ -85,17 +97,17 @@ fn print_node(out: &mut dyn Write, node: &NodeDump) -> io::Result<()> {
     writeln!(out, "  cells     {}, {used_bytes} bytes used, {dead_bytes} dead", cells.len())?;
     writeln!(out, "  prefix    {} bytes, {}", prefix.len(), quoted(prefix))?;
     for (slot, cell) in cells.iter().enumerate() {
-        let carries = match cell.carries {
-            Carried::Value { len_bytes } => format!("value of {len_bytes} bytes"),
-            Carried::LongValue { len_bytes, head_bytes, page } => {
+        let payload = match cell.carries {
+            CellPayload::Value { len_bytes } => format!("value of {len_bytes} bytes"),
+            CellPayload::LongValue { len_bytes, head_bytes, page } => {
                 format!(
                     "value of {len_bytes} bytes, {head_bytes} here, the rest on {}",
-                    place(page)
+                    format_page_ref(page)
                 )
             }
-            Carried::Child(page) => format!("child on {}", place(page)),
+            CellPayload::Child(page) => format!("child on {}", format_page_ref(page)),
         };
-        writeln!(out, "  {slot:>4} at {:>5}  {}  {carries}", cell.offset, quoted(&cell.key))?;
+        writeln!(out, "  {slot:>4} at {:>5}  {}  {payload}", cell.offset, quoted(&cell.key))?;
     }
     Ok(())
 }

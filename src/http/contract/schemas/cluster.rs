@@ -1,4 +1,4 @@
-//! What a node knows of the cluster and of itself, and changes of the cluster.
+//! The schemas of node status, cluster state and membership changes.
 
 use serde_json::{Map, Value, json};
 
@@ -43,6 +43,7 @@ pub fn add_to(schemas: &mut Map<String, Value>) {
     add("Ready", ready);
     let health = fields! {
         status: one_of(&["ok"]), mode: text(), member_count: number(), node_id: text(),
+        not_ready?: json!({ "type": "array", "items": text() }),
     };
     add("Health", health);
     let compacting = fields! {

@@ -2,7 +2,10 @@
 
 use serde_json::{Map, Value};
 
-use super::{base64, duration, lease_id, list, number, object, or_null, reference, spelt, text};
+use super::{
+    base64, duration, lease_id, list, number, object, or_null, reference, require_one_encoding,
+    text,
+};
 
 pub fn add_to(schemas: &mut Map<String, Value>) {
     let mut add = |name: &str, schema| drop(schemas.insert(name.to_owned(), schema));
@@ -14,6 +17,6 @@ pub fn add_to(schemas: &mut Map<String, Value>) {
     let page = |items| fields! { items: list(items), next: or_null(text()), revision: number() };
     add("Lease", object(lease.clone()));
     add("Leases", object(page(reference("Lease"))));
-    let key = spelt(object(fields! { key?: text(), key_base64?: base64() }), "key");
+    let key = require_one_encoding(object(fields! { key?: text(), key_base64?: base64() }), "key");
     add("LeaseKeys", object(lease.into_iter().chain(page(key))));
 }

@@ -1,24 +1,25 @@
-//! Transactions: what is asked and what is answered.
+//! The schemas of transaction requests and responses.
 
 use serde_json::{Map, Value, json};
 
 use super::{
-    Fields, base64, duration, flag, list, number, object, one_of, or_null, reference, spelt, text,
+    Fields, base64, duration, flag, list, number, object, one_of, or_null, reference,
+    require_one_encoding, text,
 };
 use crate::http::contract::parameters::Kind;
 use crate::types::{MAX_KEY_BYTES, MAX_TXN_RANGE_ITEMS};
 
 pub fn add_to(schemas: &mut Map<String, Value>) {
     schemas.insert("Txn".to_owned(), request());
-    schemas.insert("TxnAnswer".to_owned(), answer());
+    schemas.insert("TxnAnswer".to_owned(), response());
 }
 
-/// A key of a request's document.
+/// Returns the schema of a key in a request body.
 fn key() -> Value {
     json!({ "type": "string", "minLength": 1, "maxLength": MAX_KEY_BYTES })
 }
 
-/// What names a range.
+/// Returns the fields that specify a range.
 fn bounds() -> Fields {
     fields! {
         prefix?: text(), prefix_base64?: base64(),
@@ -36,7 +37,7 @@ fn request() -> Value {
         op: one_of(&["put"]), key?: key(), key_base64?: base64(), value?: text(), value_base64?: base64(),
         ttl?: duration(), lease?: Kind::Lease.schema(),
     };
-    let of_key = |op| fields! { op: one_of(&[op]), key?: key(), key_base64?: base64() };
+    let key_operation = |op| fields! { op: one_of(&[op]), key?: key(), key_base64?: base64() };
     let range = fields! {
         op: one_of(&["range"]),
         limit?: json!({ "type": "integer", "minimum": 1, "maximum": MAX_TXN_RANGE_ITEMS }),
@@ -45,17 +46,17 @@ fn request() -> Value {
     let operations = list(json!({
         "oneOf": [
             object(put),
-            object(of_key("get")),
+            object(key_operation("get")),
             object(range.into_iter().chain(bounds())),
-            object(of_key("delete").into_iter().chain(bounds())),
+            object(key_operation("delete").into_iter().chain(bounds())),
         ]
     }));
     object(fields! {
-        compare?: list(spelt(compare, "key")), success?: operations.clone(), failure?: operations,
+        compare?: list(require_one_encoding(compare, "key")), success?: operations.clone(), failure?: operations,
     })
 }
 
-fn answer() -> Value {
+fn response() -> Value {
     let put = fields! { op: one_of(&["put"]), create_revision: number(), version: number() };
     let get = fields! {
         op: one_of(&["get"]), item?: or_null(reference("Item")), too_large?: flag(), forgotten?: flag(),

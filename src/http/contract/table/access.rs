@@ -1,15 +1,16 @@
-//! Who may do what.
+//! The routes for authentication and access control.
 
 use std::future::ready;
 
-use super::{ALWAYS, BODIES, JSON, OK, about, content, document, json_body};
+use super::{BODY_ERRORS, COMMON_ERRORS, JSON, OK, content, document, get_operation, json_body};
+use crate::http::access_control::RequiredPermission;
+use crate::http::admin::users;
 use crate::http::contract::{Body, Endpoint, Operation, Path, Resource, Verb};
 use crate::http::error::Code;
-use crate::http::gate::Needs;
-use crate::http::users;
 
-/// What is judged of the body, and not of the request; and why nothing was changed, or is not known to be.
-const CHANGES: &[Code] = &[
+/// The errors of a change of users, roles or tokens. They include `Forbidden`, because the required permission depends
+/// on the body, and the errors of a write that fails or has an unknown outcome.
+const CHANGE_ERRORS: &[Code] = &[
     Code::Forbidden,
     Code::NotLeader,
     Code::Refused,
@@ -30,16 +31,19 @@ pub static RESOURCES: &[Resource] = &[
             verb: Verb::Post,
             tag: "access",
             body: Some(Body {
-                about: "For whom the token is, and for how long; may be left out. Read as JSON, whatever its media type.",
+                description: "Optional: the user and the TTL of the token. Parsed as JSON regardless of the media type.",
                 is_required: false,
                 content: &[(JSON, "Login")],
             }),
-            ..about(
+            ..get_operation(
                 Endpoint::Login,
                 "login",
-                "Get a token in place of a password or a certificate",
-                &[document("The token, which is shown this once.", &[content(JSON, "LoggedIn")])],
-                &[ALWAYS, BODIES, CHANGES],
+                "Exchange a password or client certificate for a token",
+                &[document(
+                    "The token. It cannot be retrieved again.",
+                    &[content(JSON, "LoggedIn")],
+                )],
+                &[COMMON_ERRORS, BODY_ERRORS, CHANGE_ERRORS],
             )
         }],
     },
@@ -48,17 +52,17 @@ pub static RESOURCES: &[Resource] = &[
         label: "whoami",
         operations: &[Operation {
             tag: "access",
-            ..about(
-                Endpoint::Plain(Needs::Login, |_, _, state| {
+            ..get_operation(
+                Endpoint::Plain(RequiredPermission::Login, |_, _, state| {
                     Box::pin(ready(Ok(users::who_am_i(state))))
                 }),
                 "whoAmI",
-                "Who asks, and with which roles",
+                "Get the authenticated user and their roles",
                 &[document(
-                    "`user` is null where nobody has to sign in.",
+                    "The caller. `user` is null if authentication is disabled.",
                     &[content(JSON, "WhoAmI")],
                 )],
-                &[ALWAYS],
+                &[COMMON_ERRORS],
             )
         }],
     },
@@ -68,26 +72,29 @@ pub static RESOURCES: &[Resource] = &[
         operations: &[
             Operation {
                 tag: "access",
-                ..about(
-                    Endpoint::Plain(Needs::Admin, |_, _, state| {
+                ..get_operation(
+                    Endpoint::Plain(RequiredPermission::Admin, |_, _, state| {
                         Box::pin(ready(Ok(users::list(state))))
                     }),
                     "access",
                     "List users, roles and tokens",
-                    &[document("As this node has them.", &[content(JSON, "Access")])],
-                    &[ALWAYS],
+                    &[document(
+                        "The users, roles and tokens as applied on this node.",
+                        &[content(JSON, "Access")],
+                    )],
+                    &[COMMON_ERRORS],
                 )
             },
             Operation {
                 verb: Verb::Post,
                 tag: "access",
                 body: json_body(&[(JSON, "AccessChange")]),
-                ..about(
+                ..get_operation(
                     Endpoint::ChangeAccess,
                     "changeAccess",
                     "Change a user, a role or a token",
-                    &[document("Done.", &[OK])],
-                    &[ALWAYS, BODIES, CHANGES],
+                    &[document("The change was applied.", &[OK])],
+                    &[COMMON_ERRORS, BODY_ERRORS, CHANGE_ERRORS],
                 )
             },
         ],

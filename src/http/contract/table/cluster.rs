@@ -1,13 +1,16 @@
-//! Who belongs to the cluster, and who leads.
+//! The routes for cluster membership and leadership.
 
-use super::{ALWAYS, BODIES, FROM_MEMORY, JSON, OK, about, content, document, json_body};
-use crate::http::cluster;
+use super::{
+    BODY_ERRORS, COMMON_ERRORS, JSON, OK, STATUS_ERRORS, content, document, get_operation,
+    json_body,
+};
+use crate::http::access_control::RequiredPermission;
+use crate::http::admin::cluster;
 use crate::http::contract::{Endpoint, Operation, Path, Resource, Success, Verb};
 use crate::http::error::Code;
-use crate::http::gate::Needs;
 
-/// Why a change of the cluster was not carried out, or is not known to be.
-const CHANGES: &[Code] = &[
+/// The errors of a cluster change that failed or has an unknown outcome.
+const CHANGE_ERRORS: &[Code] = &[
     Code::NodeConflict,
     Code::UnknownNode,
     Code::Refused,
@@ -18,9 +21,9 @@ const CHANGES: &[Code] = &[
     Code::StorageFailed,
 ];
 
-const DONE: &[Success] = &[document("Done.", &[OK])];
+const DONE: &[Success] = &[document("The change is complete.", &[OK])];
 
-/// A change of the cluster.
+/// Describes an operation that changes the cluster.
 const fn change(
     endpoint: Endpoint,
     id: &'static str,
@@ -36,8 +39,8 @@ const fn change(
         parameters: &[],
         headers: &[],
         body: json_body(body),
-        answers: DONE,
-        problems: &[ALWAYS, BODIES, CHANGES],
+        responses: DONE,
+        problems: &[COMMON_ERRORS, BODY_ERRORS, CHANGE_ERRORS],
     }
 }
 
@@ -47,15 +50,18 @@ pub static RESOURCES: &[Resource] = &[
         label: "raft_config",
         operations: &[Operation {
             tag: "cluster",
-            ..about(
-                // Clients follow the members, whatever else they may.
-                Endpoint::Plain(Needs::Login, |_, request, state| {
+            ..get_operation(
+                // Clients track the member list, so every authenticated user may read it.
+                Endpoint::Plain(RequiredPermission::Login, |_, request, state| {
                     Box::pin(cluster::config(request, state))
                 }),
                 "members",
-                "The members of the cluster",
-                &[document("Answered from memory.", &[content(JSON, "Members")])],
-                &[ALWAYS, FROM_MEMORY],
+                "List the cluster members",
+                &[document(
+                    "The members, from this node's local state.",
+                    &[content(JSON, "Members")],
+                )],
+                &[COMMON_ERRORS, STATUS_ERRORS],
             )
         }],
     },
@@ -75,7 +81,7 @@ pub static RESOURCES: &[Resource] = &[
         operations: &[change(
             Endpoint::Remove,
             "remove",
-            "Take a member out of the cluster",
+            "Remove a member from the cluster",
             &[(JSON, "MemberName")],
         )],
     },
@@ -85,7 +91,7 @@ pub static RESOURCES: &[Resource] = &[
         operations: &[change(
             Endpoint::Transfer,
             "transfer",
-            "Move the lead to a member",
+            "Transfer leadership to a member",
             &[(JSON, "MemberName")],
         )],
     },

@@ -1,43 +1,48 @@
-//! Keys, ranges, transactions, changes.
+//! The routes for keys, ranges, transactions and watches.
 
-use super::{ALWAYS, BODIES, BYTES, JSON, OF_LEASES, OK, READS, WRITES, content, json_body};
+use super::{
+    BODY_ERRORS, BYTES, COMMON_ERRORS, JSON, LEASE_ERRORS, OK, READ_ERRORS, WRITE_ERRORS, content,
+    json_body,
+};
 use crate::http::contract::parameters::{
-    self as p, DELETED, ETAG, Header, IDEMPOTENCY_KEY, IF_MATCH, KNOWN, LAST_EVENT_ID, LEASE,
-    ONLY_NEW, Parameter, STALE_MS, STORE_REVISION, STORE_REVISION_IF_ANY, TTL, UNBUFFERED, VARY,
+    self as p, DELETED, ETAG, Header, IDEMPOTENCY_KEY, IF_MATCH, IF_NONE_MATCH_READ,
+    IF_NONE_MATCH_WRITE, LAST_EVENT_ID, LEASE, OPTIONAL_STORE_REVISION, Parameter, STALE_MS,
+    STORE_REVISION, TTL, UNBUFFERED, VARY,
 };
 use crate::http::contract::{Body, Content, Endpoint, Operation, Path, Resource, Success, Verb};
 use crate::http::error::Code;
-use crate::http::headers::NDJSON;
+use crate::http::protocol::headers::NDJSON;
 
-/// What a request that names a key or a range may be told.
-const KEYS: &[Code] = &[Code::MissingKey, Code::KeyTooLong];
+/// The errors of a request that names a key or a range.
+const KEY_ERRORS: &[Code] = &[Code::MissingKey, Code::KeyTooLong];
 
-/// Why there is no earlier state.
-const PAST: &[Code] = &[Code::RevisionInFuture, Code::RevisionTrimmed];
+/// The errors of a read at a revision that is not available.
+const REVISION_ERRORS: &[Code] = &[Code::RevisionInFuture, Code::RevisionTrimmed];
 
 const READ_HEADERS: &[Header] = &[ETAG, STORE_REVISION, STALE_MS, TTL, LEASE, VARY];
 
-const KNOWN_ALREADY: Success = Success {
+const NOT_MODIFIED: Success = Success {
     status: 304,
-    about: "The client knows this record already.",
+    description: "Not modified: the client's cached copy is current.",
     headers: READ_HEADERS,
     content: &[],
 };
 
-const ONE_KEY_ANSWERS: &[Success] = &[
+const ONE_KEY_RESPONSES: &[Success] = &[
     Success {
         status: 200,
-        about: "The value; with `Accept: application/json` its record.",
+        description: "The value or, with `Accept: application/json`, its record.",
         headers: READ_HEADERS,
         content: &[content(BYTES, "Bytes"), content(JSON, "ReadKey")],
     },
-    KNOWN_ALREADY,
+    NOT_MODIFIED,
 ];
 
-const READ_ANSWERS: &[Success] = &[
+const READ_RESPONSES: &[Success] = &[
     Success {
         status: 200,
-        about: "The value; with `Accept: application/json` its record. A page of a range, or all of it as lines.",
+        description: "For a key, the value or, with `Accept: application/json`, its record. For a range, one page, or \
+            the whole range as newline-delimited JSON.",
         headers: READ_HEADERS,
         content: &[
             content(BYTES, "Bytes"),
@@ -45,25 +50,25 @@ const READ_ANSWERS: &[Success] = &[
             Content { media_type: NDJSON, schema: "Lines", item: Some("Line") },
         ],
     },
-    KNOWN_ALREADY,
+    NOT_MODIFIED,
 ];
 
-const PUT_ANSWERS: &[Success] = &[Success {
+const PUT_RESPONSES: &[Success] = &[Success {
     status: 200,
-    about: "Stored, durably on a majority of the nodes.",
+    description: "The value is stored durably on a majority of the nodes.",
     headers: &[ETAG, STORE_REVISION],
     content: &[OK, content(JSON, "Written")],
 }];
 
-const DELETE_ANSWERS: &[Success] = &[Success {
+const DELETE_RESPONSES: &[Success] = &[Success {
     status: 200,
-    about: "Removed, or was not there.",
+    description: "The keys were deleted or did not exist.",
     headers: &[DELETED, STORE_REVISION],
     content: &[OK, content(JSON, "Deleted")],
 }];
 
 const PUT_BODY: Option<Body> = Some(Body {
-    about: "The value, whatever its media type. It wins over `value`; without either, 400.",
+    description: "The value, regardless of the media type. It takes precedence over `value`. A request with neither gets 400.",
     is_required: false,
     content: &[(BYTES, "Bytes")],
 });
@@ -71,7 +76,7 @@ const PUT_BODY: Option<Body> = Some(Body {
 const fn read(
     id: &'static str,
     parameters: &'static [&'static [Parameter]],
-    answers: &'static [Success],
+    responses: &'static [Success],
 ) -> Operation {
     Operation {
         endpoint: Endpoint::Read,
@@ -80,10 +85,16 @@ const fn read(
         tag: "keys",
         summary: "Read a key, its history, or a range of keys",
         parameters,
-        headers: &[IF_MATCH, KNOWN],
+        headers: &[IF_MATCH, IF_NONE_MATCH_READ],
         body: None,
-        answers,
-        problems: &[ALWAYS, KEYS, PAST, &[Code::KeyNotFound, Code::ConditionFailed], READS],
+        responses,
+        problems: &[
+            COMMON_ERRORS,
+            KEY_ERRORS,
+            REVISION_ERRORS,
+            &[Code::KeyNotFound, Code::ConditionFailed],
+            READ_ERRORS,
+        ],
     }
 }
 
@@ -95,10 +106,17 @@ const fn put(id: &'static str, parameters: &'static [&'static [Parameter]]) -> O
         tag: "keys",
         summary: "Store a value under a key",
         parameters,
-        headers: &[IF_MATCH, ONLY_NEW, IDEMPOTENCY_KEY],
+        headers: &[IF_MATCH, IF_NONE_MATCH_WRITE, IDEMPOTENCY_KEY],
         body: PUT_BODY,
-        answers: PUT_ANSWERS,
-        problems: &[ALWAYS, KEYS, BODIES, &[Code::ConditionFailed], OF_LEASES, WRITES],
+        responses: PUT_RESPONSES,
+        problems: &[
+            COMMON_ERRORS,
+            KEY_ERRORS,
+            BODY_ERRORS,
+            &[Code::ConditionFailed],
+            LEASE_ERRORS,
+            WRITE_ERRORS,
+        ],
     }
 }
 
@@ -108,21 +126,21 @@ const fn delete(id: &'static str, parameters: &'static [&'static [Parameter]]) -
         verb: Verb::Delete,
         id,
         tag: "keys",
-        summary: "Remove a key, or a range of keys",
+        summary: "Delete a key or a range of keys",
         parameters,
-        headers: &[IF_MATCH, ONLY_NEW, IDEMPOTENCY_KEY],
+        headers: &[IF_MATCH, IF_NONE_MATCH_WRITE, IDEMPOTENCY_KEY],
         body: None,
-        answers: DELETE_ANSWERS,
-        problems: &[ALWAYS, KEYS, &[Code::ConditionFailed], WRITES],
+        responses: DELETE_RESPONSES,
+        problems: &[COMMON_ERRORS, KEY_ERRORS, &[Code::ConditionFailed], WRITE_ERRORS],
     }
 }
 
 pub static RESOURCES: &[Resource] = &[
     Resource {
-        path: Path::Around { before: "/kv/", parameter: &p::KEY_IN_PATH, after: "" },
+        path: Path::Parameterized { prefix: "/kv/", parameter: &p::KEY_IN_PATH, suffix: "" },
         label: "kv",
         operations: &[
-            read("readKey", &[p::READ_KEY], ONE_KEY_ANSWERS),
+            read("readKey", &[p::READ_KEY], ONE_KEY_RESPONSES),
             put("putKey", &[p::PUT_KEY]),
             delete("deleteKey", &[p::DELETE_KEY]),
         ],
@@ -131,7 +149,7 @@ pub static RESOURCES: &[Resource] = &[
         path: Path::Exact("/kv"),
         label: "kv",
         operations: &[
-            read("read", &[p::ONE_KEY, p::READ_KEY, p::RANGE, p::READ_RANGE], READ_ANSWERS),
+            read("read", &[p::ONE_KEY, p::READ_KEY, p::RANGE, p::READ_RANGE], READ_RESPONSES),
             put("put", &[p::ONE_KEY, p::PUT_KEY]),
             delete("delete", &[p::ONE_KEY, p::DELETE_KEY, p::DELETE_RANGE]),
         ],
@@ -144,17 +162,24 @@ pub static RESOURCES: &[Resource] = &[
             verb: Verb::Post,
             id: "txn",
             tag: "keys",
-            summary: "Compare, and do the operations of one of two branches, in one atomic write",
+            summary: "Evaluate comparisons and execute one of two branches atomically",
             parameters: &[p::TXN],
             headers: &[IDEMPOTENCY_KEY],
             body: json_body(&[(JSON, "Txn")]),
-            answers: &[Success {
+            responses: &[Success {
                 status: 200,
-                about: "Done: one of the branches, or none of it where both are empty.",
+                description: "The transaction was executed. The selected branch may be empty.",
                 headers: &[STORE_REVISION],
                 content: &[content(JSON, "TxnAnswer")],
             }],
-            problems: &[ALWAYS, KEYS, BODIES, &[Code::TooManyOps], OF_LEASES, WRITES],
+            problems: &[
+                COMMON_ERRORS,
+                KEY_ERRORS,
+                BODY_ERRORS,
+                &[Code::TooManyOps],
+                LEASE_ERRORS,
+                WRITE_ERRORS,
+            ],
         }],
     },
     Resource {
@@ -169,10 +194,10 @@ pub static RESOURCES: &[Resource] = &[
             parameters: &[p::WATCH],
             headers: &[LAST_EVENT_ID],
             body: None,
-            answers: &[Success {
+            responses: &[Success {
                 status: 200,
-                about: "Events, for as long as the client stays.",
-                headers: &[STORE_REVISION_IF_ANY, UNBUFFERED],
+                description: "A stream of events that continues until the client disconnects.",
+                headers: &[OPTIONAL_STORE_REVISION, UNBUFFERED],
                 content: &[Content {
                     media_type: "text/event-stream",
                     schema: "Events",
@@ -180,8 +205,8 @@ pub static RESOURCES: &[Resource] = &[
                 }],
             }],
             problems: &[
-                ALWAYS,
-                KEYS,
+                COMMON_ERRORS,
+                KEY_ERRORS,
                 &[Code::RevisionTrimmed, Code::Overloaded, Code::NotReady, Code::StorageFailed],
             ],
         }],

@@ -1,24 +1,24 @@
-//! Leases: granted, kept alive, revoked, listed.
+//! The routes for granting, renewing, revoking and listing leases.
 
-use super::{ALWAYS, BODIES, JSON, READS, WRITES, content};
+use super::{BODY_ERRORS, COMMON_ERRORS, JSON, READ_ERRORS, WRITE_ERRORS, content};
 use crate::http::contract::parameters::{
     self as p, DELETED, Header, IDEMPOTENCY_KEY, Parameter, STALE_MS, STORE_REVISION,
 };
 use crate::http::contract::{Body, Endpoint, Operation, Path, Resource, Success, Verb};
 use crate::http::error::Code;
 
-const GONE: &[Code] = &[Code::LeaseNotFound];
+const LEASE_NOT_FOUND: &[Code] = &[Code::LeaseNotFound];
 
 const READ_HEADERS: &[Header] = &[STORE_REVISION, STALE_MS];
 
 const GRANTED: &[Success] = &[Success {
     status: 200,
-    about: "It lasts for so long from now.",
+    description: "The lease, which is now valid for its full TTL.",
     headers: &[],
     content: &[content(JSON, "Granted")],
 }];
 
-/// What is done to leases.
+/// Describes an operation on leases.
 const fn operation(
     endpoint: Endpoint,
     verb: Verb,
@@ -34,8 +34,8 @@ const fn operation(
         parameters: &[p::CHANGE_LEASE],
         headers: &[IDEMPOTENCY_KEY],
         body: None,
-        answers: GRANTED,
-        problems: &[ALWAYS, GONE, WRITES],
+        responses: GRANTED,
+        problems: &[COMMON_ERRORS, LEASE_NOT_FOUND, WRITE_ERRORS],
     }
 }
 
@@ -49,69 +49,69 @@ pub static RESOURCES: &[Resource] = &[
             Operation {
                 parameters: READ,
                 headers: &[],
-                answers: &[Success {
+                responses: &[Success {
                     status: 200,
-                    about: "A page of the leases, in the order of their ids.",
+                    description: "A page of leases, ordered by ID.",
                     headers: READ_HEADERS,
                     content: &[content(JSON, "Leases")],
                 }],
-                problems: &[ALWAYS, READS],
-                ..operation(Endpoint::Leases, Verb::Get, "leases", "List the leases")
+                problems: &[COMMON_ERRORS, READ_ERRORS],
+                ..operation(Endpoint::ListLeases, Verb::Get, "leases", "List the leases")
             },
             Operation {
                 parameters: &[p::GRANT],
                 body: Some(Body {
-                    about: "The time to live, where the query does not say it. Read as JSON, whatever its media type.",
+                    description: "The TTL, if it is not in the query. Parsed as JSON regardless of the media type.",
                     is_required: false,
                     content: &[(JSON, "Grant")],
                 }),
-                problems: &[ALWAYS, BODIES, &[Code::LeaseLimit], WRITES],
-                ..operation(Endpoint::Grant, Verb::Post, "grantLease", "Grant a lease")
+                problems: &[COMMON_ERRORS, BODY_ERRORS, &[Code::LeaseLimit], WRITE_ERRORS],
+                ..operation(Endpoint::GrantLease, Verb::Post, "grantLease", "Grant a lease")
             },
         ],
     },
     Resource {
-        path: Path::Around {
-            before: "/leases/",
+        path: Path::Parameterized {
+            prefix: "/leases/",
             parameter: &p::LEASE_IN_PATH,
-            after: "/keepalive",
+            suffix: "/keepalive",
         },
         label: "lease_keepalive",
         operations: &[operation(
             Endpoint::KeepAlive,
             Verb::Post,
             "keepLeaseAlive",
-            "Give a lease its whole time again",
+            "Renew a lease for its full TTL",
         )],
     },
     Resource {
-        path: Path::Around { before: "/leases/", parameter: &p::LEASE_IN_PATH, after: "" },
+        path: Path::Parameterized { prefix: "/leases/", parameter: &p::LEASE_IN_PATH, suffix: "" },
         label: "leases",
         operations: &[
             Operation {
                 parameters: READ,
                 headers: &[],
-                answers: &[Success {
+                responses: &[Success {
                     status: 200,
-                    about: "The lease, and a page of its keys.",
+                    description: "The lease, and a page of its keys.",
                     headers: READ_HEADERS,
                     content: &[content(JSON, "LeaseKeys")],
                 }],
-                problems: &[ALWAYS, GONE, READS],
-                ..operation(Endpoint::Lease, Verb::Get, "lease", "Read a lease and its keys")
+                problems: &[COMMON_ERRORS, LEASE_NOT_FOUND, READ_ERRORS],
+                ..operation(Endpoint::GetLease, Verb::Get, "lease", "Read a lease and its keys")
             },
             Operation {
-                answers: &[Success {
+                responses: &[Success {
                     status: 200,
-                    about: "The lease is gone, and its keys are deleted.",
+                    description: "The lease was revoked and its keys were deleted.",
                     headers: &[DELETED, STORE_REVISION],
                     content: &[content(JSON, "Deleted")],
                 }],
                 ..operation(
-                    Endpoint::Revoke,
+                    Endpoint::RevokeLease,
                     Verb::Delete,
                     "revokeLease",
-                    "End a lease and its keys",
+                    "Revoke a lease and delete its keys",
                 )
             },
         ],

@@ -1,11 +1,11 @@
-//! Snapshots made by hand: what etcd may hold and ConureDB has no place for, and what is only just there.
+//! Tests with synthetic etcd snapshots: data that exceed ConureDB's limits, and edge cases.
 
 use std::io::Cursor;
 
 use bytes::Bytes;
 
 use super::*;
-use crate::storage::bolt::made::{file, inline, leaf};
+use crate::storage::bolt::fixtures::{file, inline, leaf};
 use crate::storage::bolt::page::IS_BUCKET;
 use crate::storage::disk::MemDisk;
 use crate::storage::kv::Kv;
@@ -29,8 +29,14 @@ fn put(revision: u64, ordinal: u64, key: &[u8], value: &[u8], lease: i64) -> (Ve
     (change(revision, ordinal), message)
 }
 
-/// Takes over a snapshot with these changes, one lease, and this revision as the last compaction.
-fn restored(changes: &Pairs, compacted: u64) -> (MemDisk, Result<FromEtcd, RestoreError>) {
+fn delete(revision: u64, key: &[u8]) -> (Vec<u8>, Vec<u8>) {
+    let mut message = Vec::new();
+    KeyValue { key: Bytes::copy_from_slice(key), ..KeyValue::default() }.write(&mut message);
+    ([&change(revision, 0)[..], b"t"].concat(), message)
+}
+
+/// Imports a snapshot that has these changes and one lease, and was last compacted at `compacted`.
+fn import(changes: &Pairs, compacted: u64) -> (MemDisk, Result<FromEtcd, RestoreError>) {
     let lease = bolt::Lease { id: LEASE, ttl: 60 }.write();
     let buckets = [
         (&b"key"[..], changes.clone()),
@@ -51,7 +57,7 @@ fn restored(changes: &Pairs, compacted: u64) -> (MemDisk, Result<FromEtcd, Resto
 }
 
 #[test]
-fn all_that_has_no_place_is_named_at_once_and_nothing_is_left() {
+fn all_limit_violations_are_reported_together_and_no_file_remains() {
     let mut changes = vec![
         put(2, 0, &[b'k'; MAX_KEY_BYTES], b"just fits", 0),
         put(3, 0, &[b'l'; MAX_KEY_BYTES + 1], b"", 0),
@@ -62,8 +68,8 @@ fn all_that_has_no_place_is_named_at_once_and_nothing_is_left() {
     for number in 0..=MAX_LEASE_KEYS {
         changes.push(put(7, number, format!("of a lease/{number}").as_bytes(), b"", LEASE));
     }
-    let (disk, refused) = restored(&changes, 1);
-    let refused = refused.expect_err("too much of everything").to_string();
+    let (disk, refused) = import(&changes, 1);
+    let refused = refused.expect_err("the snapshot exceeds several limits").to_string();
     for part in ["lll…\" of 4097 bytes", "\"large\" of 8388609 bytes", "with 4097 keys"] {
         assert!(refused.contains(part), "{refused}");
     }
@@ -72,36 +78,61 @@ fn all_that_has_no_place_is_named_at_once_and_nothing_is_left() {
 }
 
 #[test]
-fn a_store_is_as_far_as_its_last_compaction_and_keeps_a_key_whose_lease_is_gone() {
-    let (disk, taken) =
-        restored(&vec![put(2, 3, b"a", b"1", 999), put(3, 0, b"b", b"2", LEASE)], 9);
-    let taken = taken.expect("a sound snapshot");
-    assert_eq!((taken.revision, taken.keys, taken.leases), (9, 2, 1));
-    let kv = Kv::open(Arc::new(disk), StoreOptions::default()).expect("a store");
+fn import_uses_the_compacted_revision_and_keeps_keys_of_missing_leases() {
+    let (disk, summary) =
+        import(&vec![put(2, 3, b"a", b"1", 999), put(3, 0, b"b", b"2", LEASE)], 9);
+    let summary = summary.unwrap();
+    assert_eq!((summary.revision, summary.keys, summary.leases), (9, 2, 1));
+    let kv = Kv::open(Arc::new(disk), StoreOptions::default()).unwrap();
     let state = kv.reader().snapshot();
     assert_eq!((state.revision(), state.oldest_revision()), (9, 9));
-    let end = |key: &'static [u8]| {
-        let found = state.get(&Key::new(key).expect("a short key")).expect("a disk");
-        found.expect("it is there").end
+    let expiry = |key: &'static [u8]| {
+        let found = state.get(&Key::new(key).unwrap()).unwrap();
+        found.expect("the key exists").end
     };
-    let lease = LeaseId::new(LEASE as u64).expect("an id");
-    assert_eq!([end(b"a"), end(b"b")], [End::Never, End::WithLease(lease)]);
-    let keys: Vec<Key> = state.lease_keys(lease, None).map(|key| key.expect("a disk")).collect();
-    assert_eq!(keys, [Key::new(&b"b"[..]).expect("a short key")]);
+    let lease = LeaseId::new(LEASE as u64).unwrap();
+    assert_eq!([expiry(b"a"), expiry(b"b")], [Expiry::Never, Expiry::WithLease(lease)]);
+    let keys: Vec<Key> = state.lease_keys(lease, None).map(|key| key.unwrap()).collect();
+    assert_eq!(keys, [Key::new(&b"b"[..]).unwrap()]);
 }
 
 #[test]
-fn changes_that_etcd_never_writes_are_damage() {
+fn malformed_changes_are_reported_as_corruption() {
     let good = put(2, 0, b"a", b"1", 0);
     let later = put(5, 0, b"a", b"1", 0);
-    for (says, change) in [
+    for (expected, change) in [
         ("no revision", (b"short".to_vec(), good.1.clone())),
-        ("no key", (good.0.clone(), Vec::new())),
+        ("no key", (good.0.clone(), b"\x10\x02".to_vec())),
         ("no key", (good.0.clone(), b"\x0a\xff\xff\xff\xff\x0f".to_vec())),
-        ("a record cannot be read", (good.0.clone(), [&good.1[..], b"\xff"].concat())),
-        ("a record cannot be read", (good.0.clone(), later.1)),
+        ("a record cannot be decoded", (good.0.clone(), [&good.1[..], b"\xff"].concat())),
+        ("a record cannot be decoded", (good.0.clone(), later.1)),
     ] {
-        let refused = restored(&vec![change], 1).1.expect_err(says).to_string();
-        assert!(refused.contains(says), "{refused}");
+        let refused = import(&vec![change], 1).1.expect_err(expected).to_string();
+        assert!(refused.contains(expected), "{refused}");
     }
+}
+
+#[test]
+fn a_revision_bump_raises_the_revision_and_adds_no_key() {
+    let changes = vec![put(2, 0, b"a", b"1", 0), (change(1_000_000_002, 0), Vec::new())];
+    let summary = import(&changes, 1).1.unwrap();
+    assert_eq!((summary.revision, summary.keys), (1_000_000_002, 1));
+}
+
+#[test]
+fn only_long_keys_that_are_live_are_refused() {
+    let long = |last: u8| [&[b'k'; MAX_KEY_BYTES][..], &[last]].concat();
+    let mut changes = vec![
+        put(2, 0, &long(1), b"", 0),
+        put(3, 0, &long(1)[..MAX_KEY_BYTES], b"", 0),
+        delete(4, &long(1)),
+        // A compaction keeps the tombstones of its own revision.
+        delete(5, &long(2)),
+    ];
+    let summary = import(&changes, 1).1.expect("no long key is live");
+    assert_eq!((summary.revision, summary.keys), (5, 1));
+
+    changes.extend([put(6, 0, &long(1), b"", 0), put(7, 0, &long(2), b"", 0), delete(8, &long(2))]);
+    let refused = import(&changes, 1).1.expect_err("one is live").to_string();
+    assert!(refused.contains("of 4097 bytes"), "{refused}");
 }

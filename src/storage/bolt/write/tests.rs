@@ -1,4 +1,4 @@
-//! The pages by the rules that bbolt checks them by, and what the buckets hold.
+//! Checks written pages against bbolt's consistency rules, and the contents of the buckets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,98 +13,99 @@ use crate::storage::kv::{Entry, Kv, Payload};
 use crate::storage::store::StoreOptions;
 use crate::types::{Command, Condition, Key, Lifetime, Operation};
 
-/// A part of a page.
-fn part<T: FromBytes>(bytes: &[u8], at: usize) -> T {
+/// Reads a structure from a page.
+fn read_struct<T: FromBytes>(bytes: &[u8], at: usize) -> T {
     T::read_from_prefix(&bytes[at..]).expect("it is long enough").0
 }
 
-/// Reads trees, and notes the pages that they have.
+/// Reads trees and records the pages that they use.
 struct Reader<'f> {
     file: &'f [u8],
     pages: BTreeSet<u64>,
 }
 
 impl Reader<'_> {
-    /// Adds the entries below a page; says how many levels there are.
-    fn read(&mut self, page: u64, into: &mut Vec<(Vec<u8>, Vec<u8>)>) -> usize {
+    /// Collects the entries of the subtree at `page`, and returns its height.
+    fn read(&mut self, page: u64, entries: &mut Vec<(Vec<u8>, Vec<u8>)>) -> usize {
         let bytes = &self.file[page as usize * PAGE_BYTES..];
-        let header: Header = part(bytes, 0);
+        let header: Header = read_struct(bytes, 0);
         let count = usize::from(header.count.get());
         assert_eq!(header.page.get(), page);
         for page in page..=page + u64::from(header.overflow.get()) {
-            assert!(self.pages.insert(page), "page {page} belongs to two");
+            assert!(self.pages.insert(page), "page {page} is referenced twice");
         }
         let at = |index| size_of::<Header>() + index * size_of::<LeafElement>();
         if header.flags.get() == LEAF {
             for index in 0..count {
-                let element: LeafElement = part(bytes, at(index));
+                let element: LeafElement = read_struct(bytes, at(index));
                 let key = &bytes[at(index) + element.position.get() as usize..];
                 let (key, value) = key.split_at(element.key_bytes.get() as usize);
-                into.push((key.to_vec(), value[..element.value_bytes.get() as usize].to_vec()));
+                entries.push((key.to_vec(), value[..element.value_bytes.get() as usize].to_vec()));
             }
             return 1;
         }
         assert!(header.flags.get() == BRANCH && count >= 2, "{header:?}");
         let mut levels = BTreeSet::new();
         for index in 0..count {
-            let element: BranchElement = part(bytes, at(index));
+            let element: BranchElement = read_struct(bytes, at(index));
             let key = &bytes[at(index) + element.position.get() as usize..];
-            let first = into.len();
-            levels.insert(self.read(element.child.get(), into));
-            assert_eq!(into[first].0, key[..element.key_bytes.get() as usize]);
+            let first = entries.len();
+            levels.insert(self.read(element.child.get(), entries));
+            assert_eq!(entries[first].0, key[..element.key_bytes.get() as usize]);
         }
-        assert_eq!(levels.len(), 1, "all leaves are as far from the root");
+        assert_eq!(levels.len(), 1, "all leaves have the same depth");
         1 + levels.first().expect("it has children")
     }
 }
 
 #[test]
-fn trees_of_any_size_are_whole_and_as_long_as_was_counted() {
-    let mut seen = BTreeSet::new();
+fn trees_of_any_size_are_valid_and_match_the_counted_length() {
+    let mut heights = BTreeSet::new();
     for count in [0, 1, 2, 123, 124, 125, 126, 247, 16_000] {
-        // Two do not fit into a page.
+        // Two such values do not fit into one page.
         let value = [7; 2_100];
         let build = |mut pages: Pages| {
             let mut tree = Tree::default();
             for n in 0..count {
-                let into = tree.put(&mut pages, 0, &revision_key(n, 0), value.len());
-                if pages.are_made() {
-                    into.extend_from_slice(&value);
+                let buffer = tree.put(&mut pages, 0, &revision_key(n, 0), value.len());
+                if pages.is_writing() {
+                    buffer.extend_from_slice(&value);
                 }
             }
-            (tree.end(&mut pages), pages)
+            (tree.finish(&mut pages), pages)
         };
         let (root, counted) = build(Pages::new(0, None));
-        let (same, mut pages) = build(Pages::new(0, Some(Vec::new())));
+        let (written_root, mut pages) = build(Pages::new(0, Some(Vec::new())));
         let file = pages.take();
-        assert_eq!((root, counted.next), (same, pages.next));
+        assert_eq!((root, counted.next), (written_root, pages.next));
         assert_eq!(file.len() as u64, counted.next * PAGE_BYTES as u64);
         let (mut reader, mut entries) = (Reader { file: &file, pages: BTreeSet::new() }, vec![]);
-        seen.insert(reader.read(root, &mut entries));
+        heights.insert(reader.read(root, &mut entries));
         assert!(reader.pages.into_iter().eq(0..counted.next), "{count}: all pages are used");
         let expected = (0..count).map(|n| (revision_key(n, 0), value.to_vec()));
         assert!(entries.into_iter().eq(expected), "{count}");
     }
-    assert_eq!(Vec::from_iter(seen), [1, 2, 3, 4]);
+    assert_eq!(Vec::from_iter(heights), [1, 2, 3, 4]);
 }
 
 type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// The buckets of the file that a state after these operations makes.
+/// Applies the operations, writes the state as a bbolt file, and returns its buckets.
 fn buckets_after(operations: Vec<Operation>) -> BTreeMap<String, Pairs> {
     let options = StoreOptions { cache_bytes: 1 << 20 };
-    let mut kv = Kv::open(Arc::new(MemDisk::new()), options).expect("a healthy disk");
+    let mut kv = Kv::open(Arc::new(MemDisk::new()), options).unwrap();
     let entries = (1..).zip(operations).map(|(index, operation)| Entry {
         id: LogId { term: 3, index },
         payload: Payload::Command(Command { time_ms: 0, request_id: None, operation }),
     });
-    kv.apply(entries.collect()).expect("no I/O fails");
-    let mut made = File::new(&kv.reader().snapshot()).expect("a read");
-    let chunks = std::iter::from_fn(|| made.next_chunk().expect("a read"));
+    kv.apply(entries.collect()).unwrap();
+    let mut writer = File::new(&kv.reader().snapshot()).unwrap();
+    let chunks = std::iter::from_fn(|| writer.next_chunk().unwrap());
     let file = chunks.collect::<Vec<_>>().concat();
-    assert_eq!(file.len() as u64, made.len_bytes());
+    assert_eq!(file.len() as u64, writer.len_bytes());
 
-    let metas = [0, 1].map(|page| part::<Meta>(&file, page * PAGE_BYTES + size_of::<Header>()));
+    let metas =
+        [0, 1].map(|page| read_struct::<Meta>(&file, page * PAGE_BYTES + size_of::<Header>()));
     assert!(metas.iter().all(|meta| meta.checksum.get() == meta.sum()));
     assert_eq!(metas.map(|meta| meta.transaction.get()), [0, 1]);
     let mut reader = Reader { file: &file, pages: BTreeSet::from([0, 1, FREE_LIST_PAGE]) };
@@ -112,8 +113,8 @@ fn buckets_after(operations: Vec<Operation>) -> BTreeMap<String, Pairs> {
     reader.read(metas[0].root.root.get(), &mut buckets);
     let buckets = buckets.into_iter().map(|(name, bucket)| {
         let mut entries = Vec::new();
-        reader.read(part::<Bucket>(&bucket, 0).root.get(), &mut entries);
-        (String::from_utf8(name).expect("a name"), entries)
+        reader.read(read_struct::<Bucket>(&bucket, 0).root.get(), &mut entries);
+        (String::from_utf8(name).unwrap(), entries)
     });
     let buckets = buckets.collect();
     assert!(reader.pages.into_iter().eq(0..metas[0].pages.get()), "all pages are used");
@@ -121,15 +122,15 @@ fn buckets_after(operations: Vec<Operation>) -> BTreeMap<String, Pairs> {
 }
 
 #[test]
-fn a_file_has_the_records_by_revision_the_leases_and_how_far_the_state_has_come() {
+fn file_contains_records_by_revision_leases_and_metadata() {
     let put = |key: &'static str, value: Vec<u8>| Operation::Put {
-        key: Key::new(key).expect("a short key"),
+        key: Key::new(key).unwrap(),
         value: Bytes::from(value),
         condition: Condition::None,
         lifetime: Lifetime::Unbounded,
     };
     let long = vec![b'v'; 3 << 20];
-    let delete = Key::new("d").expect("a short key");
+    let delete = Key::new("d").unwrap();
     let buckets = buckets_after(vec![
         put("b", b"1".to_vec()),
         put("a", long.clone()),
@@ -141,7 +142,7 @@ fn a_file_has_the_records_by_revision_the_leases_and_how_far_the_state_has_come(
     assert!(buckets.keys().map(String::as_str).eq(BUCKETS.map(|(name, _)| name)));
     let records = buckets["key"].iter().map(|(change, message)| {
         let KeyValue { key, create_revision, version, value, .. } =
-            KeyValue::read(message).expect("a record");
+            KeyValue::read(message).unwrap();
         (change.clone(), key, create_revision, version, value)
     });
     let a = (revision_key(2, 0), "a".into(), 2, 1, long.into());
@@ -150,7 +151,7 @@ fn a_file_has_the_records_by_revision_the_leases_and_how_far_the_state_has_come(
     assert_eq!(buckets["lease"].len(), 1);
     assert_eq!(bolt::Lease::read(&buckets["lease"][0].1).map(|lease| lease.ttl), Some(5));
     let number = |number: u64| number.to_be_bytes().to_vec();
-    let progress = [number(6), revision_key(5, 0), revision_key(5, 0), number(3)];
-    assert!(buckets["meta"].iter().map(|(_, value)| value).eq(&progress));
+    let metadata = [number(6), revision_key(5, 0), revision_key(5, 0), number(3)];
+    assert!(buckets["meta"].iter().map(|(_, value)| value).eq(&metadata));
     assert!(buckets["members"].is_empty());
 }

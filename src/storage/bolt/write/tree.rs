@@ -1,6 +1,6 @@
-//! Packs entries that come in the order of their keys into the pages of a tree, each page behind its children.
+//! Bulk-loads sorted entries into the pages of a tree, writing each page after its children.
 //!
-//! In memory are the leaf that is being filled, and of each level above it the first keys of at most a page's children.
+//! Memory holds the leaf being filled and, for each level above it, the first keys of at most one page of children.
 
 use std::mem::take;
 
@@ -9,52 +9,52 @@ use zerocopy::IntoBytes;
 use super::PAGE_BYTES;
 use crate::storage::bolt::page::{BRANCH, BranchElement, Header, LEAF, LeafElement};
 
-/// Children that a branch has at least. bbolt fails where it has to join the only child of one.
+/// Minimum number of children of a branch. bbolt fails when it has to merge a page that has no sibling.
 const MIN_CHILDREN: usize = 2;
 
-/// Pages in the order of their numbers, which are made, or only counted.
+/// A sequence of consecutively numbered pages, which are either written or only counted.
 pub struct Pages {
-    /// The number of the next one.
+    /// The number of the next page.
     pub next: u64,
-    /// What was made and not taken yet.
-    made: Option<Vec<u8>>,
+    /// Pages written and not yet taken. `None` if pages are only counted.
+    buffer: Option<Vec<u8>>,
 }
 
 impl Pages {
-    /// Pages from a number on. They are made if there is something to put them into.
-    pub fn new(next: u64, made: Option<Vec<u8>>) -> Pages {
-        Pages { next, made }
+    /// Starts at page number `next`. If `buffer` is `None`, pages are only counted.
+    pub fn new(next: u64, buffer: Option<Vec<u8>>) -> Pages {
+        Pages { next, buffer }
     }
 
-    pub fn are_made(&self) -> bool {
-        self.made.is_some()
+    pub fn is_writing(&self) -> bool {
+        self.buffer.is_some()
     }
 
-    pub fn made_bytes(&self) -> usize {
-        self.made.as_ref().map_or(0, Vec::len)
+    pub fn buffered_bytes(&self) -> usize {
+        self.buffer.as_ref().map_or(0, Vec::len)
     }
 
-    /// Those that were made since the last time.
+    /// Returns the pages written since the last call.
     pub fn take(&mut self) -> Vec<u8> {
-        self.made.as_mut().map(take).unwrap_or_default()
+        self.buffer.as_mut().map(take).unwrap_or_default()
     }
 
-    /// Adds a page that holds all of `parts`, however long it gets; returns its number.
+    /// Adds a page that holds all of `parts`, with overflow pages as needed, and returns its number.
     pub fn add(&mut self, flags: u16, count: usize, len_bytes: usize, parts: &[&[u8]]) -> u64 {
         let (number, span) = (self.next, (size_of::<Header>() + len_bytes).div_ceil(PAGE_BYTES));
         self.next += span as u64;
-        if let Some(made) = &mut self.made {
-            let end = made.len() + span * PAGE_BYTES;
+        if let Some(buffer) = &mut self.buffer {
+            let end = buffer.len() + span * PAGE_BYTES;
             let header = Header {
                 page: number.into(),
                 flags: flags.into(),
                 count: (count as u16).into(),
                 overflow: (span as u32 - 1).into(),
             };
-            made.reserve_exact(span * PAGE_BYTES);
-            made.extend_from_slice(header.as_bytes());
-            parts.iter().for_each(|part| made.extend_from_slice(part));
-            made.resize(end, 0);
+            buffer.reserve_exact(span * PAGE_BYTES);
+            buffer.extend_from_slice(header.as_bytes());
+            parts.iter().for_each(|part| buffer.extend_from_slice(part));
+            buffer.resize(end, 0);
         }
         number
     }
@@ -64,18 +64,18 @@ impl Pages {
 #[derive(Default)]
 pub struct Tree {
     leaf: Leaf,
-    /// Children that no page tells of yet, those of the lowest branches first.
+    /// For each level, lowest first, the children that no written branch refers to yet.
     branches: Vec<Vec<Child>>,
 }
 
-/// A leaf that is being filled. Where pages are only counted, values may be missing.
+/// A leaf that is being filled. If pages are only counted, values may be missing.
 #[derive(Default)]
 struct Leaf {
     first_key: Vec<u8>,
-    /// Their positions are those in `data`.
+    /// The elements. Until the leaf is written, their positions are offsets into `data`.
     elements: Vec<LeafElement>,
     data: Vec<u8>,
-    /// How long `data` is with the values.
+    /// The length of `data` including all values.
     data_bytes: usize,
 }
 
@@ -91,7 +91,7 @@ impl Leaf {
 }
 
 impl Tree {
-    /// Adds an entry. Its value, so many bytes long, is to be appended to what is returned.
+    /// Adds an entry. The caller must append its value, of `value_bytes` bytes, to the returned buffer.
     pub fn put(
         &mut self,
         pages: &mut Pages,
@@ -99,10 +99,10 @@ impl Tree {
         key: &[u8],
         value_bytes: usize,
     ) -> &mut Vec<u8> {
-        let more = size_of::<LeafElement>() + key.len() + value_bytes;
-        let is_full = size_of::<Header>() + self.leaf.len_bytes() + more > PAGE_BYTES;
+        let entry_bytes = size_of::<LeafElement>() + key.len() + value_bytes;
+        let is_full = size_of::<Header>() + self.leaf.len_bytes() + entry_bytes > PAGE_BYTES;
         if is_full && !self.leaf.elements.is_empty() {
-            self.end_leaf(pages);
+            self.finish_leaf(pages);
         }
         let leaf = &mut self.leaf;
         if leaf.elements.is_empty() {
@@ -119,12 +119,12 @@ impl Tree {
         &mut leaf.data
     }
 
-    /// Writes what is left, at the end the root; returns its number.
-    pub fn end(mut self, pages: &mut Pages) -> u64 {
+    /// Writes the remaining pages, the root last, and returns the page number of the root.
+    pub fn finish(mut self, pages: &mut Pages) -> u64 {
         if self.branches.is_empty() {
             return add_leaf(pages, self.leaf);
         }
-        self.end_leaf(pages);
+        self.finish_leaf(pages);
         let mut level = 0;
         loop {
             let children = take(&mut self.branches[level]);
@@ -134,36 +134,36 @@ impl Tree {
             if level == self.branches.len() {
                 return page;
             }
-            self.adopt(pages, level, Child { first_key, page });
+            self.add_child(pages, level, Child { first_key, page });
         }
     }
 
-    fn end_leaf(&mut self, pages: &mut Pages) {
+    fn finish_leaf(&mut self, pages: &mut Pages) {
         let mut leaf = take(&mut self.leaf);
         let first_key = take(&mut leaf.first_key);
         let page = add_leaf(pages, leaf);
-        self.adopt(pages, 0, Child { first_key, page });
+        self.add_child(pages, 0, Child { first_key, page });
     }
 
-    /// Gives a level another child, and writes a branch when it has more than a page has room for.
-    fn adopt(&mut self, pages: &mut Pages, level: usize, child: Child) {
+    /// Adds a child to a level, and writes a branch when the children no longer fit into a page.
+    fn add_child(&mut self, pages: &mut Pages, level: usize, child: Child) {
         if level == self.branches.len() {
             self.branches.push(Vec::new());
         }
         let children = &mut self.branches[level];
         children.push(child);
-        if size_of::<Header>() + len_of(children) > PAGE_BYTES {
+        if size_of::<Header>() + branch_bytes(children) > PAGE_BYTES {
             let rest = children.split_off(children.len() - MIN_CHILDREN);
             let mut full = std::mem::replace(children, rest);
             let page = add_branch(pages, &full);
             let first_key = take(&mut full[0].first_key);
-            self.adopt(pages, level + 1, Child { first_key, page });
+            self.add_child(pages, level + 1, Child { first_key, page });
         }
     }
 }
 
-/// What children take of a branch.
-fn len_of(children: &[Child]) -> usize {
+/// Returns the space that these children take in a branch.
+fn branch_bytes(children: &[Child]) -> usize {
     children.iter().map(|child| size_of::<BranchElement>() + child.first_key.len()).sum()
 }
 
@@ -178,13 +178,13 @@ fn add_leaf(pages: &mut Pages, mut leaf: Leaf) -> u64 {
 fn add_branch(pages: &mut Pages, children: &[Child]) -> u64 {
     let (mut elements, mut keys) = (Vec::with_capacity(children.len()), Vec::new());
     for (index, Child { first_key, page }) in children.iter().enumerate() {
-        let to_keys = (children.len() - index) * size_of::<BranchElement>();
+        let keys_offset = (children.len() - index) * size_of::<BranchElement>();
         elements.push(BranchElement {
-            position: ((to_keys + keys.len()) as u32).into(),
+            position: ((keys_offset + keys.len()) as u32).into(),
             key_bytes: (first_key.len() as u32).into(),
             child: (*page).into(),
         });
         keys.extend_from_slice(first_key);
     }
-    pages.add(BRANCH, children.len(), len_of(children), &[elements.as_bytes(), &keys])
+    pages.add(BRANCH, children.len(), branch_bytes(children), &[elements.as_bytes(), &keys])
 }

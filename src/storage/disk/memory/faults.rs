@@ -1,8 +1,8 @@
-//! Calls that are made to fail.
+//! Fault injection for the memory disk.
 
 use std::io;
 
-/// The kinds of calls a fault can wait for.
+/// The kinds of calls that a fault can target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Calls {
     /// Any of the others.
@@ -15,18 +15,18 @@ pub enum Calls {
     Sync,
     /// `DiskFile::allocate`.
     Allocate,
-    /// `Disk::open`, `Disk::list`, `Disk::rename`, `Disk::remove` and `Disk::free_bytes`.
+    /// Operations on the directory: `Disk::open`, `Disk::list`, `Disk::rename`, `Disk::remove` and `Disk::free_bytes`.
     Names,
 }
 
-/// What a call that is made to fail does.
+/// The behaviour of a call that is made to fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// Fails with this kind. A write has written its first half; anything else had no effect, and a
-    /// sync may be retried with success.
+    /// Fails with this error kind. A write stores its first half. Any other call has no effect, and a sync may be
+    /// retried successfully.
     Error(io::ErrorKind),
-    /// A failed sync after which the unsynced is dropped from what later syncs write, while reads go
-    /// on seeing it, as Linux does: a retry succeeds and proves nothing.
+    /// Fails a sync as Linux does: reads still return the unsynced data, but no later sync writes it. A retried sync
+    /// therefore succeeds without making that data durable.
     SyncForgets,
 }
 
@@ -37,7 +37,7 @@ pub(super) struct Faults(Vec<PlannedFault>);
 #[derive(Clone)]
 struct PlannedFault {
     calls: Calls,
-    /// So many matching calls still succeed.
+    /// Number of matching calls that still succeed.
     countdown: u64,
     fault: Fault,
 }
@@ -47,20 +47,20 @@ impl Faults {
         self.0.push(PlannedFault { calls, countdown: nth, fault });
     }
 
-    pub fn left(&self) -> usize {
+    pub fn remaining(&self) -> usize {
         self.0.len()
     }
 
-    /// Counts down the planned faults that wait for such calls, and takes the one that is due.
-    pub fn due(&mut self, calls: Calls) -> Option<Fault> {
+    /// Counts down the planned faults that match `calls`, and removes and returns the one that is due.
+    pub fn take_due(&mut self, calls: Calls) -> Option<Fault> {
         let mut due = None;
         self.0.retain_mut(|planned| {
-            let waits = planned.calls == Calls::All || planned.calls == calls;
-            if waits && planned.countdown == 0 {
+            let is_match = planned.calls == Calls::All || planned.calls == calls;
+            if is_match && planned.countdown == 0 {
                 due = Some(planned.fault);
                 return false;
             }
-            planned.countdown -= u64::from(waits);
+            planned.countdown -= u64::from(is_match);
             true
         });
         due

@@ -1,19 +1,19 @@
-//! One file of a memory disk, and what a power cut leaves of it.
+//! A file of a memory disk, and the effect of a power cut on it.
 //!
-//! A file is kept twice: as reads see it, and as the medium holds it. Between the two stand the
-//! changes since the last sync, in order. The medium is written sector by sector, in any order, and
-//! possibly several times before a sync; so after a power cut each sector holds one of the versions it
-//! had since the last sync, whatever its neighbours hold. (A sector never holds the second of two
-//! changes without the first: the system writes back whole pages of the present content.) The length
-//! is one of those the file had.
+//! A file is stored twice: the contents that reads return, and the contents of the simulated storage medium. The
+//! difference is the ordered list of changes since the last sync. The medium is written sector by sector, in any order,
+//! and possibly several times before a sync. After a power cut, each sector therefore holds one of the versions that it
+//! has had since the last sync, independently of its neighbours. (A sector never holds the second of two changes
+//! without the first, because the OS writes back whole pages with their current contents.) Likewise, the file's length
+//! is one of the lengths that it has had since the last sync.
 //!
-//! A power cut by chance draws two moments, `reached` before `begun`: changes before `reached` are all
-//! on the medium, changes after `begun` not at all, and those between by a coin per sector. That
-//! covers "all of it", "nothing", "up to the third write" and every mixture. A sector may also be torn:
-//! a prefix of the next version over the version it holds.
+//! A random power cut picks two points in the list of changes, `persisted` and then `submitted`. All changes before
+//! `persisted` are on the medium, none after `submitted` is, and those in between are decided at random per sector.
+//! This covers "everything", "nothing", "up to the third write" and every mixture. A sector may also be torn: a prefix
+//! of its next version overwrites the version that it holds.
 //!
-//! Left out: sectors that cannot be read at all, and damage to sectors that were not being written.
-//! The first is a failed read and the second a flipped bit, and the disk injects both by itself.
+//! Not modelled here: unreadable sectors, and corruption of sectors that were not being written. The disk injects these
+//! separately, as a failed read and a flipped bit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -23,30 +23,30 @@ use rand::{Rng, RngCore};
 
 use super::PowerCut;
 
-/// What a device writes as one piece.
+/// The unit in which a device writes.
 const SECTOR_BYTES: u64 = 512;
 
-/// One sector in this many, of those that could be, is torn by a power cut by chance.
+/// A random power cut tears one in this many of the eligible sectors.
 const TORN_ONE_IN: u32 = 8;
 
-/// The content of one file. Copies, and the two contents where they are alike, share their bytes until one
-/// of them is changed.
+/// The contents of one file. Clones share their bytes copy-on-write, as do `live` and `durable` while they are equal.
 #[derive(Clone, Default)]
 pub(super) struct FileImage {
-    /// What reads return.
+    /// The contents as reads see them.
     live: Arc<Vec<u8>>,
-    /// What the medium is known to hold.
+    /// The contents known to be on the medium.
     durable: Arc<Vec<u8>>,
-    /// What happened since the last sync, oldest first.
+    /// The changes since the last sync, oldest first.
     unsynced: Vec<Change>,
-    /// Blocks that take no room, since nothing was written there. Those that a power cut empties again count as taken.
+    /// Blocks that take no space because they were never written. Blocks whose first write is lost in a power cut still
+    /// count as allocated.
     holes: BTreeSet<u64>,
 }
 
-/// What a hole is made of.
+/// The granularity of holes.
 const BLOCK_BYTES: u64 = 4096;
 
-/// A write, or a change of length: cutting a file writes zeros over its end, then sets the length.
+/// A write or a change of length. Truncation is modelled as zeroing the end of the file, then setting the length.
 #[derive(Clone)]
 struct Change {
     offset: u64,
@@ -55,7 +55,7 @@ struct Change {
 }
 
 impl FileImage {
-    /// A file whose content is durable.
+    /// Creates a file whose contents are durable.
     pub fn durable(content: Vec<u8>) -> FileImage {
         let content = Arc::new(content);
         FileImage { live: content.clone(), durable: content, ..FileImage::default() }
@@ -69,18 +69,18 @@ impl FileImage {
         self.live.len() as u64
     }
 
-    /// The room that the file takes.
-    pub fn taken_bytes(&self) -> u64 {
+    /// Returns the space that the file occupies.
+    pub fn allocated_bytes(&self) -> u64 {
         self.len().saturating_sub(self.holes.len() as u64 * BLOCK_BYTES)
     }
 
-    /// The room that a write takes inside the file, where holes are.
+    /// Returns the space needed to fill the holes that a write to this range touches.
     pub fn hole_bytes(&self, written: Range<u64>) -> u64 {
         self.holes.range(blocks(written)).count() as u64 * BLOCK_BYTES
     }
 
-    /// Grows the file by whole blocks that take no room, and the rest of one that does.
-    pub fn stretch(&mut self, len: u64) {
+    /// Extends the file with a hole. Whole blocks take no space, but a partial block does.
+    pub fn extend_sparse(&mut self, len: u64) {
         self.holes.extend(self.len().div_ceil(BLOCK_BYTES)..len / BLOCK_BYTES);
         self.set_len(len);
     }
@@ -94,9 +94,9 @@ impl FileImage {
     }
 
     pub fn set_len(&mut self, len: u64) {
-        let cut = self.len().saturating_sub(len) as usize;
+        let truncated_bytes = self.len().saturating_sub(len) as usize;
         self.holes.split_off(&(len / BLOCK_BYTES));
-        self.change(Change { offset: len, data: vec![0; cut].into(), len_after: len });
+        self.change(Change { offset: len, data: vec![0; truncated_bytes].into(), len_after: len });
     }
 
     fn change(&mut self, change: Change) {
@@ -104,20 +104,20 @@ impl FileImage {
         self.unsynced.push(change);
     }
 
-    /// Everything written so far is on the medium.
+    /// Makes all changes so far durable.
     pub fn sync(&mut self) {
         for change in self.unsynced.drain(..) {
             change.apply(Arc::make_mut(&mut self.durable));
         }
     }
 
-    /// A failed sync after which the system takes the pages for clean: reads still see what was
-    /// written, no later sync will write it.
-    pub fn forget_unsynced(&mut self) {
+    /// Models a failed sync after which the OS treats the pages as clean: reads still see the data, but no later sync
+    /// writes it.
+    pub fn drop_unsynced(&mut self) {
         self.unsynced.clear();
     }
 
-    /// Flips a bit on the medium and in what reads see.
+    /// Flips a bit, both on the medium and as reads see it.
     pub fn flip_bit(&mut self, offset: u64, bit: u8) {
         for content in [&mut self.live, &mut self.durable] {
             if let Some(byte) = Arc::make_mut(content).get_mut(offset as usize) {
@@ -126,65 +126,65 @@ impl FileImage {
         }
     }
 
-    /// What the medium holds after the power is back.
+    /// Applies a power cut, which leaves only the contents of the medium.
     pub fn crash(&mut self, cut: &mut PowerCut<'_>) {
         match cut {
             PowerCut::KeepNone => self.unsynced.clear(),
             PowerCut::KeepAll => self.sync(),
-            PowerCut::ByChance(rng) => self.crash_by_chance(*rng),
+            PowerCut::ByChance(rng) => self.crash_randomly(*rng),
         }
         self.live = self.durable.clone();
         self.holes.split_off(&(self.len() / BLOCK_BYTES));
     }
 
-    fn crash_by_chance(&mut self, rng: &mut dyn RngCore) {
+    fn crash_randomly(&mut self, rng: &mut dyn RngCore) {
         let changes = std::mem::take(&mut self.unsynced);
-        let begun = rng.random_range(0..=changes.len());
-        let reached = rng.random_range(0..=begun);
-        let len_at = |moment: usize| match moment {
+        let submitted = rng.random_range(0..=changes.len());
+        let persisted = rng.random_range(0..=submitted);
+        let len_at = |index: usize| match index {
             0 => self.durable.len() as u64,
-            _ => changes[moment - 1].len_after,
+            _ => changes[index - 1].len_after,
         };
-        let len = len_at(rng.random_range(reached..=begun));
+        let len = len_at(rng.random_range(persisted..=submitted));
 
         let mut versions: BTreeMap<u64, SectorVersions<'_>> = BTreeMap::new();
-        for (moment, change) in changes[..begun].iter().enumerate() {
-            for (offset, piece) in change.sectors() {
+        for (index, change) in changes[..submitted].iter().enumerate() {
+            for (offset, chunk) in change.sectors() {
                 let sector = versions.entry(offset / SECTOR_BYTES).or_default();
-                sector.pieces.push((offset, piece));
-                if moment < reached {
-                    sector.reached = sector.pieces.len();
+                sector.writes.push((offset, chunk));
+                if index < persisted {
+                    sector.persisted = sector.writes.len();
                 }
             }
         }
         let durable = Arc::make_mut(&mut self.durable);
         for sector in versions.values() {
-            let kept = rng.random_range(sector.reached..=sector.pieces.len());
-            for (offset, piece) in &sector.pieces[..kept] {
-                overwrite(durable, *offset, piece);
+            let surviving = rng.random_range(sector.persisted..=sector.writes.len());
+            for (offset, chunk) in &sector.writes[..surviving] {
+                overwrite(durable, *offset, chunk);
             }
-            if let Some((offset, piece)) = sector.pieces.get(kept)
+            if let Some((offset, chunk)) = sector.writes.get(surviving)
                 && rng.random_ratio(1, TORN_ONE_IN)
             {
-                let torn = rng.random_range(0..piece.len());
-                overwrite(durable, *offset, &piece[..torn]);
+                let torn = rng.random_range(0..chunk.len());
+                overwrite(durable, *offset, &chunk[..torn]);
             }
         }
         durable.resize(len as usize, 0);
     }
 }
 
-/// The blocks that a piece of a file touches.
-fn blocks(piece: Range<u64>) -> Range<u64> {
-    piece.start / BLOCK_BYTES..piece.end.div_ceil(BLOCK_BYTES)
+/// Returns the blocks that a byte range touches.
+fn blocks(range: Range<u64>) -> Range<u64> {
+    range.start / BLOCK_BYTES..range.end.div_ceil(BLOCK_BYTES)
 }
 
-/// The pieces written to one sector since the last sync, oldest first.
+/// The writes to one sector since the last sync, oldest first.
 #[derive(Default)]
 struct SectorVersions<'a> {
-    pieces: Vec<(u64, &'a [u8])>,
-    /// So many of them are certainly on the medium.
-    reached: usize,
+    writes: Vec<(u64, &'a [u8])>,
+    /// The number of these writes that are certainly on the medium.
+    persisted: usize,
 }
 
 impl Change {
@@ -193,7 +193,7 @@ impl Change {
         content.resize(self.len_after as usize, 0);
     }
 
-    /// The change cut at sector boundaries, with the offset of each piece.
+    /// Splits the change at sector boundaries, and yields each part with its offset.
     fn sectors(&self) -> impl Iterator<Item = (u64, &[u8])> {
         let mut offset = self.offset;
         let mut rest = &self.data[..];
@@ -201,17 +201,17 @@ impl Change {
             if rest.is_empty() {
                 return None;
             }
-            let room = (SECTOR_BYTES - offset % SECTOR_BYTES) as usize;
-            let (piece, after) = rest.split_at(room.min(rest.len()));
+            let sector_remainder = (SECTOR_BYTES - offset % SECTOR_BYTES) as usize;
+            let (chunk, after) = rest.split_at(sector_remainder.min(rest.len()));
             let at = offset;
-            offset += piece.len() as u64;
+            offset += chunk.len() as u64;
             rest = after;
-            Some((at, piece))
+            Some((at, chunk))
         })
     }
 }
 
-/// Writes `data` at `offset`, growing `content` with zeros when it ends before.
+/// Writes `data` at `offset`, extending `content` with zeros if it is too short.
 fn overwrite(content: &mut Vec<u8>, offset: u64, data: &[u8]) {
     if data.is_empty() {
         return;

@@ -1,10 +1,9 @@
-//! The directory of a memory disk, and what a power cut leaves of it.
+//! The directory of a memory disk, and the effect of a power cut on it.
 //!
-//! Of the creations, renames and removals since the last sync of the directory any may be lost, each
-//! as a whole and independently of the others: more than a journalling file system loses, and all
-//! that the trait allows. Each is about a file, not about whatever has its name by then: a rename that
-//! survives gives the new name to the file that was renamed, even if the creation of its old name was
-//! lost, and a file never has two names.
+//! Any creation, rename or removal since the last directory sync may be lost, each atomically and independently of the
+//! others. This is more than a journalling file system loses, and the most that the `Disk` trait allows. Each change
+//! applies to a file, not to a name: a surviving rename gives the new name to the file that was renamed, even if the
+//! creation of its old name was lost, and a file never has two names.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};
@@ -14,28 +13,28 @@ use super::{PowerCut, image};
 
 pub(super) type Inode = Arc<Mutex<FileImage>>;
 
-/// Names and their files.
+/// The mapping from names to files.
 pub(super) struct Names {
     live: BTreeMap<String, Inode>,
     durable: BTreeMap<String, Inode>,
-    /// What makes the durable names the live ones, oldest first.
+    /// The changes that turn `durable` into `live`, oldest first.
     unsynced: Vec<NameChange>,
 }
 
 pub(super) enum NameChange {
-    /// The file has this name: it was created, or renamed.
-    Name { name: String, inode: Inode },
-    /// The file has no name.
+    /// The file was created with this name, or renamed to it.
+    SetName { name: String, inode: Inode },
+    /// The file was removed.
     Remove { inode: Inode },
 }
 
 impl Names {
-    /// Names that are durable.
+    /// Creates a directory whose entries are durable.
     pub fn durable(names: BTreeMap<String, Inode>) -> Names {
         Names { live: names.clone(), durable: names, unsynced: Vec::new() }
     }
 
-    /// The same names of copies of the files.
+    /// Returns a directory with the same names, which refer to copies of the files.
     pub fn fork(&self) -> Names {
         let mut copies: HashMap<*const Mutex<FileImage>, Inode> = HashMap::new();
         let mut copy = |inode: &Inode| -> Inode {
@@ -47,8 +46,8 @@ impl Names {
         };
         let (live, durable) = (copy_all(&self.live), copy_all(&self.durable));
         let unsynced = self.unsynced.iter().map(|change| match change {
-            NameChange::Name { name, inode } => {
-                NameChange::Name { name: name.clone(), inode: copy(inode) }
+            NameChange::SetName { name, inode } => {
+                NameChange::SetName { name: name.clone(), inode: copy(inode) }
             }
             NameChange::Remove { inode } => NameChange::Remove { inode: copy(inode) },
         });
@@ -81,9 +80,9 @@ impl Names {
 
 impl NameChange {
     fn apply(&self, names: &mut BTreeMap<String, Inode>) {
-        let (NameChange::Name { inode, .. } | NameChange::Remove { inode }) = self;
+        let (NameChange::SetName { inode, .. } | NameChange::Remove { inode }) = self;
         names.retain(|_, other| !Arc::ptr_eq(other, inode));
-        if let NameChange::Name { name, inode } = self {
+        if let NameChange::SetName { name, inode } = self {
             names.insert(name.clone(), inode.clone());
         }
     }

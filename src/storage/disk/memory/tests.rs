@@ -1,4 +1,4 @@
-//! What a power cut, a fault and a full disk do.
+//! Tests of power cuts, injected faults and a full disk.
 
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -9,7 +9,7 @@ fn read(disk: &MemDisk, name: &str) -> Vec<u8> {
     disk.contents().remove(name).unwrap_or_default()
 }
 
-/// A disk with one durable file "a" of four sectors of 1s.
+/// Returns a disk with one durable file "a" of four sectors of 1s.
 fn disk_of_ones() -> (MemDisk, Arc<dyn DiskFile>) {
     let disk = MemDisk::from_contents([("a".to_owned(), vec![1; 2048])].into());
     let file = disk.open("a").unwrap();
@@ -17,17 +17,17 @@ fn disk_of_ones() -> (MemDisk, Arc<dyn DiskFile>) {
 }
 
 #[test]
-fn a_power_cut_keeps_none_or_all_of_the_unsynced_when_told_so() {
-    for (cut, left) in [(PowerCut::KeepNone, 1), (PowerCut::KeepAll, 2)] {
+fn power_cut_keeps_none_or_all_unsynced_writes() {
+    for (cut, expected) in [(PowerCut::KeepNone, 1), (PowerCut::KeepAll, 2)] {
         let (disk, file) = disk_of_ones();
         file.write_at(0, &[2; 2048]).unwrap();
         let disk = disk.crash(cut);
-        assert_eq!(read(&disk, "a"), [left; 2048]);
+        assert_eq!(read(&disk, "a"), [expected; 2048]);
     }
 }
 
 #[test]
-fn a_power_cut_by_chance_mixes_versions_by_sector_and_repeats_by_seed() {
+fn random_power_cut_mixes_sectors_deterministically() {
     let image_of = |seed| {
         let (disk, file) = disk_of_ones();
         file.write_at(0, &[2; 2048]).unwrap();
@@ -44,7 +44,7 @@ fn a_power_cut_by_chance_mixes_versions_by_sector_and_repeats_by_seed() {
 }
 
 #[test]
-fn what_was_synced_survives_every_power_cut() {
+fn synced_data_survives_power_cuts() {
     for seed in 0..50 {
         let (disk, file) = disk_of_ones();
         file.write_at(100, &[4; 900]).unwrap();
@@ -56,7 +56,7 @@ fn what_was_synced_survives_every_power_cut() {
 }
 
 #[test]
-fn names_are_durable_after_sync_dir_only() {
+fn names_are_durable_only_after_sync_dir() {
     let disk = MemDisk::new();
     disk.open("kept").unwrap();
     disk.open("removed").unwrap();
@@ -69,7 +69,7 @@ fn names_are_durable_after_sync_dir_only() {
 }
 
 #[test]
-fn a_rename_that_survives_moves_the_file_that_was_renamed() {
+fn surviving_rename_applies_to_the_same_inode() {
     for seed in 0..50 {
         let disk = MemDisk::new();
         disk.open("a").unwrap();
@@ -82,13 +82,13 @@ fn a_rename_that_survives_moves_the_file_that_was_renamed() {
         let contents = disk.contents();
         let named_b = contents.get("b");
         assert!(named_b.is_none_or(|content| content == b"second"), "seed {seed}");
-        let seconds = contents.values().filter(|content| *content == b"second").count();
-        assert!(seconds <= 1, "seed {seed}: a file has one name");
+        let count = contents.values().filter(|content| *content == b"second").count();
+        assert!(count <= 1, "seed {seed}: a file must have only one name");
     }
 }
 
 #[test]
-fn handles_of_before_a_crash_are_fenced() {
+fn crash_fences_old_handles() {
     let (old, file) = disk_of_ones();
     let new = old.crash(PowerCut::KeepAll);
     assert!(file.write_at(0, &[9]).is_err());
@@ -99,7 +99,7 @@ fn handles_of_before_a_crash_are_fenced() {
 }
 
 #[test]
-fn the_nth_call_of_a_kind_fails_once_and_a_failed_write_is_half_done() {
+fn injected_fault_fires_once_and_writes_half() {
     let (disk, file) = disk_of_ones();
     disk.fail(Calls::Write, 1, Fault::Error(io::ErrorKind::Other));
     file.write_at(0, &[2; 4]).unwrap();
@@ -113,7 +113,7 @@ fn the_nth_call_of_a_kind_fails_once_and_a_failed_write_is_half_done() {
 }
 
 #[test]
-fn a_sync_that_forgets_makes_the_next_one_a_lie() {
+fn retry_of_failed_sync_does_not_persist_data() {
     let (disk, file) = disk_of_ones();
     disk.fail(Calls::Sync, 0, Fault::SyncForgets);
     file.write_at(0, &[2; 2048]).unwrap();
@@ -124,7 +124,7 @@ fn a_sync_that_forgets_makes_the_next_one_a_lie() {
 }
 
 #[test]
-fn a_full_disk_takes_what_fits() {
+fn full_disk_accepts_partial_write() {
     let (disk, file) = disk_of_ones();
     disk.set_capacity(Some(2050));
     let error = file.write_at(2048, &[2; 4]).unwrap_err();
@@ -135,7 +135,7 @@ fn a_full_disk_takes_what_fits() {
 }
 
 #[test]
-fn without_power_every_call_fails_until_the_crash() {
+fn calls_fail_after_power_loss_until_restart() {
     let (disk, file) = disk_of_ones();
     disk.cut_power_after(1);
     file.write_at(0, &[2]).unwrap();
@@ -147,14 +147,14 @@ fn without_power_every_call_fails_until_the_crash() {
 }
 
 #[test]
-fn a_flipped_bit_is_read_and_survives() {
+fn flipped_bit_survives_crash() {
     let (disk, _) = disk_of_ones();
     disk.flip_bit("a", 5, 7);
     assert_eq!(read(&disk.crash(PowerCut::KeepNone), "a")[5], 0x81);
 }
 
 #[test]
-fn a_fork_has_the_unsynced_of_its_disk_and_goes_its_own_way() {
+fn fork_copies_unsynced_changes_and_is_independent() {
     let (disk, file) = disk_of_ones();
     file.write_at(0, &[2; 512]).unwrap();
     disk.open("b").unwrap().write_at(0, b"new").unwrap();
@@ -167,38 +167,41 @@ fn a_fork_has_the_unsynced_of_its_disk_and_goes_its_own_way() {
     assert_eq!(read(&fork, "c"), [[2; 512], [3; 512], [1; 512], [1; 512]].concat());
     assert_eq!(read(&disk, "c"), [[2; 512], [1; 512], [4; 512], [1; 512]].concat());
 
-    // Of neither anything but the first content was durable, and its name was "a".
+    // On both disks only the original contents were durable, under the name "a".
     for disk in [&disk.fork(), &fork.fork(), &disk, &fork] {
-        let left = disk.crash(PowerCut::KeepNone).contents();
-        assert_eq!(left, [("a".to_owned(), vec![1; 2048])].into());
+        let contents = disk.crash(PowerCut::KeepNone).contents();
+        assert_eq!(contents, [("a".to_owned(), vec![1; 2048])].into());
     }
 }
 
 #[test]
-fn a_file_that_was_renamed_in_a_fork_is_still_one_file() {
+fn fork_preserves_identity_of_renamed_file() {
     let (disk, _) = disk_of_ones();
     disk.rename("a", "b").unwrap();
     let fork = disk.fork();
     fork.open("b").unwrap().write_at(0, &[2; 2048]).unwrap();
     fork.sync_dir().unwrap();
-    let left = fork.crash(PowerCut::KeepAll).contents();
-    assert_eq!(left, [("b".to_owned(), vec![2; 2048])].into());
+    let contents = fork.crash(PowerCut::KeepAll).contents();
+    assert_eq!(contents, [("b".to_owned(), vec![2; 2048])].into());
 }
 
 #[test]
-fn a_killed_process_leaves_the_unsynced_to_the_system_and_its_handles_are_fenced() {
+fn process_restart_keeps_unsynced_data_and_fences_handles() {
     let (disk, file) = disk_of_ones();
     disk.fail(Calls::Write, 1, Fault::Error(io::ErrorKind::Other));
     file.write_at(0, &[2; 512]).unwrap();
-    let after = disk.outlive();
-    assert!(file.write_at(0, &[3]).is_err() && disk.open("a").is_err(), "it is of a dead process");
+    let after = disk.restart_process();
+    assert!(
+        file.write_at(0, &[3]).is_err() && disk.open("a").is_err(),
+        "handles of the killed process must be fenced"
+    );
     assert_eq!((read(&after, "a")[0], after.faults_left()), (2, 0));
-    // Still unsynced: a power cut may take it.
+    // The write is still unsynced, so a power cut can lose it.
     assert_eq!(read(&after.crash(PowerCut::KeepNone), "a"), [1; 2048]);
 }
 
 #[test]
-fn planned_faults_can_be_taken_back() {
+fn planned_faults_can_be_cleared() {
     let (disk, file) = disk_of_ones();
     disk.fail(Calls::Sync, 0, Fault::SyncForgets);
     disk.cut_power_after(1);

@@ -1,4 +1,4 @@
-//! Links to the files in the folders of a directory, each folder anew.
+//! Mirrors the subdirectories of a directory, with a symbolic link for each file.
 
 use std::fs;
 use std::io;
@@ -8,10 +8,11 @@ use tempfile::TempDir;
 
 use crate::storage::disk::{Disk, LOCK_NAME};
 
-/// Makes a directory with the folders of `below`, if that is a real one; it goes when it is dropped.
-pub fn to_folders(below: &dyn Disk) -> io::Result<TempDir> {
+/// Creates a temporary directory that mirrors the subdirectories of `base`, if that is a real directory. It is removed
+/// on drop.
+pub fn to_folders(base: &dyn Disk) -> io::Result<TempDir> {
     let links = tempfile::tempdir()?;
-    let Ok(directory) = below.directory() else { return Ok(links) };
+    let Ok(directory) = base.directory() else { return Ok(links) };
     let directory = std::path::absolute(directory)?;
     for folder in fs::read_dir(directory)? {
         let folder = folder?;
@@ -22,7 +23,7 @@ pub fn to_folders(below: &dyn Disk) -> io::Result<TempDir> {
         fs::create_dir(&copy)?;
         for file in fs::read_dir(folder.path())? {
             let file = file?;
-            // RocksDB locks a file of its own, under the name that ours has.
+            // Skip RocksDB's own lock file, which has the same name as ours.
             if file.file_name() != LOCK_NAME {
                 symlink(file.path(), copy.join(file.file_name()))?;
             }

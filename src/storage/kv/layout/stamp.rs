@@ -1,38 +1,39 @@
-//! Stamps of versions as bytes, in the head of a record or beside none. Drawn in docs/FORMAT.md, "state machine".
+//! The encoding of stamps (version metadata), within a record head or on their own. See also docs/FORMAT.md, "state
+//! machine".
 //!
 //! ```text
-//! time u64 · base u64 · dot · of a version that was told anew: how often u8 · dot
+//! time u64 · base u64 · dot · [if the version was reissued: times u8 · dot]
 //! dot: origin u64 · revision u48 · ordinal u16
 //! ```
 
 use bytes::{Buf, BufMut};
 
-use crate::eventual::{Dot, Moment, Origin, Stamp, Told};
+use crate::eventual::{Dot, HybridTimestamp, Origin, Reissue, Stamp};
 
 const DOT_BYTES: usize = 8 + 6 + 2;
 
-/// Length of a stamp, which is a longer one if its version was told anew.
-pub fn stamp_len(is_told: bool) -> usize {
-    8 + 8 + DOT_BYTES + if is_told { 1 + DOT_BYTES } else { 0 }
+/// Returns the encoded length of a stamp, which is greater for a reissued version.
+pub fn stamp_len(is_reissued: bool) -> usize {
+    8 + 8 + DOT_BYTES + if is_reissued { 1 + DOT_BYTES } else { 0 }
 }
 
 pub fn put_stamp(bytes: &mut Vec<u8>, stamp: &Stamp) {
     bytes.put_u64_le(stamp.time.number());
     bytes.put_u64_le(stamp.base.number());
     put_dot(bytes, stamp.name);
-    if let Some(told) = stamp.told {
-        bytes.put_u8(told.times);
-        put_dot(bytes, told.dot);
+    if let Some(reissue) = stamp.told {
+        bytes.put_u8(reissue.times);
+        put_dot(bytes, reissue.dot);
     }
 }
 
-/// Takes a stamp off `bytes`, which are long enough.
-pub fn take_stamp(bytes: &mut impl Buf, is_told: bool) -> Stamp {
-    let time = Moment::from_number(bytes.get_u64_le());
-    let base = Moment::from_number(bytes.get_u64_le());
-    let name = take_dot(bytes);
-    let told = is_told.then(|| Told { times: bytes.get_u8(), dot: take_dot(bytes) });
-    Stamp { time, name, told, base }
+/// Decodes a stamp and advances `bytes`, which must be long enough.
+pub fn take_stamp(bytes: &mut impl Buf, is_reissued: bool) -> Stamp {
+    let time = HybridTimestamp::from_number(bytes.get_u64_le());
+    let base = HybridTimestamp::from_number(bytes.get_u64_le());
+    let name = read_dot(bytes);
+    let reissue = is_reissued.then(|| Reissue { times: bytes.get_u8(), dot: read_dot(bytes) });
+    Stamp { time, name, told: reissue, base }
 }
 
 fn put_dot(bytes: &mut Vec<u8>, dot: Dot) {
@@ -41,7 +42,7 @@ fn put_dot(bytes: &mut Vec<u8>, dot: Dot) {
     bytes.put_u16_le(dot.ordinal);
 }
 
-fn take_dot(bytes: &mut impl Buf) -> Dot {
+fn read_dot(bytes: &mut impl Buf) -> Dot {
     let origin = Origin::from_number(bytes.get_u64_le());
     Dot { origin, revision: bytes.get_uint_le(6), ordinal: bytes.get_u16_le() }
 }

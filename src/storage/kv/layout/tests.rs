@@ -1,28 +1,28 @@
-//! What is encoded comes back, and garbage is told.
+//! Round-trip tests of the encodings, and decoding of malformed input.
 
 use super::*;
-use crate::eventual::{Dot, Moment, Origin};
+use crate::eventual::{Dot, HybridTimestamp, Origin};
 use proptest::prelude::*;
 
-/// All that the end of a record can be.
-pub fn ends() -> impl Strategy<Value = End> {
+/// Generates every kind of record expiry.
+pub fn expiries() -> impl Strategy<Value = Expiry> {
     prop_oneof![
-        Just(End::Never),
-        any::<u64>().prop_map(|ms| End::At { ms }),
-        (1..=u64::MAX).prop_map(|id| End::WithLease(lease_id(id).expect("not 0"))),
+        Just(Expiry::Never),
+        any::<u64>().prop_map(|ms| Expiry::At { ms }),
+        (1..=u64::MAX).prop_map(|id| Expiry::WithLease(lease_id(id).unwrap())),
     ]
 }
 
 proptest! {
     #[test]
-    fn records_come_back(
+    fn records_round_trip(
         revisions in prop_oneof![
             any::<(u64, u64, u64)>(),
             any::<(u32, u32, u16)>().prop_map(|(create, since, version)| {
                 (create.into(), u64::from(create) + u64::from(since), version.into())
             }),
         ],
-        end in ends(),
+        end in expiries(),
         (ordinal, is_deleted) in any::<(u32, bool)>(),
         value in proptest::collection::vec(any::<u8>(), 0..64),
     ) {
@@ -40,18 +40,18 @@ proptest! {
         let inline = StoredValue { head: [&head, &value].map(|b| &b[..]).concat().into(), body: Bytes::new() };
         prop_assert_eq!(decode_stamped(inline), Ok((stored.clone(), None)));
         let name = Dot { origin: Origin::new(revisions.0, 7), revision: 9, ordinal: ordinal as u16 };
-        let stamp = Stamp::over(None, Moment::at_ms(revisions.1), name);
-        let stamp = if is_deleted { stamp } else { stamp.tell_anew(name) };
+        let stamp = Stamp::over(None, HybridTimestamp::at_ms(revisions.1), name);
+        let stamp = if is_deleted { stamp } else { stamp.reissue(name) };
         let mut stamped = head.to_vec();
         add_stamp(&mut stamped, &stamp);
         for (head, stamp) in [(head, None), (stamped.into(), Some(stamp))] {
-            let outline = StoredValue { head, body: value.clone() };
-            prop_assert_eq!(decode_stamped(outline), Ok((stored.clone(), stamp)));
+            let overflowed = StoredValue { head, body: value.clone() };
+            prop_assert_eq!(decode_stamped(overflowed), Ok((stored.clone(), stamp)));
         }
     }
 
     #[test]
-    fn only_what_fits_is_narrow(
+    fn narrow_encoding_is_used_only_if_numbers_fit(
         create in prop_oneof![(1u64 << 48) - 2..(1 << 48) + 2, 0..4u64],
         since in prop_oneof![(1u64 << 32) - 2..(1 << 32) + 2, 0..4u64],
         version in prop_oneof![(1u64 << 16) - 2..(1 << 16) + 2, 0..4u64],
@@ -60,7 +60,7 @@ proptest! {
             create_revision: create,
             mod_revision: create + since,
             version,
-            end: End::Never,
+            end: Expiry::Never,
             value: Bytes::new(),
         };
         let fits = create >> 48 == 0 && since >> 32 == 0 && version >> 16 == 0;
@@ -70,7 +70,7 @@ proptest! {
     }
 
     #[test]
-    fn metadata_come_back(
+    fn metadata_round_trips(
         applied in any::<Option<(u64, u64)>>(),
         (revision, sessions, trimmed) in any::<(u64, u64, u64)>(),
         (change_bytes, clock_ms, raised) in any::<(u64, u64, Level)>(),
@@ -84,11 +84,11 @@ proptest! {
     }
 
     #[test]
-    fn leases_and_deadlines_come_back(
+    fn leases_and_deadlines_round_trip(
         (number, ttl_ms, expires_at_ms, keys) in (1..=u64::MAX, any::<u64>(), any::<u64>(), any::<u64>()),
         key in proptest::collection::vec(any::<u8>(), 1..20),
     ) {
-        let id = lease_id(number).expect("not 0");
+        let id = lease_id(number).unwrap();
         let lease = Lease { id, ttl_ms, expires_at_ms, keys };
         prop_assert_eq!(decode_lease(&encode_lease_id(id), &encode_lease(&lease)), Ok(lease));
         for due in [Due::Record(&key), Due::Lease(id)] {

@@ -1,149 +1,160 @@
-//! Versions that arrive: the greater one of each key stays, from whichever node and in whichever order they come.
+//! Last-writer-wins merge of received versions. The greater version of each key is kept, regardless of the sender and
+//! the order of arrival.
 
-use crate::eventual::step::{Carried, Conflict, Content, Knowledge, Stepped};
-use crate::eventual::{Agreement, Origin, Settled, Standing, agree};
+use crate::eventual::step::{Conflict, Content, Coverage, ReplicatedRecord, StepResult};
+use crate::eventual::{Agreement, GcHorizon, Origin, SyncState, agree};
 use crate::storage::error::StorageError;
 use crate::storage::kv::batch::Batch;
 use crate::storage::kv::change::ChangeKind;
-use crate::storage::txn::PREFETCH_KEYS;
-use crate::types::{Condition, End};
+use crate::storage::store::txn::PREFETCH_KEYS;
+use crate::types::{Condition, Expiry};
 
-use super::Held;
+use super::VersionMeta;
 
-/// Conflicts of a step that are told one by one.
-const MAX_EXAMPLES: usize = 8;
+/// The maximum number of conflicts that a step reports individually.
+const MAX_REPORTED_CONFLICTS: usize = 8;
 
-impl Held {
-    pub(super) fn of(carried: &Carried) -> Held {
-        let Carried { stamp, end_ms, .. } = carried;
-        Held { stamp: *stamp, is_deleted: carried.is_deleted(), end_ms: *end_ms }
+impl VersionMeta {
+    pub(super) fn from_replicated(record: &ReplicatedRecord) -> VersionMeta {
+        let ReplicatedRecord { stamp, end_ms, .. } = record;
+        VersionMeta { stamp: *stamp, is_deleted: record.is_deleted(), end_ms: *end_ms }
     }
 }
 
 impl Batch<'_> {
-    pub(super) fn take(
+    pub(super) fn merge_records(
         &mut self,
-        there: &Standing,
-        records: &[Carried],
-        knows: &Knowledge,
-        anew: Origin,
-    ) -> Result<Stepped, StorageError> {
-        let mut did = Stepped::default();
-        if !self.agree(there, anew)? {
-            return Ok(did);
+        remote: &SyncState,
+        records: &[ReplicatedRecord],
+        coverage: &Coverage,
+        new_origin: Origin,
+    ) -> Result<StepResult, StorageError> {
+        let mut result = StepResult::default();
+        if !self.reconcile_gc_horizons(remote, new_origin)? {
+            return Ok(result);
         }
-        if let Knowledge::Stream { origin, after, .. } = knows
-            && *after > self.known().standing.vector.of(*origin)
+        if let Coverage::Stream { origin, after, .. } = coverage
+            && *after > self.replica_mut().standing.vector.of(*origin)
         {
-            return Ok(did);
+            return Ok(result);
         }
-        did.is_done = true;
+        result.is_done = true;
         for window in records.chunks(PREFETCH_KEYS) {
-            self.prefetch_keys(window.iter().map(|carried| &carried.key))?;
-            for carried in window {
-                self.merge(carried, &mut did)?;
+            self.prefetch_keys(window.iter().map(|record| &record.key))?;
+            for record in window {
+                self.merge(record, &mut result)?;
             }
         }
-        let vector = &mut self.known().standing.vector;
-        match knows {
-            Knowledge::Same => {}
-            Knowledge::Stream { origin, through, .. } => vector.advance(*origin, *through),
-            Knowledge::Walk(walked) => *vector = std::mem::take(vector).join(walked),
+        let vector = &mut self.replica_mut().standing.vector;
+        match coverage {
+            Coverage::Same => {}
+            Coverage::Stream { origin, through, .. } => vector.advance(*origin, *through),
+            Coverage::Walk(scanned) => *vector = std::mem::take(vector).join(scanned),
         }
-        Ok(did)
+        Ok(result)
     }
 
-    /// Whether data of a member of this standing may be taken: both have forgotten the same. If not, does what is needed
-    /// to get there.
-    fn agree(&mut self, there: &Standing, anew: Origin) -> Result<bool, StorageError> {
-        let replica = self.known();
+    /// Returns whether data from a member in sync state `remote` may be merged, which requires equal GC horizons. If
+    /// they differ, advances the local horizon or starts a full resync as needed.
+    fn reconcile_gc_horizons(
+        &mut self,
+        remote: &SyncState,
+        new_origin: Origin,
+    ) -> Result<bool, StorageError> {
+        let replica = self.replica_mut();
         if replica.before.is_some() {
             return Ok(false);
         }
-        match agree(&replica.standing, there) {
+        match agree(&replica.standing, remote) {
             Agreement::Same => Ok(true),
-            Agreement::Forget(both) => {
-                let is_theirs = both == there.settled;
-                replica.standing.settled = both;
-                Ok(is_theirs)
+            Agreement::Forget(joined) => {
+                let matches_remote = joined == remote.settled;
+                replica.standing.settled = joined;
+                Ok(matches_remote)
             }
             Agreement::Wait => Ok(false),
             Agreement::Return => {
+                // Setting `before` starts the full resync.
                 replica.before = Some(std::mem::take(&mut replica.standing.vector));
-                self.begin_life(anew)?;
+                self.begin_origin(new_origin)?;
                 Ok(false)
             }
         }
     }
 
-    fn merge(&mut self, carried: &Carried, did: &mut Stepped) -> Result<(), StorageError> {
-        let key = carried.key.as_bytes();
-        let (raw, new) = (self.raw_held(key)?, Held::of(carried));
-        if self.is_forgotten(&new) {
-            did.known += 1;
+    fn merge(
+        &mut self,
+        record: &ReplicatedRecord,
+        result: &mut StepResult,
+    ) -> Result<(), StorageError> {
+        let key = record.key.as_bytes();
+        let (raw, new) = (self.raw_version_meta(key)?, VersionMeta::from_replicated(record));
+        if self.is_purged(&new) {
+            result.known += 1;
             return Ok(());
         }
-        let mine = raw.filter(|held| !self.is_forgotten(held));
-        let Some(mine) = mine else {
-            did.taken += 1;
-            return self.replace(carried, raw.as_ref());
+        let local = raw.filter(|meta| !self.is_purged(meta));
+        let Some(local) = local else {
+            result.taken += 1;
+            return self.replace(record, raw.as_ref());
         };
-        let is_same = mine.stamp.name == new.stamp.name;
-        let (winner, loser) = match new.stamp.beats(&mine.stamp) {
-            true => (&new.stamp, &mine.stamp),
-            false => (&mine.stamp, &new.stamp),
+        let is_same_version = local.stamp.name == new.stamp.name;
+        let (winner, loser) = match new.stamp.beats(&local.stamp) {
+            true => (&new.stamp, &local.stamp),
+            false => (&local.stamp, &new.stamp),
         };
         if winner.conflicts_with(loser) {
-            did.conflicts += 1;
-            if did.examples.len() < MAX_EXAMPLES {
+            result.conflicts += 1;
+            if result.examples.len() < MAX_REPORTED_CONFLICTS {
                 let (won, lost) = (winner.name, loser.name);
-                did.examples.push(Conflict { key: carried.key.clone(), won, lost });
+                result.examples.push(Conflict { key: record.key.clone(), won, lost });
             }
         }
-        if !new.stamp.beats(&mine.stamp) {
-            *(if is_same { &mut did.known } else { &mut did.lost }) += 1;
+        if !new.stamp.beats(&local.stamp) {
+            *(if is_same_version { &mut result.known } else { &mut result.lost }) += 1;
             return Ok(());
         }
-        if is_same {
-            // Told anew: the record is the same.
-            did.known += 1;
-            return self.stamp_anew(key, &mine, new.stamp);
+        if is_same_version {
+            // The version was reissued, so only its stamp changes.
+            result.known += 1;
+            return self.replace_stamp(key, &local, new.stamp);
         }
-        did.taken += 1;
-        self.replace(carried, raw.as_ref())
+        result.taken += 1;
+        self.replace(record, raw.as_ref())
     }
 
-    /// Puts a version in the place of whatever there is.
+    /// Stores a received version in place of `previous`, unconditionally.
     pub(super) fn replace(
         &mut self,
-        carried: &Carried,
-        former: Option<&Held>,
+        record: &ReplicatedRecord,
+        previous: Option<&VersionMeta>,
     ) -> Result<(), StorageError> {
-        let Carried { key, end_ms, content, stamp } = carried;
-        let (bytes, held) = (key.as_bytes(), Held::of(carried));
-        let is_over = end_ms.is_some_and(|end_ms| end_ms <= self.metadata.clock_ms);
+        let ReplicatedRecord { key, end_ms, content, stamp } = record;
+        let (bytes, meta) = (key.as_bytes(), VersionMeta::from_replicated(record));
+        let is_expired = end_ms.is_some_and(|end_ms| end_ms <= self.metadata.clock_ms);
         match content {
-            Content::Value(value) if !is_over => {
-                let end = end_ms.map_or(End::Never, |ms| End::At { ms });
-                self.put_until(key, value, end, Condition::None, Some(stamp))?;
-                return self.hold_with_record(bytes, former, &held);
+            Content::Value(value) if !is_expired => {
+                let expiry = end_ms.map_or(Expiry::Never, |ms| Expiry::At { ms });
+                self.put_with_expiry(key, value, expiry, Condition::None, Some(stamp))?;
+                return self.index_stamped_record(bytes, previous, &meta);
             }
             Content::Deleted => self.remove_record(bytes, ChangeKind::Delete)?,
             Content::Value(_) | Content::Left | Content::Ended => {
                 self.remove_record(bytes, ChangeKind::Expire)?;
             }
         }
-        self.hold_alone(bytes, former, Some(&held))
+        self.set_tombstone_stamp(bytes, previous, Some(&meta))
     }
 
-    /// Forgets the deletions that every member has. Returns whether this node has them, too.
-    pub(super) fn settle(&mut self, settled: &Settled) -> bool {
-        let replica = self.known();
-        let standing = &mut replica.standing;
-        let may = replica.before.is_none() && standing.vector.covers_all(&settled.vector);
-        if may {
-            standing.settled = standing.settled.join(settled);
+    /// Advances the GC horizon to include `horizon`. Does nothing and returns false during a full resync, or if this
+    /// node's version vector does not cover `horizon`.
+    pub(super) fn advance_gc_horizon(&mut self, horizon: &GcHorizon) -> bool {
+        let replica = self.replica_mut();
+        let sync_state = &mut replica.standing;
+        let can_advance = replica.before.is_none() && sync_state.vector.covers_all(&horizon.vector);
+        if can_advance {
+            sync_state.settled = sync_state.settled.join(horizon);
         }
-        may
+        can_advance
     }
 }

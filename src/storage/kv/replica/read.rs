@@ -1,259 +1,332 @@
-//! What a node looks up to talk to others: versions that they lack, and deletions to forget.
+//! Reads for replication: the versions that other nodes are missing, and the tombstones to purge.
 
 use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
 
-use super::compare::between;
-use super::held::decode_held;
-use super::write::split_end;
-use super::{END, Held, REPLICA, Replica, STAMPS};
-use crate::eventual::step::{Carried, Content};
-use crate::eventual::{Settled, Stamp, Vector};
+use super::resync::key_bounds;
+use super::version_meta::decode_tombstone;
+use super::write::split_expiry_key;
+use super::{EXPIRY_PREFIX, REPLICA, Replica, STAMPS, VersionMeta};
+use crate::eventual::step::{Content, ReplicatedRecord};
+use crate::eventual::{GcHorizon, Stamp, Vector};
 use crate::storage::TreeId;
-use crate::storage::cursor::Bounds;
 use crate::storage::engine::EntryRef;
 use crate::storage::error::StorageError;
 use crate::storage::kv::layout::{self, BadBytes};
 use crate::storage::kv::view::KvSnapshot;
-use crate::storage::kv::{KV, bad};
+use crate::storage::kv::{KV, bad_value};
+use crate::storage::store::cursor::Bounds;
 use crate::types::Key;
 
-/// What a piece may have.
+/// The limits on one chunk of a scan.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// Of keys and values; one version may have more.
+    /// The maximum bytes of keys and values. The last version may exceed it.
     pub bytes: usize,
-    /// Versions that are looked at, wanted or not.
+    /// The maximum number of versions scanned, whether or not they are returned.
     pub looked_at: usize,
 }
 
-/// Versions that were looked for.
+/// One chunk of a scan.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Found {
-    pub records: Vec<Carried>,
-    /// The last key that was looked at; nothing when there are no more.
+pub struct ScanChunk {
+    pub records: Vec<ReplicatedRecord>,
+    /// The last key scanned, or `None` if the scan is complete.
     pub to: Option<Key>,
 }
 
-/// What is held of a key, where it lies.
+/// A stored version, borrowed during a scan.
 pub(super) struct Version<'a> {
     pub key: &'a [u8],
-    pub held: Held,
+    pub meta: VersionMeta,
     /// Its record, if it has one.
     entry: Option<&'a EntryRef<'a>>,
 }
 
 impl Version<'_> {
-    /// The version as it travels, with its value if that is wanted.
-    fn carried(&self, with_value: bool) -> Result<Carried, StorageError> {
-        let Held { stamp, is_deleted, end_ms } = self.held;
+    /// Converts the version to a replicated record, which omits the value unless `with_value` is set.
+    fn to_replicated(&self, with_value: bool) -> Result<ReplicatedRecord, StorageError> {
+        let VersionMeta { stamp, is_deleted, end_ms } = self.meta;
         let content = match self.entry {
             _ if !is_deleted && !with_value => Content::Left,
-            Some(entry) => {
-                Content::Value(layout::decode_record(entry.value()?).map_err(bad)?.record.value)
-            }
-            None => self.held.content_alone(),
+            Some(entry) => Content::Value(
+                layout::decode_record(entry.value()?).map_err(bad_value)?.record.value,
+            ),
+            None => self.meta.tombstone_content(),
         };
-        Ok(Carried { key: key_of(self.key)?, stamp, end_ms, content })
+        Ok(ReplicatedRecord { key: copy_key(self.key)?, stamp, end_ms, content })
     }
 }
 
-fn is_beyond(vector: &Vector) -> impl Fn(&Held) -> bool {
-    |held| !vector.covers(held.stamp.dot())
+fn is_not_covered(vector: &Vector) -> impl Fn(&VersionMeta) -> bool {
+    |meta| !vector.covers(meta.stamp.dot())
 }
 
-pub(super) fn key_of(bytes: &[u8]) -> Result<Key, StorageError> {
+pub(super) fn copy_key(bytes: &[u8]) -> Result<Key, StorageError> {
     checked_key(Bytes::copy_from_slice(bytes))
 }
 
 pub(super) fn checked_key(bytes: Bytes) -> Result<Key, StorageError> {
-    Key::new(bytes).map_err(|_| bad(BadBytes("a stamp is of a key of a bad length")))
+    Key::new(bytes).map_err(|_| bad_value(BadBytes("a stamp's key has an invalid length")))
 }
 
 impl KvSnapshot {
-    /// What the present version of a key is stamped with.
+    /// Returns the stamp of a key's current version.
     pub fn stamp(&self, key: &Key) -> Result<Option<Stamp>, StorageError> {
-        Ok(self.raw_held(key.as_bytes())?.map(|held| held.stamp))
+        Ok(self.raw_version_meta(key.as_bytes())?.map(|meta| meta.stamp))
     }
 
-    /// What is held of a key, forgotten or not.
-    fn raw_held(&self, key: &[u8]) -> Result<Option<Held>, StorageError> {
-        match self.held_in(KV, key)? {
-            None => self.held_in(STAMPS, key),
-            held => Ok(held),
+    /// Returns the metadata of a key's version, even if it is within the GC horizon.
+    fn raw_version_meta(&self, key: &[u8]) -> Result<Option<VersionMeta>, StorageError> {
+        match self.version_meta_in(KV, key)? {
+            None => self.version_meta_in(STAMPS, key),
+            meta => Ok(meta),
         }
     }
 
-    pub(super) fn held_in(&self, tree: TreeId, key: &[u8]) -> Result<Option<Held>, StorageError> {
-        let read = |head: &[u8]| Held::of_entry(tree, head).map_err(bad);
+    pub(super) fn version_meta_in(
+        &self,
+        tree: TreeId,
+        key: &[u8],
+    ) -> Result<Option<VersionMeta>, StorageError> {
+        let read = |head: &[u8]| VersionMeta::from_entry(tree, head).map_err(bad_value);
         Ok(self.snapshot.read_head(tree, key, read)?.transpose()?.flatten())
     }
 
-    /// What is held of a key, unless it is forgotten.
-    pub fn held(&self, replica: &Replica, key: &Key) -> Result<Option<Held>, StorageError> {
-        let held = self.raw_held(key.as_bytes())?;
-        Ok(held.filter(|held| !held.is_forgotten(&replica.standing.settled)))
+    /// Returns the metadata of a key's version, unless it is within the GC horizon.
+    pub fn version_meta(
+        &self,
+        replica: &Replica,
+        key: &Key,
+    ) -> Result<Option<VersionMeta>, StorageError> {
+        let meta = self.raw_version_meta(key.as_bytes())?;
+        Ok(meta.filter(|meta| !meta.is_purged(&replica.standing.settled)))
     }
 
-    /// Looks at what is held within `bounds`, in the order of the keys, forgotten or not.
+    #[doc(hidden)]
+    pub fn held(&self, replica: &Replica, key: &Key) -> Result<Option<VersionMeta>, StorageError> {
+        self.version_meta(replica, key)
+    }
+
+    /// Visits the records and tombstones within `bounds` in key order, including those within the GC horizon.
     fn visit_all<T>(
         &self,
         bounds: Bounds,
         mut visit: impl FnMut(Version<'_>) -> Result<ControlFlow<T>, StorageError>,
     ) -> Result<Option<T>, StorageError> {
-        let mut alone = self.snapshot.range(STAMPS, bounds.clone());
-        let mut next = alone.next().transpose()?;
-        // Versions without a record, up to a key.
-        let mut visit_alone = |end: Option<&[u8]>, visit: &mut dyn FnMut(Version<'_>) -> _| {
+        let mut tombstones = self.snapshot.range(STAMPS, bounds.clone());
+        let mut next = tombstones.next().transpose()?;
+        // Visits the tombstones that sort before `end`.
+        let mut visit_tombstones = |end: Option<&[u8]>, visit: &mut dyn FnMut(Version<'_>) -> _| {
             while let Some((key, stamp)) =
                 next.take_if(|(key, _)| end.is_none_or(|end| key[..] < *end))
             {
-                let held = decode_held(&stamp).map_err(bad)?;
-                if let ControlFlow::Break(value) = visit(Version { key: &key, held, entry: None })?
+                let meta = decode_tombstone(&stamp).map_err(bad_value)?;
+                if let ControlFlow::Break(value) = visit(Version { key: &key, meta, entry: None })?
                 {
                     return Ok(ControlFlow::Break(value));
                 }
-                next = alone.next().transpose()?;
+                next = tombstones.next().transpose()?;
             }
             Ok(ControlFlow::Continue(()))
         };
-        let mut look = |entry: &EntryRef<'_>| {
-            let held = Held::of_entry(KV, entry.head()).map_err(bad)?;
-            match (held, visit_alone(Some(entry.key), &mut visit)?) {
-                (Some(held), ControlFlow::Continue(())) => {
-                    visit(Version { key: entry.key, held, entry: Some(entry) })
+        let mut visit_record = |entry: &EntryRef<'_>| {
+            let meta = VersionMeta::from_entry(KV, entry.head()).map_err(bad_value)?;
+            match (meta, visit_tombstones(Some(entry.key), &mut visit)?) {
+                (Some(meta), ControlFlow::Continue(())) => {
+                    visit(Version { key: entry.key, meta, entry: Some(entry) })
                 }
                 (_, flow) => Ok(flow),
             }
         };
-        let visited = self.snapshot.range(KV, bounds).visit(|entry| match look(&entry) {
-            Ok(ControlFlow::Continue(())) => ControlFlow::Continue(()),
-            Ok(ControlFlow::Break(value)) => ControlFlow::Break(Ok(value)),
-            Err(error) => ControlFlow::Break(Err(error)),
-        })?;
+        let visited =
+            self.snapshot.range(KV, bounds).visit(|entry| match visit_record(&entry) {
+                Ok(ControlFlow::Continue(())) => ControlFlow::Continue(()),
+                Ok(ControlFlow::Break(value)) => ControlFlow::Break(Ok(value)),
+                Err(error) => ControlFlow::Break(Err(error)),
+            })?;
         match visited {
             Some(stopped) => stopped.map(Some),
-            None => Ok(visit_alone(None, &mut visit)?.break_value()),
+            None => Ok(visit_tombstones(None, &mut visit)?.break_value()),
         }
     }
 
-    /// The same but for what is forgotten.
-    pub(super) fn visit_held<T>(
+    /// Visits versions like `visit_all`, but skips those within the GC horizon.
+    pub(super) fn visit_retained<T>(
         &self,
         replica: &Replica,
         bounds: Bounds,
         mut visit: impl FnMut(Version<'_>) -> Result<ControlFlow<T>, StorageError>,
     ) -> Result<Option<T>, StorageError> {
-        let settled = &replica.standing.settled;
-        self.visit_all(bounds, |version| match version.held.is_forgotten(settled) {
+        let horizon = &replica.standing.settled;
+        self.visit_all(bounds, |version| match version.meta.is_purged(horizon) {
             true => Ok(ControlFlow::Continue(())),
             false => visit(version),
         })
     }
 
-    /// The versions behind `after` that `covered` does not cover, in the order of their keys.
+    /// Returns the versions after `after` that `covered` does not cover, in key order.
+    pub fn uncovered_versions(
+        &self,
+        replica: &Replica,
+        after: &Option<Key>,
+        covered: &Vector,
+        limits: Limits,
+    ) -> Result<ScanChunk, StorageError> {
+        self.scan(replica, key_bounds(after, &None), limits, is_not_covered(covered), |_| true)
+    }
+
+    #[doc(hidden)]
     pub fn beyond(
         &self,
         replica: &Replica,
         after: &Option<Key>,
         covered: &Vector,
         limits: Limits,
-    ) -> Result<Found, StorageError> {
-        self.find(replica, between(after, &None), limits, is_beyond(covered), |_| true)
+    ) -> Result<ScanChunk, StorageError> {
+        self.uncovered_versions(replica, after, covered, limits)
     }
 
-    /// The same without their values.
+    /// Returns the same versions as `uncovered_versions`, without their values.
+    pub fn uncovered_versions_without_values(
+        &self,
+        replica: &Replica,
+        after: &Option<Key>,
+        covered: &Vector,
+        limits: Limits,
+    ) -> Result<ScanChunk, StorageError> {
+        self.scan(replica, key_bounds(after, &None), limits, is_not_covered(covered), |_| false)
+    }
+
+    #[doc(hidden)]
     pub fn heads_beyond(
         &self,
         replica: &Replica,
         after: &Option<Key>,
         covered: &Vector,
         limits: Limits,
-    ) -> Result<Found, StorageError> {
-        self.find(replica, between(after, &None), limits, is_beyond(covered), |_| false)
+    ) -> Result<ScanChunk, StorageError> {
+        self.uncovered_versions_without_values(replica, after, covered, limits)
     }
 
-    /// All versions behind `after`, with the values of those that `has` does not cover.
+    /// Returns all versions after `after`, omitting the values of those that `covered` covers.
+    pub fn all_versions(
+        &self,
+        replica: &Replica,
+        after: &Option<Key>,
+        covered: &Vector,
+        limits: Limits,
+    ) -> Result<ScanChunk, StorageError> {
+        self.all_versions_between(replica, (after, &None), covered, limits)
+    }
+
+    #[doc(hidden)]
     pub fn everything(
         &self,
         replica: &Replica,
         after: &Option<Key>,
-        has: &Vector,
+        covered: &Vector,
         limits: Limits,
-    ) -> Result<Found, StorageError> {
-        self.everything_between(replica, (after, &None), has, limits)
+    ) -> Result<ScanChunk, StorageError> {
+        self.all_versions(replica, after, covered, limits)
     }
 
-    /// The same up to a key.
+    /// Returns the same versions as `all_versions`, up to and including the key `to`.
+    pub fn all_versions_between(
+        &self,
+        replica: &Replica,
+        (after, to): (&Option<Key>, &Option<Key>),
+        covered: &Vector,
+        limits: Limits,
+    ) -> Result<ScanChunk, StorageError> {
+        self.scan(replica, key_bounds(after, to), limits, |_| true, is_not_covered(covered))
+    }
+
+    #[doc(hidden)]
     pub fn everything_between(
         &self,
         replica: &Replica,
         (after, to): (&Option<Key>, &Option<Key>),
-        has: &Vector,
+        covered: &Vector,
         limits: Limits,
-    ) -> Result<Found, StorageError> {
-        self.find(replica, between(after, to), limits, |_| true, is_beyond(has))
+    ) -> Result<ScanChunk, StorageError> {
+        self.all_versions_between(replica, (after, to), covered, limits)
     }
 
-    fn find(
+    fn scan(
         &self,
         replica: &Replica,
         bounds: Bounds,
         limits: Limits,
-        mut wanted: impl FnMut(&Held) -> bool,
-        with_value: impl Fn(&Held) -> bool,
-    ) -> Result<Found, StorageError> {
-        let (mut records, mut bytes, mut looked_at) = (Vec::new(), 0, 0);
-        let stopped = self.visit_held(replica, bounds, |version| {
-            looked_at += 1;
-            let Version { key, ref held, .. } = version;
-            if wanted(held) {
-                let carried = version.carried(with_value(held))?;
-                // A stamp takes about as much again as a short key.
-                bytes += carried.payload_bytes() + size_of::<Stamp>();
-                records.push(carried);
+        mut wanted: impl FnMut(&VersionMeta) -> bool,
+        with_value: impl Fn(&VersionMeta) -> bool,
+    ) -> Result<ScanChunk, StorageError> {
+        let (mut records, mut bytes, mut scanned) = (Vec::new(), 0, 0);
+        let stopped = self.visit_retained(replica, bounds, |version| {
+            scanned += 1;
+            let Version { key, ref meta, .. } = version;
+            if wanted(meta) {
+                let record = version.to_replicated(with_value(meta))?;
+                // Count the stamp too: it is about as large as a short key.
+                bytes += record.payload_bytes() + size_of::<Stamp>();
+                records.push(record);
             }
-            Ok(match bytes >= limits.bytes || looked_at >= limits.looked_at {
-                true => ControlFlow::Break(key_of(key)?),
+            Ok(match bytes >= limits.bytes || scanned >= limits.looked_at {
+                true => ControlFlow::Break(copy_key(key)?),
                 false => ControlFlow::Continue(()),
             })
         })?;
-        Ok(Found { records, to: stopped })
+        Ok(ScanChunk { records, to: stopped })
     }
 
-    /// The key at which this many versions of the range are held, forgotten ones among them; nothing where there are fewer.
+    /// Returns the key at which to split `(after, to]`: that of its `max_count`th version, or `None` if it has fewer.
+    /// Versions within the GC horizon count too.
     pub fn split(
         &self,
         after: &Option<Key>,
         to: &Option<Key>,
-        most: usize,
+        max_count: usize,
     ) -> Result<Option<Key>, StorageError> {
         let mut count = 0;
-        self.visit_all(between(after, to), |Version { key, .. }| {
+        self.visit_all(key_bounds(after, to), |Version { key, .. }| {
             count += 1;
-            Ok(match count >= most {
-                true => ControlFlow::Break(key_of(key)?),
+            Ok(match count >= max_count {
+                true => ControlFlow::Break(copy_key(key)?),
                 false => ControlFlow::Continue(()),
             })
         })
     }
 
-    /// Keys of which nothing is left but what `settled` forgets.
-    pub fn forgotten(&self, settled: &Settled, most: usize) -> Result<Vec<Key>, StorageError> {
+    /// Returns up to `max_count` keys whose stored version is within the GC horizon `horizon`.
+    pub fn purgeable_keys(
+        &self,
+        horizon: &GcHorizon,
+        max_count: usize,
+    ) -> Result<Vec<Key>, StorageError> {
         let mut keys = Vec::new();
-        let start = Bound::Included(Bytes::from_static(&[END]));
+        let start = Bound::Included(Bytes::from_static(&[EXPIRY_PREFIX]));
         for entry in self.snapshot.range(REPLICA, Bounds { start, end: Bound::Unbounded }).keys() {
             let entry = entry?;
-            let damage = || bad(BadBytes("an end has a bad place"));
-            let (end_ms, key) = split_end(&entry).ok_or_else(damage)?;
-            if end_ms > settled.time.ms() || keys.len() >= most {
+            let malformed =
+                || bad_value(BadBytes("an entry in the expiry index has an invalid key"));
+            let (end_ms, key) = split_expiry_key(&entry).ok_or_else(malformed)?;
+            if end_ms > horizon.time.ms() || keys.len() >= max_count {
                 break;
             }
-            if self.raw_held(&key)?.is_some_and(|held| held.is_forgotten(settled)) {
-                keys.push(key_of(&key)?);
+            if self.raw_version_meta(&key)?.is_some_and(|meta| meta.is_purged(horizon)) {
+                keys.push(copy_key(&key)?);
             }
         }
         Ok(keys)
+    }
+
+    #[doc(hidden)]
+    pub fn forgotten(
+        &self,
+        horizon: &GcHorizon,
+        max_count: usize,
+    ) -> Result<Vec<Key>, StorageError> {
+        self.purgeable_keys(horizon, max_count)
     }
 }

@@ -1,25 +1,25 @@
-//! The writes of clients, and versions that this node writes anew because nobody else will.
+//! Local writes: those of clients, and versions that this node reissues because no other node will deliver them.
 
 use bytes::Bytes;
 
-use super::{END, Held, OWN, REACH, REPLICA};
-use crate::eventual::{Dot, Moment, Origin, Stamp};
+use super::{EXPIRY_PREFIX, LOCAL_WRITES_PREFIX, LOCAL_WRITES_RETAINED, REPLICA, VersionMeta};
+use crate::eventual::{Dot, HybridTimestamp, Origin, Stamp};
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::error::StorageError;
 use crate::storage::kv::batch::Batch;
 use crate::storage::kv::change::ChangeKind;
 use crate::types::{Condition, Key, Lifetime, Operation, Outcome};
 
-/// Where tree 9 lists an own write.
-pub(super) fn own_key(revision: u64, ordinal: u16) -> [u8; 11] {
-    let mut bytes = [OWN; 11];
+/// Returns the key of an entry in the index of local writes, in the `REPLICA` tree.
+pub(super) fn local_write_key(revision: u64, ordinal: u16) -> [u8; 11] {
+    let mut bytes = [LOCAL_WRITES_PREFIX; 11];
     bytes[1..9].copy_from_slice(&revision.to_be_bytes());
     bytes[9..].copy_from_slice(&ordinal.to_be_bytes());
     bytes
 }
 
 impl Batch<'_> {
-    /// Puts what a client wrote, with its stamp.
+    /// Applies a client's put and stamps the new version.
     pub(in crate::storage::kv) fn put_stamped(
         &mut self,
         key: &Key,
@@ -27,19 +27,20 @@ impl Batch<'_> {
         lifetime: Lifetime,
         condition: Condition,
     ) -> Result<Outcome, StorageError> {
-        let end = self.end_of(lifetime);
-        let former = self.raw_held(key.as_bytes())?;
-        let stamp = self.stamp_over(former.as_ref());
-        let outcome = self.put_until(key, value, end, condition, Some(&stamp))?;
+        let expiry = self.expiry_for(lifetime);
+        let previous = self.raw_version_meta(key.as_bytes())?;
+        let stamp = self.next_stamp(previous.as_ref());
+        let outcome = self.put_with_expiry(key, value, expiry, condition, Some(&stamp))?;
         let Outcome::Put { .. } = outcome else { return Ok(outcome) };
-        self.take_dot(stamp.name);
-        let held = Held::with_record(stamp, end);
-        self.hold_with_record(key.as_bytes(), former.as_ref(), &held)?;
-        self.list_own(key.as_bytes(), stamp.name)?;
+        self.consume_dot(stamp.name);
+        let meta = VersionMeta::for_live_record(stamp, expiry);
+        self.index_stamped_record(key.as_bytes(), previous.as_ref(), &meta)?;
+        self.index_local_write(key.as_bytes(), stamp.name)?;
         Ok(Outcome::Stamped { stamp, outcome: Box::new(outcome) })
     }
 
-    /// Gives what a client deleted its stamp. A delete of nothing leaves one too: the key may be on its way.
+    /// Writes the tombstone for a client's delete. Deleting an absent key also leaves one, because a write of that key
+    /// may still be in flight from another node.
     pub(in crate::storage::kv) fn stamp_delete(
         &mut self,
         operation: &Operation,
@@ -52,23 +53,24 @@ impl Batch<'_> {
             }
             _ => return Ok(outcome),
         };
-        let former = self.raw_held(key)?;
-        let stamp = self.stamp_over(former.as_ref());
-        self.take_dot(stamp.name);
-        let held = Held { stamp, is_deleted: true, end_ms: None };
-        self.hold_alone(key, former.as_ref(), Some(&held))?;
-        self.list_own(key, stamp.name)?;
+        let previous = self.raw_version_meta(key)?;
+        let stamp = self.next_stamp(previous.as_ref());
+        self.consume_dot(stamp.name);
+        let meta = VersionMeta { stamp, is_deleted: true, end_ms: None };
+        self.set_tombstone_stamp(key, previous.as_ref(), Some(&meta))?;
+        self.index_local_write(key, stamp.name)?;
         if count == 0 && planted(PlantedBug::NothingBuried) {
-            self.hold_alone(key, Some(&held), None)?;
+            self.set_tombstone_stamp(key, Some(&meta), None)?;
         }
-        // A delete of nothing has taken a revision now.
+        // Even a delete of an absent key has now consumed a revision.
         let outcome = Outcome::Deleted { count, revision: self.metadata.revision };
         Ok(Outcome::Stamped { stamp, outcome: Box::new(outcome) })
     }
 
-    /// Whether an operation is one of those that such a store has none of: each key stands for itself.
-    pub(in crate::storage::kv) fn is_foreign(&self, operation: &Operation) -> bool {
-        let is_foreign = match operation {
+    /// Returns whether the store is eventually consistent and does not support `operation`. Keys are replicated
+    /// independently, which rules out transactions, leases and range deletes.
+    pub(in crate::storage::kv) fn is_unsupported(&self, operation: &Operation) -> bool {
+        let is_unsupported = match operation {
             Operation::Put { lifetime, .. } => matches!(lifetime, Lifetime::Lease(_)),
             Operation::DeleteRange { .. }
             | Operation::Txn(_)
@@ -77,96 +79,104 @@ impl Batch<'_> {
             | Operation::Nested(_) => true,
             _ => false,
         };
-        is_foreign && self.replica.is_some()
+        is_unsupported && self.replica.is_some()
     }
 
-    /// What a client writes now over `former` is stamped with: this time, or a later one.
-    fn stamp_over(&mut self, former: Option<&Held>) -> Stamp {
-        let clock = Moment::at_ms(self.metadata.clock_ms);
-        let former = former.filter(|held| !self.is_forgotten(held)).map(|held| held.stamp);
-        Stamp::over(former.as_ref(), clock, self.coming_dot())
+    /// Returns the stamp for a client write that replaces `previous`. Its timestamp is the wall-clock time of the
+    /// command, or later if that is needed to win over `previous`.
+    fn next_stamp(&mut self, previous: Option<&VersionMeta>) -> Stamp {
+        let clock = HybridTimestamp::at_ms(self.metadata.clock_ms);
+        let previous = previous.filter(|meta| !self.is_purged(meta)).map(|meta| meta.stamp);
+        Stamp::over(previous.as_ref(), clock, self.peek_dot())
     }
 
-    /// The next dot of this life of the node.
-    fn coming_dot(&self) -> Dot {
-        let origin = self.replica.as_ref().map_or(Origin::from_number(0), |known| known.origin);
-        Dot { origin, revision: self.coming_revision(), ordinal: self.command.next_dot }
+    /// Returns the next dot of the current origin without consuming it.
+    fn peek_dot(&self) -> Dot {
+        let origin = self.replica.as_ref().map_or(Origin::from_number(0), |replica| replica.origin);
+        Dot { origin, revision: self.command_revision(), ordinal: self.command.next_dot }
     }
 
-    /// The node has written under the next dot.
-    fn take_dot(&mut self, dot: Dot) {
-        self.take_revision();
+    /// Consumes the next dot and advances the version vector to cover it.
+    fn consume_dot(&mut self, dot: Dot) {
+        self.assign_revision();
         self.command.next_dot += 1;
         debug_assert_eq!(dot.revision, self.metadata.revision);
-        self.known().standing.vector.advance(dot.origin, dot.revision);
+        self.replica_mut().standing.vector.advance(dot.origin, dot.revision);
     }
 
-    /// A new dot of this life of the node.
+    /// Allocates a dot of the current origin.
     fn new_dot(&mut self) -> Dot {
-        let dot = self.coming_dot();
-        self.take_dot(dot);
+        let dot = self.peek_dot();
+        self.consume_dot(dot);
         dot
     }
 
-    /// Lists a version that has a new dot for the members.
-    fn list_own(&mut self, key: &[u8], dot: Dot) -> Result<(), StorageError> {
+    /// Adds a version with a new dot to the index of local writes, from which it is streamed to the members.
+    fn index_local_write(&mut self, key: &[u8], dot: Dot) -> Result<(), StorageError> {
         let Dot { revision, ordinal, .. } = dot;
-        self.txn.put(REPLICA, &own_key(revision, ordinal), key)?;
-        if revision - self.known().since > REACH {
-            // In batches, since a removal at the left edge costs about the same for one and for many.
-            let since = revision - REACH + REACH / 64;
-            self.txn.delete_below(REPLICA, &own_key(since + 1, 0))?;
-            self.known().since = since;
+        self.txn.put(REPLICA, &local_write_key(revision, ordinal), key)?;
+        if revision - self.replica_mut().since > LOCAL_WRITES_RETAINED {
+            // Trim in batches: deleting many entries at the left edge costs about as much as deleting one.
+            let since = revision - LOCAL_WRITES_RETAINED + LOCAL_WRITES_RETAINED / 64;
+            self.txn.delete_below(REPLICA, &local_write_key(since + 1, 0))?;
+            self.replica_mut().since = since;
         }
         Ok(())
     }
 
-    /// Tells the version that is held of a key anew, as one of this time.
-    pub(super) fn tell_held_anew(
+    /// Reissues the current version of a key under a new dot, with the timestamp `time`.
+    pub(super) fn reissue_version(
         &mut self,
         key: &[u8],
-        held: &Held,
-        time: Moment,
+        meta: &VersionMeta,
+        time: HybridTimestamp,
     ) -> Result<(), StorageError> {
         let dot = self.new_dot();
-        self.stamp_anew(key, held, Stamp { time, ..held.stamp.tell_anew(dot) })?;
-        self.list_own(key, dot)
+        self.replace_stamp(key, meta, Stamp { time, ..meta.stamp.reissue(dot) })?;
+        self.index_local_write(key, dot)
     }
 
-    /// Tells versions anew that nobody else will bring, if they are still the present ones.
-    pub(super) fn tell_anew(&mut self, versions: &[(Key, Dot)]) -> Result<bool, StorageError> {
-        if self.known().before.is_some() {
+    /// Reissues those of `versions` that are still current. Does nothing and returns false during a full resync.
+    pub(super) fn reissue_versions(
+        &mut self,
+        versions: &[(Key, Dot)],
+    ) -> Result<bool, StorageError> {
+        if self.replica_mut().before.is_some() {
             return Ok(false);
         }
         for (key, dot) in versions {
-            let held = self.raw_held(key.as_bytes())?;
-            let is_it = |held: &Held| held.stamp.dot() == *dot && !self.is_forgotten(held);
-            if let Some(held) = held.filter(is_it) {
-                self.tell_held_anew(key.as_bytes(), &held, held.stamp.time)?;
+            let meta = self.raw_version_meta(key.as_bytes())?;
+            let is_current = |meta: &VersionMeta| meta.stamp.dot() == *dot && !self.is_purged(meta);
+            if let Some(meta) = meta.filter(is_current) {
+                self.reissue_version(key.as_bytes(), &meta, meta.stamp.time)?;
             }
         }
         Ok(true)
     }
 
-    /// Writes a deletion over a version that another node has.
-    pub(super) fn delete_anew(&mut self, key: &[u8], theirs: &Stamp) -> Result<(), StorageError> {
-        // One whose time is up, and of which that is settled, may still stand.
+    /// Writes a tombstone that beats another node's version `remote`.
+    pub(super) fn write_tombstone_over(
+        &mut self,
+        key: &[u8],
+        remote: &Stamp,
+    ) -> Result<(), StorageError> {
+        // A record that expired within the GC horizon may still be stored.
         self.remove_record(key, ChangeKind::Expire)?;
-        let former = self.raw_held(key)?;
-        let stamp = Stamp::over(Some(theirs), Moment::default(), self.new_dot());
-        let held = Held { stamp, is_deleted: true, end_ms: None };
-        self.hold_alone(key, former.as_ref(), Some(&held))?;
-        self.list_own(key, stamp.name)
+        let previous = self.raw_version_meta(key)?;
+        let stamp = Stamp::over(Some(remote), HybridTimestamp::default(), self.new_dot());
+        let meta = VersionMeta { stamp, is_deleted: true, end_ms: None };
+        self.set_tombstone_stamp(key, previous.as_ref(), Some(&meta))?;
+        self.index_local_write(key, stamp.name)
     }
 
-    /// Removes what is left of these keys, where it is forgotten.
-    pub(super) fn clear(&mut self, keys: &[Key]) -> Result<(), StorageError> {
+    /// Removes the stored versions of these keys if they are within the GC horizon.
+    pub(super) fn purge(&mut self, keys: &[Key]) -> Result<(), StorageError> {
         for key in keys {
-            let held = self.raw_held(key.as_bytes())?;
-            if let Some(held) = held.filter(|held| self.is_forgotten(held)) {
-                // Of a record whose time is up everywhere, this node's clock may be behind.
+            let meta = self.raw_version_meta(key.as_bytes())?;
+            if let Some(meta) = meta.filter(|meta| self.is_purged(meta)) {
+                // The record may still exist if this node's clock lags behind the horizon.
                 self.remove_record(key.as_bytes(), ChangeKind::Expire)?;
-                self.hold_alone(key.as_bytes(), Some(&held), None)?;
+                self.set_tombstone_stamp(key.as_bytes(), Some(&meta), None)?;
             }
         }
         Ok(())
@@ -176,15 +186,16 @@ impl Batch<'_> {
     pub(super) fn remove_record(
         &mut self,
         key: &[u8],
-        why: ChangeKind,
+        kind: ChangeKind,
     ) -> Result<(), StorageError> {
-        self.bury(why, key)?;
+        self.replace_with_tombstone(kind, key)?;
         Ok(())
     }
 }
 
-/// When a version of tree 9 ends, and its key: 0 stands for a deletion.
-pub(super) fn split_end(entry: &Bytes) -> Option<(u64, Bytes)> {
-    let (end_ms, key) = entry.strip_prefix(&[END])?.split_first_chunk()?;
+/// Splits a key of the expiry index in the `REPLICA` tree into the expiry time and the client's key. A time of 0 means
+/// that the key was deleted.
+pub(super) fn split_expiry_key(entry: &Bytes) -> Option<(u64, Bytes)> {
+    let (end_ms, key) = entry.strip_prefix(&[EXPIRY_PREFIX])?.split_first_chunk()?;
     Some((u64::from_be_bytes(*end_ms), entry.slice_ref(key)))
 }

@@ -1,10 +1,10 @@
-//! Who may do what, as a part of the state.
+//! Tests of users, permissions and lease ownership in the replicated state.
 
 use super::*;
 use crate::api::access::Role;
 use crate::types::{
-    ADMIN, AccessChange, AccessRefusal, Caller, Judged, LeaseId, MAX_PREFIX_BYTES, MAX_PREFIXES,
-    NotOwner, Operation,
+    ADMIN, AccessChange, AccessRefusal, AuthorizedOperation, Caller, LeaseId, MAX_PREFIX_BYTES,
+    MAX_PREFIXES, NotOwner, Operation,
 };
 
 fn access(change: AccessChange) -> Operation {
@@ -16,87 +16,88 @@ fn user(name: &str, role: &str) -> AccessChange {
     AccessChange::SetUser { name: name.to_owned(), roles, password: None }
 }
 
-fn by(user: &str, epoch: u64, operation: Operation) -> Operation {
+fn as_user(user: &str, epoch: u64, operation: Operation) -> Operation {
     let caller = Caller { user: user.into(), is_admin: user == "ada" };
-    Operation::Judged(Arc::new(Judged { epoch, caller, operation }))
+    Operation::Judged(Arc::new(AuthorizedOperation { epoch, caller, operation }))
 }
 
 #[test]
-fn a_write_counts_by_the_rules_that_it_was_judged_by_or_not_at_all() {
+fn write_applies_only_in_the_epoch_that_authorized_it() {
     let mut driver = Driver::new();
     assert_eq!(driver.apply(access(user("ada", ADMIN))), Outcome::None);
     assert_eq!(driver.kv.access().epoch, 1);
     let write = || put("k", "v", Condition::None);
-    let outdated = [write(), by("ada", 0, write()), by("ada", 2, write())];
+    let outdated = [write(), as_user("ada", 0, write()), as_user("ada", 2, write())];
     for operation in outdated {
-        assert_eq!(driver.apply_as(Some(("c", 1)), operation), Outcome::Outdated);
+        assert_eq!(driver.apply_with_request_id(Some(("c", 1)), operation), Outcome::Outdated);
     }
     assert!(driver.value("k").is_none());
-    // Judged anew it is sent under the same name, of which nothing was kept.
-    let written = driver.apply_as(Some(("c", 1)), by("ada", 1, write()));
+    // No session was recorded, so the reauthorized write can reuse the request id.
+    let written = driver.apply_with_request_id(Some(("c", 1)), as_user("ada", 1, write()));
     assert!(matches!(written, Outcome::Put { revision: 1, .. }), "{written:?}");
-    assert_eq!(driver.apply_as(Some(("c", 1)), by("ada", 1, write())), written);
-    assert_eq!(driver.apply(by("ada", 1, access(user("bob", ADMIN)))), Outcome::None);
-    assert_eq!(driver.apply(by("ada", 1, write())), Outcome::Outdated);
+    assert_eq!(driver.apply_with_request_id(Some(("c", 1)), as_user("ada", 1, write())), written);
+    assert_eq!(driver.apply(as_user("ada", 1, access(user("bob", ADMIN)))), Outcome::None);
+    assert_eq!(driver.apply(as_user("ada", 1, write())), Outcome::Outdated);
 }
 
 #[test]
-fn a_lease_is_its_owners() {
+fn lease_is_usable_only_by_its_owner_or_an_admin() {
     let mut driver = Driver::new();
-    let Outcome::Lease(Lease { id: older, .. }) =
+    let Outcome::Lease(Lease { id: unowned_lease, .. }) =
         driver.apply(Operation::LeaseGrant { ttl_ms: 1_000 })
     else {
         panic!("a grant")
     };
     driver.apply(access(user("ada", ADMIN)));
-    let granted = driver.apply(by("bob", 1, Operation::LeaseGrant { ttl_ms: 1_000 }));
+    let granted = driver.apply(as_user("bob", 1, Operation::LeaseGrant { ttl_ms: 1_000 }));
     let Outcome::Lease(Lease { id, .. }) = granted else { panic!("{granted:?}") };
-    let with = |id: LeaseId| Operation::Put {
+    let put_with_lease = |id: LeaseId| Operation::Put {
         key: key("k"),
         value: Bytes::new(),
         condition: Condition::None,
         lifetime: Lifetime::Lease(id),
     };
-    let uses = |id| [Operation::LeaseKeepAlive { id }, with(id), Operation::LeaseRevoke { id }];
-    for (who, lease) in [("eve", id), ("bob", older)] {
+    let uses =
+        |id| [Operation::LeaseKeepAlive { id }, put_with_lease(id), Operation::LeaseRevoke { id }];
+    for (name, lease) in [("eve", id), ("bob", unowned_lease)] {
         for operation in uses(lease) {
-            let outcome = driver.apply(by(who, 1, operation));
-            assert_eq!(outcome, Outcome::NotOwner(NotOwner(lease)), "{who}");
+            let outcome = driver.apply(as_user(name, 1, operation));
+            assert_eq!(outcome, Outcome::NotOwner(NotOwner(lease)), "{name}");
         }
     }
-    for (who, lease) in [("bob", id), ("ada", older)] {
+    for (name, lease) in [("bob", id), ("ada", unowned_lease)] {
         for operation in uses(lease) {
-            let outcome = driver.apply(by(who, 1, operation));
-            assert!(!matches!(outcome, Outcome::NotOwner(_)), "{who}: {outcome:?}");
+            let outcome = driver.apply(as_user(name, 1, operation));
+            assert!(!matches!(outcome, Outcome::NotOwner(_)), "{name}: {outcome:?}");
         }
     }
 }
 
 #[test]
-fn a_later_user_of_the_same_name_gets_no_lease_of_the_former() {
+fn recreated_user_does_not_inherit_leases() {
     let mut driver = Driver::new();
     driver.apply(access(user("ada", ADMIN)));
-    let mut as_of_now = |who: &str, operation| {
+    let mut apply_in_current_epoch = |caller: &str, operation| {
         let epoch = driver.kv.access().epoch;
-        driver.apply(by(who, epoch, operation))
+        driver.apply(as_user(caller, epoch, operation))
     };
     let leases = [("bob", 1), ("eve", 2)].map(|(name, number)| {
-        as_of_now("ada", access(user(name, ADMIN)));
-        let id = LeaseId::new(number).expect("not 0");
-        as_of_now(name, Operation::LeaseGrantAs { id, ttl_ms: 60_000 });
+        apply_in_current_epoch("ada", access(user(name, ADMIN)));
+        let id = LeaseId::new(number).unwrap();
+        apply_in_current_epoch(name, Operation::LeaseGrantAs { id, ttl_ms: 60_000 });
         id
     });
-    as_of_now("ada", access(AccessChange::RemoveUser { name: "bob".to_owned() }));
-    as_of_now("ada", access(user("bob", ADMIN)));
-    let [of_bob, of_eve] = leases;
-    let refused = as_of_now("bob", Operation::LeaseRevoke { id: of_bob });
-    assert_eq!(refused, Outcome::NotOwner(NotOwner(of_bob)));
-    let revoked = as_of_now("eve", Operation::LeaseRevoke { id: of_eve });
+    apply_in_current_epoch("ada", access(AccessChange::RemoveUser { name: "bob".to_owned() }));
+    apply_in_current_epoch("ada", access(user("bob", ADMIN)));
+    let [bobs_lease, eves_lease] = leases;
+    let refused = apply_in_current_epoch("bob", Operation::LeaseRevoke { id: bobs_lease });
+    assert_eq!(refused, Outcome::NotOwner(NotOwner(bobs_lease)));
+    let revoked = apply_in_current_epoch("eve", Operation::LeaseRevoke { id: eves_lease });
     assert!(matches!(revoked, Outcome::Deleted { .. }), "{revoked:?}");
 }
 
 #[test]
-fn users_outlast_a_restart_and_a_refused_change_leaves_them() {
+fn users_survive_a_refused_change_and_a_restart() {
     let disk = MemDisk::new();
     let mut kv = open(&disk);
     let mut index = 0;
@@ -104,22 +105,22 @@ fn users_outlast_a_restart_and_a_refused_change_leaves_them() {
         index += 1;
         let command = Command { time_ms: 1, request_id: None, operation };
         let id = LogId { term: 1, index };
-        kv.apply(vec![Entry { id, payload: command.into() }]).expect("no I/O fails")
+        kv.apply(vec![Entry { id, payload: command.into() }]).unwrap()
     };
     apply(&mut kv, access(user("ada", ADMIN)));
     let remove = access(AccessChange::RemoveUser { name: "bob".to_owned() });
     let refused = Outcome::AccessRefused(AccessRefusal::NoUser("bob".to_owned()));
-    assert_eq!(apply(&mut kv, by("ada", 1, remove)), [refused]);
+    assert_eq!(apply(&mut kv, as_user("ada", 1, remove)), [refused]);
     let before = kv.access().clone();
-    if let Some(checkpoint) = kv.begin_checkpoint().expect("no I/O fails") {
-        kv.finish_checkpoint(checkpoint.write()).expect("no I/O fails");
+    if let Some(checkpoint) = kv.begin_checkpoint().unwrap() {
+        kv.finish_checkpoint(checkpoint.write()).unwrap();
     }
     drop(kv);
     assert_eq!(open(&disk).access(), &before);
 }
 
 #[test]
-fn roles_that_would_outgrow_their_place_are_refused_and_the_store_goes_on() {
+fn role_that_exceeds_the_access_table_size_is_refused() {
     let mut driver = Driver::new();
     let set = |number: usize| {
         let prefixes = vec!["p".repeat(MAX_PREFIX_BYTES); MAX_PREFIXES];

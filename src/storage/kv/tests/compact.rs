@@ -1,11 +1,11 @@
-//! A past that a client gives up: what can be asked of it then, and when its changes go.
+//! Tests of history compaction: which revisions stay readable, and when the changes are removed.
 
 use super::*;
-use crate::storage::kv::retention::RETAIN_TRIMS;
-use crate::storage::kv::{CHANGES, ChangeId, PastError};
+use crate::storage::kv::retention::MAX_TRIMS_PER_RETAIN;
+use crate::storage::kv::{CHANGES, ChangeId, HistoryError};
 
-/// Five puts of one key, from revision 1 on.
-fn written() -> Driver {
+/// Returns a store with five puts of one key, at revisions 1 to 5.
+fn store_with_five_puts() -> Driver {
     let mut driver = Driver::new();
     for value in 1..6 {
         driver.apply(put("a", &value.to_string(), Condition::None));
@@ -22,8 +22,8 @@ fn retain(driver: &mut Driver) {
 }
 
 #[test]
-fn the_past_begins_with_the_revision_it_is_compacted_to() {
-    let mut driver = written();
+fn history_starts_at_the_compaction_revision() {
+    let mut driver = store_with_five_puts();
     assert_eq!(compact(&mut driver, 6), Outcome::RevisionToCome);
     assert_eq!(compact(&mut driver, 0), Outcome::Compacted { revision: 5 });
     assert_eq!((driver.snapshot().oldest_revision(), driver.snapshot().has_leftover()), (0, false));
@@ -31,53 +31,55 @@ fn the_past_begins_with_the_revision_it_is_compacted_to() {
     for revision in [0, 3, 4] {
         assert_eq!(compact(&mut driver, revision), Outcome::AlreadyCompacted);
     }
-    for is_gone in [false, true] {
+    for is_removed in [false, true] {
         let state = driver.snapshot();
-        assert_eq!((state.oldest_revision(), state.has_leftover()), (4, !is_gone));
-        assert!(matches!(state.get_at(&key("a"), 3), Err(PastError::Trimmed { oldest: 4 })));
-        let oldest = state.get_at(&key("a"), 4).expect("it can be read").expect("it was there");
+        assert_eq!((state.oldest_revision(), state.has_leftover()), (4, !is_removed));
+        assert!(matches!(state.get_at(&key("a"), 3), Err(HistoryError::Trimmed { oldest: 4 })));
+        let oldest = state.get_at(&key("a"), 4).expect("the revision is retained").unwrap();
         assert_eq!(oldest.value, "4");
         let refused = state.changes(3, false).err();
-        assert!(matches!(refused, Some(PastError::Trimmed { oldest: 4 })));
-        let changes = state.changes(4, true).expect("they are kept");
-        let revisions = changes.map(|change| change.expect("no I/O fails").revision);
+        assert!(matches!(refused, Some(HistoryError::Trimmed { oldest: 4 })));
+        let changes = state.changes(4, true).expect("the changes are retained");
+        let revisions = changes.map(|change| change.unwrap().revision);
         assert_eq!(revisions.collect::<Vec<_>>(), [4, 5]);
-        let versions = state.versions(&key("a"), ChangeId::behind(5)).expect("it is kept");
-        let revisions = versions.map(|version| version.expect("no I/O fails").revision);
+        let versions = state
+            .versions(&key("a"), ChangeId::after_revision(5))
+            .expect("the revision is retained");
+        let revisions = versions.map(|version| version.unwrap().revision);
         assert_eq!(revisions.collect::<Vec<_>>(), [5, 4]);
         retain(&mut driver);
     }
 }
 
 #[test]
-fn who_follows_misses_nothing_until_the_leader_clears_it_away() {
-    let mut driver = written();
+fn watcher_can_read_compacted_changes_until_they_are_removed() {
+    let mut driver = store_with_five_puts();
     let at = ChangeId { revision: 2, ordinal: 0 };
     compact(&mut driver, 5);
     driver.apply(put("a", "6", Condition::None));
     let state = driver.snapshot();
-    let changes = state.changes_from(at, false).expect("they are still there");
-    let values = changes.map(|change| change.expect("no I/O fails").record.expect("a put").value);
+    let changes = state.changes_from(at, false).expect("the changes are not removed yet");
+    let values = changes.map(|change| change.unwrap().record.unwrap().value);
     assert_eq!(values.collect::<Vec<_>>(), ["2", "3", "4", "5", "6"]);
     retain(&mut driver);
     let refused = driver.snapshot().changes_from(at, false).err();
-    assert!(matches!(refused, Some(PastError::Trimmed { oldest: 5 })));
+    assert!(matches!(refused, Some(HistoryError::Trimmed { oldest: 5 })));
     assert_eq!(driver.snapshot().kept_changes().0, 2);
 }
 
 #[test]
-fn what_was_given_up_goes_in_bounded_steps() {
+fn compacted_changes_are_removed_in_bounded_steps() {
     let mut driver = Driver::new();
-    let puts = 3 * RETAIN_TRIMS;
+    let puts = 3 * MAX_TRIMS_PER_RETAIN;
     let entries = (0..puts).map(|_| driver.entry(None, put("a", "", Condition::None))).collect();
-    driver.kv.apply(entries).expect("no I/O fails");
+    driver.kv.apply(entries).unwrap();
     compact(&mut driver, puts);
     let mut steps = 0;
-    while driver.snapshot().keeps_too_much(0).expect("no I/O fails") {
+    while driver.snapshot().needs_trimming(0).unwrap() {
         let before = driver.snapshot().entries(CHANGES).count() as u64;
         retain(&mut driver);
         let after = driver.snapshot().entries(CHANGES).count() as u64;
-        assert!(before - after <= RETAIN_TRIMS + 512, "{before} to {after}");
+        assert!(before - after <= MAX_TRIMS_PER_RETAIN + 512, "{before} to {after}");
         steps += 1;
     }
     assert!(steps > 1, "{steps} steps");

@@ -1,77 +1,91 @@
-//! The store against a map for every revision.
+//! Model-based test of the store. The model keeps one map per revision.
 //!
 //! ```text
-//! draw      what may happen          machine  a store to which it happens, beside the model
-//! leases    the model of leases      checks   what the store has to be then
-//! nested    that of transactions that hold others
+//! generators  generators of transitions
+//! machine     the test, which applies them to the store and the model
+//! leases      the model of leases
+//! nested      the model of nested transactions
+//! checks      comparisons of the store with the model
 //! ```
 
 mod checks;
-mod draw;
+mod generators;
 mod leases;
 mod machine;
 mod nested;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use self::checks::listed;
-use self::leases::{Gone, Leases, end_of};
-use self::nested::Found;
+use self::checks::collect_records;
+use self::leases::{Leases, RemovalCause, expiry_for};
+use self::nested::IntermediateStates;
 use super::*;
 use crate::storage::kv::{Change, ChangeKind};
 
 type State = BTreeMap<Vec<u8>, Record>;
 
-/// All states that the store had, and which changes it should still have.
+/// Every state that the store has had, and the changes that it should still retain.
 #[derive(Clone, Debug)]
 struct Model {
-    /// By revision, from that of the empty store on.
-    past: Vec<State>,
-    kept: VecDeque<Change>,
-    most_kept: u64,
+    /// The state at each revision, starting with the empty store.
+    states: Vec<State>,
+    retained: VecDeque<Change>,
+    max_retained: u64,
     trimmed: Revision,
     /// The oldest revision that can be read.
     oldest: Revision,
-    /// Whether the next entry of the leader clears away what a compaction left.
-    has_leftover: bool,
+    /// Whether compacted changes remain for the next `Operation::Retain` to remove.
+    has_compacted_changes: bool,
+    /// The revision of the first oversized transaction, which is kept for its response. The model's clock never
+    /// advances far enough for it to be released.
+    kept_for_response_from: Option<Revision>,
     clock_ms: u64,
     level: Level,
     leases: Leases,
-    found: Found,
+    intermediate_states: IntermediateStates,
 }
 
 impl Model {
-    fn new(most_kept: u64) -> Model {
+    fn new(max_retained: u64) -> Model {
         Model {
-            past: vec![State::new()],
-            kept: VecDeque::new(),
-            most_kept,
+            states: vec![State::new()],
+            retained: VecDeque::new(),
+            max_retained,
             trimmed: 0,
             oldest: 0,
-            has_leftover: false,
+            has_compacted_changes: false,
+            kept_for_response_from: None,
             clock_ms: 0,
             level: FIRST_LEVEL,
             leases: Leases::default(),
-            found: Found::default(),
+            intermediate_states: IntermediateStates::default(),
         }
     }
 
     fn retention(&self) -> Retention {
-        Retention { changes: self.most_kept, bytes: u64::MAX, age_ms: None }
+        Retention { changes: self.max_retained, bytes: u64::MAX, age_ms: None }
     }
 
-    fn present(&self) -> &State {
-        self.past.last().expect("there is always a state")
+    fn current(&self) -> &State {
+        self.states.last().expect("there is always a state")
     }
 
     fn revision(&self) -> Revision {
-        self.past.len() as u64 - 1
+        self.states.len() as u64 - 1
     }
 
-    /// Applies the operation of the entry at an index; tells the outcome of a transaction, and of what has to do with leases.
+    /// Applies the operation at log index `index`. Returns the outcome of a transaction, a compaction or a lease
+    /// operation.
     fn apply(&mut self, operation: &Operation, time_ms: u64, index: u64) -> Option<Outcome> {
+        let base = self.revision();
+        let outcome = self.execute(operation, time_ms, index);
+        self.trim(base, if matches!(operation, Operation::Retain(_)) { 4_096 } else { 0 });
+        outcome
+    }
+
+    fn execute(&mut self, operation: &Operation, time_ms: u64, index: u64) -> Option<Outcome> {
         self.clock_ms = self.clock_ms.max(time_ms);
-        self.found = Found::default();
+        self.intermediate_states = IntermediateStates::default();
         if let Some(outcome) = self.apply_to_leases(operation, index) {
             return Some(outcome);
         }
@@ -79,30 +93,27 @@ impl Model {
             Operation::Raise { level } => {
                 self.level = *level;
                 if self.revision() == 0 {
-                    self.past.push(State::new());
+                    self.states.push(State::new());
                 }
             }
             Operation::Compact { revision } => return Some(self.compact(*revision)),
-            Operation::Retain(_) if std::mem::take(&mut self.has_leftover) => {
-                self.kept.retain(|change| change.revision > self.trimmed);
-            }
             _ => {}
         }
         if let Operation::Nested(txn) = operation {
             return Some(self.transact_nested(txn));
         }
         let revision = self.revision() + 1;
-        let mut states = vec![self.present().clone()];
-        let mut done = None;
+        let mut states = vec![self.current().clone()];
+        let mut txn_outcome = None;
         match operation {
             Operation::Txn(txn) => {
-                let record = |key: &Key| self.present().get(key.as_bytes());
+                let record = |key: &Key| self.current().get(key.as_bytes());
                 let succeeded = txn.compare().iter().all(|it| it.holds(record(&it.key)));
                 let puts = txn.branch(succeeded).iter().filter_map(|operation| match operation {
                     TxnOp::Put { lifetime, .. } => Some(*lifetime),
                     _ => None,
                 });
-                if let Some(refusal) = self.leases.refuse(puts) {
+                if let Some(refusal) = self.leases.check_leases(puts) {
                     return Some(refusal);
                 }
                 let mut results = Vec::new();
@@ -111,24 +122,24 @@ impl Model {
                     results.push(txn_operation(operation, &mut next, revision, self.clock_ms));
                     states.push(next);
                 }
-                done = Some((succeeded, results));
+                txn_outcome = Some((succeeded, results));
             }
-            single => states.push(self.after(single, revision)),
+            single => states.push(self.state_after(single, revision)),
         }
-        self.keep(states, revision, Gone::Deleted);
-        let (succeeded, results) = done?;
+        self.record_command(states, revision, RemovalCause::Deleted);
+        let (succeeded, results) = txn_outcome?;
         Some(Outcome::Txn { succeeded, revision: self.revision(), results })
     }
 
-    /// The state after an operation other than a transaction.
-    fn after(&self, operation: &Operation, revision: Revision) -> State {
-        let mut next = self.present().clone();
-        let revision_of = |key: &Key| self.present().get(key.as_bytes()).map(|it| it.mod_revision);
+    /// Returns the state after an operation other than a transaction.
+    fn state_after(&self, operation: &Operation, revision: Revision) -> State {
+        let mut next = self.current().clone();
+        let revision_of = |key: &Key| self.current().get(key.as_bytes()).map(|it| it.mod_revision);
         match operation {
             Operation::Put { key, value, condition, lifetime }
                 if condition.holds(revision_of(key)) =>
             {
-                put_into(&mut next, key, value, revision, end_of(*lifetime, self.clock_ms));
+                put_into(&mut next, key, value, revision, expiry_for(*lifetime, self.clock_ms));
             }
             Operation::Delete { key, condition } if condition.holds(revision_of(key)) => {
                 next.remove(key.as_bytes());
@@ -139,43 +150,69 @@ impl Model {
         next
     }
 
-    /// Takes what the operations of one command made, one after the other.
-    fn keep(&mut self, states: Vec<State>, revision: Revision, gone: Gone) {
-        let last = states.last().expect("there is one before the first operation").clone();
-        if last == *self.present() {
+    /// Records one command, given the initial state and the state after each of its operations.
+    fn record_command(&mut self, states: Vec<State>, revision: Revision, cause: RemovalCause) {
+        let last = states.last().expect("the initial state is always present").clone();
+        if last == *self.current() {
             return;
         }
         for pair in states.windows(2) {
-            let mut changes = differences(&pair[0], &pair[1], revision, gone.kind());
-            if let Gone::Expired { due } = &gone {
-                let place = |it: &Change| {
+            let mut changes = differences(&pair[0], &pair[1], revision, cause.kind());
+            if let RemovalCause::Expired { due } = &cause {
+                let position = |it: &Change| {
                     let end = it.previous.as_ref().map(|it| it.end);
                     due.iter().position(|due| Some(*due) == end)
                 };
-                changes.sort_by_key(place); // then by key, as they were
+                changes.sort_by_key(position); // stable, so ties stay in key order
             }
             let deleted = changes.iter().filter(|it| it.kind != ChangeKind::Put).count();
-            if matches!(gone, Gone::Deleted) && deleted as u64 > self.most_kept {
-                self.kept.clear();
+            if matches!(cause, RemovalCause::Deleted)
+                && deleted as u64 > self.max_retained
+                && self.level < HISTORY_LEVEL
+            {
+                self.retained.clear();
                 self.trim_to(revision);
             } else {
-                self.kept.extend(changes);
+                self.retained.extend(changes);
             }
         }
-        self.past.push(last);
-        while self.kept.len() as u64 > self.most_kept {
-            let gone = self.kept.pop_front().expect("too many are some");
-            self.trim_to(gone.revision);
+        self.states.push(last);
+    }
+
+    /// Trims after a command that began at revision `base` and may trim `extra` changes more than twice its own.
+    fn trim(&mut self, base: Revision, extra: usize) {
+        let protected = match self.level {
+            ..HISTORY_LEVEL => Revision::MAX,
+            _ => self.kept_for_response_from.unwrap_or(Revision::MAX).min(base + 1),
+        };
+        let clears_leftover = extra > 0 && self.has_compacted_changes;
+        let compacted = if clears_leftover { self.trimmed } else { 0 };
+        let added = self.retained.iter().filter(|change| change.revision > base).count();
+        let allowance =
+            if self.level < HISTORY_LEVEL { 2 * (self.max_retained / 256) } else { 512 };
+        for _ in 0..2 * added + allowance as usize + extra {
+            let Some(oldest) = self.retained.front().map(|change| change.revision) else { break };
+            if oldest >= protected
+                || oldest > compacted && self.retained.len() as u64 <= self.max_retained
+            {
+                break;
+            }
+            self.retained.pop_front();
+            self.trim_to(oldest);
+        }
+        if clears_leftover && self.retained.front().is_none_or(|change| change.revision > compacted)
+        {
+            self.has_compacted_changes = false;
         }
     }
 
     fn trim_to(&mut self, revision: Revision) {
         if revision > self.trimmed {
-            (self.trimmed, self.oldest, self.has_leftover) = (revision, revision, false);
+            (self.trimmed, self.oldest, self.has_compacted_changes) = (revision, revision, false);
         }
     }
 
-    /// The past begins with `revision`.
+    /// Makes `revision` the oldest readable revision.
     fn compact(&mut self, revision: Revision) -> Outcome {
         if revision == 0 && self.oldest == 0 {
             return Outcome::Compacted { revision: self.revision() };
@@ -186,13 +223,13 @@ impl Model {
         if revision > self.revision() {
             return Outcome::RevisionToCome;
         }
-        (self.trimmed, self.oldest, self.has_leftover) = (revision - 1, revision, true);
+        (self.trimmed, self.oldest, self.has_compacted_changes) = (revision - 1, revision, true);
         Outcome::Compacted { revision: self.revision() }
     }
 
-    /// Keys whose delete is the last that is kept of them.
+    /// Counts the keys whose last retained change is a delete or an expiry.
     fn tombstones(&self) -> usize {
-        let last: BTreeMap<_, _> = self.kept.iter().map(|it| (&it.key, it.kind)).collect();
+        let last: BTreeMap<_, _> = self.retained.iter().map(|it| (&it.key, it.kind)).collect();
         last.values().filter(|&&kind| kind != ChangeKind::Put).count()
     }
 }
@@ -201,14 +238,14 @@ fn differences(
     before: &State,
     after: &State,
     revision: Revision,
-    why_gone: ChangeKind,
+    removal_kind: ChangeKind,
 ) -> Vec<Change> {
     let key = |key: &Vec<u8>| Key::new(key.clone()).unwrap();
-    let gone = before.iter().filter(|(key, _)| !after.contains_key(*key));
-    let gone = gone.map(|(gone, record)| Change {
+    let removed = before.iter().filter(|(key, _)| !after.contains_key(*key));
+    let removed = removed.map(|(removed, record)| Change {
         revision,
-        key: key(gone),
-        kind: why_gone,
+        key: key(removed),
+        kind: removal_kind,
         record: None,
         previous: Some(record.clone()),
     });
@@ -220,7 +257,7 @@ fn differences(
         record: Some(record.clone()),
         previous: before.get(put).cloned(),
     });
-    gone.chain(put).collect()
+    removed.chain(put).collect()
 }
 
 fn put_into(
@@ -228,7 +265,7 @@ fn put_into(
     key: &Key,
     value: &Bytes,
     revision: Revision,
-    end: End,
+    end: Expiry,
 ) -> TxnResult {
     let before = state.get(key.as_bytes());
     let record = Record {
@@ -267,7 +304,7 @@ fn txn_operation(
     };
     match operation {
         TxnOp::Put { key, value, lifetime } => {
-            put_into(state, key, value, revision, end_of(*lifetime, clock_ms))
+            put_into(state, key, value, revision, expiry_for(*lifetime, clock_ms))
         }
         TxnOp::Get { key } => found(&KeyRange::only(key), 1, false, false),
         TxnOp::Range { range, limit, reverse, keys_only } => {

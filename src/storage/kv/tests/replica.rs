@@ -1,25 +1,25 @@
-//! What the steps of the model do not show: bytes, limits and sums. The steps themselves are held against the model of
-//! `conure-sim rules`.
+//! Tests of encodings, limits and checksums in an eventually consistent store. The replication steps themselves are
+//! checked against the model of `conure-sim rules`.
 
 use proptest::prelude::*;
 
 use super::super::replica::*;
 use super::*;
-use crate::eventual::step::{Carried, Content, Knowledge, Step, Stepped};
-use crate::eventual::{Dot, Moment, Origin, Stamp, Standing, Told, Vector};
+use crate::eventual::step::{Content, Coverage, ReplicatedRecord, Step, StepResult};
+use crate::eventual::{Dot, HybridTimestamp, Origin, Reissue, Stamp, SyncState, Vector};
 
 fn origin(number: u64) -> Origin {
     Origin::new(number, 0)
 }
 
-fn step(driver: &mut Driver, step: Step) -> Stepped {
+fn step(driver: &mut Driver, step: Step) -> StepResult {
     match driver.apply(Operation::Replica(step.into())) {
-        Outcome::Stepped(stepped) => stepped,
-        outcome => panic!("a step came to {outcome:?}"),
+        Outcome::Stepped(result) => result,
+        outcome => panic!("a step returned {outcome:?}"),
     }
 }
 
-fn eventual(number: u64) -> Driver {
+fn eventual_store(number: u64) -> Driver {
     let mut driver = Driver::new();
     step(&mut driver, Step::Begin { origin: origin(number) });
     driver
@@ -27,32 +27,35 @@ fn eventual(number: u64) -> Driver {
 
 fn state(driver: &Driver) -> (KvSnapshot, Replica) {
     let state = driver.snapshot();
-    let replica = state.replica().expect("a read").expect("it is eventually consistent");
+    let replica = state.replica().unwrap().expect("it is eventually consistent");
     (state, replica)
 }
 
-/// Has `to` take all that `from` has.
-fn copy(from: &Driver, to: &mut Driver) -> Stepped {
+/// Merges all records of `from` into `to`.
+fn copy(from: &Driver, to: &mut Driver) -> StepResult {
     let (state, replica) = state(from);
     let limits = Limits { bytes: usize::MAX, looked_at: usize::MAX };
-    let found = state.beyond(&replica, &None, &Vector::default(), limits).expect("a read");
-    let Standing { vector, .. } = replica.standing.clone();
-    let (there, knows) = (replica.standing, Knowledge::Walk(vector));
-    step(to, Step::Take { there, records: found.records, knows, anew: origin(99) })
+    let found = state.uncovered_versions(&replica, &None, &Vector::default(), limits).unwrap();
+    let SyncState { vector, .. } = replica.standing.clone();
+    let (remote, coverage) = (replica.standing, Coverage::Walk(vector));
+    step(
+        to,
+        Step::Take { there: remote, records: found.records, knows: coverage, anew: origin(99) },
+    )
 }
 
 #[test]
-fn another_kind_of_store_knows_nothing_of_steps() {
+fn raft_store_ignores_replication_steps() {
     let mut driver = Driver::new();
-    assert_eq!(step(&mut driver, Step::GiveUp), Stepped::default());
+    assert_eq!(step(&mut driver, Step::GiveUp), StepResult::default());
     driver.apply(put("a", "1", Condition::None));
-    assert_eq!(driver.snapshot().replica().expect("a read"), None);
+    assert_eq!(driver.snapshot().replica().unwrap(), None);
 }
 
 #[test]
-fn nodes_with_the_same_data_have_the_same_digest_and_sums() {
-    let (mut one, mut other) = (eventual(1), eventual(2));
-    for number in 0..SUMMED {
+fn nodes_with_the_same_data_have_equal_digests_and_checksums() {
+    let (mut one, mut other) = (eventual_store(1), eventual_store(2));
+    for number in 0..CHECKSUMMED_KEYS {
         one.apply(put(&format!("key {number:05}"), "value", Condition::None));
     }
     other.apply(put("another", "value", Condition::None));
@@ -62,98 +65,102 @@ fn nodes_with_the_same_data_have_the_same_digest_and_sums() {
         let (state, replica) = state(driver);
         let (mut digest, mut after) = (Digest::default(), None);
         while after.is_some() || digest.keys == 0 {
-            after = state.digest(&replica, 0, &after, 1_000, &mut digest).expect("a read");
+            after = state.digest(&replica, 0, &after, 1_000, &mut digest).unwrap();
         }
-        ((digest.keys, digest.finish()), state.sums(&replica, &None, 10).expect("a read"))
+        ((digest.keys, digest.finish()), state.sums(&replica, &None, 10).unwrap())
     };
-    let (before, sums) = digest(&one);
-    assert_eq!((before, &sums), (digest(&other).0, &digest(&other).1));
-    assert_eq!((before.0, sums.len()), (SUMMED as u64 + 1, 3));
+    let (before, checksums) = digest(&one);
+    assert_eq!((before, &checksums), (digest(&other).0, &digest(&other).1));
+    assert_eq!((before.0, checksums.len()), (CHECKSUMMED_KEYS as u64 + 1, 3));
     let (state, replica) = state(&other);
-    assert_eq!(state.sum(&replica, &sums[0].to, &sums[1].to).expect("a read"), sums[1].sum);
+    assert_eq!(state.sum(&replica, &checksums[0].to, &checksums[1].to).unwrap(), checksums[1].sum);
 
     one.apply(put("key 05000", "changed", Condition::None));
     let (after, changed) = digest(&one);
     assert_ne!(before, after);
-    let differ: Vec<bool> = sums.iter().zip(&changed).map(|(a, b)| a != b).collect();
+    let differ: Vec<bool> = checksums.iter().zip(&changed).map(|(a, b)| a != b).collect();
     assert_eq!(differ, [false, true, false]);
 }
 
-const SUMMED: usize = 9_000;
+const CHECKSUMMED_KEYS: usize = 9_000;
 
 #[test]
-fn a_piece_ends_at_its_limit_and_the_next_goes_on_there() {
-    let mut driver = eventual(1);
+fn scan_stops_at_its_limit_and_resumes_there() {
+    let mut driver = eventual_store(1);
     let names: Vec<String> = (0..100).map(|number| format!("{number:03}")).collect();
     names.iter().for_each(|name| drop(driver.apply(put(name, "0123456789", Condition::None))));
     let (state, replica) = state(&driver);
     let (mut found, mut after) = (Vec::new(), None);
     loop {
         let limits = Limits { bytes: 1_000, looked_at: 7 };
-        let piece = state.beyond(&replica, &after, &Vector::default(), limits).expect("a read");
-        assert!(piece.records.len() <= 7);
-        found.extend(piece.records.into_iter().map(|it| it.key));
-        after = piece.to;
+        let chunk = state.uncovered_versions(&replica, &after, &Vector::default(), limits).unwrap();
+        assert!(chunk.records.len() <= 7);
+        found.extend(chunk.records.into_iter().map(|it| it.key));
+        after = chunk.to;
         if after.is_none() {
             break;
         }
     }
     assert_eq!(found, names.iter().map(|name| key(name)).collect::<Vec<Key>>());
-    assert_eq!(state.split(&None, &None, 10).expect("a read"), Some(key("009")));
-    assert_eq!(state.split(&Some(key("095")), &None, 10).expect("a read"), None);
+    assert_eq!(state.split(&None, &None, 10).unwrap(), Some(key("009")));
+    assert_eq!(state.split(&Some(key("095")), &None, 10).unwrap(), None);
 
-    let (own, through) = state.own_writes(&replica, 0, 200).expect("a read");
-    assert!((10..40).contains(&own.len()), "{}", own.len());
-    let (rest, last) = state.own_writes(&replica, through, usize::MAX).expect("a read");
-    assert_eq!((own.len() + rest.len(), last), (100, 100));
+    let (local_writes, through) = state.own_writes(&replica, 0, 200).unwrap();
+    assert!((10..40).contains(&local_writes.len()), "{}", local_writes.len());
+    let (rest, last) = state.own_writes(&replica, through, usize::MAX).unwrap();
+    assert_eq!((local_writes.len() + rest.len(), last), (100, 100));
 }
 
 #[test]
-fn own_writes_are_listed_as_far_back_as_they_reach() {
-    let mut driver = eventual(1);
-    let entries = (0..REACH + 10).map(|_| driver.entry(None, put("a", "1", Condition::None)));
+fn index_of_local_writes_is_trimmed_to_its_limit() {
+    let mut driver = eventual_store(1);
+    let entries =
+        (0..LOCAL_WRITES_RETAINED + 10).map(|_| driver.entry(None, put("a", "1", Condition::None)));
     let entries = entries.collect();
-    driver.kv.apply(entries).expect("no I/O fails");
+    driver.kv.apply(entries).unwrap();
     let (state, replica) = state(&driver);
-    assert!(replica.since >= 10 && replica.since < REACH / 32, "{}", replica.since);
-    let (records, through) = state.own_writes(&replica, replica.since, usize::MAX).expect("a read");
-    assert_eq!((records.len(), through), (1, REACH + 10));
+    assert!(replica.since >= 10 && replica.since < LOCAL_WRITES_RETAINED / 32, "{}", replica.since);
+    let (records, through) = state.own_writes(&replica, replica.since, usize::MAX).unwrap();
+    assert_eq!((records.len(), through), (1, LOCAL_WRITES_RETAINED + 10));
 }
 
 #[test]
-fn what_ends_by_itself_ends_for_those_who_get_it_later() {
-    let (mut one, mut other) = (eventual(1), eventual(2));
+fn expired_version_replicates_as_expired() {
+    let (mut one, mut other) = (eventual_store(1), eventual_store(2));
     one.apply(Operation::Put {
         key: key("a"),
         value: "1".into(),
         condition: Condition::None,
         lifetime: Lifetime::Ttl { ms: 0 },
     });
-    assert!(one.value("a").is_some(), "its end is an entry of the log");
+    assert!(one.value("a").is_some(), "a key expires only through a log entry");
     one.apply(Operation::Expire);
     assert_eq!(copy(&one, &mut other).taken, 1);
     let (state, replica) = state(&other);
     let limits = Limits { bytes: usize::MAX, looked_at: usize::MAX };
-    let found = state.beyond(&replica, &None, &Vector::default(), limits).expect("a read");
-    assert!(matches!(&found.records[..], [Carried { content: Content::Ended, .. }]), "{found:?}");
+    let found = state.uncovered_versions(&replica, &None, &Vector::default(), limits).unwrap();
+    assert!(
+        matches!(&found.records[..], [ReplicatedRecord { content: Content::Ended, .. }]),
+        "{found:?}"
+    );
     assert_eq!(other.value("a"), None);
 }
 
-/// Whoever looks at all versions reads the records and the stamps that stand alone, so none may be in both.
+/// A scan of all versions reads both the records and the tombstone tree, so no version may be in both.
 #[test]
-fn a_version_has_its_stamp_in_its_record_and_alone_only_without_one() {
+fn stamp_is_in_the_record_or_the_tombstone_tree_but_not_both() {
     let delete = |name| Operation::Delete { key: key(name), condition: Condition::None };
-    let alone = |driver: &Driver| {
+    let tombstones = |driver: &Driver| {
         let entries = driver.snapshot().entries(STAMPS);
-        entries.map(|entry| entry.expect("a read").0).collect::<Vec<_>>()
+        entries.map(|entry| entry.unwrap().0).collect::<Vec<_>>()
     };
-    let names = |driver: &Driver| {
+    let version_ids = |driver: &Driver| {
         let (state, replica) = state(driver);
         let limits = Limits { bytes: usize::MAX, looked_at: usize::MAX };
-        let found = state.beyond(&replica, &None, &Vector::default(), limits).expect("a read");
+        let found = state.uncovered_versions(&replica, &None, &Vector::default(), limits).unwrap();
         found.records.iter().map(|it| (it.key.clone(), it.stamp.name)).collect::<Vec<_>>()
     };
-    let (mut one, mut other) = (eventual(1), eventual(2));
+    let (mut one, mut other) = (eventual_store(1), eventual_store(2));
     let long = "long ".repeat(2_000);
     for value in ["1", &long, "2"] {
         for name in ["a", "b", "c"] {
@@ -165,69 +172,74 @@ fn a_version_has_its_stamp_in_its_record_and_alone_only_without_one() {
             condition: Condition::None,
             lifetime: Lifetime::Ttl { ms: 0 },
         });
-        assert!(alone(&one).is_empty());
+        assert!(tombstones(&one).is_empty());
         one.apply(Operation::Expire);
         one.apply(delete("b"));
         one.apply(delete("nothing"));
-        assert_eq!(alone(&one), [&b"b"[..], b"bb", b"nothing"]);
+        assert_eq!(tombstones(&one), [&b"b"[..], b"bb", b"nothing"]);
         copy(&one, &mut other);
-        assert_eq!((alone(&other), names(&other)), (alone(&one), names(&one)));
-        assert_eq!(names(&one).len(), 5);
+        assert_eq!(
+            (tombstones(&other), version_ids(&other)),
+            (tombstones(&one), version_ids(&one))
+        );
+        assert_eq!(version_ids(&one).len(), 5);
 
-        // Told anew, each keeps its name, its value and its place.
+        // A reissued version keeps its original dot (`name`), its value and the location of its stamp.
         let versions = |driver: &Driver| -> Vec<(Key, Dot)> {
             let (state, replica) = state(driver);
-            let held = |name: &str| state.held(&replica, &key(name)).expect("a read");
-            ["a", "b"].map(|name| (key(name), held(name).expect("it is held").stamp.dot())).into()
+            let meta = |name: &str| state.version_meta(&replica, &key(name)).unwrap();
+            ["a", "b"]
+                .map(|name| (key(name), meta(name).expect("the version exists").stamp.dot()))
+                .into()
         };
-        let before = names(&one);
-        let anew = Step::TellAnew { versions: versions(&one) };
-        assert!(step(&mut one, anew).is_done);
-        assert_eq!((alone(&one).len(), names(&one)), (3, before));
+        let before = version_ids(&one);
+        let reissue = Step::TellAnew { versions: versions(&one) };
+        assert!(step(&mut one, reissue).is_done);
+        assert_eq!((tombstones(&one).len(), version_ids(&one)), (3, before));
         assert_eq!(one.value("a").as_deref(), Some(value.as_bytes()));
         assert_eq!(copy(&one, &mut other).known, 5);
         assert_eq!(versions(&other), versions(&one));
         for name in ["b", "bb", "nothing"] {
             one.apply(put(name, value, Condition::None));
         }
-        assert!(alone(&one).is_empty());
+        assert!(tombstones(&one).is_empty());
     }
 }
 
 #[test]
-fn a_store_is_of_its_kind_after_a_restart_and_restored() {
-    let mut driver = eventual(1);
+fn installed_snapshot_keeps_the_replication_state() {
+    let mut driver = eventual_store(1);
     driver.apply(put("a", "1", Condition::None));
     let mut restored: Kv = Driver::new().kv;
     install(driver.snapshot(), &mut restored);
-    let replica = restored.reader().snapshot().replica().expect("a read");
-    assert_eq!(replica, driver.snapshot().replica().expect("a read"));
+    let replica = restored.reader().snapshot().replica().unwrap();
+    assert_eq!(replica, driver.snapshot().replica().unwrap());
     assert!(restored.replica.is_some());
 }
 
 proptest! {
     #[test]
-    fn stamps_come_back(
-        (time, base, name, told) in any::<(u64, u64, (u64, u64, u16), Option<(u8, u64, u64, u16)>)>(),
+    fn stamps_round_trip(
+        (time, base, name, reissue) in any::<(u64, u64, (u64, u64, u16), Option<(u8, u64, u64, u16)>)>(),
         is_deleted in any::<bool>(),
         end_ms in any::<Option<u64>>(),
     ) {
         let dot = |(origin, revision, ordinal): (u64, u64, u16)| Dot {
             origin: Origin::from_number(origin), revision: revision >> 16, ordinal
         };
-        let told = told.map(|(times, a, b, c)| Told { times, dot: dot((a, b, c)) });
-        let (time, base) = (Moment::from_number(time), Moment::from_number(base));
-        let held = Held { stamp: Stamp { time, base, name: dot(name), told }, is_deleted, end_ms };
-        let bytes = encode_held(&held);
-        prop_assert_eq!(decode_held(&bytes), Ok(held));
+        let reissue = reissue.map(|(times, a, b, c)| Reissue { times, dot: dot((a, b, c)) });
+        let (time, base) = (HybridTimestamp::from_number(time), HybridTimestamp::from_number(base));
+        let meta = VersionMeta { stamp: Stamp { time, base, name: dot(name), told: reissue }, is_deleted, end_ms };
+        let bytes = encode_tombstone(&meta);
+        prop_assert_eq!(decode_tombstone(&bytes), Ok(meta));
         for len in 0..bytes.len() {
-            prop_assert!(decode_held(&bytes[..len]).is_err());
+            prop_assert!(decode_tombstone(&bytes[..len]).is_err());
         }
     }
 
     #[test]
     fn garbage_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
-        let _ = decode_held(&bytes);
+        let _ = decode_tombstone(&bytes);
         let _ = decode(&bytes.into());
     }
 }

@@ -1,4 +1,4 @@
-//! What callers see while nothing fails.
+//! Behaviour of the log without faults.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use crate::storage::disk::{Disk, FileDisk, PowerCut};
 use crate::storage::log::{LogState, Lsn, MAX_VOTE_BYTES};
 
 #[test]
-fn entries_are_readable_before_they_are_durable_and_durable_after_a_flush() {
+fn entries_are_readable_at_once_and_durable_after_flush() {
     let disk = MemDisk::new();
     let (log, mut writer) = reopen(&disk);
     let before = log.durable();
@@ -24,7 +24,7 @@ fn entries_are_readable_before_they_are_durable_and_durable_after_a_flush() {
 }
 
 #[test]
-fn one_flush_is_one_write_and_one_sync_for_all_that_was_staged() {
+fn flush_uses_one_write_and_one_sync() {
     let disk = MemDisk::new();
     let (log, mut writer) = reopen(&disk);
     let calls = disk.calls();
@@ -35,20 +35,23 @@ fn one_flush_is_one_write_and_one_sync_for_all_that_was_staged() {
     writer.flush().unwrap();
     assert_eq!(disk.calls() - calls, 2);
     writer.flush().unwrap();
-    assert_eq!(disk.calls() - calls, 2, "nothing to flush, nothing to call");
+    assert_eq!(disk.calls() - calls, 2, "an empty flush must not touch the disk");
 }
 
 #[test]
-fn what_does_not_continue_the_log_is_refused_and_changes_nothing() {
+fn invalid_operations_are_rejected_without_effect() {
     let disk = MemDisk::new();
     let (log, _writer) = reopen(&disk);
     log.append(entries(1, 5..8)).unwrap();
     let state = log.state();
     for wrong in [entry(1, 7), entry(1, 9), entry(2, 0)] {
-        let refused = log.append(vec![wrong.clone()]).unwrap_err();
-        assert!(matches!(refused, LogError::Gap { expected: 8, found } if found == wrong.id));
+        let error = log.append(vec![wrong.clone()]).unwrap_err();
+        assert!(matches!(error, LogError::Gap { expected: 8, found } if found == wrong.id));
     }
-    assert!(log.append(vec![entry(1, 8), entry(1, 10)]).is_err(), "all or none");
+    assert!(
+        log.append(vec![entry(1, 8), entry(1, 10)]).is_err(),
+        "an append must be all or nothing"
+    );
     let too_large = sized_entry(1, 8, options().max_payload_bytes + 1);
     assert!(matches!(log.append(vec![too_large]), Err(LogError::TooLarge { .. })));
     let long_vote = vec![0; MAX_VOTE_BYTES + 1].into();
@@ -61,7 +64,7 @@ fn what_does_not_continue_the_log_is_refused_and_changes_nothing() {
 }
 
 #[test]
-fn a_log_that_was_never_purged_may_begin_anywhere_and_begin_again() {
+fn unpurged_log_can_start_at_any_index() {
     let disk = MemDisk::new();
     let (log, mut writer) = reopen(&disk);
     log.append(entries(1, 3..6)).unwrap();
@@ -77,7 +80,7 @@ fn a_log_that_was_never_purged_may_begin_anywhere_and_begin_again() {
 }
 
 #[test]
-fn truncation_and_purge_move_the_ends_and_survive() {
+fn truncate_and_purge_survive_crash() {
     let disk = MemDisk::new();
     let (log, mut writer) = reopen(&disk);
     log.append(entries(1, 1..10)).unwrap();
@@ -85,7 +88,7 @@ fn truncation_and_purge_move_the_ends_and_survive() {
     log.append(entries(2, 7..9)).unwrap();
     log.purge(id(1, 4)).unwrap();
     let staged = log.truncate_after(Some(8)).unwrap();
-    assert_eq!(log.purge(id(1, 3)).unwrap(), staged, "nothing to do is nothing to write");
+    assert_eq!(log.purge(id(1, 3)).unwrap(), staged, "a no-op must not stage a record");
     log.save_vote(vote(9)).unwrap();
     let check = |log: &Log| {
         let expected = [entries(1, 5..7), entries(2, 7..9)].concat();
@@ -101,7 +104,7 @@ fn truncation_and_purge_move_the_ends_and_survive() {
 }
 
 #[test]
-fn a_purge_beyond_the_end_continues_the_log_there() {
+fn purge_past_end_advances_the_log() {
     let disk = MemDisk::new();
     let (log, mut writer) = reopen(&disk);
     log.append(entries(1, 1..4)).unwrap();
@@ -115,7 +118,7 @@ fn a_purge_beyond_the_end_continues_the_log_there() {
 }
 
 #[test]
-fn reads_are_clipped_to_what_is_there_and_to_their_budget() {
+fn reads_respect_log_bounds_and_byte_limit() {
     let disk = MemDisk::new();
     let (log, mut writer) = reopen(&disk);
     log.append(entries(1, 1..50)).unwrap();
@@ -136,7 +139,7 @@ fn reads_are_clipped_to_what_is_there_and_to_their_budget() {
 }
 
 #[test]
-fn segments_roll_are_recycled_and_keep_their_number_bounded() {
+fn recycling_bounds_segment_count() {
     let disk = MemDisk::new();
     let (log, mut writer) = reopen(&disk);
     log.save_vote(vote(1)).unwrap();
@@ -149,12 +152,12 @@ fn segments_roll_are_recycled_and_keep_their_number_bounded() {
     }
     let (log, _) = reopen(&disk.crash(PowerCut::KeepNone));
     assert_eq!(read_all(&log), entries(1, 1771..1800));
-    assert_eq!(log.state().vote, Some(vote(1)), "the vote outlives its segment");
+    assert_eq!(log.state().vote, Some(vote(1)), "the vote must outlive its segment");
     assert!(disk.contents().keys().all(|name| !name.contains("0000000000000001.seg")));
 }
 
 #[test]
-fn a_flush_larger_than_a_segment_spans_several() {
+fn large_flush_spans_segments() {
     let disk = MemDisk::new();
     let (log, mut writer) = reopen(&disk);
     let large: Vec<_> = (0..40).map(|index| sized_entry(1, index, 3000)).collect();
@@ -166,25 +169,25 @@ fn a_flush_larger_than_a_segment_spans_several() {
 }
 
 #[test]
-fn more_than_the_writer_may_fall_behind_is_refused_until_a_flush() {
+fn full_backlog_rejects_appends_until_flush() {
     let disk = MemDisk::new();
     let (log, mut writer) = reopen(&disk);
     let large = |index| sized_entry(1, index, 3000);
     let mut next = 0;
-    let refused = loop {
+    let error = loop {
         match log.append(vec![large(next)]) {
             Ok(_) => next += 1,
             Err(error) => break error,
         }
     };
-    assert!(matches!(refused, LogError::Backlog { .. }), "{refused}");
+    assert!(matches!(error, LogError::Backlog { .. }), "{error}");
     assert_eq!(next as usize, options().max_staged_bytes / 3048);
     writer.flush().unwrap();
     log.append(vec![large(next)]).unwrap();
 }
 
 #[test]
-fn the_cache_keeps_to_its_budget_once_entries_are_durable() {
+fn cache_respects_budget_once_entries_are_durable() {
     let disk = MemDisk::new();
     let (log, mut writer) = reopen(&disk);
     let cached =
@@ -192,7 +195,7 @@ fn the_cache_keeps_to_its_budget_once_entries_are_durable() {
     log.append(entries(1, 0..100)).unwrap();
     assert_eq!(cached(&log), 100, "nothing is durable");
     writer.flush().unwrap();
-    assert_eq!(cached(&log), 12, "512 bytes of 40 each");
+    assert_eq!(cached(&log), 12, "a cache of 512 bytes holds 12 entries of 40 bytes");
     log.truncate_after(Some(95)).unwrap();
     log.purge(id(1, 90)).unwrap();
     assert_eq!(cached(&log), 5);
@@ -200,7 +203,7 @@ fn the_cache_keeps_to_its_budget_once_entries_are_durable() {
 }
 
 #[test]
-fn a_clean_log_opens_without_a_tear_and_counts_on() {
+fn clean_log_reopens_without_torn_tail() {
     let disk = MemDisk::new();
     let (log, mut writer) = reopen(&disk);
     log.append(entries(1, 0..100)).unwrap();
@@ -208,46 +211,52 @@ fn a_clean_log_opens_without_a_tear_and_counts_on() {
     writer.maintain().unwrap();
     let (log, _, recovery) = open(&disk.crash(PowerCut::KeepNone)).unwrap();
     assert_eq!((recovery.entries, recovery.segments, recovery.torn), (100, 3, None));
-    assert_eq!(log.durable(), Lsn(last.0 + 1), "the mark");
+    assert_eq!(log.durable(), Lsn(last.0 + 1), "expected one more LSN for the mark");
 }
 
 #[test]
-fn under_constant_load_no_flush_makes_a_segment() {
+fn flush_never_zero_fills_under_constant_load() {
     let disk = MemDisk::new();
     let options = LogOptions { segment_bytes: 64 << 10, ..options() };
     let (log, mut writer, _) = Log::open(Arc::new(disk.clone()), options).unwrap();
-    let mut pieces = 0;
+    let mut chunks = 0;
     for index in 0..400 {
         let calls = disk.calls();
         log.append(vec![sized_entry(1, index, 1000)]).unwrap();
         writer.flush().unwrap();
-        assert!(disk.calls() - calls <= 7, "a write, a sync, and at most a spare taken");
+        assert!(
+            disk.calls() - calls <= 7,
+            "expected a write, a sync, and at most one spare activated"
+        );
         let calls = disk.calls();
-        writer.work_ahead().unwrap();
-        assert!(disk.calls() - calls <= 5, "one piece between two flushes");
-        pieces += u64::from(disk.calls() > calls);
+        writer.prepare_spare().unwrap();
+        assert!(disk.calls() - calls <= 5, "expected at most one chunk between two flushes");
+        chunks += u64::from(disk.calls() > calls);
     }
-    // Seven segments, of sixteen pieces each, and the first ones of the eighth; but the very first was
-    // made at once.
-    assert!((6 * 16..7 * 16).contains(&pieces), "{pieces}");
+    // Zero-filling a segment takes sixteen chunks. The entries fill seven segments, but the first was zero-filled in
+    // one go, which leaves six, plus the first chunks of the eighth.
+    assert!((6 * 16..7 * 16).contains(&chunks), "{chunks}");
 }
 
 #[test]
-fn large_flushes_go_to_segments_without_zeros_and_outlast_a_crash() {
+fn large_flushes_skip_zero_fill_and_survive_crash() {
     let disk = MemDisk::new();
     let options = LogOptions { segment_bytes: 64 << 10, ..options() };
     let (log, mut writer, _) = Log::open(Arc::new(disk.clone()), options.clone()).unwrap();
-    // The first ones are small, and leave a part of a spare. A small one now and then changes nothing.
+    // The first flushes are small and leave a partial spare. An occasional small flush later changes nothing.
     let is_small = |index| index < 20 || index % 10 == 9;
     let sized = |index| sized_entry(1, index, if is_small(index) { 1_000 } else { 12_000 });
     for index in 0..100 {
         let calls = disk.calls();
         log.append(vec![sized(index)]).unwrap();
         writer.flush().unwrap();
-        assert!(disk.calls() - calls <= 10, "a write, a sync, and at most a segment allocated");
+        assert!(
+            disk.calls() - calls <= 10,
+            "expected a write, a sync, and at most one segment allocated"
+        );
         let calls = disk.calls();
-        writer.work_ahead().unwrap();
-        assert!(index < 23 || disk.calls() == calls, "zeros after entry {index}");
+        writer.prepare_spare().unwrap();
+        assert!(index < 23 || disk.calls() == calls, "unexpected zero-filling after entry {index}");
     }
     let (log, _, recovery) = Log::open(Arc::new(disk.crash(PowerCut::KeepNone)), options).unwrap();
     assert_eq!((recovery.segments, recovery.torn), (15, None));
@@ -259,7 +268,7 @@ fn file_lengths(disk: &MemDisk) -> BTreeMap<String, usize> {
 }
 
 #[test]
-fn segments_of_another_length_are_read_and_continued() {
+fn segment_size_can_change_between_opens() {
     let disk = MemDisk::new();
     let (log, mut writer) = reopen(&disk);
     log.append(entries(1, 0..100)).unwrap();
@@ -277,19 +286,19 @@ fn segments_of_another_length_are_read_and_continued() {
     writer.flush().unwrap();
     assert_eq!(read_all(&log), entries(1, 900..1_000));
     let other = file_lengths(&disk).into_iter().filter(|(_, len)| *len != 8 << 10);
-    // The one that was active.
+    // Only the segment that was active keeps the other length.
     assert_eq!(other.count(), 1, "{:?}", file_lengths(&disk));
 }
 
 #[test]
-fn an_entry_that_no_segment_holds_has_one_of_its_own() {
+fn oversized_entry_gets_dedicated_segment() {
     let disk = MemDisk::new();
     let (log, mut writer) = reopen(&disk);
     let all = [entry(1, 0), sized_entry(1, 1, 9_000), entry(1, 2), sized_entry(1, 3, 12 << 10)];
-    for some in all.chunks(2) {
-        log.append(some.to_vec()).unwrap();
+    for batch in all.chunks(2) {
+        log.append(batch.to_vec()).unwrap();
         writer.flush().unwrap();
-        writer.work_ahead().unwrap();
+        writer.prepare_spare().unwrap();
     }
     writer.maintain().unwrap();
     let disk = disk.crash(PowerCut::KeepNone);
@@ -299,7 +308,7 @@ fn an_entry_that_no_segment_holds_has_one_of_its_own() {
     let long = |name: &String| name.ends_with(".seg") && lengths[name] > 8 << 10;
     assert_eq!(lengths.keys().filter(|name| long(name)).count(), 2, "{lengths:?}");
 
-    // They do not become spares, which have the length of a segment.
+    // Oversized segments do not become spares, which must have the normal length.
     log.append(entries(1, 4..200)).unwrap();
     log.purge(id(1, 190)).unwrap();
     writer.flush().unwrap();
@@ -313,18 +322,18 @@ fn an_entry_that_no_segment_holds_has_one_of_its_own() {
 }
 
 #[test]
-fn bad_options_are_refused() {
+fn invalid_options_are_rejected() {
     let open = |options| Log::open(Arc::new(MemDisk::new()), options).map(|_| ());
-    let refused = |options| assert!(matches!(open(options), Err(LogError::Options(_))));
-    refused(LogOptions { segment_bytes: 4 << 10, ..options() });
-    refused(LogOptions { segment_bytes: 8 << 30, ..options() });
-    refused(LogOptions { segment_bytes: 10_000, ..options() });
-    refused(LogOptions { max_payload_bytes: usize::MAX, ..options() });
+    let assert_rejected = |options| assert!(matches!(open(options), Err(LogError::Options(_))));
+    assert_rejected(LogOptions { segment_bytes: 4 << 10, ..options() });
+    assert_rejected(LogOptions { segment_bytes: 8 << 30, ..options() });
+    assert_rejected(LogOptions { segment_bytes: 10_000, ..options() });
+    assert_rejected(LogOptions { max_payload_bytes: usize::MAX, ..options() });
     open(LogOptions::default()).unwrap();
 }
 
 #[test]
-fn a_real_directory_holds_the_same_bytes_as_a_simulated_one() {
+fn file_disk_matches_memory_disk() {
     let directory = tempfile::tempdir().unwrap();
     let write = |disk: Arc<dyn Disk>| {
         let (log, mut writer, _) = Log::open(disk.clone(), options()).unwrap();

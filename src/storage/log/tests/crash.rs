@@ -1,65 +1,65 @@
-//! Power cuts at every call to the disk, those of recovery included.
+//! Power cuts at every disk call, including the calls of recovery.
 
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
-use super::model::{Driver, History, Snapshot};
+use super::model::{Driver, ModelState, StateHistory};
 use super::*;
 use crate::storage::disk::{Calls, Disk, Fault, PowerCut};
 use crate::storage::log::Lsn;
 use crate::storage::log::record::{Record, seal};
 
-/// Runs the fixed workload until the power goes before call number `calls`, and returns what it knew.
-fn work_until(disk: &MemDisk, calls: u64) -> History {
+/// Runs the fixed workload until the power is cut before call number `calls`, and returns the model's history.
+fn run_until_power_cut(disk: &MemDisk, calls: u64) -> StateHistory {
     disk.cut_power_after(calls);
-    match Driver::open(disk, History::new()) {
+    match Driver::open(disk, StateHistory::new()) {
         Ok(mut driver) => {
-            assert!(driver.work().is_err() || disk.calls() <= calls);
+            assert!(driver.run_workload().is_err() || disk.calls() <= calls);
             driver.history
         }
         Err((history, _)) => history,
     }
 }
 
-fn calls_of_the_workload() -> u64 {
+fn workload_calls() -> u64 {
     let disk = MemDisk::new();
-    let mut driver = Driver::open(&disk, History::new()).unwrap_or_else(|_| unreachable!());
-    driver.work().unwrap();
+    let mut driver = Driver::open(&disk, StateHistory::new()).unwrap_or_else(|_| unreachable!());
+    driver.run_workload().unwrap();
     driver.check("without a crash");
     disk.calls()
 }
 
 #[test]
-fn a_power_cut_before_any_call_loses_nothing_durable() {
-    for calls in 0..=calls_of_the_workload() {
+fn power_cut_at_any_call_keeps_durable_records() {
+    for calls in 0..=workload_calls() {
         for mode in 0..6 {
             let disk = MemDisk::new();
-            let history = work_until(&disk, calls);
+            let history = run_until_power_cut(&disk, calls);
             let disk = match mode {
                 0 => disk.crash(PowerCut::KeepNone),
                 1 => disk.crash(PowerCut::KeepAll),
                 seed => disk.crash(PowerCut::ByChance(&mut StdRng::seed_from_u64(seed + calls))),
             };
             let context = format!("cut before call {calls}, mode {mode}");
-            history.check_survivor(&reopen(&disk).0, &context);
+            history.check_recovered(&reopen(&disk).0, &context);
         }
     }
 }
 
 #[test]
-fn a_power_cut_before_any_call_of_a_recovery_loses_nothing_durable() {
-    for calls in (0..=calls_of_the_workload()).step_by(3) {
+fn power_cut_during_recovery_keeps_durable_records() {
+    for calls in (0..=workload_calls()).step_by(3) {
         let disk = MemDisk::new();
-        let history = work_until(&disk, calls);
+        let history = run_until_power_cut(&disk, calls);
         let mut rng = StdRng::seed_from_u64(calls);
         let image = disk.crash(PowerCut::ByChance(&mut rng)).contents();
-        for calls_of_recovery in 0.. {
+        for recovery_calls in 0.. {
             let disk = MemDisk::from_contents(image.clone());
-            disk.cut_power_after(calls_of_recovery);
+            disk.cut_power_after(recovery_calls);
             let finished = open(&disk).is_ok();
             let disk = disk.crash(PowerCut::ByChance(&mut rng));
-            let context = format!("cut before call {calls}, then {calls_of_recovery}");
-            history.check_survivor(&reopen(&disk).0, &context);
+            let context = format!("cut before call {calls}, then {recovery_calls}");
+            history.check_recovered(&reopen(&disk).0, &context);
             if finished {
                 break;
             }
@@ -68,25 +68,25 @@ fn a_power_cut_before_any_call_of_a_recovery_loses_nothing_durable() {
 }
 
 #[test]
-fn what_a_recovery_showed_is_durable() {
-    for calls in 0..=calls_of_the_workload() {
+fn recovered_state_is_durable() {
+    for calls in 0..=workload_calls() {
         let disk = MemDisk::new();
-        work_until(&disk, calls);
+        run_until_power_cut(&disk, calls);
         let disk = disk.crash(PowerCut::ByChance(&mut StdRng::seed_from_u64(calls)));
-        let seen = Snapshot::of(&reopen(&disk).0);
-        let again = Snapshot::of(&reopen(&disk.crash(PowerCut::KeepNone)).0);
-        assert_eq!(seen, again, "cut before call {calls}");
+        let recovered = ModelState::from_log(&reopen(&disk).0);
+        let recovered_again = ModelState::from_log(&reopen(&disk.crash(PowerCut::KeepNone)).0);
+        assert_eq!(recovered, recovered_again, "cut before call {calls}");
     }
 }
 
 #[test]
-fn a_process_that_dies_without_a_power_cut_loses_nothing_and_recovery_makes_it_durable() {
+fn recovery_persists_unsynced_records_after_process_crash() {
     let disk = MemDisk::new();
     let (log, mut writer) = reopen(&disk);
     disk.fail(Calls::Sync, 0, Fault::SyncForgets);
     log.append(entries(1, 0..10)).unwrap();
     assert!(writer.flush().is_err());
-    // The system's cache still shows the entries, and takes them for written.
+    // The OS page cache still holds the entries, and treats them as written.
     let (log, _) = reopen(&disk);
     assert_eq!(read_all(&log), entries(1, 0..10));
     let (log, _) = reopen(&disk.crash(PowerCut::KeepNone));
@@ -94,12 +94,12 @@ fn a_process_that_dies_without_a_power_cut_loses_nothing_and_recovery_makes_it_d
 }
 
 #[test]
-fn a_mark_that_a_dead_process_left_is_durable_before_a_segment_follows_it() {
+fn recovery_persists_unsynced_mark_before_next_segment() {
     let disk = MemDisk::new();
     let (log, mut writer) = reopen(&disk);
     log.append(entries(1, 0..10)).unwrap();
     writer.flush().unwrap();
-    disk.fail(Calls::Sync, 0, Fault::SyncForgets); // that of the mark
+    disk.fail(Calls::Sync, 0, Fault::SyncForgets); // the sync of the mark
     assert!(writer.maintain().is_err());
     let (log, mut writer) = reopen(&disk);
     let before = writer.active.sequence;
@@ -107,13 +107,13 @@ fn a_mark_that_a_dead_process_left_is_durable_before_a_segment_follows_it() {
         log.append(vec![sized_entry(1, index, 2_900)]).unwrap();
         writer.flush().unwrap();
     }
-    assert!(writer.active.sequence > before, "no segment followed");
+    assert!(writer.active.sequence > before, "no new segment was started");
     let (log, _) = reopen(&disk.crash(PowerCut::KeepNone));
     assert_eq!(log.state().last, Some(id(1, 15)));
 }
 
-/// Durable entries 0..10, and a flush of 10..40 that was written but may be torn: the file after the
-/// flush, with the bytes it has before and behind it.
+/// Writes the durable entries 0..10, then a flush of 10..40 for the test to tear. Returns the disk, the name of the
+/// segment, and the start and end offsets of that flush.
 fn torn_flush() -> (MemDisk, String, usize, usize) {
     let disk = MemDisk::new();
     let (log, mut writer) = reopen(&disk);
@@ -127,7 +127,7 @@ fn torn_flush() -> (MemDisk, String, usize, usize) {
 }
 
 #[test]
-fn a_tail_torn_at_any_sector_boundary_is_cut_there() {
+fn torn_tail_is_truncated_at_any_sector_boundary() {
     let (disk, name, start, end) = torn_flush();
     for boundary in (4096..end + 512).step_by(512).filter(|&boundary| boundary > start) {
         for filler in [0x00, 0xff] {
@@ -135,32 +135,32 @@ fn a_tail_torn_at_any_sector_boundary_is_cut_there() {
             let file = contents.get_mut(&name).unwrap();
             file[boundary.min(end)..end].fill(filler);
             let (log, _, recovery) = open(&MemDisk::from_contents(contents)).unwrap();
-            let whole = 10 + (boundary.min(end) - start) as u64 / 88;
-            assert_eq!(read_all(&log), entries(1, 0..whole), "torn at {boundary}");
-            // Less than a header left of a record cannot be told from what was there before.
-            assert_eq!(recovery.torn.is_some(), whole < 40 && (boundary - start) % 88 >= 48);
-            let cut_at = (start as u64) + (whole - 10) * 88;
-            assert!(recovery.torn.is_none_or(|torn| torn.offset == cut_at));
+            let intact = 10 + (boundary.min(end) - start) as u64 / 88;
+            assert_eq!(read_all(&log), entries(1, 0..intact), "torn at {boundary}");
+            // A remnant shorter than a record header is indistinguishable from the previous contents.
+            assert_eq!(recovery.torn.is_some(), intact < 40 && (boundary - start) % 88 >= 48);
+            let torn_offset = (start as u64) + (intact - 10) * 88;
+            assert!(recovery.torn.is_none_or(|torn| torn.offset == torn_offset));
         }
     }
 }
 
 #[test]
-fn a_tail_that_lost_any_one_sector_is_cut_before_it() {
+fn tail_is_truncated_before_lost_sector() {
     let (disk, name, start, end) = torn_flush();
     for sector in (4096..end).step_by(512).filter(|&sector| sector + 512 > start) {
         let mut contents = disk.contents();
         let (from, to) = (sector.max(start), (sector + 512).min(end));
         contents.get_mut(&name).unwrap()[from..to].fill(0);
         let (log, _, recovery) = open(&MemDisk::from_contents(contents)).unwrap();
-        let whole = (from - start) as u64 / 88;
-        assert_eq!(read_all(&log), entries(1, 0..10 + whole));
-        assert_eq!(recovery.torn.unwrap().offset, start as u64 + whole * 88);
+        let intact = (from - start) as u64 / 88;
+        assert_eq!(read_all(&log), entries(1, 0..10 + intact));
+        assert_eq!(recovery.torn.unwrap().offset, start as u64 + intact * 88);
     }
 }
 
 #[test]
-fn records_beyond_a_cut_never_come_back() {
+fn truncated_records_never_reappear() {
     let disk = MemDisk::new();
     let (log, mut writer) = reopen(&disk);
     log.append(entries(1, 0..10)).unwrap();
@@ -173,8 +173,9 @@ fn records_beyond_a_cut_never_come_back() {
     let file = contents.values_mut().find(|file| file.starts_with(b"CONURLOG")).unwrap();
     file[start..start + 88].fill(0);
 
-    // A mark of 48 bytes takes the number of the vote, and two entries those of 10 and 11. They end
-    // where the old entry 12 began, which has the next number and the next index.
+    // Recovery writes a 48-byte mark with the LSN of the lost vote, and two new entries then get the LSNs of the old
+    // entries 10 and 11. They end exactly where the old entry 12 began. That entry has the next LSN and the next
+    // index, so it would reappear if recovery had not zeroed it.
     let disk = MemDisk::from_contents(contents);
     let (log, mut writer) = reopen(&disk);
     let new = vec![sized_entry(2, 10, 80), entry(2, 11)];
@@ -186,14 +187,14 @@ fn records_beyond_a_cut_never_come_back() {
 }
 
 #[test]
-fn a_valid_record_with_a_number_to_come_is_not_the_next_one() {
+fn record_with_skipped_lsn_is_treated_as_torn() {
     let disk = MemDisk::new();
     let (log, mut writer) = reopen(&disk);
     log.append(entries(1, 0..10)).unwrap();
     let last = writer.flush().unwrap();
     let mut bytes = Vec::new();
-    let far = entry(1, 10);
-    Record::Entry(far.id).encode(&far.payload, &mut bytes);
+    let future = entry(1, 10);
+    Record::Entry(future.id).encode(&future.payload, &mut bytes);
     seal(&mut bytes, &writer.active.seed, writer.position, Lsn(last.0 + 2), last);
     writer.active.file.write_at(writer.position, &bytes).unwrap();
     let (log, _, recovery) = open(&disk).unwrap();
@@ -202,7 +203,7 @@ fn a_valid_record_with_a_number_to_come_is_not_the_next_one() {
 }
 
 #[test]
-fn a_mark_proves_nothing_of_its_own_flush() {
+fn mark_does_not_cover_its_own_flush() {
     let disk = MemDisk::new();
     let (log, mut writer) = reopen(&disk);
     disk.fail(Calls::Sync, 0, Fault::SyncForgets);
@@ -216,7 +217,7 @@ fn a_mark_proves_nothing_of_its_own_flush() {
 }
 
 #[test]
-fn records_of_a_recycled_segment_never_come_back() {
+fn stale_records_in_recycled_segment_are_ignored() {
     let disk = MemDisk::new();
     let (log, mut writer) = reopen(&disk);
     for round in 0..30 {
@@ -228,7 +229,7 @@ fn records_of_a_recycled_segment_never_come_back() {
     let stale =
         |content: &Vec<u8>| content[writer.position as usize..].iter().any(|&byte| byte != 0);
     let name = format!("log-{:016x}.seg", writer.active.sequence);
-    assert!(stale(&disk.contents()[&name]), "the active segment was recycled");
+    assert!(stale(&disk.contents()[&name]), "the active segment must be a recycled one");
     let (log, _, recovery) = open(&disk.crash(PowerCut::KeepNone)).unwrap();
     assert_eq!(recovery.torn, None);
     assert_eq!(read_all(&log), entries(1, 291..300));

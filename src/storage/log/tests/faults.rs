@@ -1,4 +1,4 @@
-//! Calls that fail, disks that fill up, and threads that meet.
+//! I/O errors, full disks and concurrent access.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, mpsc};
@@ -7,51 +7,56 @@ use std::time::Duration;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
-use super::model::{Driver, History, Snapshot};
+use super::model::{Driver, ModelState, StateHistory};
 use super::*;
 use crate::storage::disk::{Calls, Disk, DiskFile, Fault, PowerCut};
 use crate::storage::log::record::HEADER_BYTES;
 
-/// Opens and works with one fault, and returns what was known and the failure, if it was noticed.
-fn work_with(disk: &MemDisk, calls: Calls, nth: u64, fault: Fault) -> (History, Option<LogError>) {
+/// Opens a log and runs the workload with one injected fault. Returns the history and the error, if one was reported.
+fn run_with_fault(
+    disk: &MemDisk,
+    calls: Calls,
+    nth: u64,
+    fault: Fault,
+) -> (StateHistory, Option<LogError>) {
     disk.fail(calls, nth, fault);
-    let mut driver = match Driver::open(disk, History::new()) {
+    let mut driver = match Driver::open(disk, StateHistory::new()) {
         Ok(driver) => driver,
         Err((history, error)) => return (history, Some(error)),
     };
-    let Err(error) = driver.work() else {
+    let Err(error) = driver.run_workload() else {
         return (driver.history, None);
     };
     if !error.is_disk_full() {
         let repeated = driver.writer.flush().unwrap_err();
-        assert_eq!(repeated.to_string(), error.to_string(), "a failure is final");
-        let refused = driver.log.save_vote(vote(0)).unwrap_err();
-        assert_eq!(refused.to_string(), error.to_string());
+        assert_eq!(repeated.to_string(), error.to_string(), "the error must be permanent");
+        let vote_error = driver.log.save_vote(vote(0)).unwrap_err();
+        assert_eq!(vote_error.to_string(), error.to_string());
     }
     (driver.history, Some(error))
 }
 
 #[test]
-fn whichever_call_fails_nothing_durable_is_lost_and_the_failure_is_final() {
+fn any_io_error_is_permanent_and_keeps_durable_records() {
     let kinds = [io::ErrorKind::Other, io::ErrorKind::StorageFull];
     let faults = kinds.map(Fault::Error).into_iter().chain([Fault::SyncForgets]);
     for fault in faults {
         let calls = if fault == Fault::SyncForgets { Calls::Sync } else { Calls::All };
         for nth in 0.. {
             let disk = MemDisk::new();
-            let (history, error) = work_with(&disk, calls, nth, fault);
+            let (history, error) = run_with_fault(&disk, calls, nth, fault);
             let context = format!("{fault:?} at call {nth}: {error:?}");
             if disk.faults_left() > 0 {
                 break;
             }
-            // Restarted with the system still running: what is shown then is durable.
+            // Restart the process but not the OS: everything that recovery returns must be durable.
             let (log, mut writer) = reopen(&disk);
-            history.check_survivor(&log, &context);
+            history.check_recovered(&log, &context);
             log.append(vec![sized_entry(99, log.state().next_index().unwrap_or(0), 2500)]).unwrap();
             writer.flush().unwrap();
-            let shown = Snapshot::of(&log);
+            let recovered = ModelState::from_log(&log);
             let (log, _) = reopen(&disk.crash(PowerCut::KeepNone));
-            assert_eq!(Snapshot::of(&log), shown, "{context}");
+            assert_eq!(ModelState::from_log(&log), recovered, "{context}");
             let noticed = error.is_some() || fault == Fault::Error(io::ErrorKind::StorageFull);
             assert!(noticed, "{context}");
         }
@@ -59,7 +64,7 @@ fn whichever_call_fails_nothing_durable_is_lost_and_the_failure_is_final() {
 }
 
 #[test]
-fn a_failed_sync_is_never_asked_again() {
+fn failed_sync_is_never_retried() {
     let disk = MemDisk::new();
     let (log, mut writer) = reopen(&disk);
     log.append(entries(1, 0..5)).unwrap();
@@ -70,7 +75,7 @@ fn a_failed_sync_is_never_asked_again() {
     let error = writer.flush().unwrap_err();
     let calls = disk.calls();
     assert!(writer.flush().is_err() && writer.maintain().is_err());
-    assert_eq!(disk.calls(), calls, "a poisoned writer leaves the disk alone");
+    assert_eq!(disk.calls(), calls, "a poisoned writer must not access the disk");
     assert_eq!(log.durable(), durable);
     for part in ["sync", ".seg", "offset 4", "restart the node"] {
         assert!(error.to_string().contains(part), "{error}");
@@ -78,7 +83,7 @@ fn a_failed_sync_is_never_asked_again() {
 }
 
 #[test]
-fn a_failed_read_is_reported_and_may_be_repeated() {
+fn failed_read_can_be_retried() {
     let disk = MemDisk::new();
     let (log, mut writer) = reopen(&disk);
     log.append(entries(1, 0..50)).unwrap();
@@ -91,7 +96,7 @@ fn a_failed_read_is_reported_and_may_be_repeated() {
 }
 
 #[test]
-fn a_full_disk_stops_a_flush_which_goes_on_once_there_is_space() {
+fn flush_resumes_after_full_disk() {
     let disk = MemDisk::new();
     let (log, mut writer) = reopen(&disk);
     disk.set_capacity(Some(3 * options().segment_bytes + 100));
@@ -110,7 +115,7 @@ fn a_full_disk_stops_a_flush_which_goes_on_once_there_is_space() {
     assert_eq!(read_all(&log), entries(1, 0..next));
     let crashed = MemDisk::from_contents(disk.contents());
     let survived = read_all(&reopen(&crashed).0);
-    assert!(survived.len() as u64 >= next - 10, "only the last flush is not durable");
+    assert!(survived.len() as u64 >= next - 10, "only the last flush may be lost");
 
     disk.set_capacity(None);
     assert!(writer.flush().unwrap() > durable);
@@ -118,9 +123,9 @@ fn a_full_disk_stops_a_flush_which_goes_on_once_there_is_space() {
     assert_eq!(read_all(&log), entries(1, 0..next));
 }
 
-/// A file system that copies on write may find the disk full at any write, into a segment of zeros too.
+/// On a copy-on-write file system any write can hit a full disk, even one into a zero-filled segment.
 #[test]
-fn whichever_write_finds_the_disk_full_is_repeated_and_nothing_is_lost() {
+fn any_write_on_full_disk_can_be_retried() {
     for nth in 0.. {
         let disk = MemDisk::new();
         let (log, mut writer) = reopen(&disk);
@@ -133,15 +138,15 @@ fn whichever_write_finds_the_disk_full_is_repeated_and_nothing_is_lost() {
             if let Err(error) = writer.flush() {
                 failures += 1;
                 assert!(error.is_disk_full() && !writer.is_poisoned(), "write {nth}: {error}");
-                // Power that goes now takes nothing that was acknowledged, and adds nothing that was not appended.
+                // A power cut now loses nothing that was acknowledged, and adds nothing that was not appended.
                 let seeds = (0..8).map(StdRng::seed_from_u64);
                 for mut rng in seeds {
                     let crashed = disk.fork().crash(PowerCut::ByChance(&mut rng));
-                    let there = read_all(&reopen(&crashed).0);
-                    assert!(there.len() as u64 >= next - 8, "write {nth}: {}", there.len());
-                    assert_eq!(there, entries(1, 0..there.len() as u64));
+                    let recovered = read_all(&reopen(&crashed).0);
+                    assert!(recovered.len() as u64 >= next - 8, "write {nth}: {}", recovered.len());
+                    assert_eq!(recovered, entries(1, 0..recovered.len() as u64));
                 }
-                // More may have come before there is room.
+                // More entries may be staged before space is available.
                 log.append(entries(1, next..next + 3)).unwrap();
                 next += 3;
                 writer.flush().unwrap();
@@ -157,9 +162,9 @@ fn whichever_write_finds_the_disk_full_is_repeated_and_nothing_is_lost() {
     }
 }
 
-/// Names take room, too, where a file system copies on write: to rename a file, and even to remove it.
+/// On a copy-on-write file system, renaming and even removing a file needs free space.
 #[test]
-fn segments_for_whose_names_a_full_disk_has_no_room_are_given_back_later() {
+fn recycling_is_deferred_on_full_disk() {
     for nth in 0.. {
         let disk = MemDisk::new();
         let (log, mut writer) = reopen(&disk);
@@ -183,12 +188,12 @@ fn segments_for_whose_names_a_full_disk_has_no_room_are_given_back_later() {
 }
 
 #[test]
-fn an_entry_for_a_segment_of_its_own_waits_for_space() {
+fn oversized_entry_waits_for_space() {
     let disk = MemDisk::new();
     let (log, mut writer) = reopen(&disk);
     log.append(entries(1, 0..10)).unwrap();
     writer.flush().unwrap();
-    writer.work_ahead().unwrap();
+    writer.prepare_spare().unwrap();
     disk.set_capacity(Some(disk.contents().values().map(|file| file.len() as u64).sum()));
     let long = sized_entry(1, 10, 11_000);
     log.append(vec![long.clone()]).unwrap();
@@ -201,16 +206,16 @@ fn an_entry_for_a_segment_of_its_own_waits_for_space() {
 }
 
 #[test]
-fn an_entry_whose_own_segment_was_torn_fits_there_again() {
+fn oversized_entry_reuses_its_torn_segment() {
     let disk = MemDisk::new();
     let (log, mut writer) = reopen(&disk);
-    // The longest, and one that fills whole blocks with its header.
+    // The largest payload, and one whose record fills whole blocks exactly.
     for (index, payload_bytes) in [(0, 12 << 10), (1, (12 << 10) - HEADER_BYTES)] {
         let long = sized_entry(1, index, payload_bytes);
         log.append(vec![long]).unwrap();
         writer.flush().unwrap();
         writer.maintain().unwrap();
-        assert!(writer.marked, "there is room for the proof that it was durable");
+        assert!(writer.is_marked, "the segment must have space for the mark");
     }
     let before = disk.calls();
     log.append(vec![sized_entry(1, 2, 12 << 10)]).unwrap();
@@ -232,11 +237,11 @@ fn an_entry_whose_own_segment_was_torn_fits_there_again() {
     writer.flush().unwrap();
     log.append(vec![sized_entry(2, 2, 12 << 10)]).unwrap();
     writer.flush().unwrap();
-    assert_eq!(disk.contents().len(), files, "no segment was made for it");
+    assert_eq!(disk.contents().len(), files, "the entry must not need a new segment");
 }
 
 #[test]
-fn a_log_on_a_full_disk_opens_and_a_purge_makes_room() {
+fn log_opens_on_full_disk_and_purge_frees_space() {
     let disk = MemDisk::new();
     let (log, mut writer) = reopen(&disk);
     log.append(entries(1, 0..100)).unwrap();
@@ -244,7 +249,10 @@ fn a_log_on_a_full_disk_opens_and_a_purge_makes_room() {
     disk.set_capacity(Some(disk.contents().values().map(|file| file.len() as u64).sum()));
     let disk = disk.crash(PowerCut::KeepNone);
     let (log, mut writer) = reopen(&disk);
-    assert!(writer.maintain().unwrap_err().is_disk_full(), "a full disk shows before it hurts");
+    assert!(
+        writer.maintain().unwrap_err().is_disk_full(),
+        "maintenance must detect the full disk first"
+    );
     log.purge(id(1, 99)).unwrap();
     writer.flush().unwrap();
     log.append(entries(1, 100..150)).unwrap();
@@ -253,27 +261,27 @@ fn a_log_on_a_full_disk_opens_and_a_purge_makes_room() {
 }
 
 #[test]
-fn a_disk_that_fills_up_while_a_spare_is_made_loses_the_spare_and_nothing_else() {
+fn full_disk_during_zero_fill_discards_only_the_spare() {
     for nth in 0..2 {
         let disk = MemDisk::new();
         let (log, mut writer) = reopen(&disk);
         log.append(entries(1, 0..10)).unwrap();
         writer.flush().unwrap();
-        assert!(disk.contents().contains_key("log.part"), "opening fills a first piece");
-        // A file system that cannot reserve blocks finds out at a write, and a thin volume at a sync.
-        // The first write, and the first sync, are those of the mark.
+        assert!(disk.contents().contains_key("log.part"), "opening must fill the first chunk");
+        // A file system that cannot reserve blocks reports a full disk on a write, and a thin-provisioned volume
+        // reports it on a sync. The first write and the first sync are those of the mark, so fail the second.
         let calls = [Calls::Write, Calls::Sync][nth];
         disk.fail(calls, 1, Fault::Error(io::ErrorKind::StorageFull));
         assert!(writer.maintain().unwrap_err().is_disk_full());
         assert_eq!(disk.faults_left(), 0);
         assert!(!writer.is_poisoned());
-        assert!(!disk.contents().contains_key("log.part"), "its space is given back");
+        assert!(!disk.contents().contains_key("log.part"), "the partial spare must be removed");
         while !writer.maintain().unwrap() {}
         let calls = disk.calls();
         log.append(entries(1, 10..60)).unwrap();
         writer.flush().unwrap();
-        // Two runs of a write and a sync, and a segment: opened, its header written and synced, renamed,
-        // the directory synced.
+        // Two runs of one write and one sync each, plus five calls for the new segment: open, write the header, sync,
+        // rename, sync the directory.
         assert_eq!(disk.calls() - calls, 9, "the spare was ready");
         let (log, _) = reopen(&disk.crash(PowerCut::KeepNone));
         assert_eq!(read_all(&log), entries(1, 0..60));
@@ -286,7 +294,7 @@ struct GatedDisk {
     gate: Arc<Gate>,
 }
 
-/// The sync that finds the gate closed says so and waits until it is opened, or its keeper is gone.
+/// A sync that finds the gate closed signals `reached`, then blocks until the gate is opened or the sender is dropped.
 struct Gate {
     closed: AtomicBool,
     reached: mpsc::Sender<()>,
@@ -348,7 +356,7 @@ impl DiskFile for GatedFile {
 }
 
 #[test]
-fn nobody_waits_for_a_sync_but_the_writer() {
+fn sync_blocks_only_the_writer() {
     let ((reached, at_gate), (open_gate, opened)) = (mpsc::channel(), mpsc::channel());
     let gate =
         Arc::new(Gate { closed: AtomicBool::new(false), reached, opened: Mutex::new(opened) });
@@ -361,7 +369,7 @@ fn nobody_waits_for_a_sync_but_the_writer() {
     std::thread::scope(|scope| {
         let open_gate = open_gate;
         scope.spawn(|| writer.flush().unwrap());
-        at_gate.recv_timeout(Duration::from_secs(30)).expect("the flush syncs");
+        at_gate.recv_timeout(Duration::from_secs(30)).expect("the flush reaches the sync");
         assert_eq!(read_all(&log), entries(1, 0..60), "from the cache and from the disk");
         assert_eq!(log.term_at(55), Some(1));
         log.truncate_after(Some(52)).unwrap();
@@ -374,12 +382,12 @@ fn nobody_waits_for_a_sync_but_the_writer() {
     });
     assert!(log.durable() >= staged);
     let expected = [entries(1, 21..53), entries(2, 53..80)].concat();
-    assert_eq!(read_all(&log), expected, "what was cut during the sync does not come back");
+    assert_eq!(read_all(&log), expected, "entries truncated during the sync must not reappear");
     writer.flush().unwrap();
     assert_eq!(read_all(&log), expected);
 }
 
-/// Ends the readers of a test also when it fails.
+/// Stops the reader threads of a test even if the test panics.
 struct DoneOnDrop<'a>(&'a AtomicBool);
 
 impl Drop for DoneOnDrop<'_> {
@@ -389,7 +397,7 @@ impl Drop for DoneOnDrop<'_> {
 }
 
 #[test]
-fn reads_that_meet_purges_truncations_and_recycled_segments_see_true_entries() {
+fn reads_are_correct_during_purge_truncate_and_recycle() {
     let disk = MemDisk::new();
     let (log, mut writer) = reopen(&disk);
     log.append(entries(1, 0..50)).unwrap();

@@ -1,8 +1,8 @@
-//! The model: a vector of entries, and after every record the state it made.
+//! A model of the log: a vector of entries, with a snapshot of the state after every record.
 //!
-//! What survives a crash must be the state after some record that is not before the durable one. That
-//! one sentence says all of it: durable entries, votes and purges survive, what is lost is a suffix,
-//! nothing is reordered, and no hole comes to be.
+//! The state after a crash must equal the state after some record at or beyond the durable one. This single property
+//! implies the others: durable entries, votes and purges survive, only a suffix is lost, nothing is reordered, and no
+//! gap appears.
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -11,75 +11,75 @@ use super::*;
 use crate::storage::disk::PowerCut;
 use crate::storage::log::{LogState, Lsn};
 
-/// All that a caller can see of a log.
+/// The observable state of a log.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Snapshot {
+pub struct ModelState {
     state: LogState,
     entries: Vec<LogEntry>,
 }
 
-impl Snapshot {
-    pub fn of(log: &Log) -> Snapshot {
-        Snapshot::read(log).expect("all entries can be read")
+impl ModelState {
+    pub fn from_log(log: &Log) -> ModelState {
+        ModelState::read(log).expect("all entries can be read")
     }
 
-    fn read(log: &Log) -> Result<Snapshot, LogError> {
-        Ok(Snapshot { state: log.state(), entries: log.read(0..u64::MAX, u64::MAX)? })
+    fn read(log: &Log) -> Result<ModelState, LogError> {
+        Ok(ModelState { state: log.state(), entries: log.read(0..u64::MAX, u64::MAX)? })
     }
 
-    fn end_with(&mut self, last: Option<LogId>) {
+    fn truncate_after(&mut self, last: Option<LogId>) {
         self.entries.retain(|entry| last.is_some_and(|last| entry.id.index <= last.index));
         self.state.last = last;
     }
 }
 
-/// A log next to its model.
+/// A log and its model, updated together.
 pub struct Driver {
     pub log: Log,
     pub writer: LogWriter,
-    pub history: History,
+    pub history: StateHistory,
 }
 
 /// The states a log went through since it was opened.
-pub struct History {
-    /// After each record, oldest first.
-    states: Vec<(Lsn, Snapshot)>,
+pub struct StateHistory {
+    /// The state after each record, oldest first.
+    states: Vec<(Lsn, ModelState)>,
     pub durable: Lsn,
 }
 
-impl History {
-    pub fn new() -> History {
-        History { states: vec![(Lsn(0), Snapshot::default())], durable: Lsn(0) }
+impl StateHistory {
+    pub fn new() -> StateHistory {
+        StateHistory { states: vec![(Lsn(0), ModelState::default())], durable: Lsn(0) }
     }
 
-    fn now(&self) -> &Snapshot {
-        &self.states.last().expect("there is always a state").1
+    fn current(&self) -> &ModelState {
+        &self.states.last().expect("the history is never empty").1
     }
 
-    fn push(&mut self, lsn: Lsn, change: impl FnOnce(&mut Snapshot)) {
-        let mut snapshot = self.now().clone();
+    fn push(&mut self, lsn: Lsn, change: impl FnOnce(&mut ModelState)) {
+        let mut snapshot = self.current().clone();
         change(&mut snapshot);
         self.states.push((lsn, snapshot));
     }
 
     /// Checks a log that was opened after a crash.
-    pub fn check_survivor(&self, log: &Log, context: &str) {
-        let seen = Snapshot::of(log);
-        // The state that was durable counts until the next record.
+    pub fn check_recovered(&self, log: &Log, context: &str) {
+        let recovered = ModelState::from_log(log);
+        // Start at the last state at or before the durable LSN, which holds until the next record.
         let first = self.states.partition_point(|(lsn, _)| *lsn <= self.durable) - 1;
-        let allowed = self.states[first..].iter().any(|(_, state)| *state == seen);
-        assert!(allowed, "{context}: durable was {:?}, found {:#?}", self.durable, seen.state);
+        let allowed = self.states[first..].iter().any(|(_, state)| *state == recovered);
+        assert!(allowed, "{context}: durable was {:?}, found {:#?}", self.durable, recovered.state);
     }
 }
 
 impl Driver {
-    pub fn open(disk: &MemDisk, history: History) -> Result<Driver, (History, LogError)> {
+    pub fn open(disk: &MemDisk, history: StateHistory) -> Result<Driver, (StateHistory, LogError)> {
         let opened =
-            open(disk).and_then(|(log, writer, _)| Ok((Snapshot::read(&log)?, log, writer)));
+            open(disk).and_then(|(log, writer, _)| Ok((ModelState::read(&log)?, log, writer)));
         match opened {
-            Ok((seen, log, writer)) => {
+            Ok((recovered, log, writer)) => {
                 let durable = log.durable();
-                let history = History { durable, states: vec![(durable, seen)] };
+                let history = StateHistory { durable, states: vec![(durable, recovered)] };
                 Ok(Driver { log, writer, history })
             }
             Err(error) => Err((history, error)),
@@ -87,7 +87,7 @@ impl Driver {
     }
 
     pub fn append(&mut self, term: u64, count: u64, payload_bytes: usize) -> Result<(), LogError> {
-        let next = self.history.now().state.next_index().unwrap_or(1);
+        let next = self.history.current().state.next_index().unwrap_or(1);
         let new: Vec<_> =
             (next..next + count).map(|index| sized_entry(term, index, payload_bytes)).collect();
         let last = self.log.append(new.clone())?;
@@ -106,15 +106,15 @@ impl Driver {
         Ok(())
     }
 
-    /// Keeps this many of the entries.
+    /// Truncates the log to its first `keep` entries.
     pub fn truncate(&mut self, keep: usize) -> Result<(), LogError> {
-        let now = self.history.now();
+        let current = self.history.current();
         let last = match keep.checked_sub(1) {
-            Some(at) => now.entries.get(at).map(|entry| entry.id).or(now.state.last),
-            None => now.state.purged,
+            Some(at) => current.entries.get(at).map(|entry| entry.id).or(current.state.last),
+            None => current.state.purged,
         };
         let lsn = self.log.truncate_after(last.map(|last| last.index))?;
-        self.history.push(lsn, |snapshot| snapshot.end_with(last));
+        self.history.push(lsn, |snapshot| snapshot.truncate_after(last));
         Ok(())
     }
 
@@ -131,9 +131,9 @@ impl Driver {
         Ok(())
     }
 
-    /// Gives up this many of the entries.
+    /// Purges the first `count` entries.
     pub fn purge_entries(&mut self, count: usize) -> Result<(), LogError> {
-        let entries = &self.history.now().entries;
+        let entries = &self.history.current().entries;
         let upto = count.checked_sub(1).and_then(|at| entries.get(at)).map(|entry| entry.id);
         upto.map_or(Ok(()), |upto| self.purge(upto))
     }
@@ -151,22 +151,22 @@ impl Driver {
     }
 
     pub fn check(&self, context: &str) {
-        assert_eq!(Snapshot::of(&self.log), *self.history.now(), "{context}");
+        assert_eq!(ModelState::from_log(&self.log), *self.history.current(), "{context}");
     }
 
-    /// A fixed workload that rolls and recycles segments, truncates, votes and purges.
-    pub fn work(&mut self) -> Result<(), LogError> {
+    /// Runs a fixed workload that rolls and recycles segments, truncates, votes and purges.
+    pub fn run_workload(&mut self) -> Result<(), LogError> {
         for term in 1..=6 {
             self.save_vote(term)?;
             self.append(term, 5, 300)?;
             self.flush()?;
             self.append(term, 4, 700)?;
             self.save_vote(term * 10)?;
-            let entries = self.history.now().entries.len();
+            let entries = self.history.current().entries.len();
             self.truncate(entries - 3)?;
             self.append(term + 1, 3, if term % 2 == 0 { 10_000 } else { 500 })?;
             self.flush()?;
-            self.writer.work_ahead()?;
+            self.writer.prepare_spare()?;
             self.purge_entries(entries / 2)?;
             if term % 3 == 0 {
                 self.maintain()?;
@@ -183,7 +183,7 @@ impl Driver {
     }
 
     fn random_step(&mut self, rng: &mut StdRng, term: &mut u64) -> Result<(), LogError> {
-        let entries = self.history.now().entries.len();
+        let entries = self.history.current().entries.len();
         match rng.random_range(0..20) {
             0..8 => {
                 *term += u64::from(rng.random_ratio(1, 8));
@@ -198,19 +198,19 @@ impl Driver {
             10..12 => self.truncate(rng.random_range(entries / 2..=entries)),
             12..14 => self.purge_entries(rng.random_range(0..=entries)),
             14 if rng.random_ratio(1, 10) => {
-                let last = self.history.now().state.last.map_or(0, |last| last.index);
+                let last = self.history.current().state.last.map_or(0, |last| last.index);
                 *term += 1;
                 self.purge(id(*term, last + rng.random_range(1..50)))
             }
             14..18 => self.flush(),
-            18 => self.writer.work_ahead(),
+            18 => self.writer.prepare_spare(),
             _ => self.maintain(),
         }
     }
 }
 
 /// Opens a log after a crash, with further power cuts while it recovers.
-fn recover(disk: &mut MemDisk, history: History, rng: &mut StdRng, context: &str) -> Driver {
+fn recover(disk: &mut MemDisk, history: StateHistory, rng: &mut StdRng, context: &str) -> Driver {
     let mut history = history;
     loop {
         if rng.random_ratio(1, 3) {
@@ -230,23 +230,23 @@ fn recover(disk: &mut MemDisk, history: History, rng: &mut StdRng, context: &str
     }
 }
 
-/// Tells which seed it was, whatever the failure says.
-struct TellSeed(u64);
+/// Prints the seed if the test panics.
+struct PrintSeedOnPanic(u64);
 
-impl Drop for TellSeed {
+impl Drop for PrintSeedOnPanic {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("repeat with CONURE_LOG_SEEDS={}..{}", self.0, self.0 + 1);
+            eprintln!("reproduce with CONURE_LOG_SEEDS={}..{}", self.0, self.0 + 1);
         }
     }
 }
 
-fn random_life(seed: u64) {
-    let _tell = TellSeed(seed);
+fn run_seed(seed: u64) {
+    let _guard = PrintSeedOnPanic(seed);
     let context = format!("seed {seed}");
     let mut rng = StdRng::seed_from_u64(seed);
     let mut disk = MemDisk::new();
-    let mut driver = recover(&mut disk, History::new(), &mut rng, &context);
+    let mut driver = recover(&mut disk, StateHistory::new(), &mut rng, &context);
     let mut term = 1;
     for _ in 0..12 {
         disk.cut_power_after(rng.random_range(0..60));
@@ -262,19 +262,21 @@ fn random_life(seed: u64) {
             _ => disk.crash(PowerCut::ByChance(&mut rng)),
         };
         let copy = MemDisk::from_contents(disk.contents());
-        history.check_survivor(&reopen(&copy).0, &context);
-        let left = History { states: history.states.clone(), durable: history.durable };
+        history.check_recovered(&reopen(&copy).0, &context);
+        let before_crash =
+            StateHistory { states: history.states.clone(), durable: history.durable };
         driver = recover(&mut disk, history, &mut rng, &context);
-        left.check_survivor(&driver.log, &context);
+        before_crash.check_recovered(&driver.log, &context);
         driver.check(&context);
     }
 }
 
-/// `CONURE_LOG_SEEDS=1000..2000` runs others.
+/// Set `CONURE_LOG_SEEDS=1000..2000` to run other seeds.
 #[test]
-fn whatever_happens_in_whatever_order_what_was_durable_survives_every_crash() {
+fn durable_records_survive_random_operations_and_crashes() {
     let seeds = std::env::var("CONURE_LOG_SEEDS").unwrap_or_else(|_| "0..150".to_owned());
-    let (start, end) = seeds.split_once("..").expect("CONURE_LOG_SEEDS is a range of seeds");
+    let (start, end) =
+        seeds.split_once("..").expect("CONURE_LOG_SEEDS must be a range such as 0..150");
     let (start, end): (u64, u64) = (start.parse().unwrap(), end.parse().unwrap());
-    (start..end).for_each(random_life);
+    (start..end).for_each(run_seed);
 }

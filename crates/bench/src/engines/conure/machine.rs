@@ -1,4 +1,4 @@
-//! The state machine with its log. What is durable is so by the log; the tree follows at checkpoints.
+//! The state machine with its log. The log provides durability; the tree becomes durable at checkpoints.
 
 use std::hint::black_box;
 use std::path::Path;
@@ -8,21 +8,23 @@ use bytes::Bytes;
 use conuredb::actors::raft::context::{USUAL_CHECKPOINT_BYTES, USUAL_CHECKPOINT_ENTRIES};
 use conuredb::actors::raft::types::ENVELOPE_BYTES;
 use conuredb::codec::{self, CodecError};
-use conuredb::storage::checkpoint::{Checkpoint, CheckpointDone};
-use conuredb::storage::compact::CompactProgress;
 use conuredb::storage::error::StorageError;
 use conuredb::storage::kv::{Entry, Kv, KvReader, KvSnapshot, Payload};
+use conuredb::storage::store::checkpoint::{Checkpoint, CheckpointDone};
+use conuredb::storage::store::compact::CompactProgress;
 use conuredb::types::{Command, Condition, Key, KeyRange, Lifetime, LogId, Operation};
 
-use super::{disk, make_records, store_options};
+use super::{convert_to_records, disk, store_options};
 use crate::engines::raft_log::RaftLog;
-use crate::engines::{Beside, Durability, Machine, Options, Pair, Pinned, Seen};
-use crate::error::Failure;
+use crate::engines::{
+    CompactionHook, Durability, Options, Pair, Pinned, StateMachine, ValueVisitor,
+};
+use crate::error::EngineError;
 
-/// The term of all entries: nobody is elected here.
+/// The term of all entries, since there are no elections here.
 const TERM: u64 = 1;
 
-/// How much of the log is applied in one commit when it is replayed.
+/// The log bytes that are applied per commit during replay.
 const REPLAY_BYTES: u64 = 1 << 20;
 
 pub struct ConureMachine {
@@ -30,26 +32,26 @@ pub struct ConureMachine {
     reader: KvReader,
 }
 
-/// What the one thread that applies has in a node.
+/// The state that the applying thread owns in a real node.
 struct Writer {
     kv: Kv,
     log: Option<RaftLog>,
-    /// The last entry applied.
+    /// The index of the last applied entry.
     applied: u64,
-    /// That and the bytes appended to the log when a checkpoint was begun.
-    checkpointed: (u64, u64),
-    takes_checkpoints: bool,
+    /// The applied index and the log's appended bytes when the last checkpoint began.
+    last_checkpoint: (u64, u64),
+    auto_checkpoint: bool,
 }
 
 impl ConureMachine {
-    /// Opens the state machine; with durable commits also the log, and applies what is only there.
+    /// Opens the state machine. With durable commits, also opens the log and replays it.
     pub fn open(
         dir: &Path,
         options: Options,
         durability: Durability,
-    ) -> Result<ConureMachine, Failure> {
+    ) -> Result<ConureMachine, EngineError> {
         let disk = disk(dir)?;
-        make_records(&disk, options)?;
+        convert_to_records(&disk, options)?;
         let kv = Kv::open(disk, store_options(options))?;
         let applied = kv.reader().snapshot().applied().map_or(0, |id| id.index);
         let log = match durability {
@@ -57,26 +59,26 @@ impl ConureMachine {
             Durability::EachCommit => Some(RaftLog::open(&dir.join("log"))?),
         };
         let reader = kv.reader();
-        let (checkpointed, takes_checkpoints) = ((applied, 0), options.takes_checkpoints);
-        let mut writer = Writer { kv, log, applied, checkpointed, takes_checkpoints };
+        let (last_checkpoint, auto_checkpoint) = ((applied, 0), options.auto_checkpoint);
+        let mut writer = Writer { kv, log, applied, last_checkpoint, auto_checkpoint };
         writer.replay()?;
         Ok(ConureMachine { writer: Mutex::new(writer), reader })
     }
 
-    /// Applies a batch as a node does: from the log, if there is one.
-    fn write(&self, operations: impl Iterator<Item = Operation>) -> Result<(), Failure> {
-        let is_due = self.with_writer(|writer| writer.write(operations))?;
-        if is_due { self.settle() } else { Ok(()) }
+    /// Applies a batch as a node does, after appending it to the log if there is one.
+    fn write(&self, operations: impl Iterator<Item = Operation>) -> Result<(), EngineError> {
+        let is_checkpoint_due = self.with_writer(|writer| writer.write(operations))?;
+        if is_checkpoint_due { self.make_durable() } else { Ok(()) }
     }
 
-    fn with_writer<T>(&self, work: impl FnOnce(&mut Writer) -> T) -> T {
-        work(&mut self.writer.lock().unwrap_or_else(PoisonError::into_inner))
+    fn with_writer<T>(&self, action: impl FnOnce(&mut Writer) -> T) -> T {
+        action(&mut self.writer.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
 impl Writer {
-    /// Returns whether a checkpoint is due.
-    fn write(&mut self, operations: impl Iterator<Item = Operation>) -> Result<bool, Failure> {
+    /// Logs and applies a batch. Returns whether a checkpoint is due.
+    fn write(&mut self, operations: impl Iterator<Item = Operation>) -> Result<bool, EngineError> {
         let commands = operations
             .map(|operation| Command { time_ms: 0, request_id: None, operation })
             .collect::<Vec<_>>();
@@ -85,11 +87,11 @@ impl Writer {
             log.append(self.applied + 1, encoded.into_iter().map(Bytes::from))?;
         }
         self.apply(commands)?;
-        // Who wants nothing durable says when there is to be a checkpoint.
-        let Some(log) = self.log.as_ref().filter(|_| self.takes_checkpoints) else {
+        // Without a log, the caller decides when to checkpoint.
+        let Some(log) = self.log.as_ref().filter(|_| self.auto_checkpoint) else {
             return Ok(false);
         };
-        let (entries, bytes) = self.checkpointed;
+        let (entries, bytes) = self.last_checkpoint;
         Ok(self.applied - entries >= USUAL_CHECKPOINT_ENTRIES
             || log.appended_bytes() - bytes >= USUAL_CHECKPOINT_BYTES)
     }
@@ -106,12 +108,13 @@ impl Writer {
         Ok(())
     }
 
-    /// Applies what the log has beyond the tree, or lets the log begin where the tree ends.
-    fn replay(&mut self) -> Result<(), Failure> {
+    /// Applies the log entries that are missing from the tree. If the log ends before the tree's applied index, it is
+    /// first made to continue from that index.
+    fn replay(&mut self) -> Result<(), EngineError> {
         let Some(log) = &mut self.log else { return Ok(()) };
         log.begin_after(LogId { term: TERM, index: self.applied })?;
         loop {
-            let log = self.log.as_ref().expect("seen above");
+            let log = self.log.as_ref().expect("the log was checked above");
             let payloads = log.read_from(self.applied + 1, REPLAY_BYTES)?;
             if payloads.is_empty() {
                 return Ok(());
@@ -125,17 +128,17 @@ impl Writer {
     fn begin_checkpoint(&mut self) -> Result<Option<(Checkpoint, u64)>, StorageError> {
         let applied = self.applied;
         Ok(self.kv.begin_checkpoint()?.map(|checkpoint| {
-            self.checkpointed = (applied, self.log.as_ref().map_or(0, RaftLog::appended_bytes));
+            self.last_checkpoint = (applied, self.log.as_ref().map_or(0, RaftLog::appended_bytes));
             (checkpoint, applied)
         }))
     }
 
-    /// The log gives up what the tree holds durably.
+    /// Completes a checkpoint and purges the log up to `applied`.
     fn finish_checkpoint(
         &mut self,
         written: Result<CheckpointDone, StorageError>,
         applied: u64,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), EngineError> {
         self.kv.finish_checkpoint(written)?;
         match &mut self.log {
             Some(log) => log.purge(LogId { term: TERM, index: applied }),
@@ -144,17 +147,17 @@ impl Writer {
     }
 }
 
-/// With room for all of it from the start, as a node does.
+/// Encodes a command into a presized buffer, as a node does.
 fn encode(command: &Command) -> Result<Vec<u8>, CodecError> {
     codec::encode_expecting(command, command.operation.payload_bytes() + ENVELOPE_BYTES)
 }
 
 fn key(bytes: &Bytes) -> Key {
-    Key::new(bytes.clone()).expect("keys of the run have a length that is allowed")
+    Key::new(bytes.clone()).expect("benchmark keys should have a valid length")
 }
 
-impl Machine for ConureMachine {
-    fn commit(&self, batch: &[Pair]) -> Result<(), Failure> {
+impl StateMachine for ConureMachine {
+    fn commit(&self, batch: &[Pair]) -> Result<(), EngineError> {
         self.write(batch.iter().map(|pair| Operation::Put {
             key: key(&pair.key),
             value: pair.value.clone(),
@@ -163,15 +166,15 @@ impl Machine for ConureMachine {
         }))
     }
 
-    fn delete(&self, keys: &[Bytes]) -> Result<(), Failure> {
+    fn delete(&self, keys: &[Bytes]) -> Result<(), EngineError> {
         self.write(
             keys.iter()
                 .map(|bytes| Operation::Delete { key: key(bytes), condition: Condition::None }),
         )
     }
 
-    /// A checkpoint. The writer is held for its beginning and its end only.
-    fn settle(&self) -> Result<(), Failure> {
+    /// Takes a checkpoint. The writer is locked only to begin and to finish it.
+    fn make_durable(&self) -> Result<(), EngineError> {
         let Some((checkpoint, applied)) = self.with_writer(Writer::begin_checkpoint)? else {
             return Ok(());
         };
@@ -179,20 +182,20 @@ impl Machine for ConureMachine {
         self.with_writer(|writer| writer.finish_checkpoint(written, applied))
     }
 
-    /// The steps of one compaction, the checkpoints that it asks for, and one of what was written beside
-    /// its last steps.
-    fn compact(self: Box<Self>, beside: Beside<'_>) -> Result<(), Failure> {
+    /// Runs one compaction, and takes the checkpoints that it requests. A final checkpoint makes the writes durable
+    /// that `between_steps` made after the last of them.
+    fn compact(self: Box<Self>, between_steps: CompactionHook<'_>) -> Result<(), EngineError> {
         loop {
             match self.with_writer(|it| it.kv.compact_step())? {
                 CompactProgress::Stepped => {}
-                CompactProgress::NeedsCheckpoint => self.settle()?,
-                CompactProgress::Done => return self.settle(),
+                CompactProgress::NeedsCheckpoint => self.make_durable()?,
+                CompactProgress::Done => return self.make_durable(),
             }
-            beside(&*self)?;
+            between_steps(&*self)?;
         }
     }
 
-    fn read_all(&self) -> Result<usize, Failure> {
+    fn read_all(&self) -> Result<usize, EngineError> {
         let all = self.reader.snapshot().records(&KeyRange::default(), false, false);
         let mut records = 0;
         for record in all {
@@ -202,19 +205,19 @@ impl Machine for ConureMachine {
         Ok(records)
     }
 
-    fn pin(&self) -> Result<Box<dyn Pinned + '_>, Failure> {
+    fn pin(&self) -> Result<Box<dyn Pinned + '_>, EngineError> {
         Ok(Box::new(self.reader.snapshot()))
     }
 
-    fn get(&self, key: &[u8], seen: Seen<'_>) -> Result<(), Failure> {
-        Pinned::get(&self.reader.snapshot(), key, seen)
+    fn get(&self, key: &[u8], visit: ValueVisitor<'_>) -> Result<(), EngineError> {
+        Pinned::get(&self.reader.snapshot(), key, visit)
     }
 }
 
 impl Pinned for KvSnapshot {
-    fn get(&self, bytes: &[u8], seen: Seen<'_>) -> Result<(), Failure> {
+    fn get(&self, bytes: &[u8], visit: ValueVisitor<'_>) -> Result<(), EngineError> {
         if let Some(record) = KvSnapshot::get(self, &key(&Bytes::copy_from_slice(bytes)))? {
-            seen(&record.value);
+            visit(&record.value);
         }
         Ok(())
     }
@@ -225,10 +228,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_beside_a_compaction_is_there_after_it() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let options = Options { cache_bytes: 1 << 20, takes_checkpoints: true };
-        let open = || ConureMachine::open(dir.path(), options, Durability::None).expect("it opens");
+    fn writes_during_compaction_survive_reopen() {
+        let dir = tempfile::tempdir().unwrap();
+        let options = Options { cache_bytes: 1 << 20, auto_checkpoint: true };
+        let open = || {
+            ConureMachine::open(dir.path(), options, Durability::None)
+                .expect("the engine should open")
+        };
         let pair = |number: u32| Pair {
             key: Bytes::copy_from_slice(&number.to_be_bytes()),
             value: Bytes::from_static(b"value"),
@@ -239,16 +245,16 @@ mod tests {
                 written += 1;
                 machine.commit(&[pair(written)])
             })
-            .expect("it compacts");
+            .expect("compaction should succeed");
 
-        assert!(written > 0, "no step was taken");
+        assert!(written > 0, "the compaction had no steps");
         let reopened = open();
         for number in 1..=written {
             let mut value = None;
             reopened
                 .get(&pair(number).key, &mut |found| value = Some(found.to_vec()))
                 .expect("read");
-            assert_eq!(value.as_deref(), Some(&b"value"[..]), "of {number} in {written}");
+            assert_eq!(value.as_deref(), Some(&b"value"[..]), "key {number} of {written}");
         }
     }
 }

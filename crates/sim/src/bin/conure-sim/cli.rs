@@ -1,4 +1,4 @@
-//! The command line.
+//! Command-line arguments.
 
 use std::num::NonZero;
 
@@ -7,9 +7,9 @@ use clap::{Args, Parser, Subcommand};
 use crate::crash::{CrashArgs, FlipsArgs};
 use crate::rules::RulesArgs;
 
-/// Runs simulated ConureDB clusters under faults, from seeds.
+/// Runs simulated ConureDB clusters under faults. Each run is determined by its seed.
 ///
-/// docs/TESTING.md tells what goes wrong in them and what is checked.
+/// See docs/TESTING.md for the faults and the checks.
 #[derive(Parser)]
 #[command(version, args_conflicts_with_subcommands = true)]
 pub struct Cli {
@@ -21,41 +21,41 @@ pub struct Cli {
 
 #[derive(Subcommand)]
 pub enum Command {
-    /// Plants bugs one by one and looks whether the simulator finds them
+    /// Enables each planted bug in turn and checks that the simulator detects it
     Planted(PlantedArgs),
-    /// Runs each seed twice, in processes of their own, and compares the traces
+    /// Runs each seed twice, in separate processes, and compares the traces
     Repeat(RepeatArgs),
-    /// Cuts the power at every write and fsync of recorded workloads, and opens what is left
+    /// Simulates a power cut at every write and fsync of recorded workloads, and checks recovery
     Crash(CrashArgs),
-    /// Flips single bits of a node's files at rest: each must be refused, or not matter
+    /// Flips single bits in a stopped node's files, and checks that corrupt data is never served
     Flips(FlipsArgs),
     /// Runs nodes of an eventually consistent store under faults
     Replicas(RunArgs),
-    /// Runs the rules of the eventually consistent store over nodes that are maps
+    /// Checks the replication rules of the eventually consistent store on map-based model nodes
     Rules(RulesArgs),
-    /// Runs seeds and prints a line of JSON for each: a part of the others
+    /// Runs seeds and prints a line of JSON for each (used internally by the other commands)
     #[command(hide = true)]
     Worker(WorkerArgs),
 }
 
 #[derive(Args)]
 pub struct RunArgs {
-    /// How many seeds to run
+    /// Number of seeds to run
     #[arg(long, default_value_t = 100, value_name = "N")]
     pub seeds: u64,
-    /// The first of them
+    /// First seed to run
     #[arg(long, default_value_t = 0, value_name = "S")]
     pub from: u64,
-    /// Runs this seed alone
+    /// Runs only this seed
     #[arg(long, value_name = "N", conflicts_with_all = ["seeds", "from", "json", "jobs"])]
     pub seed: Option<u64>,
-    /// Prints what happens in it
+    /// Prints the trace of the seed
     #[arg(long, requires = "seed")]
     pub trace: bool,
     /// Ends the output with one line of JSON
     #[arg(long)]
     pub json: bool,
-    /// A bug to plant, in a build that has them
+    /// Enables this planted bug (requires a build with the planted-bugs feature)
     #[arg(long, value_name = "NAME")]
     pub plant: Option<String>,
     #[command(flatten)]
@@ -64,10 +64,10 @@ pub struct RunArgs {
 
 #[derive(Args)]
 pub struct PlantedArgs {
-    /// Seeds in which a bug has to be found
+    /// Number of seeds within which each bug must be detected
     #[arg(long, default_value_t = 2000, value_name = "N")]
     pub seeds: u64,
-    /// Only this bug
+    /// Tests only this bug
     #[arg(long, value_name = "NAME")]
     pub only: Option<String>,
     /// Ends the output with one line of JSON
@@ -79,10 +79,10 @@ pub struct PlantedArgs {
 
 #[derive(Args)]
 pub struct RepeatArgs {
-    /// How many seeds to run twice
+    /// Number of seeds to run twice
     #[arg(long, default_value_t = 50, value_name = "N")]
     pub seeds: u64,
-    /// The first of them
+    /// First seed to run
     #[arg(long, default_value_t = 0, value_name = "S")]
     pub from: u64,
     /// Ends the output with one line of JSON
@@ -94,15 +94,15 @@ pub struct RepeatArgs {
 
 #[derive(Args, Clone, Copy)]
 pub struct Jobs {
-    /// Processes beside each other; by default one for each processor
+    /// Number of parallel workers (default: one per CPU)
     #[arg(long, value_name = "N")]
     jobs: Option<NonZero<u64>>,
 }
 
 impl Jobs {
     pub fn count(self) -> u64 {
-        let processors = || std::thread::available_parallelism().map_or(1, |n| n.get() as u64);
-        self.jobs.map_or_else(processors, NonZero::get)
+        let cpus = || std::thread::available_parallelism().map_or(1, |n| n.get() as u64);
+        self.jobs.map_or_else(cpus, NonZero::get)
     }
 }
 
@@ -110,13 +110,13 @@ impl Jobs {
 pub struct WorkerArgs {
     #[arg(long)]
     pub from: u64,
-    /// The end of the seeds, not included
+    /// End of the seed range (exclusive)
     #[arg(long)]
     pub end: u64,
-    /// Every so-manieth of them
+    /// Runs every nth seed
     #[arg(long)]
     pub step: NonZero<u64>,
-    /// A bug to plant
+    /// Enables this planted bug
     #[arg(long)]
     pub plant: Option<String>,
     /// Runs nodes of an eventually consistent store
@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_line_is_consistent() {
+    fn cli_definition_is_valid() {
         Cli::command().debug_assert();
     }
 }

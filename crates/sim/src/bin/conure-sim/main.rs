@@ -1,20 +1,23 @@
-//! `conure-sim`: runs simulated clusters under faults by the thousand, and replays one.
+//! `conure-sim`: runs thousands of simulated clusters under faults, or replays one.
 //!
 //! ```text
-//! cli      the command line
-//! pool     seeds on worker processes, restarted where one dies       worker   such a process
-//! seeds    `--seeds N`: many seeds, their sums, and which failed     one      `--seed N`: one, with its trace
-//! repeat   each seed twice, in processes of their own                planted  bugs on purpose, each to be found
-//! rules    those of the eventually consistent store, alone; `replicas` runs its nodes
-//! crash    power cuts at every call of recorded workloads, and single bits flipped at rest
+//! cli      command-line arguments
+//! pool     distributes seeds to worker processes, and restarts those that die
+//! worker   one such process
+//! seeds    `--seeds N`: many seeds, with totals and failures
+//! one      `--seed N`: one seed, with its trace
+//! repeat   runs each seed twice, in separate processes
+//! planted  checks that every planted bug is detected
+//! rules    checks the KVS replication rules on model nodes (the `replicas` subcommand uses real nodes)
+//! crash    simulates a power loss at every I/O call of a recorded workload, and bit flips in stored files
 //! ```
 //!
-//! A seed runs on one thread; several run beside each other in processes, since a panic ends a process of the
-//! released program, and a seed that panics must not end the others. docs/TESTING.md says what is checked.
+//! A seed runs on one thread. Seeds run in parallel in separate processes, because a panic aborts a release build and
+//! must not stop the other seeds. docs/TESTING.md describes the checks.
 //!
-//! Exit status: 0 when nothing was found (by `planted`: when everything was), 1 when something was, 2 when wrongly
-//! used.
-#![allow(clippy::disallowed_methods)] // a binary is the outermost layer
+//! Exit status: 0 if no failure was found (for `planted`: if every bug was detected), 1 otherwise, and 2 for a usage
+//! error.
+#![allow(clippy::disallowed_methods)] // only library code must be deterministic; a binary may use the OS directly
 
 mod cli;
 mod crash;
@@ -26,44 +29,54 @@ mod rules;
 mod seeds;
 mod worker;
 
+use std::io;
 use std::process::ExitCode;
 
 use clap::Parser;
 use env_logger::Env;
 
-use cli::{Cli, Command};
+use cli::{Cli, Command, RunArgs};
 use worker::Scenario;
 
 fn main() -> ExitCode {
-    // Injected faults make nodes complain without end; RUST_LOG shows it.
+    // Injected faults flood the log, so it is off unless `RUST_LOG` is set.
     env_logger::Builder::from_env(Env::default().default_filter_or("off")).init();
     let cli = Cli::parse();
-    // Its worker processes would say the same again.
-    if !conure_simulation::REPLAYS && !matches!(cli.command, Some(Command::Worker(_))) {
+    // Worker processes would only repeat their parent's warning.
+    if !conure_simulation::IS_REPRODUCIBLE && !matches!(cli.command, Some(Command::Worker(_))) {
         eprintln!(
-            "conure-sim: built without --cfg tokio_unstable, so that a seed does not do again what it did: build it in \
-             the project's own folder, where .cargo/config.toml sets that, and without RUSTFLAGS"
+            "conure-sim: seeds are not reproducible because this binary was built without --cfg \
+             tokio_unstable; build it in the project directory, where .cargo/config.toml sets that flag, with \
+             RUSTFLAGS unset"
         );
     }
-    let ended = match (cli.command, cli.run.seed) {
-        (Some(Command::Planted(args)), _) => planted::run(&args),
-        (Some(Command::Repeat(args)), _) => repeat::run(&args),
-        (Some(Command::Crash(args)), _) => return crash::run(&args),
-        (Some(Command::Flips(args)), _) => return crash::flip(&args),
-        (Some(Command::Rules(args)), _) => rules::run(&args),
-        (Some(Command::Replicas(args)), _) => match args.seed {
-            Some(seed) => Ok(one::run(seed, args.trace, Scenario::Replicas)),
-            None => seeds::run(&args, Scenario::Replicas),
-        },
-        (Some(Command::Worker(args)), _) => Ok(worker::run(&args)),
-        (None, Some(seed)) => Ok(one::run(seed, cli.run.trace, Scenario::Cluster)),
-        (None, None) => seeds::run(&cli.run, Scenario::Cluster),
+    let result = match cli.command {
+        Some(Command::Planted(args)) => planted::run(&args),
+        Some(Command::Repeat(args)) => repeat::run(&args),
+        Some(Command::Crash(args)) => return crash::run(&args),
+        Some(Command::Flips(args)) => return crash::flip(&args),
+        Some(Command::Rules(args)) => rules::run(&args),
+        Some(Command::Replicas(args)) => simulate(&args, Scenario::Replicas),
+        Some(Command::Worker(args)) => Ok(worker::run(&args)),
+        None => simulate(&cli.run, Scenario::Cluster),
     };
-    match ended {
-        Ok(is_good) => ExitCode::from(u8::from(!is_good)),
+    match result {
+        Ok(passed) => ExitCode::from(u8::from(!passed)),
         Err(error) => {
             eprintln!("conure-sim: {error}");
             ExitCode::from(2)
         }
+    }
+}
+
+/// Runs one seed in this process or many in workers, and returns whether all passed.
+fn simulate(args: &RunArgs, scenario: Scenario) -> io::Result<bool> {
+    // Workers plant the bug themselves, but an invalid name must fail before they start.
+    if let Some(name) = &args.plant {
+        planted::plant_by_name(name)?;
+    }
+    match args.seed {
+        Some(seed) => Ok(one::run(seed, args.trace, scenario)),
+        None => seeds::run(args, scenario),
     }
 }

@@ -1,8 +1,8 @@
-//! One seed, for people who want to know what happened.
+//! A single seed, run with human-readable output.
 
 use crate::worker::Scenario;
 
-/// Runs a seed; true when nothing was found.
+/// Runs a seed, and returns whether it passed.
 pub fn run(seed: u64, with_trace: bool, scenario: Scenario) -> bool {
     let report = scenario.run(seed, if with_trace { |line| print!("{line}") } else { |_| {} });
     let seconds = report.simulated_ms as f64 / 1_000.0;
@@ -12,7 +12,7 @@ pub fn run(seed: u64, with_trace: bool, scenario: Scenario) -> bool {
         report.checked_ops, report.digest
     );
     match report.failed() {
-        false => println!("nothing was found"),
+        false => println!("no violations found"),
         true => println!("FAILED: {}", report.summary()),
     }
     !report.failed()

@@ -1,20 +1,21 @@
-//! Bugs on purpose: each is planted alone, and has to be found within the seeds of a normal run.
+//! Planted bugs: each is enabled on its own, and must be detected within the seeds of a normal run.
 
 #[cfg(feature = "planted-bugs")]
 pub use built::{plant_by_name, run};
 
-/// This build has no bugs to plant.
+/// Returns an error, because this build has no planted bugs.
 #[cfg(not(feature = "planted-bugs"))]
 pub fn run(_: &crate::cli::PlantedArgs) -> std::io::Result<bool> {
     Err(std::io::Error::other(
-        "this build has no planted bugs; the one that has: \
-         cargo run --release -p conure-sim --features planted-bugs -- planted",
+        "this build has no planted bugs; run: cargo run --release -p conure-sim --features planted-bugs -- planted",
     ))
 }
 
 #[cfg(not(feature = "planted-bugs"))]
-pub fn plant_by_name(_: &str) -> bool {
-    false
+pub fn plant_by_name(_: &str) -> std::io::Result<()> {
+    Err(std::io::Error::other(
+        "this build has no planted bugs; --plant requires a build with --features planted-bugs",
+    ))
 }
 
 #[cfg(feature = "planted-bugs")]
@@ -25,24 +26,25 @@ mod built {
     use conuredb::planted_bugs::PlantedBug;
 
     use crate::cli::PlantedArgs;
-    use crate::pool::{Pool, Work};
-    use crate::repeat::PATIENCE;
+    use crate::pool::{Pool, PoolOptions};
+    use crate::repeat::REPORT_TIMEOUT;
     use crate::worker::Scenario;
 
-    /// Looks for each bug; true when all are found.
+    /// Searches for each bug, and returns whether all were detected.
     pub fn run(args: &PlantedArgs) -> io::Result<bool> {
-        let asked = |bug: &PlantedBug| args.only.as_ref().is_none_or(|name| bug.name() == name);
-        let bugs: Vec<PlantedBug> = PlantedBug::ALL.into_iter().filter(asked).collect();
+        let is_selected =
+            |bug: &PlantedBug| args.only.as_ref().is_none_or(|name| bug.name() == name);
+        let bugs: Vec<PlantedBug> = PlantedBug::ALL.into_iter().filter(is_selected).collect();
         let mut found = 0;
         for bug in &bugs {
-            let begun = Instant::now();
-            let seen = look_for(*bug, args)?;
-            let seconds = begun.elapsed().as_secs();
-            match seen {
-                Some((seed, how)) => {
+            let started_at = Instant::now();
+            let detection = find_detecting_seed(*bug, args)?;
+            let seconds = started_at.elapsed().as_secs();
+            match detection {
+                Some((seed, summary)) => {
                     found += 1;
-                    let how: String = how.chars().take(160).collect();
-                    println!("found  {} by seed {seed} after {seconds} s: {how}", bug.name());
+                    let summary: String = summary.chars().take(160).collect();
+                    println!("found  {} by seed {seed} after {seconds} s: {summary}", bug.name());
                 }
                 None => println!("MISSED {} in {} seeds, {seconds} s", bug.name(), args.seeds),
             }
@@ -54,13 +56,16 @@ mod built {
         Ok(found == bugs.len())
     }
 
-    /// The first seed that finds a bug, and what it says.
-    fn look_for(bug: PlantedBug, args: &PlantedArgs) -> io::Result<Option<(u64, String)>> {
+    /// Returns the first seed that detects a bug, and the summary of its failure.
+    fn find_detecting_seed(
+        bug: PlantedBug,
+        args: &PlantedArgs,
+    ) -> io::Result<Option<(u64, String)>> {
         let scenario = match bug.is_of_replicas() {
             true => Scenario::Replicas,
             false => Scenario::Cluster,
         };
-        let work = Work {
+        let work = PoolOptions {
             from: 0,
             end: args.seeds,
             jobs: args.jobs.count(),
@@ -68,7 +73,7 @@ mod built {
             scenario,
         };
         let mut pool = Pool::start(work)?;
-        while let Some(next) = pool.next(Instant::now() + PATIENCE)? {
+        while let Some(next) = pool.next(Instant::now() + REPORT_TIMEOUT)? {
             if let Ok(report) = next
                 && report.failed()
             {
@@ -78,10 +83,11 @@ mod built {
         Ok(None)
     }
 
-    /// Plants a bug in this thread; false when there is none of this name.
-    pub fn plant_by_name(name: &str) -> bool {
+    /// Plants a bug in this thread. Fails if the name is unknown.
+    pub fn plant_by_name(name: &str) -> io::Result<()> {
         let bug = PlantedBug::ALL.into_iter().find(|bug| bug.name() == name);
-        conuredb::planted_bugs::plant(bug);
-        bug.is_some()
+        let bug = bug.ok_or_else(|| io::Error::other(format!("unknown planted bug {name}")))?;
+        conuredb::planted_bugs::plant(Some(bug));
+        Ok(())
     }
 }

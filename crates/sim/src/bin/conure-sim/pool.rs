@@ -1,7 +1,7 @@
-//! Seeds on worker processes.
+//! A pool of worker processes that run seeds.
 //!
-//! Each worker takes every so-manieth seed. One that dies without a report, or takes far too long for a seed, costs
-//! that seed, which is reported as failed, and is started again behind it.
+//! Each of n workers runs every nth seed. If a worker dies without a report or hangs, its current seed is reported as
+//! failed and the worker is restarted at its next seed.
 
 use std::io::{self, BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
@@ -13,12 +13,12 @@ use conure_simulation::report::SeedReport;
 
 use crate::worker::Scenario;
 
-/// A seed takes less than a second, in a debug build on a busy machine a few.
-const HUNG_AFTER: Duration = Duration::from_secs(300);
+/// The timeout of one seed. A seed takes under a second, or a few seconds in a debug build on a busy machine.
+const SEED_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// What is to be run.
+/// The seeds to run, and their options.
 #[derive(Clone)]
-pub struct Work {
+pub struct PoolOptions {
     pub from: u64,
     pub end: u64,
     pub jobs: u64,
@@ -27,100 +27,105 @@ pub struct Work {
     pub scenario: Scenario,
 }
 
-/// Workers and what they have to say.
+/// The worker processes, and the channel of their reports.
 pub struct Pool {
-    work: Work,
+    options: PoolOptions,
     workers: Vec<Worker>,
-    sender: Sender<Said>,
-    said: Receiver<Said>,
+    sender: Sender<WorkerEvent>,
+    events: Receiver<WorkerEvent>,
 }
 
 struct Worker {
     child: Child,
-    /// The seed it runs.
+    /// The seed currently running.
     seed: u64,
-    since: Instant,
+    seed_started_at: Instant,
     is_done: bool,
 }
 
-enum Said {
+enum WorkerEvent {
     Report { worker: usize, report: Box<SeedReport> },
-    Ended { worker: usize, process: u32 },
+    Exited { worker: usize, pid: u32 },
 }
 
 impl Pool {
-    pub fn start(work: Work) -> io::Result<Pool> {
-        let (sender, said) = channel();
-        let mut pool = Pool { work, workers: Vec::new(), sender, said };
-        for worker in 0..pool.work.jobs.min(pool.work.end - pool.work.from) {
-            let seed = pool.work.from + worker;
+    pub fn start(options: PoolOptions) -> io::Result<Pool> {
+        let (sender, events) = channel();
+        let mut pool = Pool { options, workers: Vec::new(), sender, events };
+        for worker in 0..pool.options.jobs.min(pool.options.end - pool.options.from) {
+            let seed = pool.options.from + worker;
             let child = pool.spawn(worker as usize, seed)?;
-            pool.workers.push(Worker { child, seed, since: Instant::now(), is_done: false });
+            pool.workers.push(Worker {
+                child,
+                seed,
+                seed_started_at: Instant::now(),
+                is_done: false,
+            });
         }
         Ok(pool)
     }
 
     fn spawn(&self, worker: usize, from: u64) -> io::Result<Child> {
-        let Work { end, jobs, plant, scenario, .. } = &self.work;
+        let PoolOptions { end, jobs, plant, scenario, .. } = &self.options;
         let mut command = Command::new(std::env::current_exe()?);
         command.args(["worker", &format!("--from={from}"), &format!("--end={end}")]);
         command.arg(format!("--step={jobs}"));
         command.args((*scenario == Scenario::Replicas).then_some("--replicas"));
         command.args(plant.iter().map(|name| format!("--plant={name}")));
         let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
-        let (process, out) = (child.id(), child.stdout.take().expect("it is piped"));
+        let (pid, out) = (child.id(), child.stdout.take().expect("stdout is piped"));
         let sender = self.sender.clone();
         thread::spawn(move || {
             for line in BufReader::new(out).lines().map_while(Result::ok) {
                 let Ok(report) = serde_json::from_str(&line) else { continue };
-                let _ = sender.send(Said::Report { worker, report: Box::new(report) });
+                let _ = sender.send(WorkerEvent::Report { worker, report: Box::new(report) });
             }
-            let _ = sender.send(Said::Ended { worker, process });
+            let _ = sender.send(WorkerEvent::Exited { worker, pid });
         });
         Ok(child)
     }
 
-    /// The next seed that ended, in no order; `None` after the last, and an error when there is none before
-    /// `until`.
-    pub fn next(&mut self, until: Instant) -> io::Result<Option<Result<SeedReport, Late>>> {
+    /// Returns the report of the next seed to finish, in any order. Returns `None` after the last seed, and `TimedOut` if
+    /// none finishes before `deadline`.
+    pub fn next(&mut self, deadline: Instant) -> io::Result<Option<Result<SeedReport, TimedOut>>> {
         loop {
             if self.workers.iter().all(|worker| worker.is_done) {
                 return Ok(None);
             }
-            let left = until.saturating_duration_since(Instant::now());
-            match self.said.recv_timeout(left.min(Duration::from_secs(1))) {
-                Ok(Said::Report { worker, report }) => {
-                    let jobs = self.work.jobs;
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            match self.events.recv_timeout(remaining.min(Duration::from_secs(1))) {
+                Ok(WorkerEvent::Report { worker, report }) => {
+                    let jobs = self.options.jobs;
                     let worker = &mut self.workers[worker];
-                    // What a worker said just before it was ended for being late.
+                    // Ignore a report sent just before the worker was killed for hanging.
                     if report.seed != worker.seed {
                         continue;
                     }
                     worker.seed += jobs;
-                    worker.since = Instant::now();
+                    worker.seed_started_at = Instant::now();
                     return Ok(Some(Ok(*report)));
                 }
-                Ok(Said::Ended { worker, process }) => {
-                    if let Some(report) = self.ended(worker, process)? {
+                Ok(WorkerEvent::Exited { worker, pid }) => {
+                    if let Some(report) = self.handle_exit(worker, pid)? {
                         return Ok(Some(Ok(report)));
                     }
                 }
                 Err(RecvTimeoutError::Timeout) => {
-                    self.end_the_hung();
-                    if Instant::now() >= until {
-                        return Ok(Some(Err(Late)));
+                    self.kill_hung_workers();
+                    if Instant::now() >= deadline {
+                        return Ok(Some(Err(TimedOut)));
                     }
                 }
-                Err(RecvTimeoutError::Disconnected) => unreachable!("this holds a sender"),
+                Err(RecvTimeoutError::Disconnected) => unreachable!("the pool holds a sender"),
             }
         }
     }
 
-    /// A worker ended: with its work, by a panic that it reported, or without a word.
-    fn ended(&mut self, at: usize, process: u32) -> io::Result<Option<SeedReport>> {
-        let Work { end, jobs, .. } = self.work;
-        let worker = &mut self.workers[at];
-        if worker.child.id() != process {
+    /// Handles the exit of a worker, which has finished, reported a panic or died without a report.
+    fn handle_exit(&mut self, index: usize, pid: u32) -> io::Result<Option<SeedReport>> {
+        let PoolOptions { end, jobs, .. } = self.options;
+        let worker = &mut self.workers[index];
+        if worker.child.id() != pid {
             return Ok(None);
         }
         let status = worker.child.wait()?;
@@ -129,35 +134,35 @@ impl Pool {
             worker.is_done = true;
             return Ok(None);
         }
-        // A panic was reported, and counted, before the process ended with this.
+        // Exit code 101 means a panic, which was already reported and counted.
         if status.code() != Some(101) && worker.seed < end {
-            let how = format!("the process ended with {status}");
-            report = Some(SeedReport::aborted(worker.seed, how));
+            let reason = format!("worker process exited unexpectedly: {status}");
+            report = Some(SeedReport::aborted(worker.seed, reason));
             worker.seed += jobs;
         }
         let seed = worker.seed;
         if seed >= end {
             worker.is_done = true;
         } else {
-            let child = self.spawn(at, seed)?;
-            let worker = &mut self.workers[at];
-            (worker.child, worker.since) = (child, Instant::now());
+            let child = self.spawn(index, seed)?;
+            let worker = &mut self.workers[index];
+            (worker.child, worker.seed_started_at) = (child, Instant::now());
         }
         Ok(report)
     }
 
-    fn end_the_hung(&mut self) {
+    fn kill_hung_workers(&mut self) {
         for worker in self.workers.iter_mut().filter(|worker| !worker.is_done) {
-            if worker.since.elapsed() > HUNG_AFTER {
-                eprintln!("seed {} does not end: it is given up", worker.seed);
+            if worker.seed_started_at.elapsed() > SEED_TIMEOUT {
+                eprintln!("seed {} timed out; killing its worker", worker.seed);
                 let _ = worker.child.kill();
             }
         }
     }
 }
 
-/// No seed ended in the time given.
-pub struct Late;
+/// No seed finished before the deadline.
+pub struct TimedOut;
 
 impl Drop for Pool {
     fn drop(&mut self) {

@@ -1,46 +1,52 @@
-//! Whether a run is a function of its seed: each runs twice, in different processes, and the traces are compared.
+//! Determinism check: each seed runs twice, in different processes, and the traces are compared.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::time::{Duration, Instant};
 
 use crate::cli::RepeatArgs;
-use crate::pool::{Pool, Work};
+use crate::pool::{Pool, PoolOptions};
 use crate::worker::Scenario;
 
-pub const PATIENCE: Duration = Duration::from_secs(3_600);
+pub const REPORT_TIMEOUT: Duration = Duration::from_secs(3_600);
 
-/// Runs the seeds twice; true when every trace repeats.
+/// Runs the seeds twice, and returns whether every trace was reproduced.
 pub fn run(args: &RepeatArgs) -> io::Result<bool> {
     let end = args.from + args.seeds;
-    // Other numbers of processes give each seed other seeds before it in its process.
+    // The second run has one more worker, so that a seed runs after different seeds in its process. This exposes state
+    // that leaks from one seed to the next.
     let jobs = args.jobs.count();
-    let first =
-        digests(Work { from: args.from, end, jobs, plant: None, scenario: Scenario::Cluster })?;
-    let second = digests(Work {
+    let first = digests(PoolOptions {
+        from: args.from,
+        end,
+        jobs,
+        plant: None,
+        scenario: Scenario::Cluster,
+    })?;
+    let second = digests(PoolOptions {
         from: args.from,
         end,
         jobs: jobs + 1,
         plant: None,
         scenario: Scenario::Cluster,
     })?;
-    let differ: Vec<u64> = (args.from..end)
+    let diverged: Vec<u64> = (args.from..end)
         .filter(|seed| first.get(seed).is_none_or(|digest| second.get(seed) != Some(digest)))
         .collect();
-    match differ.is_empty() {
-        true => println!("{} seeds gave the same trace twice", args.seeds),
-        false => println!("these seeds gave two traces: {differ:?}"),
+    match diverged.is_empty() {
+        true => println!("{} seeds produced the same trace twice", args.seeds),
+        false => println!("these seeds produced different traces: {diverged:?}"),
     }
     if args.json {
-        println!("{{\"seeds\":{},\"differ\":{}}}", args.seeds, differ.len());
+        println!("{{\"seeds\":{},\"differ\":{}}}", args.seeds, diverged.len());
     }
-    Ok(differ.is_empty())
+    Ok(diverged.is_empty())
 }
 
-fn digests(work: Work) -> io::Result<BTreeMap<u64, String>> {
-    let mut pool = Pool::start(work)?;
+fn digests(options: PoolOptions) -> io::Result<BTreeMap<u64, String>> {
+    let mut pool = Pool::start(options)?;
     let mut digests = BTreeMap::new();
-    while let Some(next) = pool.next(Instant::now() + PATIENCE)? {
+    while let Some(next) = pool.next(Instant::now() + REPORT_TIMEOUT)? {
         let Ok(report) = next else { continue };
         // A seed that panicked has no trace to compare.
         if !report.digest.is_empty() {

@@ -1,4 +1,4 @@
-//! Many seeds: a line a minute, the failed ones at once, and the sums.
+//! A run of many seeds. Prints progress every minute, failures immediately, and totals at the end.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -6,51 +6,57 @@ use std::time::{Duration, Instant};
 use conure_simulation::report::{SeedReport, Totals};
 
 use crate::cli::RunArgs;
-use crate::pool::{Pool, Work};
+use crate::pool::{Pool, PoolOptions};
 use crate::worker::Scenario;
 
-const SAY_EVERY: Duration = Duration::from_secs(60);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Runs the seeds; true when nothing was found.
+/// Runs the seeds, and returns whether all passed.
 pub fn run(args: &RunArgs, scenario: Scenario) -> io::Result<bool> {
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let (from, end) = (args.from, args.from + args.seeds);
-    let work = Work { from, end, jobs: args.jobs.count(), plant: args.plant.clone(), scenario };
-    let mut pool = Pool::start(work)?;
+    let options =
+        PoolOptions { from, end, jobs: args.jobs.count(), plant: args.plant.clone(), scenario };
+    let mut pool = Pool::start(options)?;
     let mut totals = Totals::default();
     let mut failed = Vec::new();
-    let mut say_at = begun + SAY_EVERY;
-    while let Some(next) = pool.next(say_at)? {
+    let mut next_progress_at = started_at + PROGRESS_INTERVAL;
+    while let Some(next) = pool.next(next_progress_at)? {
         if let Ok(report) = next {
             totals.add(&report);
             if report.failed() {
-                tell_failure(&report, scenario);
+                print_failure(&report, scenario, args.plant.as_deref());
                 failed.push(report.seed);
             }
         }
-        if Instant::now() >= say_at {
-            say_at += SAY_EVERY;
-            println!("{} of {} seeds, {}", totals.seeds, args.seeds, sums(&totals));
+        if Instant::now() >= next_progress_at {
+            next_progress_at += PROGRESS_INTERVAL;
+            println!("{} of {} seeds, {}", totals.seeds, args.seeds, format_totals(&totals));
         }
     }
-    summarize(&totals, begun.elapsed(), &mut failed);
+    summarize(&totals, started_at.elapsed(), &mut failed);
     if args.json {
-        println!("{}", serde_json::to_string(&totals).expect("text and finite numbers"));
+        println!("{}", serde_json::to_string(&totals).expect("failed to serialize the totals"));
     }
     Ok(!totals.failed())
 }
 
-/// Names a failed seed, and the command that replays it.
-pub fn tell_failure(report: &SeedReport, scenario: Scenario) {
+/// Prints a failed seed and the command that replays it.
+fn print_failure(report: &SeedReport, scenario: Scenario, plant: Option<&str>) {
     println!("seed {} FAILED: {}", report.seed, report.summary());
-    let command = scenario.command();
-    println!(
-        "  replay it: cargo run --release -p conure-sim -- {command}--seed {} --trace",
-        report.seed
-    );
+    println!("  replay it with: {}", replay_command(report.seed, scenario, plant));
 }
 
-fn sums(totals: &Totals) -> String {
+fn replay_command(seed: u64, scenario: Scenario, plant: Option<&str>) -> String {
+    let (features, plant) = match plant {
+        Some(name) => (" --features planted-bugs", format!(" --plant {name}")),
+        None => ("", String::new()),
+    };
+    let command = scenario.command();
+    format!("cargo run --release -p conure-sim{features} -- {command}--seed {seed}{plant} --trace")
+}
+
+fn format_totals(totals: &Totals) -> String {
     format!(
         "{:.2} simulated hours, {} faults, {} checked operations; {} undecided, {} violations, {} lost, {} duplicated",
         totals.simulated_hours,
@@ -63,13 +69,36 @@ fn sums(totals: &Totals) -> String {
     )
 }
 
-fn summarize(totals: &Totals, took: Duration, failed: &mut [u64]) {
-    println!("{} seeds in {:.0} s: {}", totals.seeds, took.as_secs_f64(), sums(totals));
+fn summarize(totals: &Totals, elapsed: Duration, failed: &mut [u64]) {
+    println!("{} seeds in {:.0} s: {}", totals.seeds, elapsed.as_secs_f64(), format_totals(totals));
     for (kind, count) in &totals.faults_by_kind {
         println!("  {count:>8} {kind}");
+    }
+    if !totals.covered.is_empty() {
+        println!("covered:");
+    }
+    for (situation, count) in &totals.covered {
+        println!("  {count:>8} {situation}");
     }
     failed.sort_unstable();
     if !failed.is_empty() {
         println!("failed seeds: {failed:?}");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replay_command_enables_the_planted_bug() {
+        assert_eq!(
+            replay_command(7, Scenario::Cluster, None),
+            "cargo run --release -p conure-sim -- --seed 7 --trace"
+        );
+        assert_eq!(
+            replay_command(7, Scenario::Replicas, Some("bug")),
+            "cargo run --release -p conure-sim --features planted-bugs -- replicas --seed 7 --plant bug --trace"
+        );
     }
 }

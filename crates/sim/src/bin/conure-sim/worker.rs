@@ -1,42 +1,42 @@
-//! A process that runs seeds and prints a line of JSON for each.
+//! The worker process, which runs seeds and prints a line of JSON for each.
 //!
-//! A panic anywhere in a run is a finding: the hook prints it as the seed's report and ends the process, also where
-//! panics unwind and a task's would be caught. The pool then goes on behind that seed in another process.
+//! Any panic fails the seed. The panic hook prints the seed's report and exits the process, even in builds where panics
+//! unwind and a task's panic would be caught. The pool then continues with the next seed in a new process.
 
 use std::io::Write;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use conure_simulation::report::SeedReport;
-use conure_simulation::world::Listener;
+use conure_simulation::world::TraceListener;
 use conure_simulation::{replicas, scenario};
 
 use crate::cli::WorkerArgs;
 use crate::planted::plant_by_name;
 
-/// The seed that runs.
+/// The seed currently running.
 static SEED: AtomicU64 = AtomicU64::new(0);
 
-/// How a process ends whose seed panicked.
-const PANICKED: i32 = 101;
+/// The exit code after a panic.
+const PANIC_EXIT_CODE: i32 = 101;
 
-/// What runs from a seed.
+/// The system that a seed simulates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scenario {
-    /// A cluster with a leader.
+    /// A Raft cluster.
     Cluster,
     /// Nodes of an eventually consistent store.
     Replicas,
 }
 
 impl Scenario {
-    pub fn run(self, seed: u64, listener: Listener) -> SeedReport {
+    pub fn run(self, seed: u64, listener: TraceListener) -> SeedReport {
         match self {
             Scenario::Cluster => scenario::run(seed, listener),
             Scenario::Replicas => replicas::run(seed, listener),
         }
     }
 
-    /// How it is asked for.
+    /// Returns the subcommand that selects this scenario.
     pub fn command(self) -> &'static str {
         match self {
             Scenario::Cluster => "",
@@ -47,9 +47,9 @@ impl Scenario {
 
 pub fn run(args: &WorkerArgs) -> bool {
     if let Some(name) = &args.plant
-        && !plant_by_name(name)
+        && let Err(error) = plant_by_name(name)
     {
-        eprintln!("conure-sim: no bug is called {name}");
+        eprintln!("conure-sim: {error}");
         return false;
     }
     std::panic::set_hook(Box::new(|panic| {
@@ -60,7 +60,7 @@ pub fn run(args: &WorkerArgs) -> bool {
         let report =
             SeedReport::aborted(SEED.load(Ordering::Relaxed), format!("{panic}{backtrace}"));
         print(&report);
-        std::process::exit(PANICKED);
+        std::process::exit(PANIC_EXIT_CODE);
     }));
     let scenario = if args.replicas { Scenario::Replicas } else { Scenario::Cluster };
     for seed in (args.from..args.end).step_by(args.step.get() as usize) {
@@ -71,9 +71,9 @@ pub fn run(args: &WorkerArgs) -> bool {
 }
 
 fn print(report: &SeedReport) {
-    let line = serde_json::to_string(report).expect("text and numbers");
+    let line = serde_json::to_string(report).expect("failed to serialize the report");
     let mut out = std::io::stdout().lock();
-    // Whoever reads it may be gone; then so is the work.
+    // If the parent has closed the pipe, no one needs the remaining results.
     if writeln!(out, "{line}").and_then(|()| out.flush()).is_err() {
         std::process::exit(1);
     }

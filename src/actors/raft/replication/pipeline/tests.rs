@@ -1,4 +1,4 @@
-//! The pipeline, with a peer that answers when it is told to.
+//! Tests of the append pipeline against a scripted peer.
 
 use std::sync::Mutex;
 
@@ -16,7 +16,7 @@ fn at(index: u64) -> RaftLogId {
     raft_log_id(LogId { term: 1, index })
 }
 
-/// A request for the entries behind `before`, up to `last`.
+/// Returns a request with the entries after `before`, up to and including `last`.
 fn request(before: u64, last: u64) -> Request {
     let entry = |index| Entry { log_id: at(index), payload: EntryPayload::Blank };
     Request {
@@ -27,79 +27,79 @@ fn request(before: u64, last: u64) -> Request {
     }
 }
 
-type Reply = oneshot::Sender<Answer>;
+type Reply = oneshot::Sender<RpcResult>;
 
-/// A peer that answers when it is told to.
+/// A peer whose responses the test controls.
 struct Peer {
     requests: mpsc::UnboundedSender<Request>,
     log_end: watch::Sender<u64>,
     hurry_until: watch::Sender<Instant>,
-    turns: Arc<Turns>,
-    /// What arrived, by the index before it and the number of entries.
+    sequence: Arc<BatchSequence>,
+    /// The previous index and the entry count of each request received.
     arrived: Arc<Mutex<Vec<(u64, usize)>>>,
     replies: Arc<Mutex<Vec<Option<Reply>>>>,
-    answers: BoxStream<'static, Result>,
+    results: BoxStream<'static, Result>,
 }
 
 impl Peer {
     fn new() -> Peer {
         let (requests, mut queue) = mpsc::unbounded_channel();
         let (arrived, replies) = <(Arc<Mutex<Vec<_>>>, Arc<Mutex<Vec<Option<Reply>>>>)>::default();
-        let noted = (arrived.clone(), replies.clone());
+        let recorded = (arrived.clone(), replies.clone());
         let send = move |request: Request| {
-            let (reply, answer) = oneshot::channel();
+            let (reply, receiver) = oneshot::channel();
             let before = request.prev_log_id.map_or(0, |id| id.index);
-            noted.0.lock().unwrap().push((before, request.entries.len()));
-            noted.1.lock().unwrap().push(Some(reply));
-            async move { answer.await.expect("a peer that lives") }
+            recorded.0.lock().unwrap().push((before, request.entries.len()));
+            recorded.1.lock().unwrap().push(Some(reply));
+            async move { receiver.await.expect("the peer is alive") }
         };
-        let requests_of = stream::poll_fn(move |cx| queue.poll_recv(cx));
+        let request_stream = stream::poll_fn(move |cx| queue.poll_recv(cx));
         let log_end = watch::Sender::new(0);
         let hurry_until = watch::Sender::new(Instant::now());
-        let turns = Arc::<Turns>::default();
+        let sequence = Arc::<BatchSequence>::default();
         let signals = Signals {
             log_end: log_end.subscribe(),
             hurry_until: hurry_until.subscribe(),
-            turns: turns.clone(),
+            turns: sequence.clone(),
         };
-        let answers = run(requests_of, signals, PATIENCE, send);
-        Peer { requests, log_end, hurry_until, turns, arrived, replies, answers }
+        let results = run(request_stream, signals, EMPTY_REQUEST_DELAY, send);
+        Peer { requests, log_end, hurry_until, sequence, arrived, replies, results }
     }
 
-    /// One that has just acknowledged the first entries, and is to be told that they are committed.
-    fn waiting_to_be_told(self) -> Peer {
+    /// Has the peer acknowledge the first entries, and queues the empty request that carries their commit index.
+    fn with_pending_commit_index(self) -> Peer {
         let mut peer = self;
-        peer.ask(request(0, 2));
+        peer.enqueue(request(0, 2));
         assert_eq!(peer.acknowledged(), None);
-        peer.answer(0, Success);
+        peer.respond(0, Success);
         assert_eq!(peer.acknowledged(), Some(2));
-        peer.ask(request(2, 2));
+        peer.enqueue(request(2, 2));
         peer
     }
 
-    fn ask(&self, request: Request) {
+    fn enqueue(&self, request: Request) {
         let end = request.entries.last().map_or(0, |entry| entry.log_id.index + 1);
         self.log_end
             .send_if_modified(|log_end| std::mem::replace(log_end, end.max(*log_end)) < end);
         self.requests.send(request).unwrap();
     }
 
-    /// Answers the nth request that arrived.
-    fn answer(&self, nth: usize, response: AppendEntriesResponse<TypeConfig>) {
-        let reply = self.replies.lock().unwrap()[nth].take().expect("one answer to each");
+    /// Responds to the `nth` request received.
+    fn respond(&self, nth: usize, response: AppendEntriesResponse<TypeConfig>) {
+        let reply = self.replies.lock().unwrap()[nth].take().unwrap();
         assert!(reply.send(Ok(response)).is_ok());
     }
 
-    /// What openraft is told now; `None` when nothing.
-    fn told(&mut self) -> Option<Option<Result>> {
-        self.answers.next().now_or_never()
+    /// Polls the result stream once. Returns `None` if it is pending.
+    fn poll_result(&mut self) -> Option<Option<Result>> {
+        self.results.next().now_or_never()
     }
 
     fn acknowledged(&mut self) -> Option<u64> {
-        match self.told() {
+        match self.poll_result() {
             Some(Some(Ok(Ok(upto)))) => upto.map(|id| id.index),
             None => None,
-            other => panic!("told {other:?}"),
+            other => panic!("unexpected result {other:?}"),
         }
     }
 
@@ -111,121 +111,121 @@ impl Peer {
 use AppendEntriesResponse::{Conflict, PartialSuccess, Success};
 
 #[tokio::test(start_paused = true)]
-async fn requests_leave_while_others_are_under_way_and_their_answers_keep_their_order() {
+async fn requests_are_pipelined_and_responses_stay_in_order() {
     let mut peer = Peer::new();
-    (0..3).for_each(|n| peer.ask(request(n, n + 1)));
+    (0..3).for_each(|n| peer.enqueue(request(n, n + 1)));
     assert_eq!(peer.acknowledged(), None);
     assert_eq!(peer.arrived(), [(0, 1), (1, 1), (2, 1)]);
-    peer.answer(1, Success);
-    assert_eq!(peer.acknowledged(), None, "the first is not answered");
-    peer.answer(0, Success);
+    peer.respond(1, Success);
+    assert_eq!(peer.acknowledged(), None, "the first request has no response yet");
+    peer.respond(0, Success);
     assert_eq!([peer.acknowledged(), peer.acknowledged()], [Some(1), Some(2)]);
     assert_eq!(peer.acknowledged(), None);
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_without_entries_is_not_asked_for_while_others_are_under_way() {
+async fn empty_request_waits_while_others_are_in_flight() {
     let mut peer = Peer::new();
-    peer.ask(request(0, 2));
-    peer.ask(request(2, 2));
+    peer.enqueue(request(0, 2));
+    peer.enqueue(request(2, 2));
     assert_eq!(peer.acknowledged(), None);
     assert_eq!(peer.arrived(), [(0, 2)]);
-    peer.answer(0, Success);
+    peer.respond(0, Success);
     assert_eq!([peer.acknowledged(), peer.acknowledged()], [Some(2), None]);
-    assert_eq!(peer.arrived(), [(0, 2)], "entries may come that tell the same");
-    advance(PATIENCE).await;
+    assert_eq!(peer.arrived(), [(0, 2)], "new entries may still carry the commit index");
+    advance(EMPTY_REQUEST_DELAY).await;
     assert_eq!(peer.acknowledged(), None);
     assert_eq!(peer.arrived(), [(0, 2), (2, 0)]);
-    peer.ask(request(2, 3));
+    peer.enqueue(request(2, 3));
     assert_eq!(peer.acknowledged(), None);
-    assert_eq!(peer.arrived().last(), Some(&(2, 1)), "entries wait for nothing");
+    assert_eq!(peer.arrived().last(), Some(&(2, 1)), "entries are never delayed");
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_patience_ends_by_itself() {
-    let mut peer = Peer::new().waiting_to_be_told();
-    let told = tokio::time::timeout(2 * PATIENCE, peer.answers.next());
-    assert!(told.await.is_err(), "the peer has not answered");
+async fn empty_request_is_sent_after_the_delay() {
+    let mut peer = Peer::new().with_pending_commit_index();
+    let result = tokio::time::timeout(2 * EMPTY_REQUEST_DELAY, peer.results.next());
+    assert!(result.await.is_err(), "the peer has not responded");
     assert_eq!(peer.arrived(), [(0, 2), (2, 0)]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_patience_grows_with_the_commands_of_an_entry_up_to_a_bound() {
+async fn delay_grows_with_entry_size_up_to_a_limit() {
     for (commands, times) in [(7, 1), (16, 3), (512, 8)] {
         let peer = Peer::new();
-        peer.turns.begin(commands);
-        let mut peer = peer.waiting_to_be_told();
+        peer.sequence.begin(commands);
+        let mut peer = peer.with_pending_commit_index();
         for (passed, arrived) in [(times - 1, 1), (1, 2)] {
-            advance(passed * PATIENCE).await;
+            advance(passed * EMPTY_REQUEST_DELAY).await;
             assert_eq!((peer.acknowledged(), peer.arrived().len()), (None, arrived));
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn nothing_waits_where_there_are_reads() {
-    let mut peer = Peer::new().waiting_to_be_told();
+async fn reads_disable_the_delay() {
+    let mut peer = Peer::new().with_pending_commit_index();
     assert_eq!([peer.acknowledged(), peer.acknowledged()], [None, None]);
     assert_eq!(peer.arrived(), [(0, 2)]);
-    peer.hurry_until.send_replace(Instant::now() + PATIENCE / 2);
+    peer.hurry_until.send_replace(Instant::now() + EMPTY_REQUEST_DELAY / 2);
     assert_eq!(peer.acknowledged(), None);
     assert_eq!(peer.arrived(), [(0, 2), (2, 0)]);
-    peer.answer(1, Success);
+    peer.respond(1, Success);
     assert_eq!(peer.acknowledged(), Some(2));
-    peer.ask(request(2, 2));
+    peer.enqueue(request(2, 2));
     assert_eq!(peer.acknowledged(), None);
-    assert_eq!(peer.arrived().len(), 3, "the hurry goes on");
-    peer.answer(2, Success);
-    advance(PATIENCE / 2).await;
+    assert_eq!(peer.arrived().len(), 3, "the delay is still disabled");
+    peer.respond(2, Success);
+    advance(EMPTY_REQUEST_DELAY / 2).await;
     assert_eq!(peer.acknowledged(), Some(2));
-    peer.ask(request(2, 2));
+    peer.enqueue(request(2, 2));
     assert_eq!(peer.acknowledged(), None);
-    assert_eq!(peer.arrived().len(), 3, "the hurry is over");
+    assert_eq!(peer.arrived().len(), 3, "the delay applies again");
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_answer_to_one_without_entries_stands_for_those_before_it() {
+async fn response_to_an_empty_request_replaces_earlier_ones() {
     let mut peer = Peer::new();
-    peer.ask(request(0, 2));
+    peer.enqueue(request(0, 2));
     peer.log_end.send_replace(9); // entries that openraft does not know of yet
-    peer.ask(request(2, 2));
+    peer.enqueue(request(2, 2));
     assert_eq!(peer.acknowledged(), None);
     assert_eq!(peer.arrived(), [(0, 2), (2, 0)]);
-    peer.answer(0, Success);
-    assert_eq!(peer.acknowledged(), None, "it would be taken for an answer to both");
-    peer.answer(1, Success);
+    peer.respond(0, Success);
+    assert_eq!(peer.acknowledged(), None, "openraft would credit it to both requests");
+    peer.respond(1, Success);
     assert_eq!([peer.acknowledged(), peer.acknowledged()], [Some(2), None]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_peer_that_hangs_holds_a_bounded_number_of_requests() {
+async fn requests_to_a_hung_peer_are_bounded() {
     let mut peer = Peer::new();
-    (0..2 * REQUESTS as u64).for_each(|n| peer.ask(request(n, n + 1)));
+    (0..2 * MAX_IN_FLIGHT_REQUESTS as u64).for_each(|n| peer.enqueue(request(n, n + 1)));
     assert_eq!(peer.acknowledged(), None);
-    assert_eq!(peer.arrived().len(), REQUESTS);
-    peer.answer(0, Success);
+    assert_eq!(peer.arrived().len(), MAX_IN_FLIGHT_REQUESTS);
+    peer.respond(0, Success);
     assert_eq!([peer.acknowledged(), peer.acknowledged()], [Some(1), None]);
-    assert_eq!(peer.arrived().len(), REQUESTS + 1);
+    assert_eq!(peer.arrived().len(), MAX_IN_FLIGHT_REQUESTS + 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_first_answer_that_is_no_plain_success_is_the_last() {
-    let conflict = |told: &Option<Option<Result>>| match told {
+async fn stream_ends_at_the_first_incomplete_success_or_conflict() {
+    let conflict = |result: &Option<Option<Result>>| match result {
         Some(Some(Ok(Err(StreamAppendError::Conflict(at))))) => Some(at.index),
         _ => None,
     };
     for response in [Conflict, PartialSuccess(Some(at(5)))] {
         let mut peer = Peer::new();
-        peer.ask(request(4, 6));
-        peer.ask(request(6, 7));
+        peer.enqueue(request(4, 6));
+        peer.enqueue(request(6, 7));
         assert_eq!(peer.acknowledged(), None);
         let is_conflict = matches!(response, Conflict);
-        peer.answer(0, response);
-        let told = peer.told();
+        peer.respond(0, response);
+        let result = peer.poll_result();
         match is_conflict {
-            true => assert_eq!(conflict(&told), Some(4), "{told:?}"),
-            false => assert!(matches!(told, Some(Some(Ok(Ok(Some(id))))) if id.index == 5)),
+            true => assert_eq!(conflict(&result), Some(4), "{result:?}"),
+            false => assert!(matches!(result, Some(Some(Ok(Ok(Some(id))))) if id.index == 5)),
         }
-        assert!(matches!(peer.told(), Some(None)), "the stream has ended");
+        assert!(matches!(peer.poll_result(), Some(None)), "the stream has ended");
     }
 }

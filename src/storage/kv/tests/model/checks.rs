@@ -1,36 +1,45 @@
-//! What a store has to be when it is as the model says.
+//! Assertions that a store matches the model.
 
 use std::ops::ControlFlow;
 
 use super::*;
 use crate::storage::TreeId;
 use crate::storage::kv::change::{ChangeEntry, decode_change};
-use crate::storage::kv::{CHANGES, ChangeId, ChangeStep, KV, PastError, Version};
+use crate::storage::kv::{CHANGES, ChangeId, ChangeStep, HistoryError, KV, Version};
 
 impl Model {
-    /// The present, and how far the past reaches.
-    pub fn check_present(&self, state: &KvSnapshot) {
+    /// Checks the current state and the extent of history.
+    pub fn check_current(&self, state: &KvSnapshot) {
         assert_eq!((state.revision(), state.oldest_revision()), (self.revision(), self.oldest));
-        assert_eq!(listed(state.records(&KeyRange::default(), false, false)), *self.present());
+        assert_eq!(
+            collect_records(state.records(&KeyRange::default(), false, false)),
+            *self.current()
+        );
         self.check_sizes(state);
     }
 
-    /// All of it.
+    /// Checks the current state and all of history.
     pub fn check(&self, state: &KvSnapshot) {
-        self.check_present(state);
+        self.check_current(state);
         for revision in 0..=self.revision() + 1 {
             let all = state.records_at(&KeyRange::default(), revision, false, false);
             let one = state.get_at(&Key::new(vec![7]).unwrap(), revision);
             if revision < self.oldest {
-                assert!(matches!(all, Err(PastError::Trimmed { oldest }) if oldest == self.oldest));
-                assert!(matches!(one, Err(PastError::Trimmed { .. })));
+                assert!(
+                    matches!(all, Err(HistoryError::Trimmed { oldest }) if oldest == self.oldest)
+                );
+                assert!(matches!(one, Err(HistoryError::Trimmed { .. })));
             } else if revision > self.revision() {
                 assert!(
-                    matches!(all, Err(PastError::Future { revision }) if revision == self.revision())
+                    matches!(all, Err(HistoryError::Future { revision }) if revision == self.revision())
                 );
-                assert!(matches!(one, Err(PastError::Future { .. })));
+                assert!(matches!(one, Err(HistoryError::Future { .. })));
             } else {
-                assert_eq!(listed(all.unwrap()), self.past[revision as usize], "at {revision}");
+                assert_eq!(
+                    collect_records(all.unwrap()),
+                    self.states[revision as usize],
+                    "at {revision}"
+                );
                 self.check_reads_at(state, revision);
             }
         }
@@ -40,7 +49,7 @@ impl Model {
     }
 
     fn check_reads_at(&self, state: &KvSnapshot, revision: Revision) {
-        let version = &self.past[revision as usize];
+        let version = &self.states[revision as usize];
         for n in 0..24 {
             let key = Key::new(vec![n]).unwrap();
             let found = state.get_at(&key, revision).unwrap();
@@ -60,16 +69,18 @@ impl Model {
         assert_eq!(keys_only, expected, "backwards at {revision}");
     }
 
-    /// The kept changes of a key up to `revision`, and the record that the oldest of them replaced.
+    /// Checks the versions of a key: its retained changes up to `revision`, and the record that the oldest of them
+    /// replaced.
     fn check_versions(&self, state: &KvSnapshot, key: &Key, revision: Revision) {
-        let mut walk = state.versions(key, ChangeId::behind(revision)).unwrap();
-        let found: Vec<Version> = walk.by_ref().map(|version| version.unwrap()).collect();
-        let is_of = |change: &&Change| change.key == *key && change.revision <= revision;
-        let changes = self.kept.iter().filter(is_of).filter(|it| it.revision > self.oldest);
+        let mut iter = state.versions(key, ChangeId::after_revision(revision)).unwrap();
+        let found: Vec<Version> = iter.by_ref().map(|version| version.unwrap()).collect();
+        let is_relevant = |change: &&Change| change.key == *key && change.revision <= revision;
+        let changes =
+            self.retained.iter().filter(is_relevant).filter(|it| it.revision > self.oldest);
         let mut expected: Vec<Version> = changes
             .map(|it| Version { revision: it.revision, kind: it.kind, record: it.record.clone() })
             .collect();
-        let before = self.past[self.oldest as usize].get(key.as_bytes());
+        let before = self.states[self.oldest as usize].get(key.as_bytes());
         expected.splice(
             0..0,
             before.map(|record| Version {
@@ -80,53 +91,59 @@ impl Model {
         );
         expected.reverse();
         assert_eq!(found, expected, "of {key} up to {revision}");
-        assert_eq!(walk.is_cut(), self.oldest > 0, "of {key} up to {revision}");
+        assert_eq!(iter.is_truncated(), self.oldest > 0, "of {key} up to {revision}");
     }
 
     fn check_changes(&self, state: &KvSnapshot, from: Revision) {
         let found = state.changes(from, from.is_multiple_of(2));
         if from.max(1) <= self.trimmed {
-            let oldest_kept = self.trimmed + 1;
-            assert!(matches!(found, Err(PastError::Trimmed { oldest }) if oldest == oldest_kept));
+            let oldest_retained = self.trimmed + 1;
+            assert!(
+                matches!(found, Err(HistoryError::Trimmed { oldest }) if oldest == oldest_retained)
+            );
         } else if from > self.revision() + 1 {
             assert!(
-                matches!(found, Err(PastError::Future { revision }) if revision == self.revision())
+                matches!(found, Err(HistoryError::Future { revision }) if revision == self.revision())
             );
         } else {
             let found: Vec<Change> = found.unwrap().map(|change| change.unwrap()).collect();
-            let expected = self.kept.iter().filter(|change| change.revision >= from).cloned();
+            let expected = self.retained.iter().filter(|change| change.revision >= from).cloned();
             let expected: Vec<Change> = match from.is_multiple_of(2) {
                 true => expected.collect(),
                 false => expected.map(|change| Change { previous: None, ..change }).collect(),
             };
             assert_eq!(found, expected, "from {from}");
-            self.check_wanted(state, from);
+            self.check_filtered_changes(state, from);
         }
     }
 
-    /// A walk over some keys that is broken off after every few steps, and goes on from there.
-    fn check_wanted(&self, state: &KvSnapshot, from: Revision) {
+    /// Checks a filtered iteration that is interrupted and resumed every few steps.
+    fn check_filtered_changes(&self, state: &KvSnapshot, from: Revision) {
         let wanted =
             |key: &[u8]| key.iter().map(|byte| u64::from(*byte)).sum::<u64>() % 3 != from % 3;
-        let expected = self.kept.iter().filter(|it| it.revision >= from);
+        let expected = self.retained.iter().filter(|it| it.revision >= from);
         let expected: Vec<Change> =
             expected.filter(|it| wanted(it.key.as_bytes())).cloned().collect();
         let (mut found, mut at) = (Vec::new(), ChangeId { revision: from.max(1), ordinal: 0 });
         for steps in (1..4).cycle() {
-            let mut walk = state.changes_from(at, true).unwrap();
-            let taken: Vec<ChangeStep> =
-                (0..steps).map(|_| walk.next_wanted(wanted).unwrap()).collect();
-            let is_over = taken.iter().any(|step| matches!(step, ChangeStep::End));
-            found.extend(taken.into_iter().filter_map(|step| match step {
+            let mut iter = state.changes_from(at, true).unwrap();
+            let results: Vec<ChangeStep> =
+                (0..steps).map(|_| iter.next_wanted(wanted).unwrap()).collect();
+            let is_finished = results.iter().any(|step| matches!(step, ChangeStep::End));
+            found.extend(results.into_iter().filter_map(|step| match step {
                 ChangeStep::Change(change) => Some(change),
                 ChangeStep::Nothing | ChangeStep::End => None,
             }));
-            let through = walk.through(wanted).unwrap();
-            at = walk.at();
+            let through = iter.through(wanted).unwrap();
+            at = iter.at();
             let is_through = |change: &&Change| change.revision <= through;
-            let told = expected.iter().filter(is_through).count();
-            assert_eq!(found.iter().filter(is_through).count(), told, "through with {through}");
-            if is_over {
+            let expected_count = expected.iter().filter(is_through).count();
+            assert_eq!(
+                found.iter().filter(is_through).count(),
+                expected_count,
+                "up to revision {through}"
+            );
+            if is_finished {
                 break;
             }
         }
@@ -135,10 +152,10 @@ impl Model {
     }
 
     fn check_sizes(&self, state: &KvSnapshot) {
-        let live = self.present().len();
+        let live = self.current().len();
         self.check_indexes(state);
         assert_eq!(state.entries(KV).count(), live + self.tombstones());
-        assert_eq!(state.entries(CHANGES).count(), self.kept.len());
+        assert_eq!(state.entries(CHANGES).count(), self.retained.len());
         let bytes: usize = state.entries(CHANGES).map(|entry| entry.unwrap().1.len()).sum();
         assert_eq!(state.metadata.change_bytes, bytes as u64);
         let seen = state.entries(CHANGES).visit(|entry| {
@@ -151,8 +168,8 @@ impl Model {
     }
 }
 
-pub fn listed(records: crate::storage::kv::Records) -> State {
-    let pairs = records.map(|pair| pair.expect("no I/O fails"));
+pub fn collect_records(records: crate::storage::kv::Records) -> State {
+    let pairs = records.map(|pair| pair.unwrap());
     pairs.map(|(key, record)| (key.as_bytes().to_vec(), record)).collect()
 }
 

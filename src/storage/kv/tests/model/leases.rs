@@ -1,14 +1,15 @@
-//! What ends by itself, in the model: a lease is a row, and its keys are the records that name it.
+//! The model of expiry and leases. A lease is a row, and its keys are the records that refer to it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::nested::renamed;
+use super::nested::map_lifetimes;
 use super::{KvSnapshot, Model, State};
-use crate::storage::kv::leases::first_choice;
+use crate::storage::kv::deadlines::LEASE_SECTION;
+use crate::storage::kv::leases::candidate_id;
 use crate::storage::kv::{ChangeKind, DEADLINES, LEASE_KEYS, LEASES};
 use crate::types::*;
 
-/// The leases there are, and the ids that were given out.
+/// The existing leases, and all ids that were granted.
 #[derive(Clone, Debug, Default)]
 pub struct Leases {
     rows: BTreeMap<LeaseId, Row>,
@@ -21,74 +22,76 @@ struct Row {
     expires_at_ms: u64,
 }
 
-/// Why records are gone.
-pub enum Gone {
-    /// By a delete, of a range perhaps.
+/// The reason why records were removed.
+pub enum RemovalCause {
+    /// A delete of a key or a range.
     Deleted,
-    /// With a lease that was revoked.
+    /// The revocation of their lease.
     Revoked,
-    /// Because of these ends, in this order.
-    Expired { due: Vec<End> },
+    /// These deadlines and leases expired, in this order.
+    Expired { due: Vec<Expiry> },
 }
 
-impl Gone {
+impl RemovalCause {
     pub fn kind(&self) -> ChangeKind {
         match self {
-            Gone::Deleted | Gone::Revoked => ChangeKind::Delete,
-            Gone::Expired { .. } => ChangeKind::Expire,
+            RemovalCause::Deleted | RemovalCause::Revoked => ChangeKind::Delete,
+            RemovalCause::Expired { .. } => ChangeKind::Expire,
         }
     }
 }
 
-pub fn end_of(lifetime: Lifetime, clock_ms: u64) -> End {
+pub fn expiry_for(lifetime: Lifetime, clock_ms: u64) -> Expiry {
     match lifetime {
-        Lifetime::Unbounded => End::Never,
-        Lifetime::Ttl { ms } => End::At { ms: clock_ms + ms },
-        Lifetime::Lease(id) => End::WithLease(id),
+        Lifetime::Unbounded => Expiry::Never,
+        Lifetime::Ttl { ms } => Expiry::At { ms: clock_ms + ms },
+        Lifetime::Lease(id) => Expiry::WithLease(id),
     }
 }
 
 impl Leases {
-    /// Has an operation name leases that were granted, in place of how long ago that was.
-    pub fn name(&self, operation: Operation) -> Operation {
-        let name = |ago: LeaseId| {
+    /// Resolves the relative lease references in an operation to granted ids.
+    pub fn resolve_ids(&self, operation: Operation) -> Operation {
+        let resolve = |ago: LeaseId| {
             let at = self.granted.len().checked_sub(ago.number() as usize);
             at.map_or(ago, |at| self.granted[at])
         };
-        let rename = |lifetime: Lifetime| match lifetime {
-            Lifetime::Lease(ago) => Lifetime::Lease(name(ago)),
+        let resolve_lifetime = |lifetime: Lifetime| match lifetime {
+            Lifetime::Lease(ago) => Lifetime::Lease(resolve(ago)),
             other => other,
         };
         match operation {
             Operation::Put { key, value, condition, lifetime } => {
-                Operation::Put { key, value, condition, lifetime: rename(lifetime) }
+                Operation::Put { key, value, condition, lifetime: resolve_lifetime(lifetime) }
             }
-            Operation::LeaseKeepAlive { id } => Operation::LeaseKeepAlive { id: name(id) },
-            Operation::LeaseRevoke { id } => Operation::LeaseRevoke { id: name(id) },
+            Operation::LeaseKeepAlive { id } => Operation::LeaseKeepAlive { id: resolve(id) },
+            Operation::LeaseRevoke { id } => Operation::LeaseRevoke { id: resolve(id) },
             Operation::LeaseGrantAs { id, ttl_ms } => {
-                Operation::LeaseGrantAs { id: name(id), ttl_ms }
+                Operation::LeaseGrantAs { id: resolve(id), ttl_ms }
             }
             Operation::Txn(txn) => {
-                let branch = |taken| {
-                    let operations = txn.branch(taken).iter().cloned();
-                    let named = operations.map(|operation| match operation {
+                let branch = |succeeded| {
+                    let operations = txn.branch(succeeded).iter().cloned();
+                    let resolved = operations.map(|operation| match operation {
                         TxnOp::Put { key, value, lifetime } => {
-                            TxnOp::Put { key, value, lifetime: rename(lifetime) }
+                            TxnOp::Put { key, value, lifetime: resolve_lifetime(lifetime) }
                         }
                         other => other,
                     });
-                    named.collect()
+                    resolved.collect()
                 };
-                let named = Txn::new(txn.compare().to_vec(), branch(true), branch(false));
-                Operation::Txn(named.expect("the keys are the same"))
+                let resolved = Txn::new(txn.compare().to_vec(), branch(true), branch(false));
+                Operation::Txn(resolved.expect("the keys are the same"))
             }
-            Operation::Nested(part) => Operation::Nested(Box::new(renamed(*part, &rename))),
+            Operation::Nested(part) => {
+                Operation::Nested(Box::new(map_lifetimes(*part, &resolve_lifetime)))
+            }
             other => other,
         }
     }
 
-    /// Why puts are not made: the first lease that is not.
-    pub fn refuse(&self, lifetimes: impl IntoIterator<Item = Lifetime>) -> Option<Outcome> {
+    /// Returns the refusal for the first missing lease, if any.
+    pub fn check_leases(&self, lifetimes: impl IntoIterator<Item = Lifetime>) -> Option<Outcome> {
         lifetimes.into_iter().find_map(|lifetime| match lifetime {
             Lifetime::Lease(id) if !self.rows.contains_key(&id) => Some(Outcome::NoLease(id)),
             _ => None,
@@ -99,13 +102,13 @@ impl Leases {
 impl Model {
     fn grant(&mut self, ttl_ms: u64, index: u64) -> Outcome {
         // No lease has the number 0.
-        let number = first_choice(self.level, self.clock_ms, index).max(1);
+        let number = candidate_id(self.level, self.clock_ms, index).max(1);
         let id = LeaseId::new(number).expect("it is not 0");
         assert!(!self.leases.granted.contains(&id), "{id} was granted before");
-        self.grant_as(id, ttl_ms)
+        self.grant_with_id(id, ttl_ms)
     }
 
-    fn grant_as(&mut self, id: LeaseId, ttl_ms: u64) -> Outcome {
+    fn grant_with_id(&mut self, id: LeaseId, ttl_ms: u64) -> Outcome {
         if self.leases.rows.contains_key(&id) {
             return Outcome::ConditionFailed { current: None, revision: self.revision() };
         }
@@ -117,14 +120,14 @@ impl Model {
 
     fn lease(&self, id: LeaseId) -> Option<Lease> {
         let Row { ttl_ms, expires_at_ms } = *self.leases.rows.get(&id)?;
-        let keys = self.present().values().filter(|record| record.lease() == Some(id)).count();
+        let keys = self.current().values().filter(|record| record.lease() == Some(id)).count();
         Some(Lease { id, ttl_ms, expires_at_ms, keys: keys as u64 })
     }
 
-    /// What comes of an operation on leases, or of one that a lease is missing for.
+    /// Applies a lease operation, or refuses a put whose lease is missing. Returns `None` otherwise.
     pub fn apply_to_leases(&mut self, operation: &Operation, index: u64) -> Option<Outcome> {
         match operation {
-            Operation::Put { lifetime, .. } => self.leases.refuse([*lifetime]),
+            Operation::Put { lifetime, .. } => self.leases.check_leases([*lifetime]),
             Operation::LeaseKeepAlive { id } => {
                 let row = self.leases.rows.get_mut(id);
                 if let Some(row) = row {
@@ -136,19 +139,23 @@ impl Model {
                 if self.leases.rows.remove(id).is_none() {
                     return Some(Outcome::NoLease(*id));
                 }
-                let count = self.end(&[End::WithLease(*id)], |_| Gone::Revoked);
+                let count =
+                    self.remove_records(&[Expiry::WithLease(*id)], |_| RemovalCause::Revoked);
                 Some(Outcome::Deleted { count, revision: self.revision() })
             }
             Operation::Expire => Some(self.expire()),
             Operation::LeaseGrant { ttl_ms } => Some(self.grant(*ttl_ms, index)),
-            Operation::LeaseGrantAs { id, ttl_ms } => Some(self.grant_as(*id, *ttl_ms)),
+            Operation::LeaseGrantAs { id, ttl_ms } => Some(self.grant_with_id(*id, *ttl_ms)),
             Operation::Retain(_)
             | Operation::Raise { .. }
             | Operation::ClockAhead { .. }
+            | Operation::Tick
+            | Operation::LeaseKeepAliveBatch { .. }
             | Operation::Replica(_)
             | Operation::Access(_)
             | Operation::Judged(_)
             | Operation::Compact { .. }
+            | Operation::BoundHistory(_)
             | Operation::EtcdUrl { .. }
             | Operation::SetAlarm { .. }
             | Operation::Delete { .. }
@@ -159,44 +166,48 @@ impl Model {
     }
 
     fn expire(&mut self) -> Outcome {
-        let records = self.present().iter().filter_map(|(key, record)| match record.end {
-            End::At { ms } => Some((ms, 0, key.clone(), record.end)),
-            End::Never | End::WithLease(_) => None,
+        let records = self.current().iter().filter_map(|(key, record)| match record.end {
+            Expiry::At { ms } => Some((ms, 0, key.clone(), record.end)),
+            Expiry::Never | Expiry::WithLease(_) => None,
         });
         let leases = self.leases.rows.iter().map(|(id, row)| {
-            (row.expires_at_ms, 1, id.number().to_be_bytes().to_vec(), End::WithLease(*id))
+            (row.expires_at_ms, 1, id.number().to_be_bytes().to_vec(), Expiry::WithLease(*id))
         });
         let mut due: Vec<_> =
             records.chain(leases).filter(|(ms, ..)| *ms <= self.clock_ms).collect();
         due.sort_by(|a, b| (a.0, a.1, &a.2).cmp(&(b.0, b.1, &b.2)));
-        let due: Vec<End> = due.into_iter().map(|(.., end)| end).collect();
+        let due: Vec<Expiry> = due.into_iter().map(|(.., end)| end).collect();
         let before = self.leases.rows.len();
-        self.leases.rows.retain(|id, _| !due.contains(&End::WithLease(*id)));
+        self.leases.rows.retain(|id, _| !due.contains(&Expiry::WithLease(*id)));
         let leases = (before - self.leases.rows.len()) as u64;
-        let keys = self.end(&due, |due| Gone::Expired { due });
+        let keys = self.remove_records(&due, |due| RemovalCause::Expired { due });
         Outcome::Expired { keys, leases, revision: self.revision() }
     }
 
-    /// Removes the records with these ends; says how many.
-    fn end(&mut self, due: &[End], gone: impl Fn(Vec<End>) -> Gone) -> u64 {
-        let before = self.present().clone();
+    /// Removes the records whose expiry is in `due`, and returns their number.
+    fn remove_records(
+        &mut self,
+        due: &[Expiry],
+        cause: impl Fn(Vec<Expiry>) -> RemovalCause,
+    ) -> u64 {
+        let before = self.current().clone();
         let mut after: State = before.clone();
         after.retain(|_, record| !due.contains(&record.end));
         let count = (before.len() - after.len()) as u64;
-        self.keep(vec![before, after], self.revision() + 1, gone(due.to_vec()));
+        self.record_command(vec![before, after], self.revision() + 1, cause(due.to_vec()));
         count
     }
 
-    /// The indexes hold what the records and leases say, and nothing else.
+    /// Checks that the indexes match the records and leases exactly.
     pub fn check_indexes(&self, state: &KvSnapshot) {
         let (mut deadlines, mut keys) = (BTreeSet::new(), BTreeSet::new());
-        for (key, record) in self.present() {
+        for (key, record) in self.current() {
             match record.end {
-                End::Never => {}
-                End::At { ms } => {
+                Expiry::Never => {}
+                Expiry::At { ms } => {
                     deadlines.insert([&ms.to_be_bytes()[..], &[0], key].concat());
                 }
-                End::WithLease(id) => {
+                Expiry::WithLease(id) => {
                     keys.insert([&id.number().to_be_bytes()[..], key].concat());
                 }
             }
@@ -208,17 +219,23 @@ impl Model {
         let indexed = |tree| -> BTreeSet<Vec<u8>> {
             state.entries(tree).map(|entry| entry.unwrap().0.to_vec()).collect()
         };
-        assert_eq!(indexed(DEADLINES), deadlines);
+        // The model's clock advances in steps that are too short to pause the lease clock, so the deadlines of both
+        // sections are log clock times.
+        let in_one_section =
+            |key: Vec<u8>| key.strip_prefix(LEASE_SECTION).unwrap_or(&key).to_vec();
+        let found: BTreeSet<_> = indexed(DEADLINES).into_iter().map(in_one_section).collect();
+        assert_eq!(state.entries(DEADLINES).count(), deadlines.len());
+        assert_eq!(found, deadlines);
         assert_eq!(indexed(LEASE_KEYS), keys);
         let leases: Vec<Lease> =
-            self.leases.rows.keys().map(|id| self.lease(*id).expect("it is there")).collect();
+            self.leases.rows.keys().map(|id| self.lease(*id).expect("the lease exists")).collect();
         let listed: Vec<Lease> = state.leases(None).map(|lease| lease.unwrap()).collect();
         assert_eq!((listed, state.entries(LEASES).count()), (leases.clone(), leases.len()));
         for lease in leases {
             let found = state.lease_keys(lease.id, None).map(|key| key.unwrap());
             let found: Vec<Vec<u8>> = found.map(|key| key.as_bytes().to_vec()).collect();
-            let its = |record: &Record| record.lease() == Some(lease.id);
-            let expected = self.present().iter().filter(|(_, record)| its(record));
+            let is_attached = |record: &Record| record.lease() == Some(lease.id);
+            let expected = self.current().iter().filter(|(_, record)| is_attached(record));
             assert_eq!(found, expected.map(|(key, _)| key.clone()).collect::<Vec<_>>());
         }
     }

@@ -1,22 +1,22 @@
-//! What happens to a store, as a state machine beside the model.
+//! A property-based state machine test that runs the store alongside the model.
 //!
-//! After every step the store is the model's present; in the end it has the model's past, too, and is what the same log makes
-//! of an empty store at once. A failing sequence shrinks to the shortest that still fails: leases are named by how many were
-//! granted since, so that a sequence without one of its steps means the same.
+//! After every step, the store must match the model's current state. At the end it must also match the model's history,
+//! and equal an empty store that applies the whole log in one call. A failing sequence shrinks to the shortest one that
+//! still fails. Lease references are relative to the latest grant, so they keep their meaning when a step is removed.
 
 use proptest::prelude::*;
 use proptest_state_machine::{ReferenceStateMachine, StateMachineTest, prop_state_machine};
 
 use super::checks::contents;
-use super::draw::{Transition, transitions};
+use super::generators::{Transition, transitions};
 use super::*;
 
-/// What the store should be, and by what.
+/// The expected state, and the log that produces it.
 #[derive(Clone, Debug)]
 struct Expected {
     model: Model,
     log: Vec<Entry>,
-    /// Of the last entry, where the model knows it.
+    /// The outcome of the last entry, if the model predicts it.
     outcome: Option<Outcome>,
 }
 
@@ -42,9 +42,9 @@ impl ReferenceStateMachine for Reference {
     }
 
     fn apply(mut expected: Expected, transition: &Transition) -> Expected {
-        if let Transition::Do(operation, time_ms) = transition {
+        if let Transition::Apply(operation, time_ms) = transition {
             let (model, index) = (&mut expected.model, expected.log.len() as u64);
-            let operation = match model.leases.name(operation.clone()) {
+            let operation = match model.leases.resolve_ids(operation.clone()) {
                 Operation::Retain(_) => Operation::Retain(model.retention()),
                 operation => operation,
             };
@@ -77,44 +77,44 @@ impl StateMachineTest for StoreTest {
         let World { mut disk, mut kv } = world;
         match transition {
             Transition::Checkpoint => checkpoint(&mut kv),
-            // The state of the last checkpoint is there, and the log brings the rest back.
+            // The last checkpoint survives, and replaying the log restores the rest.
             Transition::Crash => {
                 disk = disk.crash(PowerCut::KeepNone);
                 kv = open_with(&disk, expected.model.retention());
-                kv.count_tombstones().expect("no I/O fails");
-                kv.apply(expected.log.clone()).expect("no I/O fails");
+                kv.count_tombstones().unwrap();
+                kv.apply(expected.log.clone()).unwrap();
             }
-            // A snapshot brings all of it to another node.
+            // A snapshot transfers the whole state to another node.
             Transition::Install => {
                 disk = MemDisk::new();
                 let mut target = open_with(&disk, expected.model.retention());
                 install(kv.reader().snapshot(), &mut target);
                 kv = target;
             }
-            Transition::Do(..) => {
+            Transition::Apply(..) => {
                 let last = expected.log[expected.log.len() - 1..].to_vec();
-                let outcome = kv.apply(last).expect("no I/O fails");
+                let outcome = kv.apply(last).unwrap();
                 if let Some(expected) = &expected.outcome {
                     assert_eq!(outcome, std::slice::from_ref(expected));
                 }
-                expected.model.check_found(&kv.reader().snapshot());
+                expected.model.check_intermediate_txn_states(&kv.reader().snapshot());
             }
         }
-        while kv.count_tombstones().expect("no I/O fails") {}
+        while kv.count_tombstones().unwrap() {}
         World { disk, kv }
     }
 
     fn check_invariants(world: &World, expected: &Expected) {
-        expected.model.check_present(&world.kv.reader().snapshot());
-        assert_eq!(world.kv.keys(), expected.model.present().len() as u64);
+        expected.model.check_current(&world.kv.reader().snapshot());
+        assert_eq!(world.kv.keys(), expected.model.current().len() as u64);
     }
 
     fn teardown(world: World, Expected { model, log, .. }: Expected) {
         let state = world.kv.reader().snapshot();
         model.check(&state);
-        // However the log is cut into commits, what comes of it is the same.
+        // The result must not depend on how the log is split into commits.
         let mut at_once = open_with(&MemDisk::new(), model.retention());
-        at_once.apply(log).expect("no I/O fails");
+        at_once.apply(log).unwrap();
         let at_once = at_once.reader().snapshot();
         assert_eq!(at_once.metadata(), state.metadata());
         assert_eq!(contents(&at_once), contents(&state));
@@ -125,33 +125,33 @@ prop_state_machine! {
     #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_store_is_a_map_with_revisions_and_a_past(sequential 1..80 => StoreTest);
+    fn store_matches_the_model(sequential 1..80 => StoreTest);
 }
 
-/// What a list of steps shrank to that failed once: records that end, by a leader's clock that went back twice.
+/// Regression test from a shrunk failure: records expire although the leader's clock went backwards twice.
 #[test]
-fn records_end_at_their_time_by_a_clock_that_went_back() {
-    let brief = |ms| Lifetime::Ttl { ms };
+fn records_expire_on_time_when_the_leader_clock_goes_backwards() {
+    let ttl = |ms| Lifetime::Ttl { ms };
     let put = |name: u8, ms| TxnOp::Put {
-        key: Key::new(vec![name]).expect("one byte"),
+        key: Key::new(vec![name]).unwrap(),
         value: vec![name; 1_000].into(),
-        lifetime: brief(ms),
+        lifetime: ttl(ms),
     };
     let txn = |compare, success, failure| {
         Operation::Txn(Txn::new(compare, success, failure).expect("a branch puts one key"))
     };
     let compare = Compare {
-        key: Key::new(vec![0]).expect("one byte"),
+        key: Key::new(vec![0]).unwrap(),
         is: Relation::Greater,
         to: Operand::Exists(false),
     };
     let range =
         KeyRange { start: Bytes::from_static(b"\x01"), end: Some(Bytes::from_static(b"\x02")) };
     let last = Operation::Put {
-        key: Key::new(vec![3]).expect("one byte"),
+        key: Key::new(vec![3]).unwrap(),
         value: vec![3; 200].into(),
         condition: Condition::None,
-        lifetime: brief(20),
+        lifetime: ttl(20),
     };
     let steps = [
         (txn(vec![compare], vec![], vec![put(4, 11)]), 215),
@@ -163,11 +163,11 @@ fn records_end_at_their_time_by_a_clock_that_went_back() {
     let mut expected = Expected { model: Model::new(1_000), log: Vec::new(), outcome: None };
     let mut world = StoreTest::init_test(&expected);
     for (operation, time_ms) in steps {
-        let step = Transition::Do(operation, time_ms);
+        let step = Transition::Apply(operation, time_ms);
         expected = Reference::apply(expected, &step);
         world = StoreTest::apply(world, &expected, step);
         StoreTest::check_invariants(&world, &expected);
     }
-    assert_eq!(expected.model.present().len(), 1, "two of the three have ended");
+    assert_eq!(expected.model.current().len(), 1, "two of the three records have expired");
     StoreTest::teardown(world, expected);
 }

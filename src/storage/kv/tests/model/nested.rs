@@ -1,65 +1,73 @@
-//! Transactions that may hold others, as the model carries them out: whole states, one after each part.
+//! The model of nested transactions, which keeps a copy of the whole state after each put, delete or read (a *part*).
 
 use proptest::prelude::*;
 
-use super::draw::{lifetime, revision};
+use super::generators::{lifetime, revision};
 use super::*;
-use crate::storage::kv::{ChangeId, PastError};
+use crate::storage::kv::{ChangeId, HistoryError};
 
-/// What the parts of the last one found, and how many changes of its revision were made by then.
+/// The state that each part of the last transaction saw, with the number of changes made before that part.
 #[derive(Clone, Debug, Default)]
-pub struct Found {
+pub struct IntermediateStates {
     before: Revision,
-    is_read: bool,
+    response_reads_store: bool,
     states: Vec<(u32, State)>,
 }
 
 impl Model {
     pub fn transact_nested(&mut self, txn: &TxnPart) -> Outcome {
         let (mut succeeded, mut parts) = (Vec::new(), Vec::new());
-        self.choose(txn, &mut succeeded, &mut parts);
-        if let Some(refusal) = self.refuse_parts(&parts) {
+        self.choose_path(txn, &mut succeeded, &mut parts);
+        if let Some(refusal) = self.check_parts(&parts) {
             return refusal;
         }
         let before = self.revision();
-        let (mut states, mut changed) = (vec![self.present().clone()], Vec::new());
-        self.found =
-            Found { before, is_read: parts.iter().any(|part| part.is_read()), states: vec![] };
+        let (mut states, mut changed) = (vec![self.current().clone()], Vec::new());
+        self.intermediate_states = IntermediateStates {
+            before,
+            response_reads_store: parts.iter().any(|part| part.is_read()),
+            states: vec![],
+        };
         for part in parts {
-            let found = states.last().expect("there is one before the first").clone();
-            let (next, count) = carry_out(part, &found, before + 1, self.clock_ms);
-            self.found.states.push((changed.iter().sum::<u64>() as u32, found));
+            let state = states.last().expect("the initial state is always present").clone();
+            let (next, count) = execute_part(part, &state, before + 1, self.clock_ms);
+            self.intermediate_states.states.push((changed.iter().sum::<u64>() as u32, state));
             changed.push(count);
             states.push(next);
         }
-        self.keep(states, before + 1, Gone::Deleted);
+        self.record_command(states, before + 1, RemovalCause::Deleted);
         Outcome::Nested(TxnPath { before, succeeded, changed })
     }
 
-    fn choose<'a>(&self, part: &'a TxnPart, taken: &mut Vec<bool>, parts: &mut Vec<&'a TxnPart>) {
+    fn choose_path<'a>(
+        &self,
+        part: &'a TxnPart,
+        branches: &mut Vec<bool>,
+        parts: &mut Vec<&'a TxnPart>,
+    ) {
         let TxnPart::Txn(txn) = part else { return parts.push(part) };
         let succeeded = txn.compare.iter().all(|compare| {
-            let there = self.present().iter().filter(|(key, _)| compare.range.contains(key));
-            let there: Vec<&Record> = there.map(|(_, record)| record).collect();
-            match there.is_empty() {
+            let in_range = self.current().iter().filter(|(key, _)| compare.range.contains(key));
+            let in_range: Vec<&Record> = in_range.map(|(_, record)| record).collect();
+            match in_range.is_empty() {
                 true => compare.holds(None),
-                false => there.into_iter().all(|record| compare.holds(Some(record))),
+                false => in_range.into_iter().all(|record| compare.holds(Some(record))),
             }
         });
-        taken.push(succeeded);
-        txn.branch(succeeded).iter().for_each(|part| self.choose(part, taken, parts));
+        branches.push(succeeded);
+        txn.branch(succeeded).iter().for_each(|part| self.choose_path(part, branches, parts));
     }
 
-    fn refuse_parts(&self, parts: &[&TxnPart]) -> Option<Outcome> {
-        let refused = |why| Some(Outcome::PartRefused(why));
+    fn check_parts(&mut self, parts: &[&TxnPart]) -> Option<Outcome> {
+        let refused = |reason| Some(Outcome::PartRefused(reason));
         let mut changes = 0;
         for part in parts {
             let TxnPart::Put { key, value, lifetime, .. } = part else { continue };
-            let is_there = self.present().contains_key(key.as_bytes());
-            if (value.is_none() || lifetime.is_none()) && !is_there {
+            let exists = self.current().contains_key(key.as_bytes());
+            if (value.is_none() || lifetime.is_none()) && !exists {
                 return refused(PartRefusal::NoKey);
             }
-            if let Some(refusal) = self.leases.refuse(*lifetime) {
+            if let Some(refusal) = self.leases.check_leases(*lifetime) {
                 return Some(refusal);
             }
             changes += 1;
@@ -73,60 +81,69 @@ impl Model {
                     return refused(PartRefusal::Future);
                 }
                 TxnPart::Delete { range, .. } => {
-                    changes += self.present().keys().filter(|key| range.contains(key)).count();
+                    changes += self.current().keys().filter(|key| range.contains(key)).count();
                 }
                 _ => {}
             }
         }
-        let is_read = parts.iter().any(|part| part.is_read());
-        (is_read && changes as u64 > self.most_kept)
-            .then_some(Outcome::PartRefused(PartRefusal::TooLarge))
+        let response_reads_store = parts.iter().any(|part| part.is_read());
+        if response_reads_store && changes as u64 > self.max_retained {
+            if self.level < HISTORY_LEVEL {
+                return refused(PartRefusal::TooLarge);
+            }
+            self.kept_for_response_from = self.kept_for_response_from.or(Some(self.revision() + 1));
+        }
+        None
     }
 
-    /// The store still has what each part found, if something is read for the answer.
-    pub fn check_found(&self, state: &KvSnapshot) {
-        let Found { before, is_read, states } = &self.found;
-        for (ordinal, found) in states {
+    /// Checks that the store can still read the state that each part saw, if the response needs it.
+    pub fn check_intermediate_txn_states(&self, state: &KvSnapshot) {
+        let IntermediateStates { before, response_reads_store, states } = &self.intermediate_states;
+        for (ordinal, expected) in states {
             let change = ChangeId { revision: before + 1, ordinal: *ordinal };
             match state.records_before(&KeyRange::default(), change, false, false) {
-                Ok(records) => assert_eq!(listed(records), *found, "before {change:?}"),
-                Err(PastError::Trimmed { .. }) if !is_read => assert!(self.trimmed > *before),
+                Ok(records) => assert_eq!(collect_records(records), *expected, "before {change:?}"),
+                Err(HistoryError::Trimmed { .. }) if !response_reads_store => {
+                    assert!(self.trimmed > *before)
+                }
                 Err(error) => panic!("before {change:?}: {error}"),
             }
         }
     }
 }
 
-/// The state after a part, and how many keys it changed.
-fn carry_out(part: &TxnPart, found: &State, revision: Revision, clock_ms: u64) -> (State, u64) {
-    let mut next = found.clone();
+/// Returns the state after a part, and the number of keys that it changed.
+fn execute_part(part: &TxnPart, state: &State, revision: Revision, clock_ms: u64) -> (State, u64) {
+    let mut next = state.clone();
     match part {
         TxnPart::Put { key, value, lifetime, .. } => {
-            let kept = found.get(key.as_bytes());
-            let value =
-                value.clone().unwrap_or_else(|| kept.expect("it was looked for").value.clone());
+            let existing = state.get(key.as_bytes());
+            let value = value
+                .clone()
+                .unwrap_or_else(|| existing.expect("the key was checked to exist").value.clone());
             let end = match lifetime {
-                Some(lifetime) => end_of(*lifetime, clock_ms),
-                None => kept.expect("it was looked for").end,
+                Some(lifetime) => expiry_for(*lifetime, clock_ms),
+                None => existing.expect("the key was checked to exist").end,
             };
             put_into(&mut next, key, &value, revision, end);
             (next, 1)
         }
         TxnPart::Delete { range, .. } => {
             next.retain(|key, _| !range.contains(key));
-            let count = (found.len() - next.len()) as u64;
+            let count = (state.len() - next.len()) as u64;
             (next, count)
         }
         TxnPart::Read { .. } | TxnPart::Txn(_) => (next, 0),
     }
 }
 
-/// Has its puts name leases as `name` does.
-pub fn renamed(part: TxnPart, name: &impl Fn(Lifetime) -> Lifetime) -> TxnPart {
-    let all = |parts: Vec<TxnPart>| parts.into_iter().map(|part| renamed(part, name)).collect();
+/// Maps the lifetime of every put in `part` through `resolve`.
+pub fn map_lifetimes(part: TxnPart, resolve: &impl Fn(Lifetime) -> Lifetime) -> TxnPart {
+    let all =
+        |parts: Vec<TxnPart>| parts.into_iter().map(|part| map_lifetimes(part, resolve)).collect();
     match part {
         TxnPart::Put { key, value, lifetime, with_previous } => {
-            TxnPart::Put { key, value, lifetime: lifetime.map(name), with_previous }
+            TxnPart::Put { key, value, lifetime: lifetime.map(resolve), with_previous }
         }
         TxnPart::Txn(NestedTxn { compare, success, failure }) => {
             TxnPart::Txn(NestedTxn { compare, success: all(success), failure: all(failure) })
@@ -135,10 +152,10 @@ pub fn renamed(part: TxnPart, name: &impl Fn(Lifetime) -> Lifetime) -> TxnPart {
     }
 }
 
-/// Over the same few keys as all operations.
+/// Generates nested transactions over the same few keys as the other operations.
 pub fn nested(newest: Revision) -> impl Strategy<Value = Operation> {
     let range = || {
-        // Some have more keys than a short past may hold changes.
+        // Some ranges have more keys than a small retention limit allows changes.
         let len = prop_oneof![4 => 0..6u8, 1 => Just(24)];
         (0..24u8, len).prop_map(|(start, len)| KeyRange {
             start: vec![start].into(),
@@ -155,7 +172,7 @@ pub fn nested(newest: Revision) -> impl Strategy<Value = Operation> {
     ];
     let is = (0..6usize).prop_map(|n| Relation::NAMES[n].1);
     let compare = (range(), is, operand).prop_map(|(range, is, to)| RangeCompare { range, is, to });
-    let key = (0..24u8).prop_map(|n| Key::new(vec![n]).expect("one byte"));
+    let key = (0..24u8).prop_map(|n| Key::new(vec![n]).unwrap());
     let value = proptest::collection::vec(any::<u8>(), 0..2_000).prop_map(Bytes::from);
     let put = (key, proptest::option::of(value), proptest::option::of(lifetime()), any::<bool>());
     let part = prop_oneof![

@@ -1,11 +1,13 @@
-//! Images of a disk that lost its power, and what has to be found on them.
+//! Disk images after a power failure, and the checks that they must pass.
 //!
-//! A workload runs once, on a disk that records it ([`super::trace`]). Then its calls are done again one by one, and
-//! before each, and after the last, the disk is forked, crashed in several ways ([`Cut`]), and opened. What is there must be
-//! a state that the promise in force allows, sound in itself. Then the store goes on: it writes once more, with the
-//! power cut somewhere in the middle half of the time, and what it showed, or the state after, must be there.
+//! A workload runs once on a recording disk ([`super::trace`]). Its I/O calls are then replayed one by one. Before each
+//! call and after the last, the disk is copied, and the copies are crashed in different ways ([`Cut`]) and opened. The
+//! recovered state must be internally consistent, and must be one of the states that a crash may leave at that point
+//! ([`Promise`]). The component under test then writes once more, and in half of the images a further power cut is
+//! scheduled for that write. Afterwards the component must hold the new state, or the recovered one if the write
+//! failed.
 //!
-//! Everything about an image follows from its [`ImageSeed`].
+//! An image is fully determined by its [`ImageSeed`].
 
 use std::fmt;
 use std::sync::Arc;
@@ -16,29 +18,32 @@ use rand::{Rng, SeedableRng};
 
 use super::trace::{Promise, Recorder, Replay, Trace};
 
-/// An error of whatever is under test; it is printed, and never matched.
+/// An error from the component under test. It is only printed, never matched.
 pub type Failure = Box<dyn std::error::Error + Send + Sync>;
 
-/// What is crashed.
+/// A component under crash test.
 pub trait Subject {
     type State: PartialEq;
 
-    /// Works on an empty disk, and tells the history what may be found on it at each moment.
-    fn work(
+    /// Runs a workload on an empty disk, and records in `history` which states a crash may leave at each point.
+    fn run_workload(
         disk: Arc<dyn Disk>,
         rng: &mut StdRng,
         history: &mut History<Self::State>,
     ) -> Result<(), Failure>;
 
-    /// Opens what is on a disk as a restart does, checks all its invariants, and says what it holds.
+    /// Opens the disk as a restart does, checks all invariants and returns the recovered state.
     fn recover(disk: &MemDisk) -> Result<Self::State, Failure>;
 
-    /// Opens a disk that holds `found`, does one thing more, and makes it durable. The state after that, and whether it
-    /// was reached.
-    fn go_on(disk: &MemDisk, found: &Self::State) -> (Self::State, Result<(), Failure>);
+    /// Opens a disk that holds `recovered` and performs one more durable write. Returns the expected state after the write,
+    /// and the result of the write.
+    fn write_after_recovery(
+        disk: &MemDisk,
+        recovered: &Self::State,
+    ) -> (Self::State, Result<(), Failure>);
 }
 
-/// All states that a workload meant to make durable, oldest first.
+/// All states that a workload tried to make durable, oldest first.
 pub struct History<S> {
     states: Vec<S>,
     promise: Promise,
@@ -50,65 +55,65 @@ impl<S> History<S> {
         History { states: vec![empty], promise: Promise::default(), recorder }
     }
 
-    pub fn now(&self) -> &S {
-        self.states.last().expect("there is a first state")
+    pub fn current(&self) -> &S {
+        self.states.last().expect("the history starts with the empty state")
     }
 
-    /// From now on this state may be found, too.
-    pub fn begin(&mut self, state: S) {
+    /// Adds a state that a crash may leave from now on.
+    pub fn begin_state(&mut self, state: S) {
         self.states.push(state);
         self.promise.newest = self.states.len() - 1;
-        self.recorder.promise(self.promise);
+        self.recorder.set_promise(self.promise);
     }
 
-    /// The newest state was acknowledged: nothing older may be found.
-    pub fn all_durable(&mut self) {
+    /// Marks the newest state as acknowledged: a crash must not leave an older one.
+    pub fn mark_durable(&mut self) {
         self.promise.durable = self.states.len() - 1;
-        self.recorder.promise(self.promise);
+        self.recorder.set_promise(self.promise);
     }
 }
 
 /// Ways to cut the power.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Cut {
-    /// Nothing that was not synced survives.
+    /// All unsynced writes are lost.
     KeepNone,
-    /// All of it does.
+    /// All unsynced writes survive.
     KeepAll,
-    /// The process dies and the system goes on: all is there, and nothing that was not synced is durable.
-    Dies,
+    /// Only the process dies: unsynced writes remain visible, but are not durable.
+    ProcessKill,
     /// Writes are dropped, torn and reordered.
     Random,
-    /// The same, and again while the store recovers, once or twice.
-    ChanceAgain,
+    /// Like `Random`, followed by one or two more power cuts during recovery.
+    RandomDuringRecovery,
 }
 
 impl Cut {
-    /// Cuts at each boundary where something was not synced.
+    /// The power cuts tried between two consecutive disk calls, if there are unsynced writes at that point.
     const ALL: [Cut; 8] = [
         Cut::KeepNone,
         Cut::KeepAll,
-        Cut::Dies,
+        Cut::ProcessKill,
         Cut::Random,
         Cut::Random,
-        Cut::ChanceAgain,
-        Cut::ChanceAgain,
-        Cut::ChanceAgain,
+        Cut::RandomDuringRecovery,
+        Cut::RandomDuringRecovery,
+        Cut::RandomDuringRecovery,
     ];
 
-    /// And where all was: there is one image only.
-    fn is_another(self, is_synced: bool) -> bool {
-        !is_synced || matches!(self, Cut::KeepNone | Cut::ChanceAgain)
+    /// Returns whether this cut is worth trying. On a fully synced disk, all cuts leave the same image.
+    fn is_distinct(self, is_synced: bool) -> bool {
+        !is_synced || matches!(self, Cut::KeepNone | Cut::RandomDuringRecovery)
     }
 }
 
-/// Which image of which workload, in one number.
+/// The identifier of a workload and one of its images, packed into one number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ImageSeed {
     pub workload: u64,
-    /// How many calls were done.
+    /// The number of disk calls completed before the power cut.
     boundary: u32,
-    /// Which of [`Cut::ALL`].
+    /// The index into [`Cut::ALL`].
     cut: u8,
 }
 
@@ -137,52 +142,57 @@ impl fmt::Display for ImageSeed {
     }
 }
 
-/// An image that does not hold what it has to.
+/// An image that failed its checks.
 #[derive(Debug)]
-pub struct Bad {
+pub struct BadImage {
     pub seed: ImageSeed,
-    pub what: String,
+    pub problem: String,
 }
 
-/// A workload that was recorded, to be crashed.
+/// A recorded workload from which crash images are generated.
 pub struct Workload<S: Subject> {
     number: u64,
     states: Vec<S::State>,
     trace: Trace,
 }
 
-/// Whom to ask for the next image, and whom to tell.
-pub trait Watch {
-    /// Whether this image is to be made.
+/// An observer that selects images and receives their results.
+pub trait ImageObserver {
+    /// Returns whether to generate this image.
     fn wants(&mut self, seed: ImageSeed) -> bool;
-    /// It was made; `what` lies in words before the cut.
-    fn made(&mut self, seed: ImageSeed, what: &dyn Fn() -> String, result: Result<(), Bad>);
+    /// Receives the result of an image. `describe` lists the last disk calls before the power cut.
+    fn on_result(
+        &mut self,
+        seed: ImageSeed,
+        describe: &dyn Fn() -> String,
+        result: Result<(), BadImage>,
+    );
 }
 
 impl<S: Subject> Workload<S>
 where
     S::State: Default,
 {
-    /// Runs the workload of this number.
+    /// Runs and records the workload with this number.
     pub fn record(number: u64) -> Result<Workload<S>, Failure> {
         let recorder = Recorder::new();
         let mut history = History::new(S::State::default(), recorder.clone());
         let mut rng = StdRng::seed_from_u64(number);
-        S::work(Arc::new(recorder.clone()), &mut rng, &mut history)?;
+        S::run_workload(Arc::new(recorder.clone()), &mut rng, &mut history)?;
         let History { states, .. } = history;
         Ok(Workload { number, states, trace: recorder.finish() })
     }
 
-    /// The disk as the workload left it, and the state that it holds.
-    pub fn left(&self) -> Result<(MemDisk, &S::State), Failure> {
+    /// Returns the disk as the workload left it, and the state that it holds.
+    pub fn final_state(&self) -> Result<(MemDisk, &S::State), Failure> {
         let mut replay = Replay::new();
-        self.trace.calls.iter().try_for_each(|(_, call)| replay.call(call))?;
-        let last = self.states.last().expect("there is a first state");
+        self.trace.calls.iter().try_for_each(|(_, call)| replay.apply(call))?;
+        let last = self.states.last().expect("the history starts with the empty state");
         Ok((replay.fork().crash(PowerCut::KeepNone), last))
     }
 
-    /// Makes all images of it that are wanted.
-    pub fn crash(&self, watch: &mut dyn Watch) -> Result<(), Failure> {
+    /// Generates and checks every image that `observer` selects.
+    pub fn check_images(&self, observer: &mut dyn ImageObserver) -> Result<(), Failure> {
         let mut replay = Replay::new();
         for boundary in 0..=self.trace.calls.len() {
             let next = self.trace.calls.get(boundary);
@@ -190,30 +200,34 @@ where
             for (number, cut) in (0..).zip(Cut::ALL) {
                 let seed =
                     ImageSeed { workload: self.number, boundary: boundary as u32, cut: number };
-                if cut.is_another(replay.is_synced()) && watch.wants(seed) {
+                if cut.is_distinct(replay.is_synced()) && observer.wants(seed) {
                     let image = Image { replay: &replay, states: &self.states, promise, cut };
-                    let what = || self.tell(boundary, cut, promise);
+                    let describe = || self.describe_cut(boundary, cut, promise);
                     let result = image.check::<S>(&mut StdRng::seed_from_u64(seed.number()));
-                    watch.made(seed, &what, result.map_err(|what| Bad { seed, what }));
+                    observer.on_result(
+                        seed,
+                        &describe,
+                        result.map_err(|problem| BadImage { seed, problem }),
+                    );
                 }
             }
             if let Some((_, call)) = next {
-                replay.call(call)?;
+                replay.apply(call)?;
             }
         }
         Ok(())
     }
 
-    /// Has the disk know nothing of the syncs: a broken store, for the tests of this harness.
+    /// Removes the file syncs from the trace. This simulates a broken store, to test the harness itself.
     #[cfg(test)]
-    pub fn forget_syncs(&mut self) {
+    pub fn remove_syncs(&mut self) {
         use super::trace::Call;
         self.trace.calls.retain(|(_, call)| !matches!(call, Call::Sync { .. }));
     }
 
-    fn tell(&self, boundary: usize, cut: Cut, promise: Promise) -> String {
+    fn describe_cut(&self, boundary: usize, cut: Cut, promise: Promise) -> String {
         let calls: Vec<String> = (boundary.saturating_sub(12)..boundary)
-            .map(|number| format!("  {number}: {}", brief(&self.trace.calls[number].1)))
+            .map(|number| format!("  {number}: {}", summarize_call(&self.trace.calls[number].1)))
             .collect();
         let Promise { durable, newest } = promise;
         format!(
@@ -224,7 +238,7 @@ where
     }
 }
 
-fn brief(call: &super::trace::Call) -> String {
+fn summarize_call(call: &super::trace::Call) -> String {
     match call {
         super::trace::Call::Write { file, offset, data } => {
             format!("Write {{ file: {file}, offset: {offset}, {} bytes }}", data.len())
@@ -241,87 +255,95 @@ struct Image<'a, State> {
     cut: Cut,
 }
 
-/// Calls of a recovery before the power goes again. Recoveries write early and then read.
-const CALLS: u64 = 24;
+/// A power cut during or after recovery happens after a random number of disk calls, below one of these two bounds.
+/// `FEW_CALLS` aims at the first calls of recovery, which are the only ones that write.
+const FEW_CALLS: u64 = 24;
 const MANY_CALLS: u64 = 160;
 
 impl<State: PartialEq> Image<'_, State> {
     fn check<S: Subject<State = State>>(&self, rng: &mut StdRng) -> Result<(), String> {
         let disk = self.replay.fork();
         let mut disk = match self.cut {
-            Cut::Dies => disk,
+            Cut::ProcessKill => disk,
             Cut::KeepNone => disk.crash(PowerCut::KeepNone),
             Cut::KeepAll => disk.crash(PowerCut::KeepAll),
-            Cut::Random | Cut::ChanceAgain => disk.crash(PowerCut::ByChance(rng)),
+            Cut::Random | Cut::RandomDuringRecovery => disk.crash(PowerCut::ByChance(rng)),
         };
-        let mut shown = None;
-        if self.cut == Cut::ChanceAgain {
+        let mut earlier = None;
+        if self.cut == Cut::RandomDuringRecovery {
             for _ in 0..rng.random_range(1..=2) {
-                cut_later(&disk, rng);
+                schedule_power_cut(&disk, rng);
                 match S::recover(&disk) {
-                    Ok(state) => self.is_allowed(&mut shown, state)?,
-                    Err(error) if has_power(&disk) => return Err(refused("again", &error)),
+                    Ok(state) => self.check_allowed(&mut earlier, state)?,
+                    Err(error) if has_power(&disk) => {
+                        return Err(open_error("during repeated power cuts", &error));
+                    }
                     Err(_) => {}
                 }
                 disk = disk.crash(PowerCut::ByChance(rng));
             }
         }
-        let found = S::recover(&disk).map_err(|error| refused("", &error))?;
-        self.is_allowed(&mut shown, found)?;
-        let found = shown.expect("it was shown");
+        let recovered =
+            S::recover(&disk).map_err(|error| open_error("after the power cut", &error))?;
+        self.check_allowed(&mut earlier, recovered)?;
+        let recovered = earlier.expect("the recovered state was just recorded");
 
-        let is_cut = rng.random();
-        if is_cut {
-            cut_later(&disk, rng);
+        let cuts_power = rng.random();
+        if cuts_power {
+            schedule_power_cut(&disk, rng);
         }
-        let (next, gone_on) = S::go_on(&disk, &found);
-        match gone_on {
-            Err(error) if !is_cut || has_power(&disk) => {
-                return Err(refused("to go on", &error));
+        let (expected, write_result) = S::write_after_recovery(&disk, &recovered);
+        match write_result {
+            Err(error) if !cuts_power || has_power(&disk) => {
+                return Err(open_error("for a write after recovery", &error));
             }
             Ok(()) | Err(_) => {}
         }
-        let is_reached = gone_on.is_ok();
-        let disk = match is_reached {
+        let is_acknowledged = write_result.is_ok();
+        let disk = match is_acknowledged {
             true => disk.crash(PowerCut::KeepNone),
             false => disk.crash(PowerCut::ByChance(rng)),
         };
-        let last = S::recover(&disk).map_err(|error| refused("after going on", &error))?;
-        match last == next || !is_reached && last == found {
+        let last = S::recover(&disk)
+            .map_err(|error| open_error("after the write that followed recovery", &error))?;
+        match last == expected || !is_acknowledged && last == recovered {
             true => Ok(()),
-            false if last == found => Err("what was written after the recovery is gone".into()),
-            false => Err("after going on there is neither the state before nor that after".into()),
+            false if last == recovered => Err("the write made after recovery was lost".into()),
+            false => Err("the state matches neither the one before the post-recovery write nor the one after it".into()),
         }
     }
 
-    /// Whether a state may be found; what was shown once is that one for good.
-    fn is_allowed(&self, shown: &mut Option<State>, found: State) -> Result<(), String> {
+    /// Checks that `recovered` is a state that this crash may leave, and that it equals the result of any earlier
+    /// recovery.
+    fn check_allowed(&self, earlier: &mut Option<State>, recovered: State) -> Result<(), String> {
         let Promise { durable, newest } = self.promise;
-        if shown.as_ref().is_some_and(|shown| *shown != found) {
-            return Err("it holds another state than a recovery before showed".to_owned());
+        if earlier.as_ref().is_some_and(|earlier| *earlier != recovered) {
+            return Err("the recovered state differs from that of an earlier recovery".to_owned());
         }
-        if !self.states[durable..=newest].contains(&found) {
-            return Err(match self.states.iter().position(|state| *state == found) {
+        if !self.states[durable..=newest].contains(&recovered) {
+            return Err(match self.states.iter().position(|state| *state == recovered) {
                 Some(number) => {
-                    format!("it holds state {number}, not one of {durable} to {newest}")
+                    format!(
+                        "recovered state {number}, but only states {durable} to {newest} are allowed"
+                    )
                 }
-                None => "it holds a state that never was".to_owned(),
+                None => "recovered a state that the workload never wrote".to_owned(),
             });
         }
-        *shown = Some(found);
+        *earlier = Some(recovered);
         Ok(())
     }
 }
 
-fn cut_later(disk: &MemDisk, rng: &mut StdRng) {
-    let most = if rng.random() { CALLS } else { MANY_CALLS };
-    disk.cut_power_after(rng.random_range(0..most));
+fn schedule_power_cut(disk: &MemDisk, rng: &mut StdRng) {
+    let max = if rng.random() { FEW_CALLS } else { MANY_CALLS };
+    disk.cut_power_after(rng.random_range(0..max));
 }
 
 fn has_power(disk: &MemDisk) -> bool {
     disk.list().is_ok()
 }
 
-fn refused(when: &str, error: &Failure) -> String {
-    format!("it cannot be opened {when}: {error}")
+fn open_error(when: &str, error: &Failure) -> String {
+    format!("failed to open the image {when}: {error}")
 }

@@ -1,14 +1,19 @@
-//! `conure-sim crash` and `conure-sim flips`: what a power cut and a bad medium leave of the files of a node.
+//! `conure-sim crash` and `conure-sim flips`: power failures and media corruption in a node's files.
 //!
-//! Workloads are numbered. Each is one of three kinds by turns, and everything it does follows from its number:
+//! Workloads are numbered and rotate through three kinds: `store`, `log` and `node`. A workload is fully determined by
+//! its number.
 //!
 //! ```text
-//! store  the B-tree file: commits, checkpoints, compaction      trace   a disk that records, and its replay
-//! log    the Raft log: rolls, purges, truncations, votes        images  cuts, promises, and what is checked
-//! node   both, as a node uses them                              flips   single bits
+//! store    the B-tree file: commits, checkpoints, compaction
+//! log      the Raft log: segment rolls, purges, truncations, votes
+//! node     both together, as a node uses them
+//! trace    a disk that records its I/O calls, and the replay of those calls
+//! images   generates crash images, and checks the states recovered from them
+//! flips    single-bit corruption
 //! ```
 //!
-//! Left out: errors of single calls, which the tests of the storage floor inject at every call, and full disks.
+//! Not covered here: full disks, and errors of single I/O calls. The tests of the storage layer inject such errors at
+//! every call.
 
 mod flips;
 mod images;
@@ -24,19 +29,19 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use serde::Serialize;
 
-use self::images::{Bad, Failure, ImageSeed, Subject, Watch, Workload};
+use self::images::{BadImage, Failure, ImageObserver, ImageSeed, Subject, Workload};
 
 pub use self::flips::{FlipsArgs, flip};
 
 #[derive(Args)]
 pub struct CrashArgs {
-    /// How many images to make and open
+    /// Number of crash images to generate and check
     #[arg(long, default_value_t = 50_000, value_name = "N")]
     images: u64,
-    /// The number of the first workload
+    /// Number of the first workload
     #[arg(long, default_value_t = 0, value_name = "S")]
     from: u64,
-    /// Only this image, with what came before the power cut
+    /// Checks only this image, and prints the disk calls before its power cut
     #[arg(long, value_name = "N", conflicts_with_all = ["images", "from"])]
     seed: Option<u64>,
     /// Ends the output with one line of JSON
@@ -44,124 +49,131 @@ pub struct CrashArgs {
     json: bool,
 }
 
-/// The last line with `--json`.
+/// The totals; printed as the last line with `--json`.
 #[derive(Serialize)]
 struct Report {
     images: u64,
     bad: u64,
 }
 
-/// Bad images that are told one by one.
-const TOLD: usize = 20;
+/// The maximum number of bad images that are reported individually.
+const MAX_REPORTED: usize = 20;
 
-/// The image being made, for a panic to name; its number plus one.
-static CURRENT: AtomicU64 = AtomicU64::new(0);
+/// The seed of the current image plus one, or 0 between images. Read by the panic hook.
+static CURRENT_IMAGE: AtomicU64 = AtomicU64::new(0);
 
 pub fn run(args: &CrashArgs) -> ExitCode {
-    name_image_in_panics();
+    install_panic_hook();
     let only = args.seed.map(ImageSeed::new);
-    let mut crashes = Crashes { wanted: args.images, only, ..Crashes::default() };
-    let begun = Instant::now();
+    let mut run_state = CrashRun { target_count: args.images, only, ..CrashRun::default() };
+    let started_at = Instant::now();
     let mut workload = only.map_or(args.from, |only| only.workload);
-    while !crashes.is_done() {
-        let before = crashes.made;
-        if let Err(error) = crash(workload, &mut crashes) {
+    while !run_state.is_done() {
+        let before = run_state.checked;
+        if let Err(error) = check_workload(workload, &mut run_state) {
             eprintln!("conure-sim: workload {workload} failed before any power cut: {error}");
             return ExitCode::FAILURE;
         }
-        if only.is_some() && crashes.made == before {
-            eprintln!("conure-sim: there is no image with this seed");
+        if only.is_some() && run_state.checked == before {
+            eprintln!("conure-sim: no image has this seed");
             return ExitCode::from(2);
         }
         workload += 1;
     }
     println!(
         "{} images of {} workloads in {:.1} s: {} bad",
-        crashes.made,
+        run_state.checked,
         workload - only.map_or(args.from, |only| only.workload),
-        begun.elapsed().as_secs_f64(),
-        crashes.bad
+        started_at.elapsed().as_secs_f64(),
+        run_state.bad
     );
     if args.json {
-        let report = Report { images: crashes.made, bad: crashes.bad };
-        println!("{}", serde_json::to_string(&report).expect("two numbers"));
+        let report = Report { images: run_state.checked, bad: run_state.bad };
+        println!("{}", serde_json::to_string(&report).expect("failed to serialize the report"));
     }
-    if crashes.bad == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if run_state.bad == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Makes the images of a workload, which is of the kind that its number says.
-fn crash(workload: u64, crashes: &mut Crashes) -> Result<(), Failure> {
+/// Checks the images of a workload, whose number selects its kind.
+fn check_workload(workload: u64, run_state: &mut CrashRun) -> Result<(), Failure> {
     match workload % 3 {
-        0 => crash_one::<store::StoreFile>(workload, crashes),
-        1 => crash_one::<log::RaftLog>(workload, crashes),
-        _ => crash_one::<node::Node>(workload, crashes),
+        0 => check_subject::<store::StoreFile>(workload, run_state),
+        1 => check_subject::<log::RaftLog>(workload, run_state),
+        _ => check_subject::<node::Node>(workload, run_state),
     }
 }
 
-fn crash_one<S: Subject>(workload: u64, crashes: &mut Crashes) -> Result<(), Failure>
+fn check_subject<S: Subject>(workload: u64, run_state: &mut CrashRun) -> Result<(), Failure>
 where
     S::State: Default,
 {
-    Workload::<S>::record(workload)?.crash(crashes)
+    Workload::<S>::record(workload)?.check_images(run_state)
 }
 
-/// A panic is a bad image like others, but ends the run: it has to say which one it was.
-fn name_image_in_panics() {
-    let before = std::panic::take_hook();
+/// Installs a panic hook that prints the seed of the current image, because a panic ends the run.
+fn install_panic_hook() {
+    let previous_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
-        if let Some(seed) = CURRENT.load(Ordering::Relaxed).checked_sub(1) {
-            eprintln!("image {seed} panics; replay it with: conure-sim crash --seed {seed}");
+        if let Some(seed) = CURRENT_IMAGE.load(Ordering::Relaxed).checked_sub(1) {
+            eprintln!(
+                "image {seed} caused a panic; replay it with: conure-sim crash --seed {seed}"
+            );
         }
-        before(info);
+        previous_hook(info);
     }));
 }
 
-/// How often a long run says where it is.
-const TELL_EVERY: Duration = Duration::from_secs(60);
+/// The interval between progress lines.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
-struct Crashes {
-    wanted: u64,
+struct CrashRun {
+    target_count: u64,
     only: Option<ImageSeed>,
-    made: u64,
+    checked: u64,
     bad: u64,
-    told_at: Option<Instant>,
+    last_progress_at: Option<Instant>,
 }
 
-impl Crashes {
+impl CrashRun {
     fn is_done(&self) -> bool {
         match self.only {
-            Some(_) => self.made > 0,
-            None => self.made >= self.wanted,
+            Some(_) => self.checked > 0,
+            None => self.checked >= self.target_count,
         }
     }
 }
 
-impl Watch for Crashes {
+impl ImageObserver for CrashRun {
     fn wants(&mut self, seed: ImageSeed) -> bool {
         let wants = !self.is_done() && self.only.is_none_or(|only| only == seed);
         if wants {
-            CURRENT.store(seed.number() + 1, Ordering::Relaxed);
+            CURRENT_IMAGE.store(seed.number() + 1, Ordering::Relaxed);
         }
         wants
     }
 
-    fn made(&mut self, seed: ImageSeed, what: &dyn Fn() -> String, result: Result<(), Bad>) {
-        CURRENT.store(0, Ordering::Relaxed);
-        self.made += 1;
+    fn on_result(
+        &mut self,
+        seed: ImageSeed,
+        describe: &dyn Fn() -> String,
+        result: Result<(), BadImage>,
+    ) {
+        CURRENT_IMAGE.store(0, Ordering::Relaxed);
+        self.checked += 1;
         if self.only.is_some() {
-            println!("image {seed} of workload {}, after\n{}", seed.workload, what());
+            println!("image {seed} of workload {}, after\n{}", seed.workload, describe());
         }
-        let told_at = self.told_at.get_or_insert_with(Instant::now);
-        if told_at.elapsed() >= TELL_EVERY {
-            println!("{} of {} images, {} bad", self.made, self.wanted, self.bad);
-            *told_at = Instant::now();
+        let last_progress_at = self.last_progress_at.get_or_insert_with(Instant::now);
+        if last_progress_at.elapsed() >= PROGRESS_INTERVAL {
+            println!("{} of {} images, {} bad", self.checked, self.target_count, self.bad);
+            *last_progress_at = Instant::now();
         }
-        if let Err(Bad { seed, what }) = result {
+        if let Err(BadImage { seed, problem }) = result {
             self.bad += 1;
-            if self.bad as usize <= TOLD {
+            if self.bad as usize <= MAX_REPORTED {
                 println!(
-                    "image {seed} is bad: {what}\n  replay it with: conure-sim crash --seed {seed}"
+                    "image {seed} failed its checks: {problem}\n  replay it with: conure-sim crash --seed {seed}"
                 );
             }
         }
@@ -173,27 +185,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_is_a_number_and_back() {
+    fn image_seed_round_trips() {
         for number in [0, 7, 16, 1 << 24, 123_456_789_012] {
             assert_eq!(ImageSeed::new(number).number(), number);
         }
     }
 
-    /// The first workloads of all three kinds, without the fsyncs that they made.
+    /// Runs the first workload of each kind with its fsyncs removed.
     #[test]
-    fn a_store_that_does_not_sync_is_found_out() {
-        fn bad<S: Subject>(number: u64) -> u64
+    fn missing_fsyncs_are_detected() {
+        fn count_bad_images<S: Subject>(number: u64) -> u64
         where
             S::State: Default,
         {
-            let mut crashes = Crashes { wanted: 300, ..Crashes::default() };
+            let mut run_state = CrashRun { target_count: 300, ..CrashRun::default() };
             let mut workload = Workload::<S>::record(number).unwrap();
-            workload.forget_syncs();
-            workload.crash(&mut crashes).unwrap();
-            crashes.bad
+            workload.remove_syncs();
+            workload.check_images(&mut run_state).unwrap();
+            run_state.bad
         }
-        assert!(bad::<store::StoreFile>(0) > 0);
-        assert!(bad::<log::RaftLog>(1) > 0);
-        assert!(bad::<node::Node>(2) > 0);
+        assert!(count_bad_images::<store::StoreFile>(0) > 0);
+        assert!(count_bad_images::<log::RaftLog>(1) > 0);
+        assert!(count_bad_images::<node::Node>(2) > 0);
     }
 }

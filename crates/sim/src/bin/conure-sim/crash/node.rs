@@ -1,133 +1,95 @@
-//! The log and the state machine together, as a node has them: entries are applied when they are durable, checkpoints
-//! run beside, the log is purged behind them, compaction steps come between, and a start applies what the store has not.
+//! Crash workload for the log and the state machine together, as in a node: durable entries are applied, with
+//! concurrent checkpoints, log purges and compaction; startup replays the log.
 //!
-//! A state is the vote, where the log ends, and what the records are after all of its entries. Which entries the log
-//! still has is not a part of it, but it must reach back to the store.
+//! A state of this workload consists of the vote, the last log ID, and the records after all entries are applied. The
+//! first index of the log is not compared, but there must be no gap between the store and the log.
 
-use std::collections::BTreeMap;
+mod model;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
 use conuredb::codec;
-use conuredb::storage::compact::CompactProgress;
 use conuredb::storage::disk::{Disk, MemDisk};
 use conuredb::storage::inspect::survey::{Finding, survey};
-use conuredb::storage::kv::{Entry, FILE, Kv, KvSnapshot, Payload};
+use conuredb::storage::kv::{Entry, FILE, Kv, Payload};
 use conuredb::storage::log::{Log, LogEntry, LogWriter};
 use conuredb::storage::store::Store;
-use conuredb::types::{Command, Condition, Key, KeyRange, Lifetime, LogId, Operation, Revision};
+use conuredb::storage::store::compact::CompactProgress;
+use conuredb::types::{
+    Alarm, AlarmKind, Command, Condition, Key, KeyRange, LeaseId, Lifetime, LogId, NestedTxn,
+    Operation, RangeCompare, RangeOperand, Relation, TxnPart,
+};
 use rand::Rng;
 use rand::rngs::StdRng;
 
+pub use self::model::State;
 use super::images::{Failure, History, Subject};
 use super::{log, store};
 
 const STEPS: usize = 70;
-const MOST_ENTRIES: u64 = 4;
+const MAX_ENTRIES: u64 = 4;
 const KEYS: u8 = 60;
 
-/// Entries that the log keeps behind a checkpoint, as a node does for slow followers.
-const KEPT_BEHIND: u64 = 5;
+/// The number of entries preceding a checkpoint that a purge keeps, as a node does for slow followers.
+const RETAINED_ENTRIES: u64 = 5;
 
-/// Bytes of the log that a start applies at once.
+/// Log bytes that are replayed per batch.
 const REPLAY_BYTES: u64 = 4_000;
-
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct State {
-    vote: Option<Bytes>,
-    last: Option<LogId>,
-    revision: Revision,
-    records: BTreeMap<Bytes, (Revision, Bytes)>,
-}
-
-impl State {
-    /// What the state machine's rules make of an operation.
-    fn apply(&mut self, operation: &Operation) {
-        let revision = self.revision + 1;
-        let has_changed = match operation {
-            Operation::Put { key, value, .. } => {
-                self.records.insert(key.clone().into_bytes(), (revision, value.clone()));
-                true
-            }
-            Operation::Delete { key, .. } => self.records.remove(key.as_bytes()).is_some(),
-            Operation::DeleteRange { range } => {
-                let before = self.records.len();
-                self.records.retain(|key, _| !range.contains(key));
-                self.records.len() < before
-            }
-            Operation::Txn(_)
-            | Operation::Expire
-            | Operation::Retain(_)
-            | Operation::Raise { .. }
-            | Operation::LeaseGrant { .. }
-            | Operation::LeaseGrantAs { .. }
-            | Operation::LeaseKeepAlive { .. }
-            | Operation::LeaseRevoke { .. }
-            | Operation::ClockAhead { .. }
-            | Operation::Replica(_)
-            | Operation::Access(_)
-            | Operation::Judged(_)
-            | Operation::Nested(_)
-            | Operation::Compact { .. }
-            | Operation::EtcdUrl { .. }
-            | Operation::SetAlarm { .. } => unreachable!("the workload has none"),
-        };
-        self.revision += u64::from(has_changed);
-    }
-}
 
 pub struct Node;
 
 impl Subject for Node {
     type State = State;
 
-    fn work(
+    fn run_workload(
         disk: Arc<dyn Disk>,
         rng: &mut StdRng,
         history: &mut History<State>,
     ) -> Result<(), Failure> {
-        let (parts, _) = Parts::open(disk)?;
-        Work { parts, history, rng, term: 1, committed: State::default() }.run()
+        let (storage, _) = NodeStorage::open(disk)?;
+        NodeWorkload { storage, history, rng, term: 1, committed: State::default() }.run()
     }
 
     fn recover(disk: &MemDisk) -> Result<State, Failure> {
-        // A meta page that was being written is torn, and the other stands in.
-        match check(disk)?.iter().find(|found| found.page.is_none_or(|page| page > 1)) {
+        // A crash may tear the meta page being written, and the other one is then used. Findings in the meta pages (0
+        // and 1) are therefore ignored.
+        match offline_check(disk)?.iter().find(|finding| finding.page.is_none_or(|page| page > 1)) {
             None => start(disk),
             Some(Finding { file, offset, problem, .. }) => {
-                Err(format!("the check finds {file} at {offset}: {problem}").into())
+                Err(format!("offline check failed in {file} at offset {offset}: {problem}").into())
             }
         }
     }
 
-    fn go_on(disk: &MemDisk, found: &State) -> (State, Result<(), Failure>) {
-        let last = found.last.map_or(LogId { term: 1, index: 0 }, |last| last);
+    fn write_after_recovery(disk: &MemDisk, recovered: &State) -> (State, Result<(), Failure>) {
+        let last = recovered.last.map_or(LogId { term: 1, index: 0 }, |last| last);
         let id = LogId { term: last.term + 1, index: last.index + 1 };
         let operation = put(b"gone on", vec![7; 2_500]);
-        let mut next = found.clone();
+        let mut next = recovered.clone();
         next.apply(&operation);
         next.last = Some(id);
-        let go_on = || {
-            let (mut parts, _) = Parts::open(Arc::new(disk.clone()))?;
+        let write = || {
+            let (mut storage, _) = NodeStorage::open(Arc::new(disk.clone()))?;
             let command = Command { time_ms: 0, request_id: None, operation };
-            parts.log.append(vec![LogEntry { id, payload: codec::encode(&command)?.into() }])?;
-            parts.writer.flush()?;
-            parts.apply_log()?;
-            parts.checkpoint(&mut |_| Ok(()))?;
-            parts.purge()
+            storage.log.append(vec![LogEntry { id, payload: codec::encode(&command)?.into() }])?;
+            storage.writer.flush()?;
+            storage.apply_log()?;
+            storage.checkpoint(&mut |_| Ok(()))?;
+            storage.purge()
         };
-        (next, go_on())
+        (next, write())
     }
 }
 
 /// Starts a node and reads everything.
 pub fn start(disk: &MemDisk) -> Result<State, Failure> {
-    let (_, state) = Parts::open(Arc::new(disk.clone()))?;
+    let (_, state) = NodeStorage::open(Arc::new(disk.clone()))?;
     Ok(state)
 }
 
-/// What an operator's check finds on a disk before a node starts on it, after the check of the store itself.
-pub fn check(disk: &MemDisk) -> Result<Vec<Finding>, Failure> {
+/// Returns the findings of the offline check. Fails if the store's own consistency check fails.
+pub fn offline_check(disk: &MemDisk) -> Result<Vec<Finding>, Failure> {
     let disk: &Arc<dyn Disk> = &(Arc::new(disk.clone()) as Arc<dyn Disk>);
     let names = disk.list()?;
     if !names.iter().any(|name| name == FILE) {
@@ -138,28 +100,28 @@ pub fn check(disk: &MemDisk) -> Result<Vec<Finding>, Failure> {
     Ok(findings)
 }
 
-/// The two halves, open.
-struct Parts {
+/// The open log and state machine.
+struct NodeStorage {
     log: Log,
     writer: LogWriter,
     kv: Kv,
 }
 
-impl Parts {
-    /// Opens both and applies what the store has not.
-    fn open(disk: Arc<dyn Disk>) -> Result<(Parts, State), Failure> {
+impl NodeStorage {
+    /// Opens the store and the log, and replays the entries that the store has not applied.
+    fn open(disk: Arc<dyn Disk>) -> Result<(NodeStorage, State), Failure> {
         let kv = Kv::open(disk.clone(), store::OPTIONS)?;
         let (log, writer, _) = Log::open(disk, log::options())?;
-        let mut parts = Parts { log, writer, kv };
-        let applied = parts.applied();
-        if let Some(purged) = parts.log.state().gap_behind(applied) {
+        let mut storage = NodeStorage { log, writer, kv };
+        let applied = storage.applied();
+        if let Some(purged) = storage.log.state().gap_after(applied) {
             return Err(
-                format!("the store ends at {applied:?}, the log begins after {purged}").into()
+                format!("gap between store and log: the store has applied {applied:?}, but the log is purged up to {purged}").into()
             );
         }
-        parts.apply_log()?;
-        let state = read(&parts.kv.reader().snapshot(), &parts.log)?;
-        Ok((parts, state))
+        storage.apply_log()?;
+        let state = read(&storage.kv, &storage.log)?;
+        Ok((storage, state))
     }
 
     fn applied(&self) -> Option<LogId> {
@@ -182,32 +144,33 @@ impl Parts {
 
     fn checkpoint(
         &mut self,
-        beside: &mut dyn FnMut(&mut Parts) -> Result<(), Failure>,
+        concurrently: &mut dyn FnMut(&mut NodeStorage) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         if let Some(checkpoint) = self.kv.begin_checkpoint()? {
-            beside(self)?;
+            concurrently(self)?;
             self.kv.finish_checkpoint(checkpoint.write())?;
         }
         Ok(())
     }
 
-    /// Gives up what a durable checkpoint holds of the log, but for a few entries.
+    /// Purges the log up to `RETAINED_ENTRIES` entries before the last durable checkpoint.
     fn purge(&mut self) -> Result<(), Failure> {
         let durable = self.kv.durable().and_then(|state| state.applied());
         let upto = durable.and_then(|id| {
-            let index = id.index.checked_sub(KEPT_BEHIND)?;
+            let index = id.index.checked_sub(RETAINED_ENTRIES)?;
             Some(LogId { term: self.log.term_at(index)?, index })
         });
         if let Some(upto) = upto {
             self.log.purge(upto)?;
         }
-        // Also with nothing to purge: what was staged before counts as durable from here on.
+        // Flush even without a purge: callers treat all staged records as durable from here on.
         self.writer.flush()?;
         Ok(())
     }
 }
 
-fn read(state: &KvSnapshot, log: &Log) -> Result<State, Failure> {
+fn read(kv: &Kv, log: &Log) -> Result<State, Failure> {
+    let state = kv.reader().snapshot();
     let records = state.records(&KeyRange::default(), false, false).map(|record| {
         let (key, record) = record?;
         Ok((key.into_bytes(), (record.mod_revision, record.value)))
@@ -215,13 +178,21 @@ fn read(state: &KvSnapshot, log: &Log) -> Result<State, Failure> {
     let records = records.collect::<Result<_, Failure>>()?;
     let log = log.state();
     if state.applied() != log.last {
-        return Err(format!("applied up to {:?}, not {:?}", state.applied(), log.last).into());
+        return Err(format!("applied up to {:?}, expected {:?}", state.applied(), log.last).into());
     }
-    Ok(State { vote: log.vote, last: log.last, revision: state.revision(), records })
+    Ok(State {
+        vote: log.vote,
+        last: log.last,
+        revision: state.revision(),
+        records,
+        oldest: state.oldest_revision(),
+        leases: state.leases(None).map(|lease| lease.map(|it| it.id)).collect::<Result<_, _>>()?,
+        alarms: kv.etcd().alarms.clone(),
+    })
 }
 
 fn put(key: &[u8], value: Vec<u8>) -> Operation {
-    let key = Key::new(key.to_vec()).expect("a short key");
+    let key = Key::new(key.to_vec()).expect("the workload's keys are short and not empty");
     Operation::Put {
         key,
         value: value.into(),
@@ -230,79 +201,79 @@ fn put(key: &[u8], value: Vec<u8>) -> Operation {
     }
 }
 
-struct Work<'a> {
-    parts: Parts,
+struct NodeWorkload<'a> {
+    storage: NodeStorage,
     history: &'a mut History<State>,
     rng: &'a mut StdRng,
     term: u64,
-    /// After the entries that are durable, and committed by that, since this node is alone.
+    /// The state after the durable entries. They count as committed because the node is the only voter.
     committed: State,
 }
 
-impl Work<'_> {
+impl NodeWorkload<'_> {
     fn run(mut self) -> Result<(), Failure> {
         for _ in 0..STEPS {
             match self.rng.random_range(0..20) {
                 0..7 => self.propose()?,
                 7..9 => {
                     let vote = Bytes::from(vec![self.rng.random(); 17]);
-                    self.parts.log.save_vote(vote.clone())?;
-                    self.push(|state| state.vote = Some(vote));
+                    self.storage.log.save_vote(vote.clone())?;
+                    self.push_state(|state| state.vote = Some(vote));
                 }
                 9 => self.truncate()?,
                 10..14 => self.commit()?,
                 14..16 => self.checkpoint()?,
                 16 => {
-                    self.parts.purge()?;
+                    self.storage.purge()?;
                     self.acknowledge();
                 }
                 17 => {
-                    if self.parts.kv.compact_step()? == CompactProgress::NeedsCheckpoint {
+                    if self.storage.kv.compact_step()? == CompactProgress::NeedsCheckpoint {
                         self.checkpoint()?;
                     }
                 }
-                18 => self.parts.writer.work_ahead()?,
+                18 => self.storage.writer.prepare_spare()?,
                 _ => {
-                    self.parts.writer.maintain()?;
+                    self.storage.writer.maintain()?;
                     self.acknowledge();
                 }
             }
         }
         self.commit()?;
         self.checkpoint()?;
-        self.parts.purge()?;
-        // As a node closes.
-        while !self.parts.writer.maintain()? {}
+        self.storage.purge()?;
+        // Finish maintenance, as a node does at shutdown.
+        while !self.storage.writer.maintain()? {}
         self.acknowledge();
-        let found = read(&self.parts.kv.reader().snapshot(), &self.parts.log)?;
-        match found == *self.history.now() {
+        let actual = read(&self.storage.kv, &self.storage.log)?;
+        match actual == *self.history.current() {
             true => Ok(()),
-            false => Err("the state machine does not do what its rules say".into()),
+            false => Err("the state machine differs from the model".into()),
         }
     }
 
-    fn push(&mut self, change: impl FnOnce(&mut State)) {
-        let mut state = self.history.now().clone();
+    fn push_state(&mut self, change: impl FnOnce(&mut State)) {
+        let mut state = self.history.current().clone();
         change(&mut state);
-        self.history.begin(state);
+        self.history.begin_state(state);
     }
 
-    /// All that was staged is durable.
+    /// Marks everything staged so far as durable.
     fn acknowledge(&mut self) {
-        self.history.all_durable();
-        self.committed = self.history.now().clone();
+        self.history.mark_durable();
+        self.committed = self.history.current().clone();
     }
 
     /// Appends entries, which are not durable yet.
     fn propose(&mut self) -> Result<(), Failure> {
-        for _ in 0..self.rng.random_range(1..=MOST_ENTRIES) {
-            let operation = self.operation();
-            let index = self.history.now().last.map_or(1, |last| last.index + 1);
+        for _ in 0..self.rng.random_range(1..=MAX_ENTRIES) {
+            let operation = self.random_operation();
+            let index = self.history.current().last.map_or(1, |last| last.index + 1);
             let id = LogId { term: self.term, index };
             let command = Command { time_ms: 0, request_id: None, operation: operation.clone() };
             let payload = codec::encode(&command)?.into();
-            self.parts.log.append(vec![LogEntry { id, payload }])?;
-            self.push(|state| {
+            self.storage.log.append(vec![LogEntry { id, payload }])?;
+            self.push_state(|state| {
                 state.apply(&operation);
                 state.last = Some(id);
             });
@@ -310,49 +281,85 @@ impl Work<'_> {
         Ok(())
     }
 
-    fn operation(&mut self) -> Operation {
+    fn random_operation(&mut self) -> Operation {
         let key = |nth: u8| vec![b'k', nth % 7, nth];
         let nth = self.rng.random_range(0..KEYS);
-        match self.rng.random_range(0..12) {
+        match self.rng.random_range(0..17) {
+            12 | 13 => Operation::Nested(Box::new(self.nested_txn(2))),
+            14 => {
+                let revision = self.rng.random_range(0..=self.history.current().revision + 1);
+                Operation::Compact { revision }
+            }
+            15 => {
+                let id = LeaseId::new(u64::from(nth) + 1).expect("the lease ID is nonzero");
+                Operation::LeaseGrantAs { id, ttl_ms: 1_000 }
+            }
+            16 => {
+                let alarm = Alarm { kind: AlarmKind::Corrupt, node_id: u64::from(nth % 3) };
+                Operation::SetAlarm { alarm, is_on: self.rng.random() }
+            }
             0..3 => Operation::Delete {
-                key: Key::new(key(nth)).expect("a short key"),
+                key: Key::new(key(nth)).expect("the workload's keys are short and not empty"),
                 condition: Condition::None,
             },
             3 => Operation::DeleteRange { range: KeyRange::prefix(vec![b'k', nth % 7]) },
             kind => {
-                let longest = if kind == 4 { 2_900 } else { 300 };
-                put(&key(nth), vec![self.rng.random(); self.rng.random_range(0..longest)])
+                let max_len = if kind == 4 { 2_900 } else { 300 };
+                put(&key(nth), vec![self.rng.random(); self.rng.random_range(0..max_len)])
             }
         }
     }
 
-    /// Drops what was proposed and is not durable, as another leader has a node do.
+    /// Generates a transaction with `depth` nested levels. Each level writes keys with its own prefix, so no key is
+    /// written twice.
+    fn nested_txn(&mut self, depth: u8) -> TxnPart {
+        let range = KeyRange::prefix(vec![b'k', self.rng.random_range(0..7)]);
+        let compare = RangeCompare { range, is: Relation::Greater, to: RangeOperand::Version(0) };
+        let put = TxnPart::Put {
+            key: Key::new(vec![b'k', depth, self.rng.random_range(0..KEYS)])
+                .expect("the workload's keys are short and not empty"),
+            value: Some(vec![self.rng.random(); self.rng.random_range(0..300)].into()),
+            lifetime: Some(Lifetime::Unbounded),
+            with_previous: false,
+        };
+        let delete =
+            TxnPart::Delete { range: KeyRange::prefix(vec![b'k', depth]), with_previous: false };
+        let [success, failure] = [put, delete].map(|part| {
+            [Some(part), (depth > 0).then(|| self.nested_txn(depth - 1))]
+                .into_iter()
+                .flatten()
+                .collect()
+        });
+        TxnPart::Txn(NestedTxn { compare: vec![compare], success, failure })
+    }
+
+    /// Drops the unacknowledged entries, as a follower does for a new leader.
     fn truncate(&mut self) -> Result<(), Failure> {
         let committed = self.committed.clone();
         let Some(last) = committed.last else { return Ok(()) };
-        if self.history.now().last == Some(last) {
+        if self.history.current().last == Some(last) {
             return Ok(());
         }
-        self.parts.log.truncate_after(Some(last.index))?;
+        self.storage.log.truncate_after(Some(last.index))?;
         self.term += 1;
-        // The vote is no entry, and stays.
-        self.push(|state| *state = State { vote: state.vote.take(), ..committed });
+        // The vote is not an entry, so truncation keeps it.
+        self.push_state(|state| *state = State { vote: state.vote.take(), ..committed });
         Ok(())
     }
 
     fn commit(&mut self) -> Result<(), Failure> {
-        self.parts.writer.flush()?;
+        self.storage.writer.flush()?;
         self.acknowledge();
-        self.parts.apply_log()
+        self.storage.apply_log()
     }
 
-    /// A checkpoint, with a durable write beside it.
+    /// Takes a checkpoint with a concurrent durable write.
     fn checkpoint(&mut self) -> Result<(), Failure> {
         self.commit()?;
-        let Some(checkpoint) = self.parts.kv.begin_checkpoint()? else { return Ok(()) };
+        let Some(checkpoint) = self.storage.kv.begin_checkpoint()? else { return Ok(()) };
         self.propose()?;
         self.commit()?;
-        self.parts.kv.finish_checkpoint(checkpoint.write())?;
+        self.storage.kv.finish_checkpoint(checkpoint.write())?;
         Ok(())
     }
 }

@@ -1,16 +1,17 @@
-//! The B-tree file alone: commits, checkpoints beside them, snapshots that are held, compaction.
+//! Crash workload for the B-tree file: commits, concurrent checkpoints, pinned snapshots, compaction.
 //!
-//! A state is what both trees hold. Only checkpoints make one durable, so the history is that of the roots they
-//! wrote.
+//! A state of this workload is the contents of the two trees that it writes. Only a checkpoint makes a state durable,
+//! so the `History` of states that a crash may leave contains only the checkpointed ones.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use conuredb::knobs::{self, Knobs};
 use conuredb::storage::TreeId;
-use conuredb::storage::compact::{CompactProgress, STEP_PAGES};
-use conuredb::storage::cursor::Bounds;
 use conuredb::storage::disk::{Disk, MemDisk};
-use conuredb::storage::snapshot::Snapshot;
+use conuredb::storage::store::compact::{CompactProgress, STEP_PAGES};
+use conuredb::storage::store::cursor::Bounds;
+use conuredb::storage::store::snapshot::Snapshot;
 use conuredb::storage::store::{Store, StoreOptions};
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -20,7 +21,7 @@ use super::images::{Failure, History, Subject};
 const FILE: &str = "conure.db";
 const TREES: [TreeId; 2] = [TreeId::new(0), TreeId::new(3)];
 
-/// A pool of 64 pages: less than the trees have.
+/// A cache of 64 pages, which is smaller than the trees.
 pub const OPTIONS: StoreOptions = StoreOptions { cache_bytes: 256 << 10 };
 
 const ROUNDS: usize = 8;
@@ -28,8 +29,14 @@ const COMMITS: usize = 4;
 const WRITES: usize = 24;
 const KEYS: u32 = 90;
 
-/// Steps of one compaction that a round waits for.
-const MOST_STEPS: usize = 40;
+/// In a third of the workloads, this round has enough extra commits that its checkpoint is synced in several chunks of
+/// `CHUNK_BYTES`.
+const LARGE_ROUND: usize = 1;
+const LARGE_ROUND_COMMITS: usize = 16;
+const CHUNK_BYTES: usize = 32 << 10;
+
+/// The maximum number of compaction steps per round.
+const MAX_STEPS: usize = 40;
 
 type Tree = BTreeMap<Vec<u8>, Vec<u8>>;
 
@@ -41,12 +48,14 @@ pub struct StoreFile;
 impl Subject for StoreFile {
     type State = Trees;
 
-    fn work(
+    fn run_workload(
         disk: Arc<dyn Disk>,
         rng: &mut StdRng,
         history: &mut History<Trees>,
     ) -> Result<(), Failure> {
-        Work { store: open(&disk)?, trees: Trees::default(), held: Vec::new(), rng }.run(history)
+        knobs::set(Knobs { checkpoint_chunk_bytes: Some(CHUNK_BYTES), ..Knobs::default() });
+        StoreWorkload { store: open(&disk)?, trees: Trees::default(), pinned: Vec::new(), rng }
+            .run(history)
     }
 
     fn recover(disk: &MemDisk) -> Result<Trees, Failure> {
@@ -55,17 +64,17 @@ impl Subject for StoreFile {
         read(&store.snapshot())
     }
 
-    fn go_on(disk: &MemDisk, found: &Trees) -> (Trees, Result<(), Failure>) {
-        let mut next = found.clone();
+    fn write_after_recovery(disk: &MemDisk, recovered: &Trees) -> (Trees, Result<(), Failure>) {
+        let mut next = recovered.clone();
         next.0[1].insert(b"gone on".to_vec(), vec![7; 9_000]);
-        let go_on = || {
+        let write = || {
             let mut store = open(&(Arc::new(disk.clone()) as Arc<dyn Disk>))?;
             let mut txn = store.begin();
             txn.put(TREES[1], b"gone on", &[7; 9_000])?;
             txn.commit()?;
             checkpoint(&mut store)
         };
-        (next, go_on())
+        (next, write())
     }
 }
 
@@ -79,7 +88,12 @@ fn read(snapshot: &Snapshot) -> Result<Trees, Failure> {
         let pairs = entries.map(|entry| entry.map(|(key, value)| (key.to_vec(), value.to_vec())));
         let pairs = pairs.collect::<Result<Tree, _>>()?;
         if pairs.len() as u64 != snapshot.len(tree) {
-            return Err(format!("{} entries and not {}", pairs.len(), snapshot.len(tree)).into());
+            return Err(format!(
+                "the scan returned {} entries, but the tree's length is {}",
+                pairs.len(),
+                snapshot.len(tree)
+            )
+            .into());
         }
         Ok(pairs)
     };
@@ -93,21 +107,23 @@ fn checkpoint(store: &mut Store) -> Result<(), Failure> {
     Ok(())
 }
 
-struct Work<'a> {
+struct StoreWorkload<'a> {
     store: Store,
     trees: Trees,
-    held: Vec<(Snapshot, Trees)>,
+    pinned: Vec<(Snapshot, Trees)>,
     rng: &'a mut StdRng,
 }
 
-impl Work<'_> {
+impl StoreWorkload<'_> {
     fn run(&mut self, history: &mut History<Trees>) -> Result<(), Failure> {
         for round in 0..ROUNDS {
-            for _ in 0..self.rng.random_range(1..=COMMITS) {
+            let is_large = round == LARGE_ROUND && self.rng.random_ratio(1, 3);
+            let extra_commits = if is_large { LARGE_ROUND_COMMITS } else { 0 };
+            for _ in 0..extra_commits + self.rng.random_range(1..=COMMITS) {
                 self.commit()?;
             }
             if self.rng.random_ratio(1, 3) {
-                self.held.push((self.store.snapshot(), self.trees.clone()));
+                self.pinned.push((self.store.snapshot(), self.trees.clone()));
             }
             self.checkpoint(history, true)?;
             if round % 4 == 3 {
@@ -115,10 +131,10 @@ impl Work<'_> {
                 self.checkpoint(history, false)?;
                 self.compact(history)?;
             }
-            if self.rng.random_ratio(1, 3) && !self.held.is_empty() {
-                let (snapshot, trees) = self.held.remove(0);
+            if self.rng.random_ratio(1, 3) && !self.pinned.is_empty() {
+                let (snapshot, trees) = self.pinned.remove(0);
                 if read(&snapshot)? != trees {
-                    return Err("a held snapshot changed".into());
+                    return Err("a pinned snapshot changed".into());
                 }
             }
         }
@@ -126,7 +142,7 @@ impl Work<'_> {
     }
 
     fn commit(&mut self) -> Result<(), Failure> {
-        let Work { store, trees, rng, .. } = self;
+        let StoreWorkload { store, trees, rng, .. } = self;
         let mut txn = store.begin();
         for _ in 0..rng.random_range(1..=WRITES) {
             let tree = usize::from(rng.random_ratio(1, 4));
@@ -156,11 +172,11 @@ impl Work<'_> {
         Ok(())
     }
 
-    /// Deletes most of what there is, so that a compaction has much to move.
+    /// Deletes most keys, so that compaction has many pages to move.
     fn shrink(&mut self) -> Result<(), Failure> {
         let mut txn = self.store.begin();
-        let gone: Vec<Vec<u8>> = self.trees.0[0].keys().cloned().collect();
-        for key in gone.iter().filter(|_| self.rng.random_ratio(3, 4)) {
+        let keys: Vec<Vec<u8>> = self.trees.0[0].keys().cloned().collect();
+        for key in keys.iter().filter(|_| self.rng.random_ratio(3, 4)) {
             txn.delete(TREES[0], key)?;
             self.trees.0[0].remove(key);
         }
@@ -168,24 +184,28 @@ impl Work<'_> {
         Ok(())
     }
 
-    /// A checkpoint, with commits between its beginning and its end when they are wanted.
-    fn checkpoint(&mut self, history: &mut History<Trees>, beside: bool) -> Result<(), Failure> {
+    /// Takes a checkpoint. If `with_commits` is set, commits run while it is in progress.
+    fn checkpoint(
+        &mut self,
+        history: &mut History<Trees>,
+        with_commits: bool,
+    ) -> Result<(), Failure> {
         let Some(checkpoint) = self.store.begin_checkpoint()? else { return Ok(()) };
-        history.begin(self.trees.clone());
-        if beside {
+        history.begin_state(self.trees.clone());
+        if with_commits {
             self.commit()?;
         }
         let written = checkpoint.write();
-        if beside {
+        if with_commits {
             self.commit()?;
         }
         self.store.finish_checkpoint(written)?;
-        history.all_durable();
+        history.mark_durable();
         Ok(())
     }
 
     fn compact(&mut self, history: &mut History<Trees>) -> Result<(), Failure> {
-        for _ in 0..MOST_STEPS {
+        for _ in 0..MAX_STEPS {
             // Small steps, so that commits come between them.
             match self.store.compact_step(STEP_PAGES / 8)? {
                 CompactProgress::Stepped if self.rng.random_ratio(1, 4) => self.commit()?,
@@ -198,7 +218,7 @@ impl Work<'_> {
     }
 }
 
-/// Keys that share beginnings, of different lengths.
+/// Returns a key. Keys share prefixes and vary in length.
 fn key(nth: u32) -> Vec<u8> {
     let tail = &b"........................................"[..nth as usize * 7 % 40];
     [&format!("{:02}/{nth:04}", nth % 9).into_bytes()[..], tail].concat()

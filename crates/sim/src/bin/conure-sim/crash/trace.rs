@@ -1,9 +1,8 @@
-//! What a workload did to its disk, written down, so that the power can be cut between any two calls
-//! without running the workload again.
+//! Disk call traces, which allow a power cut between any two calls without rerunning the workload.
 //!
-//! [`Recorder`] is a disk that passes everything on and keeps what changes anything. With each call it keeps the
-//! [`Promise`] in force before it: which states a power cut at that moment may leave. [`Replay`] does the calls
-//! again, one by one, on a memory disk whose forks are then crashed.
+//! [`Recorder`] is a disk that forwards every call and records those that modify the disk. With each call it stores a
+//! [`Promise`]: the range of states that a power cut just before that call may leave. [`Replay`] repeats the calls one
+//! by one on an in-memory disk, whose copies (forks) are then crashed.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -12,8 +11,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use bytes::Bytes;
 use conuredb::storage::disk::{Disk, DiskFile, MemDisk};
 
-/// States by their numbers in the history of the workload: one from `durable`, which was acknowledged last, up to
-/// `newest`, which the workload was bringing to the disk.
+/// The states that a crash may leave, as indexes into the workload's history: from `durable`, the last acknowledged
+/// state, to `newest`, the state being written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Promise {
     pub durable: usize,
@@ -21,8 +20,8 @@ pub struct Promise {
 }
 
 impl Promise {
-    /// What holds where both do: nothing reached the disk between them.
-    fn both(self, other: Promise) -> Promise {
+    /// Intersects two promises. If no disk call happened between them, the same crash image must satisfy both.
+    fn intersect(self, other: Promise) -> Promise {
         Promise { durable: self.durable.max(other.durable), newest: self.newest.min(other.newest) }
     }
 }
@@ -46,59 +45,60 @@ pub struct Trace {
     pub end: Promise,
 }
 
-/// A disk that keeps what is done to it; clones share it.
+/// A disk that records its modifications. Clones share the disk and the trace.
 #[derive(Clone)]
 pub struct Recorder {
     disk: MemDisk,
-    tape: Arc<Mutex<Tape>>,
+    recording: Arc<Mutex<Recording>>,
 }
 
 #[derive(Default)]
-struct Tape {
+struct Recording {
     calls: Vec<(Promise, Call)>,
     files: usize,
-    /// In force now, and at every moment since the last call.
+    /// The current promise.
     promise: Promise,
+    /// The intersection of all promises since the last call.
     since_call: Promise,
 }
 
 impl Recorder {
-    /// Of an empty disk, which is state 0 of every history.
+    /// Creates a recorder with an empty disk, which is state 0 of every history.
     pub fn new() -> Recorder {
-        Recorder { disk: MemDisk::new(), tape: Arc::default() }
+        Recorder { disk: MemDisk::new(), recording: Arc::default() }
     }
 
-    /// From now on this holds.
-    pub fn promise(&self, promise: Promise) {
-        let mut tape = self.tape();
-        tape.promise = promise;
-        tape.since_call = tape.since_call.both(promise);
+    /// Sets the current promise.
+    pub fn set_promise(&self, promise: Promise) {
+        let mut recording = self.recording();
+        recording.promise = promise;
+        recording.since_call = recording.since_call.intersect(promise);
     }
 
-    /// What was recorded; the workload has ended.
+    /// Returns the trace of the finished workload.
     pub fn finish(self) -> Trace {
-        let mut tape = self.tape();
-        Trace { calls: std::mem::take(&mut tape.calls), end: tape.since_call }
+        let mut recording = self.recording();
+        Trace { calls: std::mem::take(&mut recording.calls), end: recording.since_call }
     }
 
-    fn tape(&self) -> MutexGuard<'_, Tape> {
-        self.tape.lock().expect("no call panics while it holds the tape")
+    fn recording(&self) -> MutexGuard<'_, Recording> {
+        self.recording.lock().expect("mutex poisoned")
     }
 
-    fn keep(&self, call: Call) {
-        let mut tape = self.tape();
-        let before = tape.since_call;
-        tape.calls.push((before, call));
-        tape.since_call = tape.promise;
+    fn record(&self, call: Call) {
+        let mut recording = self.recording();
+        let before = recording.since_call;
+        recording.calls.push((before, call));
+        recording.since_call = recording.promise;
     }
 }
 
 impl Disk for Recorder {
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         let inner = self.disk.open(name)?;
-        self.keep(Call::Open { name: name.to_owned() });
-        let number = self.tape().files;
-        self.tape().files += 1;
+        self.record(Call::Open { name: name.to_owned() });
+        let number = self.recording().files;
+        self.recording().files += 1;
         Ok(Arc::new(RecordedFile { disk: self.clone(), inner, number }))
     }
 
@@ -108,19 +108,19 @@ impl Disk for Recorder {
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         self.disk.rename(from, to)?;
-        self.keep(Call::Rename { from: from.to_owned(), to: to.to_owned() });
+        self.record(Call::Rename { from: from.to_owned(), to: to.to_owned() });
         Ok(())
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
         self.disk.remove(name)?;
-        self.keep(Call::Remove { name: name.to_owned() });
+        self.record(Call::Remove { name: name.to_owned() });
         Ok(())
     }
 
     fn sync_dir(&self) -> io::Result<()> {
         self.disk.sync_dir()?;
-        self.keep(Call::SyncDir);
+        self.record(Call::SyncDir);
         Ok(())
     }
 
@@ -147,13 +147,13 @@ impl DiskFile for RecordedFile {
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         self.inner.write_at(offset, data)?;
         let data = Bytes::copy_from_slice(data);
-        self.disk.keep(Call::Write { file: self.number, offset, data });
+        self.disk.record(Call::Write { file: self.number, offset, data });
         Ok(())
     }
 
     fn sync_data(&self) -> io::Result<()> {
         self.inner.sync_data()?;
-        self.disk.keep(Call::Sync { file: self.number });
+        self.disk.record(Call::Sync { file: self.number });
         Ok(())
     }
 
@@ -163,22 +163,22 @@ impl DiskFile for RecordedFile {
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.inner.set_len(len)?;
-        self.disk.keep(Call::SetLen { file: self.number, len });
+        self.disk.record(Call::SetLen { file: self.number, len });
         Ok(())
     }
 
     fn allocate(&self, len: u64) -> io::Result<()> {
         self.inner.allocate(len)?;
-        self.disk.keep(Call::Allocate { file: self.number, len });
+        self.disk.record(Call::Allocate { file: self.number, len });
         Ok(())
     }
 }
 
-/// A trace being done again.
+/// The replay of a trace.
 pub struct Replay {
     disk: MemDisk,
     files: Vec<Arc<dyn DiskFile>>,
-    /// What a power cut could lose: files, and whether names.
+    /// The files with unsynced changes, which a power cut could lose.
     unsynced: BTreeSet<usize>,
     has_unsynced_names: bool,
 }
@@ -193,18 +193,18 @@ impl Replay {
         }
     }
 
-    /// The disk as it is now, to be crashed.
+    /// Returns a copy of the current disk, for the caller to crash.
     pub fn fork(&self) -> MemDisk {
         self.disk.fork()
     }
 
-    /// Whether a power cut now leaves one image only.
+    /// Returns whether everything is synced, so that a power cut can leave only one image.
     pub fn is_synced(&self) -> bool {
         self.unsynced.is_empty() && !self.has_unsynced_names
     }
 
-    /// Does a call, which succeeded when it was recorded.
-    pub fn call(&mut self, call: &Call) -> io::Result<()> {
+    /// Replays a call, which succeeded when it was recorded.
+    pub fn apply(&mut self, call: &Call) -> io::Result<()> {
         match call {
             Call::Open { name } => {
                 let is_new = !self.disk.list()?.contains(name);
@@ -212,10 +212,10 @@ impl Replay {
                 self.files.push(self.disk.open(name)?);
             }
             Call::Write { file, offset, data } => {
-                self.change(*file)?.write_at(*offset, data)?;
+                self.file_for_write(*file)?.write_at(*offset, data)?;
             }
-            Call::SetLen { file, len } => self.change(*file)?.set_len(*len)?,
-            Call::Allocate { file, len } => self.change(*file)?.allocate(*len)?,
+            Call::SetLen { file, len } => self.file_for_write(*file)?.set_len(*len)?,
+            Call::Allocate { file, len } => self.file_for_write(*file)?.allocate(*len)?,
             Call::Sync { file } => {
                 self.files[*file].sync_data()?;
                 self.unsynced.remove(file);
@@ -236,7 +236,7 @@ impl Replay {
         Ok(())
     }
 
-    fn change(&mut self, file: usize) -> io::Result<&dyn DiskFile> {
+    fn file_for_write(&mut self, file: usize) -> io::Result<&dyn DiskFile> {
         self.unsynced.insert(file);
         Ok(&*self.files[file])
     }
@@ -247,28 +247,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_replay_ends_with_the_same_disk_and_every_call_has_the_promise_before_it() {
+    fn replay_reproduces_disk_and_promises() {
         let recorder = Recorder::new();
         let file = recorder.open("a").unwrap();
-        recorder.promise(Promise { durable: 0, newest: 1 });
+        recorder.set_promise(Promise { durable: 0, newest: 1 });
         file.write_at(3, b"abc").unwrap();
         file.sync_data().unwrap();
-        recorder.promise(Promise { durable: 1, newest: 1 });
-        recorder.promise(Promise { durable: 1, newest: 2 });
+        recorder.set_promise(Promise { durable: 1, newest: 1 });
+        recorder.set_promise(Promise { durable: 1, newest: 2 });
         recorder.rename("a", "b").unwrap();
         recorder.sync_dir().unwrap();
         let expected = recorder.disk.contents();
         let trace = recorder.finish();
 
         let promises: Vec<_> = trace.calls.iter().map(|(it, _)| (it.durable, it.newest)).collect();
-        // Before the write nothing had reached the disk; after the acknowledgement the first state had to
-        // be there until the rename could bring the second.
+        // Nothing has reached the disk before the write. After the acknowledgement, only state 1 is allowed until the
+        // rename may have produced state 2.
         assert_eq!(promises, [(0, 0), (0, 0), (0, 1), (1, 1), (1, 2)]);
         assert_eq!(trace.end, Promise { durable: 1, newest: 2 });
         let mut replay = Replay::new();
         for (number, (_, call)) in trace.calls.iter().enumerate() {
             assert_eq!(replay.is_synced(), number == 0, "before {call:?}");
-            replay.call(call).unwrap();
+            replay.apply(call).unwrap();
         }
         assert!(replay.is_synced());
         assert_eq!(replay.disk.contents(), expected);

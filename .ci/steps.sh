@@ -1,0 +1,247 @@
+# shellcheck shell=bash
+# The steps of .ci/run. The step `some-name` is the function `step_some_name`. Each step builds what it needs, so it can run alone.
+
+# ---- Builds
+
+# Builds the debug programs as the tests do. `cargo build` would select other features of the dependencies and compile them again.
+build_debug() { cargo test --workspace --locked --quiet --no-run; }
+
+build_release() {
+    cargo build --release --locked --quiet --workspace --bin conure-db --bin conuresh --bin conure-sim --bin conure-soak
+}
+
+# Runs the simulator with planted bugs compiled in, and with openraft checking its whole state at every access.
+checking_simulator() {
+    local program=$WORK/conure-sim-checking
+    if [[ ! -x $program ]]; then
+        cargo build --release --locked --quiet --workspace --bin conure-sim --features conure-sim/planted-bugs \
+            --config profile.release.package.validit.debug-assertions=true
+        # The ordinary build has the same file name.
+        cp "$RELEASE/conure-sim" "$program"
+    fi
+    "$program" "$@"
+}
+
+# ---- Ignored tests
+#
+# The reason of an ignored test selects the step that runs it: `needs PROGRAM…`, `needs root` or `long: …`.
+# tests/architecture refuses other reasons.
+
+# Prints the name of each ignored test and its reason.
+ignored_tests() {
+    find src tests crates -name '*.rs' -exec awk '
+        /^ *#\[ignore = "/ { split($0, quoted, "\""); reason = quoted[2] }
+        reason != "" && match($0, /fn [a-z0-9_]+/) { print substr($0, RSTART + 3, RLENGTH - 3), reason; reason = "" }
+    ' {} +
+}
+
+# Runs the ignored tests with these names.
+run_ignored() {
+    (($#)) || skip 'none of its tests can run here'
+    cargo test --workspace --locked --no-fail-fast --tests -- --ignored "$@"
+}
+
+may_mount() { unshare --mount mount -t tmpfs gate "$WORK" 2>/dev/null; }
+
+# ---- Static checks
+
+step_format() { cargo fmt --all --check; }
+
+step_scripts() {
+    needs shellcheck
+    find .ci deploy tests -type f \( -name '*.sh' -o -path '.ci/*' \) -exec shellcheck --external-sources {} +
+}
+
+step_lints() { cargo clippy --workspace --all-targets --locked --quiet -- -D warnings; }
+
+step_go_lints() {
+    needs go
+    tests/conformance/run.sh lint
+}
+
+step_python_lints() {
+    needs python3
+    python3 -m venv "$WORK/python" || skip 'Python cannot create a virtual environment (see .ci/setup)'
+    PATH=$WORK/python/bin:$PATH
+    cd tests/charts || exit
+    pip install --quiet --disable-pip-version-check --requirement requirements.txt
+    local sources=(. ../patroni.py ../api)
+    ruff check --quiet --no-cache --config pyproject.toml "${sources[@]}"
+    ruff format --quiet --no-cache --config pyproject.toml --check "${sources[@]}"
+    mypy --no-error-summary --cache-dir="$WORK/mypy" "${sources[@]}"
+}
+
+step_docs() { RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --locked --quiet; }
+
+step_api() {
+    needs cargo-semver-checks python3
+    tests/api/check.sh
+}
+
+step_dependencies() {
+    needs cargo-deny
+    cargo deny --workspace --locked check bans licenses sources
+    if cargo deny fetch db 2>/dev/null; then
+        cargo deny --workspace --locked check advisories
+    else
+        note_skipped 'advisories, because their database cannot be fetched'
+    fi
+}
+
+# ---- Tests
+
+step_fast_tests() {
+    cargo test --workspace --locked --no-fail-fast --lib --bins --test architecture --test docs --test http_contract
+}
+
+# Runs the README's test command, which must need nothing but Rust and a C compiler: the programs that ignored tests name are
+# hidden behind ones that fail.
+step_tests() {
+    local program
+    mkdir "$WORK/hidden"
+    for program in $(ignored_tests | awk '$2 == "needs" { for (i = 3; i <= NF; i++) print $i }' | sort --unique); do
+        printf '#!/bin/sh\necho "a test that runs %s must be marked as ignored" >&2\nexit 127\n' "$program" >"$WORK/hidden/$program"
+        chmod +x "$WORK/hidden/$program"
+    done
+    PATH=$WORK/hidden:$PATH cargo test --workspace --locked --no-fail-fast
+}
+
+step_tool_tests() {
+    local name verb programs program names=()
+    while read -r name verb programs; do
+        [[ $verb == needs ]] || continue
+        for program in $programs; do
+            case $program in
+                # The steps `compare` and `upgrade` build etcd and the released versions, and run these tests.
+                etcd | conure-db) continue 2 ;;
+                root) may_mount && continue ;;
+                *) is_installed "$program" && continue ;;
+            esac
+            note_skipped "$name needs $program"
+            continue 2
+        done
+        names+=("$name")
+    done < <(ignored_tests)
+    run_ignored "${names[@]}"
+}
+
+step_long_tests() {
+    local names
+    mapfile -t names < <(ignored_tests | awk '$2 == "long:" { print $1 }')
+    run_ignored "${names[@]}"
+}
+
+step_upgrade() {
+    CONURE_DB_0_1=$(tests/upgrade/build-release.sh 0.1.0)
+    CONURE_DB_0_2=$(tests/upgrade/build-release.sh 0.2.0)
+    export CONURE_DB_0_1 CONURE_DB_0_2
+    cargo test --workspace --locked --test upgrade -- --ignored --nocapture
+}
+
+step_outside() { tests/outside.sh; }
+
+step_rocksdb() {
+    [[ ${ROCKSDB_LIB_DIR:-} || -d /usr/include/rocksdb ]] || skip 'RocksDB is not installed (see .ci/setup)'
+    tests/rocksdb.sh
+}
+
+# ---- Simulation
+
+step_short_simulation() {
+    build_debug
+    "$DEBUG/conure-sim" --from 100 --seeds 30 --json
+    "$DEBUG/conure-sim" replicas --seeds 10 --json
+}
+
+step_simulation() {
+    build_release
+    "$RELEASE/conure-sim" --seeds 2000 --json
+}
+
+step_determinism() { checking_simulator repeat --seeds 60 --json; }
+
+step_planted_bugs() { checking_simulator planted --json; }
+
+step_kvs_simulation() {
+    build_release
+    "$RELEASE/conure-sim" rules --seeds 12000
+    "$RELEASE/conure-sim" rules --prove
+    "$RELEASE/conure-sim" rules --stores --seeds 1000
+    "$RELEASE/conure-sim" replicas --seeds 1000 --json
+}
+
+step_crash_images() {
+    build_release
+    "$RELEASE/conure-sim" crash --images 50000
+    "$RELEASE/conure-sim" flips --flips 10000
+}
+
+# ---- Real processes
+
+step_soak() {
+    is_installed strace || note_skipped 'the fault fsync_error needs strace'
+    is_installed faketime || note_skipped 'the fault clock_jump needs faketime'
+    may_mount || note_skipped 'full disks and power cuts need root'
+    build_release
+    "$RELEASE/conure-soak" --faults 60 --ops 50000 --json
+}
+
+step_partitions() {
+    needs ip
+    { ip netns add conure-gate && ip netns del conure-gate; } 2>/dev/null || skip 'network namespaces cannot be created (they need root)'
+    build_release
+    tests/partition.sh
+    tests/silence.sh 3
+}
+
+step_short_conformance() {
+    needs go
+    build_debug
+    tests/conformance/run.sh short "$DEBUG"
+}
+
+step_conformance() {
+    needs go
+    build_release
+    tests/conformance/run.sh full "$RELEASE"
+}
+
+step_compare() {
+    needs go etcdctl
+    build_release
+    PATH=$(tests/conformance/etcd.sh):$PATH
+    CONURE_COMPARE_PROGRAM=$RELEASE/conure-db CONURE_COMPARE_PAIRS=4 CONURE_COMPARE_REQUESTS=25000 \
+        cargo test --workspace --locked --test etcd --test bench -- compare --ignored --nocapture
+}
+
+needs_kubernetes() {
+    command -v micromamba >/dev/null || command -v kube-apiserver >/dev/null ||
+        skip 'neither the programs of Kubernetes nor micromamba, which fetches them, are installed'
+}
+
+step_apiserver() {
+    needs go
+    needs_kubernetes
+    build_release
+    tests/conformance/run.sh apiserver "$RELEASE"
+}
+
+step_clients() {
+    needs python3 node npm
+    build_release
+    tests/clients.sh "$RELEASE"
+}
+
+step_containers() {
+    [[ $(id -u) == 0 ]] || skip 'building the base image needs root'
+    needs docker debootstrap
+    build_release
+    tests/compose.sh "$RELEASE"
+}
+
+step_charts() {
+    unshare --mount --net --pid --fork true 2>/dev/null || skip 'namespaces cannot be created (they need root)'
+    needs_kubernetes
+    build_release
+    tests/charts.sh "$RELEASE" rehearsal.py
+}

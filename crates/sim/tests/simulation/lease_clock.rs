@@ -1,0 +1,116 @@
+//! Leases count only the time in which the cluster has a leader. Keys with a TTL count all time.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use conure_simulation::client::{self as clients, key_of};
+use conure_simulation::world::World;
+use conuredb::actors::messages::Consistency;
+use conuredb::types::{Condition, Lease, LeaseId, Lifetime, Operation, Outcome};
+use tokio::time::sleep;
+
+use super::{NAMES, isolate, other_nodes, start_three_nodes};
+
+const TTL: Duration = Duration::from_secs(20);
+
+/// The age of the lease when an outage begins.
+const AGE: Duration = Duration::from_secs(8);
+
+const OUTAGE: Duration = Duration::from_secs(60);
+
+/// The amount by which an outage may change a lease's remaining time: the last `Tick` command, which advances the lease
+/// clock, may be lost, or a leader may notice late that it has no quorum.
+const TOLERANCE: Duration = Duration::from_millis(2_500);
+
+async fn grant(world: &World, ttl: Duration) -> LeaseId {
+    let ttl_ms = ttl.as_millis() as u64;
+    let granted = clients::write(world, "n1", Operation::LeaseGrant { ttl_ms }, None).await;
+    let Ok(Outcome::Lease(Lease { id, .. })) = granted else { panic!("{granted:?}") };
+    id
+}
+
+/// Reads the remaining time of a lease as soon as a linearizable read succeeds.
+async fn remaining(world: &World, id: LeaseId) -> Option<Duration> {
+    let read =
+        async |world: &World| clients::view(world, "n1", Consistency::Linearizable).await.ok();
+    let state = clients::wait_for(world, "a leader", read).await;
+    let lease = state.view.lease(id).expect("read failed")?;
+    Some(Duration::from_millis(lease.expires_at_ms.saturating_sub(state.now_ms)))
+}
+
+async fn restart_all(world: &World, downtime: Duration) {
+    NAMES.iter().for_each(|name| world.crash(name));
+    sleep(downtime).await;
+    for name in NAMES {
+        world.start(name, &NAMES).await;
+    }
+}
+
+/// Checks that a lease keeps its remaining time across `outage` and expires when that time is over, whereas a key with
+/// the same TTL has expired before then.
+async fn check_outage(world: &World, outage: impl Future<Output = ()>) {
+    start_three_nodes(world).await;
+    let id = grant(world, TTL).await;
+    let (value, lifetime) = (Bytes::new(), Lifetime::Ttl { ms: TTL.as_millis() as u64 });
+    let put = Operation::Put { key: key_of("ttl"), value, condition: Condition::None, lifetime };
+    clients::write(world, "n1", put, None).await.expect("write failed");
+    sleep(AGE).await;
+    outage.await;
+    let left = remaining(world, id).await.expect("the lease expired during the outage");
+    assert!(left.abs_diff(TTL - AGE) <= TOLERANCE, "{left:?} left");
+    sleep(left - Duration::from_millis(300)).await;
+    assert!(remaining(world, id).await.is_some(), "the lease expired early");
+    assert_eq!(clients::get(world, "n1", "ttl").await.expect("read failed"), None);
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(remaining(world, id).await, None, "the lease expired late");
+}
+
+#[test]
+fn a_lease_keeps_its_remaining_time_while_all_nodes_are_down() {
+    for seed in 0..2 {
+        World::run(seed, |world| async move {
+            check_outage(&world, restart_all(&world, OUTAGE)).await;
+        });
+    }
+}
+
+#[test]
+fn a_lease_keeps_its_remaining_time_while_the_quorum_is_lost() {
+    for seed in 0..2 {
+        World::run(seed, |world| async move {
+            let partition = async {
+                NAMES.iter().for_each(|name| isolate(&world, name, &NAMES));
+                sleep(OUTAGE).await;
+                world.network.heal();
+            };
+            check_outage(&world, partition).await;
+        });
+    }
+}
+
+#[test]
+fn frequent_elections_and_restarts_do_not_keep_an_abandoned_lease_alive() {
+    for restarts in [false, true] {
+        World::run(u64::from(restarts), |world| async move {
+            start_three_nodes(&world).await;
+            let id = grant(&world, Duration::from_secs(3)).await;
+            // Each term is shorter than the grace period of a new leader.
+            for _ in 0..12 {
+                let leader = clients::leader(&world, &NAMES).await;
+                if restarts {
+                    restart_all(&world, Duration::from_secs(5)).await;
+                } else {
+                    let next = other_nodes(&leader)[0];
+                    clients::transfer(&world, "n1", next)
+                        .await
+                        .expect("leadership transfer failed");
+                }
+                if remaining(&world, id).await.is_none() {
+                    return;
+                }
+                sleep(Duration::from_secs(1)).await;
+            }
+            panic!("the lease is alive after 12 s with a leader (restarts: {restarts})");
+        });
+    }
+}

@@ -1,0 +1,195 @@
+//! Mixed-version clusters, which use the highest protocol level that all members support.
+
+use std::time::Duration;
+
+use conure_simulation::client::{
+    self as clients, get, join, put, remove, status, wait_for, wait_for_voters,
+};
+use conure_simulation::environment::options;
+use conure_simulation::world::World;
+use conuredb::actors::node::NodeOptions;
+use conuredb::types::{FIRST_LEVEL, Level, NEWEST_LEVEL, Outcome};
+use tokio::time::sleep;
+
+use super::NAMES;
+
+/// Longer than the leader's check of its members' levels, plus an election.
+const LEVEL_CHECK_WAIT: Duration = Duration::from_secs(5);
+
+/// Starts a node that supports only the first protocol level.
+async fn start_old(world: &World, name: &str, seeds: &[&str]) {
+    let old = NodeOptions { newest_level: FIRST_LEVEL, ..options(name, seeds) };
+    world.try_start(name, old).await.expect("node failed to start");
+}
+
+async fn wait_for_level(world: &World, names: &[&str], level: Level) {
+    for name in names {
+        wait_for(world, &format!("level {level} on {name}"), async |world| {
+            let status = status(world, name).await?;
+            (status.level == level).then_some(())
+        })
+        .await;
+    }
+}
+
+async fn levels(world: &World) -> Vec<Level> {
+    let mut levels = Vec::new();
+    for name in NAMES {
+        levels.push(status(world, name).await.expect("status request failed").level);
+    }
+    levels
+}
+
+#[test]
+fn level_rises_only_when_the_last_member_is_upgraded() {
+    World::run(1, |world| async move {
+        start_old(&world, "n1", &[]).await;
+        start_old(&world, "n2", &["n1"]).await;
+        start_old(&world, "n3", &["n1", "n2"]).await;
+        wait_for_voters(&world, &NAMES, 3).await;
+        for (number, name) in NAMES.into_iter().enumerate() {
+            assert_eq!(levels(&world).await, [FIRST_LEVEL; 3], "before {name} is upgraded");
+            put(&world, name, name, b"old", None).await.expect("write failed");
+            world.kill(name);
+            // A stopped member may restart with its old version, so the level must not rise.
+            sleep(LEVEL_CHECK_WAIT).await;
+            world.start(name, &[]).await;
+            wait_for_voters(&world, &NAMES, 3).await;
+            if number == 1 {
+                // Downgrade while another member is still old, then upgrade again.
+                world.kill(name);
+                start_old(&world, name, &[]).await;
+                wait_for_voters(&world, &NAMES, 3).await;
+                put(&world, name, "back", b"old", None).await.expect("write failed");
+                world.kill(name);
+                world.start(name, &[]).await;
+                wait_for_voters(&world, &NAMES, 3).await;
+            }
+        }
+        wait_for_level(&world, &NAMES, NEWEST_LEVEL).await;
+        put(&world, "n2", "all", b"new", None).await.expect("write failed");
+        for (key, value) in [("n1", "old"), ("back", "old"), ("all", "new")] {
+            let read = get(&world, "n3", key).await.expect("read failed");
+            assert_eq!(read.as_deref(), Some(value.as_bytes()), "{key}");
+        }
+    });
+}
+
+#[test]
+fn empty_cluster_moves_to_revision_1_when_fully_upgraded() {
+    World::run(4, |world| async move {
+        start_old(&world, "n1", &[]).await;
+        start_old(&world, "n2", &["n1"]).await;
+        start_old(&world, "n3", &["n1", "n2"]).await;
+        wait_for_voters(&world, &NAMES, 3).await;
+        for name in NAMES {
+            assert_eq!(
+                status(&world, name).await.expect("status request failed").revision,
+                0,
+                "{name}"
+            );
+            world.kill(name);
+            world.start(name, &[]).await;
+            wait_for_voters(&world, &NAMES, 3).await;
+        }
+        wait_for_level(&world, &NAMES, NEWEST_LEVEL).await;
+        for name in NAMES {
+            assert_eq!(
+                status(&world, name).await.expect("status request failed").revision,
+                1,
+                "{name}"
+            );
+        }
+        let first = put(&world, "n3", "k", b"v", None).await.expect("write failed");
+        assert_eq!(first, Outcome::Put { revision: 2, create_revision: 2, version: 1 });
+    });
+}
+
+#[test]
+fn level_rises_when_the_last_old_member_is_removed() {
+    World::run(2, |world| async move {
+        start_old(&world, "n1", &[]).await;
+        start_old(&world, "n2", &["n1"]).await;
+        start_old(&world, "n3", &["n1", "n2"]).await;
+        wait_for_voters(&world, &NAMES, 3).await;
+        for name in ["n1", "n2"] {
+            world.kill(name);
+            world.start(name, &[]).await;
+            wait_for_voters(&world, &NAMES, 3).await;
+        }
+        sleep(LEVEL_CHECK_WAIT).await;
+        assert_eq!(levels(&world).await, [FIRST_LEVEL; 3]);
+        remove(&world, "n1", "n3").await.expect("removal failed");
+        wait_for_level(&world, &["n1", "n2"], NEWEST_LEVEL).await;
+        // The removed node is now too old to rejoin until it is upgraded.
+        let refused = join(&world, "n1", "n3")
+            .await
+            .expect_err("an outdated node must be refused")
+            .to_string();
+        assert!(
+            refused.contains("install the same release there as on the other members"),
+            "{refused}"
+        );
+        world.kill("n3");
+        world.start("n3", &["n1"]).await;
+        join(&world, "n1", "n3").await.expect("join failed");
+        wait_for_voters(&world, &NAMES, 3).await;
+        wait_for_level(&world, &NAMES, NEWEST_LEVEL).await;
+    });
+}
+
+#[test]
+fn bootstrapped_new_version_node_joins_old_version_cluster() {
+    World::run(3, |world| async move {
+        start_old(&world, "n1", &[]).await;
+        world.start("n2", &[]).await;
+        wait_for_level(&world, &["n2"], NEWEST_LEVEL).await;
+        join(&world, "n1", "n2").await.expect("join failed");
+        wait_for_voters(&world, &["n1", "n2"], 2).await;
+        sleep(LEVEL_CHECK_WAIT).await;
+        assert_eq!(status(&world, "n2").await.expect("status request failed").level, FIRST_LEVEL);
+        put(&world, "n2", "k", b"v", None).await.expect("write failed");
+        assert_eq!(get(&world, "n1", "k").await.expect("read failed").as_deref(), Some(&b"v"[..]));
+        clients::transfer(&world, "n1", "n2").await.expect("transfer to the upgraded node failed");
+        put(&world, "n1", "k", b"w", None).await.expect("write failed");
+    });
+}
+
+#[test]
+fn members_publish_etcd_urls_once_after_all_are_upgraded() {
+    World::run(5, |world| async move {
+        let options_with_etcd = |name: &str, seeds: &[&str]| NodeOptions {
+            etcd_url: Some(format!("http://{name}:2379")),
+            ..options(name, seeds)
+        };
+        start_old(&world, "n1", &[]).await;
+        for name in ["n2", "n3"] {
+            world
+                .try_start(name, options_with_etcd(name, &["n1"]))
+                .await
+                .expect("node failed to start");
+        }
+        wait_for_voters(&world, &NAMES, 3).await;
+        sleep(LEVEL_CHECK_WAIT).await;
+        let etcd_urls = |world: &World, name| {
+            let gateway = world.gateway(name).expect("the node is not running");
+            let etcd = gateway.etcd.borrow();
+            Vec::from_iter(etcd.urls.values().cloned())
+        };
+        assert_eq!(NAMES.map(|name| etcd_urls(&world, name).len()), [0; 3]);
+
+        world.kill("n1");
+        world.try_start("n1", options_with_etcd("n1", &[])).await.expect("node failed to start");
+        for name in NAMES {
+            wait_for(&world, &format!("{name} to learn all etcd URLs"), async |world| {
+                let mut urls = etcd_urls(world, name);
+                urls.sort();
+                (urls == NAMES.map(|name| format!("http://{name}:2379"))).then_some(())
+            })
+            .await;
+        }
+        let last = status(&world, "n1").await.expect("status request failed").last_log_index;
+        sleep(LEVEL_CHECK_WAIT).await;
+        assert_eq!(status(&world, "n1").await.expect("status request failed").last_log_index, last);
+    });
+}

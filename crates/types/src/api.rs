@@ -1,0 +1,24 @@
+//! JSON documents of the HTTP API. Each is defined once and shared by the server, the client and the shell.
+//!
+//! ```text
+//! cluster.rs   status, members, Raft statistics, membership changes
+//! item.rs      keys, values, pages and histories
+//! txn.rs       transaction results
+//! lease.rs     leases and their keys
+//! write.rs     write results
+//! access.rs    users, roles and tokens
+//! problem.rs   error responses
+//! ```
+//!
+//! * Decoding is lenient, so that clients and nodes of different releases interoperate: in most documents a missing
+//!   field gets its default value and an unknown field is ignored.
+//! * These documents are part of both the HTTP API and the Rust API. `tests/http_contract/golden.rs` has a JSON example
+//!   of each, so that no field is renamed by accident.
+
+pub mod access;
+pub mod cluster;
+pub mod item;
+pub mod lease;
+pub mod problem;
+pub mod txn;
+pub mod write;

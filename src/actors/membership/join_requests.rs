@@ -1,0 +1,179 @@
+//! Requests from a node that no leader will contact: to join a cluster, or to announce a new address.
+
+use std::sync::{Arc, MutexGuard, PoisonError};
+
+use actix::Recipient;
+use tokio::time::{Instant, sleep};
+
+use super::discovery::DiscoveryTargets;
+use super::seeds::Seeds;
+use super::{ANNOUNCE_RETRY_DELAY, CHANGE_TIMEOUT, Shared, TICK};
+use crate::actors::messages::{Join, Member};
+use crate::actors::raft::members::bootstrap::BootstrapCluster;
+use crate::types::AskedBy;
+
+/// The maximum number of addresses whose last result is remembered. A host name may keep resolving to new addresses.
+const MAX_LOGGED_SEEDS: usize = 1_024;
+
+/// Sends a join request to each seed in turn until one succeeds. Returns whether another round is needed.
+///
+/// A member that has moved announces its new address in the same way, to the seeds and then to the other members. If
+/// there is no leader, the recipients record the address themselves.
+///
+/// A removed node sends nothing unless it is configured to rejoin ([`super::rejoin`]); otherwise an operator must
+/// add it again. A response may be lost, so each request is cancelled as soon as it is no longer needed.
+pub(super) async fn contact_seeds(
+    shared: Shared,
+    targets: DiscoveryTargets,
+    seeds: Arc<dyn Seeds>,
+    bootstrap: Recipient<BootstrapCluster>,
+) -> bool {
+    let info = (shared.info)();
+    if !shared.needs_to_contact_seeds() {
+        return false;
+    }
+    // Send an address announcement as `AskedBy::Node` even if this node is corrupt, because `AskedBy::Damaged` would
+    // trigger its replacement. A replacement is requested separately, and only if it is enabled.
+    let (initiator, success_text, action_text) = match shared.needs_to_join() {
+        true => (shared.join_initiator(), "joined the cluster", "join the cluster"),
+        false => {
+            (AskedBy::Node, "announced this node's new address", "announce this node's new address")
+        }
+    };
+    let addresses = tokio::select! {
+        biased;
+        () = shared.wait_until_contact_is_unneeded() => return false,
+        addresses = shared.find_cluster(&targets, &*seeds, &bootstrap) => addresses,
+    };
+    let has_moved = !shared.needs_to_join();
+    for seed in addresses.into_iter().chain(shared.member_addresses_if_moved()) {
+        if has_moved && seed == info.http_addr {
+            continue; // all members may share one seed list
+        }
+        let result = tokio::select! {
+            biased;
+            () = shared.wait_until_contact_is_unneeded() => return false,
+            result = seeds.join(&seed, &info, shared.joins_as_voter(), initiator) => result,
+        };
+        match result {
+            Ok(()) => {
+                shared.admin.set_join_failure(None);
+                shared.log_seed_result(
+                    &seed,
+                    log::Level::Info,
+                    format!("{success_text} through {seed}"),
+                );
+                // This node may not have learned of the change yet. If it never does, it retries with growing backoff.
+                return shared.needs_to_contact_seeds();
+            }
+            Err(reason) => {
+                let refusal =
+                    format!("failed to {action_text} through {seed}, will retry: {reason}");
+                shared.admin.set_join_failure(Some(refusal.clone()));
+                shared.log_seed_result(&seed, log::Level::Warn, refusal);
+            }
+        }
+    }
+    if has_moved && targets.is_empty() {
+        let remedy = "no other member is reachable at its recorded address. If all addresses have changed, start each \
+            node with --cluster set to the current Raft addresses of all nodes, or with --seeds set to their \
+            HTTP addresses";
+        shared.log_seed_result("", log::Level::Warn, remedy.into());
+    }
+    true
+}
+
+impl Shared {
+    /// Logs the result of a request to a seed, unless it is the same as the previous result.
+    fn log_seed_result(&self, seed: &str, level: log::Level, message: String) {
+        let mut last_results =
+            self.last_seed_results.lock().unwrap_or_else(PoisonError::into_inner);
+        if last_results.get(seed) != Some(&message) {
+            log::log!(level, "{message}");
+            if last_results.len() >= MAX_LOGGED_SEEDS {
+                last_results.clear();
+            }
+            last_results.insert(seed.to_owned(), message);
+        }
+    }
+
+    /// Returns whether this node needs to join: it is not a member but may participate in Raft, corruption has
+    /// destroyed its member list, or it was removed and is configured to rejoin.
+    fn needs_to_join(&self) -> bool {
+        let has_lost_members = self.admin.is_corrupt() && self.admin.known_members().is_empty();
+        self.should_rejoin()
+            || self.own_member().is_none() && (self.admin.participates() || has_lost_members)
+    }
+
+    /// Returns the initiator to specify in this node's join requests.
+    pub(super) fn join_initiator(&self) -> AskedBy {
+        match self.admin.is_corrupt() {
+            true => AskedBy::Damaged,
+            false if self.should_rejoin() => AskedBy::Operator,
+            false => AskedBy::Node,
+        }
+    }
+
+    /// Returns whether this node's addresses differ from those recorded in the membership.
+    fn has_moved(&self, own: &Member) -> bool {
+        let info = (self.info)();
+        own.raft_addr != info.raft_addr || own.http_addr != info.http_addr
+    }
+
+    /// Returns the HTTP addresses of the other members if this node has moved, and nothing otherwise.
+    fn member_addresses_if_moved(&self) -> impl Iterator<Item = String> + use<> {
+        let own = self.own_member().filter(|own| self.has_moved(own));
+        let others = own.map(|own| {
+            self.members().into_iter().filter(move |member| member.node_id != own.node_id)
+        });
+        others.into_iter().flatten().map(|member| member.http_addr)
+    }
+
+    /// Returns whether this node must initiate contact: it is not a member, or it has moved and knows of no leader.
+    fn needs_to_contact_seeds(&self) -> bool {
+        let has_new_address = || self.own_member().is_some_and(|own| self.has_moved(&own));
+        let participates = self.admin.participates();
+        self.needs_to_join() || participates && self.admin.leader().is_none() && has_new_address()
+    }
+
+    async fn wait_until_contact_is_unneeded(&self) {
+        while self.needs_to_contact_seeds() {
+            sleep(TICK).await;
+        }
+    }
+
+    /// Returns whether to join as a voter. A member that has moved keeps its role.
+    fn joins_as_voter(&self) -> bool {
+        self.should_rejoin() || self.own_member().is_none_or(|own| own.voter)
+    }
+
+    /// Announces this node's addresses to the leader if they differ from those in the membership.
+    pub(super) async fn announce_new_address(&self) {
+        let info = (self.info)();
+        let Some(own) = self.own_member() else { return };
+        let is_early = self.next_announcement_at().is_some_and(|at| Instant::now() < at);
+        if is_early || !self.has_moved(&own) || self.admin.leader().is_none() {
+            return;
+        }
+        let join = Join {
+            name: info.name,
+            raft_addr: info.raft_addr,
+            http_addr: info.http_addr,
+            voter: own.voter,
+            asked_by: AskedBy::Node,
+            timeout: CHANGE_TIMEOUT,
+            trace: None,
+        };
+        match self.clone().join(join).await {
+            Ok(()) => log::info!("announced this node's new address"),
+            Err(error) => {
+                log::warn!("failed to announce this node's new address, will retry: {error}");
+                *self.next_announcement_at() = Some(Instant::now() + ANNOUNCE_RETRY_DELAY);
+            }
+        }
+    }
+
+    fn next_announcement_at(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.next_announcement_at.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

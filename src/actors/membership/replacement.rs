@@ -1,0 +1,236 @@
+//! Recovery from corruption: a corrupt node is replaced by a new incarnation of itself.
+//!
+//! Corrupt files are not repaired in place, because a single node cannot know the correct bytes. The node requests its
+//! replacement, and the leader:
+//!
+//! 1. checks that the *other* voters form a quorum, are responsive and have all committed entries, and otherwise
+//!    changes nothing;
+//! 2. demotes the node, a change that this quorum can commit without it;
+//! 3. invites the node, which wipes its disk, joins as a learner, receives a snapshot and is promoted;
+//! 4. removes the previous incarnation.
+//!
+//! A node that can operate without the corrupt page keeps running in the meantime. Otherwise it stops participating
+//! (`crate::storage::identity::Standing::Damaged`). A node that cannot read its member list contacts its seeds.
+//!
+//! Nodes are replaced one at a time: a second replacement waits until the first new incarnation has caught up, so that
+//! a batch of faulty disks cannot destroy the last intact copy of a page.
+
+use std::sync::{MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::autopilot::MAX_PROMOTION_LAG;
+use super::{CHANGE_TIMEOUT, Shared};
+use crate::actors::messages::{Join, Member, RequestError};
+use crate::actors::raft::members::admin::{MemberChange, Peer};
+use crate::types::NodeId;
+
+/// The initial backoff between replacement requests.
+///
+/// It doubles, up to `MAX_BACKOFF`, with each new incarnation, because a disk that keeps corrupting data would
+/// otherwise be sent the whole store over and over. It also doubles each time this node tries to give up leadership
+/// because of corruption, since the next leader may be corrupt too. Refusals double it only a few times, because their
+/// cause may disappear at any moment.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(500);
+const MAX_REFUSAL_DOUBLINGS: u32 = 3;
+const MAX_BACKOFF: Duration = Duration::from_secs(3_600);
+
+/// The state of this node's replacement requests.
+#[derive(Default)]
+pub(super) struct ReplacementRequests {
+    last: Option<Instant>,
+    /// The number of times that corruption has made this process start a new incarnation or try to transfer leadership.
+    attempts: u32,
+    /// The number of consecutive refusals.
+    refusals: u32,
+    /// The members, including this node, at the time of the first request. A new incarnation has lost its member list
+    /// and may not be admitted immediately.
+    members: Vec<Member>,
+}
+
+impl ReplacementRequests {
+    /// Records that the node is an intact member again.
+    fn finish(&mut self) {
+        self.attempts += u32::from(!self.members.is_empty());
+        self.members.clear();
+    }
+
+    fn backoff(&self) -> Duration {
+        let doublings = self.attempts.min(16) + self.refusals.min(MAX_REFUSAL_DOUBLINGS);
+        INITIAL_BACKOFF.saturating_mul(1 << doublings).min(MAX_BACKOFF)
+    }
+}
+
+impl Shared {
+    /// Requests a replacement if this node's data is corrupt, and keeps retrying until the node is a member again.
+    pub(super) async fn request_replacement(&self) {
+        let is_corrupt = self.rules.replace_damaged && self.admin.is_corrupt();
+        if !is_corrupt && self.own_member().is_some() {
+            self.replacement_requests().finish();
+            return;
+        }
+        let Some(members) = self.members_to_contact(is_corrupt) else { return };
+        let (own_id, info) = (self.admin.own_id(), (self.info)());
+        if self.admin.leads() {
+            let deadline = Instant::now() + CHANGE_TIMEOUT;
+            let transferred = match self.refuse_if_indispensable(own_id) {
+                Ok(()) => self.admin.transfer_to_best_voter(deadline).await,
+                Err(error) => Err(error),
+            };
+            self.replacement_requests().attempts += 1;
+            if let Err(error) = transferred {
+                return log::warn!(
+                    "this node's data is corrupt, but it remains the leader: {error}"
+                );
+            }
+        }
+        let own = members.iter().find(|member| member.name == info.name);
+        let join = Join {
+            name: info.name,
+            raft_addr: info.raft_addr,
+            http_addr: info.http_addr,
+            voter: own.is_none_or(|own| own.voter),
+            asked_by: self.join_initiator(),
+            timeout: CHANGE_TIMEOUT,
+            trace: None,
+        };
+        let result = self.admin.ask_to_join(&members, &join).await;
+        {
+            let mut requests = self.replacement_requests();
+            requests.refusals = if result.is_err() { requests.refusals + 1 } else { 0 };
+        }
+        match result {
+            Ok(()) => log::info!("replacing this node's corrupt data with a copy from its peers"),
+            Err(error) => {
+                log::warn!("this node's data is corrupt and cannot be replaced yet: {error}")
+            }
+        }
+    }
+
+    fn replacement_requests(&self) -> MutexGuard<'_, ReplacementRequests> {
+        self.replacement.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the members to contact, if a request is due.
+    fn members_to_contact(&self, is_corrupt: bool) -> Option<Vec<Member>> {
+        let mut requests = self.replacement_requests();
+        if is_corrupt && requests.members.is_empty() {
+            requests.members = self.admin.known_members();
+        }
+        let is_due = requests.last.is_none_or(|last| last.elapsed() >= requests.backoff());
+        if requests.members.is_empty() || !is_due {
+            return None;
+        }
+        requests.last = Some(Instant::now());
+        Some(requests.members.clone())
+    }
+
+    /// Replaces a corrupt member with a new incarnation. Runs on the leader.
+    pub(super) async fn replace(
+        &self,
+        corrupt: &Member,
+        successor: Member,
+        wants_vote: bool,
+        deadline: Instant,
+    ) -> Result<Member, RequestError> {
+        // During joint consensus, neither set of voters can commit on its own.
+        if self.admin.is_corrupt() || self.admin.is_joint() {
+            return Err(not_replaceable_error());
+        }
+        self.refuse_if_indispensable(corrupt.node_id)?;
+        self.refuse_unless_others_respond(corrupt.node_id).await?;
+        log::warn!("replacing member {} because its data is corrupt", corrupt.name);
+        if corrupt.voter {
+            self.admin.change(MemberChange::Demote(corrupt.node_id), deadline).await?;
+        }
+        self.admit(successor, Some(corrupt.node_id), wants_vote, deadline).await
+    }
+
+    /// Refuses the replacement if, according to recent heartbeats, the cluster cannot do without the member.
+    fn refuse_if_indispensable(&self, corrupt: NodeId) -> Result<(), RequestError> {
+        let response_timeout = self.admin.response_timeout();
+        match can_be_replaced(&self.monitored_peers(), corrupt, response_timeout) {
+            true => Ok(()),
+            false => Err(not_replaceable_error()),
+        }
+    }
+
+    /// Probes the other voters now and refuses unless they form a quorum. Heartbeat data may be a second old.
+    async fn refuse_unless_others_respond(&self, corrupt: NodeId) -> Result<(), RequestError> {
+        let own = self.admin.own_id();
+        let members = self.members();
+        let voters = || members.iter().filter(|member| member.voter);
+        let mut responsive = 0;
+        for voter in voters().filter(|voter| voter.node_id != corrupt) {
+            let responds = voter.node_id == own
+                || self
+                    .admin
+                    .fetch_peer_info(&voter.raft_addr)
+                    .await
+                    .is_ok_and(|info| info.node_id == voter.node_id);
+            responsive += usize::from(responds);
+        }
+        match responsive > voters().count() / 2 {
+            true => Ok(()),
+            false => Err(not_replaceable_error()),
+        }
+    }
+}
+
+fn not_replaceable_error() -> RequestError {
+    RequestError::NotReady {
+        reason: "a corrupt member can be replaced only when the leader is intact, a quorum of the other voters is \
+            reachable and has all committed entries, and no other member is joining"
+            .into(),
+    }
+}
+
+fn can_be_replaced(peers: &[Peer], corrupt: NodeId, response_timeout: Duration) -> bool {
+    let is_other = |peer: &&Peer| peer.member.node_id != corrupt;
+    let is_healthy = |peer: &Peer| {
+        let is_caught_up = peer.leads || peer.lag.is_some_and(|lag| lag <= MAX_PROMOTION_LAG);
+        peer.member.voter && is_caught_up && peer.silent_for <= response_timeout
+    };
+    let voters = peers.iter().filter(|peer| peer.member.voter).count();
+    let healthy = peers.iter().filter(is_other).filter(|peer| is_healthy(peer)).count();
+    // An unresponsive learner is not receiving data and a caught-up one has all of it, so neither blocks a replacement.
+    let is_joining = |peer: &Peer| {
+        let is_lagging = peer.lag.is_none_or(|lag| lag > MAX_PROMOTION_LAG);
+        !peer.member.voter && peer.wants_vote && is_lagging && peer.silent_for <= response_timeout
+    };
+    healthy > voters / 2 && !peers.iter().filter(is_other).any(is_joining)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::autopilot::tests::{RESPONSE_TIMEOUT, peers};
+    use super::*;
+
+    /// Returns whether the second member of `cluster` can be replaced.
+    fn is_replaceable(cluster: &str) -> bool {
+        can_be_replaced(&peers(cluster), 1, RESPONSE_TIMEOUT)
+    }
+
+    #[test]
+    fn corrupt_member_is_replaced_only_if_the_others_form_a_quorum() {
+        assert!(is_replaceable("Lvv"));
+        assert!(is_replaceable("Lsv"), "the corrupt member itself may be unreachable");
+        assert!(is_replaceable("Lvvvs"));
+        assert!(!is_replaceable("Lv"), "one of two is not a quorum");
+        assert!(!is_replaceable("Lvs"), "the other is unreachable");
+        assert!(!is_replaceable("Lvl"), "the other lags");
+        assert!(!is_replaceable("Lvvss"));
+        assert!(
+            is_replaceable("Lr") && is_replaceable("Ln"),
+            "a learner is never needed for a quorum"
+        );
+    }
+
+    #[test]
+    fn members_are_replaced_one_at_a_time() {
+        assert!(!is_replaceable("Lvvn"));
+        assert!(is_replaceable("Lvvr"), "the learner has caught up and waits for a second one");
+        assert!(is_replaceable("Lvvx"), "the learner is dead");
+    }
+}

@@ -1,0 +1,27 @@
+//! Background maintenance that is configured after a node has started.
+
+use super::Node;
+use super::arbiters::start_actor;
+use crate::actors::scrub::ScrubActor;
+
+impl Node {
+    /// Starts the scrub, which verifies data on disk in the background at up to `bytes_per_second`. Does nothing if
+    /// that is 0.
+    pub fn start_scrub(&mut self, bytes_per_second: u64) {
+        if bytes_per_second > 0 && self.scrub.is_none() {
+            let (storage, log) = (self.storage.clone(), self.current_log.clone());
+            let metrics = self.metrics.clone();
+            self.scrub =
+                Some(start_actor(&self.threads, &mut self.arbiters, c"scrub", move |_| {
+                    ScrubActor::new(bytes_per_second, storage, log, metrics)
+                }));
+        }
+    }
+
+    /// Marks the `changes` and `bytes` limits of [`NodeOptions::retention`](super::NodeOptions) as explicitly set. A
+    /// limit that has its default value is otherwise soft, so recent history may exceed it; marking it makes it hard. A
+    /// limit with any other value is always hard.
+    pub fn fix_history_limits(&self, changes: bool, bytes: bool) {
+        self.space.set_explicit_history_limits(changes, bytes);
+    }
+}

@@ -1,0 +1,56 @@
+//! Stopping a node: graceful shutdown, or a kill.
+//!
+//! A kill imitates a process crash in a process that must keep running because it hosts other nodes. The node's threads
+//! stop at their next await point. Written data remains, as the operating system would keep it. Everything queued,
+//! staged or awaiting a response is lost without notification. A disk call in progress completes, as it would in the
+//! kernel.
+
+use actix::prelude::*;
+use tokio::sync::watch;
+
+use super::Node;
+use crate::actors::messages::internal::Close;
+use crate::storage::identity::Identity;
+
+impl Node {
+    /// Subscribes to this node's identity, which changes when the node is removed from its cluster or joins one.
+    pub fn identity(&self) -> watch::Receiver<Identity> {
+        self.identity.clone()
+    }
+
+    /// Ends every watch. This must precede draining HTTP, because a watch keeps its request open.
+    pub async fn end_watches(&self) {
+        let _ = self.watch.send(Close).await;
+    }
+
+    /// Shuts down gracefully: transfers leadership, writes a checkpoint and flushes the log.
+    pub async fn close(self) {
+        self.end_watches().await;
+        if let Some(scrub) = self.scrub {
+            let _ = scrub.send(Close).await;
+        }
+        if let Some(replica) = self.replica {
+            let _ = replica.send(Close).await;
+        }
+        let _ = self.membership.send(Close).await;
+        let _ = self.raft.send(Close).await;
+        let _ = self.storage.send(Close).await;
+        let _ = self.log.send(Close).await;
+        drop(self.tasks);
+        for arbiter in self.arbiters {
+            arbiter.stop();
+        }
+    }
+
+    /// Stops the node's own threads immediately and returns them. They must be joined before the disk is reopened.
+    ///
+    /// The consensus thread and the thread that started the node belong to the caller, which must stop them too.
+    pub fn kill(self) -> Vec<Arbiter> {
+        for arbiter in &self.arbiters {
+            arbiter.stop();
+        }
+        // Closes the peer connections, even if their runtime keeps running.
+        drop(self.tasks);
+        self.arbiters
+    }
+}

@@ -1,0 +1,389 @@
+//! The steps that start a node. Each starts one layer of actors on top of the previous ones.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use actix::{Actor, Addr, Arbiter};
+use arc_swap::ArcSwapOption;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::arbiters::start_actor;
+use super::open::{self, Opened};
+use super::{Environment, Node, NodeError, NodeOptions, Threads};
+use crate::actors::OnFatal;
+use crate::actors::identity_store::IdentityStore;
+use crate::actors::log::LogActor;
+use crate::actors::membership::discovery::DiscoveryTargets;
+use crate::actors::membership::{ForeignPeer, MembershipActor, MembershipOptions};
+use crate::actors::messages::{Gateway, Security};
+use crate::actors::peer::dial::Dialer;
+use crate::actors::peer::handshake::PeerInfo;
+use crate::actors::peer::listener::PeerServer;
+use crate::actors::peer::net::Listener;
+use crate::actors::peer::versions::Versions;
+use crate::actors::peer::{Spawner, TaskOwner};
+use crate::actors::raft::actor::RaftActor;
+use crate::actors::raft::context::Context;
+use crate::actors::raft::freshness::Freshness;
+use crate::actors::raft::members::admin::Admin;
+use crate::actors::raft::members::not_ready::NotReadyReason;
+use crate::actors::raft::read::rounds::Rounds;
+use crate::actors::raft::replication::peers::Peers;
+use crate::actors::raft::replication::reachability::Reachability;
+use crate::actors::raft::serve::PeerService;
+use crate::actors::raft::services;
+use crate::actors::raft::timing::clock::LogClock;
+use crate::actors::space::Space;
+use crate::actors::storage::{CheckpointActor, Published, StorageActor};
+use crate::actors::watch::WatchActor;
+use crate::storage::identity::Identity;
+use crate::storage::kv::{Kv, KvReader};
+use crate::storage::log::{Log, LogWriter};
+use crate::types::{Access, EtcdState, Level};
+
+/// The size of the full-disk reserve, in log segments: one for deletes to fill, and one for either the next segment or
+/// the checkpoint that allows segments to be purged.
+const RESERVE_SEGMENTS: u64 = 2;
+
+impl Node {
+    /// Starts a node. On return it responds to peers and requests; its status shows whether it is ready to serve them.
+    pub async fn start(options: NodeOptions, env: Environment) -> Result<Node, NodeError> {
+        let Opened { identity, log, log_writer, kv } =
+            open::open_releasing_reserve(&options, &env)?;
+        let reserve_bytes = RESERVE_SEGMENTS * options.log.segment_bytes;
+        let space = Space::open(env.disk.clone(), reserve_bytes, env.metrics.clone())
+            .map_err(NodeError::Reserve)?;
+        let (listener, info) = listen(&options, &env, &identity).await?;
+
+        let mut startup = Startup::new(options, env, identity, info, log, kv.reader(), space);
+        let log = startup.start_log(log_writer);
+        let (storage, subscriptions) = startup.start_storage(kv);
+        let watch = startup.start_watch(&subscriptions);
+        let context = startup.start_raft_context(&storage, &subscriptions);
+        let raft = startup.start_raft(&context, &log);
+        let membership = startup.start_membership(&context, &raft);
+        let actors = Actors { log, storage, watch, raft, membership };
+        startup.start_peer_server(listener, &context, &actors);
+        let gateway = gateway(&context, &actors, subscriptions);
+        Ok(startup.into_node(context, actors, gateway))
+    }
+}
+
+/// The resources that the steps share.
+struct Startup {
+    options: NodeOptions,
+    env: Environment,
+    identity: watch::Receiver<Identity>,
+    identity_store: Arc<IdentityStore>,
+    info: watch::Receiver<PeerInfo>,
+    log: Arc<ArcSwapOption<Log>>,
+    reader: KvReader,
+    space: Arc<Space>,
+    /// The environment's fatal error handler, wrapped so that it first marks the node as corrupt if corruption caused
+    /// the error.
+    on_fatal: OnFatal,
+    tasks: TaskOwner,
+    spawner: Spawner,
+    /// The threads that have been started so far.
+    arbiters: Vec<Arbiter>,
+}
+
+/// The actors that every node has.
+struct Actors {
+    log: Addr<LogActor>,
+    storage: Addr<StorageActor>,
+    watch: Addr<WatchActor>,
+    raft: Addr<RaftActor>,
+    membership: Addr<MembershipActor>,
+}
+
+/// The receiving ends of the storage actor's [`Published`] channels.
+struct Subscriptions {
+    applied: watch::Receiver<u64>,
+    level: watch::Receiver<Level>,
+    access: watch::Receiver<Arc<Access>>,
+    etcd: watch::Receiver<Arc<EtcdState>>,
+}
+
+/// Binds the port for peers. Returns the listener, and the `PeerInfo` that this node presents in handshakes.
+async fn listen(
+    options: &NodeOptions,
+    env: &Environment,
+    identity: &Identity,
+) -> Result<(Box<dyn Listener>, PeerInfo), NodeError> {
+    let listener = env
+        .network
+        .listen(&options.raft_addr)
+        .await
+        .map_err(|source| NodeError::Listen { address: options.raft_addr.clone(), source })?;
+    let info = PeerInfo {
+        cluster_id: identity.cluster_id,
+        node_id: identity.node_id,
+        name: options.name.clone(),
+        raft_addr: options.raft_advertise_addr.clone().unwrap_or(listener.local_address()),
+        http_addr: options.http_advertise_addr.clone(),
+    };
+    let cluster = if info.cluster_id.is_some() {
+        format!("cluster {}", info.cluster_id)
+    } else {
+        "no cluster yet".to_owned()
+    };
+    log::info!(
+        "listening for peers at {} as node {} (incarnation {:016x}, {cluster})",
+        info.raft_addr,
+        info.name,
+        info.node_id
+    );
+    Ok((listener, info))
+}
+
+impl Startup {
+    fn new(
+        options: NodeOptions,
+        env: Environment,
+        identity: Identity,
+        info: PeerInfo,
+        log: Log,
+        reader: KvReader,
+        space: Space,
+    ) -> Startup {
+        let (info_sender, info) = watch::channel(info);
+        let (identity_sender, identity) = watch::channel(identity);
+        let identity_store =
+            Arc::new(IdentityStore::new(env.disk.clone(), identity_sender, info_sender));
+        let log = Arc::new(ArcSwapOption::from_pointee(log));
+        let on_fatal = open::with_corruption_marking(
+            env.on_fatal.clone(),
+            identity_store.clone(),
+            reader.clone(),
+            log.clone(),
+            &options,
+        );
+        let (tasks, spawner) = Spawner::new(env.runtime.clone());
+        Startup {
+            options,
+            env,
+            identity,
+            identity_store,
+            info,
+            log,
+            reader,
+            space: Arc::new(space),
+            on_fatal,
+            tasks,
+            spawner,
+            arbiters: Vec::new(),
+        }
+    }
+
+    fn start_log(&mut self, writer: LogWriter) -> Addr<LogActor> {
+        let (disk, options) = (self.env.disk.clone(), self.options.log.clone());
+        let (identity_store, space) = (self.identity_store.clone(), self.space.clone());
+        let (metrics, on_fatal) = (self.env.metrics.clone(), self.on_fatal.clone());
+        start_actor(&self.options.threads, &mut self.arbiters, c"log", move |_| {
+            LogActor::new(writer, disk, options, identity_store, space, metrics, on_fatal)
+        })
+    }
+
+    /// Starts the storage actor and its checkpoint writer.
+    fn start_storage(&mut self, kv: Kv) -> (Addr<StorageActor>, Subscriptions) {
+        let published = Published::of(&kv);
+        let subscriptions = Subscriptions {
+            applied: published.applied.subscribe(),
+            level: published.level.subscribe(),
+            access: published.access.subscribe(),
+            etcd: published.etcd.subscribe(),
+        };
+        let (space, metrics) = (self.space.clone(), self.env.metrics.clone());
+        let on_fatal = self.on_fatal.clone();
+        let (threads, arbiters) = (&self.options.threads, &mut self.arbiters);
+        let checkpoints = start_actor(threads, arbiters, c"checkpoint", |_| CheckpointActor);
+        let storage = start_actor(threads, arbiters, c"storage", move |_| {
+            StorageActor::new(kv, checkpoints, published, space, metrics, on_fatal)
+        });
+        (storage, subscriptions)
+    }
+
+    fn start_watch(&mut self, subscriptions: &Subscriptions) -> Addr<WatchActor> {
+        let (reader, applied) = (self.reader.clone(), subscriptions.applied.clone());
+        let metrics = self.env.metrics.clone();
+        start_actor(&self.options.threads, &mut self.arbiters, c"watch", move |_| {
+            WatchActor::new(reader, applied, metrics)
+        })
+    }
+
+    /// Creates the state that the Raft and membership actors share, and starts the task that serves its read queue.
+    fn start_raft_context(
+        &self,
+        storage: &Addr<StorageActor>,
+        subscriptions: &Subscriptions,
+    ) -> Arc<Context> {
+        let (rounds, waiting_reads) = Rounds::new();
+        let context = Arc::new(Context {
+            timing: self.options.timing,
+            retention: self.options.retention,
+            raft: ArcSwapOption::empty(),
+            peers: Peers::new(self.dialer(subscriptions)),
+            rounds,
+            identity: self.identity.clone(),
+            storage: storage.clone(),
+            reader: self.reader.clone(),
+            applied: subscriptions.applied.clone(),
+            etcd: subscriptions.etcd.clone(),
+            space: self.space.clone(),
+            log: self.log.clone(),
+            clock: self.env.clock.clone(),
+            log_clock: LogClock::new(self.env.clock.clone(), self.options.is_eventual),
+            random: self.env.random.clone(),
+            metrics: self.env.metrics.clone(),
+            on_fatal: self.on_fatal.clone(),
+            hindrance: NotReadyReason::default(),
+            started: Instant::now(),
+            store_life: AtomicU64::new(0),
+            freshness: Freshness::default(),
+            departures: Arc::default(),
+            reach: Reachability::default(),
+            elected_ms: AtomicU64::new(0),
+        });
+        self.spawner.spawn(waiting_reads.serve(context.clone()));
+        context
+    }
+
+    fn dialer(&self, subscriptions: &Subscriptions) -> Dialer {
+        let info = self.info.clone();
+        Dialer {
+            versions: Versions::new(self.options.newest_level, subscriptions.level.clone()),
+            network: self.env.network.clone(),
+            spawner: self.spawner.clone(),
+            secret: self.options.secret.clone(),
+            random: self.env.random.clone(),
+            metrics: self.env.metrics.clone(),
+            info: Arc::new(move || info.borrow().clone()),
+        }
+    }
+
+    fn start_raft(&self, context: &Arc<Context>, log: &Addr<LogActor>) -> Addr<RaftActor> {
+        let (context, log) = (context.clone(), log.clone());
+        let (identity_store, spawner) = (self.identity_store.clone(), self.spawner.clone());
+        let new_actor = move |_: &mut actix::Context<RaftActor>| {
+            RaftActor::new(context, identity_store, spawner, log)
+        };
+        match &self.options.threads {
+            Threads::Here => RaftActor::create(new_actor),
+            Threads::Dedicated { consensus } => RaftActor::start_in_arbiter(consensus, new_actor),
+        }
+    }
+
+    fn start_membership(
+        &self,
+        context: &Arc<Context>,
+        raft: &Addr<RaftActor>,
+    ) -> Addr<MembershipActor> {
+        let options = MembershipOptions {
+            others: DiscoveryTargets {
+                cluster: self.options.cluster.clone(),
+                seeds: self.options.seeds.clone(),
+                founds: self.options.founds,
+            },
+            info: context.peers.dialer().info.clone(),
+            rules: self.options.rules,
+            etcd_url: self.options.etcd_url.clone(),
+        };
+        MembershipActor::new(
+            Admin::new(context.clone()),
+            raft.clone().recipient(),
+            raft.clone().recipient(),
+            options,
+            self.env.seeds.clone(),
+            self.env.random.clone(),
+        )
+        .start()
+    }
+
+    fn start_peer_server(
+        &self,
+        listener: Box<dyn Listener>,
+        context: &Arc<Context>,
+        Actors { raft, membership, .. }: &Actors,
+    ) {
+        let service = PeerService {
+            context: context.clone(),
+            invitation: raft.clone().recipient(),
+            removal: raft.clone().recipient(),
+            way_back: raft.clone().recipient(),
+            join: membership.clone().recipient(),
+            remove: membership.clone().recipient(),
+            transfer: membership.clone().recipient(),
+        };
+        let (context, membership) = (context.clone(), membership.clone());
+        let failure_tracker = context.departures.clone();
+        let server = PeerServer {
+            spawner: self.spawner.clone(),
+            secret: self.options.secret.clone(),
+            versions: context.peers.dialer().versions.clone(),
+            renewals: self.env.network.renewals(),
+            random: self.env.random.clone(),
+            info: self.info.clone(),
+            serve: service.into_serve(),
+            met: Arc::new(move |info| context.note_connection(info)),
+            parted: Arc::new(move |node_id| failure_tracker.note_disconnected(node_id)),
+            astray: Arc::new(move |caller| membership.do_send(ForeignPeer { caller })),
+            metrics: self.env.metrics.clone(),
+        };
+        self.spawner.spawn(server.run(listener));
+    }
+
+    fn into_node(self, context: Arc<Context>, actors: Actors, gateway: Gateway) -> Node {
+        let Actors { log, storage, watch, raft, membership } = actors;
+        let raft_addr = self.info.borrow().raft_addr.clone();
+        Node {
+            gateway,
+            reader: self.reader,
+            identity: self.identity,
+            raft_addr,
+            log,
+            storage,
+            raft,
+            membership,
+            watch,
+            arbiters: self.arbiters,
+            tasks: self.tasks,
+            scrub: None,
+            replica: None,
+            applied: context.applied.clone(),
+            current_log: Arc::new(move || context.log.load_full()),
+            space: self.space,
+            metrics: self.env.metrics,
+            threads: self.options.threads,
+        }
+    }
+}
+
+/// Creates the entry point for client requests.
+fn gateway(context: &Arc<Context>, actors: &Actors, subscriptions: Subscriptions) -> Gateway {
+    let Actors { storage, watch, raft, membership, .. } = actors;
+    let (clock_context, state_context) = (context.clone(), context.clone());
+    Gateway {
+        write: services::writes(context, raft),
+        read: services::reads(context, raft),
+        status: raft.clone().recipient(),
+        members: raft.clone().recipient(),
+        join: membership.clone().recipient(),
+        remove: membership.clone().recipient(),
+        transfer: membership.clone().recipient(),
+        watch: watch.clone().recipient(),
+        backup: raft.clone().recipient(),
+        etcd_file: raft.clone().recipient(),
+        compact: storage.clone().recipient(),
+        replica: None,
+        etcd: subscriptions.etcd,
+        security: Security {
+            access: subscriptions.access,
+            log_ms: Arc::new(move || clock_context.log_ms()),
+            wall: context.clock.clone(),
+            random: context.random.clone(),
+        },
+        state: Arc::new(move || state_context.node_state()),
+    }
+}

@@ -1,0 +1,140 @@
+//! Leader failure detection. There are two signals of a failure. Both come from the kernel of the leader's machine,
+//! which accepts connections no matter how busy the process is.
+//!
+//! * **The process has exited**: its connections close, and its port refuses new ones.
+//! * **The machine is unreachable**: no heartbeat arrives for the minimum election timeout, and its port accepts no
+//!   connection during the last third of that time.
+
+use std::fmt;
+use std::io::ErrorKind;
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::async_runtime::WatchReceiver;
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+
+use crate::actors::raft::batching::propose::RaftHandle;
+use crate::actors::raft::context::Context;
+use crate::actors::raft::monitor::is_running;
+use crate::actors::raft::types::{Metrics, Raft};
+use crate::types::NodeId;
+
+/// The delays between probes of a port. Several are needed because an exiting process closes its sockets one by one.
+const PROBE_DELAYS_MS: [u64; 8] = [0, 1, 1, 2, 4, 8, 16, 32];
+
+/// The timeout of one such probe. A reachable machine refuses a connection immediately.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FailureSignal {
+    Ended,
+    Silent,
+}
+
+impl fmt::Display for FailureSignal {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(match self {
+            FailureSignal::Ended => {
+                "its process has exited (its connections closed, and its port refuses new ones)"
+            }
+            FailureSignal::Silent => {
+                "it is unreachable (no heartbeats, and its port does not respond)"
+            }
+        })
+    }
+}
+
+/// A leader that this node follows as a voter.
+pub struct FollowedLeader {
+    pub leader: NodeId,
+    /// The metrics from before the probe, so that an election in the meantime can be detected.
+    pub metrics_before: Metrics,
+}
+
+impl FollowedLeader {
+    fn current(raft: &Raft) -> Option<FollowedLeader> {
+        let metrics = raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let leader = metrics.current_leader.filter(|leader| *leader != metrics.id)?;
+        let is_voter = metrics.membership_config.voter_ids().any(|id| id == metrics.id);
+        is_voter.then(|| FollowedLeader { leader, metrics_before: metrics.clone() })
+    }
+}
+
+/// Waits for a sign that the leader has failed. Returns `None` when this Raft instance has stopped.
+pub async fn next_failure(
+    context: &Context,
+    raft: &Arc<RaftHandle>,
+) -> Option<(FollowedLeader, FailureSignal)> {
+    tokio::select! {
+        biased;
+        followed = wait_for_unreachable(context, raft) => Some((followed?, FailureSignal::Silent)),
+        followed = wait_for_exit(context, raft) => is_running(context, raft).then_some((followed, FailureSignal::Ended)),
+    }
+}
+
+async fn wait_for_exit(context: &Context, raft: &Raft) -> FollowedLeader {
+    loop {
+        let disconnected = context.departures.next_disconnects().await;
+        if let Some(followed) = FollowedLeader::current(raft)
+            && let Some(address) = disconnected.get(&followed.leader)
+            && refuses_connections(context, address).await
+        {
+            return followed;
+        }
+    }
+}
+
+/// Returns whether connections to `address` are refused, which means that the machine is up but nothing is listening.
+async fn refuses_connections(context: &Context, address: &str) -> bool {
+    for delay_ms in PROBE_DELAYS_MS {
+        sleep(Duration::from_millis(delay_ms)).await;
+        match timeout(PROBE_TIMEOUT, context.peers.dialer().network.probe(address)).await {
+            Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => return true,
+            // The socket may be about to close: probe again.
+            Ok(Ok(())) => {}
+            Ok(Err(error)) if error.kind() == ErrorKind::ConnectionReset => {}
+            Ok(Err(_)) | Err(_) => return false,
+        }
+    }
+    false
+}
+
+async fn wait_for_unreachable(context: &Context, raft: &Arc<RaftHandle>) -> Option<FollowedLeader> {
+    let limit = context.timing.election_timeout_min;
+    let probe_time = limit / 3;
+    let probe_after = limit - probe_time;
+    let since_contact = || context.freshness.time_since_contact().unwrap_or_default();
+    while is_running(context, raft) {
+        let elapsed = since_contact();
+        if elapsed < probe_after {
+            sleep(probe_after - elapsed).await;
+            continue;
+        }
+        // Give the probe its full time even if this node was itself delayed.
+        let until = Instant::now() + probe_time;
+        // After a longer time without contact, leave the failover to the normal election.
+        if elapsed < context.timing.election_timeout_max
+            && let Some(followed) = FollowedLeader::current(raft)
+            && !context.departures.is_known_failed(followed.leader)
+            && let Some(node) = followed.metrics_before.membership_config.get_node(&followed.leader)
+            && !accepts_connection(context, &context.peers.address(followed.leader, node), until)
+                .await
+            && since_contact() >= limit
+        {
+            return Some(followed);
+        }
+        sleep_until(until).await;
+    }
+    None
+}
+
+/// Returns whether `address` accepts a connection. `false` is returned at `until`, never earlier.
+async fn accepts_connection(context: &Context, address: &str, until: Instant) -> bool {
+    let probed = timeout_at(until, context.peers.dialer().network.probe(address)).await;
+    let is_accepted = matches!(probed, Ok(Ok(())));
+    if !is_accepted {
+        sleep_until(until).await;
+    }
+    is_accepted
+}

@@ -1,0 +1,37 @@
+//! Reasons outside Raft for which a node must not serve: no cluster has been bootstrapped for it to join, or it
+//! bootstrapped a cluster that conflicts with the one its peers belong to.
+//!
+//! The membership actor sets the reason. All requests are then refused with it, and `/readyz` reports it.
+
+use std::sync::Arc;
+
+use arc_swap::ArcSwapOption;
+
+use crate::types::ClusterId;
+
+/// The current reason for not serving, if any, and the cluster id that it applies to.
+#[derive(Default)]
+pub struct NotReadyReason(ArcSwapOption<(ClusterId, String)>);
+#[doc(hidden)]
+pub use self::NotReadyReason as Hindrance;
+
+impl NotReadyReason {
+    /// Sets the reason that applies while the node belongs to the given cluster, which may be none. Returns whether it
+    /// changed.
+    pub fn set(&self, cluster_id: ClusterId, reason: String) -> bool {
+        let new = Some(Arc::new((cluster_id, reason)));
+        let old = self.0.swap(new.clone());
+        old != new
+    }
+
+    /// Clears the reason. Returns whether there was one.
+    pub fn clear(&self) -> bool {
+        self.0.swap(None).is_some()
+    }
+
+    /// Returns the reason, unless it was set for another cluster.
+    pub fn get(&self, current_cluster: ClusterId) -> Option<String> {
+        let entry = self.0.load();
+        entry.as_ref().filter(|entry| entry.0 == current_cluster).map(|entry| entry.1.clone())
+    }
+}

@@ -1,0 +1,301 @@
+//! Synchronization of the log clock across nodes, and tracking of its offset from the wall clocks.
+//!
+//! * A follower queries each new leader immediately and then every second, and adopts its clock
+//!   ([`LogClock`](super::clock::LogClock)).
+//! * A leader that has followed no other since it started queries the voters before it accepts a write, and adopts the
+//!   log clock of any that has one. If none does, as after a full outage, it uses the latest time that a majority of
+//!   the wall clocks has reached. A single node trusts its own wall clock.
+//! * A leader compares the voters' wall clocks with the log clock every second, and immediately when its own is
+//!   stepped. It records the offset in the replicated state (see `clock_offset` in `storage::kv`).
+//!
+//! While any member runs a release without the clock query, an unsynchronized leader trusts its own wall clock.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use openraft::async_runtime::WatchReceiver;
+use tokio::time::Instant;
+
+use crate::actors::messages::Write;
+use crate::actors::raft::batching::propose::RaftHandle;
+use crate::actors::raft::context::Context;
+use crate::actors::raft::monitor::is_running;
+use crate::actors::raft::replication::peers::Lane;
+use crate::actors::raft::rpc::{Request, Response};
+use crate::actors::raft::types::{Metrics, PeerNode};
+use crate::actors::raft::write::propose;
+use crate::storage::kv::KvSnapshot;
+use crate::types::{Level, NodeId, Operation};
+
+/// The protocol level that introduced the clock query and the recorded offset.
+const CLOCKS_LEVEL: Level = 7;
+
+/// The interval between checks of the applied state and the local wall clock.
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The interval between clock queries to other nodes.
+const QUERY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The change in offset above which it is recorded. Also the maximum round-trip time of a response that is precise
+/// enough to measure it.
+const OFFSET_TOLERANCE_MS: i64 = 250;
+
+/// After a full outage, if any key or lease has a deadline, the log clock resumes this much earlier than the wall
+/// clocks suggest, so that nothing expires early. The margin covers both an unrecorded change in offset and the
+/// measurement error.
+const MARGIN_MS: i64 = 2 * OFFSET_TOLERANCE_MS;
+
+/// The wall clock error above which a warning is logged.
+const WARN_SKEW_MS: i64 = 5_000;
+
+impl Context {
+    /// Returns the log clock. Until it is synchronized, estimates it from the wall clock and the offset in the applied
+    /// state.
+    pub fn log_ms(&self) -> u64 {
+        if let Some(synchronized_ms) = self.log_clock.synchronized_ms() {
+            return synchronized_ms;
+        }
+        let state = self.reader.snapshot();
+        // A read error needs no handling here: the store records an unreadable page as corruption.
+        if let Ok(ahead_ms) = state.clock_ahead_ms() {
+            self.log_clock.apply(state.clock_ms(), ahead_ms);
+        }
+        self.log_clock.now_ms()
+    }
+}
+
+/// Keeps the log clock synchronized until this Raft instance stops.
+pub async fn follow(context: Arc<Context>, raft: Arc<RaftHandle>) {
+    let mut last_query: Option<(Instant, NodeId)> = None;
+    let mut step_detector = StepDetector::new(&context);
+    let mut skewed = Vec::new();
+    loop {
+        context.next_tick(CHECK_INTERVAL).await;
+        if !is_running(&context, &raft) {
+            return;
+        }
+        let state = context.reader.snapshot();
+        // A read error needs no handling here: the store records an unreadable page as corruption.
+        let Ok(ahead_ms) = state.clock_ahead_ms() else { continue };
+        context.log_clock.apply(state.clock_ms(), ahead_ms);
+        let was_stepped = step_detector.detect_step(&context);
+        let is_synchronized = context.log_clock.synchronized_ms().is_some();
+        let Some((leader, node)) = context.leader(&raft) else { continue };
+        let was_queried_recently = last_query
+            .is_some_and(|(at, queried)| queried == leader && at.elapsed() < QUERY_INTERVAL);
+        if is_synchronized && !was_stepped && was_queried_recently {
+            continue;
+        }
+        let can_query = state.level() >= CLOCKS_LEVEL;
+        let metrics = raft.metrics().borrow_watched().clone();
+        match (leader == context.own_id(), is_synchronized) {
+            (true, false) => initialize(&context, &metrics, &state, can_query).await,
+            (true, true) if can_query => {
+                compare_clocks(&context, &raft, &metrics, &mut skewed).await
+            }
+            // If the leader returned no time, retry at the next check.
+            (false, _) if can_query && !follow_leader(&context, leader, &node).await => continue,
+            _ => {}
+        }
+        last_query = Some((Instant::now(), leader));
+    }
+}
+
+/// Synchronizes with the leader's log clock. Returns whether the leader provided it.
+async fn follow_leader(context: &Context, leader: NodeId, node: &PeerNode) -> bool {
+    let leader_ms = query_clock(context, leader, node).await.and_then(|sample| sample.log_ms);
+    leader_ms.inspect(|log_ms| context.log_clock.follow(*log_ms)).is_some()
+}
+
+/// Initializes the log clock on a leader that has not been synchronized since it started.
+async fn initialize(context: &Context, metrics: &Metrics, state: &KvSnapshot, can_query: bool) {
+    // The replicated clock is known only once all entries of earlier leaders are applied.
+    if state.applied().is_none_or(|applied| applied.term < metrics.current_term) {
+        return;
+    }
+    // If the deadline index is unreadable, assume that deadlines are pending.
+    let margin_ms = if matches!(state.next_deadline_ms(), Ok(None)) { 0 } else { MARGIN_MS };
+    if !can_query {
+        let wall_ms = context.clock.unix_ms().saturating_add_signed(-margin_ms);
+        return context.log_clock.begin(wall_ms);
+    }
+    let (samples, voters) = query_voters(context, metrics).await;
+    if let Some(log_ms) = samples.iter().filter_map(|sample| sample.log_ms).max() {
+        return context.log_clock.follow(log_ms);
+    }
+    let behind = samples.iter().map(|sample| sample.behind_ms).collect();
+    if let Some(MajorityTime { behind_ms, .. }) = MajorityTime::from_offsets(behind, voters) {
+        let wall_ms = context.clock.unix_ms().saturating_add_signed(-behind_ms - margin_ms);
+        context.log_clock.begin(wall_ms);
+    }
+}
+
+/// Proposes the log clock's offset from the wall clocks if it has changed, and warns about voters whose wall clock is
+/// wrong.
+async fn compare_clocks(
+    context: &Context,
+    raft: &RaftHandle,
+    metrics: &Metrics,
+    skewed: &mut Vec<NodeId>,
+) {
+    let (mut samples, voters) = query_voters(context, metrics).await;
+    samples.retain(|sample| sample.round_trip.as_millis() as i64 <= OFFSET_TOLERANCE_MS);
+    let behind = samples.iter().map(|sample| sample.behind_ms).collect();
+    let Some(majority) =
+        MajorityTime::from_offsets(behind, voters).filter(|majority| majority.is_certain)
+    else {
+        return;
+    };
+    for ClockSample { node_id, name, behind_ms, .. } in &samples {
+        let behind_ms = behind_ms - majority.behind_ms;
+        let is_skewed = behind_ms.abs() > WARN_SKEW_MS;
+        if is_skewed && !skewed.contains(node_id) {
+            log::warn!(
+                "clock skew: the wall clock of {name} is {} than that of the majority; check its time \
+                 synchronization (NTP). Leases and TTLs are not affected",
+                format_skew(-behind_ms)
+            );
+        }
+        skewed.retain(|known| known != node_id);
+        skewed.extend(is_skewed.then_some(*node_id));
+    }
+    let Some(log_ms) = context.log_clock.synchronized_ms() else { return };
+    let wall_ms = context.clock.unix_ms().saturating_add_signed(-majority.behind_ms);
+    let ahead_ms = log_ms as i64 - wall_ms as i64;
+    if (ahead_ms - context.log_clock.ahead_ms()).abs() <= OFFSET_TOLERANCE_MS {
+        return;
+    }
+    let offset_write = Write {
+        operation: Operation::ClockAhead { ms: ahead_ms },
+        request_id: None,
+        timeout: context.timing.election_timeout_max,
+        forward: false,
+        trace: None,
+    };
+    // A failure is retried at the next comparison.
+    propose(context, raft, &offset_write, Instant::now() + offset_write.timeout).await;
+}
+
+/// A voter's response to a clock query.
+struct ClockSample {
+    node_id: NodeId,
+    name: String,
+    /// The amount by which its wall clock is behind this node's.
+    behind_ms: i64,
+    /// Its log clock, if synchronized.
+    log_ms: Option<u64>,
+    round_trip: Duration,
+}
+
+/// Queries all voters, including this node. Returns the responses and the number of voters.
+async fn query_voters(context: &Context, metrics: &Metrics) -> (Vec<ClockSample>, usize) {
+    let membership = &metrics.membership_config;
+    let voters: Vec<NodeId> = membership.voter_ids().collect();
+    let requests =
+        voters.iter().filter_map(|id| Some(query_clock(context, *id, membership.get_node(id)?)));
+    let samples = join_all(requests).await.into_iter().flatten().collect();
+    (samples, voters.len())
+}
+
+async fn query_clock(context: &Context, node_id: NodeId, node: &PeerNode) -> Option<ClockSample> {
+    let started = Instant::now();
+    let (wall_ms, log_ms) = if node_id == context.own_id() {
+        (context.clock.unix_ms(), context.log_clock.synchronized_ms())
+    } else {
+        // A quorum that is slower than this could not elect a leader either.
+        let limit = context.timing.election_timeout_max;
+        let request = context.peers.ask(node_id, node, Lane::Forward, &Request::AskClock, limit);
+        let Ok(Response::Clock { wall_ms, log_ms }) = request.await else { return None };
+        (wall_ms, log_ms)
+    };
+    let behind_ms = context.clock.unix_ms() as i64 - wall_ms as i64;
+    let (name, round_trip) = (node.name.clone(), started.elapsed());
+    Some(ClockSample { node_id, name, behind_ms, log_ms, round_trip })
+}
+
+/// The latest time that a majority of the wall clocks has reached.
+#[derive(Debug, PartialEq, Eq)]
+struct MajorityTime {
+    /// The amount by which that time is behind the local wall clock.
+    behind_ms: i64,
+    /// Whether the voters that did not respond could change the result by at most `OFFSET_TOLERANCE_MS`.
+    is_certain: bool,
+}
+
+impl MajorityTime {
+    /// Computes the result from the offsets of the clocks that responded, out of `voters` in total.
+    fn from_offsets(mut behind_ms: Vec<i64>, voters: usize) -> Option<MajorityTime> {
+        behind_ms.sort_unstable();
+        let last = voters / 2;
+        let reached = *behind_ms.get(last)?;
+        // The result if all missing clocks were ahead of the others.
+        let earliest = last.checked_sub(voters - behind_ms.len()).map(|at| behind_ms[at]);
+        let is_certain = earliest.is_some_and(|earliest| reached - earliest <= OFFSET_TOLERANCE_MS);
+        Some(MajorityTime { behind_ms: reached, is_certain })
+    }
+}
+
+/// A detector for steps of the local wall clock relative to the monotonic clock.
+struct StepDetector {
+    started: Instant,
+    /// The wall clock at `started`, adjusted for the steps detected since.
+    started_ms: i64,
+}
+
+impl StepDetector {
+    fn new(context: &Context) -> StepDetector {
+        StepDetector { started: Instant::now(), started_ms: context.clock.unix_ms() as i64 }
+    }
+
+    fn detect_step(&mut self, context: &Context) -> bool {
+        let elapsed_ms = self.started.elapsed().as_millis() as i64;
+        let step_ms = context.clock.unix_ms() as i64 - self.started_ms - elapsed_ms;
+        if step_ms.abs() <= OFFSET_TOLERANCE_MS {
+            return false;
+        }
+        self.started_ms += step_ms;
+        if step_ms.abs() <= WARN_SKEW_MS {
+            return true;
+        }
+        log::warn!(
+            "wall clock jump: this machine's clock is {} than expected, because it was set or the machine was \
+             suspended. Leases and TTLs follow elapsed time and are not affected. If this recurs, check the \
+             time synchronization (NTP)",
+            format_skew(step_ms)
+        );
+        true
+    }
+}
+
+/// Formats a clock error for a log message.
+fn format_skew(ahead_ms: i64) -> String {
+    let amount = Duration::from_secs(ahead_ms.unsigned_abs() / 1_000);
+    format!("{amount:?} {}", if ahead_ms < 0 { "earlier" } else { "later" })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn majority_time_is_the_latest_that_most_clocks_reached() {
+        const DAY: i64 = 86_400_000;
+        // Offsets behind the local clock, number of voters, expected result.
+        let cases = [
+            (vec![0], 1, Some((0, true))),
+            (vec![0, 3, 5], 3, Some((3, true))),
+            (vec![0, DAY, -DAY], 3, Some((0, true))),
+            (vec![0, 40], 3, Some((40, true))),
+            (vec![0, -DAY], 3, Some((0, false))),
+            (vec![0], 3, None),
+            (vec![0, 1, 2, DAY, -DAY], 5, Some((1, true))),
+            (vec![0, 1, DAY], 5, Some((DAY, false))),
+        ];
+        for (behind, voters, expected) in cases {
+            let found = MajorityTime::from_offsets(behind.clone(), voters);
+            let found = found.map(|majority| (majority.behind_ms, majority.is_certain));
+            assert_eq!(found, expected, "{behind:?} of {voters}");
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! Admission: decides which nodes belong to this node's store, and merges stores on request.
+//!
+//! Every message carries the sender's [`StoreIds`]. A node of another store is refused unless the message requests a
+//! [`Merge`]. The IDs are persisted before the member list or any data are accepted, so after a crash a node recognizes
+//! every member that it lists.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::Core;
+use super::wire::{Envelope, Merge, MessageHeader};
+use crate::eventual::identity::STORE_ID_LEVEL;
+use crate::eventual::step::Step;
+use crate::eventual::{StoreId, StoreIds};
+use crate::planted_bugs::{PlantedBug, planted};
+
+/// The interval at which a warning about the same node is repeated.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10 * 60);
+
+/// The maximum number of distinct warnings in one interval.
+const MAX_WARNINGS: usize = 256;
+
+impl Core {
+    /// Returns the IDs of this node's store.
+    pub fn store_ids(&self) -> Result<StoreIds, String> {
+        let (state, replica) = self.state()?;
+        let stored = state.store_ids().map_err(|error| error.to_string())?;
+        Ok(stored.unwrap_or_else(|| StoreIds::from_members(&replica.members)))
+    }
+
+    pub fn new_store_id(&self) -> StoreId {
+        StoreId::new(self.now_ms(), self.env.random.next_u128())
+    }
+
+    /// Starts accepting writes without waiting for other nodes. A node without a store ID bootstraps a new store.
+    pub async fn serve_standalone(&self) {
+        if self.store_ids().is_ok_and(|ids| ids.current().is_none()) {
+            let id = self.new_store_id();
+            self.commit_with_retry(|| Step::MergeStoreIds(id.into())).await;
+            log::info!("bootstrapped store {id}");
+        }
+        self.env.mode.set_normal();
+    }
+
+    /// Returns whether a request is admitted, and merges the two stores if it requests a merge.
+    pub async fn admit(
+        &self,
+        envelope: &Envelope,
+        header: &MessageHeader,
+        from: Option<IpAddr>,
+    ) -> Result<bool, String> {
+        let ours = self.store_ids()?;
+        let is_same_store = self.is_same_store(&ours, &envelope.ids);
+        if header.from == self.options.name {
+            let is_self = header.origin == self.state()?.1.origin;
+            if is_self || is_same_store {
+                return Ok(true);
+            }
+        } else if is_same_store || self.permits_merge(envelope) {
+            self.merge_store_ids(&envelope.ids, &header.from, envelope.merge).await?;
+            return Ok(true);
+        }
+        // Do not warn if this node is still waiting for its seeds or for its Raft cluster: it is about to join the
+        // sender's store.
+        let awaits_cluster =
+            matches!(envelope.merge, Merge::Cluster(_)) && self.raft_cluster_id.get().is_none();
+        if let Some(own) = ours.current().filter(|_| !awaits_cluster) {
+            let from = from.map(|ip| format!(" at {}", ip.to_canonical())).unwrap_or_default();
+            self.warn_throttled(format!(
+                "refused node {}{from}: it does not belong to this node's store ({own}). To merge the two \
+                 stores, use POST /members/join",
+                header.from
+            ));
+        }
+        Ok(false)
+    }
+
+    /// Returns whether two sets of IDs belong to the same store.
+    pub fn is_same_store(&self, ours: &StoreIds, theirs: &StoreIds) -> bool {
+        ours.intersects(theirs) || planted(PlantedBug::StoreIdIgnored)
+    }
+
+    fn permits_merge(&self, envelope: &Envelope) -> bool {
+        envelope.is_for(&self.options.name)
+            && match envelope.merge {
+                Merge::Never => false,
+                Merge::Seed | Merge::Join => true,
+                Merge::Cluster(id) => self.raft_cluster_id.get() == Some(id),
+            }
+    }
+
+    /// Adds the store IDs of an admitted node to this node's. If neither has a store ID, bootstraps a new store.
+    pub async fn merge_store_ids(
+        &self,
+        theirs: &StoreIds,
+        name: &str,
+        merge: Merge,
+    ) -> Result<(), String> {
+        let (state, replica) = self.state()?;
+        if self.is_leaving.get() || replica.is_apart && !merge.is_invitation() {
+            return Ok(());
+        }
+        let ours = self.store_ids()?;
+        let is_same_store = ours.intersects(theirs);
+        let mut merged = ours.union(theirs);
+        if merged.current().is_none() {
+            merged = self.new_store_id().into();
+        }
+        if replica.is_apart {
+            self.commit_step(Step::SetApart { is_apart: false, members: replica.members.clone() })
+                .await?;
+        } else if merged == ours || is_same_store && state.level() < STORE_ID_LEVEL {
+            // There is nothing to store, or the IDs cannot be stored before the protocol level rises. A full disk
+            // delays that upgrade, and replication must continue meanwhile.
+            return Ok(());
+        }
+        self.commit_step(Step::MergeStoreIds(merged.clone())).await?;
+        if let Some(id) = merged.current().filter(|_| !is_same_store) {
+            match (ours.current(), theirs.current()) {
+                (Some(_), Some(_)) => log::info!("merged with the store of {name} into store {id}"),
+                (Some(_), None) => log::info!("{name} joined store {id}"),
+                (None, _) => log::info!("joined store {id} through {name}"),
+            }
+        }
+        Ok(())
+    }
+
+    /// Logs a warning, unless the same one was logged recently.
+    pub fn warn_throttled(&self, message: String) {
+        let mut warnings = self.warnings.borrow_mut();
+        warnings.retain(|_, logged_at| logged_at.elapsed() < WARNING_INTERVAL);
+        if warnings.len() < MAX_WARNINGS && !warnings.contains_key(&message) {
+            log::warn!("{message}");
+            warnings.insert(message, Instant::now());
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! Membership operations: listing members for operators, joining, leaving, and evicting unreachable members.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep};
+
+use super::outgoing::{CallError, Destination, SendOptions};
+use super::wire::{Merge, SyncRequestBody};
+use super::{Core, RETRY_DELAY, not_ready};
+use crate::actors::messages::RequestError;
+use crate::actors::messages::replica::{FollowCluster, ReplicaMember};
+use crate::eventual::step::Step;
+
+/// The times without a message after which a member is logged as failed, and after which it is marked as missing in the
+/// member listing.
+const FAILED_AFTER: Duration = Duration::from_secs(5 * 60);
+const MISSING_AFTER: Duration = Duration::from_secs(10 * 60);
+
+/// The maximum time that a leaving node waits for another member to receive all of its data.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(30);
+
+impl Core {
+    /// Returns all members, including this node.
+    pub fn list_members(&self) -> Vec<ReplicaMember> {
+        let Ok((_, replica)) = self.state() else { return Vec::new() };
+        let (now_ms, peers) = (self.now_ms(), self.peers.borrow());
+        let listed = replica.members.present().map(|(name, entry)| {
+            let (since_contact, last_seen_ms) = match peers.get(name) {
+                _ if *name == self.options.name => (Duration::ZERO, now_ms),
+                Some(peer) => (peer.last_seen_at.elapsed(), peer.last_seen_ms),
+                None => (self.started.elapsed(), self.started_ms),
+            };
+            ReplicaMember {
+                name: name.clone(),
+                address: entry.address.clone(),
+                last_seen_ms,
+                joined_ms: entry.joined_ms,
+                is_missing: since_contact >= MISSING_AFTER,
+            }
+        });
+        listed.collect()
+    }
+
+    /// Logs a warning for each newly failed member, and evicts members that have been unreachable for too long.
+    pub async fn check_unreachable_members(&self, failed: &mut BTreeSet<String>) {
+        let Ok((_, replica)) = self.state() else { return };
+        let mut members = replica.members.clone();
+        for Destination { name, .. } in self.other_destinations(&replica) {
+            let name = name.unwrap_or_default();
+            let since_contact =
+                self.peers.borrow().get(&name).map(|peer| peer.last_seen_at.elapsed());
+            let since_contact = since_contact.unwrap_or_else(|| self.started.elapsed());
+            if since_contact < FAILED_AFTER {
+                failed.remove(&name);
+            } else if failed.insert(name.clone()) {
+                log::warn!(
+                    "member {name} has been unreachable for {} minutes",
+                    since_contact.as_secs() / 60
+                );
+            }
+            if since_contact >= self.options.patience && members.mark_removed(&name) {
+                log::warn!(
+                    "evicted member {name}, which has been unreachable for {} hours; tombstone garbage \
+                     collection no longer waits for it. If it returns, it will run a full resync",
+                    since_contact.as_secs() / 3_600
+                );
+            }
+        }
+        if members != replica.members {
+            self.try_commit_step(Step::Members(members.clone())).await;
+        }
+        self.peers.borrow_mut().retain(|name| members.has(name));
+        let is_listed = |address: &String| members.present().any(|(_, it)| it.address == *address);
+        self.legacy_peers.borrow_mut().retain(|address, _| is_listed(address));
+    }
+
+    /// Adds the node at `address` and the members that it knows. If `name` is given and that node has another name,
+    /// nothing is added.
+    pub async fn add_member(
+        &self,
+        name: Option<String>,
+        address: &str,
+        merge: Merge,
+    ) -> Result<(), RequestError> {
+        let (_, replica) = self.state().map_err(not_ready)?;
+        let options =
+            SendOptions { list: Some(replica.members.clone()), merge, expected_name: name };
+        let response = self
+            .send_with_state(&replica, &Destination::at(address), SyncRequestBody::Hello, &options)
+            .await;
+        let (found, origin) = match response {
+            Ok(response) => (response.head.from, Some(response.head.origin)),
+            Err(CallError::Refused { name, .. }) => (name, None),
+            Err(error) => return Err(not_ready(format!("no response from {address}: {error}"))),
+        };
+        let detail = if let Some(name) = options.expected_name.filter(|name| *name != found) {
+            format!("the node at {address} is {found}, not {name}; correct the id or the address")
+        } else if found == self.options.name && origin != Some(replica.origin) {
+            format!(
+                "duplicate node name: the node at {address} is named {found} as well; give each node a unique node_id"
+            )
+        } else if origin.is_none() {
+            format!(
+                "{found} at {address} belongs to another store; to merge the two, use POST /members/join"
+            )
+        } else {
+            return Ok(());
+        };
+        Err(RequestError::NodeConflict { detail })
+    }
+
+    /// Adds the members of the Raft cluster that are not in the member list, or not reachable at their listed address.
+    pub async fn follow_cluster(&self, FollowCluster { cluster, members }: FollowCluster) {
+        self.raft_cluster_id.set(Some(cluster.0));
+        let Ok((_, replica)) = self.state() else { return };
+        let absent = members.into_iter().filter(|(name, _)| !self.is_reachable(&replica, name));
+        join_all(absent.map(async |(name, address)| {
+            if let Err(error) =
+                self.add_member(Some(name), &address, Merge::Cluster(cluster.0)).await
+            {
+                log::debug!("failed to add a member of the Raft cluster, will retry: {error}");
+            }
+        }))
+        .await;
+    }
+
+    /// Makes another node leave the store. If it does not respond, it is removed from the list at once.
+    pub async fn remove_member(&self, name: &str) -> Result<(), RequestError> {
+        let (_, replica) = self.state().map_err(not_ready)?;
+        let Some(entry) = replica.members.get(name).filter(|entry| entry.is_present) else {
+            let names: Vec<&str> = replica.members.present().map(|(name, _)| &**name).collect();
+            return Err(RequestError::UnknownNode { name: name.into(), members: names.join(", ") });
+        };
+        let to = Destination::member(name, &entry.address);
+        if let Err(reason) = self.send_request(&to, SyncRequestBody::Leave).await {
+            log::info!("removing member {name} without notifying it: {reason}");
+        }
+        let (_, replica) = self.state().map_err(not_ready)?;
+        let mut members = replica.members.clone();
+        members.mark_removed(name);
+        self.commit_step(Step::Members(members)).await.map_err(not_ready)?;
+        self.peers.borrow_mut().retain(|peer| peer != name);
+        Ok(())
+    }
+
+    /// Leaves the store once another member has all of this node's data, or after `LEAVE_TIMEOUT`, and continues alone.
+    pub async fn leave(&self) -> Result<(), RequestError> {
+        let deadline = Instant::now() + LEAVE_TIMEOUT;
+        // Later writes belong to the standalone node, and need not be replicated.
+        let vector = self.state().map_err(not_ready)?.1.standing.vector.clone();
+        loop {
+            let (_, replica) = self.state().map_err(not_ready)?;
+            let others = self.other_destinations(&replica);
+            let is_replicated =
+                self.peers.borrow().ready().any(|(_, it)| it.sync_state.vector.covers_all(&vector));
+            if !is_replicated && !others.is_empty() && Instant::now() < deadline {
+                sleep(RETRY_DELAY).await;
+                continue;
+            }
+            self.is_leaving.set(true);
+            let mut remaining = replica.members.clone();
+            remaining.mark_removed(&self.options.name);
+            let options = SendOptions { list: Some(remaining), ..SendOptions::default() };
+            let notifications = others
+                .iter()
+                .map(|to| self.send_with_state(&replica, to, SyncRequestBody::Hello, &options));
+            join_all(notifications).await;
+            let members = replica.members.alone(&self.options.name);
+            let left = self.commit_step(Step::Leave { members, store: self.new_store_id() }).await;
+            self.peers.borrow_mut().retain(|_| false);
+            self.legacy_peers.borrow_mut().clear();
+            self.is_leaving.set(false);
+            left.map_err(not_ready)?;
+            log::info!("this node has left the store and continues as a standalone node");
+            return Ok(());
+        }
+    }
+}

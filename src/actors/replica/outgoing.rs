@@ -1,0 +1,241 @@
+//! Outgoing requests: encoding and authenticating them, sending them, and verifying the responder.
+
+use std::fmt;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::timeout;
+
+use super::Core;
+use super::wire::{
+    self, Envelope, Merge, Response, SyncReply, SyncRequest, SyncRequestBody, WireError,
+};
+use crate::eventual::{Members, StoreId};
+use crate::storage::kv::replica::Replica;
+
+/// The timeout of a request that carries or fetches data.
+pub const DATA_TIMEOUT: Duration = Duration::from_secs(30);
+pub const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The destination of a request.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Destination {
+    /// The member that is listed at the address. `None` for a seed, or a node that is being joined.
+    pub name: Option<String>,
+    pub address: String,
+    /// The socket address to connect to, among those of the host name in `address`.
+    pub via: Option<SocketAddr>,
+}
+
+impl Destination {
+    pub fn member(name: &str, address: &str) -> Destination {
+        Destination { name: Some(name.into()), ..Destination::at(address) }
+    }
+
+    pub fn at(address: &str) -> Destination {
+        Destination { name: None, address: address.into(), via: None }
+    }
+}
+
+impl fmt::Display for Destination {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.address)?;
+        self.via.map_or(Ok(()), |via| write!(f, " ({})", via.ip()))
+    }
+}
+
+/// The optional parts of a request.
+#[derive(Debug, Clone, Default)]
+pub struct SendOptions {
+    /// A member list that is sent even if the receiver seems to have the same one.
+    pub list: Option<Members>,
+    pub merge: Merge,
+    /// The only node with which the stores may be merged.
+    pub expected_name: Option<String>,
+}
+
+impl SendOptions {
+    /// Returns the name of the node for which a request is meant, if it is known.
+    pub fn addressed_name<'a>(&'a self, to: &'a Destination) -> Option<&'a String> {
+        self.expected_name.as_ref().or(to.name.as_ref())
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum CallError {
+    #[error("{0}")]
+    Failed(String),
+    #[error(transparent)]
+    Wire(#[from] WireError),
+    /// `store` is `None` if that node is still waiting for its seeds.
+    #[error("the node at that address is {name}, which is not a member of this store")]
+    Refused { name: String, store: Option<StoreId> },
+    #[error("the node at that address is a different member, {name}")]
+    OtherMember { name: String },
+    #[error(
+        "the node at that address runs release 0.2; the request must be repeated in message version 3"
+    )]
+    Downgraded,
+}
+
+impl From<String> for CallError {
+    fn from(reason: String) -> CallError {
+        CallError::Failed(reason)
+    }
+}
+
+impl From<CallError> for String {
+    fn from(error: CallError) -> String {
+        error.to_string()
+    }
+}
+
+impl Core {
+    /// Sends a request that is based on the newest state.
+    pub async fn send_request(
+        &self,
+        to: &Destination,
+        body: SyncRequestBody,
+    ) -> Result<SyncReply, CallError> {
+        let (_, replica) = self.state()?;
+        self.send_with_state(&replica, to, body, &SendOptions::default()).await
+    }
+
+    /// Sends a request that is based on the state `replica`.
+    pub async fn send_with_state(
+        &self,
+        replica: &Replica,
+        to: &Destination,
+        body: SyncRequestBody,
+        options: &SendOptions,
+    ) -> Result<SyncReply, CallError> {
+        let limit = if body == SyncRequestBody::Hello { HELLO_TIMEOUT } else { DATA_TIMEOUT };
+        let encoded = self.encode_request(replica, to, body.clone(), options)?;
+        match self.send_encoded(to, encoded, options, limit).await {
+            Err(CallError::Downgraded) => {
+                self.send_encoded(
+                    to,
+                    self.encode_request(replica, to, body, options)?,
+                    options,
+                    limit,
+                )
+                .await
+            }
+            reply => reply,
+        }
+    }
+
+    /// Encodes a request in the message version of its destination.
+    pub fn encode_request(
+        &self,
+        replica: &Replica,
+        to: &Destination,
+        body: SyncRequestBody,
+        options: &SendOptions,
+    ) -> Result<Bytes, CallError> {
+        // A batch names no recipient, because the same bytes are sent to several members.
+        let is_shared = matches!(body, SyncRequestBody::Stream { .. });
+        let request = SyncRequest {
+            head: self.build_header(replica, to.name.as_deref(), options),
+            ask: body,
+        };
+        let secret = self.options.secret.present();
+        if self.is_legacy(to) {
+            return Ok(wire::seal(secret, &request)?);
+        }
+        let to = options.addressed_name(to).filter(|_| !is_shared).cloned();
+        let envelope = Envelope { ids: self.store_ids()?, to, merge: options.merge };
+        Ok(wire::seal_current(secret, &(envelope, request))?)
+    }
+
+    /// Sends an encoded request, and records whether a member was reached at its listed address.
+    pub async fn send_encoded(
+        &self,
+        to: &Destination,
+        encoded: Bytes,
+        options: &SendOptions,
+        limit: Duration,
+    ) -> Result<SyncReply, CallError> {
+        let result = self.call(to, encoded, options, limit).await;
+        let Some(member) = &to.name else { return result };
+        if let Err(CallError::Refused { name, store: Some(store) }) = &result {
+            self.warn_throttled(format!(
+                "member {member} is unreachable: its address {to} is used by node {name} of \
+                 another store ({store}). No data are exchanged with that node. To merge the two \
+                 stores, use POST /members/join"
+            ));
+        }
+        if !matches!(result, Err(CallError::Downgraded))
+            && let Some(peer) = self.peers.borrow_mut().get_mut(member)
+        {
+            peer.reached_address = result.is_ok().then(|| to.address.clone());
+            if result.is_err() && std::mem::replace(&mut peer.is_responsive, false) {
+                self.peers_changed.send_replace(());
+            }
+        }
+        result
+    }
+
+    async fn call(
+        &self,
+        to: &Destination,
+        encoded: Bytes,
+        options: &SendOptions,
+        limit: Duration,
+    ) -> Result<SyncReply, CallError> {
+        let reply = if wire::is_legacy(&encoded) {
+            self.call_legacy(to, encoded, options.merge, limit).await?
+        } else {
+            match self.transmit(to, encoded, limit).await {
+                Err(reason) if wire::is_legacy_refusal(&reason) => {
+                    self.probe_legacy(to, options).await?;
+                    return Err(CallError::Downgraded);
+                }
+                bytes => self.accept_response(&bytes?, options.merge).await?,
+            }
+        };
+        self.process_header(&reply.head, None).await?;
+        if to.name.as_ref().is_some_and(|name| *name != reply.head.from) {
+            return Err(CallError::OtherMember { name: reply.head.from });
+        }
+        Ok(reply)
+    }
+
+    async fn accept_response(&self, bytes: &Bytes, merge: Merge) -> Result<SyncReply, CallError> {
+        let (ids, caller_ip, reply) = match wire::open_current(&self.options.secret, bytes)?.0 {
+            Response::Refused { name, store } => return Err(CallError::Refused { name, store }),
+            Response::Accepted { ids, caller_ip, reply } => (ids, caller_ip, *reply),
+        };
+        if reply.head.from == self.options.name {
+            return Ok(reply);
+        }
+        // This node may have left the store while the request was in flight.
+        if merge == Merge::Never && !self.is_same_store(&self.store_ids()?, &ids) {
+            return Err(CallError::Failed("this node has left the store".into()));
+        }
+        self.merge_store_ids(&ids, &reply.head.from, merge).await?;
+        if caller_ip.is_some() {
+            self.note_own_address(caller_ip);
+        }
+        Ok(reply)
+    }
+
+    /// Sends bytes and returns those of the response.
+    pub async fn transmit(
+        &self,
+        to: &Destination,
+        encoded: Bytes,
+        limit: Duration,
+    ) -> Result<Bytes, String> {
+        let (transport, metrics) = (&self.env.courier, &self.env.metrics);
+        metrics.replica_sent_bytes.inc_by(encoded.len() as u64);
+        let response = match to.via {
+            Some(via) => transport.ask_via(&to.address, via, encoded),
+            None => transport.ask(&to.address, encoded),
+        };
+        let bytes = timeout(limit, response).await.map_err(|_| "the request timed out")??;
+        metrics.replica_received_bytes.inc_by(bytes.len() as u64);
+        Ok(bytes)
+    }
+}

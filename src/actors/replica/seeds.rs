@@ -1,0 +1,159 @@
+//! Seeds: the configured addresses through which a node finds its store.
+//!
+//! Every round resolves the seed names again and calls each address, unless a member is known to be reachable there. A
+//! call merges this node's store with that of the node that responds, with one exception: if the member list has a
+//! member at that address, the stores are merged only if the responder has that member's name, as when the member has
+//! lost its disk.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep_until, timeout};
+
+use super::outgoing::{CallError, Destination, SendOptions};
+use super::wire::{Merge, SyncRequestBody};
+use super::{Core, RETRY_DELAY};
+use crate::storage::kv::replica::Replica;
+
+/// The time for which a new node waits for its seeds before it serves as a standalone node.
+const SEED_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The maximum backoff between two rounds.
+const MAX_BACKOFF: Duration = Duration::from_secs(2);
+
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The interval between calls to a seed address that leads to a reachable member but is not that member's listed
+/// address. The calls are repeated because it may be a load balancer, which leads to a different node each time.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The last call to one address of a seed.
+struct Contact {
+    at: Instant,
+    /// The name of the node that responded.
+    result: Result<String, String>,
+}
+
+impl Core {
+    pub async fn run_seed_discovery(self: Rc<Self>) {
+        let (mut contacts, mut backoff) = (BTreeMap::new(), RETRY_DELAY);
+        let deadline = self.started + SEED_TIMEOUT;
+        while !self.options.seeds.is_empty() {
+            let targets = join_all(self.options.seeds.iter().map(|seed| self.resolve(seed))).await;
+            let targets = targets.concat();
+            contacts.retain(|to, _| targets.contains(to));
+            self.call_seeds(&targets, &mut contacts).await;
+
+            let mut next = Instant::now() + backoff;
+            if self.env.mode.is_syncing() && self.peers.borrow().ready().next().is_none() {
+                let is_alone =
+                    self.state().is_ok_and(|(_, it)| self.other_destinations(&it).is_empty());
+                if is_alone && self.is_only_seed(&contacts) {
+                    self.serve_standalone().await;
+                } else if Instant::now() >= deadline {
+                    log::warn!(
+                        "no seed responded within {SEED_TIMEOUT:?}; serving as a standalone node, and merging \
+                         with the seeds once they respond"
+                    );
+                    self.serve_standalone().await;
+                } else {
+                    next = next.min(deadline);
+                }
+            }
+            sleep_until(next).await;
+            backoff = (2 * backoff).min(MAX_BACKOFF);
+        }
+    }
+
+    /// Returns one destination for each address of a seed. A name that cannot be resolved is returned as it is, so that
+    /// the failed request reports the reason.
+    async fn resolve(&self, seed: &str) -> Vec<Destination> {
+        let mut addresses = Vec::new();
+        if seed.parse::<SocketAddr>().is_err() {
+            let resolved = timeout(RESOLVE_TIMEOUT, self.env.courier.resolve(seed)).await;
+            addresses = resolved.unwrap_or_default();
+        }
+        if addresses.is_empty() {
+            return vec![Destination::at(seed)];
+        }
+        addresses
+            .into_iter()
+            .map(|via| Destination { via: Some(via), ..Destination::at(seed) })
+            .collect()
+    }
+
+    async fn call_seeds(
+        &self,
+        targets: &[Destination],
+        contacts: &mut BTreeMap<Destination, Contact>,
+    ) {
+        let Ok((_, replica)) = self.state() else { return };
+        if replica.is_apart {
+            return;
+        }
+        let due = targets.iter().filter(|to| self.is_due(&replica, to, contacts.get(to)));
+        let calls = due.map(async |to| (to, self.call_seed(&replica, to).await));
+        for (to, result) in join_all(calls).await {
+            if contacts.get(to).is_none_or(|last| last.result != result) {
+                match &result {
+                    Ok(name) => log::info!("reached node {name} at seed {to}"),
+                    Err(reason) => {
+                        log::info!("failed to join through seed {to}, will retry: {reason}")
+                    }
+                }
+            }
+            contacts.insert(to.clone(), Contact { at: Instant::now(), result });
+        }
+    }
+
+    /// Returns the other member that is listed at an address of a seed.
+    fn member_listed_at(&self, replica: &Replica, to: &Destination) -> Option<String> {
+        let via = to.via.map(|via| via.to_string());
+        let is_at_seed = |member: &Destination| {
+            let listed = member.address.trim_start_matches("https://");
+            listed == to.address || Some(listed) == via.as_deref()
+        };
+        self.other_destinations(replica).into_iter().find(is_at_seed)?.name
+    }
+
+    fn is_due(&self, replica: &Replica, to: &Destination, last: Option<&Contact>) -> bool {
+        if let Some(name) = self.member_listed_at(replica, to) {
+            return !self.is_reachable(replica, &name);
+        }
+        let Some(Contact { at, result: Ok(name) }) = last else { return true };
+        let is_known = *name == self.options.name || self.is_reachable(replica, name);
+        !is_known || at.elapsed() >= RECHECK_INTERVAL
+    }
+
+    async fn call_seed(&self, replica: &Replica, to: &Destination) -> Result<String, String> {
+        let expected_name = self.member_listed_at(replica, to);
+        let options = SendOptions { merge: Merge::Seed, expected_name, list: None };
+        match self.send_with_state(replica, to, SyncRequestBody::Hello, &options).await {
+            Ok(reply) => Ok(reply.head.from),
+            Err(CallError::Refused { name, .. }) if name == self.options.name => {
+                self.warn_throttled(format!(
+                    "duplicate node name: the seed {to} is named {name} as well; give each node a unique node_id"
+                ));
+                Ok(name)
+            }
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
+    /// Returns whether every seed address leads back to this node. A node may listen on only one IP family (IPv4 or
+    /// IPv6) of a name such as `localhost`, so it suffices that all addresses of one family do.
+    fn is_only_seed(&self, contacts: &BTreeMap<Destination, Contact>) -> bool {
+        let is_own = |contact: &Contact| contact.result.as_ref() == Ok(&self.options.name);
+        let leads_here = |seed: &String, is_ipv6: bool| {
+            let in_family = |to: &Destination| to.via.is_none_or(|via| via.is_ipv6() == is_ipv6);
+            let seed_contacts =
+                contacts.iter().filter(|(to, _)| to.address == *seed && in_family(to));
+            let mut seed_contacts = seed_contacts.peekable();
+            seed_contacts.peek().is_some() && seed_contacts.all(|(_, contact)| is_own(contact))
+        };
+        self.options.seeds.iter().all(|seed| leads_here(seed, false) || leads_here(seed, true))
+    }
+}

@@ -1,0 +1,32 @@
+//! The transport between the nodes of an eventually consistent store.
+
+use std::future::ready;
+use std::net::SocketAddr;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+
+/// Delivers a request to the node at an address and returns its response. An error is a string that describes the
+/// failure, for log messages.
+pub trait ReplicaTransport: Send + Sync + 'static {
+    /// Sends `POST /members/sync` to `address`, which is `host:port`.
+    fn ask(&self, address: &str, request: Bytes) -> BoxFuture<'static, Result<Bytes, String>>;
+
+    /// Returns the current socket addresses of `address`, or none if it cannot be resolved.
+    fn resolve(&self, _address: &str) -> BoxFuture<'static, Vec<SocketAddr>> {
+        Box::pin(ready(Vec::new()))
+    }
+
+    /// Sends the request over a new connection to `via`, which [`ReplicaTransport::resolve`] has returned
+    /// for `address`. HTTP and TLS still use the host name.
+    fn ask_via(
+        &self,
+        _address: &str,
+        via: SocketAddr,
+        request: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, String>> {
+        self.ask(&via.to_string(), request)
+    }
+}
+#[doc(hidden)]
+pub use self::ReplicaTransport as Courier;

@@ -1,0 +1,261 @@
+//! Periodic checks for problems that normal replication cannot repair.
+//!
+//! Orphaned versions, whose writer is permanently gone, are reissued. Range checksums are compared with another member
+//! to find and repair divergence caused by a bug or disk corruption.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
+
+use tokio::task::yield_now;
+use tokio::time::sleep;
+
+use super::chunk_size::small_chunk_bytes;
+use super::outgoing::{Destination, SendOptions};
+use super::wire::{SyncReply, SyncReplyBody, SyncRequestBody};
+use super::{Core, VERSIONS_PER_YIELD};
+use crate::eventual::step::{Coverage, MAX_REISSUED, ReplicatedRecord, Step};
+use crate::eventual::{Dot, Stamp, Vector};
+use crate::storage::kv::KvSnapshot;
+use crate::storage::kv::replica::{Limits, RangeChecksum, Replica, ScanChunk};
+use crate::types::Key;
+
+/// The delay before a differing range is checked again, since a write may have been in flight.
+const RECHECK_DELAY: Duration = Duration::from_secs(5);
+
+/// The maximum number of checksums in one request, each over 4,096 keys. It bounds how long other tasks on this thread
+/// wait, on both nodes.
+const MAX_CHECKSUMS: usize = 32;
+
+impl Core {
+    pub async fn run_verification(self: Rc<Self>) {
+        let mut orphans = BTreeSet::new();
+        loop {
+            sleep(self.options.proof_pause).await;
+            if let Err(reason) = self.reissue_orphans(&mut orphans).await {
+                log::debug!("skipped the search for orphaned versions: {reason}");
+            }
+            if let Err(reason) = self.compare_with_random_peer().await {
+                log::debug!("skipped the checksum comparison: {reason}");
+            }
+        }
+    }
+
+    /// Reissues orphaned versions: stored versions that are covered by no member's version vector, not even this
+    /// node's, in two consecutive rounds. No other node will deliver them, so this node replicates them under dots of
+    /// its own.
+    async fn reissue_orphans(
+        &self,
+        previous_orphans: &mut BTreeSet<(Key, Dot)>,
+    ) -> Result<(), String> {
+        let (state, replica) = self.state()?;
+        let mut joined_vector = replica.standing.vector.clone();
+        for to in self.other_destinations(&replica) {
+            let peers = self.peers.borrow();
+            let peer = to.name.as_ref().and_then(|name| peers.get(name));
+            joined_vector = joined_vector
+                .join(&peer.ok_or("a member has sent no message yet")?.sync_state.vector);
+        }
+        let state = state.in_passing();
+        let limits = Limits { looked_at: VERSIONS_PER_YIELD, ..self.chunk_limits() };
+        let (mut found, mut after) = (BTreeSet::new(), None);
+        loop {
+            let chunk =
+                state.uncovered_versions_without_values(&replica, &after, &joined_vector, limits);
+            let ScanChunk { records, to } = chunk.map_err(|error| error.to_string())?;
+            found.extend(records.into_iter().map(|it| (it.key, it.stamp.dot())));
+            after = to;
+            if after.is_none() || found.len() >= MAX_REISSUED {
+                break;
+            }
+            yield_now().await;
+        }
+        let versions = found.intersection(previous_orphans).take(MAX_REISSUED).cloned();
+        let versions: Vec<(Key, Dot)> = versions.collect();
+        *previous_orphans = found;
+        if !versions.is_empty() {
+            log::info!("reissuing {} orphaned versions whose writer is gone", versions.len());
+            self.commit_step(Step::TellAnew { versions }).await?;
+        }
+        Ok(())
+    }
+
+    /// Compares range checksums with a random member in the same sync state, and repairs differences.
+    async fn compare_with_random_peer(&self) -> Result<(), String> {
+        let (_, replica) = self.state()?;
+        let Some(to) = self.random_peer(&replica, |peer_state| *peer_state == replica.standing)
+        else {
+            return Ok(());
+        };
+        let mut after = None;
+        loop {
+            let (state, replica) = self.state()?;
+            let checksums = state.in_passing().sums(&replica, &after, MAX_CHECKSUMS);
+            let checksums = checksums.map_err(|error| error.to_string())?;
+            let differing = self.differing_ranges(&to, &after, &checksums).await?;
+            for number in differing {
+                let from = number.checked_sub(1).map_or(&after, |before| &checksums[before].to);
+                sleep(RECHECK_DELAY).await;
+                self.recheck_range(&to, from, &checksums[number].to).await?;
+            }
+            after = checksums.last().and_then(|sum| sum.to.clone());
+            if after.is_none() {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn differing_ranges(
+        &self,
+        to: &Destination,
+        after: &Option<Key>,
+        checksums: &[RangeChecksum],
+    ) -> Result<Vec<usize>, String> {
+        let body = SyncRequestBody::Compare { after: after.clone(), sums: checksums.to_vec() };
+        match self.send_request(to, body).await?.told {
+            SyncReplyBody::Differ(differing) => Ok(differing
+                .into_iter()
+                .map(|it| it as usize)
+                .filter(|it| *it < checksums.len())
+                .collect()),
+            _ => Err("the peer cannot compare checksums now".into()),
+        }
+    }
+
+    /// Checks a range again, and repairs it chunk by chunk if it still differs.
+    async fn recheck_range(
+        &self,
+        to: &Destination,
+        after: &Option<Key>,
+        end: &Option<Key>,
+    ) -> Result<(), String> {
+        let (state, replica) = self.state()?;
+        let sum = state.sum(&replica, after, end).map_err(|error| error.to_string())?;
+        if self
+            .differing_ranges(to, after, &[RangeChecksum { to: end.clone(), sum }])
+            .await?
+            .is_empty()
+        {
+            return Ok(());
+        }
+        let mut after = after.clone();
+        loop {
+            after = self.repair_chunk(to, after, end).await?;
+            if after == *end {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Compares one chunk of stamps with a node in the same sync state, and repairs the keys that differ. Returns the
+    /// last key processed.
+    async fn repair_chunk(
+        &self,
+        to: &Destination,
+        after: Option<Key>,
+        end: &Option<Key>,
+    ) -> Result<Option<Key>, String> {
+        let (state, replica) = self.state()?;
+        let vector = &replica.standing.vector;
+        let max_bytes = small_chunk_bytes(self.options.piece_bytes);
+        let body = SyncRequestBody::Walk {
+            after: after.clone(),
+            before: Some(vector.clone()),
+            most_bytes: max_bytes,
+        };
+        let (mut theirs, end) = match self.send_request(to, body).await? {
+            SyncReply { head: header, told: SyncReplyBody::Piece { records, to: chunk_end } }
+                if header.standing == replica.standing =>
+            {
+                (
+                    records,
+                    chunk_end.filter(|chunk_end| is_up_to(chunk_end, end)).or_else(|| end.clone()),
+                )
+            }
+            _ => return Ok(end.clone()),
+        };
+        let ours =
+            state.all_versions_between(&replica, (&after, &end), vector, self.chunk_limits());
+        let ScanChunk { records: ours, to: chunk_end } = ours.map_err(|error| error.to_string())?;
+        let end = chunk_end.or(end);
+        theirs.retain(|record| is_up_to(&record.key, &end));
+        let differing = divergent_keys(after, [&ours, &theirs], vector);
+        if let Some((_, first)) = differing.first() {
+            self.env.metrics.replica_differences.inc_by(differing.len() as u64);
+            log::error!(
+                "replica divergence: this node and {} unexpectedly differ in {} keys, including \"{first}\". \
+                 The cause is a bug or disk corruption; both nodes keep the greater version of each key",
+                to.address,
+                differing.len()
+            );
+        }
+        for (before, key) in differing {
+            self.exchange_versions(to, before, Some(key)).await?;
+        }
+        Ok(end)
+    }
+
+    /// Exchanges the versions in `(after, to]` with another node. Both keep the greater version of each key.
+    async fn exchange_versions(
+        &self,
+        peer: &Destination,
+        after: Option<Key>,
+        to: Option<Key>,
+    ) -> Result<(), String> {
+        let (state, replica) = self.state()?;
+        let records = self.versions_between(&state, &replica, &after, &to)?;
+        let body = SyncRequestBody::Mend { after, to, records };
+        let SyncReply { head: header, told: reply } =
+            self.send_with_state(&replica, peer, body, &SendOptions::default()).await?;
+        let SyncReplyBody::Piece { records, .. } = reply else {
+            return Err("the peer cannot repair the range now".into());
+        };
+        self.commit_step(self.merge_step(header.standing, records, Coverage::Same)).await.map(drop)
+    }
+
+    /// Returns at most one chunk of the versions in `(after, to]`.
+    pub fn versions_between(
+        &self,
+        state: &KvSnapshot,
+        replica: &Replica,
+        after: &Option<Key>,
+        to: &Option<Key>,
+    ) -> Result<Vec<ReplicatedRecord>, String> {
+        let found = state.all_versions_between(
+            replica,
+            (after, to),
+            &Vector::default(),
+            self.chunk_limits(),
+        );
+        found.map(|found| found.records).map_err(|error| error.to_string())
+    }
+}
+
+fn is_up_to(key: &Key, end: &Option<Key>) -> bool {
+    end.as_ref().is_none_or(|end| key <= end)
+}
+
+/// Returns the keys whose versions differ between two nodes although their common version vector covers them. Each is
+/// paired with the preceding key.
+///
+/// A version that the vector does not cover is not a sign of corruption: an anti-entropy scan merges versions before it
+/// advances the vector, and may be interrupted.
+fn divergent_keys(
+    mut before: Option<Key>,
+    sides: [&[ReplicatedRecord]; 2],
+    vector: &Vector,
+) -> Vec<(Option<Key>, Key)> {
+    let mut pairs: BTreeMap<&Key, [Option<&Stamp>; 2]> = BTreeMap::new();
+    for (side, records) in sides.into_iter().enumerate() {
+        for ReplicatedRecord { key, stamp, .. } in records {
+            pairs.entry(key).or_default()[side] = Some(stamp);
+        }
+    }
+    let differs = |(key, pair): (&Key, [Option<&Stamp>; 2])| {
+        let before = before.replace(key.clone());
+        let [ours, theirs] = pair.map(|stamp| stamp.map(|stamp| (stamp.time, stamp.name)));
+        let are_covered = pair.iter().flatten().all(|stamp| vector.covers(stamp.dot()));
+        (ours != theirs && are_covered).then(|| (before, key.clone()))
+    };
+    pairs.into_iter().filter_map(differs).collect()
+}

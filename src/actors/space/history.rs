@@ -1,0 +1,91 @@
+//! The disk space that a leader allows history to use.
+
+use std::sync::PoisonError;
+
+use super::{HISTORY_RESERVE_DIVISOR, Space};
+use crate::types::{HistoryBounds, Retention};
+
+/// History may use the disk space that would be free without any history, divided by this. The rest is left for page
+/// overhead and for the growth of the store.
+const FREE_SPACE_DIVISOR: u64 = 3;
+
+impl Space {
+    /// Returns the retention that a leader with the settings `own` enforces now.
+    pub fn retention(&self, own: Retention) -> Retention {
+        if self.is_scarce() {
+            Retention { bytes: own.bytes.min(self.reserve_bytes / HISTORY_RESERVE_DIVISOR), ..own }
+        } else {
+            own
+        }
+    }
+
+    /// Records which limits the operator set explicitly.
+    pub(crate) fn set_explicit_history_limits(&self, fixed_changes: bool, fixed_bytes: bool) {
+        let bounds = HistoryBounds { fixed_changes, fixed_bytes, space_bytes: None };
+        *self.history_bounds.lock().unwrap_or_else(PoisonError::into_inner) = bounds;
+    }
+
+    /// Returns the bounds that a leader with the settings `own` enforces now, given the `current` bounds and the size
+    /// of history.
+    ///
+    /// Each change of the bounds costs a log entry, so changes are kept rare. There is no space bound while the store
+    /// is small compared with the free space. Otherwise the bound is a power of two, which is lowered immediately but
+    /// raised only once it can grow at least fourfold.
+    pub(crate) fn history_bounds(
+        &self,
+        own: Retention,
+        current: HistoryBounds,
+        history_bytes: u64,
+    ) -> HistoryBounds {
+        let usable_bytes =
+            if self.is_scarce() { 0 } else { self.free_bytes().saturating_add(history_bytes) };
+        let target = (usable_bytes / FREE_SPACE_DIVISOR)
+            .max(self.reserve_bytes / HISTORY_RESERVE_DIVISOR)
+            .max(1);
+        let target: u64 = 1 << target.ilog2();
+        let store_bytes = self.metrics.db_file_bytes.get().max(history_bytes);
+        let space_bytes = match current.space_bytes {
+            _ if self.is_scarce() => Some(target),
+            None => (store_bytes >= target / 2).then_some(target),
+            Some(_) if store_bytes < target / 8 => None,
+            Some(bound) if (bound..bound.saturating_mul(4)).contains(&target) => Some(bound),
+            Some(_) => Some(target),
+        };
+        let fixed = *self.history_bounds.lock().unwrap_or_else(PoisonError::into_inner);
+        let default = Retention::default();
+        HistoryBounds {
+            fixed_changes: fixed.fixed_changes && own.changes == default.changes,
+            fixed_bytes: fixed.fixed_bytes && own.bytes == default.bytes,
+            space_bytes,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::metrics::Metrics;
+    use crate::storage::disk::MemDisk;
+
+    #[test]
+    fn history_is_bounded_before_it_fills_the_disk() {
+        let disk = MemDisk::new();
+        let metrics = Arc::new(Metrics::new("test"));
+        let space = Space::open(Arc::new(disk.clone()), 128, metrics).unwrap();
+        let mut bounds = HistoryBounds::default();
+        let mut bound = |free_bytes: u64, history_bytes| {
+            disk.set_capacity(Some(128 + free_bytes));
+            space.check();
+            bounds = space.history_bounds(Retention::default(), bounds, history_bytes);
+            bounds.space_bytes
+        };
+        assert_eq!(bound(30_000, 100), None, "the store is small");
+        assert_eq!(bound(25_000, 5_000), Some(8_192));
+        assert_eq!(bound(10_000, 5_000), Some(4_096));
+        assert_eq!(bound(25_000, 5_000), Some(4_096), "the bound does not flap");
+        assert_eq!(bound(100, 5_000), Some(32), "a quarter of the reserve");
+        assert_eq!(bound(1_000_000, 5_000), None);
+    }
+}

@@ -1,0 +1,190 @@
+//! Cluster information: the member list, node status, alarms and health.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use tonic::Status;
+
+use crate::actors::messages::Members;
+use crate::etcd::error::{self, EtcdError, failed_precondition, from_rejected_write};
+use crate::etcd::maintenance::http_endpoints::has_parameter;
+use crate::etcd::proto::{
+    AlarmMember, AlarmRequest, AlarmResponse, HealthCheckRequest, HealthCheckResponse, Member,
+    MemberListRequest, MemberListResponse, StatusRequest, StatusResponse,
+};
+use crate::etcd::rpc::call::Call;
+use crate::frontend::node;
+use crate::types::{Alarm, AlarmKind, MAX_ALARMS, Operation, Outcome};
+
+/// The etcd version whose API is served. Clients parse it to decide which features to use.
+pub const VERSION: &str = "3.5.33";
+
+/// The reported cluster version.
+pub const CLUSTER_VERSION: &str = "3.5.0";
+
+/// The actions of an alarm request.
+const GET: i32 = 0;
+const ACTIVATE: i32 = 1;
+const DEACTIVATE: i32 = 2;
+
+/// The alarm types.
+const NO_SPACE: i32 = 1;
+const CORRUPT: i32 = 2;
+
+const SERVING: i32 = 1;
+
+pub async fn member_list(
+    request: MemberListRequest,
+    call: Arc<Call>,
+) -> Result<MemberListResponse, Status> {
+    if request.linearizable {
+        drop(call.read(false).await?);
+    }
+    let members = list_members(&call).await?;
+    // As in etcd, the header has no revision.
+    Ok(MemberListResponse { header: call.header(0), members })
+}
+
+/// Returns this node's view of the membership.
+pub async fn local_membership(call: &Call) -> Result<Members, Status> {
+    node::members(call.frontend()).await.map_err(error::from_node_error)
+}
+
+/// Returns the members in etcd's format.
+pub async fn list_members(call: &Call) -> Result<Vec<Member>, Status> {
+    let members = local_membership(call).await?.members;
+    let (options, own_id) = (&call.etcd.options, call.state().node_id);
+    let scheme = if options.peers_have_tls { "https" } else { "http" };
+    let etcd_state = call.frontend().gateway.etcd.borrow().clone();
+    let converted = members.into_iter().map(|member| Member {
+        id: member.node_id,
+        name: member.name,
+        peer_urls: vec![format!("{scheme}://{}", member.raft_addr)],
+        // This node knows its own URL before it has published it to the cluster.
+        client_urls: match member.node_id == own_id {
+            true => vec![options.url.clone()],
+            false => Vec::from_iter(etcd_state.urls.get(&member.node_id).cloned()),
+        },
+        is_learner: !member.voter,
+    });
+    Ok(converted.collect())
+}
+
+pub async fn status(_: StatusRequest, call: Arc<Call>) -> Result<StatusResponse, Status> {
+    let status = node::status(call.frontend()).await.map_err(error::from_node_error)?;
+    let no_leader = status.leader.is_none().then(|| "etcdserver: no leader".to_owned());
+    let alarms = alarms(&call);
+    let alarms = alarms
+        .iter()
+        .map(|alarm| format!("memberID:{} alarm:{} ", alarm.node_id, alarm_name(alarm)));
+    Ok(StatusResponse {
+        header: call.header(status.revision.max(call.etcd.acknowledged_revision.revision())),
+        version: VERSION.to_owned(),
+        db_size: status.db_file_bytes as i64,
+        leader: status.leader.map_or(0, |leader| leader.node_id),
+        raft_index: status.commit_index,
+        raft_term: status.term,
+        raft_applied_index: status.applied_index,
+        errors: no_leader.into_iter().chain(alarms).collect(),
+        db_size_in_use: status.db_live_bytes as i64,
+        is_learner: call.state().is_learner,
+    })
+}
+
+/// Returns the alarms that were set, plus `NOSPACE` for this node while its disk is full.
+pub fn alarms(call: &Call) -> BTreeSet<Alarm> {
+    let frontend = call.frontend();
+    let mut alarms = frontend.gateway.etcd.borrow().alarms.clone();
+    if frontend.metrics.storage_full.get() != 0 {
+        alarms.insert(Alarm { kind: AlarmKind::NoSpace, node_id: call.state().node_id });
+    }
+    alarms
+}
+
+fn alarm_name(alarm: &Alarm) -> &'static str {
+    match alarm.kind {
+        AlarmKind::NoSpace => "NOSPACE",
+        AlarmKind::Corrupt => "CORRUPT",
+    }
+}
+
+/// Lists the alarms of one type or of all types, or sets or clears an alarm.
+pub async fn alarm(request: AlarmRequest, call: Arc<Call>) -> Result<AlarmResponse, Status> {
+    let kind = match request.alarm {
+        NO_SPACE => Some(AlarmKind::NoSpace),
+        CORRUPT => Some(AlarmKind::Corrupt),
+        _ => None,
+    };
+    let alarm = kind.map(|kind| Alarm { kind, node_id: request.member_id });
+    let affected = match (request.action, alarm) {
+        (GET, _) => {
+            let is_requested = |alarm: &Alarm| kind.is_none_or(|kind| kind == alarm.kind);
+            alarms(&call).into_iter().filter(is_requested).collect()
+        }
+        (ACTIVATE, Some(alarm)) => match set_alarm(alarm, true, &call).await? {
+            true => vec![alarm],
+            false => {
+                let message =
+                    format!("the limit of {MAX_ALARMS} alarms is reached; clear an alarm first");
+                return Err(failed_precondition(message));
+            }
+        },
+        (DEACTIVATE, Some(alarm)) => {
+            Vec::from_iter(set_alarm(alarm, false, &call).await?.then_some(alarm))
+        }
+        // As in etcd, an alarm without a type is ignored.
+        _ => Vec::new(),
+    };
+    let entries = affected.into_iter().map(|Alarm { kind, node_id }| AlarmMember {
+        member_id: node_id,
+        alarm: match kind {
+            AlarmKind::NoSpace => NO_SPACE,
+            AlarmKind::Corrupt => CORRUPT,
+        },
+    });
+    Ok(AlarmResponse { header: call.header(0), alarms: entries.collect() })
+}
+
+/// Sets or clears an alarm. Returns `false` if there are too many alarms to set another, or if the one to clear does
+/// not exist.
+async fn set_alarm(alarm: Alarm, is_on: bool, call: &Call) -> Result<bool, Status> {
+    match call.write(Operation::SetAlarm { alarm, is_on }).await? {
+        Outcome::None => Ok(true),
+        Outcome::ConditionFailed { .. } => Ok(false),
+        outcome => Err(from_rejected_write(outcome)),
+    }
+}
+
+/// Serves gRPC's standard health check. The empty service name means the whole server.
+pub async fn health(
+    request: HealthCheckRequest,
+    _: Arc<Call>,
+) -> Result<HealthCheckResponse, Status> {
+    match request.service.is_empty() {
+        true => Ok(HealthCheckResponse { status: SERVING }),
+        false => Err(Status::not_found("unknown service")),
+    }
+}
+
+/// Checks for `/health` that there are no alarms and that this node serves reads. The query may exclude alarms, and
+/// request a serializable read.
+pub async fn check_health(query: &str, call: &Call) -> Result<(), String> {
+    let is_excluded = |alarm: &Alarm| has_parameter(query, "exclude", alarm_name(alarm));
+    if let Some(alarm) = alarms(call).iter().find(|alarm| !is_excluded(alarm)) {
+        return Err(format!("ALARM {}", alarm_name(alarm)));
+    }
+    let is_serializable = has_parameter(query, "serializable", "true");
+    let no_leader = Status::from(EtcdError::NoLeader);
+    match probe_read(is_serializable, call).await {
+        Ok(()) => Ok(()),
+        Err(error) if error.message() == no_leader.message() => Err("RAFT NO LEADER".to_owned()),
+        Err(error) => Err(format!("RANGE ERROR:{}", error.message())),
+    }
+}
+
+/// Performs the read of a health check. A serializable (local) read must succeed without a quorum, so unlike a client's
+/// read it does not wait until this member has applied the writes that it has acknowledged.
+pub async fn probe_read(is_serializable: bool, call: &Call) -> Result<(), Status> {
+    let is_local = is_serializable && call.state().revision > 0;
+    if is_local { call.read_local().await } else { call.read(false).await }.map(drop)
+}

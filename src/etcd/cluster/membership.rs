@@ -1,0 +1,217 @@
+//! Membership changes and leadership transfer: `POST /join`, `/remove` and `/transfer` of the HTTP API, addressed by
+//! member id and URL.
+//!
+//! etcd adds a member before it is started. In ConureDB a node determines its own name and id, and the cluster fetches
+//! them from the node, so the node must be running before it is added.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tonic::Status;
+
+use super::members::{list_members, local_membership};
+use crate::actors::messages::{self, Join, Remove, RequestError, Transfer};
+use crate::etcd::error::{self, EtcdError, failed_precondition};
+use crate::etcd::proto::{
+    Member, MemberAddRequest, MemberAddResponse, MemberPromoteRequest, MemberRemoveRequest,
+    MemberUpdateRequest, MembersResponse, MoveLeaderRequest, MoveLeaderResponse,
+};
+use crate::etcd::rpc::call::Call;
+use crate::frontend::access_control::{self, RequiredPermission};
+use crate::frontend::admission::Permit;
+use crate::frontend::node::{self, outcome_unknown};
+use crate::frontend::trace;
+use crate::types::{AskedBy, NodeId};
+
+/// The timeout of a change and its admission permit. The timeout is shorter than the call's, to leave time for the
+/// response.
+type AdmittedChange = (Duration, Permit);
+
+fn admit_change(call: &Call) -> Result<AdmittedChange, Status> {
+    access_control::reauthorize(call.frontend(), RequiredPermission::Operate)
+        .map_err(error::from_node_error)?;
+    let permit = call.frontend().admission.admin().map_err(error::from_refusal)?;
+    Ok((call.time_left() * 9 / 10, permit))
+}
+
+/// Adds the node at `raft_addr`, or promotes it to a voter. If `name` is empty, it is queried from the node.
+async fn join(
+    name: String,
+    raft_addr: String,
+    voter: bool,
+    (timeout, permit): AdmittedChange,
+    call: &Call,
+) -> Result<(), RequestError> {
+    trace::record_subject(if name.is_empty() { &raft_addr } else { &name });
+    let join = Join {
+        name,
+        raft_addr,
+        http_addr: String::new(),
+        voter,
+        asked_by: AskedBy::Operator,
+        timeout,
+        trace: trace::id(),
+    };
+    let joining = node::call(&call.frontend().gateway.join, join, timeout, permit, outcome_unknown);
+    joining.await.map(drop)
+}
+
+/// Extracts the address from a member's peer URLs, of which there must be exactly one.
+fn parse_peer_address(urls: &[String]) -> Result<String, Status> {
+    let [url] = urls else {
+        return match urls.is_empty() {
+            true => Err(EtcdError::BadMemberUrls.into()),
+            false => Err(failed_precondition(
+                "unlike etcd, ConureDB allows only one peer URL per member",
+            )),
+        };
+    };
+    let address = ["http://", "https://"].iter().find_map(|scheme| url.strip_prefix(scheme));
+    let is_address = |address: &&str| {
+        let parts = address.rsplit_once(':');
+        parts.is_some_and(|(host, port)| {
+            !host.is_empty()
+                && !host.contains('/')
+                && port.parse::<u16>().is_ok_and(|number| number > 0)
+        })
+    };
+    let address = address.filter(is_address).ok_or(EtcdError::BadMemberUrls)?;
+    Ok(address.to_owned())
+}
+
+async fn find_member(id: NodeId, call: &Call) -> Result<messages::Member, Status> {
+    let members = local_membership(call).await?.members;
+    let found = members.into_iter().find(|member| member.node_id == id);
+    found.ok_or_else(|| EtcdError::MemberNotFound.into())
+}
+
+/// Lists the members after a change that has succeeded. A failure is reported as an unknown outcome, never as a refusal.
+async fn members_after_change(call: &Call) -> Result<Vec<Member>, Status> {
+    call.catch_up_after_change().await;
+    list_members(call).await.map_err(|_| EtcdError::LeaderFailed.into())
+}
+
+pub async fn add(request: MemberAddRequest, call: Arc<Call>) -> Result<MemberAddResponse, Status> {
+    let address = parse_peer_address(&request.peer_urls)?;
+    let has_same_address = |member: &messages::Member| member.raft_addr == address;
+    if local_membership(&call).await?.members.iter().any(has_same_address) {
+        return Err(EtcdError::PeerUrlExists.into());
+    }
+    let joined =
+        join(String::new(), address, !request.is_learner, admit_change(&call)?, &call).await;
+    joined.map_err(|error| match error {
+        RequestError::NotReady { reason } => failed_precondition(format_args!(
+            "{reason} (start the new node with --bootstrap=false before you add it)"
+        )),
+        error => error::from_node_error(error),
+    })?;
+    let members = members_after_change(&call).await?;
+    let url = &request.peer_urls[0];
+    let member = members.iter().find(|member| member.peer_urls.contains(url)).cloned();
+    // The response must contain the new member, because clients dereference that field. The member is missing from the
+    // list if this node lost contact with the leader before it received the change.
+    let member = Some(member.ok_or(EtcdError::LeaderFailed)?);
+    Ok(MemberAddResponse { header: call.header(0), member, members })
+}
+
+pub async fn remove(
+    request: MemberRemoveRequest,
+    call: Arc<Call>,
+) -> Result<MembersResponse, Status> {
+    let removed = find_member(request.id, &call).await?;
+    let mut members = list_members(&call).await?;
+    members.retain(|member| member.id != request.id);
+    if members.iter().all(|member| member.is_learner) {
+        return Err(EtcdError::TooFewMembers.into());
+    }
+    let (timeout, permit) = admit_change(&call)?;
+    trace::record_subject(&removed.name);
+    let remove = Remove { name: removed.name, timeout, trace: trace::id() };
+    let removing =
+        node::call(&call.frontend().gateway.remove, remove, timeout, permit, outcome_unknown);
+    removing.await.map(drop).map_err(error::from_node_error)?;
+    // A member that has removed itself receives no further changes.
+    if request.id != call.state().node_id {
+        call.catch_up_after_change().await;
+    }
+    Ok(MembersResponse { header: call.header(0), members })
+}
+
+pub async fn promote(
+    request: MemberPromoteRequest,
+    call: Arc<Call>,
+) -> Result<MembersResponse, Status> {
+    let learner = find_member(request.id, &call).await?;
+    if learner.voter {
+        return Err(EtcdError::NotLearner.into());
+    }
+    let promoted = join(learner.name, learner.raft_addr, true, admit_change(&call)?, &call).await;
+    promoted.map_err(error::from_node_error)?;
+    let members = members_after_change(&call).await?;
+    if members.iter().any(|member| member.id == request.id && member.is_learner) {
+        // The promotion is recorded in the membership and will happen later. etcd's error for a lagging learner would
+        // be wrong here, because it tells the client that the promotion was refused.
+        return Err(Status::unavailable(
+            "etcdserver: the promotion is pending: the learner becomes a voter when it has caught up and \
+             membership.odd_voters allows it; check with `etcdctl member list`",
+        ));
+    }
+    Ok(MembersResponse { header: call.header(0), members })
+}
+
+/// Succeeds only if the member already has the given URL. A node that has moved announces its new address itself, so
+/// this call changes nothing.
+pub async fn update(
+    request: MemberUpdateRequest,
+    call: Arc<Call>,
+) -> Result<MembersResponse, Status> {
+    let address = parse_peer_address(&request.peer_urls)?;
+    let member = find_member(request.id, &call).await?;
+    if member.raft_addr != address {
+        return Err(failed_precondition(format_args!(
+            "member {} advertises its own peer address; to change it, restart that node with --raft-advertise-addr={address}",
+            member.name
+        )));
+    }
+    Ok(MembersResponse { header: call.header(0), members: list_members(&call).await? })
+}
+
+pub async fn move_leader(
+    request: MoveLeaderRequest,
+    call: Arc<Call>,
+) -> Result<MoveLeaderResponse, Status> {
+    let messages::Members { leader, members } = local_membership(&call).await?;
+    if leader.is_none_or(|leader| leader.node_id != call.state().node_id) {
+        return Err(EtcdError::NotLeader.into());
+    }
+    let is_target = |member: &messages::Member| member.node_id == request.target_id && member.voter;
+    let target = members.into_iter().find(is_target).ok_or(EtcdError::BadTransferee)?;
+    let (timeout, permit) = admit_change(&call)?;
+    trace::record_subject(&target.name);
+    let transfer = Transfer { name: target.name, timeout, trace: trace::id() };
+    let recipient = &call.frontend().gateway.transfer;
+    let moving = node::call(recipient, transfer, timeout, permit, outcome_unknown);
+    moving.await.map(drop).map_err(error::from_node_error)?;
+    Ok(MoveLeaderResponse {})
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn member_needs_exactly_one_url_with_host_and_port() {
+        let address = |urls: &[&str]| {
+            let urls: Vec<String> = urls.iter().map(ToString::to_string).collect();
+            parse_peer_address(&urls).map_err(|status| status.code())
+        };
+        assert_eq!(address(&["http://node1:7001"]).as_deref(), Ok("node1:7001"));
+        assert_eq!(address(&["https://[::1]:7001"]).as_deref(), Ok("[::1]:7001"));
+        for bad in ["", "node1:7001", "http://node1", "http://:1", "http://a:0", "http://a:1/"] {
+            assert_eq!(address(&[bad]), Err(tonic::Code::InvalidArgument), "{bad}");
+        }
+        assert_eq!(address(&[]), Err(tonic::Code::InvalidArgument));
+        let two = address(&["http://a:1", "http://b:1"]);
+        assert_eq!(two, Err(tonic::Code::FailedPrecondition));
+    }
+}

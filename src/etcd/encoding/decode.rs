@@ -1,0 +1,326 @@
+//! Decoding of request bodies into messages, for gRPC and JSON, unary and streaming.
+//!
+//! The buffer of a message grows with the bytes that have arrived, not with the length that the client announced, and
+//! each growth is charged to the byte budget first. Repeated fields are counted and charged before they are decoded
+//! (see [`wire`]).
+
+use std::io::Read;
+
+use bytes::{Buf, Bytes};
+use flate2::bufread::MultiGzDecoder;
+use futures_util::{StreamExt, stream};
+use http::{HeaderMap, Request};
+use prost::Message;
+use tonic::Status;
+
+use super::json::{self, Json};
+use super::wire;
+use crate::etcd::error::{self, EtcdError};
+use crate::etcd::kv::convert::{self, MAX_TOTAL_ITEMS};
+use crate::etcd::rpc::gateway;
+use crate::etcd::rpc::stream::RequestStream;
+use crate::etcd::transport::body::RequestBody;
+use crate::frontend::admission::MemoryHold;
+use crate::frontend::json_shape::JsonShape;
+
+/// The prefix of a gRPC message: a compression flag and a 32-bit length.
+pub const PREFIX_BYTES: usize = 5;
+
+/// The factor by which the buffer of a message grows.
+const GROWTH_FACTOR: usize = 4;
+
+/// The maximum number of JSON objects in a request. Each operation of a transaction takes two.
+const MAX_JSON_OBJECTS: usize = 2 * MAX_TOTAL_ITEMS + 1;
+
+/// The maximum number of JSON values in a request: enough for the largest transaction with every field set.
+const MAX_JSON_VALUES: usize = 16 * MAX_TOTAL_ITEMS;
+
+/// The maximum nesting depth that serde_json parses. A nested transaction takes three levels.
+const MAX_JSON_DEPTH: usize = 127;
+
+/// The memory charged for a decoded JSON value other than an object. The worst case is a `String` in a list with spare
+/// capacity.
+const JSON_VALUE_BYTES: usize = 2 * size_of::<String>();
+
+/// Returns the length of `len_bytes` in base64.
+pub fn base64_len(len_bytes: usize) -> usize {
+    len_bytes.div_ceil(3) * 4
+}
+
+/// The division of a body into messages.
+pub enum Framing {
+    Grpc {
+        prefix: [u8; PREFIX_BYTES],
+        filled: usize,
+        is_gzip: bool,
+    },
+    /// The whole body is one JSON message.
+    JsonDocument,
+    /// JSON messages follow each other, optionally separated by white space.
+    JsonSequence {
+        shape: JsonShape,
+        is_first: bool,
+    },
+}
+
+impl Framing {
+    pub fn grpc(headers: &HeaderMap) -> Framing {
+        let is_gzip = headers.get("grpc-encoding").is_some_and(|encoding| encoding == "gzip");
+        Framing::Grpc { prefix: [0; PREFIX_BYTES], filled: 0, is_gzip }
+    }
+
+    pub fn json_sequence() -> Framing {
+        Framing::JsonSequence { shape: JsonShape::default(), is_first: true }
+    }
+}
+
+/// Reads the messages of a request.
+pub struct Reader {
+    body: RequestBody,
+    /// The part of the last chunk that has not been decoded.
+    chunk: Bytes,
+    decoder: Decoder,
+    is_finished: bool,
+}
+
+impl Reader {
+    pub fn new(body: RequestBody, decoder: Decoder) -> Reader {
+        Reader { body, chunk: Bytes::new(), decoder, is_finished: false }
+    }
+
+    /// Reads the only message of a unary call, and returns it with the memory charged for it.
+    pub async fn read_unary<Q>(&mut self) -> Result<(Q, MemoryHold), Status>
+    where
+        Q: Message + Json + Default + 'static,
+    {
+        let message = self.next().await?.ok_or_else(truncated)?;
+        while self.chunk.is_empty() && !self.is_finished {
+            self.read_chunk().await?;
+        }
+        if !self.chunk.is_empty() {
+            return Err(Status::internal("a unary call has more than one request message"));
+        }
+        let empty = self.decoder.hold.new_empty();
+        Ok((message, std::mem::replace(&mut self.decoder.hold, empty)))
+    }
+
+    /// Reads and drops the rest of the body. An HTTP/1.1 client that is still sending would not see an error response.
+    pub async fn discard(&mut self) {
+        self.decoder.buffer = Vec::new();
+        self.decoder.hold.release();
+        while !self.is_finished && self.read_chunk().await.is_ok() {}
+    }
+
+    /// Returns the messages of a streaming call. The stream ends after the first error.
+    pub fn into_stream<Q: Message + Json + Default + 'static>(self) -> RequestStream<Q> {
+        let messages = stream::unfold(Some(self), |reader| async move {
+            let mut reader = reader?;
+            reader.decoder.hold.release();
+            let next = reader.next::<Q>().await.transpose()?;
+            let reader = next.is_ok().then_some(reader);
+            Some((next, reader))
+        });
+        messages.fuse().boxed()
+    }
+
+    async fn next<Q: Message + Json + Default + 'static>(&mut self) -> Result<Option<Q>, Status> {
+        while !self.is_finished {
+            if let Some(message) = self.decoder.decode(&mut self.chunk)? {
+                return Ok(Some(message));
+            }
+            self.read_chunk().await?;
+            if self.is_finished {
+                return self.decoder.finish();
+            }
+        }
+        Ok(None)
+    }
+
+    async fn read_chunk(&mut self) -> Result<(), Status> {
+        // Drop the old chunk before waiting: even an empty slice keeps the connection's read buffer alive.
+        self.chunk = Bytes::new();
+        self.is_finished = true;
+        if let Some(chunk) = self.body.next().await? {
+            (self.chunk, self.is_finished) = (chunk, false);
+        }
+        Ok(())
+    }
+}
+
+/// Assembles messages from the chunks of a body.
+pub struct Decoder {
+    framing: Framing,
+    /// The maximum size of a message in bytes, in protobuf encoding.
+    limit: usize,
+    /// The incomplete message.
+    buffer: Vec<u8>,
+    hold: MemoryHold,
+}
+
+impl Decoder {
+    pub fn new(framing: Framing, limit: usize, hold: MemoryHold) -> Decoder {
+        Decoder { framing, limit, buffer: Vec::new(), hold }
+    }
+
+    /// Creates the decoder for the body of a streaming call.
+    pub fn for_stream<B>(request: &Request<B>, limit: usize, hold: MemoryHold) -> Decoder {
+        let framing = if gateway::is_gateway_request(request) {
+            Framing::json_sequence()
+        } else {
+            Framing::grpc(request.headers())
+        };
+        Decoder::new(framing, limit, hold)
+    }
+
+    /// Consumes `chunk` up to the end of the next message. Returns `None` if the message continues in the next chunk.
+    pub fn decode<Q>(&mut self, chunk: &mut Bytes) -> Result<Option<Q>, Status>
+    where
+        Q: Message + Json + Default + 'static,
+    {
+        match &mut self.framing {
+            Framing::Grpc { prefix, filled, is_gzip } => {
+                let consumed = chunk.len().min(PREFIX_BYTES - *filled);
+                chunk.copy_to_slice(&mut prefix[*filled..][..consumed]);
+                *filled += consumed;
+                if *filled < PREFIX_BYTES {
+                    return Ok(None);
+                }
+                let (is_compressed, len_bytes) = parse_prefix(*prefix, *is_gzip, self.limit)?;
+                let missing = len_bytes - self.buffer.len();
+                let consumed = chunk.len().min(missing);
+                if consumed == missing {
+                    *filled = 0;
+                }
+                self.append(&chunk[..consumed], len_bytes)?;
+                chunk.advance(consumed);
+                (consumed == missing).then(|| self.parse_protobuf(is_compressed)).transpose()
+            }
+            Framing::JsonDocument => {
+                self.append_json(&std::mem::take(chunk))?;
+                Ok(None)
+            }
+            Framing::JsonSequence { shape, is_first } => {
+                if self.buffer.is_empty() {
+                    chunk.advance(chunk.len() - chunk.trim_ascii_start().len());
+                }
+                let end = shape.scan(chunk);
+                if end.is_some() {
+                    (*shape, *is_first) = (JsonShape::default(), false);
+                }
+                let text = chunk.split_to(end.unwrap_or(chunk.len()));
+                self.append_json(&text)?;
+                end.map(|_| self.parse_json()).transpose()
+            }
+        }
+    }
+
+    /// Handles the end of the body. An empty JSON body is one empty message.
+    pub fn finish<Q: Json + Default>(&mut self) -> Result<Option<Q>, Status> {
+        match self.framing {
+            Framing::Grpc { filled: 0, .. } => Ok(None),
+            Framing::Grpc { .. } => Err(truncated()),
+            Framing::JsonSequence { is_first: false, .. } if self.buffer.is_empty() => Ok(None),
+            Framing::JsonDocument | Framing::JsonSequence { .. } => self.parse_json().map(Some),
+        }
+    }
+
+    /// Appends to a message of at most `max_bytes`.
+    fn append(&mut self, bytes: &[u8], max_bytes: usize) -> Result<(), Status> {
+        let len_bytes = self.buffer.len() + bytes.len();
+        if len_bytes > self.buffer.capacity() {
+            let capacity = (GROWTH_FACTOR * self.buffer.capacity()).min(max_bytes).max(len_bytes);
+            self.hold.grow(capacity).map_err(error::from_refusal)?;
+            self.buffer.reserve_exact(capacity - self.buffer.len());
+        }
+        self.buffer.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    fn append_json(&mut self, text: &[u8]) -> Result<(), Status> {
+        let max_bytes = base64_len(self.limit);
+        if self.buffer.len() + text.len() > max_bytes {
+            return Err(EtcdError::TooLarge.into());
+        }
+        self.append(text, max_bytes)
+    }
+
+    fn parse_protobuf<Q>(&mut self, is_compressed: bool) -> Result<Q, Status>
+    where
+        Q: Message + Default + 'static,
+    {
+        if is_compressed {
+            self.decompress()?;
+        }
+        wire::decode(std::mem::take(&mut self.buffer).into(), &mut self.hold)
+    }
+
+    /// Replaces the buffer with its decompressed content, to which the limit applies as well.
+    fn decompress(&mut self) -> Result<(), Status> {
+        let compressed = std::mem::take(&mut self.buffer);
+        let empty = self.hold.new_empty();
+        let _compressed_hold = std::mem::replace(&mut self.hold, empty);
+        let mut gzip = MultiGzDecoder::new(&compressed[..]);
+        let mut chunk = [0; 16 * 1024];
+        loop {
+            let len_bytes = gzip.read(&mut chunk).map_err(|error| {
+                Status::internal(format!(
+                    "grpc: failed to decompress the received message: {error}"
+                ))
+            })?;
+            if len_bytes == 0 {
+                return Ok(());
+            }
+            if self.buffer.len() + len_bytes > self.limit {
+                return Err(Status::resource_exhausted(format!(
+                    "grpc: received message after decompression larger than max {}",
+                    self.limit
+                )));
+            }
+            self.append(&chunk[..len_bytes], self.limit)?;
+        }
+    }
+
+    fn parse_json<Q: Json + Default>(&mut self) -> Result<Q, Status> {
+        let text = std::mem::take(&mut self.buffer);
+        let JsonShape { objects, values, max_depth, .. } = JsonShape::measure(&text);
+        if max_depth > MAX_JSON_DEPTH {
+            return Err(error::invalid(format_args!(
+                "the request is nested too deeply: unlike etcd, ConureDB reads at most {MAX_JSON_DEPTH} levels of JSON, \
+                 or 41 nested transactions; gRPC allows 127"
+            )));
+        }
+        if objects > MAX_JSON_OBJECTS || values > MAX_JSON_VALUES {
+            return Err(convert::too_many_in_total());
+        }
+        let lists_bytes = objects * wire::ITEM_BYTES + values * JSON_VALUE_BYTES;
+        self.hold.grow(text.capacity() + lists_bytes).map_err(error::from_refusal)?;
+        json::parse(&text).map_err(|error| {
+            let prefix = if error.is_data() { "" } else { "the body is not valid JSON: " };
+            Status::invalid_argument(format!("{prefix}{error}"))
+        })
+    }
+}
+
+/// Returns whether the message is compressed, and its length.
+fn parse_prefix(
+    [flag, len @ ..]: [u8; PREFIX_BYTES],
+    is_gzip: bool,
+    limit: usize,
+) -> Result<(bool, usize), Status> {
+    let len_bytes = u32::from_be_bytes(len) as usize;
+    match flag {
+        2.. => Err(Status::internal(format!("invalid compression flag {flag} in a gRPC message"))),
+        1 if !is_gzip => Err(Status::unimplemented(
+            "the request is compressed, but grpc-encoding is not gzip, the only supported encoding",
+        )),
+        // This is the error text of grpc-go, which client programs match on.
+        _ if len_bytes > limit => Err(Status::resource_exhausted(format!(
+            "grpc: received message larger than max ({len_bytes} vs. {limit})"
+        ))),
+        _ => Ok((flag == 1, len_bytes)),
+    }
+}
+
+fn truncated() -> Status {
+    Status::internal("the request ended before its message was complete")
+}

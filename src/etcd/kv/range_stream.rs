@@ -1,0 +1,138 @@
+//! `RangeStream`: a range whose response is streamed in chunks, so that neither side needs memory for all of it.
+//!
+//! All chunks come from one snapshot, which stays pinned until the last is sent. The store cannot reuse the snapshot's
+//! pages meanwhile, so a client that stops reading is timed out. Clients merge the chunks into the response that
+//! `Range` would give: each chunk has keys, and the last also has the header, `count` and `more`.
+
+use std::sync::Arc;
+
+use futures_util::StreamExt;
+use prost::Message;
+use tokio::sync::mpsc::Permit;
+use tokio::time::timeout;
+use tonic::Status;
+
+use super::page_counts::StateId;
+use super::scan::{self, BATCH_BYTES, BATCH_KEYS, RangeQuery};
+use crate::actors::messages::{ReadView, View};
+use crate::etcd::error::{from_history_error, from_node_error, from_stream_refusal};
+use crate::etcd::proto::{KeyValue, RangeRequest, RangeResponse, RangeStreamResponse};
+use crate::etcd::rpc::call::Call;
+use crate::etcd::rpc::stream::{RequestStream, ResponseSender};
+use crate::frontend::access_control;
+
+/// The minimum that a client must read per stall timeout.
+const MIN_BYTES_PER_STALL_TIMEOUT: usize = 1024 * 1024;
+
+pub async fn range_stream(
+    mut requests: RequestStream<RangeRequest>,
+    responses: ResponseSender<RangeStreamResponse>,
+    call: Arc<Call>,
+) -> Result<(), Status> {
+    let Some(request) = requests.next().await.transpose()? else { return Ok(()) };
+    let query = RangeQuery::from_request(&request)?;
+    if !query.is_unfiltered_ascending() {
+        let message = "RangeStream supports only ascending key order without filters; use Range to sort or filter";
+        return Err(Status::unimplemented(format!("etcdserver: {message}")));
+    }
+    let revoked = access_control::revocation(call.frontend(), query.range.clone());
+    tokio::select! {
+        result = send_chunks(&request, query, &responses, &call) => result,
+        error = revoked => Err(from_node_error(error)),
+    }
+}
+
+async fn send_chunks(
+    request: &RangeRequest,
+    mut query: RangeQuery,
+    responses: &ResponseSender<RangeStreamResponse>,
+    call: &Call,
+) -> Result<(), Status> {
+    // Release the read permit: from here on, the call mostly waits for the client.
+    let (ReadView { view: newest, life: generation, .. }, _) =
+        call.read(request.serializable).await?;
+    let revision = newest.revision();
+    let view = match u64::try_from(request.revision) {
+        Ok(requested @ 1..) => newest.at(requested).map_err(from_history_error)?,
+        _ => newest,
+    };
+    let (page_counts, state) =
+        (&call.etcd.page_counts, StateId { generation, revision: view.revision() });
+    if query.is_page() {
+        query.count = page_counts.count(state, &query.range);
+    }
+    if query.count_only {
+        query.limit = 0;
+    }
+    let (mut hold, mut count, mut sent_bytes) = (call.frontend().admission.hold(), 0, 0);
+    while let Some(slot) = reserve_slot(responses, sent_bytes, call).await? {
+        // The previous chunk has left the queue.
+        hold.release();
+        let (kvs, has_more) = next_chunk(&*view, &mut query)?;
+        count += kvs.len() as u64;
+        let mut chunk = RangeResponse { kvs, ..RangeResponse::default() };
+        if !has_more {
+            let remaining = match (query.limit, query.count) {
+                (0, Some(total)) => total - count,
+                (0, None) => count_remaining(&*view, &query, call).await?,
+                _ => 0,
+            };
+            page_counts.insert(state, &query.range, remaining);
+            chunk.header = call.header(revision);
+            chunk.more = remaining > 0 && !query.count_only;
+            chunk.count = (count + remaining) as i64;
+        }
+        sent_bytes = chunk.encoded_len();
+        hold.grow(sent_bytes).map_err(from_stream_refusal)?;
+        slot.send(Ok(RangeStreamResponse { range_response: Some(chunk) }));
+        if !has_more {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Waits for a slot in the response queue, with a timeout that grows with `sent_bytes`, the size of the previous chunk.
+/// Returns `None` if the client has disconnected.
+async fn reserve_slot<'a>(
+    responses: &'a ResponseSender<RangeStreamResponse>,
+    sent_bytes: usize,
+    call: &Call,
+) -> Result<Option<Permit<'a, Result<RangeStreamResponse, Status>>>, Status> {
+    call.check_deadline()?;
+    let stall_timeout = call.frontend().options.stall_timeout;
+    let max_wait = stall_timeout * (1 + sent_bytes / MIN_BYTES_PER_STALL_TIMEOUT) as u32;
+    match timeout(max_wait.min(call.time_left()), responses.reserve()).await {
+        Ok(slot) => Ok(slot.ok()),
+        Err(_) => {
+            let message =
+                "timed out waiting for the client to read the response; retry with a smaller range";
+            Err(Status::aborted(format!("etcdserver: {message}")))
+        }
+    }
+}
+
+/// Reads the next chunk and advances `query`. Also returns whether another chunk may follow.
+fn next_chunk(view: &dyn View, query: &mut RangeQuery) -> Result<(Vec<KeyValue>, bool), Status> {
+    let (mut kvs, mut bytes, mut last) = (Vec::new(), 0, None);
+    let mut entries = view.scan(&query.range, false, !query.with_values);
+    while query.limit > 0 && kvs.len() < BATCH_KEYS && bytes < BATCH_BYTES {
+        let Some(entry) = entries.next() else { return Ok((kvs, false)) };
+        let (key, record) = entry.map_err(from_node_error)?;
+        bytes += key.as_bytes().len() + record.value.len();
+        last = Some(key.clone());
+        kvs.push(KeyValue::of(key.into_bytes(), record));
+        query.limit -= 1;
+    }
+    drop(entries);
+    if let Some(last) = last {
+        query.range.advance_past(&last, false);
+    }
+    Ok((kvs, query.limit > 0))
+}
+
+/// Counts the keys in the rest of the range.
+async fn count_remaining(view: &dyn View, query: &RangeQuery, call: &Call) -> Result<u64, Status> {
+    let count_query = RangeQuery { count_only: true, ..query.clone() };
+    Ok(scan::find(view, &count_query, call).await?.count)
+}

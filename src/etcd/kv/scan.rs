@@ -1,0 +1,320 @@
+//! Range scans with etcd's semantics: filter, then sort, then limit, plus a count of all keys.
+//!
+//! The scan runs in batches and yields to other tasks after each. Between batches it keeps no cursor, only the
+//! remaining range. If the result is an unfiltered slice of the range in key order, or is sorted by value, values are
+//! read together with their keys. Otherwise only metadata is scanned, and values are fetched for just the records in
+//! the result.
+
+use std::cmp::Ordering;
+
+use bytes::Bytes;
+use tokio::task::yield_now;
+use tonic::Status;
+
+use super::key_range;
+use crate::actors::messages::View;
+use crate::etcd::error::{EtcdError, from_node_error};
+use crate::etcd::proto::{KeyValue, RangeRequest};
+use crate::etcd::rpc::call::Call;
+use crate::types::{ITEM_OVERHEAD_BYTES, Key, KeyRange, Record};
+
+/// The limits of one batch: its number of keys, and its bytes of values.
+pub const BATCH_KEYS: usize = 256;
+pub const BATCH_BYTES: usize = 64 * 1024;
+
+/// A scan that must sort collects records beyond its limit, and periodically sorts them and drops the excess. This is
+/// the smallest excess at which it does so.
+const MIN_EXCESS_RECORDS: usize = 1_024;
+
+/// The field by which records are sorted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SortTarget {
+    Key,
+    Version,
+    Create,
+    Mod,
+    Value,
+}
+
+/// An inclusive range of revisions, in which 0 means unbounded.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct RevisionBounds {
+    pub min: i64,
+    pub max: i64,
+}
+
+impl RevisionBounds {
+    fn contains(self, revision: u64) -> bool {
+        let revision = revision as i64;
+        revision >= self.min && (self.max == 0 || revision <= self.max)
+    }
+}
+
+/// The parameters of a range query.
+#[derive(Debug, Clone)]
+pub struct RangeQuery {
+    pub range: KeyRange,
+    /// The maximum number of results; `usize::MAX` for no limit.
+    pub limit: usize,
+    pub sort_by: SortTarget,
+    pub is_descending: bool,
+    pub created: RevisionBounds,
+    pub modified: RevisionBounds,
+    pub with_values: bool,
+    pub count_only: bool,
+    /// The number of keys in the range, if known from a previous page. The scan then stops at the limit.
+    pub count: Option<u64>,
+}
+
+impl RangeQuery {
+    /// Validates a request and extracts its query, except for the revision.
+    pub fn from_request(request: &RangeRequest) -> Result<RangeQuery, Status> {
+        let range = key_range(&request.key, &request.range_end)?;
+        let sort_by = match request.sort_target {
+            0 => SortTarget::Key,
+            1 => SortTarget::Version,
+            2 => SortTarget::Create,
+            3 => SortTarget::Mod,
+            4 => SortTarget::Value,
+            _ => return Err(EtcdError::InvalidSortOption.into()),
+        };
+        // As in etcd, the sort order `NONE` means ascending, which matters only for targets other than the key.
+        let is_descending = match request.sort_order {
+            0 | 1 => false,
+            2 => true,
+            _ => return Err(EtcdError::InvalidSortOption.into()),
+        };
+        let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0);
+        let bounds = |min, max| RevisionBounds { min, max };
+        Ok(RangeQuery {
+            range,
+            limit: limit.unwrap_or(usize::MAX),
+            sort_by,
+            is_descending,
+            created: bounds(request.min_create_revision, request.max_create_revision),
+            modified: bounds(request.min_mod_revision, request.max_mod_revision),
+            with_values: !request.keys_only,
+            count_only: request.count_only,
+            count: None,
+        })
+    }
+
+    /// Creates a query for all keys and values of a range.
+    pub fn all(range: KeyRange) -> RangeQuery {
+        RangeQuery {
+            range,
+            limit: usize::MAX,
+            sort_by: SortTarget::Key,
+            is_descending: false,
+            created: RevisionBounds::default(),
+            modified: RevisionBounds::default(),
+            with_values: true,
+            count_only: false,
+            count: None,
+        }
+    }
+
+    /// Returns whether the result is an unfiltered slice of the range, in ascending key order.
+    pub fn is_unfiltered_ascending(&self) -> bool {
+        self.is_in_key_order() && !self.is_descending && !self.is_filtered()
+    }
+
+    /// Returns whether the result is a page: the unfiltered first or last `limit` keys of the range.
+    pub fn is_page(&self) -> bool {
+        self.limit < usize::MAX && !self.count_only && self.is_in_key_order() && !self.is_filtered()
+    }
+
+    fn is_filtered(&self) -> bool {
+        [self.created, self.modified] != [RevisionBounds::default(); 2]
+    }
+
+    fn passes_filters(&self, record: &Record) -> bool {
+        self.created.contains(record.create_revision) && self.modified.contains(record.mod_revision)
+    }
+
+    /// Returns whether the scan visits records in the order of the result.
+    fn is_in_key_order(&self) -> bool {
+        self.sort_by == SortTarget::Key
+    }
+
+    fn is_backwards(&self) -> bool {
+        self.is_in_key_order() && self.is_descending
+    }
+
+    /// Compares two records for sorting. Ties are broken by ascending key, in either sort order.
+    fn compare(&self, (key, a): &(Key, Record), (other, b): &(Key, Record)) -> Ordering {
+        let order = match self.sort_by {
+            SortTarget::Key => return Ordering::Equal,
+            SortTarget::Version => a.version.cmp(&b.version),
+            SortTarget::Create => a.create_revision.cmp(&b.create_revision),
+            SortTarget::Mod => a.mod_revision.cmp(&b.mod_revision),
+            SortTarget::Value => a.value.cmp(&b.value),
+        };
+        let order = if self.is_descending { order.reverse() } else { order };
+        order.then_with(|| key.cmp(other))
+    }
+}
+
+#[derive(Debug, Default, PartialEq)]
+pub struct RangeResult {
+    pub kvs: Vec<KeyValue>,
+    /// Whether the limit excluded some records.
+    pub has_more: bool,
+    /// The number of keys in the range, regardless of filters and limit.
+    pub count: u64,
+}
+
+pub async fn find(view: &dyn View, query: &RangeQuery, call: &Call) -> Result<RangeResult, Status> {
+    if query.range.is_empty() {
+        return Ok(RangeResult::default());
+    }
+    let remaining = query.range.clone();
+    let mut scanner = Scanner {
+        view,
+        query,
+        call,
+        remaining,
+        collected: Vec::new(),
+        bytes: 0,
+        matched: 0,
+        count: 0,
+    };
+    match single_key(&query.range) {
+        // A point lookup needs no cursor.
+        Some(key) if !query.count_only && query.with_values => scanner.look_up(key)?,
+        _ => {
+            while scanner.scan_batch()? {
+                scanner.yield_and_check_deadline().await?;
+            }
+        }
+    }
+    scanner.finish().await
+}
+
+/// Returns the key of a single-key range.
+fn single_key(range: &KeyRange) -> Option<Key> {
+    let without_zero = range.end.as_ref()?.strip_suffix(&[0])?;
+    (range.start == without_zero).then(|| Key::new(range.start.clone()).ok())?
+}
+
+struct Scanner<'a> {
+    view: &'a dyn View,
+    query: &'a RangeQuery,
+    call: &'a Call,
+    remaining: KeyRange,
+    collected: Vec<(Key, Record)>,
+    /// The memory used by `collected`.
+    bytes: usize,
+    /// The number of records that passed the filters.
+    matched: usize,
+    count: u64,
+}
+
+impl Scanner<'_> {
+    async fn yield_and_check_deadline(&self) -> Result<(), Status> {
+        yield_now().await;
+        self.call.check_deadline()
+    }
+
+    /// Returns whether the next keys must be scanned with their values.
+    fn reads_values(&self) -> bool {
+        let RangeQuery { sort_by, with_values, count_only, limit, .. } = *self.query;
+        let is_unfiltered_in_order = self.query.is_in_key_order() && !self.query.is_filtered();
+        !count_only
+            && (sort_by == SortTarget::Value
+                || with_values && is_unfiltered_in_order && self.collected.len() < limit)
+    }
+
+    fn look_up(&mut self, key: Key) -> Result<(), Status> {
+        let Some(record) = self.view.get(&key).map_err(from_node_error)? else { return Ok(()) };
+        self.count = 1;
+        if self.query.passes_filters(&record) {
+            self.matched = 1;
+            self.collect(key, record)?;
+        }
+        Ok(())
+    }
+
+    /// Scans one batch and returns whether more remains.
+    fn scan_batch(&mut self) -> Result<bool, Status> {
+        let with_values = self.reads_values();
+        let is_backwards = self.query.is_backwards();
+        let (mut keys, mut bytes) = (0, 0);
+        for entry in self.view.scan(&self.remaining, is_backwards, !with_values) {
+            let (key, record) = entry.map_err(from_node_error)?;
+            (keys, bytes) = (keys + 1, bytes + record.value.len());
+            self.count += 1;
+            let last_key = key.clone();
+            if self.query.passes_filters(&record) {
+                self.matched += 1;
+                self.collect(key, record)?;
+            }
+            if let Some(count) = self.query.count
+                && self.collected.len() >= self.query.limit
+            {
+                (self.count, self.matched) = (count, count as usize);
+                return Ok(false);
+            }
+            if keys >= BATCH_KEYS || bytes >= BATCH_BYTES || self.reads_values() != with_values {
+                self.remaining.advance_past(&last_key, is_backwards);
+                return Ok(!self.remaining.is_empty());
+            }
+        }
+        Ok(false)
+    }
+
+    fn collect(&mut self, key: Key, record: Record) -> Result<(), Status> {
+        let limit = self.query.limit;
+        if self.query.count_only || self.query.is_in_key_order() && self.collected.len() >= limit {
+            return Ok(());
+        }
+        self.bytes += record_bytes(&key, &record);
+        self.collected.push((key, record));
+        if self.collected.len() >= limit.saturating_add(limit.max(MIN_EXCESS_RECORDS)) {
+            self.sort_and_truncate();
+        }
+        self.call.reserve(self.bytes)
+    }
+
+    /// Sorts the collected records and truncates them to the limit.
+    fn sort_and_truncate(&mut self) {
+        if !self.query.is_in_key_order() {
+            self.collected.sort_unstable_by(|a, b| self.query.compare(a, b));
+        }
+        self.collected.truncate(self.query.limit);
+        self.bytes = self.collected.iter().map(|(key, record)| record_bytes(key, record)).sum();
+    }
+
+    async fn finish(mut self) -> Result<RangeResult, Status> {
+        self.sort_and_truncate();
+        let with_values = self.query.with_values;
+        let has_values = self.query.sort_by == SortTarget::Value
+            || self.query.is_in_key_order() && !self.query.is_filtered();
+        let mut kvs = Vec::with_capacity(self.collected.len());
+        let mut bytes_since_yield = 0;
+        for (key, mut record) in std::mem::take(&mut self.collected) {
+            if !with_values {
+                record.value = Bytes::new();
+            } else if !has_values
+                && let Some(with_value) = self.view.get(&key).map_err(from_node_error)?
+            {
+                self.bytes += with_value.value.len();
+                self.call.reserve(self.bytes)?;
+                bytes_since_yield += ITEM_OVERHEAD_BYTES + with_value.value.len();
+                record = with_value;
+            }
+            kvs.push(KeyValue::of(key.into_bytes(), record));
+            if bytes_since_yield >= BATCH_BYTES {
+                bytes_since_yield = 0;
+                self.yield_and_check_deadline().await?;
+            }
+        }
+        self.call.add_finished_bytes(self.bytes);
+        let has_more = !self.query.count_only && self.matched > self.query.limit;
+        Ok(RangeResult { kvs, has_more, count: self.count })
+    }
+}
+
+fn record_bytes(key: &Key, record: &Record) -> usize {
+    ITEM_OVERHEAD_BYTES + key.as_bytes().len() + record.value.len()
+}

@@ -1,0 +1,188 @@
+//! The `LeaseKeepAlive` stream.
+//!
+//! Clients send the keep-alives of all their leases on one stream, and every renewal is a log entry. Requests are therefore
+//! read into a bounded [`Backlog`] while a commit is in flight, and the next commit renews all of them, each lease once.
+//! Every request gets a response, in request order.
+//!
+//! A renewal is idempotent, so it is retried across a leader change and the stream stays open.
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::future::pending;
+use std::sync::Arc;
+
+use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
+use tonic::Status;
+
+use crate::etcd::error::{EtcdError, from_node_error, from_rejected_write};
+use crate::etcd::proto::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
+use crate::etcd::rpc::call::Call;
+use crate::etcd::rpc::stream::{RequestStream, ResponseSender};
+use crate::frontend::admission::MemoryHold;
+use crate::frontend::{access_control, node};
+use crate::types::{LEASE_LEVEL, LeaseId, Operation, Outcome, Renewal};
+
+/// The maximum number of requests per commit. At 100 ms per commit, this allows 40,000 renewals a second. Applying a
+/// full batch takes about 10 ms.
+const MAX_BATCH: usize = 4_096;
+
+/// The maximum number of requests that wait for a commit. Beyond that, flow control slows the client down.
+const MAX_BACKLOG: usize = 4 * MAX_BATCH;
+
+/// The memory charged per waiting request: its id in the backlog, in the batch, in the operation and in the outcome.
+const REQUEST_BYTES: usize = 64;
+
+/// The maximum number of unbatched renewals in flight per stream. Batches require the protocol level [`LEASE_LEVEL`].
+const MAX_SINGLE_RENEWALS: usize = 256;
+
+/// Renews the requested leases until the client closes the stream or its credential is revoked. A lease that does not exist is
+/// reported with a TTL of 0.
+pub async fn keep_alive(
+    requests: RequestStream<LeaseKeepAliveRequest>,
+    responses: ResponseSender<LeaseKeepAliveResponse>,
+    call: Arc<Call>,
+) -> Result<(), Status> {
+    let revoked = access_control::credential_revocation(call.frontend());
+    let backlog = Backlog::new(requests, call.frontend().admission.hold());
+    tokio::select! {
+        biased;
+        refusal = revoked => Err(from_node_error(refusal)),
+        served = serve_batches(backlog, &responses, &call) => served,
+    }
+}
+
+async fn serve_batches(
+    mut backlog: Backlog,
+    responses: &ResponseSender<LeaseKeepAliveResponse>,
+    call: &Call,
+) -> Result<(), Status> {
+    let mut renewer = Renewer { call, can_batch: false };
+    while let Some(batch) = backlog.next_batch().await? {
+        tokio::select! {
+            biased;
+            served = renewer.serve(&batch, responses) => served?,
+            never = backlog.fill() => match never {},
+        }
+    }
+    Ok(())
+}
+
+/// The lease ids that were received and are not yet part of a batch.
+struct Backlog {
+    requests: RequestStream<LeaseKeepAliveRequest>,
+    ids: VecDeque<i64>,
+    /// The length of the batch in flight.
+    in_flight: usize,
+    /// The result with which the request stream ended. It is reported only after all earlier requests have been
+    /// answered.
+    end: Option<Result<(), Status>>,
+    hold: MemoryHold,
+}
+
+impl Backlog {
+    fn new(requests: RequestStream<LeaseKeepAliveRequest>, hold: MemoryHold) -> Backlog {
+        Backlog { requests, ids: VecDeque::new(), in_flight: 0, end: None, hold }
+    }
+
+    /// Waits for a request and returns it with all that have arrived, or `None` at the end of the stream.
+    async fn next_batch(&mut self) -> Result<Option<Vec<i64>>, Status> {
+        self.in_flight = 0;
+        if self.ids.is_empty() {
+            // An idle stream holds no memory.
+            self.ids = VecDeque::new();
+            self.hold.release();
+            if self.end.is_none() {
+                self.read().await;
+            }
+        }
+        self.fill().now_or_never();
+        if self.ids.is_empty() {
+            return self.end.take().transpose().map(|_| None);
+        }
+        self.in_flight = self.ids.len().min(MAX_BATCH);
+        Ok(Some(self.ids.drain(..self.in_flight).collect()))
+    }
+
+    /// Reads requests while the backlog and the budget have capacity. Cancel-safe.
+    async fn fill(&mut self) -> Infallible {
+        while self.end.is_none()
+            && self.ids.len() < MAX_BACKLOG
+            && self.hold.try_grow((self.in_flight + self.ids.len() + 1) * REQUEST_BYTES)
+        {
+            self.read().await;
+        }
+        pending().await
+    }
+
+    async fn read(&mut self) {
+        match self.requests.next().await {
+            Some(Ok(request)) => self.ids.push_back(request.id),
+            Some(Err(status)) => self.end = Some(Err(status)),
+            None => self.end = Some(Ok(())),
+        }
+    }
+}
+
+/// Commits the renewals of one stream.
+struct Renewer<'a> {
+    call: &'a Call,
+    /// Whether the cluster is known to have reached [`LEASE_LEVEL`].
+    can_batch: bool,
+}
+
+impl Renewer<'_> {
+    /// Renews a batch and sends its responses.
+    async fn serve(
+        &mut self,
+        batch: &[i64],
+        responses: &ResponseSender<LeaseKeepAliveResponse>,
+    ) -> Result<(), Status> {
+        let lease_id = |id: i64| LeaseId::new(id as u64);
+        let mut ids: Vec<LeaseId> = batch.iter().copied().filter_map(lease_id).collect();
+        ids.sort_unstable();
+        ids.dedup();
+        let renewals = self.renew(&ids).await?;
+        let header = self.call.current_header();
+        for &id in batch {
+            let position = lease_id(id).and_then(|id| ids.binary_search(&id).ok());
+            let ttl = match position.and_then(|position| renewals.get(position)) {
+                Some(Renewal::Renewed { ttl_ms }) => (ttl_ms / 1_000) as i64,
+                Some(Renewal::Denied) => return Err(EtcdError::PermissionDenied.into()),
+                Some(Renewal::NotFound) | None => 0,
+            };
+            let response = LeaseKeepAliveResponse { header: header.clone(), id, ttl };
+            responses.send(Ok(response)).await.map_err(|_| EtcdError::Stopped)?;
+        }
+        Ok(())
+    }
+
+    /// Renews distinct leases and returns the result for each, in the same order.
+    async fn renew(&mut self, ids: &[LeaseId]) -> Result<Vec<Renewal>, Status> {
+        let call = self.call;
+        if ids.len() > 1 && !self.can_batch {
+            let status = node::status(call.frontend()).await;
+            self.can_batch = status.is_ok_and(|status| status.level >= LEASE_LEVEL);
+        }
+        if ids.len() > 1 && self.can_batch {
+            return match commit(Operation::LeaseKeepAliveBatch { ids: ids.to_vec() }, call).await? {
+                Outcome::Renewals(renewals) => Ok(renewals),
+                outcome => Err(from_rejected_write(outcome)),
+            };
+        }
+        let renewals = stream::iter(ids.to_vec()).map(|id| renew_one(id, call));
+        renewals.buffered(MAX_SINGLE_RENEWALS).try_collect().await
+    }
+}
+
+async fn renew_one(id: LeaseId, call: &Call) -> Result<Renewal, Status> {
+    let outcome = commit(Operation::LeaseKeepAlive { id }, call).await?;
+    Renewal::from_outcome(&outcome).ok_or_else(|| from_rejected_write(outcome))
+}
+
+async fn commit(operation: Operation, call: &Call) -> Result<Outcome, Status> {
+    call.retry(|attempt| {
+        let operation = operation.clone();
+        async move { attempt.write(operation).await }
+    })
+    .await
+}

@@ -1,0 +1,36 @@
+//! `Defragment`: runs the file compaction of the HTTP API's `POST /compact`, and responds when it has finished.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::sleep;
+use tonic::Status;
+
+use crate::actors::messages::Compact;
+use crate::etcd::error;
+use crate::etcd::proto::{DefragmentRequest, DefragmentResponse};
+use crate::etcd::rpc::call::Call;
+use crate::frontend::node::{self, outcome_unknown};
+use crate::frontend::trace;
+
+/// The interval for checking whether the compaction has finished. The check is cheap: it only reads a gauge.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Compacts this node's file. The compaction continues if the client disconnects.
+pub async fn defragment(
+    _: DefragmentRequest,
+    call: Arc<Call>,
+) -> Result<DefragmentResponse, Status> {
+    let frontend = call.frontend();
+    let permit = frontend.admission.admin().map_err(error::from_refusal)?;
+    let (recipient, compact) = (&frontend.gateway.compact, Compact { trace: trace::id() });
+    let started =
+        node::call(recipient, compact, frontend.options.timeouts.write, permit, outcome_unknown)
+            .await;
+    started.map(drop).map_err(error::from_node_error)?;
+    while frontend.metrics.compacting.get() != 0 {
+        call.check_deadline()?;
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(DefragmentResponse {})
+}

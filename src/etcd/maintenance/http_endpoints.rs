@@ -1,0 +1,107 @@
+//! The plain HTTP endpoints on the etcd port: `/version`, `/health`, `/metrics` and the probes.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::header::{self, HeaderName, HeaderValue};
+use http::{Method, Response, StatusCode};
+use http_body_util::Full;
+use serde_json::json;
+use tonic::Status;
+use tonic::body::Body;
+
+use super::probes;
+use crate::etcd::cluster::members::{self, CLUSTER_VERSION, VERSION};
+use crate::etcd::error::http_status;
+use crate::etcd::rpc::call::Call;
+use crate::metrics;
+
+pub const JSON: &str = "application/json";
+
+/// The headers of every response. As on the HTTP port, they prevent caching and rendering as a page.
+const COMMON_HEADERS: [(HeaderName, &str); 4] = [
+    (header::CACHE_CONTROL, "private, no-cache"),
+    (header::CONTENT_SECURITY_POLICY, "sandbox; default-src 'none'"),
+    (HeaderName::from_static("cross-origin-resource-policy"), "same-origin"),
+    (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+];
+
+pub async fn serve(
+    method: &Method,
+    path: &str,
+    query: Option<&str>,
+    call: Arc<Call>,
+) -> Response<Body> {
+    let (checks, query) = (probes::checks_for_path(path), query.unwrap_or_default());
+    let is_known_path = matches!(path, "/version" | "/health" | "/metrics") || !checks.is_empty();
+    if is_known_path && !matches!(*method, Method::GET | Method::HEAD) {
+        let mut refusal = text(StatusCode::METHOD_NOT_ALLOWED, "method not allowed; use GET");
+        refusal.headers_mut().insert(header::ALLOW, HeaderValue::from_static("GET, HEAD"));
+        return refusal;
+    }
+    match path {
+        "/version" => {
+            // The fields are in etcd's order, because scripts extract them by position.
+            let version =
+                format!(r#"{{"etcdserver":"{VERSION}","etcdcluster":"{CLUSTER_VERSION}"}}"#);
+            reply(StatusCode::OK, JSON, full_body(version))
+        }
+        "/health" => {
+            let (status, reason) = match members::check_health(query, &call).await {
+                Ok(()) => (StatusCode::OK, String::new()),
+                Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason),
+            };
+            let is_healthy = (status == StatusCode::OK).to_string();
+            let health = json!({ "health": is_healthy, "reason": reason });
+            reply(status, JSON, full_body(health.to_string()))
+        }
+        "/metrics" => match call.frontend().metrics.encode() {
+            Ok(metrics) => reply(StatusCode::OK, metrics::CONTENT_TYPE, full_body(metrics)),
+            Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),
+        },
+        _ if !checks.is_empty() => match probes::run_all(checks, query, &call).await {
+            Ok(lines)
+                if query
+                    .split('&')
+                    .any(|parameter| parameter.split('=').next() == Some("verbose")) =>
+            {
+                text(StatusCode::OK, &format!("{lines}ok"))
+            }
+            Ok(_) => text(StatusCode::OK, "ok"),
+            Err(lines) => text(StatusCode::SERVICE_UNAVAILABLE, lines.trim_end()),
+        },
+        _ => text(
+            StatusCode::NOT_FOUND,
+            "not found: this port serves etcd's API over gRPC, and as JSON under /v3/; see docs/ETCD.md for \
+             the supported calls",
+        ),
+    }
+}
+
+/// Returns whether the query contains `name=value`. No name or value used here needs percent-decoding.
+pub fn has_parameter(query: &str, name: &str, value: &str) -> bool {
+    query.split('&').any(|parameter| parameter.split_once('=') == Some((name, value)))
+}
+
+/// Builds the plain-text response to a refused request, with the matching HTTP status.
+pub fn error_response(refusal: &Status) -> Response<Body> {
+    let status = StatusCode::from_u16(http_status(refusal));
+    text(status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR), refusal.message())
+}
+
+fn text(status: StatusCode, line: &str) -> Response<Body> {
+    reply(status, "text/plain; charset=utf-8", full_body(format!("{line}\n")))
+}
+
+fn full_body(body: String) -> Body {
+    Body::new(Full::new(Bytes::from(body)))
+}
+
+pub fn reply(status: StatusCode, media_type: &'static str, body: Body) -> Response<Body> {
+    let mut reply = Response::new(body);
+    *reply.status_mut() = status;
+    let headers = reply.headers_mut();
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(media_type));
+    headers.extend(COMMON_HEADERS.map(|(name, value)| (name, HeaderValue::from_static(value))));
+    reply
+}

@@ -1,0 +1,350 @@
+//! A call in progress: its deadline, its shares of the memory budgets, and its requests to the node.
+
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::HeaderMap;
+use tokio::time::Instant;
+use tonic::Status;
+
+use super::consistency::needs_local_apply;
+use super::route::Client;
+use crate::actors::messages::{Consistency, NodeState, Read, ReadView};
+use crate::etcd::Etcd;
+use crate::etcd::error::{self, EtcdError};
+use crate::etcd::proto::ResponseHeader;
+use crate::frontend::admission::{MemoryHold, Permit, UNCOUNTED_BYTES};
+use crate::frontend::responses::Reservation;
+use crate::frontend::{Frontend, node};
+use crate::types::{ClusterId, Operation, Outcome, Revision};
+
+/// The largest message that gRPC clients accept.
+const MAX_MESSAGE_BYTES: usize = i32::MAX as usize;
+
+/// An upper bound on the bytes that the headers of a transaction's responses add to their keys and values.
+const MAX_HEADERS_BYTES: usize = 2 << 20;
+
+/// A call whose response exceeds this size, or waits for memory, may take up to [`LARGE_RESPONSE_TIMEOUT`].
+const LARGE_RESPONSE_BYTES: usize = 1 << 20;
+const LARGE_RESPONSE_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The state of one call.
+pub struct Call {
+    pub etcd: Arc<Etcd>,
+    pub client: Arc<Client>,
+    /// The client's address.
+    pub client_ip: IpAddr,
+    pub arrived: Instant,
+    /// The time at which the call times out, unless its response is large (see [`Call::time_left`]).
+    pub deadline: Instant,
+    max_timeout: Duration,
+    /// The timeout that the client specified.
+    timeout: Option<Duration>,
+    is_large: AtomicBool,
+    /// The memory of the decoded request.
+    request_hold: Mutex<Option<MemoryHold>>,
+    response_reservation: Mutex<Reservation>,
+    /// The size of the parts of the response that are already built, such as the results of a transaction's earlier
+    /// operations.
+    finished_bytes: AtomicUsize,
+    /// The size of the reservation that [`Call::reserve`] failed to get, or 0.
+    shortfall_bytes: AtomicUsize,
+    /// The key of the request, for the log.
+    pub key: OnceLock<Bytes>,
+}
+
+impl Call {
+    /// Creates a call with the client's timeout, but at most `max_timeout`.
+    pub fn new(
+        etcd: Arc<Etcd>,
+        client: Arc<Client>,
+        headers: &HeaderMap,
+        arrived: Instant,
+        max_timeout: Duration,
+    ) -> Arc<Call> {
+        let timeout =
+            headers.get("grpc-timeout").and_then(|value| grpc_timeout(value.to_str().ok()?));
+        Arc::new(Call {
+            client_ip: client.address.ip(),
+            client,
+            arrived,
+            deadline: arrived + timeout.unwrap_or(max_timeout).min(max_timeout),
+            max_timeout,
+            timeout,
+            is_large: AtomicBool::new(false),
+            request_hold: Mutex::new(None),
+            response_reservation: Mutex::new(etcd.frontend.admission.reservation()),
+            finished_bytes: AtomicUsize::new(0),
+            shortfall_bytes: AtomicUsize::new(0),
+            key: OnceLock::new(),
+            etcd,
+        })
+    }
+
+    /// Creates the call for the next request of the same stream, with a deadline of its own.
+    pub fn for_next_request(&self) -> Arc<Call> {
+        let (etcd, client) = (self.etcd.clone(), self.client.clone());
+        Call::new(etcd, client, &HeaderMap::new(), Instant::now(), self.max_timeout)
+    }
+
+    pub fn frontend(&self) -> &Frontend {
+        &self.etcd.frontend
+    }
+
+    /// Returns the node's state, with the revision raised to cover every write that this member has acknowledged. That
+    /// revision is committed, but the member may not have applied it yet.
+    pub fn state(&self) -> NodeState {
+        let state = (self.frontend().gateway.state)();
+        NodeState {
+            revision: state.revision.max(self.etcd.acknowledged_revision.revision()),
+            ..state
+        }
+    }
+
+    /// Builds the response header for `revision`.
+    pub fn header(&self, revision: Revision) -> Option<ResponseHeader> {
+        response_header(self.state(), revision)
+    }
+
+    /// Builds a response header with the current revision, for calls that neither read nor change keys.
+    pub fn current_header(&self) -> Option<ResponseHeader> {
+        let state = self.state();
+        response_header(state, state.revision)
+    }
+
+    /// Keeps the memory of the decoded request charged until the call ends or, if the call writes, until the write
+    /// completes.
+    pub fn keep_request_hold(&self, hold: MemoryHold) {
+        *lock(&self.request_hold) = Some(hold);
+    }
+
+    /// Reserves memory for `len_bytes` of response in addition to the parts that are already built, without waiting.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the response is too large for this node, or if other responses are using the memory. In the second case
+    /// [`Call::take_shortfall`] returns the number of bytes to wait for.
+    pub fn reserve(&self, len_bytes: usize) -> Result<(), Status> {
+        let len_bytes = self.finished_bytes() + len_bytes;
+        if len_bytes <= UNCOUNTED_BYTES {
+            return Ok(());
+        }
+        let max_bytes = self.frontend().options.max_response_bytes;
+        let max_bytes = max_bytes.min(MAX_MESSAGE_BYTES - MAX_HEADERS_BYTES);
+        if len_bytes > max_bytes {
+            return Err(error::response_too_large(max_bytes));
+        }
+        if len_bytes > LARGE_RESPONSE_BYTES {
+            self.is_large.store(true, Ordering::Relaxed);
+        }
+        if lock(&self.response_reservation).try_grow(peak_bytes(len_bytes)) {
+            return Ok(());
+        }
+        self.shortfall_bytes.store(peak_bytes(len_bytes), Ordering::Relaxed);
+        Err(EtcdError::TooManyRequests.into())
+    }
+
+    /// Returns the size of the reservation that failed because the memory was in use, if one did.
+    pub fn take_shortfall(&self) -> Option<usize> {
+        Some(self.shortfall_bytes.swap(0, Ordering::Relaxed)).filter(|bytes| *bytes > 0)
+    }
+
+    /// Waits until the call has reserved `len_bytes`. The caller must have dropped the unfinished part of the response,
+    /// whose reservation is released first.
+    pub async fn wait_for_memory(&self, len_bytes: usize) {
+        self.is_large.store(true, Ordering::Relaxed);
+        let mut reservation = lock(&self.response_reservation).take();
+        reservation.shrink(peak_bytes(self.finished_bytes()));
+        reservation.grow(len_bytes).await;
+        *lock(&self.response_reservation) = reservation;
+    }
+
+    /// Counts `len_bytes` as a finished part of the response.
+    pub fn add_finished_bytes(&self, len_bytes: usize) {
+        self.finished_bytes.fetch_add(len_bytes, Ordering::Relaxed);
+    }
+
+    pub fn finished_bytes(&self) -> usize {
+        self.finished_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Takes over the call's reservation, and waits until it covers encoding a response of `len_bytes`.
+    pub async fn reserve_for_encoding(&self, len_bytes: usize) -> Result<Reservation, Status> {
+        if len_bytes > MAX_MESSAGE_BYTES {
+            return Err(error::response_too_large(MAX_MESSAGE_BYTES));
+        }
+        self.is_large.store(true, Ordering::Relaxed);
+        let mut reservation = lock(&self.response_reservation).take();
+        reservation.grow(peak_bytes(len_bytes)).await;
+        Ok(reservation)
+    }
+
+    /// Returns the time until the call times out.
+    pub fn time_left(&self) -> Duration {
+        let deadline = if self.is_large.load(Ordering::Relaxed) {
+            let max_timeout = self.max_timeout.max(LARGE_RESPONSE_TIMEOUT);
+            self.arrived + self.timeout.unwrap_or(max_timeout).min(max_timeout)
+        } else {
+            self.deadline
+        };
+        deadline.saturating_duration_since(Instant::now())
+    }
+
+    /// Fails if the call's deadline has passed.
+    pub fn check_deadline(&self) -> Result<(), Status> {
+        match self.time_left().is_zero() {
+            true => Err(EtcdError::TimedOut.into()),
+            false => Ok(()),
+        }
+    }
+
+    /// Returns a view: linearizable, or the local one if `is_serializable`.
+    pub async fn read(&self, is_serializable: bool) -> Result<(ReadView, Permit), Status> {
+        self.read_as_of(Instant::now(), is_serializable).await
+    }
+
+    /// Returns a view for a read-only call, for which a linearizable view only has to be current as of the call's
+    /// arrival.
+    pub async fn read_as_of_arrival(
+        &self,
+        is_serializable: bool,
+    ) -> Result<(ReadView, Permit), Status> {
+        self.read_as_of(self.arrived, is_serializable).await
+    }
+
+    async fn read_as_of(
+        &self,
+        arrived: Instant,
+        is_serializable: bool,
+    ) -> Result<(ReadView, Permit), Status> {
+        if !is_serializable {
+            return self.read_linearizable(arrived).await;
+        }
+        match (
+            (self.frontend().gateway.state)().revision,
+            self.etcd.acknowledged_revision.revision(),
+        ) {
+            // Clients treat revision 0 as an error. A new store gets its first revision after the first election.
+            (0, _) => self.read_linearizable(arrived).await,
+            (applied, acknowledged) if applied < acknowledged => {
+                self.read_after_applying(acknowledged).await
+            }
+            _ => self.read_local().await,
+        }
+    }
+
+    /// Returns a view that includes every write acknowledged by any member before `arrived`.
+    pub async fn read_linearizable(&self, arrived: Instant) -> Result<(ReadView, Permit), Status> {
+        self.read_with(Consistency::AsOf { arrived }).await
+    }
+
+    /// Returns a view of the local state, without waiting for it to catch up.
+    pub async fn read_local(&self) -> Result<(ReadView, Permit), Status> {
+        self.read_with(Consistency::Stale { max_stale: None }).await
+    }
+
+    async fn read_with(&self, consistency: Consistency) -> Result<(ReadView, Permit), Status> {
+        let (request, permit) = self.read_request(consistency).await?;
+        node::read(request, permit, self.frontend()).await.map_err(error::from_node_error)
+    }
+
+    /// Returns a view of the local state without permission checks, for responses that reveal no key.
+    pub async fn read_unrestricted(&self) -> Result<(ReadView, Permit), Status> {
+        self.wait_for_revision(self.etcd.acknowledged_revision.revision()).await?;
+        let (request, permit) = self.read_request(Consistency::Stale { max_stale: None }).await?;
+        node::read_unrestricted(request, permit, self.frontend())
+            .await
+            .map_err(error::from_node_error)
+    }
+
+    async fn read_request(&self, consistency: Consistency) -> Result<(Read, Permit), Status> {
+        let frontend = self.frontend();
+        let permit = frontend.admission.queue_read(self.deadline).await;
+        let timeout = frontend.options.barrier_timeout.min(self.time_left());
+        let request = Read { consistency, timeout, forward: true };
+        Ok((request, permit.map_err(error::from_refusal)?))
+    }
+
+    pub async fn write(&self, operation: Operation) -> Result<Outcome, Status> {
+        let frontend = self.frontend();
+        let request = lock(&self.request_hold).take();
+        let mut hold = request.unwrap_or_else(|| frontend.admission.hold());
+        hold.grow(operation.payload_bytes()).map_err(error::from_refusal)?;
+        let permit = frontend.admission.queue_write(self.deadline).await;
+        let permit = permit.map_err(error::from_refusal)?;
+        let timeout = frontend.options.timeouts.write.min(self.time_left());
+        let needs_local_apply = needs_local_apply(&operation);
+        let written = node::write(frontend, operation, None, true, timeout, permit, hold).await;
+        let outcome = written.map_err(error::from_node_error)?.unstamped();
+        self.etcd.acknowledged_revision.record(&outcome);
+        if needs_local_apply {
+            self.catch_up_after_change().await;
+        }
+        Ok(outcome)
+    }
+}
+
+/// Returns the peak memory of a response of `len_bytes` while it is encoded: the message plus its encoding, which is
+/// base64 at worst.
+fn peak_bytes(len_bytes: usize) -> usize {
+    len_bytes + len_bytes.div_ceil(3) * 4
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn response_header(state: NodeState, revision: Revision) -> Option<ResponseHeader> {
+    let NodeState { cluster_id, node_id, term, .. } = state;
+    Some(ResponseHeader {
+        cluster_id: fold_cluster_id(cluster_id),
+        member_id: node_id,
+        revision: revision as i64,
+        raft_term: term,
+    })
+}
+
+/// Folds a cluster id into 64 bits. The result is never 0.
+fn fold_cluster_id(ClusterId(id): ClusterId) -> u64 {
+    ((id >> 64) as u64 ^ id as u64).max(1)
+}
+
+/// Parses a `grpc-timeout` header: up to 8 digits and a unit.
+fn grpc_timeout(text: &str) -> Option<Duration> {
+    let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
+    let is_number = (1..=8).contains(&digits.len()) && digits.bytes().all(|b| b.is_ascii_digit());
+    let number: u64 = is_number.then(|| digits.parse().ok()).flatten()?;
+    Some(match unit {
+        "H" => Duration::from_secs(number * 3_600),
+        "M" => Duration::from_secs(number * 60),
+        "S" => Duration::from_secs(number),
+        "m" => Duration::from_millis(number),
+        "u" => Duration::from_micros(number),
+        "n" => Duration::from_nanos(number),
+        _ => return None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn grpc_timeout_needs_digits_and_a_unit() {
+        let ms = |text| grpc_timeout(text).map(|timeout| timeout.as_millis());
+        assert_eq!(ms("4999999u"), Some(4_999));
+        assert_eq!((ms("5S"), ms("99999999H")), (Some(5_000), Some(99_999_999 * 3_600_000)));
+        for bad in ["", "S", "5", "5s", "+5S", "123456789S", "5ä"] {
+            assert_eq!(ms(bad), None, "{bad}");
+        }
+    }
+
+    #[test]
+    fn folded_cluster_id_is_never_zero() {
+        assert_eq!(fold_cluster_id(ClusterId(0xab << 64 | 0x01)), 0xaa);
+        assert_eq!(fold_cluster_id(ClusterId(7 << 64 | 7)), 1);
+    }
+}

@@ -1,0 +1,241 @@
+//! The endpoints of the etcd API, with their paths, required permissions and timeouts.
+
+use std::time::Duration;
+
+use http::Version;
+
+use super::gateway;
+use crate::frontend::access_control::{RequiredPermission, passwords};
+use crate::frontend::options::Options;
+
+/// The timeout of calls that may scan the whole store while the node serves other requests.
+const FULL_SCAN_TIMEOUT: Duration = Duration::from_secs(3_600);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Endpoint {
+    Range,
+    RangeStream,
+    Put,
+    DeleteRange,
+    Txn,
+    Compact,
+    Watch,
+    LeaseGrant,
+    LeaseRevoke,
+    LeaseKeepAlive,
+    LeaseTimeToLive,
+    LeaseLeases,
+    Lock,
+    Unlock,
+    Campaign,
+    Proclaim,
+    Leader,
+    Observe,
+    Resign,
+    MemberList,
+    MemberAdd,
+    MemberRemove,
+    MemberPromote,
+    MemberUpdate,
+    Status,
+    Alarm,
+    Hash,
+    HashKv,
+    Snapshot,
+    MoveLeader,
+    Defragment,
+    Authenticate,
+    AuthEnable,
+    AuthDisable,
+    AuthStatus,
+    UserAdd,
+    UserGet,
+    UserList,
+    UserDelete,
+    UserChangePassword,
+    UserGrantRole,
+    UserRevokeRole,
+    RoleAdd,
+    RoleGet,
+    RoleList,
+    RoleDelete,
+    RoleGrantPermission,
+    RoleRevokePermission,
+    Health,
+    HealthWatch,
+    Metrics,
+    /// A plain HTTP request that is not an RPC.
+    Plain,
+    Unknown,
+}
+
+/// An endpoint, its gRPC method (also its label in metrics and logs), its path in the JSON gateway, and its required
+/// permission.
+type Row = (Endpoint, &'static str, &'static str, RequiredPermission);
+
+const CALLS: &[Row] = {
+    use Endpoint::*;
+    use RequiredPermission::*;
+    &[
+        (Range, "/etcdserverpb.KV/Range", "kv/range", Keys),
+        (RangeStream, "/etcdserverpb.KV/RangeStream", "", Keys),
+        (Put, "/etcdserverpb.KV/Put", "kv/put", Keys),
+        (DeleteRange, "/etcdserverpb.KV/DeleteRange", "kv/deleterange", Keys),
+        (Txn, "/etcdserverpb.KV/Txn", "kv/txn", Keys),
+        (Compact, "/etcdserverpb.KV/Compact", "kv/compaction", Operate),
+        (Watch, "/etcdserverpb.Watch/Watch", "watch", Keys),
+        (LeaseGrant, "/etcdserverpb.Lease/LeaseGrant", "lease/grant", Keys),
+        (LeaseRevoke, "/etcdserverpb.Lease/LeaseRevoke", "lease/revoke", Keys),
+        (LeaseKeepAlive, "/etcdserverpb.Lease/LeaseKeepAlive", "lease/keepalive", Keys),
+        (LeaseTimeToLive, "/etcdserverpb.Lease/LeaseTimeToLive", "lease/timetolive", Keys),
+        (LeaseLeases, "/etcdserverpb.Lease/LeaseLeases", "lease/leases", Keys),
+        (Lock, "/v3lockpb.Lock/Lock", "lock/lock", Keys),
+        (Unlock, "/v3lockpb.Lock/Unlock", "lock/unlock", Keys),
+        (Campaign, "/v3electionpb.Election/Campaign", "election/campaign", Keys),
+        (Proclaim, "/v3electionpb.Election/Proclaim", "election/proclaim", Keys),
+        (Leader, "/v3electionpb.Election/Leader", "election/leader", Keys),
+        (Observe, "/v3electionpb.Election/Observe", "election/observe", Keys),
+        (Resign, "/v3electionpb.Election/Resign", "election/resign", Keys),
+        (MemberList, "/etcdserverpb.Cluster/MemberList", "cluster/member/list", Login),
+        (MemberAdd, "/etcdserverpb.Cluster/MemberAdd", "cluster/member/add", Operate),
+        (MemberRemove, "/etcdserverpb.Cluster/MemberRemove", "cluster/member/remove", Operate),
+        (MemberPromote, "/etcdserverpb.Cluster/MemberPromote", "cluster/member/promote", Operate),
+        (MemberUpdate, "/etcdserverpb.Cluster/MemberUpdate", "cluster/member/update", Operate),
+        (Status, "/etcdserverpb.Maintenance/Status", "maintenance/status", Login),
+        (Alarm, "/etcdserverpb.Maintenance/Alarm", "maintenance/alarm", Login),
+        (Hash, "/etcdserverpb.Maintenance/Hash", "maintenance/hash", Operate),
+        (HashKv, "/etcdserverpb.Maintenance/HashKV", "maintenance/hashkv", Operate),
+        (Snapshot, "/etcdserverpb.Maintenance/Snapshot", "maintenance/snapshot", Backup),
+        (
+            MoveLeader,
+            "/etcdserverpb.Maintenance/MoveLeader",
+            "maintenance/transfer-leadership",
+            Operate,
+        ),
+        (Defragment, "/etcdserverpb.Maintenance/Defragment", "maintenance/defragment", Operate),
+        (Authenticate, "/etcdserverpb.Auth/Authenticate", "auth/authenticate", Nothing),
+        (AuthEnable, "/etcdserverpb.Auth/AuthEnable", "auth/enable", Admin),
+        (AuthDisable, "/etcdserverpb.Auth/AuthDisable", "auth/disable", Admin),
+        (AuthStatus, "/etcdserverpb.Auth/AuthStatus", "auth/status", Admin),
+        (UserAdd, "/etcdserverpb.Auth/UserAdd", "auth/user/add", Admin),
+        (UserGet, "/etcdserverpb.Auth/UserGet", "auth/user/get", Login),
+        (UserList, "/etcdserverpb.Auth/UserList", "auth/user/list", Admin),
+        (UserDelete, "/etcdserverpb.Auth/UserDelete", "auth/user/delete", Admin),
+        (UserChangePassword, "/etcdserverpb.Auth/UserChangePassword", "auth/user/changepw", Admin),
+        (UserGrantRole, "/etcdserverpb.Auth/UserGrantRole", "auth/user/grant", Admin),
+        (UserRevokeRole, "/etcdserverpb.Auth/UserRevokeRole", "auth/user/revoke", Admin),
+        (RoleAdd, "/etcdserverpb.Auth/RoleAdd", "auth/role/add", Admin),
+        (RoleGet, "/etcdserverpb.Auth/RoleGet", "auth/role/get", Login),
+        (RoleList, "/etcdserverpb.Auth/RoleList", "auth/role/list", Admin),
+        (RoleDelete, "/etcdserverpb.Auth/RoleDelete", "auth/role/delete", Admin),
+        (RoleGrantPermission, "/etcdserverpb.Auth/RoleGrantPermission", "auth/role/grant", Admin),
+        (
+            RoleRevokePermission,
+            "/etcdserverpb.Auth/RoleRevokePermission",
+            "auth/role/revoke",
+            Admin,
+        ),
+        (Health, "/grpc.health.v1.Health/Check", "", Nothing),
+        (HealthWatch, "/grpc.health.v1.Health/Watch", "", Nothing),
+    ]
+};
+
+impl Endpoint {
+    pub fn from_path(version: Version, path: &str) -> Endpoint {
+        let or_unknown = |row: Option<&Row>| row.map_or(Endpoint::Unknown, |row| row.0);
+        if let Some(subpath) = gateway::strip_path_prefix(path) {
+            // Most lease calls have a second path, below `kv/`.
+            let lease = subpath.strip_prefix("kv/").filter(|rest| rest.starts_with("lease/"));
+            let subpath = lease.unwrap_or(subpath);
+            return or_unknown(
+                CALLS
+                    .iter()
+                    .find(|(_, _, candidate, _)| !subpath.is_empty() && *candidate == subpath),
+            );
+        }
+        match path {
+            "/metrics" => Endpoint::Metrics,
+            "/version" | "/health" | "/livez" | "/readyz" => Endpoint::Plain,
+            // These paths must not be treated as unknown gRPC methods. That error has the HTTP status 200, which a
+            // probe would take for success.
+            _ if path.starts_with("/livez/") || path.starts_with("/readyz/") => Endpoint::Plain,
+            _ if version != Version::HTTP_2 => Endpoint::Plain,
+            _ => or_unknown(CALLS.iter().find(|(_, candidate, ..)| *candidate == path)),
+        }
+    }
+
+    fn row(self) -> &'static Row {
+        match self {
+            Endpoint::Metrics => &(Endpoint::Metrics, "/metrics", "", RequiredPermission::Monitor),
+            Endpoint::Plain => &(Endpoint::Plain, "/health", "", RequiredPermission::Nothing),
+            endpoint => CALLS
+                .iter()
+                .find(|(candidate, ..)| *candidate == endpoint)
+                // An unknown endpoint needs no permission, since it always fails.
+                .unwrap_or(&(Endpoint::Unknown, "none", "", RequiredPermission::Nothing)),
+        }
+    }
+
+    /// Returns the name for metrics and logs.
+    pub fn label(self) -> &'static str {
+        self.row().1
+    }
+
+    pub fn required_permission(self) -> RequiredPermission {
+        self.row().3
+    }
+
+    /// Returns whether the call belongs to the `Auth` service, which includes logins.
+    pub fn is_auth_call(self) -> bool {
+        self.label().starts_with("/etcdserverpb.Auth/")
+    }
+
+    /// Returns whether the call waits for other clients, and therefore has no deadline.
+    pub fn waits_for_other_clients(self) -> bool {
+        matches!(self, Endpoint::Lock | Endpoint::Campaign | Endpoint::Observe)
+    }
+
+    /// Returns the maximum duration of a call, which caps the client's timeout.
+    pub fn max_timeout(self, options: &Options) -> Duration {
+        match self {
+            Endpoint::MemberAdd
+            | Endpoint::MemberRemove
+            | Endpoint::MemberPromote
+            | Endpoint::MoveLeader => options.join_timeout,
+            Endpoint::Compact
+            | Endpoint::Defragment
+            | Endpoint::Hash
+            | Endpoint::HashKv
+            | Endpoint::RangeStream
+            | Endpoint::Snapshot => FULL_SCAN_TIMEOUT,
+            Endpoint::Authenticate => passwords::MAX_WAIT + options.timeouts.write,
+            _ => options.timeouts.request.max(options.timeouts.write),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn endpoint_is_found_by_grpc_method_and_gateway_path() {
+        for (endpoint, name, subpath, _) in CALLS {
+            assert_eq!(Endpoint::from_path(Version::HTTP_2, name), *endpoint);
+            assert_eq!(endpoint.label(), *name);
+            if !subpath.is_empty() {
+                assert_eq!(
+                    Endpoint::from_path(Version::HTTP_11, &format!("/v3/{subpath}")),
+                    *endpoint
+                );
+            }
+        }
+        let endpoint_at = |path| Endpoint::from_path(Version::HTTP_11, path);
+        assert_eq!(endpoint_at("/v3beta/kv/lease/revoke"), Endpoint::LeaseRevoke);
+        assert_eq!(
+            [endpoint_at("/v3/"), endpoint_at("/v3/kv"), endpoint_at("/v3/lease/range")],
+            [Endpoint::Unknown; 3]
+        );
+        assert_eq!([endpoint_at("/"), endpoint_at("/etcdserverpb.KV/Range")], [Endpoint::Plain; 2]);
+    }
+}

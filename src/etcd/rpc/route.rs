@@ -1,0 +1,316 @@
+//! Dispatch of requests to handlers, and the steps common to all requests: request id, authorization, metrics and
+//! logging.
+
+use std::future::ready;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use http::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
+use http::uri::Authority;
+use http::{Method, Request, Response};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, sleep_until};
+use tonic::Status;
+use tonic::body::Body;
+
+use super::call::Call;
+use super::endpoint::Endpoint;
+use super::gateway;
+use super::stream::{requires_leader, streaming, wait_for_leader};
+use super::unary::unary;
+use crate::etcd::auth::{self, accounts};
+use crate::etcd::cluster::{members, membership};
+use crate::etcd::error::{self, EtcdError, http_status};
+use crate::etcd::kv::{self, compact, range_stream, txn};
+use crate::etcd::lease::{self, keep_alive};
+use crate::etcd::maintenance::{defragment, hash, http_endpoints, probes, snapshot};
+use crate::etcd::transport::body::RequestBody;
+use crate::etcd::{Etcd, concurrency, watch};
+use crate::frontend::access_control::{self, CertificateRefusal, ClientCertificate, Credentials};
+use crate::frontend::access_log::{LogField, RequestInfo, RequestTracker};
+use crate::frontend::refusal::Refusal;
+use crate::frontend::trace::RequestContext;
+use crate::frontend::{host, origin};
+
+const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
+
+/// The client of one connection.
+pub struct Client {
+    pub address: SocketAddr,
+    pub certificate: Option<Arc<ClientCertificate>>,
+    /// Whether the client is required to use TLS and does not.
+    pub lacks_required_tls: bool,
+    /// A signal that closes the connection.
+    pub disconnect: Notify,
+}
+
+/// Serves a request whose headers were read at `started`.
+pub async fn serve(
+    request: Request<RequestBody>,
+    started: Instant,
+    client: Arc<Client>,
+    etcd: Arc<Etcd>,
+) -> Response<Body> {
+    let frontend = etcd.frontend.clone();
+    let endpoint = Endpoint::from_path(request.version(), request.uri().path());
+    let is_grpc = is_grpc(&request, endpoint);
+    let client_request_id = request.headers().get(&REQUEST_ID).and_then(|id| id.to_str().ok());
+    let (context, has_client_request_id) = (
+        RequestContext::new(client_request_id, &frontend.request_ids),
+        client_request_id.is_some(),
+    );
+    let max_timeout = endpoint.max_timeout(&frontend.options);
+    let call = Call::new(etcd, client.clone(), request.headers(), started, max_timeout);
+    let tracker = RequestTracker::start(
+        &frontend,
+        RequestInfo {
+            context: &context,
+            started,
+            method: if *request.method() == Method::GET { "GET" } else { "POST" },
+            route: endpoint.label(),
+            key: || LogField::from_bytes(call.key.get().map_or(&[], |key| &key[..])),
+            subject_name: "key",
+            client: Some(client.address),
+            required: endpoint.required_permission(),
+            is_access_control: endpoint.is_auth_call(),
+        },
+    );
+
+    let handling = context.clone().scope(handle(request, endpoint, &client, call.clone()));
+    let mut response = tokio::select! {
+        biased;
+        response = handling => response,
+        error = wait_for_abort(endpoint, &call) => Status::from(error).into_http(),
+    };
+    if !is_grpc && let Some(status) = response.extensions().get::<Status>().cloned() {
+        response = gateway::error_response(status);
+    }
+    // gRPC clients show a server-generated id only with errors, so it is omitted from successful responses: each
+    // header costs time on both sides.
+    let returns_id =
+        has_client_request_id || !is_grpc || response.extensions().get::<Status>().is_some();
+    if returns_id && let Ok(mut id) = HeaderValue::from_str(&context.id) {
+        // The id is unique, so keep it out of the HPACK dynamic table.
+        id.set_sensitive(true);
+        response.headers_mut().insert(REQUEST_ID, id);
+    }
+
+    let status = match response.extensions().get::<Status>() {
+        Some(status) => http_status(status),
+        None => response.status().as_u16(),
+    };
+    let elapsed = match endpoint.waits_for_other_clients() {
+        // Waiting for other clients does not count as latency.
+        true => context.node_time(),
+        false => started.elapsed(),
+    };
+    tracker.finish(status, elapsed);
+    response
+}
+
+/// Resolves with an error when a call must be aborted. A call that waits for other clients has no deadline, and is
+/// aborted only by a shutdown.
+async fn wait_for_abort(endpoint: Endpoint, call: &Call) -> EtcdError {
+    if endpoint.waits_for_other_clients() {
+        let _ = call.etcd.closing.subscribe().wait_for(|is_closing| *is_closing).await;
+        return EtcdError::Stopped;
+    }
+    sleep_until(call.deadline).await;
+    // A large response has more time.
+    while !call.time_left().is_zero() {
+        sleep(call.time_left()).await;
+    }
+    EtcdError::TimedOut
+}
+
+async fn handle(
+    request: Request<RequestBody>,
+    endpoint: Endpoint,
+    client: &Client,
+    call: Arc<Call>,
+) -> Response<Body> {
+    if let Err(refusal) = admit(&request, endpoint, client, &call).await {
+        return match endpoint {
+            Endpoint::Metrics => http_endpoints::error_response(&refusal),
+            _ => refusal.into_http(),
+        };
+    }
+    if !matches!(endpoint, Endpoint::Lock | Endpoint::Campaign) {
+        return dispatch(request, endpoint, call).await;
+    }
+    let revoked = Box::pin(access_control::credential_revocation(call.frontend()));
+    tokio::select! {
+        biased;
+        response = dispatch(request, endpoint, call) => response,
+        refusal = revoked => error::from_node_error(refusal).into_http(),
+    }
+}
+
+/// Returns the handler's future for an admitted request. It is boxed because it is moved several times before it
+/// starts, and would otherwise be as large as the largest handler.
+fn dispatch(
+    request: Request<RequestBody>,
+    endpoint: Endpoint,
+    call: Arc<Call>,
+) -> BoxFuture<'static, Response<Body>> {
+    match endpoint {
+        Endpoint::Range => unary(request, call, kv::range),
+        Endpoint::RangeStream => streaming(request, call, range_stream::range_stream),
+        Endpoint::Put => unary(request, call, kv::put),
+        Endpoint::DeleteRange => unary(request, call, kv::delete_range),
+        Endpoint::Txn => unary(request, call, txn::txn),
+        Endpoint::Compact => unary(request, call, compact::compact),
+        Endpoint::LeaseGrant => unary(request, call, lease::grant),
+        Endpoint::LeaseRevoke => unary(request, call, lease::revoke),
+        Endpoint::Watch => streaming(request, call, watch::watch),
+        Endpoint::LeaseKeepAlive => streaming(request, call, keep_alive::keep_alive),
+        Endpoint::LeaseTimeToLive => unary(request, call, lease::time_to_live),
+        Endpoint::LeaseLeases => unary(request, call, lease::leases),
+        Endpoint::Lock => unary(request, call, concurrency::lock),
+        Endpoint::Unlock => unary(request, call, concurrency::unlock),
+        Endpoint::Campaign => unary(request, call, concurrency::campaign),
+        Endpoint::Proclaim => unary(request, call, concurrency::proclaim),
+        Endpoint::Leader => unary(request, call, concurrency::leader),
+        Endpoint::Observe => streaming(request, call, concurrency::observe),
+        Endpoint::Resign => unary(request, call, concurrency::resign),
+        Endpoint::Authenticate => unary(request, call, auth::authenticate),
+        Endpoint::AuthEnable => unary(request, call, accounts::enable),
+        Endpoint::AuthDisable => unary(request, call, accounts::disable),
+        Endpoint::AuthStatus => unary(request, call, accounts::status),
+        Endpoint::UserAdd => unary(request, call, accounts::user_add),
+        Endpoint::UserGet => unary(request, call, accounts::user_get),
+        Endpoint::UserList => unary(request, call, accounts::user_list),
+        Endpoint::UserDelete => unary(request, call, accounts::user_delete),
+        Endpoint::UserChangePassword => unary(request, call, accounts::user_change_password),
+        Endpoint::UserGrantRole => unary(request, call, accounts::user_grant_role),
+        Endpoint::UserRevokeRole => unary(request, call, accounts::user_revoke_role),
+        Endpoint::RoleAdd => unary(request, call, accounts::role_add),
+        Endpoint::RoleGet => unary(request, call, accounts::role_get),
+        Endpoint::RoleList => unary(request, call, accounts::role_list),
+        Endpoint::RoleDelete => unary(request, call, accounts::role_delete),
+        Endpoint::RoleGrantPermission => unary(request, call, accounts::role_grant_permission),
+        Endpoint::RoleRevokePermission => unary(request, call, accounts::role_revoke_permission),
+        Endpoint::MemberList => unary(request, call, members::member_list),
+        Endpoint::Status => unary(request, call, members::status),
+        Endpoint::Alarm => unary(request, call, members::alarm),
+        Endpoint::Hash => unary(request, call, hash::hash),
+        Endpoint::HashKv => unary(request, call, hash::hash_kv),
+        Endpoint::Snapshot => streaming(request, call, snapshot::snapshot),
+        Endpoint::MemberAdd => unary(request, call, membership::add),
+        Endpoint::MemberRemove => unary(request, call, membership::remove),
+        Endpoint::MemberPromote => unary(request, call, membership::promote),
+        Endpoint::MemberUpdate => unary(request, call, membership::update),
+        Endpoint::MoveLeader => unary(request, call, membership::move_leader),
+        Endpoint::Defragment => unary(request, call, defragment::defragment),
+        Endpoint::Health => unary(request, call, members::health),
+        Endpoint::HealthWatch => streaming(request, call, probes::watch_health),
+        Endpoint::Plain | Endpoint::Metrics => Box::pin(async move {
+            let (uri, method) = (request.uri(), request.method());
+            http_endpoints::serve(method, uri.path(), uri.query(), call).await
+        }),
+        Endpoint::Unknown => {
+            let path = request.uri().path();
+            let message =
+                format!("{path} is not implemented; see docs/ETCD.md for the supported calls");
+            Box::pin(ready(Status::unimplemented(message).into_http()))
+        }
+    }
+}
+
+fn is_grpc(request: &Request<RequestBody>, endpoint: Endpoint) -> bool {
+    !matches!(endpoint, Endpoint::Plain | Endpoint::Metrics)
+        && !gateway::is_gateway_request(request)
+}
+
+/// Runs the checks that precede every handler: origin, TLS, certificate, authorization and, if requested, the presence
+/// of a leader.
+async fn admit(
+    request: &Request<RequestBody>,
+    endpoint: Endpoint,
+    client: &Client,
+    call: &Call,
+) -> Result<(), Status> {
+    check_browser_request(request, endpoint, client, call).await.map_err(error::from_refusal)?;
+    let headers = request.headers();
+    if client.lacks_required_tls && endpoint != Endpoint::Plain {
+        let message = "this node requires TLS: connect with https:// and the certificate of its CA";
+        return Err(Status::failed_precondition(message));
+    }
+    if !matches!(endpoint, Endpoint::Plain | Endpoint::Health | Endpoint::HealthWatch) {
+        let certificate = client.certificate.as_ref();
+        let checked = access_control::check_certificate(
+            certificate,
+            endpoint.required_permission(),
+            call.frontend(),
+        );
+        checked.map_err(|refusal| match refusal {
+            // The client retries on a new connection, with its renewed certificate.
+            CertificateRefusal::Expired(_) => Status::unavailable(refusal.to_string()),
+            _ => Status::unauthenticated(refusal.to_string()),
+        })?;
+    }
+    let credential = authorization(headers);
+    let credentials = || Credentials {
+        authorization: credential.as_deref(),
+        certificate: client.certificate.clone(),
+        peer: Some(client.address.ip()),
+        arrived: call.arrived,
+    };
+    if (credential.is_some() || client.certificate.is_some())
+        && access_control::startup::must_catch_up(endpoint.required_permission(), call.frontend())
+    {
+        // Go clients abandon a watch on etcd's `no leader` error. So only clients that asked to require a leader get
+        // that error, and the others get this text, on which they retry.
+        let message = "this node has just started and cannot verify credentials until it has reached a leader; retry, or \
+            use another node";
+        let caught_up = Box::pin(access_control::startup::catch_up(call.frontend())).await;
+        caught_up.map_err(|refusal| {
+            if requires_leader(headers) {
+                error::from_refusal(refusal)
+            } else {
+                Status::unavailable(message)
+            }
+        })?;
+    }
+    let authorized =
+        access_control::authenticate(credentials, endpoint.required_permission(), call.frontend())
+            .await;
+    authorized.map_err(|refusal| error::from_auth_failure(refusal, credential.as_deref()))?;
+    let needs_missing_leader = requires_leader(headers) && !call.state().has_leader;
+    match needs_missing_leader && !Box::pin(wait_for_leader(call)).await {
+        true => Err(EtcdError::NoLeader.into()),
+        false => Ok(()),
+    }
+}
+
+/// Refuses cross-site and DNS rebinding requests. Any web page can make a browser send JSON to this port and, over TLS,
+/// requests that look like gRPC.
+async fn check_browser_request(
+    request: &Request<RequestBody>,
+    endpoint: Endpoint,
+    client: &Client,
+    call: &Call,
+) -> Result<(), Refusal> {
+    let headers = request.headers();
+    let host = request.uri().authority().map(Authority::as_str);
+    let header_value = |name| match name {
+        "host" if host.is_some() => host,
+        _ => headers.get(name).map(|value| value.to_str().unwrap_or("?.")),
+    };
+    origin::check([Method::GET, Method::HEAD].contains(request.method()), header_value)?;
+    // The host check is skipped for gRPC, whose clients send arbitrary authorities. That is safe because a browser
+    // speaks HTTP/2 only over TLS, and this node's certificate is not valid for the host name of a DNS rebinding page.
+    let checked_host = header_value("host").filter(|_| !is_grpc(request, endpoint));
+    host::check(Some(client.address.ip()), checked_host, call.frontend()).await
+}
+
+/// Returns the credentials in the form of an `Authorization` header. etcd clients send a bare token, which gets the
+/// `Bearer` scheme.
+fn authorization(headers: &HeaderMap) -> Option<Vec<u8>> {
+    let credential = headers.get(AUTHORIZATION).or_else(|| headers.get("token"))?.as_bytes();
+    Some(match credential.contains(&b' ') {
+        true => credential.to_vec(),
+        false => [b"Bearer ", credential].concat(),
+    })
+}

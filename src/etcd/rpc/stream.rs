@@ -1,0 +1,165 @@
+//! Streaming calls: messages flow in both directions until one side ends the call.
+//!
+//! Each call is a task that carries the context of its request ([`trace`]). It ends when the client disconnects, when
+//! the server stops, and, if the client requires a leader, after several election timeouts without one.
+
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::{Stream, StreamExt, stream};
+use http::{HeaderMap, Request, Response};
+use http_body_util::StreamBody;
+use hyper::body::Frame;
+use prost::Message;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
+use tonic::Status;
+use tonic::body::Body;
+
+use super::call::Call;
+use super::gateway;
+use crate::etcd::Etcd;
+use crate::etcd::encoding::decode::{Decoder, Reader};
+use crate::etcd::encoding::encode::{self, Format};
+use crate::etcd::encoding::json::Json;
+use crate::etcd::error::EtcdError;
+use crate::etcd::transport::body::RequestBody;
+use crate::frontend::trace;
+
+/// The largest request message of a stream, as in etcd. A larger one ends the stream with all its watches.
+const MAX_REQUEST_BYTES: usize = 2 * 1024 * 1024;
+
+/// The capacity of the response queue. It is one, so that a handler which has reserved the slot knows that the
+/// connection has taken the previous response.
+const RESPONSE_QUEUE_CAPACITY: usize = 1;
+
+/// The number of election timeouts without a leader after which streams that require one are closed.
+const MAX_MISSED_ELECTIONS: u32 = 3;
+
+/// The polling interval of a call that waits for a leader.
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The request stream. The client may half-close it and keep receiving responses.
+pub type RequestStream<Q> = Pin<Box<dyn Stream<Item = Result<Q, Status>> + Send>>;
+
+/// The response stream.
+pub type ResponseStream<A> = Pin<Box<dyn Stream<Item = Result<A, Status>> + Send>>;
+
+/// The sender for responses. Sending fails once the client has disconnected.
+pub type ResponseSender<A> = mpsc::Sender<Result<A, Status>>;
+
+/// Runs `handler` on the request messages, and sends its responses, followed by its error if it fails.
+pub fn streaming<Q, A, F>(
+    request: Request<RequestBody>,
+    call: Arc<Call>,
+    handler: fn(RequestStream<Q>, ResponseSender<A>, Arc<Call>) -> F,
+) -> BoxFuture<'static, Response<Body>>
+where
+    Q: Message + Json + Default + 'static,
+    A: Message + Json + Default + 'static,
+    F: Future<Output = Result<(), Status>> + Send + 'static,
+{
+    Box::pin(async move {
+        let is_json = gateway::is_gateway_request(&request);
+        if is_json && let Err(status) = gateway::check_method(&request) {
+            return status.into_http();
+        }
+        let requires_leader = requires_leader(request.headers());
+        let hold = call.frontend().admission.hold();
+        let decoder = Decoder::for_stream(&request, MAX_REQUEST_BYTES, hold);
+        let requests = Reader::new(request.into_body(), decoder).into_stream();
+        let streaming_call = StreamingCall { call: call.clone(), requires_leader, handler };
+        let responses = streaming_call.spawn(requests);
+        if is_json {
+            let lines = encode::messages(responses, Format::JsonLine, call);
+            return gateway::streaming_response(lines).await.unwrap_or_else(Status::into_http);
+        }
+        encode::grpc_response(with_trailers(encode::messages(responses, Format::Grpc, call)))
+    })
+}
+
+/// Creates a gRPC body that ends with the first error of `messages` as its trailers, or else with success.
+fn with_trailers(messages: impl Stream<Item = Result<Bytes, Status>> + Send + 'static) -> Body {
+    let frames = stream::unfold(Some(messages.boxed()), |messages| async move {
+        let mut messages = messages?;
+        let (frame, rest) = match messages.next().await.transpose() {
+            Ok(Some(bytes)) => (Frame::data(bytes), Some(messages)),
+            end => (Frame::trailers(encode::trailers(end.err().as_ref())), None),
+        };
+        Some((Ok::<_, Infallible>(frame), rest))
+    });
+    Body::new(StreamBody::new(frames))
+}
+
+/// Returns whether the request must fail if there is no leader (etcd's `WithRequireLeader`).
+pub fn requires_leader(headers: &HeaderMap) -> bool {
+    headers.get("hasleader").is_some_and(|value| value == "true")
+}
+
+/// Waits for a leader and returns whether there is one. Does not wait if there has been no leader for several election
+/// timeouts.
+///
+/// ConureDB's followers detect the loss of their leader at once, whereas etcd's followers keep reporting the old leader
+/// until the election. Without this wait, a client that reconnects here after the leader has failed would get `no
+/// leader` where etcd would accept it, and `etcdctl watch` would exit.
+pub async fn wait_for_leader(call: &Call) -> bool {
+    // The refusal must arrive before the call's deadline.
+    let deadline = Instant::now() + call.time_left() / 2;
+    while !call.state().has_leader {
+        if *call.etcd.is_leaderless.borrow() || Instant::now() >= deadline {
+            return false;
+        }
+        sleep(LEADER_POLL_INTERVAL).await;
+    }
+    true
+}
+
+/// Keeps `is_leaderless` up to date. One timer serves all streams.
+pub async fn monitor_leader(etcd: &Etcd) {
+    let mut missed = 0;
+    loop {
+        sleep(etcd.options.election_timeout).await;
+        let has_leader = (etcd.frontend.gateway.state)().has_leader;
+        missed = if has_leader { 0 } else { MAX_MISSED_ELECTIONS.min(missed + 1) };
+        let is_leaderless = missed == MAX_MISSED_ELECTIONS;
+        etcd.is_leaderless
+            .send_if_modified(|value| std::mem::replace(value, is_leaderless) != is_leaderless);
+    }
+}
+
+struct StreamingCall<Q, A, F> {
+    call: Arc<Call>,
+    requires_leader: bool,
+    handler: fn(RequestStream<Q>, ResponseSender<A>, Arc<Call>) -> F,
+}
+
+impl<Q, A, F> StreamingCall<Q, A, F>
+where
+    A: Send + 'static,
+    F: Future<Output = Result<(), Status>> + Send + 'static,
+{
+    fn spawn(&self, requests: RequestStream<Q>) -> ResponseStream<A> {
+        let (sender, mut receiver) = mpsc::channel(RESPONSE_QUEUE_CAPACITY);
+        let mut closing = self.call.etcd.closing.subscribe();
+        let mut is_leaderless = self.call.etcd.is_leaderless.subscribe();
+        let requires_leader = self.requires_leader;
+        let handling = (self.handler)(requests, sender.clone(), self.call.clone());
+        tokio::spawn(trace::with_current_context(async move {
+            let failure = tokio::select! {
+                () = sender.closed() => return,
+                _ = closing.wait_for(|is_closing| *is_closing) => EtcdError::Stopped.into(),
+                _ = is_leaderless.wait_for(|value| *value), if requires_leader => EtcdError::NoLeader.into(),
+                result = handling => match result {
+                    Ok(()) => return,
+                    Err(status) => status,
+                },
+            };
+            let _ = sender.send(Err(failure)).await;
+        }));
+        stream::poll_fn(move |cx| receiver.poll_recv(cx)).boxed()
+    }
+}

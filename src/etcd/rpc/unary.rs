@@ -1,0 +1,143 @@
+//! Unary calls: one request message and one response message.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use futures_util::TryFutureExt;
+use futures_util::future::BoxFuture;
+use http::{Request, Response, StatusCode};
+use hyper::body::{Frame, SizeHint};
+use prost::Message;
+use tokio::sync::SemaphorePermit;
+use tonic::Status;
+use tonic::body::Body;
+
+use super::call::Call;
+use super::gateway;
+use crate::etcd::encoding::decode::{Decoder, Framing, Reader};
+use crate::etcd::encoding::encode::{self, Format};
+use crate::etcd::encoding::json::Json;
+use crate::etcd::error::EtcdError;
+use crate::etcd::maintenance::http_endpoints;
+use crate::etcd::transport::body::{RequestBody, Slices};
+use crate::frontend::trace;
+
+/// The allowance in a message beyond the largest value, for keys, numbers and framing.
+const MESSAGE_OVERHEAD_BYTES: usize = 512 * 1024;
+
+/// Reads the request message, and responds with the result of `handler`.
+pub fn unary<Q, A, F>(
+    request: Request<RequestBody>,
+    call: Arc<Call>,
+    handler: fn(Q, Arc<Call>) -> F,
+) -> BoxFuture<'static, Response<Body>>
+where
+    Q: Message + Json + Default + 'static,
+    A: Message + Json + 'static,
+    F: Future<Output = Result<A, Status>> + Send + 'static,
+{
+    // A future keeps space for its arguments until it completes, so `serve_grpc` gets only the body and not the whole
+    // request.
+    if gateway::is_gateway_request(&request) {
+        return respond(serve_json(request, call, handler));
+    }
+    respond(serve_grpc(Framing::grpc(request.headers()), request.into_body(), call, handler))
+}
+
+fn respond(
+    handling: impl Future<Output = Result<Response<Body>, Status>> + Send + 'static,
+) -> BoxFuture<'static, Response<Body>> {
+    Box::pin(handling.unwrap_or_else(Status::into_http))
+}
+
+/// Takes a slot among the calls in flight.
+fn admit(call: &Call) -> Result<SemaphorePermit<'_>, Status> {
+    call.etcd.call_permits.try_acquire().map_err(|_| EtcdError::TooManyRequests.into())
+}
+
+fn reader(framing: Framing, body: RequestBody, call: &Call) -> Reader {
+    let limit = call.frontend().options.limits.max_value_bytes + MESSAGE_OVERHEAD_BYTES;
+    Reader::new(body, Decoder::new(framing, limit, call.frontend().admission.hold()))
+}
+
+async fn serve_grpc<Q, A, F>(
+    framing: Framing,
+    body: RequestBody,
+    call: Arc<Call>,
+    handler: fn(Q, Arc<Call>) -> F,
+) -> Result<Response<Body>, Status>
+where
+    Q: Message + Json + Default + 'static,
+    A: Message + Json + 'static,
+    F: Future<Output = Result<A, Status>>,
+{
+    let _slot = admit(&call)?;
+    let (message, hold) = reader(framing, body, &call).read_unary().await?;
+    call.keep_request_hold(hold);
+    let response = handler(message, call.clone()).await?;
+    let slices = encode::message(response, Format::Grpc, &call).await?;
+    Ok(encode::grpc_response(Body::new(UnaryBody { slices, has_trailers: true })))
+}
+
+async fn serve_json<Q, A, F>(
+    request: Request<RequestBody>,
+    call: Arc<Call>,
+    handler: fn(Q, Arc<Call>) -> F,
+) -> Result<Response<Body>, Status>
+where
+    Q: Message + Json + Default + 'static,
+    A: Message + Json + 'static,
+    F: Future<Output = Result<A, Status>>,
+{
+    let _slot = admit(&call)?;
+    gateway::check_method(&request)?;
+    let mut reader = reader(Framing::JsonDocument, request.into_body(), &call);
+    let (message, hold) = match trace::time_body_read(reader.read_unary()).await {
+        Ok(read) => read,
+        Err(status) => {
+            trace::time_body_read(reader.discard()).await;
+            return Err(status);
+        }
+    };
+    call.keep_request_hold(hold);
+    let response = handler(message, call.clone()).await?;
+    let slices = encode::message(response, Format::Json, &call).await?;
+    let body = Body::new(UnaryBody { slices, has_trailers: false });
+    Ok(http_endpoints::reply(StatusCode::OK, http_endpoints::JSON, body))
+}
+
+/// The body of a successful response.
+struct UnaryBody {
+    slices: Slices,
+    /// Whether gRPC's trailers are still to be sent.
+    has_trailers: bool,
+}
+
+impl hyper::body::Body for UnaryBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let frame = self.slices.next().map(Frame::data).or_else(|| {
+            std::mem::take(&mut self.has_trailers).then(|| Frame::trailers(encode::trailers(None)))
+        });
+        Poll::Ready(frame.map(Ok))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.slices.len_bytes() == 0 && !self.has_trailers
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        if self.has_trailers {
+            SizeHint::default()
+        } else {
+            SizeHint::with_exact(self.slices.len_bytes() as u64)
+        }
+    }
+}

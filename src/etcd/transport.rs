@@ -1,0 +1,8 @@
+//! Connections of the etcd port: the listener, its worker threads, and HTTP/2.
+
+pub(crate) mod authority;
+pub(crate) mod body;
+pub(crate) mod http2;
+pub(crate) mod server;
+pub(crate) mod socket;
+pub(crate) mod workers;

@@ -1,0 +1,286 @@
+//! An HTTP/2 connection, driven with the h2 crate.
+//!
+//! All requests of a connection are served by the task that reads and writes it. With a task for each, every response would
+//! wake a thread and need a system call of its own; here the responses that are ready together are written together.
+//!
+//! hyper's server cannot be used. h2 keeps each unread DATA frame in a slot of about 256 bytes, and closes the
+//! connection when there are too many, so frames must be taken out of h2 promptly. But when hyper takes a frame, it
+//! also enlarges the client's flow-control window, which removes the backpressure. Here every frame moves into a
+//! compact [`Inbox`] at once, and the window is enlarged only when the handler reads the frame, so a stalled handler
+//! slows its client.
+
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, Waker};
+
+use bytes::{Bytes, BytesMut};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use h2::server::{Builder, SendResponse};
+use h2::{FlowControl, Ping, PingPong, Reason, RecvStream};
+use http::header::CONTENT_LENGTH;
+use http::{Request, Response};
+use http_body_util::BodyExt;
+use hyper::body::Body as _;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::task::unconstrained;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::Status;
+use tonic::body::Body;
+
+use super::body::RequestBody;
+use super::socket::Socket;
+use crate::etcd::Etcd;
+use crate::etcd::coalescing::CoalescingWriter;
+use crate::etcd::rpc::route::{self, Client};
+use crate::frontend::options::Options;
+
+/// The maximum number of concurrent streams of a connection. A Go client puts all its calls and watches on one
+/// connection.
+const MAX_STREAMS: u32 = 10_000;
+
+/// The maximum number of streams that a client may open and reset before they are accepted. Programs cancel many calls
+/// at a time.
+const MAX_PENDING_RESETS: usize = 1_024;
+
+/// The flow-control windows: the maximum unread request bytes of a stream and of a connection. The connection's window
+/// is larger, so that a few stalled streams do not block the others.
+const STREAM_WINDOW_BYTES: u32 = 1 << 20;
+const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
+
+/// Bytes read from the socket before the frames move to their inboxes. This bounds the frames that h2 holds.
+const READ_BYTES_PER_ROUND: usize = 64 * 1024;
+
+/// Frames up to this size are copied into a shared buffer; larger ones are queued without a copy.
+const MAX_COPIED_BYTES: usize = 4 * 1024;
+
+/// Serves a connection until it ends. Requests that are in progress then are dropped.
+///
+/// When `closing` resolves, the connection accepts no new requests and ends after the last one.
+pub async fn serve<S>(
+    socket: Socket<S>,
+    client: &Arc<Client>,
+    etcd: &Arc<Etcd>,
+    closing: impl Future<Output = ()>,
+) where
+    S: AsyncRead + AsyncWrite + Unpin,
+{
+    let options = &etcd.frontend.options;
+    let read_budget = socket.read_budget();
+    let handshake = builder(options).handshake::<_, Bytes>(CoalescingWriter::new(socket));
+    let Ok(Ok(mut connection)) = timeout(options.timeouts.request, handshake).await else { return };
+    let pings = connection.ping_pong().expect("the ping handle is taken only once");
+    let mut closing = pin!(closing.fuse());
+    let mut in_flight = FuturesUnordered::new();
+    let driving = poll_fn(|cx| {
+        if closing.as_mut().poll(cx).is_ready() {
+            connection.graceful_shutdown();
+        }
+        read_budget.set(READ_BYTES_PER_ROUND);
+        while let Poll::Ready(accepted) = connection.poll_accept(cx) {
+            let Some(Ok((request, reply))) = accepted else { return Poll::Ready(()) };
+            let (parts, frames) = request.into_parts();
+            let (inbox, forwarder) = Inbox::new(frames);
+            let request = Request::from_parts(parts, RequestBody::Http2(inbox));
+            // Boxed, so that the future is freed when the response begins. A response may last for days.
+            let handler =
+                Box::pin(route::serve(request, Instant::now(), client.clone(), etcd.clone()));
+            // `unconstrained` keeps the requests from using up tokio's cooperative budget, which is needed for reading
+            // the connection. With many requests, the budget would run out before all of them were polled.
+            in_flight.push(unconstrained(serve_request(handler, forwarder, reply)));
+        }
+        // If a request sends data here, h2 wakes this task, and the next poll writes the data.
+        while let Poll::Ready(Some(())) = in_flight.poll_next_unpin(cx) {}
+        Poll::Pending
+    });
+    tokio::select! {
+        biased;
+        () = driving => {}
+        () = until_unresponsive(pings, options) => {}
+    }
+}
+
+fn builder(options: &Options) -> Builder {
+    let mut builder = Builder::new();
+    builder
+        .initial_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        // Disable h2's limit on buffered DATA frames; the inboxes bound that memory instead. Any finite limit would
+        // eventually be reached, because h2 never refunds frames that arrive for a reset stream.
+        .data_frame_budget(usize::MAX)
+        .max_concurrent_streams(MAX_STREAMS)
+        .max_pending_accept_reset_streams(MAX_PENDING_RESETS)
+        .max_header_list_size(u32::try_from(options.limits.max_header_bytes).unwrap_or(u32::MAX));
+    builder
+}
+
+/// Pings the client periodically, and resolves when it does not respond in time.
+async fn until_unresponsive(mut pings: PingPong, options: &Options) {
+    loop {
+        sleep(options.keep_alive).await;
+        if !matches!(timeout(options.stall_timeout, pings.ping(Ping::opaque())).await, Ok(Ok(_))) {
+            return;
+        }
+    }
+}
+
+/// Runs one request until its response is sent or the client resets the stream.
+async fn serve_request(
+    handler: Pin<Box<impl Future<Output = Response<Body>>>>,
+    mut forwarder: FrameForwarder,
+    mut reply: SendResponse<Bytes>,
+) {
+    let mut responding = pin!(async move {
+        let response = tokio::select! {
+            biased;
+            response = handler => response,
+            _ = poll_fn(|cx| reply.poll_reset(cx)) => return,
+        };
+        // Sending fails only if the stream or the connection is gone.
+        let _ = send(response, reply).await;
+    });
+    poll_fn(|cx| {
+        forwarder.poll(cx);
+        responding.as_mut().poll(cx)
+    })
+    .await;
+}
+
+async fn send(response: Response<Body>, mut reply: SendResponse<Bytes>) -> Result<(), h2::Error> {
+    let (mut parts, mut body) = response.into_parts();
+    let mut is_finished = body.is_end_stream();
+    if let Some(len_bytes) = body.size_hint().exact().filter(|_| !is_finished) {
+        parts.headers.insert(CONTENT_LENGTH, len_bytes.into());
+    }
+    let mut stream = reply.send_response(Response::from_parts(parts, ()), is_finished)?;
+    while !is_finished {
+        let frame = tokio::select! {
+            biased;
+            frame = body.frame() => frame,
+            reset = poll_fn(|cx| stream.poll_reset(cx)) => return reset.map(drop),
+        };
+        let data = match frame.map(|frame| frame.map(|frame| frame.into_data())) {
+            Some(Ok(Ok(data))) => data,
+            Some(Ok(Err(trailers))) => {
+                return stream.send_trailers(trailers.into_trailers().unwrap_or_default());
+            }
+            Some(Err(_)) => {
+                stream.send_reset(Reason::INTERNAL_ERROR);
+                return Ok(());
+            }
+            None => return stream.send_data(Bytes::new(), true),
+        };
+        // Send capacity is reserved only when there is data to send, so that idle streams do not take it from the
+        // others.
+        stream.reserve_capacity(1);
+        while stream.capacity() == 0 {
+            poll_fn(|cx| stream.poll_capacity(cx)).await.ok_or(Reason::CANCEL)??;
+        }
+        is_finished = body.is_end_stream();
+        stream.send_data(data, is_finished)?;
+    }
+    Ok(())
+}
+
+/// The body of a request, as far as it has arrived. Reading it enlarges the client's flow-control window.
+pub struct Inbox {
+    queue: Arc<Mutex<Queue>>,
+    window: FlowControl,
+}
+
+/// Moves the frames of a request from h2 to its [`Inbox`].
+struct FrameForwarder {
+    queue: Arc<Mutex<Queue>>,
+    /// `None` after the end of the body.
+    frames: Option<RecvStream>,
+}
+
+#[derive(Default)]
+struct Queue {
+    chunks: VecDeque<Bytes>,
+    /// The small frames that arrived after `chunks`.
+    tail: BytesMut,
+    end: Option<Result<(), h2::Error>>,
+    reader: Option<Waker>,
+    is_abandoned: bool,
+}
+
+impl Inbox {
+    fn new(mut frames: RecvStream) -> (Inbox, FrameForwarder) {
+        let (queue, window) = (Arc::<Mutex<Queue>>::default(), frames.flow_control().clone());
+        (Inbox { queue: queue.clone(), window }, FrameForwarder { queue, frames: Some(frames) })
+    }
+
+    /// Polls for the next chunk, or `None` at the end of the body.
+    pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
+        let mut queue = lock(&self.queue);
+        if let Some(chunk) = queue.pop() {
+            let _ = self.window.release_capacity(chunk.len());
+            return Poll::Ready(Ok(Some(chunk)));
+        }
+        match &queue.end {
+            Some(Ok(())) => Poll::Ready(Ok(None)),
+            Some(Err(error)) => Poll::Ready(Err(Status::cancelled(error.to_string()))),
+            None => {
+                queue.reader = Some(cx.waker().clone());
+                Poll::Pending
+            }
+        }
+    }
+}
+
+impl Drop for Inbox {
+    fn drop(&mut self) {
+        let mut queue = lock(&self.queue);
+        queue.is_abandoned = true;
+        while let Some(chunk) = queue.pop() {
+            let _ = self.window.release_capacity(chunk.len());
+        }
+    }
+}
+
+impl FrameForwarder {
+    fn poll(&mut self, cx: &mut Context<'_>) {
+        while let Some(frames) = &mut self.frames
+            && let Poll::Ready(frame) = frames.poll_data(cx)
+        {
+            let mut queue = lock(&self.queue);
+            match frame.transpose() {
+                Ok(Some(chunk)) if queue.is_abandoned => {
+                    let _ = frames.flow_control().release_capacity(chunk.len());
+                }
+                Ok(Some(chunk)) => queue.push(chunk, frames.is_end_stream()),
+                end => (queue.end, self.frames) = (Some(end.map(drop)), None),
+            }
+            if let Some(reader) = queue.reader.take() {
+                reader.wake();
+            }
+        }
+    }
+}
+
+impl Queue {
+    fn push(&mut self, chunk: Bytes, is_last: bool) {
+        // Most requests are one frame, which is not copied.
+        if chunk.len() <= MAX_COPIED_BYTES && !is_last {
+            return self.tail.extend_from_slice(&chunk);
+        }
+        if !self.tail.is_empty() {
+            self.chunks.push_back(std::mem::take(&mut self.tail).freeze());
+        }
+        self.chunks.push_back(chunk);
+    }
+
+    fn pop(&mut self) -> Option<Bytes> {
+        let tail = &mut self.tail;
+        self.chunks
+            .pop_front()
+            .or_else(|| (!tail.is_empty()).then(|| std::mem::take(tail).freeze()))
+    }
+}
+
+fn lock(queue: &Mutex<Queue>) -> MutexGuard<'_, Queue> {
+    queue.lock().unwrap_or_else(PoisonError::into_inner)
+}

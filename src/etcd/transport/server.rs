@@ -1,0 +1,247 @@
+//! The listener, connection handling and graceful shutdown.
+//!
+//! Each connection is a task on one of the [`Workers`]. The node's actors can be called from any thread.
+
+use std::convert::Infallible;
+use std::io;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use http::Request;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::server::graceful::{GracefulShutdown, Watcher};
+use socket2::SockRef;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Notify, Semaphore, oneshot};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::body::RequestBody;
+use super::http2;
+use super::socket::Socket;
+use super::workers::{Dispatcher, Workers};
+use crate::etcd::Etcd;
+use crate::etcd::coalescing::CoalescingWriter;
+use crate::etcd::rpc::route::{self, Client};
+use crate::etcd::rpc::stream::monitor_leader;
+use crate::frontend::tls::{HANDSHAKE_TIMEOUT, certificate_of};
+use crate::metrics::InFlight;
+
+/// The first byte of a TLS connection. An HTTP connection begins with a letter.
+const TLS_HANDSHAKE: u8 = 0x16;
+
+/// The backoff after a failed `accept`, typically because the process is out of file descriptors.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
+
+/// A running server. Dropping it stops the server at once.
+pub struct Server {
+    _workers: Workers,
+    stop: Option<oneshot::Sender<()>>,
+    finished: oneshot::Receiver<()>,
+}
+
+impl Server {
+    /// Starts serving an already bound socket with `threads` workers.
+    pub fn start(etcd: Etcd, socket: std::net::TcpListener, threads: usize) -> io::Result<Server> {
+        // Accepted connections inherit this option. It disconnects clients that vanish without closing.
+        let stall_timeout = etcd.frontend.options.stall_timeout;
+        SockRef::from(&socket).set_tcp_user_timeout(Some(stall_timeout))?;
+        socket.set_nonblocking(true)?;
+        let workers = Workers::start(threads)?;
+        let listener = {
+            let _runtime_guard = workers.first().enter();
+            TcpListener::from_std(socket)?
+        };
+        let (stop, stopped) = oneshot::channel();
+        let (finished_sender, finished) = oneshot::channel();
+        let dispatcher = workers.dispatcher();
+        workers.first().spawn(async move {
+            run(Arc::new(etcd), listener, dispatcher, stopped).await;
+            let _ = finished_sender.send(());
+        });
+        Ok(Server { _workers: workers, stop: Some(stop), finished })
+    }
+
+    /// Stops accepting connections, drains the open ones, and lets calls in flight finish within the shutdown timeout.
+    pub async fn stop(mut self) {
+        drop(self.stop.take());
+        let _ = (&mut self.finished).await;
+    }
+}
+
+impl Etcd {
+    /// Serves one plaintext connection on the current runtime, without a listener. The simulator enters here.
+    #[doc(hidden)]
+    pub async fn serve_connection(
+        self: Arc<Etcd>,
+        stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+        address: SocketAddr,
+    ) {
+        let client = Client {
+            address,
+            certificate: None,
+            lacks_required_tls: false,
+            disconnect: Notify::new(),
+        };
+        let shutdown = GracefulShutdown::new();
+        serve_requests(stream, Arc::new(client), shutdown.watcher(), &self).await;
+    }
+}
+
+async fn run(
+    etcd: Arc<Etcd>,
+    listener: TcpListener,
+    dispatcher: Dispatcher,
+    mut stopped: oneshot::Receiver<()>,
+) {
+    let timeouts = &etcd.frontend.options.timeouts;
+    let max_connections = etcd.options.max_connections.clamp(1, Semaphore::MAX_PERMITS);
+    let permits = Arc::new(Semaphore::new(max_connections));
+    let connections = GracefulShutdown::new();
+    // Connections that have not sent anything yet.
+    let mut awaiting_first_byte = FuturesUnordered::new();
+    let mut leader_monitor = pin!(monitor_leader(&etcd));
+    loop {
+        let accepted = async {
+            let permit = permits.clone().acquire_owned().await;
+            (listener.accept().await, permit)
+        };
+        tokio::select! {
+            _ = &mut stopped => break,
+            () = &mut leader_monitor => {}
+            (accepted, permit) = accepted => match accepted {
+                Ok((stream, from)) => awaiting_first_byte.push(timeout(timeouts.request, async move {
+                    stream.readable().await?;
+                    // Deregister the socket, so that the worker's own runtime polls it.
+                    stream.into_std().map(|stream| (stream, from, permit))
+                })),
+                Err(_) => sleep(ACCEPT_BACKOFF).await,
+            },
+            Some(readable) = awaiting_first_byte.next() => if let Ok(Ok((stream, from, permit))) = readable {
+                let serving = serve(etcd.clone(), stream, from, connections.watcher());
+                dispatcher.spawn(async move {
+                    serving.await;
+                    drop(permit);
+                });
+            },
+        }
+    }
+    drop((listener, awaiting_first_byte));
+    etcd.closing.send_replace(true);
+    let _ = timeout(timeouts.shutdown, connections.shutdown()).await;
+}
+
+async fn serve(
+    etcd: Arc<Etcd>,
+    stream: std::net::TcpStream,
+    address: SocketAddr,
+    shutdown_watcher: Watcher,
+) {
+    let Ok(stream) = TcpStream::from_std(stream) else { return };
+    let _in_flight = InFlight::new(&etcd.frontend.metrics.http_connections);
+    // Responses are small and latency-sensitive. If the connection is already closed, that is detected below.
+    let _ = stream.set_nodelay(true);
+    let client = |certificate, is_remote_plaintext| {
+        Arc::new(Client {
+            address,
+            certificate,
+            lacks_required_tls: is_remote_plaintext,
+            disconnect: Notify::new(),
+        })
+    };
+    let Some((acceptor, verifier)) = &etcd.tls else {
+        return serve_requests(stream, client(None, false), shutdown_watcher, &etcd).await;
+    };
+    let mut first = [0];
+    if !matches!(stream.peek(&mut first).await, Ok(1)) {
+        return;
+    }
+    if first[0] != TLS_HANDSHAKE {
+        let is_remote_plaintext = !address.ip().to_canonical().is_loopback();
+        return serve_requests(stream, client(None, is_remote_plaintext), shutdown_watcher, &etcd)
+            .await;
+    }
+    match timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
+        Ok(Ok(stream)) => {
+            let certificate = certificate_of(stream.get_ref().1.peer_certificates(), verifier);
+            serve_requests(stream, client(certificate, false), shutdown_watcher, &etcd).await;
+        }
+        // An error of the TLS protocol, as opposed to a client that has left.
+        Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => {
+            etcd.frontend.tls_rejection_log.warn(
+                tokio::time::Instant::now().into_std(),
+                format_args!("TLS handshake with {} failed: {error}", address.ip()),
+            );
+        }
+        Ok(Err(_)) | Err(_) => {}
+    }
+}
+
+/// Serves the requests of a connection until either side closes it.
+async fn serve_requests(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    client: Arc<Client>,
+    shutdown_watcher: Watcher,
+    etcd: &Arc<Etcd>,
+) {
+    let options = &etcd.frontend.options;
+    let mut closing = etcd.closing.subscribe();
+    let socket = tokio::select! {
+        socket = timeout(options.timeouts.request, Socket::detect(stream)) => socket,
+        _ = closing.wait_for(|is_closing| *is_closing) => return,
+    };
+    let Ok(Ok(socket)) = socket else { return };
+    let serving = async {
+        if socket.is_http2 {
+            return http2::serve(socket, &client, etcd, drain_requested(&client, etcd)).await;
+        }
+        let mut builder = http1::Builder::new();
+        builder.timer(TokioTimer::new()).header_read_timeout(options.timeouts.request);
+        let service = service_fn(|request: Request<Incoming>| {
+            let request = request.map(RequestBody::Http1);
+            // Boxed, so that the future is freed when the response begins. A response may last for days.
+            let response =
+                Box::pin(route::serve(request, Instant::now(), client.clone(), etcd.clone()));
+            async { Ok::<_, Infallible>(response.await) }
+        });
+        let connection =
+            builder.serve_connection(TokioIo::new(CoalescingWriter::new(socket)), service);
+        let mut connection = pin!(connection);
+        // Connection errors are ignored, because they affect only this client.
+        tokio::select! {
+            biased;
+            _ = connection.as_mut() => return,
+            () = drain_requested(&client, etcd) => connection.as_mut().graceful_shutdown(),
+        }
+        let _ = connection.await;
+    };
+    tokio::select! {
+        () = serving => {}
+        () = client.disconnect.notified() => {}
+    }
+    // A stopping server waits until every connection has dropped its `shutdown_watcher`.
+    drop(shutdown_watcher);
+}
+
+/// Resolves when a connection should accept no new calls: the server is stopping, or the client certificate is no longer valid.
+/// Running streams continue, and the client opens another connection for new calls.
+async fn drain_requested(client: &Client, etcd: &Etcd) {
+    let mut closing = etcd.closing.subscribe();
+    let invalidated = async {
+        match &client.certificate {
+            Some(certificate) => certificate.invalidated(&etcd.frontend).await,
+            None => std::future::pending().await,
+        }
+    };
+    tokio::select! {
+        _ = closing.wait_for(|is_closing| *is_closing) => {}
+        () = invalidated => {}
+    }
+}

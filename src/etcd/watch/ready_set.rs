@@ -1,0 +1,60 @@
+//! The set of ready watches. Each watch has its own waker, so the cost of an event does not depend on how many other watches the
+//! stream has.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Wake, Waker};
+
+/// The IDs of the watches that were woken.
+#[derive(Default)]
+pub struct ReadySet(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    ids: BTreeSet<i64>,
+    /// The task that serves the stream.
+    task: Option<Waker>,
+}
+
+struct WatchWaker {
+    id: i64,
+    ready: Arc<ReadySet>,
+}
+
+impl Wake for WatchWaker {
+    fn wake(self: Arc<Self>) {
+        let mut state = self.ready.lock();
+        state.ids.insert(self.id);
+        let task = state.task.take();
+        drop(state);
+        if let Some(task) = task {
+            task.wake();
+        }
+    }
+}
+
+impl ReadySet {
+    /// Returns the waker for the watch with this ID.
+    pub fn waker(self: &Arc<Self>, id: i64) -> Waker {
+        Arc::new(WatchWaker { id, ready: self.clone() }).into()
+    }
+
+    /// Returns the watches that were woken since the last call.
+    pub fn take(&self) -> BTreeSet<i64> {
+        std::mem::take(&mut self.lock().ids)
+    }
+
+    /// Wakes the task as soon as any watch is ready.
+    pub fn wait(&self, cx: &mut Context<'_>) {
+        let mut state = self.lock();
+        if state.ids.is_empty() {
+            state.task = Some(cx.waker().clone());
+        } else {
+            cx.waker().wake_by_ref();
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

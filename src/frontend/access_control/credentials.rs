@@ -1,0 +1,148 @@
+//! Authentication by bearer token, password, client certificate or a node's proof of the cluster secret.
+//!
+//! Invalid credentials are refused, never treated as absent. Browsers are challenged for a token rather than a
+//! password, because they would cache a password and attach it to the requests of any page.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use tokio::time::Instant;
+
+use super::super::refusal::Refusal;
+use super::super::{Frontend, node, trace};
+use super::caller::{AuthenticatedCaller, Credential};
+use super::passwords::attempt_keys;
+use super::{ClientCertificate, Permissions, Principal};
+use crate::proof;
+use crate::types::{ANONYMOUS, hash_of};
+
+const WRONG_PASSWORD: &str = "invalid user name or password";
+
+/// The credentials that a request presents.
+pub struct Credentials<'a> {
+    /// The value of the `Authorization` header: a scheme and its parameters.
+    pub authorization: Option<&'a [u8]>,
+    pub certificate: Option<Arc<ClientCertificate>>,
+    pub peer: Option<IpAddr>,
+    pub arrived: Instant,
+}
+
+impl Credentials<'_> {
+    /// Returns the bearer token if the header has the canonical form. [`authenticate_caller`] parses all other forms.
+    pub(super) fn token(&self) -> Option<&[u8]> {
+        self.authorization?.strip_prefix(b"Bearer ")
+    }
+}
+
+fn unauthorized(detail: &str) -> Refusal {
+    Refusal::Unauthorized(detail.to_owned())
+}
+
+/// Authenticates the caller and resolves its permissions. Fails if credentials are invalid, or required and missing.
+pub async fn authenticate_caller(
+    credentials: Credentials<'_>,
+    state: &Frontend,
+) -> Result<Permissions, Refusal> {
+    let resolve = |caller| resolve_permissions(caller, state);
+    let Some(header) = credentials.authorization else {
+        return authenticate_without_header(credentials.certificate, state).map(resolve);
+    };
+    let header = std::str::from_utf8(header).ok().filter(|text| text.is_ascii());
+    let header = header
+        .ok_or_else(|| unauthorized("invalid Authorization header: it must be ASCII text"))?;
+    let (scheme, parameters) = header.split_once(' ').unwrap_or((header, ""));
+    let parameters = parameters.trim();
+    if scheme.eq_ignore_ascii_case("bearer") {
+        authenticate_token(parameters, state).await
+    } else if scheme.eq_ignore_ascii_case("basic") {
+        // The password may have been changed while it was being verified.
+        let permissions =
+            resolve(authenticate_password(parameters, credentials.peer, state).await?);
+        permissions.check_not_revoked().map_err(|_| unauthorized(WRONG_PASSWORD))?;
+        Ok(permissions)
+    } else if scheme == proof::SCHEME {
+        let now_ms = state.security.wall.unix_ms();
+        match state
+            .options
+            .node_secrets
+            .iter()
+            .any(|secret| proof::is_proven(secret, parameters, now_ms))
+        {
+            true => Ok(resolve(Principal::Node.into())),
+            false => Err(unauthorized(
+                "node authentication failed: set the same cluster_secret on all nodes, and check that their clocks agree",
+            )),
+        }
+    } else {
+        Err(unauthorized(
+            "unsupported Authorization scheme: use Bearer with a token, or Basic with a user name and password",
+        ))
+    }
+}
+
+fn resolve_permissions(caller: AuthenticatedCaller, state: &Frontend) -> Permissions {
+    Permissions::new(state.security.access(), Arc::new(caller))
+}
+
+fn authenticate_without_header(
+    certificate: Option<Arc<ClientCertificate>>,
+    state: &Frontend,
+) -> Result<AuthenticatedCaller, Refusal> {
+    let access = state.security.access();
+    if let Some(name) = certificate.as_deref().and_then(ClientCertificate::user) {
+        if !access.users.contains_key(name) {
+            return Err(unauthorized(&format!(
+                "the certificate names the user {name}, who does not exist"
+            )));
+        }
+        return Ok(Principal::User(name.to_owned()).into());
+    }
+    match access.users.contains_key(ANONYMOUS) {
+        true => Ok(Principal::User(ANONYMOUS.to_owned()).into()),
+        false => Err(unauthorized(
+            "authentication required: log in with `conuresh login`, or send a token in the Authorization header",
+        )),
+    }
+}
+
+async fn authenticate_token(token: &str, state: &Frontend) -> Result<Permissions, Refusal> {
+    let lookup = || {
+        let access = state.security.access.borrow();
+        Permissions::of_token(&access, token.as_bytes(), Instant::now(), &*state.security.log_ms)
+    };
+    if let Some(permissions) = lookup() {
+        return Ok(permissions);
+    }
+    if state.options.admin_token == Some(hash_of(token)) {
+        return Ok(resolve_permissions(Principal::AdminToken.into(), state));
+    }
+    // Another node may have just created the token.
+    node::catch_up(state).await?;
+    lookup()
+        .ok_or_else(|| unauthorized("invalid or expired token: log in again with `conuresh login`"))
+}
+
+async fn authenticate_password(
+    encoded: &str,
+    peer: Option<IpAddr>,
+    state: &Frontend,
+) -> Result<AuthenticatedCaller, Refusal> {
+    let decoded = STANDARD.decode(encoded).ok().and_then(|bytes| String::from_utf8(bytes).ok());
+    let Some((name, password)) = decoded.as_deref().and_then(|text| text.split_once(':')) else {
+        return Err(unauthorized("invalid Basic credentials: expected USER:PASSWORD in base64"));
+    };
+    trace::record_login_user(name);
+    let access = state.security.access();
+    let user = access.users.get(name);
+    let hash = user.and_then(|user| user.password.as_deref());
+    let keys = attempt_keys(name, peer);
+    match state.passwords.check(hash, password, &keys).await? {
+        true => Ok(AuthenticatedCaller {
+            who: Principal::User(name.to_owned()),
+            by: Credential::Password(hash.unwrap_or_default().to_owned()),
+        }),
+        false => Err(unauthorized(WRONG_PASSWORD)),
+    }
+}

@@ -1,0 +1,263 @@
+//! Authorization of keys, ranges and operations against one caller's permissions.
+
+use std::sync::Arc;
+
+use super::super::{Frontend, trace};
+use super::{AuthenticatedCaller, Principal, RequiredPermission, is_auth_disabled_under};
+use crate::actors::messages::RequestError;
+use crate::planted_bugs::{PlantedBug, planted};
+use crate::types::{
+    ANONYMOUS, Access, AccessChange, Condition, Key, KeyRange, NestedTxn, Operation,
+    RolePermissions, TxnOp, TxnPart,
+};
+
+self_cell::self_cell!(
+    /// The access rules, a caller, whether its credential is revoked, and its resolved permissions.
+    struct Resolved {
+        owner: (Arc<Access>, Arc<AuthenticatedCaller>, bool),
+        #[covariant]
+        dependent: RolePermissions,
+    }
+);
+
+/// A caller's permissions under one version of the access rules.
+#[derive(Clone)]
+pub struct Permissions(Arc<Resolved>);
+
+impl Permissions {
+    /// Resolves a caller's permissions. A caller whose credential is revoked in `access` gets no permissions.
+    pub(super) fn new(access: Arc<Access>, caller: Arc<AuthenticatedCaller>) -> Permissions {
+        let is_revoked =
+            caller.is_revoked(&access) && !planted(PlantedBug::RevokedCredentialAccepted);
+        Permissions(Arc::new(Resolved::new((access, caller, is_revoked), |(access, caller, _)| {
+            match &caller.who {
+                _ if is_revoked => RolePermissions::default(),
+                Principal::Unauthenticated | Principal::Node => RolePermissions::default(),
+                Principal::AdminToken => RolePermissions::of_admin(),
+                Principal::User(name) => access.permissions_of(name).unwrap_or_default(),
+            }
+        })))
+    }
+
+    /// Returns the current caller's permissions under the current rules, or `None` if authentication is off.
+    pub fn current(state: &Frontend) -> Option<Permissions> {
+        let access = state.security.access.borrow();
+        (!is_auth_disabled_under(&access, state)).then(|| {
+            let initial = trace::permissions()
+                .filter(|permissions| Arc::ptr_eq(permissions.access(), &access));
+            initial.unwrap_or_else(|| Permissions::new(access.clone(), trace::caller()))
+        })
+    }
+
+    #[doc(hidden)]
+    pub fn of(state: &Frontend) -> Option<Permissions> {
+        Self::current(state)
+    }
+
+    pub(super) fn access(&self) -> &Arc<Access> {
+        &self.0.borrow_owner().0
+    }
+
+    pub fn caller(&self) -> &Arc<AuthenticatedCaller> {
+        &self.0.borrow_owner().1
+    }
+
+    #[doc(hidden)]
+    pub fn signed(&self) -> &Arc<AuthenticatedCaller> {
+        self.caller()
+    }
+
+    pub(super) fn granted(&self) -> &RolePermissions<'_> {
+        self.0.borrow_dependent()
+    }
+
+    pub(super) fn check_not_revoked(&self) -> Result<(), RequestError> {
+        let (_, caller, is_revoked) = self.0.borrow_owner();
+        if !is_revoked {
+            return Ok(());
+        }
+        let name = caller.who.name();
+        let detail = format!("the credentials of {name} have been revoked; log in again");
+        Err(RequestError::Forbidden { detail })
+    }
+
+    /// Fails if the credential is revoked or `is_allowed` is false. `action` completes the message "user NAME cannot …".
+    pub(super) fn require(
+        &self,
+        is_allowed: bool,
+        action: impl FnOnce() -> String,
+    ) -> Result<(), RequestError> {
+        self.check_not_revoked()?;
+        let forbidden = || RequestError::Forbidden {
+            detail: format!(
+                "permission denied: user \"{}\" cannot {}",
+                self.caller().who.name(),
+                action()
+            ),
+        };
+        is_allowed.then_some(()).ok_or_else(forbidden)
+    }
+
+    /// Checks that the caller has the permission that a request requires.
+    pub(super) fn check_required(&self, required: RequiredPermission) -> Result<(), RequestError> {
+        self.check_not_revoked()?;
+        let (granted, principal) = (self.granted(), &self.caller().who);
+        let (is_allowed, permission) = match required {
+            RequiredPermission::Nothing | RequiredPermission::Login | RequiredPermission::Keys => {
+                return Ok(());
+            }
+            RequiredPermission::Monitor => {
+                (granted.may_monitor() || *principal == Principal::Node, "monitor")
+            }
+            RequiredPermission::Join => {
+                (granted.may_operate() || *principal == Principal::Node, "operate")
+            }
+            RequiredPermission::Operate => (granted.may_operate(), "operate"),
+            RequiredPermission::Backup => (granted.may_back_up(), "backup"),
+            RequiredPermission::Admin => (granted.is_admin, "admin"),
+        };
+        is_allowed.then_some(()).ok_or_else(|| RequestError::Forbidden {
+            detail: format!(
+                "permission denied: user \"{}\" has no role with the {permission} permission",
+                principal.name()
+            ),
+        })
+    }
+
+    /// Checks that the caller may read all keys of `range`.
+    pub fn read(&self, range: &KeyRange) -> Result<(), RequestError> {
+        let is_allowed = self.granted().may_read(range);
+        self.require(is_allowed, || format!("read {}", describe_range(range)))
+    }
+
+    fn check_write(&self, range: &KeyRange) -> Result<(), RequestError> {
+        let is_allowed = self.granted().may_write(range);
+        self.require(is_allowed, || format!("write {}", describe_range(range)))
+    }
+
+    /// Checks that the caller may read `key`.
+    pub fn read_key(&self, key: &Key) -> Result<(), RequestError> {
+        let is_allowed = self.granted().may_read_key(key);
+        self.require(is_allowed, || format!("read \"{key}\""))
+    }
+
+    fn check_write_key(&self, key: &Key) -> Result<(), RequestError> {
+        let is_allowed = self.granted().may_write_key(key);
+        self.require(is_allowed, || format!("write \"{key}\""))
+    }
+
+    /// Authorizes an operation, including all comparisons and both branches of a transaction. The match has no wildcard
+    /// arm, so a new operation does not compile until it has a rule.
+    pub fn check(&self, operation: &Operation) -> Result<(), RequestError> {
+        match operation {
+            Operation::Put { key, condition, .. } | Operation::Delete { key, condition } => {
+                // The result of a condition reveals something about the key, so it needs read permission.
+                match condition {
+                    Condition::None => {}
+                    Condition::Absent | Condition::Present | Condition::ModRevision(_) => {
+                        self.read_key(key)?;
+                    }
+                }
+                self.check_write_key(key)
+            }
+            Operation::DeleteRange { range } => self.check_write(range),
+            Operation::Txn(txn) => {
+                for compare in txn.compare() {
+                    self.read_key(&compare.key)?;
+                }
+                txn.operations().try_for_each(|operation| match operation {
+                    TxnOp::Put { key, .. } => self.check_write_key(key),
+                    TxnOp::Get { key } => self.read_key(key),
+                    TxnOp::Range { range, .. } => self.read(range),
+                    TxnOp::Delete { range } => self.check_write(range),
+                })
+            }
+            // Leases are useful only to writers, and their number is limited. The state machine checks ownership.
+            Operation::LeaseGrant { .. }
+            | Operation::LeaseGrantAs { .. }
+            | Operation::LeaseKeepAlive { .. }
+            | Operation::LeaseKeepAliveBatch { .. }
+            | Operation::LeaseRevoke { .. } => {
+                let is_allowed = self.granted().may_write_any();
+                self.require(is_allowed, || {
+                    "use leases: this requires write permission on at least one key".to_owned()
+                })
+            }
+            Operation::Access(change) => self.check_change(change),
+            Operation::Nested(txn_op) => self.check_txn_op(txn_op),
+            Operation::Compact { .. } => {
+                let is_allowed = self.granted().may_operate();
+                self.require(is_allowed, || "compact the history".to_owned())
+            }
+            Operation::SetAlarm { .. } => {
+                let is_allowed = self.granted().may_operate();
+                self.require(is_allowed, || "set or clear alarms".to_owned())
+            }
+            Operation::Expire
+            | Operation::Retain(_)
+            | Operation::BoundHistory(_)
+            | Operation::Raise { .. }
+            | Operation::ClockAhead { .. }
+            | Operation::Tick
+            | Operation::Replica(_)
+            | Operation::Judged(_)
+            | Operation::EtcdUrl { .. } => Err(RequestError::Refused {
+                detail: "this operation is internal and cannot be requested by clients".to_owned(),
+            }),
+        }
+    }
+
+    pub(super) fn check_txn_op(&self, txn_op: &TxnPart) -> Result<(), RequestError> {
+        match txn_op {
+            TxnPart::Put { key, value, lifetime, with_previous } => {
+                // A put that keeps the current value or lifetime fails on a missing key, which reveals whether the key
+                // exists.
+                if *with_previous || value.is_none() || lifetime.is_none() {
+                    self.read_key(key)?;
+                }
+                self.check_write_key(key)
+            }
+            TxnPart::Delete { range, with_previous } => {
+                if *with_previous {
+                    self.read(range)?;
+                }
+                self.check_write(range)
+            }
+            TxnPart::Read { range, .. } => self.read(range),
+            TxnPart::Txn(NestedTxn { compare, success, failure }) => {
+                compare.iter().try_for_each(|compare| self.read(&compare.range))?;
+                success.iter().chain(failure).try_for_each(|txn_op| self.check_txn_op(txn_op))
+            }
+        }
+    }
+
+    /// Authorizes a change of users, roles or tokens. Users may manage their own password and tokens. The exception is
+    /// the user `anonymous`, which all unauthenticated clients share.
+    pub(super) fn check_change(&self, change: &AccessChange) -> Result<(), RequestError> {
+        let is_own = match (change, &self.caller().who) {
+            (_, Principal::User(user_name)) if user_name == ANONYMOUS => false,
+            (AccessChange::AddToken { user, .. }, Principal::User(user_name)) => user == user_name,
+            (AccessChange::RemoveToken { hash }, Principal::User(user_name)) => {
+                self.access().tokens.get(hash).is_some_and(|token| token.user == *user_name)
+            }
+            (
+                AccessChange::SetUser { name, roles: None, password: Some(_) },
+                Principal::User(user_name),
+            ) => name == user_name,
+            _ => false,
+        };
+        let is_allowed = is_own || self.granted().is_admin;
+        self.require(is_allowed, || "change users and roles".to_owned())
+    }
+}
+
+/// Describes a range for an error message.
+fn describe_range(range: &KeyRange) -> String {
+    let start = range.start.escape_ascii();
+    match range.end.as_deref() {
+        Some([key @ .., 0]) if *key == *range.start => format!("\"{start}\""),
+        Some(end) => format!("the key range from \"{start}\" to \"{}\"", end.escape_ascii()),
+        None if range.start.is_empty() => "the whole key space".to_owned(),
+        None => format!("all keys from \"{start}\" onward"),
+    }
+}

@@ -1,0 +1,271 @@
+//! Bearer tokens: creation, lookup and revocation.
+//!
+//! There are two kinds of token. A *stored* token is random, and the token table of the replicated state holds its
+//! SHA-256. A *signed* token needs no entry of its own:
+//!
+//! ```text
+//! conure_ + base64url(public key: 32 bytes, expiry: 8, nonce: 16, Ed25519 signature of these: 64)
+//! ```
+//!
+//! A node keeps one private key per user, in memory only, and registers the public key in the replicated state before it signs
+//! with it. Every node can therefore verify the token, and nothing on disk or in a backup can be used to forge one.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use rcgen::{KeyPair, SigningKey};
+use tokio::time::Instant;
+
+use super::super::refusal::Refusal;
+use super::super::{Frontend, node, trace};
+use super::Permissions;
+use super::caller::Credential;
+use crate::actors::messages::RequestError;
+use crate::types::{
+    Access, AccessChange, AccessRefusal, Operation, Outcome, SIGNED_TOKEN_LEVEL, Token, TokenHash,
+    TokenKind, User, hash_of, token_id,
+};
+
+/// The default TTL of a token.
+pub const DEFAULT_TTL: Duration = Duration::from_secs(12 * 3_600);
+
+/// The period for which a node signs with one key. The public key stays in the token table until the last token signed
+/// with it has expired.
+const KEY_ROTATION_MS: u64 = 12 * 3_600 * 1_000;
+
+/// A signed token is revoked by adding a *revocation entry* to the token table. That entry outlives the token's signing
+/// key by this margin, which covers the delay until the revocation is applied.
+const REVOCATION_MARGIN_MS: u64 = 3_600 * 1_000;
+
+/// The retry limit for a login whose signing key is revoked before it can be used.
+const MAX_REGISTRATIONS: usize = 3;
+
+/// The prefix that makes a leaked token recognizable.
+const PREFIX: &str = "conure_";
+
+const PUBLIC_KEY_BYTES: usize = 32;
+const CLAIMS_BYTES: usize = PUBLIC_KEY_BYTES + 8 + 16;
+const SIGNED_BYTES: usize = CLAIMS_BYTES + 64;
+
+/// The PKCS#8 encoding of an Ed25519 key, up to its 32-byte seed (RFC 8410, section 7).
+const PKCS8_HEADER: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
+
+/// A token for a client.
+pub struct IssuedToken {
+    pub token: String,
+    pub expires_at_ms: u64,
+}
+
+/// Generates a token to be stored with [`AccessChange::AddToken`].
+pub fn generate(state: &Frontend) -> String {
+    format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(random_bytes(state)))
+}
+
+/// Issues a signed token, or returns `None` while some member is too old to verify one.
+///
+/// The inner error is the state machine's refusal to register a key.
+pub async fn sign(
+    state: &Frontend,
+    user: &str,
+    ttl_ms: u64,
+) -> Result<Result<Option<IssuedToken>, AccessRefusal>, Refusal> {
+    if !state.security.access().users.contains_key(user) {
+        return Ok(Err(AccessRefusal::NoUser(user.to_owned())));
+    }
+    // Concurrent logins of a user wait for this lock, so that only one of them registers a new key.
+    let mut key = state.signing_keys.slot(user, state).lock_owned().await;
+    for _ in 0..=MAX_REGISTRATIONS {
+        // The credential and the signing key are checked against the same version of the access rules. Otherwise a
+        // login with the previous password could get a token signed with a key that was registered after the password
+        // change.
+        let Some(permissions) = Permissions::current(state) else {
+            return Ok(Err(AccessRefusal::Disabled));
+        };
+        permissions.check_change(&add_token_change(TokenHash::default(), user, ttl_ms))?;
+        let expires_at_ms = (state.security.log_ms)().saturating_add(ttl_ms);
+        if let Some(key) = key.as_ref()
+            && let Some(entry) = permissions.access().tokens.get(&table_key(key))
+            && entry.expires_at_ms >= expires_at_ms
+        {
+            let token = encode(key, expires_at_ms, state.security.random.next_u128())?;
+            return Ok(Ok(Some(IssuedToken { token, expires_at_ms })));
+        }
+        if node::status(state).await?.level < SIGNED_TOKEN_LEVEL {
+            return Ok(Ok(None));
+        }
+        let pkcs8 = [PKCS8_HEADER, &random_bytes(state)].concat();
+        let hash = table_key(key.insert(KeyPair::try_from(pkcs8).map_err(cannot_sign)?));
+        let change = add_token_change(hash, user, ttl_ms.saturating_add(KEY_ROTATION_MS));
+        if let Outcome::AccessRefused(refusal) = register(change, state).await? {
+            return Ok(Err(refusal));
+        }
+    }
+    let reason =
+        "the user's tokens were revoked repeatedly during this login; log in again".to_owned();
+    Err(RequestError::NotReady { reason }.into())
+}
+
+/// Returns the change that revokes the token with this id. The id must be that of one of the [`listed_entries`], or
+/// that of the signed token which the current request presented.
+pub fn revocation_for(id: &str, state: &Frontend) -> AccessChange {
+    if let Credential::Token(presented) = &trace::caller().by
+        && let Some(revocation) = presented.revocation_key
+        && token_id(&presented.hash) == id
+    {
+        let remaining_ms = presented.entry.expires_at_ms.saturating_sub((state.security.log_ms)());
+        return add_token_change(
+            revocation,
+            &presented.entry.user,
+            remaining_ms.saturating_add(REVOCATION_MARGIN_MS),
+        );
+    }
+    let access = state.security.access();
+    let found = listed_entries(&access).find(|(hash, _)| token_id(hash) == id);
+    // An unknown id becomes the zero hash, which no token has. A user who is not an admin is then refused as for
+    // another user's token, so only admins learn that the id is unknown.
+    AccessChange::RemoveToken { hash: found.map(|(hash, _)| *hash).unwrap_or_default() }
+}
+
+/// Returns the entries that an admin sees and can remove: stored tokens and signing keys.
+pub fn listed_entries(access: &Access) -> impl Iterator<Item = (&TokenHash, &Token)> {
+    access.tokens.iter().filter(|(hash, _)| TokenKind::from_key(hash) != TokenKind::Revocation)
+}
+
+/// The private keys of this node, by user.
+#[derive(Default)]
+pub struct SigningKeys(Mutex<HashMap<String, KeySlot>>);
+
+type KeySlot = Arc<tokio::sync::Mutex<Option<KeyPair>>>;
+
+impl SigningKeys {
+    fn slot(&self, user: &str, state: &Frontend) -> KeySlot {
+        let mut slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if !slots.contains_key(user) {
+            let access = state.security.access();
+            slots.retain(|name, _| access.users.contains_key(name));
+        }
+        slots.entry(user.to_owned()).or_default().clone()
+    }
+}
+
+/// A token that a request presented, with the state against which it was verified.
+#[derive(Debug)]
+pub struct PresentedToken {
+    hash: TokenHash,
+    /// The entry in [`Access::tokens`]: the token's own, or that of its signing key.
+    pub(super) entry: Token,
+    /// The key of `entry` in that table.
+    entry_key: TokenHash,
+    /// For a signed token, the key under which that table would hold its revocation entry.
+    revocation_key: Option<TokenHash>,
+    /// The expiry on the log clock; `u64::MAX` if the token never expires.
+    pub(super) expires_at_ms: u64,
+    password_hash: Option<String>,
+    /// The newest auth epoch in which `entry` was seen in the table, or [`PURGED`].
+    seen_in_epoch: AtomicU64,
+}
+
+/// The value of `seen_in_epoch` for an entry that was purged after its expiry, as opposed to being revoked.
+const PURGED: u64 = u64::MAX;
+
+impl PresentedToken {
+    /// Looks a token up, and verifies it if it is signed. It may have expired.
+    pub(super) fn find(token: &str, access: &Access) -> Option<PresentedToken> {
+        let hash = hash_of(token);
+        let signed = decode(token);
+        let (key, revocation, claimed_expiry_ms) = match &signed {
+            None => (hash, None, u64::MAX),
+            Some(bytes) => (
+                TokenKind::SigningKey.key(&bytes[..PUBLIC_KEY_BYTES]),
+                Some(TokenKind::Revocation.key(&bytes[..CLAIMS_BYTES])),
+                u64::from_be_bytes(*bytes[PUBLIC_KEY_BYTES..].first_chunk()?),
+            ),
+        };
+        let entry = access.tokens.get(&key)?.clone();
+        let user = access.users.get(&entry.user)?;
+        if let Some(bytes) = &signed {
+            let (claims, signature) = bytes.split_at(CLAIMS_BYTES);
+            let public_key = &claims[..PUBLIC_KEY_BYTES];
+            webpki::ring::ED25519.verify_signature(public_key, claims, signature).ok()?;
+        }
+        let entry_expiry_ms = if entry.expires_at_ms == 0 { u64::MAX } else { entry.expires_at_ms };
+        let token = PresentedToken {
+            hash,
+            entry,
+            entry_key: key,
+            revocation_key: revocation,
+            expires_at_ms: claimed_expiry_ms.min(entry_expiry_ms),
+            password_hash: user.password.clone(),
+            seen_in_epoch: AtomicU64::new(access.epoch),
+        };
+        (!token.is_revoked(user, access)).then_some(token)
+    }
+
+    /// Returns whether the token has been revoked, as opposed to having expired.
+    ///
+    /// In both cases the token's entry disappears from the table. But every revocation starts a new auth epoch, and
+    /// purging an expired entry does not. So the entry was purged if it is missing in the same epoch in which an
+    /// earlier call saw it. If the entry was purged and the epoch also changed between two calls, the token counts as
+    /// revoked.
+    pub(super) fn is_revoked(&self, user: &User, access: &Access) -> bool {
+        let is_logged_out = self.revocation_key.is_some_and(|key| access.tokens.contains_key(&key));
+        if is_logged_out || user.password != self.password_hash {
+            return true;
+        }
+        let (seen, relaxed) = (&self.seen_in_epoch, Ordering::Relaxed);
+        match access.tokens.get(&self.entry_key) {
+            Some(entry) => {
+                seen.fetch_max(access.epoch, relaxed);
+                *entry != self.entry
+            }
+            None if self.entry.expires_at_ms == 0 => true,
+            None => seen
+                .compare_exchange(access.epoch, PURGED, relaxed, relaxed)
+                .is_err_and(|epoch| epoch != PURGED),
+        }
+    }
+}
+
+fn add_token_change(hash: TokenHash, user: &str, ttl_ms: u64) -> AccessChange {
+    AccessChange::AddToken { hash, user: user.to_owned(), ttl_ms }
+}
+
+/// Proposes a change, and waits until this node has applied it.
+async fn register(change: AccessChange, state: &Frontend) -> Result<Outcome, Refusal> {
+    let timeout = state.options.timeouts.write;
+    let permit = state.admission.queue_write(Instant::now() + timeout).await?;
+    let (operation, hold) = (Operation::Access(Box::new(change)), state.admission.hold());
+    let outcome = node::write(state, operation, None, true, timeout, permit, hold).await?;
+    node::catch_up(state).await?;
+    Ok(outcome.unstamped())
+}
+
+fn table_key(key: &KeyPair) -> TokenHash {
+    TokenKind::SigningKey.key(key.public_key_raw())
+}
+
+fn encode(key: &KeyPair, expires_at_ms: u64, nonce: u128) -> Result<String, Refusal> {
+    let mut bytes =
+        [key.public_key_raw(), &expires_at_ms.to_be_bytes(), &nonce.to_be_bytes()].concat();
+    let signature = key.sign(&bytes).map_err(cannot_sign)?;
+    bytes.extend(signature);
+    Ok(format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes)))
+}
+
+/// Decodes a token that has the form of a signed one.
+fn decode(token: &str) -> Option<[u8; SIGNED_BYTES]> {
+    URL_SAFE_NO_PAD.decode(token.strip_prefix(PREFIX)?).ok()?.try_into().ok()
+}
+
+fn random_bytes(state: &Frontend) -> Vec<u8> {
+    let random = &state.security.random;
+    [random.next_u128().to_be_bytes(), random.next_u128().to_be_bytes()].concat()
+}
+
+fn cannot_sign(error: rcgen::Error) -> Refusal {
+    Refusal::Internal(format!("cannot sign a token: {error}"))
+}

@@ -1,0 +1,80 @@
+//! Enforcement of read permissions on a view of the store.
+
+use std::sync::Arc;
+
+use super::Permissions;
+use crate::actors::messages::{
+    ChangeId, History, LeaseKeys, Leases, NotKept, RequestError, Scan, View,
+};
+use crate::eventual::Stamp;
+use crate::types::{Key, KeyRange, Lease, LeaseId, Record, Revision};
+
+/// A view that refuses reads of keys that its caller may not read.
+pub struct RestrictedView {
+    view: Arc<dyn View>,
+    permissions: Permissions,
+}
+
+impl RestrictedView {
+    pub fn wrap(view: Arc<dyn View>, permissions: Permissions) -> Arc<dyn View> {
+        Arc::new(RestrictedView { view, permissions })
+    }
+}
+
+impl View for RestrictedView {
+    fn revision(&self) -> Revision {
+        self.view.revision()
+    }
+
+    fn get(&self, key: &Key) -> Result<Option<Record>, RequestError> {
+        self.permissions.read_key(key)?;
+        self.view.get(key)
+    }
+
+    fn stamp(&self, key: &Key) -> Result<Option<Stamp>, RequestError> {
+        self.permissions.read_key(key)?;
+        self.view.stamp(key)
+    }
+
+    fn scan(&self, range: &KeyRange, reverse: bool, keys_only: bool) -> Scan<'_> {
+        match self.permissions.read(range) {
+            Ok(()) => self.view.scan(range, reverse, keys_only),
+            Err(refusal) => Box::new(std::iter::once(Err(refusal))),
+        }
+    }
+
+    fn in_passing(&self) -> Arc<dyn View> {
+        RestrictedView::wrap(self.view.in_passing(), self.permissions.clone())
+    }
+
+    fn before(&self, change: ChangeId) -> Result<Arc<dyn View>, NotKept> {
+        Ok(RestrictedView::wrap(self.view.before(change)?, self.permissions.clone()))
+    }
+
+    fn oldest_revision(&self) -> Revision {
+        self.view.oldest_revision()
+    }
+
+    fn history(&self, key: &Key) -> Result<Box<dyn History>, RequestError> {
+        self.permissions.read_key(key)?;
+        self.view.history(key)
+    }
+
+    fn lease(&self, id: LeaseId) -> Result<Option<Lease>, RequestError> {
+        self.view.lease(id)
+    }
+
+    fn leases(&self, after: Option<LeaseId>) -> Leases {
+        self.view.leases(after)
+    }
+
+    /// Returns only the keys that the caller may read. Any authenticated user can see a lease, but not the names of
+    /// other users' keys.
+    fn lease_keys(&self, id: LeaseId, after: Option<&Key>) -> LeaseKeys {
+        let permissions = self.permissions.clone();
+        let is_visible = move |key: &Result<Key, RequestError>| {
+            key.as_ref().map_or(true, |key| permissions.read_key(key).is_ok())
+        };
+        Box::new(self.view.lease_keys(id, after).filter(is_visible))
+    }
+}

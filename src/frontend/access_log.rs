@@ -1,0 +1,290 @@
+//! Request logging: every request at debug level, slow requests at warn level, and the audit log.
+//!
+//! A line has the request's id, method and route, the length and prefix of its key, and the time spent receiving the
+//! body and waiting for the node. Values are never logged, nor are query strings, which may contain them. Timing stops
+//! at the response headers, so a long-running watch does not count as slow.
+//!
+//! The audit log ([`Audit`]) records changes together with the user who made them. A line is written before the
+//! response is sent, and also if the client disconnected before the response (status 499).
+//!
+//! Lines about slow requests are rate-limited, because they would slow an overloaded node further. So are lines about
+//! refused unauthenticated clients, because they would let anyone fill the disk. The next line that is written reports
+//! how many were suppressed. The metrics count every request.
+
+use std::net::SocketAddr;
+use std::sync::Mutex;
+use std::sync::PoisonError;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::Frontend;
+use super::access_control::{Principal, RequiredPermission};
+use super::trace::RequestContext;
+use crate::logs::{AUDIT, Audit};
+use crate::metrics::InFlight;
+
+/// The maximum number of slow-request lines per second.
+const MAX_SLOW_LINES: u32 = 20;
+
+/// The maximum number of audit lines per second about refused, unauthenticated requests.
+const MAX_UNAUTHENTICATED_LINES: u32 = 100;
+
+/// The status logged when the client disconnected, as in nginx. The request may still have taken effect.
+const CLIENT_CLOSED_REQUEST: u16 = 499;
+
+/// The number of characters of a key that are logged, in the request's own encoding.
+const MAX_KEY_CHARS: usize = 64;
+
+const ACCESS_TARGET: &str = "conuredb::http::access";
+const SLOW_TARGET: &str = "conuredb::http::slow";
+
+/// The properties of a request that are known before it is handled.
+pub struct RequestInfo<'a, K> {
+    pub context: &'a RequestContext,
+    pub started: Instant,
+    pub method: &'static str,
+    pub route: &'static str,
+    /// A function that formats the key or range prefix, called only if a line is written. `subject_name` is the name of
+    /// the log field that holds the result.
+    pub key: K,
+    pub subject_name: &'static str,
+    pub client: Option<SocketAddr>,
+    /// The permission that the request required.
+    pub required: RequiredPermission,
+    /// Whether the request concerns users, roles or tokens, including logins.
+    pub is_access_control: bool,
+}
+
+/// A guard that counts a request as in flight, and logs it when it ends.
+///
+/// A server drops the handler's future when the client disconnects. A tracker that is dropped before
+/// [`RequestTracker::finish`] therefore logs the status [`CLIENT_CLOSED_REQUEST`].
+pub struct RequestTracker<'a, K: Fn() -> LogField> {
+    request: RequestInfo<'a, K>,
+    frontend: &'a Frontend,
+    is_finished: bool,
+    _in_flight: InFlight,
+}
+
+impl<'a, K: Fn() -> LogField> RequestTracker<'a, K> {
+    pub fn start(frontend: &'a Frontend, request: RequestInfo<'a, K>) -> Self {
+        let _in_flight = InFlight::new(&frontend.metrics.http_in_flight);
+        RequestTracker { request, frontend, is_finished: false, _in_flight }
+    }
+
+    /// Records the response in the metrics and the logs.
+    pub fn finish(mut self, status: u16, elapsed: Duration) {
+        self.is_finished = true;
+        let request = &self.request;
+        self.frontend.metrics.observe_request(request.route, request.method, status, elapsed);
+        FinishedRequest { request, status, elapsed }.log(self.frontend);
+    }
+}
+
+impl<K: Fn() -> LogField> Drop for RequestTracker<'_, K> {
+    fn drop(&mut self) {
+        if !self.is_finished {
+            let (request, elapsed) = (&self.request, self.request.started.elapsed());
+            FinishedRequest { request, status: CLIENT_CLOSED_REQUEST, elapsed }.log(self.frontend);
+        }
+    }
+}
+
+/// A request and its result.
+struct FinishedRequest<'a, K> {
+    request: &'a RequestInfo<'a, K>,
+    status: u16,
+    elapsed: Duration,
+}
+
+impl<K: Fn() -> LogField> FinishedRequest<'_, K> {
+    /// Writes the request to each log that applies to it.
+    fn log(&self, state: &Frontend) {
+        if self.is_audited(state.options.audit) {
+            self.audit(state);
+        }
+        if log::log_enabled!(target: ACCESS_TARGET, log::Level::Debug) {
+            self.write_line(ACCESS_TARGET, log::Level::Debug, "answered", state);
+        }
+        let threshold = state.options.slow_request;
+        if threshold.is_zero() || self.elapsed < threshold || self.status == CLIENT_CLOSED_REQUEST {
+            return;
+        }
+        state.metrics.http_slow_requests.inc();
+        if let Some(suppressed) = state.slow_log_limiter.admit(MAX_SLOW_LINES, Instant::now()) {
+            if suppressed > 0 {
+                log::warn!(target: SLOW_TARGET, "suppressed log lines for {suppressed} more slow requests");
+            }
+            self.write_line(SLOW_TARGET, log::Level::Warn, "slow", state);
+        }
+    }
+
+    fn audit(&self, state: &Frontend) {
+        if self.status >= 400 && self.request.context.caller().who == Principal::Unauthenticated {
+            match state.unauthenticated_log_limiter.admit(MAX_UNAUTHENTICATED_LINES, Instant::now())
+            {
+                None => return,
+                Some(0) => {}
+                Some(suppressed) => {
+                    log::info!(target: AUDIT, "suppressed audit lines for {suppressed} more refused unauthenticated requests")
+                }
+            }
+        }
+        self.write_line(AUDIT, log::Level::Info, "audit", state);
+    }
+
+    /// Returns the user name of a password login that did not succeed.
+    fn failed_login_user(&self) -> Option<&str> {
+        self.request
+            .context
+            .login_user
+            .get()
+            .filter(|_| self.request.context.caller().who == Principal::Unauthenticated)
+            .map(|it| &**it)
+    }
+
+    fn is_audited(&self, audit: Audit) -> bool {
+        let is_refused =
+            matches!(self.status, 401 | 403 | 421) || self.failed_login_user().is_some();
+        let is_change = matches!(
+            self.request.required,
+            RequiredPermission::Join | RequiredPermission::Operate | RequiredPermission::Backup
+        ) || self.request.is_access_control;
+        match audit {
+            Audit::None => false,
+            Audit::Changes => is_refused || is_change,
+            Audit::All => true,
+        }
+    }
+
+    fn write_line(&self, target: &str, level: log::Level, event: &str, state: &Frontend) {
+        let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        let client = self.request.client.map_or_else(String::new, |address| address.to_string());
+        let key = (self.request.key)();
+        let about = self.request.context.subject.get().map(|about| format!(" about={about}"));
+        let tried = self.failed_login_user().map(|name| format!(" tried={name}"));
+        log::log!(
+            target: target,
+            level,
+            "{event} request_id={} method={} route={} {key_field}={} {key_field}_bytes={} status={} ms={} \
+             body_ms={} node_ms={} served_by={} client={client} user={}{}{}",
+            self.request.context.id,
+            self.request.method,
+            self.request.route,
+            key.text,
+            key.len_bytes,
+            self.status,
+            ms(self.elapsed),
+            ms(self.request.context.body_time()),
+            ms(self.request.context.node_time()),
+            state.options.node_name,
+            self.request.context.caller().who.name(),
+            about.unwrap_or_default(),
+            tried.unwrap_or_default(),
+            key_field = self.request.subject_name,
+        );
+    }
+}
+
+/// The key or range prefix of a request, truncated and escaped for the log.
+pub struct LogField {
+    text: String,
+    len_bytes: usize,
+}
+
+impl LogField {
+    /// Formats a raw key.
+    pub fn from_bytes(key: &[u8]) -> LogField {
+        let ellipsis = if key.len() > MAX_KEY_CHARS { "…" } else { "" };
+        let text = format!("{}{ellipsis}", key[..key.len().min(MAX_KEY_CHARS)].escape_ascii());
+        // A space would start another field of the line.
+        LogField { text: text.replace(' ', r"\x20"), len_bytes: key.len() }
+    }
+
+    /// Truncates and escapes client-supplied text so that it is a single field value.
+    pub fn sanitize(text: &str) -> Box<str> {
+        LogField::from_bytes(text.as_bytes()).text.into()
+    }
+
+    /// Formats the key in the request's path or query string.
+    pub fn from_target(in_path: Option<&str>, query: Option<&str>) -> LogField {
+        let in_query = || {
+            let mut pairs = query.unwrap_or_default().split('&');
+            pairs.find_map(|pair| pair.strip_prefix("key=").or(pair.strip_prefix("prefix=")))
+        };
+        let raw = in_path.or_else(in_query).unwrap_or_default();
+        // The percent-encoding may be invalid: the request may have been refused for that.
+        let escapes = raw.bytes().filter(|byte| *byte == b'%').count();
+        let mut text = raw.chars().take(MAX_KEY_CHARS).flat_map(char::escape_default).collect();
+        if raw.chars().nth(MAX_KEY_CHARS).is_some() {
+            text = format!("{text}…");
+        }
+        LogField { text, len_bytes: raw.len().saturating_sub(2 * escapes) }
+    }
+}
+
+/// A per-second limit on log lines.
+#[derive(Default)]
+pub struct LineLimiter(Mutex<Window>);
+
+#[derive(Default)]
+struct Window {
+    started: Option<Instant>,
+    logged: u32,
+    suppressed: u64,
+}
+
+impl LineLimiter {
+    /// Returns the number of lines suppressed since the last one, or `None` if this line must be suppressed too.
+    fn admit(&self, max_lines: u32, now: Instant) -> Option<u64> {
+        let mut window = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if window.started.is_none_or(|started| now >= started + Duration::from_secs(1)) {
+            window.started = Some(now);
+            window.logged = 0;
+        }
+        if window.logged >= max_lines {
+            window.suppressed += 1;
+            return None;
+        }
+        window.logged += 1;
+        Some(std::mem::take(&mut window.suppressed))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn key_prefix_and_length_are_logged_but_never_values() {
+        let field = |in_path, query| {
+            let LogField { text, len_bytes } = LogField::from_target(in_path, query);
+            (text, len_bytes)
+        };
+        let expected = |text: &str, len_bytes| (text.to_owned(), len_bytes);
+        assert_eq!(field(Some("a%2fb"), None), expected("a%2fb", 3));
+        assert_eq!(field(None, Some("value=secret&key=k")), expected("k", 1));
+        assert_eq!(field(None, Some("prefix=user/&limit=1")), expected("user/", 5));
+        assert_eq!(field(None, Some("value=secret")), expected("", 0));
+        assert_eq!(field(Some("%%%"), None), expected("%%%", 0));
+        let (text, len_bytes) = field(Some(&"k".repeat(4_096)), None);
+        assert_eq!((text.chars().count(), len_bytes), (MAX_KEY_CHARS + 1, 4_096));
+    }
+
+    #[test]
+    fn clients_cannot_inject_log_fields_or_lines() {
+        assert_eq!(&*LogField::sanitize("a user=ada\n"), r"a\x20user=ada\n");
+        assert_eq!(LogField::sanitize(&"n".repeat(1 << 20)).chars().count(), MAX_KEY_CHARS + 1);
+    }
+
+    #[test]
+    fn slow_lines_are_rate_limited_and_report_suppressed_count() {
+        let (lines, started) = (LineLimiter::default(), Instant::now());
+        let logged = (0..50).filter(|_| lines.admit(MAX_SLOW_LINES, started).is_some()).count();
+        assert_eq!(logged, MAX_SLOW_LINES as usize);
+        let later = started + Duration::from_secs(1);
+        assert_eq!(lines.admit(MAX_SLOW_LINES, later), Some(30));
+        assert_eq!(lines.admit(MAX_SLOW_LINES, later), Some(0));
+    }
+}

@@ -1,0 +1,248 @@
+//! The memory budget for responses that wait for memory instead of being refused.
+//!
+//! The size of a response is known only when it has been built, so its [`Reservation`] grows. There are three tiers:
+//!
+//! * a pool for small responses, which large ones cannot exhaust;
+//! * a pool for responses of any size;
+//! * one overflow slot, whose holder may use as much as the largest response needs.
+//!
+//! The holder of the overflow slot never waits for memory, and every response that waits for a pool also queues for
+//! that slot. So waiting responses cannot deadlock, however much memory they already hold, and each is eventually
+//! served.
+
+use std::future::pending;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::admission::{STEP_BYTES, UNCOUNTED_BYTES};
+use crate::metrics::Metrics;
+
+/// The pool for small responses is this many times smaller than the general one.
+const SMALL_POOL_DIVISOR: usize = 4;
+
+/// A reservation may use the pool for small responses only if this many reservations of its size would fit into that
+/// pool.
+const MIN_SMALL_RESERVATIONS: usize = 16;
+
+/// The memory for the responses of one node.
+pub struct ResponseBudget {
+    small: Pool,
+    general: Pool,
+    overflow: Pool,
+    metrics: Arc<Metrics>,
+}
+
+/// The tiers, in the order in which they are tried.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Tier {
+    Small,
+    General,
+    Overflow,
+}
+
+struct Pool {
+    permits: Arc<Semaphore>,
+    max_reservation_bytes: usize,
+}
+
+impl ResponseBudget {
+    pub fn new(pool_bytes: u32, metrics: Arc<Metrics>) -> Arc<ResponseBudget> {
+        let pool = |permits: usize, max_reservation_bytes| Pool {
+            permits: Arc::new(Semaphore::new(permits.min(Semaphore::MAX_PERMITS))),
+            max_reservation_bytes,
+        };
+        let general_bytes = pool_bytes as usize;
+        let small_bytes = general_bytes / SMALL_POOL_DIVISOR;
+        Arc::new(ResponseBudget {
+            small: pool(small_bytes, small_bytes / MIN_SMALL_RESERVATIONS),
+            general: pool(general_bytes, general_bytes),
+            overflow: pool(1, usize::MAX),
+            metrics,
+        })
+    }
+
+    /// Creates an empty reservation.
+    pub fn reservation(self: &Arc<Self>) -> Reservation {
+        Reservation { budget: self.clone(), share: None, len_bytes: 0 }
+    }
+
+    /// Returns the semaphore of `tier` and the permits that `len_bytes` cost there, or `None` if the tier is too small.
+    fn cost(&self, tier: Tier, len_bytes: usize) -> Option<(Arc<Semaphore>, u32)> {
+        let (pool, permits) = match tier {
+            Tier::Small => (&self.small, len_bytes),
+            Tier::General => (&self.general, len_bytes),
+            Tier::Overflow => (&self.overflow, 1),
+        };
+        let permits = u32::try_from(permits).ok()?;
+        (len_bytes <= pool.max_reservation_bytes).then(|| (pool.permits.clone(), permits))
+    }
+
+    /// Waits for `len_bytes` in `tier`; never resolves if the tier is too small.
+    async fn acquire(&self, tier: Tier, len_bytes: usize) -> (Tier, OwnedSemaphorePermit) {
+        let Some((semaphore, permits)) = self.cost(tier, len_bytes) else { return pending().await };
+        (tier, semaphore.acquire_many_owned(permits).await.expect("the pools are never closed"))
+    }
+}
+
+/// The memory reserved for one response. Dropping it returns the memory to the budget.
+pub struct Reservation {
+    budget: Arc<ResponseBudget>,
+    share: Option<(Tier, OwnedSemaphorePermit)>,
+    len_bytes: usize,
+}
+
+impl Reservation {
+    /// Grows to at least `len_bytes` if that needs no waiting, and returns whether it did.
+    pub fn try_grow(&mut self, len_bytes: usize) -> bool {
+        if len_bytes <= UNCOUNTED_BYTES.max(self.len_bytes) {
+            return true;
+        }
+        let len_bytes = len_bytes.next_multiple_of(STEP_BYTES);
+        let tiers = [Tier::Small, Tier::General, Tier::Overflow];
+        tiers.into_iter().any(|tier| self.try_move(tier, len_bytes))
+    }
+
+    /// Grows to at least `len_bytes`, waiting for other responses to be sent if necessary.
+    pub async fn grow(&mut self, len_bytes: usize) {
+        if self.try_grow(len_bytes) {
+            return;
+        }
+        let share = tokio::select! {
+            biased;
+            share = self.budget.acquire(Tier::Small, len_bytes) => share,
+            share = self.budget.acquire(Tier::General, len_bytes) => share,
+            share = self.budget.acquire(Tier::Overflow, len_bytes) => share,
+        };
+        self.share = Some(share);
+        self.set_len(len_bytes);
+    }
+
+    /// Shrinks the reservation to `len_bytes`, and returns the rest to the budget. A reservation in the overflow slot
+    /// moves to a pool if one has enough free space.
+    pub fn shrink(&mut self, len_bytes: usize) {
+        if len_bytes <= UNCOUNTED_BYTES {
+            self.share = None;
+            self.set_len(0);
+        } else if len_bytes < self.len_bytes {
+            let tiers = [Tier::Small, Tier::General, Tier::Overflow];
+            tiers.into_iter().any(|tier| self.try_move(tier, len_bytes));
+        }
+    }
+
+    /// Moves the reservation out, leaving an empty one.
+    pub fn take(&mut self) -> Reservation {
+        let empty = self.budget.reservation();
+        std::mem::replace(self, empty)
+    }
+
+    /// Returns whether this reservation occupies memory that large responses may be waiting for.
+    pub fn is_large(&self) -> bool {
+        self.share.as_ref().is_some_and(|(tier, _)| *tier != Tier::Small)
+    }
+
+    /// Ties the reservation to the encoded response: it is released when the last slice of the result is dropped.
+    pub fn attach(mut self, mut response: Vec<u8>) -> Bytes {
+        struct Reserved {
+            response: Vec<u8>,
+            _reservation: Reservation,
+        }
+
+        impl AsRef<[u8]> for Reserved {
+            fn as_ref(&self) -> &[u8] {
+                &self.response
+            }
+        }
+
+        self.shrink(response.len());
+        if self.share.is_none() {
+            return response.into();
+        }
+        response.shrink_to_fit();
+        Bytes::from_owner(Reserved { response, _reservation: self })
+    }
+
+    /// Reserves exactly `len_bytes` in `tier` in place of the current share, if that needs no waiting.
+    fn try_move(&mut self, tier: Tier, len_bytes: usize) -> bool {
+        let Some((semaphore, permits)) = self.budget.cost(tier, len_bytes) else { return false };
+        match &mut self.share {
+            Some((current, held)) if *current == tier => {
+                let count = held.num_permits();
+                if count >= permits as usize {
+                    drop(held.split(count - permits as usize));
+                } else if let Ok(more) = semaphore.try_acquire_many_owned(permits - count as u32) {
+                    held.merge(more);
+                } else {
+                    return false;
+                }
+            }
+            _ => match semaphore.try_acquire_many_owned(permits) {
+                Ok(permit) => self.share = Some((tier, permit)),
+                Err(_) => return false,
+            },
+        }
+        self.set_len(len_bytes);
+        true
+    }
+
+    fn set_len(&mut self, len_bytes: usize) {
+        if len_bytes != self.len_bytes {
+            self.budget.metrics.http_body_bytes.inc_by(len_bytes as i64 - self.len_bytes as i64);
+            self.len_bytes = len_bytes;
+        }
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.set_len(0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+    use futures_util::future::join_all;
+
+    use super::*;
+
+    const MIB: usize = 1 << 20;
+
+    fn budget() -> Arc<ResponseBudget> {
+        ResponseBudget::new(64 * MIB as u32, Arc::new(Metrics::new("test")))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn partial_holders_do_not_deadlock() {
+        let budget = budget();
+        let responses = (0..10).map(async |_| {
+            let mut reservation = budget.reservation();
+            for len in 1..=100 {
+                reservation.grow(len * MIB).await;
+                assert!(budget.metrics.http_body_bytes.get() <= ((16 + 64 + 100) * MIB) as i64);
+                tokio::task::yield_now().await;
+            }
+        });
+        let all = tokio::time::timeout(std::time::Duration::from_secs(1), join_all(responses));
+        all.await.expect("every response is served");
+        assert_eq!(budget.metrics.http_body_bytes.get(), 0);
+    }
+
+    #[tokio::test]
+    async fn small_responses_overtake_waiting_large_ones() {
+        let budget = budget();
+        let [mut pooled, mut overflowing, mut waiting] = [(); 3].map(|()| budget.reservation());
+        assert!(pooled.try_grow(60 * MIB) && overflowing.try_grow(500 * MIB));
+        let mut grown = Box::pin(waiting.grow(10 * MIB));
+        assert!(grown.as_mut().now_or_never().is_none());
+        assert!(budget.reservation().try_grow(MIB));
+
+        let response = pooled.attach(vec![0; 59 * MIB]);
+        let last_slice = response.slice(MIB..);
+        drop(response);
+        assert!(grown.as_mut().now_or_never().is_none());
+        drop(last_slice);
+        assert!(grown.now_or_never().is_some());
+    }
+}

@@ -1,0 +1,8 @@
+//! The endpoints for operators: cluster, users, health, backup, compaction and logging.
+
+pub(crate) mod backup;
+pub(crate) mod cluster;
+pub(crate) mod compact;
+pub(crate) mod health;
+pub(crate) mod log_level;
+pub(crate) mod users;

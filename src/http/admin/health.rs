@@ -1,0 +1,72 @@
+//! Liveness and readiness probes, and metrics.
+//!
+//! `/livez` and `/readyz` differ on purpose. A node without a quorum is alive, and restarting it would make things
+//! worse. It is not ready, so clients should use another node.
+
+use actix_web::HttpRequest;
+use actix_web::http::StatusCode;
+use serde_json::json;
+
+use crate::api::cluster::Health;
+use crate::http::State;
+use crate::http::contract::openapi;
+use crate::http::error::{Code, HandlerResult, Problem};
+use crate::http::node;
+use crate::http::protocol::reply::Reply;
+use crate::http::protocol::target::Params;
+use crate::metrics::CONTENT_TYPE;
+
+/// `GET /livez`: contacts no actor, so it fails only if the HTTP workers do.
+pub fn livez() -> Reply {
+    Reply::ok()
+}
+
+/// `GET /readyz`: succeeds if a leader is known and this node has caught up. `?verbose` adds details.
+pub async fn readyz(params: Params, request: &HttpRequest, state: &State) -> HandlerResult {
+    let verbose = params.flag("verbose")?;
+    let status = node::status(state).await.map_err(|error| Problem::from_node(error, request))?;
+    if !status.not_ready.is_empty() {
+        return Err(Problem::new(Code::NotReady, status.not_ready.join("; "))
+            .with("reasons", status.not_ready));
+    }
+    if !verbose {
+        return Ok(Reply::ok());
+    }
+    Ok(Reply::json(&json!({
+        "status": "ready",
+        "role": status.role,
+        "leader_id": status.leader.map_or(String::new(), |leader| leader.name),
+        "term": status.term,
+        "commit_index": status.commit_index,
+        "applied_index": status.applied_index,
+    })))
+}
+
+/// `GET /health`: reports the node's name, mode and member count, even if the node is not ready. In that case
+/// `not_ready` lists the reasons.
+pub async fn health(request: &HttpRequest, state: &State) -> HandlerResult {
+    let status = node::status(state).await.map_err(|error| Problem::from_node(error, request))?;
+    let mut health = json!(Health {
+        status: "ok".to_owned(),
+        mode: state.options.mode.clone(),
+        member_count: status.member_count as u64,
+        node_id: status.node_name,
+    });
+    if !status.not_ready.is_empty() {
+        health["not_ready"] = json!(status.not_ready);
+    }
+    Ok(Reply::sorted_json(&health))
+}
+
+/// `GET /metrics`
+pub fn metrics(state: &State) -> HandlerResult {
+    match state.metrics.encode() {
+        Ok(text) => Ok(Reply::new(StatusCode::OK, CONTENT_TYPE, text)),
+        Err(error) => Err(Problem::new(Code::Internal, error.to_string())),
+    }
+}
+
+/// `GET /openapi.json`
+pub fn openapi() -> Reply {
+    Reply::new(StatusCode::OK, "application/json", openapi::DOCUMENT.clone())
+}

@@ -1,0 +1,58 @@
+//! The maintenance routes: backup and compaction.
+
+use super::{BYTES, COMMON_ERRORS, JSON, READ_ERRORS, content, get_operation};
+use crate::http::access_control::RequiredPermission;
+use crate::http::admin::{backup, compact};
+use crate::http::contract::parameters::{
+    self as p, APPLIED_INDEX, CLUSTER_ID, CONTENT_DISPOSITION, STORE_REVISION,
+};
+use crate::http::contract::{Endpoint, Operation, Path, Resource, Success, Verb};
+use crate::http::error::Code;
+
+pub static RESOURCES: &[Resource] = &[
+    Resource {
+        path: Path::Exact("/backup"),
+        label: "backup",
+        operations: &[Operation {
+            tag: "upkeep",
+            parameters: &[p::BACKUP],
+            ..get_operation(
+                Endpoint::Plain(RequiredPermission::Backup, |params, request, state| {
+                    Box::pin(backup::get(params, request, state))
+                }),
+                "backup",
+                "Download a backup of the whole store",
+                &[Success {
+                    status: 200,
+                    description: "The backup file, in the format described in docs/FORMAT.md. If the transfer fails, \
+                        the terminating chunk is omitted.",
+                    headers: &[STORE_REVISION, APPLIED_INDEX, CLUSTER_ID, CONTENT_DISPOSITION],
+                    content: &[content(BYTES, "Bytes")],
+                }],
+                &[COMMON_ERRORS, READ_ERRORS],
+            )
+        }],
+    },
+    Resource {
+        path: Path::Exact("/compact"),
+        label: "compact",
+        operations: &[Operation {
+            tag: "upkeep",
+            verb: Verb::Post,
+            ..get_operation(
+                Endpoint::Plain(RequiredPermission::Operate, |_, request, state| {
+                    Box::pin(compact::post(request, state))
+                }),
+                "compact",
+                "Compact this node's database file to release free space",
+                &[Success {
+                    status: 202,
+                    description: "Compaction has started. `compacting` in `GET /status` is false once it has finished.",
+                    headers: &[],
+                    content: &[content(JSON, "Compacting")],
+                }],
+                &[COMMON_ERRORS, &[Code::Overloaded, Code::NotReady, Code::Refused, Code::Timeout]],
+            )
+        }],
+    },
+];

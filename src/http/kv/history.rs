@@ -1,0 +1,124 @@
+//! Historical reads: `revision=N`, and the history of a key.
+//!
+//! A historical read obtains a current snapshot like any other read, and derives the view of the earlier revision from
+//! it. A requested revision therefore counts as in the future if it exceeds the leader's revision or, with `stale`,
+//! this node's revision.
+//!
+//! A key's history is paginated, newest version first. To get the next page, repeat the request with `revision` set to
+//! `next`. No cursor is needed, because the history up to a revision never changes except that its oldest part is
+//! trimmed.
+
+use std::sync::Arc;
+
+use actix_web::HttpRequest;
+use serde_json::json;
+use tokio::task::yield_now;
+use tokio::time::Instant;
+
+use super::item;
+use crate::actors::messages::{NotKept, ReadView, View};
+use crate::http::admission::Permit;
+use crate::http::error::{Code, HandlerResult, Problem};
+use crate::http::protocol::reply::Reply;
+use crate::http::protocol::target::Params;
+use crate::http::scan::page::{ENTRIES_PER_YIELD, LARGE_ENTRY_BYTES, MAX_PAGE_BYTES, append};
+use crate::http::{State, access_control, node};
+use crate::types::{Key, Revision};
+
+/// The page size if the request has no `limit`.
+const DEFAULT_LIMIT: usize = 100;
+
+/// Returns a view of the keys that the caller may read, at the current revision or at `revision`.
+pub async fn read(
+    params: &Params,
+    request: &HttpRequest,
+    state: &State,
+) -> Result<(ReadView, Permit), Problem> {
+    let (read, permit) = read_unrestricted(params, request, state).await?;
+    Ok((access_control::restrict_view(state, read), permit))
+}
+
+/// Returns the same view as `read`, but regardless of the caller's permissions: see [`node::read_unrestricted`].
+pub async fn read_unrestricted(
+    params: &Params,
+    request: &HttpRequest,
+    state: &State,
+) -> Result<(ReadView, Permit), Problem> {
+    let revision = params.revision("revision")?;
+    let query = node::read_request(params, state)?;
+    let (current, permit) = node::read_unrestricted(query, request, state).await?;
+    let view = match revision {
+        None => current.view,
+        Some(revision) => view_at(&*current.view, revision)?,
+    };
+    Ok((ReadView { view, ..current }, permit))
+}
+
+/// Returns `view` as of `revision`.
+pub fn view_at(view: &dyn View, revision: Revision) -> Result<Arc<dyn View>, Problem> {
+    view.at(revision).map_err(|error| match error {
+        NotKept::Trimmed { oldest } => {
+            let detail = format!(
+                "revision {revision} has been trimmed from the history; the oldest available revision is {oldest}"
+            );
+            Problem::new(Code::RevisionTrimmed, detail)
+                .with("oldest_revision", oldest)
+                .with("revision", view.revision())
+        }
+        NotKept::Future { revision: current } => {
+            let detail = format!("revision {revision} is in the future; the current revision is {current}");
+            Problem::new(Code::RevisionInFuture, detail).with("revision", current)
+        }
+    })
+}
+
+/// `GET` with `history`: returns the versions of a key, newest first.
+pub async fn history(
+    key: &Key,
+    params: &Params,
+    request: &HttpRequest,
+    state: &State,
+) -> HandlerResult {
+    let limit =
+        params.count("limit")?.unwrap_or(DEFAULT_LIMIT).min(state.options.limits.max_scan_results);
+    let deadline = Instant::now() + state.options.timeouts.request;
+    let (view, _permit) = read(params, request, state).await?;
+    let to_problem = |error| Problem::from_node(error, request);
+    let mut hold = state.admission.hold();
+    let mut items = vec![b'['];
+    let (mut count, mut preceding_revision, mut is_full) = (0, None, false);
+    let mut versions = view.view.history(key).map_err(to_problem)?;
+    let mut next = None;
+    for version in versions.by_ref() {
+        let version = version.map_err(to_problem)?;
+        let value_bytes = version.record.as_ref().map_or(0, |record| record.value.len());
+        let item_bytes = item::max_json_bytes(value_bytes);
+        if count == 0 {
+            hold.grow(item_bytes)?;
+        } else if is_full || !hold.try_grow(items.len() + item_bytes) {
+            next = preceding_revision;
+            break;
+        }
+        append(&mut items, &item::version_entry(&version));
+        (count, preceding_revision) = (count + 1, version.revision.checked_sub(1));
+        is_full = count >= limit || items.len() >= MAX_PAGE_BYTES;
+        if count.is_multiple_of(ENTRIES_PER_YIELD) || item_bytes >= LARGE_ENTRY_BYTES {
+            yield_now().await;
+            is_full |= Instant::now() >= deadline;
+        }
+    }
+    items.push(b']');
+    let trimmed = next.is_none() && versions.is_cut();
+    let other_fields = json!({
+        "next": next,
+        "trimmed": trimmed,
+        "oldest_revision": view.view.oldest_revision(),
+        "revision": view.view.revision(),
+    });
+    let mut body = b"{\"items\":".to_vec();
+    body.append(&mut items);
+    body.push(b',');
+    body.extend_from_slice(&other_fields.to_string().as_bytes()[1..]);
+    let reply = Reply::encoded_json(body);
+    Ok(reply.holding(hold).stale_for(view.stale_for).revision(view.view.revision()))
+}

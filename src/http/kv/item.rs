@@ -1,0 +1,105 @@
+//! Conversion of records to [`Entry`], and upper bounds on their size as JSON.
+
+use crate::actors::messages::{ChangeKind, Version};
+use crate::api::item::{Entry, VersionKind, write_bytes};
+use crate::types::{Key, Record};
+
+/// The longest JSON encoding of one byte: `\u001f`. Base64 is shorter.
+const MAX_JSON_BYTES_PER_BYTE: usize = 6;
+
+/// An upper bound on the field names, numbers and punctuation of one item.
+const FRAME_BYTES: usize = 256;
+
+/// Returns an upper bound on the JSON size of an entry with `len_bytes` of key and value.
+pub fn max_json_bytes(len_bytes: usize) -> usize {
+    len_bytes * MAX_JSON_BYTES_PER_BYTE + FRAME_BYTES
+}
+
+/// Returns an upper bound on the JSON size of a record's entry.
+pub fn max_item_bytes(key: &Key, record: &Record, key_only: bool) -> usize {
+    max_json_bytes(key.as_bytes().len() + if key_only { 0 } else { record.value.len() })
+}
+
+pub fn record_entry<'a>(key: &'a Key, record: &'a Record, key_only: bool) -> Entry<'a> {
+    let entry = Entry::of_record(record).with_key(key.as_bytes());
+    if key_only { entry } else { entry.with_value(&record.value) }
+}
+
+/// Writes the same JSON as serializing [`record_entry`], but in a fraction of serde's time. This is the hot path of
+/// large ranges.
+pub fn write_record(out: &mut Vec<u8>, key: &Key, record: &Record, key_only: bool) {
+    out.push(b'{');
+    write_bytes(out, "key", key.as_bytes());
+    if !key_only {
+        out.push(b',');
+        write_bytes(out, "value", &record.value);
+    }
+    let expires_at_ms = record.expires_at_ms();
+    let mut digits = itoa::Buffer::new();
+    for (name, number) in [
+        (",\"mod_revision\":", Some(record.mod_revision)),
+        (",\"create_revision\":", Some(record.create_revision)),
+        (",\"version\":", Some(record.version)),
+        (",\"expires_at_ms\":", expires_at_ms),
+    ] {
+        if let Some(number) = number {
+            out.extend_from_slice(name.as_bytes());
+            out.extend_from_slice(digits.format(number).as_bytes());
+        }
+    }
+    if let Some(lease) = record.lease() {
+        out.extend_from_slice(format!(",\"lease\":\"{lease}\"").as_bytes());
+    }
+    out.push(b'}');
+}
+
+/// Converts one version in a key's history to an entry.
+pub fn version_entry(version: &Version) -> Entry<'_> {
+    let entry = version.record.as_ref().map(|record| Entry {
+        mod_revision: None,
+        ..Entry::of_record(record).with_value(&record.value)
+    });
+    let kind = match version.kind {
+        ChangeKind::Put => VersionKind::Put,
+        ChangeKind::Delete => VersionKind::Delete,
+        ChangeKind::Expire => VersionKind::Expire,
+    };
+    Entry { kind: Some(kind), revision: Some(version.revision), ..entry.unwrap_or_default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::types::{Expiry, LeaseId};
+
+    fn bytes(min_len: usize) -> impl Strategy<Value = Bytes> {
+        let text = "[a\"\\\\\n\u{1f}\u{7f}\u{2028}é]{0,40}".prop_map(Bytes::from);
+        let any = proptest::collection::vec(any::<u8>(), 0..40).prop_map(Bytes::from);
+        prop_oneof![text, any]
+            .prop_filter("keys must not be empty", move |bytes| bytes.len() >= min_len)
+    }
+
+    proptest! {
+        #[test]
+        fn write_record_matches_serde_output(
+            (key, value) in (bytes(1), bytes(0)),
+            [create_revision, mod_revision, version, number] in any::<[u64; 4]>(),
+            (end, key_only) in (0..3, any::<bool>()),
+        ) {
+            let end = match (end, LeaseId::new(number)) {
+                (1, _) => Expiry::At { ms: number },
+                (2, Some(id)) => Expiry::WithLease(id),
+                _ => Expiry::Never,
+            };
+            let key = Key::new(key).unwrap();
+            let record = Record { create_revision, mod_revision, version, end, value };
+            let mut written = Vec::new();
+            write_record(&mut written, &key, &record, key_only);
+            let expected = serde_json::to_string(&record_entry(&key, &record, key_only)).unwrap();
+            prop_assert_eq!(String::from_utf8(written).unwrap(), expected);
+        }
+    }
+}

@@ -1,0 +1,160 @@
+//! Reading of request bodies with bounded memory.
+//!
+//! An oversized body is refused by its `Content-Length` before any of it is buffered or, if it is chunked, as soon as
+//! it exceeds the limit. The remainder is then read and discarded. A small remainder is drained before the response, so
+//! that the connection can be reused. A large one is drained after the response, for up to [`crate::http::LINGER`], so
+//! that the client sees the response and not a TCP reset. The connection is then closed (see [`super::reply`]).
+
+use std::time::Duration;
+
+use actix_web::HttpRequest;
+use actix_web::error::PayloadError;
+use actix_web::http::header;
+use actix_web::web::Payload;
+use bytes::{Bytes, BytesMut};
+use futures_util::StreamExt;
+
+use crate::http::admission::MemoryHold;
+use crate::http::error::{Code, Problem};
+use crate::http::{HttpOptions, trace};
+
+/// The maximum amount of an unwanted body that is drained to keep the connection. Beyond it, closing is cheaper than
+/// reading.
+const MAX_DISCARD_BYTES: usize = 64 * 1024;
+
+/// The timeout for draining an unwanted body. It delays the response, but only for slow clients.
+const DISCARD_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The unread part of a request body.
+pub struct RequestBody {
+    payload: Payload,
+    /// Whether the headers announce a body, even an empty one.
+    is_announced: bool,
+    /// The `Content-Length`, or `None` for a chunked body.
+    len_bytes: Option<u64>,
+    /// Whether the body has finished, failed or timed out. The payload must not be polled again, because it would never
+    /// become ready.
+    is_finished: bool,
+}
+
+impl RequestBody {
+    pub fn new(request: &HttpRequest, payload: Payload) -> RequestBody {
+        let headers = request.headers();
+        let length = headers.get(header::CONTENT_LENGTH);
+        RequestBody {
+            payload,
+            is_announced: length.is_some() || headers.contains_key(header::TRANSFER_ENCODING),
+            // The parser has already rejected anything but a single plain number.
+            len_bytes: length.and_then(|length| length.to_str().ok()?.trim().parse().ok()),
+            is_finished: false,
+        }
+    }
+
+    pub fn is_announced(&self) -> bool {
+        self.is_announced
+    }
+
+    /// Reads the whole body within `limit` and `timeout`, reserving its size in `hold`.
+    pub async fn read(
+        &mut self,
+        limit: SizeLimit,
+        timeout: Duration,
+        hold: &mut MemoryHold,
+    ) -> Result<Bytes, Problem> {
+        let announced = match self.len_bytes.map(usize::try_from) {
+            None => 0,
+            Some(Ok(announced)) if announced <= limit.bytes => announced,
+            Some(_) => return Err(limit.exceeded()),
+        };
+        hold.grow(announced)?;
+        let receive = async {
+            let mut body = BytesMut::with_capacity(announced);
+            while let Some(chunk) = self.next().await {
+                let chunk = chunk.map_err(|error| {
+                    Problem::new(Code::BadBody, format!("incomplete request body: {error}"))
+                })?;
+                let len_bytes = body.len() + chunk.len();
+                if len_bytes > limit.bytes {
+                    return Err(limit.exceeded());
+                }
+                hold.grow(len_bytes)?;
+                body.extend_from_slice(&chunk);
+            }
+            Ok(body.freeze())
+        };
+        let Ok(body) = trace::time_body_read(tokio::time::timeout(timeout, receive)).await else {
+            self.is_finished = true;
+            let timeout = humantime::format_duration(timeout);
+            let detail = format!("timed out after {timeout} while reading the request body");
+            return Err(Problem::new(Code::RequestTimeout, detail));
+        };
+        body
+    }
+
+    /// Drains the rest of a small body, so that a refusal does not cost the client its connection.
+    pub async fn discard(&mut self) {
+        let is_large = self.len_bytes.is_some_and(|announced| announced > MAX_DISCARD_BYTES as u64);
+        if self.is_finished || !self.is_announced || is_large {
+            return;
+        }
+        let drain = async {
+            let mut remaining = MAX_DISCARD_BYTES;
+            while let Some(Ok(chunk)) = self.next().await {
+                match remaining.checked_sub(chunk.len()) {
+                    Some(new_remaining) => remaining = new_remaining,
+                    None => return,
+                }
+            }
+        };
+        // The protocol layer sees whether the body was drained, and keeps or closes the connection.
+        let _ = tokio::time::timeout(DISCARD_TIMEOUT, drain).await;
+    }
+
+    /// Returns the unread part of the body, which the response must own (see [`super::reply`]).
+    pub fn into_unread(self) -> Payload {
+        self.payload
+    }
+
+    async fn next(&mut self) -> Option<Result<Bytes, PayloadError>> {
+        if self.is_finished {
+            return None;
+        }
+        let chunk = self.payload.next().await;
+        self.is_finished = !matches!(chunk, Some(Ok(_)));
+        chunk
+    }
+}
+
+/// The size limit of a value or document.
+#[derive(Clone, Copy)]
+pub struct SizeLimit {
+    pub bytes: usize,
+    /// An error hint that names the setting which controls the limit.
+    hint: Option<&'static str>,
+}
+
+impl SizeLimit {
+    pub const fn fixed(bytes: usize) -> SizeLimit {
+        SizeLimit { bytes, hint: None }
+    }
+
+    pub fn for_values(options: &HttpOptions) -> SizeLimit {
+        let hint = Some("the setting limits.max_value_bytes controls this limit");
+        SizeLimit { bytes: options.limits.max_value_bytes, hint }
+    }
+
+    pub fn for_transactions(options: &HttpOptions) -> SizeLimit {
+        let hint = Some("the setting limits.max_txn_bytes controls this limit");
+        SizeLimit { bytes: options.limits.max_txn_bytes, hint }
+    }
+
+    /// Returns the error for a body that exceeds the limit.
+    pub fn exceeded(self) -> Problem {
+        let detail = format!("size exceeds the limit of {} bytes", self.bytes);
+        let problem = Problem::new(Code::ValueTooLarge, detail).with("max_bytes", self.bytes);
+        match self.hint {
+            Some(hint) => problem.hint(hint),
+            None => problem,
+        }
+    }
+}

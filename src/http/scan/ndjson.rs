@@ -1,0 +1,322 @@
+//! Streaming of a range of any length as newline-delimited JSON.
+//!
+//! [`NdjsonStream`] is a response body with backpressure. The protocol layer polls for the next chunk once the socket has
+//! accepted the previous one, so a slow reader slows the scan and nothing accumulates. A chunk is about
+//! [`CHUNK_BYTES`], or one large entry, and counts against the byte budget while it is held. No iterator is kept
+//! between chunks, only the next position. Every second poll yields to the worker's other connections.
+//!
+//! A stalled reader would pin an old snapshot and prevent the reuse of its pages, so the snapshot is released after
+//! [`STALL_TIMEOUT`]. The stream then fails as it does on a corrupt page: it sends a line with an `error` and omits HTTP's
+//! terminating chunk, so the client sees a truncated body.
+
+use std::io;
+use std::pin::{Pin, pin};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use actix_web::body::{BodySize, MessageBody};
+use actix_web::rt;
+use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
+use serde_json::json;
+use tokio::task::yield_now;
+use tokio::time::{Instant, sleep_until};
+
+use super::cursor::ScanPlan;
+use super::page::{self, ENTRIES_PER_YIELD};
+use crate::actors::messages::{RequestError, View};
+use crate::http::admission::{MemoryHold, Permit};
+use crate::http::error::{Code, Problem};
+use crate::http::kv::item;
+
+/// The size at which a chunk accepts no more entries.
+const CHUNK_BYTES: usize = 64 * 1024;
+
+/// The maximum time that a client may take to request the next chunk.
+pub const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A streaming response body. It holds its read permit until the stream finishes.
+pub struct NdjsonStream {
+    source: Arc<Mutex<Source>>,
+    plan: ScanPlan,
+    /// The number of entries remaining, if there is a limit.
+    remaining: Option<usize>,
+    /// The byte budget reserved for the most recent chunk.
+    hold: MemoryHold,
+    has_yielded: bool,
+    state: State,
+    /// Resolves when the client's read permission is revoked.
+    revoked: LocalBoxFuture<'static, RequestError>,
+    _permit: Permit,
+}
+
+/// The snapshot being scanned, shared with the task that releases it on a stall.
+struct Source {
+    view: Option<Arc<dyn View>>,
+    last_use: Instant,
+}
+
+enum State {
+    Scanning,
+    Finished,
+    /// The error line was sent, and the next poll aborts the body.
+    Failed,
+}
+
+impl MessageBody for NdjsonStream {
+    type Error = io::Error;
+
+    fn size(&self) -> BodySize {
+        BodySize::Stream
+    }
+
+    fn poll_next(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Bytes, io::Error>>> {
+        self.get_mut().poll(context)
+    }
+}
+
+impl NdjsonStream {
+    pub fn new(
+        view: Arc<dyn View>,
+        plan: ScanPlan,
+        limit: Option<usize>,
+        revoked: LocalBoxFuture<'static, RequestError>,
+        hold: MemoryHold,
+        permit: Permit,
+    ) -> NdjsonStream {
+        let source = Source { view: Some(view), last_use: Instant::now() };
+        let source = Arc::new(Mutex::new(source));
+        rt::spawn(release_when_stalled(Arc::downgrade(&source)));
+        let (state, has_yielded) = (State::Scanning, true);
+        NdjsonStream {
+            source,
+            plan,
+            remaining: limit,
+            hold,
+            has_yielded,
+            state,
+            revoked,
+            _permit: permit,
+        }
+    }
+
+    /// Polls for the next chunk.
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, io::Error>>> {
+        self.has_yielded = !self.has_yielded;
+        if self.has_yielded {
+            // If the task woke itself, the runtime would poll it about a hundred more times before checking for I/O.
+            // `yield_now` defers the wakeup until after that check.
+            let _ = pin!(yield_now()).poll(context);
+            return Poll::Pending;
+        }
+        match self.state {
+            State::Finished => return Poll::Ready(None),
+            // Aborting discards buffered data. The error line was flushed during the preceding yield.
+            State::Failed => {
+                return Poll::Ready(Some(Err(io::Error::other("range stream aborted"))));
+            }
+            State::Scanning => {}
+        }
+        let view = {
+            let mut source = lock(&self.source);
+            source.last_use = Instant::now();
+            source.view.clone()
+        };
+        let chunk = match (self.revoked.as_mut().poll(context), view) {
+            (Poll::Ready(refusal), _) => Err(Problem::without_request(refusal)),
+            (Poll::Pending, Some(view)) => self.next_chunk(&*view),
+            (Poll::Pending, None) => Err(stall_problem()),
+        };
+        match chunk {
+            Ok(chunk) if chunk.is_empty() => Poll::Ready(None),
+            Ok(chunk) => Poll::Ready(Some(Ok(chunk.into()))),
+            Err(problem) => {
+                self.state = State::Failed;
+                let line = format!("{}\n", json!({ "error": problem.document() }));
+                Poll::Ready(Some(Ok(line.into())))
+            }
+        }
+    }
+
+    /// Scans the next chunk. The result is empty at the end of the range.
+    fn next_chunk(&mut self, view: &dyn View) -> Result<Vec<u8>, Problem> {
+        let NdjsonStream { plan: scan_plan, remaining, hold, state, .. } = self;
+        *hold = hold.new_empty();
+        let mut chunk = Vec::with_capacity(CHUNK_BYTES);
+        let (mut entries, mut last) = (scan_plan.scan(view, scan_plan.keys_only), None);
+        for _ in 0..ENTRIES_PER_YIELD {
+            if chunk.len() >= CHUNK_BYTES {
+                break;
+            }
+            let entry = if *remaining == Some(0) { None } else { entries.next() };
+            let Some(entry) = entry else {
+                *state = State::Finished;
+                break;
+            };
+            let (key, record) = entry.map_err(storage_problem)?;
+            let common_prefix = scan_plan.common_prefix(&key);
+            let entry_bytes = match &common_prefix {
+                Some(common_prefix) => item::max_json_bytes(common_prefix.len()),
+                None => item::max_item_bytes(&key, &record, scan_plan.keys_only),
+            };
+            match chunk.is_empty() {
+                true => hold.grow(entry_bytes)?,
+                false if hold.try_grow(chunk.len() + entry_bytes) => {}
+                false => break,
+            }
+            match &common_prefix {
+                Some(common_prefix) => page::write_prefix(&mut chunk, common_prefix),
+                None => item::write_record(&mut chunk, &key, &record, scan_plan.keys_only),
+            }
+            chunk.push(b'\n');
+            *remaining = remaining.map(|remaining| remaining - 1);
+            last = match common_prefix {
+                Some(common_prefix) => {
+                    scan_plan.advance_past(&key, Some(&common_prefix));
+                    entries = scan_plan.scan(view, scan_plan.keys_only);
+                    None
+                }
+                None => Some(key),
+            };
+        }
+        if let Some(key) = last {
+            scan_plan.advance_past(&key, None);
+        }
+        Ok(chunk)
+    }
+}
+
+fn storage_problem(error: RequestError) -> Problem {
+    Problem::new(Code::StorageFailed, error.to_string())
+}
+
+fn stall_problem() -> Problem {
+    let detail = format!(
+        "snapshot released because the client read nothing for {} s; resume after the last key with start= and revision=",
+        STALL_TIMEOUT.as_secs()
+    );
+    Problem::new(Code::Timeout, detail)
+}
+
+/// Releases the snapshot after it has been unused for `STALL_TIMEOUT`. Exits once the stream is dropped.
+async fn release_when_stalled(source: Weak<Mutex<Source>>) {
+    loop {
+        let deadline = {
+            let Some(source) = source.upgrade() else { return };
+            let mut source = lock(&source);
+            let deadline = source.last_use + STALL_TIMEOUT;
+            if deadline <= Instant::now() {
+                source.view = None;
+                return;
+            }
+            deadline
+        };
+        sleep_until(deadline).await;
+    }
+}
+
+/// Ignores poisoning: the source is consistent after every statement.
+fn lock(source: &Mutex<Source>) -> MutexGuard<'_, Source> {
+    source.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+    use std::future::pending;
+    use std::rc::Rc;
+    use std::task::Waker;
+
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    use super::super::page::tests::MapView;
+    use super::super::pins::tests::EmptyView;
+    use super::*;
+    use crate::http::HttpOptions;
+    use crate::http::admission::Admission;
+    use crate::metrics::Metrics;
+    use crate::types::{Expiry, Record};
+
+    fn lines(view: Arc<dyn View>) -> NdjsonStream {
+        let admission = Admission::new(&HttpOptions::default(), Arc::new(Metrics::new("test")));
+        let plan = ScanPlan {
+            range: Default::default(),
+            reverse: false,
+            keys_only: false,
+            delimiter: None,
+            prefix_len: 0,
+        };
+        let permit = admission.read().expect("a permit is available");
+        NdjsonStream::new(view, plan, None, Box::pin(pending()), admission.hold(), permit)
+    }
+
+    /// Polls until the next chunk is ready.
+    fn next(lines: &mut NdjsonStream) -> Option<Result<Bytes, io::Error>> {
+        let mut context = Context::from_waker(Waker::noop());
+        loop {
+            if let Poll::Ready(chunk) = lines.poll(&mut context) {
+                return chunk;
+            }
+        }
+    }
+
+    #[test]
+    fn stalled_reader_releases_the_snapshot() {
+        rt::System::new().block_on(async {
+            tokio::time::pause();
+            let view = Arc::new(EmptyView(1));
+            let mut stalled = lines(view.clone());
+            assert_eq!(Arc::strong_count(&view), 2);
+            tokio::time::sleep(STALL_TIMEOUT + Duration::from_millis(2)).await;
+            assert_eq!(Arc::strong_count(&view), 1, "the snapshot must be released");
+            let line = next(&mut stalled).unwrap().expect("the body is not aborted yet");
+            let line: serde_json::Value = serde_json::from_slice(&line).expect("JSON");
+            assert_eq!(line["error"]["code"], "timeout");
+            assert!(next(&mut stalled).unwrap().is_err());
+            assert!(next(&mut lines(view)).is_none(), "an empty range ends without a line");
+        });
+    }
+
+    #[test]
+    fn busy_stream_yields_to_other_io() {
+        rt::System::new().block_on(async {
+            let record = Record {
+                value: vec![b'v'; 1_000].into(),
+                create_revision: 1,
+                mod_revision: 1,
+                version: 1,
+                end: Expiry::Never,
+            };
+            let keys = (0..2_000).map(|n| (Bytes::from(format!("k{n:04}")), record.clone()));
+            let view: Arc<dyn View> = Arc::new(MapView(keys.collect()));
+            let polls = Rc::new(Cell::new(0));
+            let poll_counter = polls.clone();
+            let streams = rt::spawn(async move {
+                loop {
+                    let mut stream = lines(view.clone());
+                    let next = |context: &mut Context<'_>| {
+                        poll_counter.set(poll_counter.get() + 1);
+                        stream.poll(context)
+                    };
+                    let mut next = std::future::poll_fn(next);
+                    while (&mut next).await.is_some() {}
+                }
+            });
+            let (mut write_end, mut read_end) =
+                tokio::net::UnixStream::pair().expect("two sockets");
+            let reader = rt::spawn(async move { read_end.read_exact(&mut [0]).await });
+            // Let the reader find the socket empty and wait for readiness.
+            yield_now().await;
+            write_end.write_all(b"x").await.expect("the socket accepts one byte");
+            let polls_before = polls.get();
+            reader.await.unwrap().unwrap();
+            let polls_until_read = polls.get() - polls_before;
+            streams.abort();
+            assert!(polls_until_read < 40, "{polls_until_read} polls");
+        });
+    }
+}

@@ -1,0 +1,385 @@
+//! Pagination: scans a range and encodes one page, in memory that does not depend on the size of the range.
+//!
+//! A page stops at the end of the range, at its entry limit, at [`MAX_PAGE_BYTES`] of JSON, when the node's byte budget is
+//! exhausted, or at the deadline. A page that stops early specifies where the next one starts. It contains at least one
+//! entry if any exists, whatever its size, so that a scan always makes progress. An entry is a record or, with a
+//! delimiter, a common prefix. The scan seeks past the keys of a common prefix instead of reading them.
+//!
+//! The scan runs on a worker that also serves other connections. It yields every [`ENTRIES_PER_YIELD`] entries and after
+//! every large entry.
+
+use actix_web::HttpRequest;
+use bytes::Bytes;
+use serde::Serialize;
+use tokio::task::yield_now;
+use tokio::time::Instant;
+
+use super::cursor::ScanPlan;
+use crate::actors::messages::{RequestError, Scan, View};
+use crate::api::item::Entry;
+use crate::frontend::refusal::Refusal;
+use crate::http::admission::MemoryHold;
+use crate::http::error::{Code, Problem};
+use crate::http::kv::item;
+use crate::types::{Key, KeyRange, Record};
+
+/// The size at which a page accepts no more entries.
+pub const MAX_PAGE_BYTES: usize = 8 * 1024 * 1024;
+
+/// The number of entries between yields to the worker's other connections.
+pub const ENTRIES_PER_YIELD: usize = 256;
+
+/// The entry size that forces a yield.
+pub const LARGE_ENTRY_BYTES: usize = 64 * 1024;
+
+/// A page as unterminated JSON: `{"items":[…]` and, with a delimiter, `,"common_prefixes":[…]`.
+pub struct Page {
+    pub json: Vec<u8>,
+    /// The remainder of the scan.
+    pub next: Option<ScanPlan>,
+}
+
+/// The reason why a page could not be built.
+pub enum PageError {
+    Node(RequestError),
+    Refused(Problem),
+}
+
+impl PageError {
+    pub fn into_problem(self, request: &HttpRequest) -> Problem {
+        match self {
+            PageError::Node(error) => Problem::from_node(error, request),
+            PageError::Refused(problem) => problem,
+        }
+    }
+}
+
+impl From<Refusal> for PageError {
+    fn from(refusal: Refusal) -> PageError {
+        PageError::Refused(refusal.into())
+    }
+}
+
+impl From<RequestError> for PageError {
+    fn from(error: RequestError) -> PageError {
+        PageError::Node(error)
+    }
+}
+
+/// Writes the next page of `plan`, of at most `limit` entries.
+pub async fn build(
+    view: &dyn View,
+    plan: ScanPlan,
+    limit: usize,
+    deadline: Instant,
+    hold: &mut MemoryHold,
+) -> Result<Page, PageError> {
+    let mut writer = Writer::new();
+    let mut remaining = plan;
+    let mut is_full = false;
+    let mut entries = remaining.scan(view, remaining.keys_only);
+    while !is_full && let Some(entry) = entries.next() {
+        let (key, record) = entry?;
+        let common_prefix = remaining.common_prefix(&key);
+        let entry_bytes = match &common_prefix {
+            Some(common_prefix) => item::max_json_bytes(common_prefix.len()),
+            None => item::max_item_bytes(&key, &record, remaining.keys_only),
+        };
+        if writer.entries == 0 {
+            hold.grow(entry_bytes)?;
+        } else if !hold.try_grow(writer.len_bytes() + entry_bytes) {
+            is_full = true;
+            continue;
+        }
+        match &common_prefix {
+            Some(common_prefix) => writer.prefix(common_prefix),
+            None => writer.item(&key, &record, remaining.keys_only),
+        }
+        remaining.advance_past(&key, common_prefix.as_ref());
+        if common_prefix.is_some() {
+            entries = remaining.scan(view, remaining.keys_only);
+        }
+        is_full = writer.entries >= limit || writer.len_bytes() >= MAX_PAGE_BYTES;
+        if writer.entries.is_multiple_of(ENTRIES_PER_YIELD) || entry_bytes >= LARGE_ENTRY_BYTES {
+            yield_now().await;
+            is_full |= Instant::now() >= deadline;
+        }
+    }
+    let has_more = is_full && remaining.scan(view, true).next().transpose()?.is_some();
+    Ok(Page {
+        json: writer.finish(remaining.delimiter.is_some()),
+        next: has_more.then_some(remaining),
+    })
+}
+
+/// Counts the keys of a range, or fails at the deadline.
+pub async fn count(view: &dyn View, range: &KeyRange, deadline: Instant) -> Result<u64, PageError> {
+    let mut count = 0_u64;
+    if range.is_empty() {
+        return Ok(count);
+    }
+    for entry in view.scan(range, false, true) {
+        entry?;
+        count += 1;
+        if count.is_multiple_of(ENTRIES_PER_YIELD as u64) {
+            yield_now().await;
+            if Instant::now() >= deadline {
+                let detail = format!("timed out after counting {count} keys; count smaller ranges");
+                return Err(PageError::Refused(Problem::new(Code::Timeout, detail)));
+            }
+        }
+    }
+    Ok(count)
+}
+
+impl ScanPlan {
+    /// Scans the remaining range. An empty range yields nothing, without a call to the store.
+    pub fn scan<'a>(&self, view: &'a dyn View, keys_only: bool) -> Scan<'a> {
+        match self.range.is_empty() {
+            true => Box::new(std::iter::empty()),
+            false => view.scan(&self.range, self.reverse, keys_only),
+        }
+    }
+
+    /// Returns the common prefix of `key`: everything up to and including the first delimiter after the scan's prefix.
+    pub fn common_prefix(&self, key: &Key) -> Option<Bytes> {
+        let delimiter = self.delimiter.as_ref()?;
+        let key = key.clone().into_bytes();
+        let tail = key.get(self.prefix_len..)?;
+        let at = tail.windows(delimiter.len()).position(|window| window == delimiter)?;
+        Some(key.slice(..self.prefix_len + at + delimiter.len()))
+    }
+
+    /// Advances the plan past `key` or, if `common_prefix` is given, past every key with that prefix.
+    pub fn advance_past(&mut self, key: &Key, common_prefix: Option<&Bytes>) {
+        match (common_prefix, self.reverse) {
+            (None, reverse) => self.range.advance_past(key, reverse),
+            (Some(common_prefix), true) => self.range.end = Some(common_prefix.clone()),
+            (Some(common_prefix), false) => match KeyRange::prefix(common_prefix.clone()).end {
+                Some(end) => self.range.start = end,
+                // No key sorts after a prefix of only 0xff bytes, so the remaining range is empty.
+                None => self.range.end = Some(self.range.start.clone()),
+            },
+        }
+    }
+}
+
+/// The two lists of a page as JSON text.
+struct Writer {
+    items: Vec<u8>,
+    prefixes: Vec<u8>,
+    entries: usize,
+}
+
+impl Writer {
+    fn new() -> Writer {
+        let (items, prefixes) = (b"{\"items\":[".to_vec(), b",\"common_prefixes\":[".to_vec());
+        Writer { items, prefixes, entries: 0 }
+    }
+
+    fn len_bytes(&self) -> usize {
+        self.items.len() + self.prefixes.len()
+    }
+
+    fn item(&mut self, key: &Key, record: &Record, keys_only: bool) {
+        push_separator(&mut self.items);
+        item::write_record(&mut self.items, key, record, keys_only);
+        self.entries += 1;
+    }
+
+    fn prefix(&mut self, prefix: &Bytes) {
+        push_separator(&mut self.prefixes);
+        write_prefix(&mut self.prefixes, prefix);
+        self.entries += 1;
+    }
+
+    fn finish(self, with_prefixes: bool) -> Vec<u8> {
+        let mut json = self.items;
+        json.push(b']');
+        if with_prefixes {
+            json.extend(self.prefixes);
+            json.push(b']');
+        }
+        json
+    }
+}
+
+/// Writes a common prefix as JSON.
+pub fn write_prefix(out: &mut Vec<u8>, prefix: &Bytes) {
+    serde_json::to_writer(out, &Entry::of_prefix(prefix)).expect("writing to memory cannot fail");
+}
+
+pub fn append(list: &mut Vec<u8>, entry: &impl Serialize) {
+    push_separator(list);
+    serde_json::to_writer(list, entry)
+        .expect("writing to memory cannot fail, and map keys are strings");
+}
+
+fn push_separator(list: &mut Vec<u8>) {
+    if list.last() != Some(&b'[') {
+        list.push(b',');
+    }
+}
+
+#[cfg(test)]
+pub mod tests {
+    use std::collections::{BTreeMap, BTreeSet};
+    use std::ops::Bound;
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use proptest::prelude::*;
+    use serde_json::Value;
+
+    use super::*;
+    use crate::actors::messages::{ChangeId, History, LeaseKeys, Leases, NotKept};
+    use crate::http::HttpOptions;
+    use crate::http::admission::Admission;
+    use crate::metrics::Metrics;
+    use crate::types::{Expiry, Lease, LeaseId, Revision};
+
+    /// A view backed by a map.
+    pub struct MapView(pub BTreeMap<Bytes, Record>);
+
+    impl View for MapView {
+        fn revision(&self) -> Revision {
+            1
+        }
+
+        fn get(&self, key: &Key) -> Result<Option<Record>, RequestError> {
+            Ok(self.0.get(key.as_bytes()).cloned())
+        }
+
+        fn scan(&self, range: &KeyRange, reverse: bool, _: bool) -> Scan<'_> {
+            let end = range.end.clone().map_or(Bound::Unbounded, Bound::Excluded);
+            let found = self.0.range((Bound::Included(range.start.clone()), end));
+            let found = found.map(|(key, record)| {
+                let key = Key::new(key.clone()).expect("the map holds keys");
+                Ok((key, record.clone()))
+            });
+            if reverse { Box::new(found.rev()) } else { Box::new(found) }
+        }
+
+        fn in_passing(&self) -> Arc<dyn View> {
+            Arc::new(MapView(self.0.clone()))
+        }
+
+        fn before(&self, _: ChangeId) -> Result<Arc<dyn View>, NotKept> {
+            Err(NotKept::Trimmed { oldest: 1 })
+        }
+
+        fn oldest_revision(&self) -> Revision {
+            1
+        }
+
+        fn history(&self, _: &Key) -> Result<Box<dyn History>, RequestError> {
+            Err(RequestError::NotReady { reason: "these keys have no history".into() })
+        }
+
+        fn lease(&self, _: LeaseId) -> Result<Option<Lease>, RequestError> {
+            Ok(None)
+        }
+
+        fn leases(&self, _: Option<LeaseId>) -> Leases {
+            Box::new(std::iter::empty())
+        }
+
+        fn lease_keys(&self, _: LeaseId, _: Option<&Key>) -> LeaseKeys {
+            Box::new(std::iter::empty())
+        }
+    }
+
+    /// Generates short keys from a small alphabet, so that they share prefixes. It includes 0xff, the edge case for
+    /// range ends.
+    fn key() -> impl Strategy<Value = Bytes> {
+        let byte = prop::sample::select(vec![b'/', b'a', 0xfe, 0xff]);
+        prop::collection::vec(byte, 1..6).prop_map(Bytes::from)
+    }
+
+    /// Returns an entry's key, tagged with its encoding: the text `////` is also the base64 of `ff ff ff`.
+    fn tagged_key(entry: &Value, field: &str) -> String {
+        match entry.get(field) {
+            Some(text) => format!("text {text}"),
+            None => format!("base64 {}", entry[format!("{field}_base64")]),
+        }
+    }
+
+    /// Collects the entries of all pages of a scan. Common prefixes are marked with `+`.
+    async fn collect_pages(view: &MapView, mut plan: ScanPlan, limit: usize) -> Vec<String> {
+        let metrics = Arc::new(Metrics::new("test"));
+        let admission = Admission::new(&HttpOptions::default(), metrics);
+        let deadline = Instant::now() + Duration::from_secs(60);
+        let mut entries = Vec::new();
+        loop {
+            let mut hold = admission.hold();
+            let page = build(view, plan, limit, deadline, &mut hold).await.ok().expect("a page");
+            let page_json = String::from_utf8(page.json).expect("text") + "}";
+            let json: Value = serde_json::from_str(&page_json).expect("JSON");
+            let items = json["items"].as_array().expect("a list");
+            let empty = Vec::new();
+            let prefixes = json["common_prefixes"].as_array().unwrap_or(&empty);
+            assert!(items.len() + prefixes.len() <= limit);
+            entries.extend(items.iter().map(|item| tagged_key(item, "key")));
+            entries
+                .extend(prefixes.iter().map(|prefix| format!("+{}", tagged_key(prefix, "prefix"))));
+            match page.next {
+                Some(remaining) => plan = remaining,
+                None => return entries,
+            }
+            assert!(items.len() + prefixes.len() > 0, "only the last page may be empty");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn pages_of_any_size_cover_the_range_exactly(
+            keys in prop::collection::btree_set(key(), 0..40),
+            prefix in prop::option::of(key()),
+            start in prop::option::of(key()),
+            end in prop::option::of(key()),
+            delimiter in prop::option::of(key().prop_map(|key| key.slice(..1))),
+            reverse in any::<bool>(),
+            limit in 1..8_usize,
+        ) {
+            let prefix = prefix.unwrap_or_default();
+            let between = KeyRange { start: start.unwrap_or_default(), end };
+            let range = KeyRange::prefix(prefix.clone()).intersect(&between);
+            let record = Record {
+                create_revision: 1,
+                mod_revision: 1,
+                version: 1,
+                end: Expiry::Never,
+                value: Bytes::new(),
+            };
+            let view = MapView(keys.iter().map(|key| (key.clone(), record.clone())).collect());
+
+            // The model: every key in the range, grouped by common prefix.
+            let mut items = BTreeSet::new();
+            let mut common_prefixes = BTreeSet::new();
+            for key in keys.iter().filter(|key| key.starts_with(&prefix) && between.contains(key)) {
+                let tail = &key[prefix.len()..];
+                let at = delimiter.as_ref().and_then(|d| tail.iter().position(|byte| *byte == d[0]));
+                match at {
+                    Some(at) => common_prefixes.insert(key.slice(..=prefix.len() + at)),
+                    None => items.insert(key.clone()),
+                };
+            }
+            let plan = ScanPlan { range, reverse, keys_only: true, delimiter, prefix_len: prefix.len() };
+            let rt = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
+            let entries = rt.block_on(collect_pages(&view, plan, limit));
+
+            let encode = |bytes: &Bytes| {
+                let key = Key::new(bytes.clone()).expect("a key");
+                let item = serde_json::to_value(item::record_entry(&key, &record, true)).expect("JSON");
+                tagged_key(&item, "key")
+            };
+            let expected: BTreeSet<String> = items
+                .iter()
+                .map(encode)
+                .chain(common_prefixes.iter().map(|prefix| format!("+{}", encode(prefix))))
+                .collect();
+            prop_assert_eq!(entries.len(), expected.len(), "duplicate or missing entries: {:?}", entries);
+            prop_assert_eq!(entries.into_iter().collect::<BTreeSet<_>>(), expected);
+        }
+    }
+}

@@ -1,0 +1,49 @@
+//! Knobs and probes for the simulator.
+//!
+//! Some code runs only beyond a size that a simulated cluster never reaches: a checkpoint is postponed after 64 MiB of log,
+//! a watch response is fragmented at 2 MiB. Knobs scale these sizes down, and probes count how often the code ran. Both are
+//! per thread, because a simulated cluster runs on one. A real node never sets a knob. This module is not a stable API.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+
+/// Overrides of built-in constants. The default overrides nothing.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Knobs {
+    /// Scales down the log sizes at which automatic checkpoints are scheduled: they are divided by 2 to the power of
+    /// this number.
+    pub checkpoint_shift: u32,
+    /// Bytes that a checkpoint writes between two syncs while commits continue.
+    pub checkpoint_chunk_bytes: Option<usize>,
+    /// Maximum size of a fragment of an etcd watch response.
+    pub fragment_bytes: Option<usize>,
+    /// Whether to hash passwords on the calling thread, because the timing of another thread is not deterministic.
+    pub hashes_inline: bool,
+}
+
+thread_local! {
+    static KNOBS: Cell<Knobs> = Cell::default();
+    static PROBES: RefCell<BTreeMap<&'static str, u64>> = RefCell::default();
+}
+
+/// Sets the knobs of this thread and resets its probes.
+pub fn set(knobs: Knobs) {
+    KNOBS.set(knobs);
+    PROBES.take();
+}
+
+/// Returns the knobs of this thread.
+#[inline]
+pub fn get() -> Knobs {
+    KNOBS.get()
+}
+
+/// Returns how often this thread has passed each probe since [`set`].
+pub fn probes() -> BTreeMap<&'static str, u64> {
+    PROBES.with_borrow(Clone::clone)
+}
+
+/// Counts one pass through rarely executed code. Not for hot paths.
+pub fn probe(name: &'static str) {
+    PROBES.with_borrow_mut(|probes| *probes.entry(name).or_default() += 1);
+}

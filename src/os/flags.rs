@@ -1,0 +1,15 @@
+//! Command-line parsing that both programs share.
+
+use std::ffi::OsStr;
+
+use clap::{Arg, Command};
+
+/// Makes the flags of `command` and of its subcommands treat an empty environment variable as unset, as the settings of a
+/// node do. Compose files turn `${NAME:-}` into an empty variable.
+pub fn ignore_empty_variables(command: Command) -> Command {
+    let is_empty = |name: &OsStr| std::env::var_os(name).is_some_and(|value| value.is_empty());
+    let unbind = |flag: Arg| {
+        if flag.get_env().is_some_and(is_empty) { flag.env(None::<&'static str>) } else { flag }
+    };
+    command.mut_args(unbind).mut_subcommands(ignore_empty_variables)
+}

@@ -1,0 +1,249 @@
+//! Builds each [`Command`] from its arguments and options. The command table refers to these functions.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use glob::Pattern;
+
+use super::args::{CommandArgs, path_from_bytes};
+use super::{Command, GetOutput, Limit, UsageError};
+use crate::client::{Join, Keys, Scan, Watch};
+use crate::shell::lexer::{Word, escape};
+use crate::shell::spec;
+use crate::types::{AskedBy, Revision};
+
+/// The default and the minimum refresh interval of `top`.
+const DEFAULT_TOP_INTERVAL: Duration = Duration::from_secs(1);
+const MIN_TOP_INTERVAL: Duration = Duration::from_millis(100);
+
+type ParseResult = Result<Command, UsageError>;
+
+pub fn put(args: &mut CommandArgs) -> ParseResult {
+    Ok(Command::Put {
+        condition: args.condition()?,
+        lifetime: args.lifetime()?,
+        value: args.value_source()?,
+        key: args.pop_key()?,
+    })
+}
+
+pub fn get(args: &mut CommandArgs) -> ParseResult {
+    if args.flag("--prefix") {
+        if args.flag("--meta") || args.flag("--out") {
+            return Err(args.usage_error(
+                "--meta and --out require a key and cannot be used with --prefix".to_owned(),
+            ));
+        }
+        return scan(args);
+    }
+    if args.arguments.is_empty() {
+        return Err(args.usage_error("an argument is missing".to_owned()));
+    }
+    let show = match (args.flag("--meta"), args.value("--out")) {
+        (true, Some(_)) => {
+            return Err(args.usage_error("--meta and --out are mutually exclusive".to_owned()));
+        }
+        (true, None) => GetOutput::Meta,
+        (false, Some(path)) => GetOutput::Out(path_from_bytes(path)),
+        (false, None) => GetOutput::Value,
+    };
+    Ok(Command::Get { read: args.read_options()?, show, key: args.pop_key()? })
+}
+
+pub fn delete(args: &mut CommandArgs) -> ParseResult {
+    Ok(match (args.value("--prefix"), args.arguments.is_empty()) {
+        (Some(prefix), true) if !args.flag("--if-revision") => {
+            Command::DeletePrefix { prefix, confirmed: args.flag("--yes") }
+        }
+        (Some(_), _) => {
+            return Err(args
+                .usage_error("--prefix cannot be combined with a key or a condition".to_owned()));
+        }
+        (None, true) => return Err(args.usage_error("a key is missing".to_owned())),
+        (None, false) => Command::Delete { condition: args.condition()?, key: args.pop_key()? },
+    })
+}
+
+pub fn scan(args: &mut CommandArgs) -> ParseResult {
+    let limit = limit(args)?;
+    if args.flag("--prefix") && !args.arguments.is_empty() {
+        return Err(
+            args.usage_error("the PREFIX argument and --prefix are mutually exclusive".to_owned())
+        );
+    }
+    let scan = Scan {
+        prefix: args.value("--prefix").unwrap_or_else(|| pop_argument(args)).into(),
+        start: args.value("--start").map(Bytes::from),
+        end: args.value("--end").map(Bytes::from),
+        limit: None,
+        reverse: args.flag("--reverse"),
+        keys_only: args.flag("--keys-only"),
+        cursor: None,
+        read: args.read_options()?,
+    };
+    Ok(Command::Scan { scan, limit })
+}
+
+pub fn ttl(args: &mut CommandArgs) -> ParseResult {
+    Ok(Command::TimeToLive { key: args.pop_key()? })
+}
+
+pub fn cas(args: &mut CommandArgs) -> ParseResult {
+    let (new, old) = (pop_argument(args), pop_argument(args));
+    Ok(Command::CompareAndSwap { key: args.pop_key()?, old, new })
+}
+
+pub fn history(args: &mut CommandArgs) -> ParseResult {
+    Ok(Command::History { read: args.read_options()?, limit: limit(args)?, key: args.pop_key()? })
+}
+
+pub fn diff(args: &mut CommandArgs) -> ParseResult {
+    let prefix = if args.arguments.len() == 3 { pop_argument(args) } else { Vec::new() };
+    Ok(Command::Diff { prefix, to: revision(args)?, from: revision(args)? })
+}
+
+pub fn watch(args: &mut CommandArgs) -> ParseResult {
+    let keys = match (args.value("--prefix"), args.arguments.is_empty()) {
+        (Some(prefix), true) => Keys::Prefix(prefix.into()),
+        (Some(_), false) => {
+            return Err(args.usage_error("a key and --prefix are mutually exclusive".to_owned()));
+        }
+        (None, true) => return Err(args.usage_error("a key or --prefix is missing".to_owned())),
+        (None, false) => Keys::One(args.pop_key()?.into()),
+    };
+    let from = args.number("--from")?;
+    if from == Some(0) {
+        return Err(args.usage_error("--from must be at least 1".to_owned()));
+    }
+    Ok(Command::Watch(Watch { keys, from, previous: args.flag("--prev") }))
+}
+
+pub fn lease(args: &mut CommandArgs) -> ParseResult {
+    Ok(Command::Lease(args.lease()?))
+}
+
+pub fn elect(args: &mut CommandArgs) -> ParseResult {
+    args.elect()
+}
+
+pub fn status(_: &mut CommandArgs) -> ParseResult {
+    Ok(Command::Status)
+}
+
+pub fn health(args: &mut CommandArgs) -> ParseResult {
+    Ok(Command::Health { live: args.flag("--live") })
+}
+
+pub fn members(_: &mut CommandArgs) -> ParseResult {
+    Ok(Command::Members)
+}
+
+pub fn join(args: &mut CommandArgs) -> ParseResult {
+    let raft_addr = args.pop_text()?;
+    let http_addr = args.value("--http-addr");
+    Ok(Command::Join(Join {
+        raft_addr,
+        id: args.pop_text()?,
+        http_addr: http_addr.map(|url| escape(&url)),
+        nonvoter: args.flag("--nonvoter"),
+        asked_by: AskedBy::Operator,
+    }))
+}
+
+pub fn remove(args: &mut CommandArgs) -> ParseResult {
+    let except = args.names("--except");
+    match (args.value("--match"), args.arguments.is_empty()) {
+        (None, true) => Err(args.usage_error("an ID or --match is missing".to_owned())),
+        (None, false) if except.is_some() => {
+            Err(args.usage_error("--except requires --match".to_owned()))
+        }
+        (None, false) => Ok(Command::Remove { id: args.pop_text()? }),
+        (Some(_), false) => {
+            Err(args.usage_error("an ID and --match are mutually exclusive".to_owned()))
+        }
+        (Some(pattern), true) => {
+            let text = escape(&pattern);
+            let pattern = Pattern::new(&text).map_err(|why| {
+                args.usage_error(format!("invalid pattern {text:?} for --match: {why}"))
+            })?;
+            Ok(Command::RemoveMatching { pattern, except: except.unwrap_or_default() })
+        }
+    }
+}
+
+pub fn spare(args: &mut CommandArgs) -> ParseResult {
+    match args.names("--order") {
+        Some(order) if !order.is_empty() => Ok(Command::CheckRestartOrder { order }),
+        _ => Err(args.usage_error("--order ID,ID,… is missing".to_owned())),
+    }
+}
+
+pub fn transfer(args: &mut CommandArgs) -> ParseResult {
+    Ok(Command::Transfer { id: args.pop_text()? })
+}
+
+pub fn backup(args: &mut CommandArgs) -> ParseResult {
+    Ok(Command::Backup { read: args.read_options()?, file: args.pop_file_arg() })
+}
+
+pub fn export(args: &mut CommandArgs) -> ParseResult {
+    let prefix = args.value("--prefix").unwrap_or_default();
+    Ok(Command::Export { prefix, file: args.pop_file_arg() })
+}
+
+pub fn import(args: &mut CommandArgs) -> ParseResult {
+    let from_line = args.number("--from-line")?.unwrap_or(1);
+    Ok(Command::Import { from_line, file: args.pop_file_arg() })
+}
+
+pub fn compact(args: &mut CommandArgs) -> ParseResult {
+    Ok(Command::Compact { wait: !args.flag("--no-wait") })
+}
+
+pub fn log_level(args: &mut CommandArgs) -> ParseResult {
+    let filter = if args.arguments.is_empty() { None } else { Some(args.pop_text()?) };
+    Ok(Command::LogLevel(filter))
+}
+
+pub fn help(args: &mut CommandArgs) -> ParseResult {
+    if args.arguments.is_empty() {
+        return Ok(Command::Help(None));
+    }
+    let name = args.pop_text()?;
+    let spec = spec::find(&name).ok_or_else(|| UsageError::unknown(name))?;
+    Ok(Command::Help(Some(spec.name)))
+}
+
+pub fn exit(_: &mut CommandArgs) -> ParseResult {
+    Ok(Command::Exit)
+}
+
+pub fn top(args: &mut CommandArgs) -> ParseResult {
+    let interval = args.duration("--every")?.unwrap_or(DEFAULT_TOP_INTERVAL);
+    if interval < MIN_TOP_INTERVAL {
+        return Err(args.usage_error(format!("--every must be at least {MIN_TOP_INTERVAL:?}")));
+    }
+    Ok(Command::Top { once: args.flag("--once"), interval })
+}
+
+/// Pops the last argument. Returns no bytes if none is left.
+fn pop_argument(args: &mut CommandArgs) -> Vec<u8> {
+    args.arguments.pop().map(|word: Word| word.bytes).unwrap_or_default()
+}
+
+fn limit(args: &CommandArgs) -> Result<Limit, UsageError> {
+    if args.value("--limit").is_some_and(|limit| limit == b"all") {
+        return Ok(Limit::AtMost(usize::MAX));
+    }
+    Ok(match args.number("--limit")? {
+        None => Limit::Default,
+        Some(0) => Limit::AtMost(usize::MAX),
+        Some(limit) => Limit::AtMost(limit),
+    })
+}
+
+/// Pops the last argument as a revision.
+fn revision(args: &mut CommandArgs) -> Result<Revision, UsageError> {
+    let text = args.pop_text()?;
+    text.parse().map_err(|_| args.usage_error(format!("invalid revision {text:?}")))
+}

@@ -1,0 +1,105 @@
+//! Specifications of the access control commands.
+
+use super::{flag, option};
+use crate::shell::spec::Spec;
+
+pub const LOGIN: Spec = Spec {
+    name: "login",
+    aliases: &[],
+    usage: "login [USER]",
+    about: "log in and save a token for later commands; prompts for a password. Without USER, uses the client certificate or the current token",
+    options: &[option("--password-file", "FILE", "read the password from a file")],
+    arguments: 0..=1,
+    examples: &["login ada", "login ada --password-file ada.txt"],
+};
+
+pub const LOGOUT: Spec = Spec {
+    name: "logout",
+    aliases: &[],
+    usage: "logout",
+    about: "revoke and delete the token that `login` saved",
+    options: &[],
+    arguments: 0..=0,
+    examples: &["logout"],
+};
+
+pub const WHOAMI: Spec = Spec {
+    name: "whoami",
+    aliases: &[],
+    usage: "whoami",
+    about: "show the current user and their roles",
+    options: &[],
+    arguments: 0..=0,
+    examples: &["whoami"],
+};
+
+pub const USER: Spec = Spec {
+    name: "user",
+    aliases: &[],
+    usage: "user add NAME | user roles NAME | user password NAME | user rate NAME | user remove NAME | user list",
+    about: "manage users; adding the first user enables authentication",
+    options: &[
+        flag("--admin", "grant all permissions, including user management (for `add` and `roles`)"),
+        option("--role", "ROLE", "comma-separated roles to assign (for `add` and `roles`)"),
+        option(
+            "--password-file",
+            "FILE",
+            "read the password from a file (for `add` and `password`)",
+        ),
+        option(
+            "--per-second",
+            "N",
+            "limit the user to N key requests per second on each node; 0 removes the limit (for `rate`)",
+        ),
+    ],
+    arguments: 1..=2,
+    examples: &[
+        "user add ada --admin",
+        "user add bob --role app,reports",
+        "user roles bob --role app",
+        "user password bob",
+        "user rate bob --per-second 500",
+        "user remove bob",
+        "user list",
+    ],
+};
+
+pub const ROLE: Spec = Spec {
+    name: "role",
+    aliases: &[],
+    usage: "role set NAME | role remove NAME | role list",
+    about: "manage roles and their permissions; `set` replaces all permissions of a role",
+    options: &[
+        option(
+            "--read",
+            "PREFIX",
+            "allow reading keys with these comma-separated prefixes; \"\" means all keys",
+        ),
+        option("--write", "PREFIX", "allow writing keys with these prefixes"),
+        flag("--monitor", "allow reading status and metrics"),
+        flag("--operate", "allow changing the membership and the log filter"),
+        flag("--backup", "allow taking backups, which contain all data"),
+        flag("--admin", "allow everything"),
+    ],
+    arguments: 1..=2,
+    examples: &[
+        "role set app --read app/,shared/ --write app/",
+        "role set watcher --monitor",
+        "role remove app",
+        "role list",
+    ],
+};
+
+pub const TOKEN: Spec = Spec {
+    name: "token",
+    aliases: &[],
+    usage: "token new USER | token remove ID | token list",
+    about: "manage access tokens for applications; pass a token in CONURE_TOKEN or as `Authorization: Bearer TOKEN`",
+    options: &[option(
+        "--ttl",
+        "DURATION",
+        "lifetime of the token; 0s never expires (default: 12h)",
+    )],
+    arguments: 1..=2,
+    examples: &["token new app --ttl 0s", "token list", "token remove 6c2b54f1f5e20b1d"],
+};

@@ -1,0 +1,55 @@
+//! Specifications of the backup, import and maintenance commands.
+
+use super::{STALE, flag, option};
+use crate::shell::spec::Spec;
+
+pub const BACKUP: Spec = Spec {
+    name: "backup",
+    aliases: &[],
+    usage: "backup FILE",
+    about: "save a backup of the whole store to a file; writes continue meanwhile. `-` is standard \
+        output. Restore it with `conure-db restore`",
+    options: &[STALE],
+    arguments: 1..=1,
+    examples: &["backup conuredb.backup", "backup - --stale"],
+};
+
+pub const EXPORT: Spec = Spec {
+    name: "export",
+    aliases: &[],
+    usage: "export FILE",
+    about: "export keys and values as JSON Lines; all are read at one revision. `-` is standard output",
+    options: &[option("--prefix", "PREFIX", "export only the keys with this prefix")],
+    arguments: 1..=1,
+    examples: &["export all.ndjson", "export --prefix user/ -"],
+};
+
+pub const IMPORT: Spec = Spec {
+    name: "import",
+    aliases: &[],
+    usage: "import FILE",
+    about: "import keys and values from JSON Lines; `-` reads standard input (not at the prompt or in piped commands)",
+    options: &[option("--from-line", "N", "resume an interrupted import at line N")],
+    arguments: 1..=1,
+    examples: &["import all.ndjson", "import all.ndjson --from-line 4097"],
+};
+
+pub const COMPACT: Spec = Spec {
+    name: "compact",
+    aliases: &[],
+    usage: "compact",
+    about: "shrink the database file of the connected node; waits until the compaction has finished",
+    options: &[flag("--no-wait", "start the compaction and return immediately")],
+    arguments: 0..=0,
+    examples: &["compact"],
+};
+
+pub const LOG_LEVEL: Spec = Spec {
+    name: "log-level",
+    aliases: &[],
+    usage: "log-level [FILTER]",
+    about: "show or change the log filter of the connected node; a change lasts until the node restarts",
+    options: &[],
+    arguments: 0..=1,
+    examples: &["log-level", "log-level debug", "log-level info,conuredb::http=debug"],
+};

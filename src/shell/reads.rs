@@ -1,0 +1,139 @@
+//! The commands that read keys: `get`, `ttl`, `scan` and `watch`.
+
+use serde_json::json;
+
+use super::command::{GetOutput, Limit};
+use super::exit::Failure;
+use super::lexer::quote;
+use super::output::{Output, for_terminal_or_script};
+use super::run::{Mode, Session};
+use super::{files, json, print};
+use crate::api::item::Entry;
+use crate::client::{Item, Keys, ReadOptions, Scan, Watch};
+
+/// Page size of a scan.
+const PAGE_ITEMS: usize = 1_000;
+
+/// Default number of items that `scan` or `history` lists on a terminal: a screen or two.
+const SCREEN_ITEMS: usize = 100;
+
+impl Session {
+    pub(super) fn max_items(&self, limit: Limit) -> usize {
+        match limit {
+            Limit::AtMost(limit) => limit,
+            Limit::Default if self.is_terminal => SCREEN_ITEMS,
+            Limit::Default => usize::MAX,
+        }
+    }
+
+    pub(super) async fn get(
+        &self,
+        key: Vec<u8>,
+        read: ReadOptions,
+        show: GetOutput,
+    ) -> Result<(), Failure> {
+        let is_json = self.output == Output::Json;
+        if show == GetOutput::Meta || (is_json && show == GetOutput::Value) {
+            let item = self.client.get_item(&key, read).await?;
+            let item = item.ok_or_else(|| Failure::NotFound(key.clone()))?;
+            let item = Item { key: key.into(), ..item };
+            return self.print_result(|| print::record(&item), || json!(item));
+        }
+        let value = self.client.get(&key, read).await?.ok_or(Failure::NotFound(key))?.bytes;
+        let GetOutput::Out(path) = show else { return self.print_value(&value) };
+        files::write_value(&path, &value)?;
+        self.print_result(
+            || format!("OK {} in {}\n", print::count(value.len() as u64, "byte"), path.display()),
+            || json!({ "bytes": value.len(), "file": path.display().to_string() }),
+        )
+    }
+
+    pub(super) async fn time_to_live(&self, key: Vec<u8>) -> Result<(), Failure> {
+        let value = self.client.get(&key, ReadOptions::default()).await?;
+        let value = value.ok_or_else(|| Failure::NotFound(key.clone()))?;
+        let ttl = value.ttl;
+        let text = || match (ttl, value.lease) {
+            (Some(ttl), _) => format!("{}\n", humantime::format_duration(ttl)),
+            (None, Some(lease)) => {
+                format!("it {} with lease {lease}\n", for_terminal_or_script("expires", "ends"))
+            }
+            (None, None) => "it does not expire\n".to_owned(),
+        };
+        self.print_result(text, || {
+            let lease = value.lease.map(|lease| lease.to_string());
+            let ttl_ms = ttl.map(|ttl| ttl.as_millis() as u64);
+            let mut object = json!(Entry::of_key(&key));
+            (object["ttl_ms"], object["lease"]) = (json!(ttl_ms), json!(lease));
+            object
+        })
+    }
+
+    /// Prints up to `limit` items, page by page as they arrive.
+    pub(super) async fn scan(&self, mut scan: Scan, limit: usize) -> Result<(), Failure> {
+        let mut remaining = limit;
+        let headings = if scan.keys_only { &["KEY"][..] } else { &["KEY", "VALUE"] };
+        let mut is_first = true;
+        loop {
+            scan.limit = Some(remaining.min(PAGE_ITEMS));
+            let page = self.client.scan(&scan).await?;
+            if is_first && page.items.is_empty() {
+                print::note_wildcard(&scan.prefix);
+            }
+            let items = || page.items.iter().take(remaining);
+            match self.output {
+                Output::Json => self.write_lines(items().map(|item| json!(item)))?,
+                Output::Plain => {
+                    let lines: String =
+                        items().map(|item| print::item(item, self.is_terminal)).collect();
+                    self.write(lines.as_bytes())?;
+                }
+                Output::Table => {
+                    let rows: Vec<Vec<String>> = items().map(print::item_cells).collect();
+                    self.write_table(headings, &rows, is_first)?;
+                }
+            }
+            is_first = false;
+            remaining = remaining.saturating_sub(page.items.len());
+            scan.cursor = page.next;
+            match (&scan.cursor, remaining) {
+                (None, _) => return Ok(()),
+                (Some(_), 0) => {
+                    print::note(&format!(
+                        "showing the first {limit} keys; use `--limit all` to list the rest"
+                    ));
+                    return Ok(());
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Prints changes as they arrive, until the watch cannot be resumed on any server.
+    pub(super) async fn watch(&self, watch: Watch) -> Result<(), Failure> {
+        if let Keys::One(key) = &watch.keys
+            && key.ends_with(b"/")
+        {
+            let key = quote(key);
+            print::note(&format!(
+                "watching only the key {key}; use `watch --prefix {key}` for all keys with that prefix"
+            ));
+        }
+        if let Keys::One(key) | Keys::Prefix(key) = &watch.keys {
+            print::note_wildcard(key);
+        }
+        let mut watcher = self.client.watch(watch);
+        while let Some(event) = watcher.next().await {
+            let event = event?;
+            self.print_result(|| print::event(&event, self.is_terminal), || json::event(&event))?;
+        }
+        Ok(())
+    }
+
+    fn print_value(&self, bytes: &[u8]) -> Result<(), Failure> {
+        match (self.is_terminal, self.mode) {
+            (true, _) => self.write(print::value(bytes).as_bytes()),
+            (false, Mode::OneShot) => self.write(bytes),
+            (false, _) => self.write(&[bytes, b"\n"].concat()),
+        }
+    }
+}

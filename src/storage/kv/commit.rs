@@ -1,0 +1,114 @@
+//! Applying log entries: which entries share a commit, and what must happen before a commit becomes visible.
+//!
+//! Watchers read changes from committed snapshots, so every change must be part of at least one. Entries normally share one commit.
+//! If an entry trims changes that an earlier entry of the same commit made, the commit is rolled back and split before that entry.
+//! The resulting state is the same, however the entries are grouped.
+
+use std::sync::Arc;
+
+use super::batch::{Batch, CommandProgress};
+use super::change::ChangeBuffer;
+use super::layout::KvMetadata;
+use super::{Entry, Kv, replica};
+use crate::storage::error::StorageError;
+use crate::storage::store::txn::PREFETCH_KEYS;
+use crate::types::{Access, Outcome};
+
+/// A callback that receives new access rules before any snapshot that has them becomes visible.
+pub(super) type AccessListener = Box<dyn Fn(&Arc<Access>) + Send + Sync>;
+
+enum CommitAttempt {
+    Committed(Vec<Outcome>),
+    /// Nothing was applied. Only this many entries may share the commit.
+    Split(usize),
+}
+
+impl Kv {
+    /// Applies `entries` and returns an outcome for each. They must be in log order, and the commands of one log entry
+    /// must all be passed in the same call.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read or written. A log entry is applied completely or not at all.
+    pub fn apply(&mut self, entries: Vec<Entry>) -> Result<Vec<Outcome>, StorageError> {
+        let (mut outcomes, mut end) = (Vec::new(), entries.len());
+        loop {
+            let start = outcomes.len();
+            match self.try_commit(&entries[start..end])? {
+                CommitAttempt::Committed(all) if all.len() == entries.len() => return Ok(all),
+                CommitAttempt::Committed(more) => {
+                    outcomes.extend(more);
+                    if end == entries.len() {
+                        return Ok(outcomes);
+                    }
+                    end = entries.len();
+                }
+                CommitAttempt::Split(count) => end = start + count,
+            }
+        }
+    }
+
+    /// Calls `listener` with new access rules before readers can see any write that follows them in the log.
+    #[doc(hidden)]
+    pub fn on_access_change(&mut self, listener: impl Fn(&Arc<Access>) + Send + Sync + 'static) {
+        self.access_listener = Box::new(listener);
+    }
+
+    fn try_commit(&mut self, entries: &[Entry]) -> Result<CommitAttempt, StorageError> {
+        let txn = self.store.begin();
+        let metadata = KvMetadata::decode(txn.metadata());
+        let mut batch = Batch {
+            txn,
+            metadata,
+            policy: self.policy.clone(),
+            revision_before_entry: metadata.revision,
+            trimmed_through: 0,
+            tombstones_added: self.tombstones.added,
+            command: CommandProgress::default(),
+            change: ChangeBuffer::new(),
+            replica: self.replica.clone(),
+            is_replica_changed: false,
+            access: self.access.clone(),
+            caller: None,
+            etcd: self.etcd.clone(),
+        };
+        let (mut outcomes, mut entry_start) = (Vec::with_capacity(entries.len()), 0);
+        for window in entries.chunks(PREFETCH_KEYS) {
+            // Applying is bound by memory latency, and the keys are known in advance.
+            batch.prefetch(window)?;
+            for entry in window {
+                if metadata.applied.is_some_and(|last| entry.id.index <= last.index) {
+                    outcomes.push(Outcome::None);
+                    continue;
+                }
+                if batch.metadata.applied.replace(entry.id) != Some(entry.id) {
+                    (entry_start, batch.revision_before_entry) =
+                        (outcomes.len(), batch.metadata.revision);
+                }
+                outcomes.push(batch.apply_entry(entry)?);
+                if batch.trimmed_through > metadata.revision && entry_start > 0 {
+                    return Ok(CommitAttempt::Split(entry_start));
+                }
+            }
+        }
+        batch.metadata.put(&mut batch.txn);
+        if let Some(replica) = batch.replica.as_ref().filter(|_| batch.is_replica_changed) {
+            replica::store(&mut batch.txn, replica)?;
+        }
+        if batch.trimmed_through > 0 {
+            self.reader
+                .watch_backlog()
+                .queue_before_trim(batch.trimmed_through, || self.reader.snapshot());
+        }
+        if !Arc::ptr_eq(&batch.access, &self.access) {
+            (self.access_listener)(&batch.access);
+        }
+        let Batch { txn, policy, tombstones_added: tombstones, replica, access, etcd, .. } = batch;
+        txn.commit()?;
+        self.policy = policy;
+        self.tombstones.added = tombstones;
+        self.replica = replica;
+        self.access = access;
+        self.etcd = etcd;
+        Ok(CommitAttempt::Committed(outcomes))
+    }
+}

@@ -1,0 +1,218 @@
+//! The draft: the uncommitted pages of one write transaction.
+//!
+//! This module implements copy-on-write. A committed page is never modified. The first edit copies it to a newly
+//! allocated page and *retires* the original, which will be freed once no root in use contains it. Later edits in the
+//! same transaction modify the copy in place. The pages that a transaction created are *fresh*, and it recognizes them
+//! by their birth (the transaction number in the reference). Fresh pages are invisible to readers until the commit
+//! publishes them, so a rollback only needs to free them.
+//!
+//! The tree algorithms read and edit through a draft and never deal with page allocation.
+
+use std::sync::Arc;
+
+use crate::storage::btree::PathStep;
+use crate::storage::btree::append::Edges;
+use crate::storage::error::StorageError;
+use crate::storage::pages::cache::{CacheWriter, Guard, PageView};
+use crate::storage::pages::freemap::Freemap;
+use crate::storage::pages::page::{MAX_PAGES, MAX_TXN, PageKind, PageRef, TxnId, span_of_payload};
+use crate::storage::pages::pager::{Pager, Pages};
+
+/// The writer's workspace; empty between transactions.
+pub struct Draft {
+    pager: Arc<Pager>,
+    pub(crate) cache: CacheWriter,
+    pub(crate) freemap: Freemap,
+    /// The transaction being written.
+    txn: TxnId,
+    /// Pages that the transaction created. Some may have been discarded since, or be listed twice; a page still exists
+    /// only if the cache has it as a private page.
+    fresh: Vec<PageRef>,
+    /// Committed pages that the transaction replaced.
+    retired: Vec<PageRef>,
+    /// Reusable buffer for the path of a change.
+    pub(crate) path: Vec<PathStep>,
+    /// Reusable buffer for the value of a change.
+    pub(crate) value_buffer: Vec<u8>,
+    /// An overflow page that must not be discarded with its entry, because another entry will take it over.
+    pub(crate) kept_page: Option<PageRef>,
+    /// The cached right edges of the trees that the transaction last appended to.
+    pub(crate) edges: Edges,
+}
+
+impl Draft {
+    pub fn new(pager: Arc<Pager>, cache: CacheWriter, freemap: Freemap) -> Draft {
+        let (fresh, retired, path, value_buffer) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        let edges = Edges::default();
+        Draft {
+            pager,
+            cache,
+            freemap,
+            txn: 0,
+            fresh,
+            retired,
+            path,
+            value_buffer,
+            kept_page: None,
+            edges,
+        }
+    }
+
+    /// Starts the transaction after `committed`.
+    pub fn begin(&mut self, committed: TxnId) {
+        debug_assert!(self.fresh.is_empty() && self.retired.is_empty());
+        self.txn = committed + 1;
+        self.edges = Edges::default();
+        assert!(self.txn < MAX_TXN, "transaction number exceeds 48 bits");
+    }
+
+    pub fn txn(&self) -> TxnId {
+        self.txn
+    }
+
+    /// Returns whether this transaction created the page, so that it may be edited in place.
+    pub fn is_fresh(&self, at: PageRef) -> bool {
+        at.birth == self.txn
+    }
+
+    /// Returns the number of pages created so far, including those discarded since.
+    pub fn created_pages(&self) -> u64 {
+        self.fresh.iter().map(|at| u64::from(at.span)).sum()
+    }
+
+    /// Returns whether an extent of `span` pages allocated now would end at or below page `limit`.
+    pub fn can_allocate_below(&mut self, span: u32, limit: u64) -> Result<bool, StorageError> {
+        let start = self.freemap.peek_allocation(span, &*self.pager)?;
+        Ok(start.unwrap_or(self.freemap.end()) + u64::from(span) <= limit)
+    }
+
+    /// Creates a zeroed extent of `span` pages with a header, and calls `fill` to complete it.
+    pub fn create(
+        &mut self,
+        kind: PageKind,
+        span: u32,
+        guard: &Guard,
+        fill: impl FnOnce(&mut [u8]),
+    ) -> Result<PageRef, StorageError> {
+        let at = allocate(&mut self.freemap, &self.pager, self.txn, span)?;
+        self.cache.create(kind, at, guard, fill);
+        self.fresh.push(at);
+        Ok(at)
+    }
+
+    /// Creates the overflow page of a large value.
+    pub fn create_value(&mut self, body: &[u8], guard: &Guard) -> Result<PageRef, StorageError> {
+        let at = allocate(&mut self.freemap, &self.pager, self.txn, span_of_payload(body.len()))?;
+        self.cache.create_value(at, body, guard);
+        self.fresh.push(at);
+        Ok(at)
+    }
+
+    /// Edits a page, copying it on the first edit. Returns its current reference.
+    pub fn edit(
+        &mut self,
+        at: PageRef,
+        guard: &Guard,
+        change: impl FnOnce(&mut [u8]),
+    ) -> Result<PageRef, StorageError> {
+        if self.is_fresh(at) {
+            change(self.cache.private_mut(at));
+            return Ok(at);
+        }
+        self.record_retired(at)?;
+        let Draft { pager, freemap, txn, .. } = self;
+        let page = pager.page(at, guard)?;
+        let copy = allocate(freemap, pager, *txn, at.span)?;
+        change(self.cache.create_copy(&page, copy, guard));
+        self.fresh.push(copy);
+        Ok(copy)
+    }
+
+    /// Discards a page, unless it is `kept_page`. A fresh page is freed immediately; a committed one is retired when the
+    /// transaction commits.
+    pub fn discard(&mut self, at: PageRef) -> Result<(), StorageError> {
+        if self.kept_page == Some(at) {
+            return Ok(());
+        }
+        if !self.is_fresh(at) {
+            return self.record_retired(at);
+        }
+        self.edges.invalidate(at);
+        let was_present = self.cache.drop_private(at);
+        assert!(was_present, "{at} was already discarded");
+        self.freemap.free(at);
+        Ok(())
+    }
+
+    /// Publishes the transaction's pages and calls `on_publish` for each. Returns the pages that the transaction
+    /// replaced.
+    pub fn publish(&mut self, mut on_publish: impl FnMut(PageRef, Option<u32>)) -> Vec<PageRef> {
+        for at in self.fresh.drain(..) {
+            if self.cache.publish(at) {
+                on_publish(at, self.cache.frame(at));
+            }
+        }
+        std::mem::take(&mut self.retired)
+    }
+
+    /// Takes back the vector of retired pages, so that the next transaction can reuse its allocation.
+    pub fn reuse_retired_buffer(&mut self, mut retired: Vec<PageRef>) {
+        retired.clear();
+        self.retired = retired;
+    }
+
+    /// Releases one hold on root `txn`, and drops the pages that become free from the cache.
+    pub fn release(&mut self, txn: TxnId) {
+        for page in self.freemap.release(txn) {
+            self.cache.remove(page);
+        }
+    }
+
+    /// Rolls back the transaction.
+    pub fn roll_back(&mut self) {
+        for at in self.fresh.drain(..) {
+            if self.cache.drop_private(at) {
+                self.freemap.free(at);
+            }
+        }
+        self.retired.clear();
+    }
+
+    /// Records that the commit will retire a page. Loads the page's part of the free map now, because that read can
+    /// fail and the commit must not.
+    fn record_retired(&mut self, at: PageRef) -> Result<(), StorageError> {
+        self.freemap.ensure_loaded(at, &*self.pager)?;
+        self.retired.push(at);
+        Ok(())
+    }
+}
+
+fn allocate(
+    freemap: &mut Freemap,
+    pager: &Pager,
+    birth: TxnId,
+    span: u32,
+) -> Result<PageRef, StorageError> {
+    let at = PageRef { number: freemap.allocate(span, pager)?, birth, span };
+    if at.end() > MAX_PAGES {
+        freemap.free(at);
+        let file = pager.location().to_owned();
+        return Err(StorageError::FileTooLarge { file, max_pages: MAX_PAGES });
+    }
+    Ok(at)
+}
+
+impl Pages for Draft {
+    #[inline]
+    fn page<'g>(&'g self, at: PageRef, guard: &'g Guard) -> Result<PageView<'g>, StorageError> {
+        if self.is_fresh(at) { Ok(self.cache.private(at)) } else { self.pager.page(at, guard) }
+    }
+
+    fn prefetch(&self, at: PageRef, whole_page: bool) {
+        self.pager.prefetch(at, whole_page);
+    }
+
+    fn damaged(&self, at: PageRef, expected: String, found: String) -> StorageError {
+        self.pager.corruption_error(at, expected, found)
+    }
+}

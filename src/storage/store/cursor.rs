@@ -1,0 +1,432 @@
+//! Double-ended iteration over a key range of a tree.
+//!
+//! A cursor holds only the path from the root to a leaf, one reference per level. Its memory does not grow with the
+//! range, and it does not keep pages from being evicted between calls. Leaves have no sibling links, so the next leaf
+//! is found through the path. The pages come from a snapshot, which the range keeps pinned, or from a transaction,
+//! which the range borrows.
+//!
+//! Each end of a range moves its own bound inward past the keys that it yielded, and checks its next key against the
+//! other end's bound. The two ends therefore meet without further coordination.
+//!
+//! [`Range::visit`] is the fast path: it borrows keys and values in place, leaf by leaf. The iterator copies each
+//! entry.
+
+use std::ops::{Bound, ControlFlow};
+
+use bytes::Bytes;
+
+use crate::storage::btree::node::{Node, Payload};
+use crate::storage::error::StorageError;
+use crate::storage::pages::cache::{Guard, pin};
+use crate::storage::pages::page::PageRef;
+use crate::storage::pages::pager::{Pages, StoredValue};
+use crate::types::KeyRange;
+
+/// The bounds of a key range, in bytewise key order.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Bounds {
+    pub start: Bound<Bytes>,
+    pub end: Bound<Bytes>,
+}
+
+impl Bounds {
+    /// All keys.
+    pub const ALL: Bounds = Bounds { start: Bound::Unbounded, end: Bound::Unbounded };
+}
+
+impl From<KeyRange> for Bounds {
+    fn from(range: KeyRange) -> Bounds {
+        let end = range.end.map_or(Bound::Unbounded, Bound::Excluded);
+        Bounds { start: Bound::Included(range.start), end }
+    }
+}
+
+/// A double-ended iterator over the entries of a range. It stops after the first error.
+pub struct Range<P> {
+    pages: P,
+    root: Option<PageRef>,
+    bounds: Bounds,
+    /// The position of each end, set on first use.
+    front: Option<Path>,
+    back: Option<Path>,
+    /// The key yielded last, and from which end.
+    key: Vec<u8>,
+    last_end: Option<End>,
+    is_done: bool,
+}
+
+/// An entry borrowed from its page.
+pub struct EntryRef<'a> {
+    pub key: &'a [u8],
+    value: BorrowedValue<'a>,
+}
+
+struct BorrowedValue<'a> {
+    pages: &'a dyn ValueSource,
+    payload: Payload<'a>,
+    guard: &'a Guard,
+}
+
+/// The subset of [`Pages`] that an entry needs.
+trait ValueSource {
+    fn stored_value(
+        &self,
+        payload: Payload<'_>,
+        guard: &Guard,
+    ) -> Result<StoredValue, StorageError>;
+}
+
+impl<P: Pages> ValueSource for P {
+    fn stored_value(
+        &self,
+        payload: Payload<'_>,
+        guard: &Guard,
+    ) -> Result<StoredValue, StorageError> {
+        self.value(payload, guard)
+    }
+}
+
+impl<'a> EntryRef<'a> {
+    /// Returns the part of the value that is stored in the leaf: all of an inline value, or the head of a large one.
+    pub fn head(&self) -> &'a [u8] {
+        self.value.payload.head()
+    }
+
+    /// Returns the length of the value without reading it.
+    pub fn value_len(&self) -> usize {
+        match self.value.payload {
+            Payload::Overflow { len_bytes, .. } => len_bytes as usize,
+            _ => self.head().len(),
+        }
+    }
+
+    /// Reads the whole value.
+    pub fn value(&self) -> Result<StoredValue, StorageError> {
+        self.value.pages.stored_value(self.value.payload, self.value.guard)
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum End {
+    Front,
+    Back,
+}
+
+impl<P: Pages> Range<P> {
+    pub(crate) fn new(pages: P, root: Option<PageRef>, bounds: Bounds) -> Range<P> {
+        let (front, back, last_end) = (None, None, None);
+        Range { pages, root, bounds, front, back, key: Vec::new(), last_end, is_done: false }
+    }
+
+    /// Calls `visit` with each entry from the front until it breaks. Returns the break value, or `None` at the end of
+    /// the range. Another call resumes after the last visited entry.
+    pub fn visit<T>(
+        &mut self,
+        visit: impl FnMut(EntryRef<'_>) -> ControlFlow<T>,
+    ) -> Result<Option<T>, StorageError> {
+        self.walk(End::Front, visit)
+    }
+
+    /// Works like `visit`, but from the back.
+    pub fn visit_back<T>(
+        &mut self,
+        visit: impl FnMut(EntryRef<'_>) -> ControlFlow<T>,
+    ) -> Result<Option<T>, StorageError> {
+        self.walk(End::Back, visit)
+    }
+
+    /// Returns an iterator over the keys only, which reads no overflow pages.
+    pub fn keys(self) -> Keys<P> {
+        Keys { range: self }
+    }
+
+    fn next_entry(&mut self, end: End) -> Option<Result<(Bytes, Bytes), StorageError>> {
+        let entry = self
+            .walk(end, |entry| {
+                let key = Bytes::copy_from_slice(entry.key);
+                ControlFlow::Break(entry.value().map(|value| (key, value.into_bytes())))
+            })
+            .transpose()?
+            .flatten();
+        self.is_done |= entry.is_err();
+        Some(entry)
+    }
+
+    fn walk<T>(
+        &mut self,
+        end: End,
+        visit: impl FnMut(EntryRef<'_>) -> ControlFlow<T>,
+    ) -> Result<Option<T>, StorageError> {
+        if self.is_done {
+            return Ok(None);
+        }
+        let result = self.try_walk(end, visit);
+        self.is_done = !matches!(result, Ok(Some(_)));
+        result
+    }
+
+    fn try_walk<T>(
+        &mut self,
+        end: End,
+        mut visit: impl FnMut(EntryRef<'_>) -> ControlFlow<T>,
+    ) -> Result<Option<T>, StorageError> {
+        let Some(root) = self.root else { return Ok(None) };
+        self.narrow_bounds(end);
+        let (path, from, to) = match end {
+            End::Front => (&mut self.front, &self.bounds.start, &self.bounds.end),
+            End::Back => (&mut self.back, &self.bounds.end, &self.bounds.start),
+        };
+        let path = match path {
+            Some(path) => path,
+            None => path.insert(Path::seek(&self.pages, root, from, end)?),
+        };
+        self.last_end = Some(end);
+        loop {
+            let guard = &pin();
+            let Some(leaf) = path.seek_leaf(&self.pages, end, guard)? else { return Ok(None) };
+            let page = self.pages.page(leaf, guard)?;
+            let node = Node::new(&page);
+            let stop = stop_slot(&node, to, end);
+            path.prefetch_next(&self.pages, end, guard)?;
+            let step = path.last_step();
+            self.key.clear();
+            self.key.extend_from_slice(node.prefix());
+            while let Some(slot) = end.next_slot(step.slot, stop) {
+                step.slot = end.after(slot);
+                let payload = node.entry_into(slot, &mut self.key);
+                let value = BorrowedValue { pages: &self.pages, payload, guard };
+                if let ControlFlow::Break(result) = visit(EntryRef { key: &self.key, value }) {
+                    return Ok(Some(result));
+                }
+            }
+            if stop != end.exit_slot(&node) {
+                return Ok(None); // the bound is in this leaf
+            }
+        }
+    }
+
+    /// If the range was last read from the end opposite to `end`, moves the bound of that opposite end past the key
+    /// that it yielded last.
+    fn narrow_bounds(&mut self, end: End) {
+        let yielded = || Bound::Excluded(Bytes::copy_from_slice(&self.key));
+        match self.last_end {
+            Some(End::Front) if end == End::Back => self.bounds.start = yielded(),
+            Some(End::Back) if end == End::Front => self.bounds.end = yielded(),
+            _ => {}
+        }
+    }
+}
+
+impl End {
+    /// Returns the slot of the next entry from position `position`, or `None` at position `stop`.
+    fn next_slot(self, position: usize, stop: usize) -> Option<usize> {
+        match self {
+            End::Front => (position < stop).then_some(position),
+            End::Back => (position > stop).then(|| position - 1),
+        }
+    }
+
+    /// Returns the position past the entry at `slot`, in the direction of iteration.
+    fn after(self, slot: usize) -> usize {
+        match self {
+            End::Front => slot + 1,
+            End::Back => slot,
+        }
+    }
+
+    /// Returns the position at which iteration leaves `leaf`.
+    fn exit_slot(self, leaf: &Node<'_>) -> usize {
+        match self {
+            End::Front => leaf.count(),
+            End::Back => 0,
+        }
+    }
+}
+
+/// Returns the position in `leaf` at which iteration must stop to stay within the bound `to`.
+fn stop_slot(leaf: &Node<'_>, to: &Bound<Bytes>, end: End) -> usize {
+    let (key, is_included) = match to {
+        Bound::Unbounded => return end.exit_slot(leaf),
+        Bound::Included(key) => (key, true),
+        Bound::Excluded(key) => (key, false),
+    };
+    match (leaf.search(key), end) {
+        (Err(slot), _) => slot,
+        (Ok(slot), End::Front) => slot + usize::from(is_included),
+        (Ok(slot), End::Back) => slot + usize::from(!is_included),
+    }
+}
+
+impl<P: Pages> Iterator for Range<P> {
+    type Item = Result<(Bytes, Bytes), StorageError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        self.next_entry(End::Front)
+    }
+}
+
+impl<P: Pages> DoubleEndedIterator for Range<P> {
+    fn next_back(&mut self) -> Option<Self::Item> {
+        self.next_entry(End::Back)
+    }
+}
+
+/// A double-ended iterator over the keys of a range.
+pub struct Keys<P> {
+    range: Range<P>,
+}
+
+impl<P: Pages> Iterator for Keys<P> {
+    type Item = Result<Bytes, StorageError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let key = |entry: EntryRef<'_>| ControlFlow::Break(Bytes::copy_from_slice(entry.key));
+        self.range.visit(key).transpose()
+    }
+}
+
+impl<P: Pages> DoubleEndedIterator for Keys<P> {
+    fn next_back(&mut self) -> Option<Self::Item> {
+        let key = |entry: EntryRef<'_>| ControlFlow::Break(Bytes::copy_from_slice(entry.key));
+        self.range.visit_back(key).transpose()
+    }
+}
+
+/// A position between two entries, as the path from the root to a leaf. In a branch, `slot` is the child on the path;
+/// in the leaf, it is the entry just after the position.
+struct Path {
+    steps: Vec<PathStep>,
+}
+
+#[derive(Clone, Copy)]
+struct PathStep {
+    at: PageRef,
+    slot: usize,
+    /// Number of cells in the node.
+    count: usize,
+    level: u8,
+}
+
+impl Path {
+    /// Returns the position at the bound `from`, for iteration from `end`.
+    fn seek(
+        pages: &impl Pages,
+        root: PageRef,
+        from: &Bound<Bytes>,
+        end: End,
+    ) -> Result<Path, StorageError> {
+        let guard = &pin();
+        let mut path = Path { steps: Vec::with_capacity(4) };
+        let key = match from {
+            Bound::Included(key) | Bound::Excluded(key) => Some(&key[..]),
+            Bound::Unbounded => None,
+        };
+        // An entry equal to an included bound must be ahead of the position in the direction of iteration.
+        let is_after_match = matches!(from, Bound::Included(_)) == (end == End::Back);
+        let mut at = root;
+        let mut page = pages.node(root, guard)?;
+        loop {
+            let node = Node::new(&page);
+            let slot = match key {
+                Some(key) if !node.is_leaf() => node.child_slot(key),
+                Some(key) => node
+                    .search(key)
+                    .map_or_else(|slot| slot, |slot| slot + usize::from(is_after_match)),
+                None => edge_slot(&node, end),
+            };
+            path.push(at, &node, slot);
+            if node.is_leaf() {
+                return Ok(path);
+            }
+            let level = node.level() - 1;
+            at = node.child(slot);
+            page = pages.child(at, level, guard)?;
+        }
+    }
+
+    fn push(&mut self, at: PageRef, node: &Node<'_>, slot: usize) {
+        self.steps.push(PathStep { at, slot, count: node.count(), level: node.level() });
+    }
+
+    /// Returns the leaf with the next entry, moving on if the current leaf is exhausted. Returns `None` at the end of
+    /// the tree.
+    fn seek_leaf(
+        &mut self,
+        pages: &impl Pages,
+        end: End,
+        guard: &Guard,
+    ) -> Result<Option<PageRef>, StorageError> {
+        loop {
+            let Some(step) = self.steps.last() else { return Ok(None) };
+            let has_more = match (end, step.level == 0) {
+                (End::Front, true) => step.slot < step.count,
+                (End::Front, false) => step.slot + 1 < step.count,
+                (End::Back, _) => step.slot > 0,
+            };
+            if !has_more {
+                self.steps.pop();
+                continue;
+            }
+            if step.level == 0 {
+                return Ok(Some(step.at));
+            }
+            self.descend(pages, end, guard)?;
+        }
+    }
+
+    /// Moves to the next child of the lowest branch on the path, and descends to its nearest leaf.
+    fn descend(&mut self, pages: &impl Pages, end: End, guard: &Guard) -> Result<(), StorageError> {
+        let branch = self.last_step();
+        match end {
+            End::Front => branch.slot += 1,
+            End::Back => branch.slot -= 1,
+        }
+        loop {
+            let PathStep { at, slot, level, .. } = *self.last_step();
+            if level == 0 {
+                return Ok(());
+            }
+            let child = Node::new(&pages.page(at, guard)?).child(slot);
+            let page = pages.child(child, level - 1, guard)?;
+            let node = Node::new(&page);
+            self.push(child, &node, edge_slot(&node, end));
+        }
+    }
+
+    /// Prefetches the next leaf into the CPU cache while the current one is read.
+    fn prefetch_next(
+        &self,
+        pages: &impl Pages,
+        end: End,
+        guard: &Guard,
+    ) -> Result<(), StorageError> {
+        let [.., branch, _] = &self.steps[..] else { return Ok(()) };
+        let next = match end {
+            End::Front => Some(branch.slot + 1).filter(|&slot| slot < branch.count),
+            End::Back => branch.slot.checked_sub(1),
+        };
+        if let Some(slot) = next {
+            let page = pages.page(branch.at, guard)?;
+            pages.prefetch(Node::new(&page).child(slot), true);
+        }
+        Ok(())
+    }
+
+    /// Returns the last step of the path, which is the lowest in the tree.
+    fn last_step(&mut self) -> &mut PathStep {
+        self.steps.last_mut().expect("the path is empty only after iteration has finished")
+    }
+}
+
+/// Returns the first slot of a path that enters `node` from `end`.
+fn edge_slot(node: &Node<'_>, end: End) -> usize {
+    match (end, node.is_leaf()) {
+        (End::Front, _) => 0,
+        (End::Back, true) => node.count(),
+        (End::Back, false) => node.count() - 1,
+    }
+}
+
+// The name in release 0.1.
+#[doc(hidden)]
+pub use EntryRef as Lent;

@@ -1,0 +1,211 @@
+//! The kinds of entries in [`Access::tokens`], and their quotas.
+//!
+//! A *stored* token has an entry of its own. A *signed* token has none: it is valid while the table holds the public
+//! key that verifies it and does not hold its revocation, so any number of logins take a single entry. Every entry
+//! belongs to a user, may expire, and is deleted when the user is removed or gets a new password.
+
+use sha2::{Digest, Sha256};
+
+use super::{Access, AccessChange, AccessRefusal, MAX_TOKENS_OF_USER, MAX_USERS, Token, TokenHash};
+use crate::types::{ETCD_LEVEL, Level};
+
+/// The protocol level that introduced signed tokens. From this level on a new token never evicts a stored one.
+#[doc(hidden)]
+pub const SIGNED_TOKEN_LEVEL: Level = 8;
+
+/// The maximum number of non-expiring tokens per user. They do not count toward [`MAX_TOKENS_OF_USER`].
+#[doc(hidden)]
+pub const MAX_PERMANENT_TOKENS: usize = 1_024;
+
+/// The maximum number of signing keys per user. A node registers one every 12 hours and one after each restart.
+const MAX_SIGNING_KEYS: usize = 256;
+
+/// The maximum number of revoked signed tokens per user.
+const MAX_REVOCATIONS: usize = 4_096;
+
+/// The maximum number of entries of all users: a full table must stay within the size that `codec` decodes.
+const MAX_ENTRIES: usize = MAX_USERS * MAX_TOKENS_OF_USER;
+
+/// Tags that end the table key of a signing key or a revocation, and distinguish it from that of a stored token.
+const SIGNING_KEY_TAG: &[u8; 8] = b"\0signkey";
+const REVOCATION_TAG: &[u8; 8] = b"\0revoked";
+
+/// The meaning of an entry, which is encoded in its table key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+pub enum TokenKind {
+    /// The key is the SHA-256 of a token.
+    Stored,
+    /// The key is derived from a public key that verifies signed tokens.
+    SigningKey,
+    /// The key is derived from the claims of a signed token that was revoked.
+    Revocation,
+}
+
+impl TokenKind {
+    pub fn from_key(key: &TokenHash) -> TokenKind {
+        match key.last_chunk::<8>() {
+            Some(SIGNING_KEY_TAG) => TokenKind::SigningKey,
+            Some(REVOCATION_TAG) => TokenKind::Revocation,
+            _ => TokenKind::Stored,
+        }
+    }
+
+    /// Returns the table key of an entry of this kind. Because of the tag, no token hashes to the key of another kind.
+    pub fn key(self, bytes: &[u8]) -> TokenHash {
+        let mut key: TokenHash = Sha256::digest(bytes).into();
+        match self {
+            TokenKind::Stored => {}
+            TokenKind::SigningKey => key[24..].copy_from_slice(SIGNING_KEY_TAG),
+            TokenKind::Revocation => key[24..].copy_from_slice(REVOCATION_TAG),
+        }
+        key
+    }
+}
+
+impl AccessChange {
+    /// Returns the protocol level that all members must have before this change is proposed.
+    pub(crate) fn level(&self) -> Level {
+        match self {
+            AccessChange::AddToken { hash, .. }
+                if TokenKind::from_key(hash) != TokenKind::Stored =>
+            {
+                SIGNED_TOKEN_LEVEL
+            }
+            _ => ETCD_LEVEL,
+        }
+    }
+
+    /// Returns whether the change may take a permission away, and so starts a new epoch.
+    pub(super) fn may_revoke(&self) -> bool {
+        match self {
+            AccessChange::AddToken { hash, .. } => {
+                TokenKind::from_key(hash) == TokenKind::Revocation
+            }
+            _ => true,
+        }
+    }
+}
+
+impl Access {
+    /// Returns whether the user can have another stored token that expires.
+    #[doc(hidden)]
+    pub fn has_token_quota(&self, user: &str, now_ms: u64) -> bool {
+        let expiring = self.entries_of(user, TokenKind::Stored);
+        expiring.filter(|(_, token)| now_ms < token.expires_at_ms).count() < MAX_TOKENS_OF_USER
+    }
+
+    /// Adds an entry of any kind, and purges those that have expired.
+    pub(super) fn add_token(
+        &mut self,
+        (key, user, ttl_ms): (&TokenHash, &str, u64),
+        now_ms: u64,
+        level: Level,
+    ) -> Result<(), AccessRefusal> {
+        self.tokens.retain(|_, token| token.is_valid_at(now_ms));
+        let is_full = self.tokens.len() >= MAX_ENTRIES;
+        let kind = TokenKind::from_key(key);
+        let count = self.entries_of(user, kind).count();
+        match kind {
+            _ if level < SIGNED_TOKEN_LEVEL => self.evict_oldest(user, kind, MAX_TOKENS_OF_USER),
+            TokenKind::Revocation if is_full || count >= MAX_REVOCATIONS => {
+                // A logout must not fail. There is no room for its revocation, so remove the user's signing keys and
+                // revocations, which invalidates all of the user's signed tokens.
+                let is_kept = |key: &TokenHash| TokenKind::from_key(key) == TokenKind::Stored;
+                self.tokens.retain(|key, token| token.user != user || is_kept(key));
+                return Ok(());
+            }
+            TokenKind::Revocation => {}
+            _ if is_full => return Err(AccessRefusal::TooMany),
+            TokenKind::SigningKey => self.evict_oldest(user, kind, MAX_SIGNING_KEYS),
+            TokenKind::Stored => {
+                let stored = self.entries_of(user, kind);
+                let permanent = stored.filter(|(_, token)| token.expires_at_ms == 0).count();
+                let is_within_quota = if ttl_ms == 0 {
+                    permanent < MAX_PERMANENT_TOKENS
+                } else {
+                    count - permanent < MAX_TOKENS_OF_USER
+                };
+                if !is_within_quota {
+                    return Err(AccessRefusal::TooMany);
+                }
+            }
+        }
+        let number = self.tokens.values().map(|token| token.number).max().unwrap_or_default() + 1;
+        let expires_at_ms = if ttl_ms == 0 { 0 } else { now_ms.saturating_add(ttl_ms) };
+        self.tokens.insert(*key, Token { user: user.to_owned(), expires_at_ms, number });
+        Ok(())
+    }
+
+    /// Removes the user's oldest entry of a kind if the quota is used up. Entries that never expire go last.
+    fn evict_oldest(&mut self, user: &str, kind: TokenKind, quota: usize) {
+        if self.entries_of(user, kind).count() < quota {
+            return;
+        }
+        let entries = self.entries_of(user, kind);
+        let oldest = entries.min_by_key(|(_, token)| (token.expires_at_ms == 0, token.number));
+        if let Some(key) = oldest.map(|(key, _)| *key) {
+            self.tokens.remove(&key);
+        }
+    }
+
+    fn entries_of(
+        &self,
+        user: &str,
+        kind: TokenKind,
+    ) -> impl Iterator<Item = (&TokenHash, &Token)> {
+        let entries = self.tokens.iter();
+        entries.filter(move |(key, token)| token.user == user && TokenKind::from_key(key) == kind)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::{ADMIN, User};
+
+    fn with_ada() -> Access {
+        let ada = User { roles: vec![ADMIN.to_owned()], ..User::default() };
+        Access { users: [("ada".to_owned(), ada)].into(), ..Access::default() }
+    }
+
+    fn entry(kind: TokenKind, number: usize, ttl_ms: u64) -> AccessChange {
+        let hash = kind.key(&number.to_be_bytes());
+        AccessChange::AddToken { hash, user: "ada".to_owned(), ttl_ms }
+    }
+
+    #[test]
+    fn stored_tokens_are_evicted_only_below_the_signed_token_level() {
+        let cases = [(ETCD_LEVEL, Ok(())), (SIGNED_TOKEN_LEVEL, Err(AccessRefusal::TooMany))];
+        for (level, expected) in cases {
+            let mut access = with_ada();
+            let mut add = |number| access.change_at(&entry(TokenKind::Stored, number, 9), 0, level);
+            (0..MAX_TOKENS_OF_USER).try_for_each(&mut add).expect("within the quota");
+            assert_eq!(add(MAX_TOKENS_OF_USER), expected);
+            let has_first = access.tokens.contains_key(&TokenKind::Stored.key(&[0; 8]));
+            assert_eq!(has_first, level == SIGNED_TOKEN_LEVEL);
+        }
+    }
+
+    #[test]
+    fn revocation_starts_an_epoch_and_overflow_removes_the_signing_keys() {
+        let mut access = with_ada();
+        let add = |access: &mut Access, kind, number| {
+            access.change_at(&entry(kind, number, 9), 0, SIGNED_TOKEN_LEVEL).unwrap();
+        };
+        add(&mut access, TokenKind::Stored, 0);
+        add(&mut access, TokenKind::SigningKey, 0);
+        assert_eq!(access.epoch, 0);
+        add(&mut access, TokenKind::Revocation, 0);
+        assert_eq!((access.epoch, access.tokens.len()), (1, 3));
+        for number in 1..MAX_REVOCATIONS {
+            let token = Token { user: "ada".to_owned(), expires_at_ms: 9, number: 4 };
+            access.tokens.insert(TokenKind::Revocation.key(&number.to_be_bytes()), token);
+        }
+        add(&mut access, TokenKind::Revocation, MAX_REVOCATIONS);
+        assert_eq!(
+            Vec::from_iter(access.tokens.keys().map(TokenKind::from_key)),
+            [TokenKind::Stored]
+        );
+    }
+}

@@ -1,0 +1,25 @@
+# shellcheck shell=bash
+# The released versions, for scripts that build them from git history.
+
+declare -rA RELEASE_COMMITS=(
+    [0.1.0]=60ba61ce7fec6d01b83313f0ca0b95d1c1caa50b
+    [0.2.0]=ce484c4522ef4e9cd2aa2eb7b4c491f54d886501
+)
+
+# Writes the sources of release VERSION into the folder TO.
+extract_release() {
+    local version=$1 to=$2 commit=${RELEASE_COMMITS[$1]:-}
+    if [[ -z $commit ]]; then
+        printf '%s is not a released version; the releases are %s\n' "$version" "${!RELEASE_COMMITS[*]}" >&2
+        return 1
+    fi
+    if ! git cat-file -e "$commit^{commit}" 2>/dev/null; then
+        printf 'release %s is commit %s, which this clone does not have: run git fetch --unshallow\n' "$version" "$commit" >&2
+        return 1
+    fi
+    mkdir -p "$to"
+    # Use the current time as mtime, or Cargo would consider another release's artifacts up to date.
+    git archive "$commit" | tar --extract --touch --directory "$to"
+    # The directory may be inside this workspace, but must not be treated as a member of it.
+    grep --quiet '^\[workspace]' "$to/Cargo.toml" || printf '\n[workspace]\n' >>"$to/Cargo.toml"
+}
