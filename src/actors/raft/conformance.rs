@@ -6,6 +6,8 @@
 use std::sync::Arc;
 
 use actix::Actor;
+use openraft::entry::RaftEntry;
+use openraft::storage::{RaftLogReader, RaftLogStorage};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft_rt::deterministic_rng::DeterministicRng;
 use tokio::sync::watch;
@@ -13,7 +15,7 @@ use tokio::task::LocalSet;
 
 use super::log_store::LogStore;
 use super::state_machine::StateMachine;
-use super::types::TypeConfig;
+use super::types::{Entry, TypeConfig, raft_log_id};
 use crate::actors::OnFatal;
 use crate::actors::identity_store::tests::identity_store;
 use crate::actors::log::LogActor;
@@ -24,6 +26,7 @@ use crate::storage::disk::{Disk, MemDisk};
 use crate::storage::kv::Kv;
 use crate::storage::log::{Log, LogOptions};
 use crate::storage::store::StoreOptions;
+use crate::types::LogId;
 
 struct Builder;
 
@@ -56,15 +59,33 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine> for Builder {
     }
 }
 
-#[test]
-fn log_and_state_machine_pass_openraft_storage_suite() {
+/// Runs `test` with paused time and seeded random numbers, on a thread where actors can start.
+fn run<T>(test: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
         .build()
         .expect("a runtime without I/O");
     let actors = LocalSet::new();
-    let suite = actors.run_until(Suite::test_all(Builder));
-    let seeded = DeterministicRng::<openraft::TokioRuntime>::scope(1, suite);
-    runtime.block_on(seeded).expect("the suite passes");
+    runtime.block_on(DeterministicRng::<openraft::TokioRuntime>::scope(1, actors.run_until(test)))
+}
+
+#[test]
+fn log_and_state_machine_pass_openraft_storage_suite() {
+    run(Suite::test_all(Builder)).expect("the suite passes");
+}
+
+#[test]
+fn replication_read_of_purged_entries_returns_nothing() {
+    run(async {
+        let ((), mut log, _) = Builder.build().await.expect("an empty disk");
+        let id = |index| raft_log_id(LogId { term: 1, index });
+        log.begin_with((0..6).map(|index| Entry::new_blank(id(index)))).await.expect("an append");
+        log.purge(id(2)).await.expect("a purge");
+        for (start, expected) in [(1, &[][..]), (2, &[]), (3, &[3, 4, 5])] {
+            let entries = log.limited_get_log_entries(start, 6).await.expect("a read");
+            let indexes: Vec<u64> = entries.iter().map(|entry| entry.log_id.index).collect();
+            assert_eq!(indexes, expected, "from {start}");
+        }
+    });
 }

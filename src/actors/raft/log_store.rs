@@ -134,7 +134,13 @@ impl RaftLogReader<TypeConfig> for LogStore {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
-        self.read(start, end, MAX_READ_BYTES)
+        let mut entries = self.read(start, end, MAX_READ_BYTES)?;
+        // A replication task of a former leader may request entries that have been purged. It would send later entries
+        // as if they directly followed `start - 1`. An empty result makes it send a heartbeat instead.
+        if entries.first().is_some_and(|entry| entry.log_id.index != start) {
+            entries.clear();
+        }
+        Ok(entries)
     }
 
     async fn entries_stream<RB>(
