@@ -52,6 +52,8 @@ TOML
 }
 build_example conure-client conure_client
 build_example conuredb conuredb::client
+# Vendoring fails if a package has sources outside its directory.
+cargo vendor --quiet --manifest-path with-conuredb/Cargo.toml "$WORK/vendor" >/dev/null
 
 start_node conure-db
 conuresh --server "$SERVER" put outside works

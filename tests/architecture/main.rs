@@ -28,16 +28,18 @@ impl Source {
     /// elsewhere. `src/actors/raft/mod.rs` is `actors::raft`, a binary is `bin::<name>`, and a crate root has an empty
     /// path.
     ///
-    /// The modules of the types crate count as top-level modules. Those of the client crate count as submodules of
-    /// `client`, unless they are listed in `rules::BASE_LAYER`.
+    /// The modules of the types crate and of `src/storage/base` count as top-level modules. Those of the client crate
+    /// count as submodules of `client`, unless they are listed in `rules::BASE_LAYER`.
     pub fn module(&self) -> Option<Vec<String>> {
         let path = self.path.strip_suffix(".rs")?;
         let in_client = path.strip_prefix("crates/client/src/");
-        let relative =
-            in_client.or(path.strip_prefix("crates/types/src/")).or(path.strip_prefix("src/"))?;
+        let roots = ["crates/types/src/", "src/storage/base/", "src/"];
+        let relative = in_client.or(roots.iter().find_map(|root| path.strip_prefix(root)))?;
         let mut names: Vec<String> = relative.split('/').map(str::to_owned).collect();
-        if matches!(names.last().map(String::as_str), Some("mod" | "lib" | "storage_crate")) {
-            names.pop();
+        match names.last().map(String::as_str) {
+            Some("lib") => names.clear(),
+            Some("mod") => drop(names.pop()),
+            _ => {}
         }
         let is_base = names.first().is_some_and(|top| rules::BASE_LAYER.contains(&top.as_str()));
         if in_client.is_some() && !is_base {
@@ -95,7 +97,7 @@ fn confined_crates_are_used_only_where_allowed() {
 #[test]
 fn storage_crate_is_independent_of_the_server() {
     let manifests = [
-        include_str!("../../crates/storage/Cargo.toml"),
+        include_str!("../../src/storage/Cargo.toml"),
         // Skip the dev-dependencies of the types crate: they are not compiled for the tests of the storage crate.
         include_str!("../../crates/types/Cargo.toml").split("[dev-dependencies]").next().unwrap(),
     ];
@@ -148,7 +150,8 @@ fn file_path_maps_to_module() {
     let module = |path: &str| Source { path: path.to_owned(), text: String::new() }.module();
     let names = |path: &str| module(path).map(|names| names.join("::"));
     assert_eq!(names("src/lib.rs").as_deref(), Some(""));
-    assert_eq!(names("src/storage_crate.rs").as_deref(), Some(""));
+    assert_eq!(names("src/storage/lib.rs").as_deref(), Some(""));
+    assert_eq!(names("src/storage/base/types/mod.rs").as_deref(), Some("types"));
     assert_eq!(names("src/shell.rs").as_deref(), Some("shell"));
     assert_eq!(names("src/actors/mod.rs").as_deref(), Some("actors"));
     assert_eq!(names("src/actors/raft/read.rs").as_deref(), Some("actors::raft::read"));

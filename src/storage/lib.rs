@@ -1,0 +1,26 @@
+//! The storage engine of ConureDB, and the modules of layer 0 that it needs (`base/`).
+//!
+//! This file is the root of the crate `conure-storage`. The crate depends on no async runtime, actor framework or Raft
+//! library, so `cargo test -p conure-storage` does not compile the server. All its sources are in this directory,
+//! because `cargo vendor` copies nothing from outside a package.
+//!
+//! Applications use it through `conuredb`, which re-exports each module under the same name. A path such as
+//! `crate::storage::kv` therefore means the same in both crates. An item that only the server needs is `pub` and
+//! `#[doc(hidden)]`.
+
+use conure_types::api;
+
+#[path = "base/codec.rs"]
+pub mod codec;
+#[path = "base/eventual/mod.rs"]
+pub mod eventual;
+#[path = "base/knobs.rs"]
+pub mod knobs;
+#[path = "base/planted_bugs.rs"]
+pub mod planted_bugs;
+#[path = "mod.rs"]
+pub mod storage;
+#[path = "base/text.rs"]
+pub mod text;
+#[path = "base/types/mod.rs"]
+pub mod types;
