@@ -1,5 +1,6 @@
 //! HTTP requests to one node, and assertions on the responses.
 
+use bytes::Bytes;
 use reqwest::{Method, header::HeaderMap};
 use serde_json::Value;
 
@@ -104,6 +105,19 @@ impl Node {
 
     pub async fn put(&self, target: &str, body: impl Into<reqwest::Body>) -> Reply {
         self.expect_reply(self.try_put(target, body).await)
+    }
+
+    /// Puts a value exactly once, by retrying with one idempotency key until the put succeeds. Unlike `put`, it
+    /// tolerates a leader change, during which a single attempt may be refused or have an unknown outcome.
+    pub async fn put_with_retries(&self, target: &str, body: impl Into<Bytes>) {
+        let (key, body) = (format!("{:x}:1", rand::random::<u128>()), body.into());
+        let what = format!("the outcome of a put to {target}");
+        let reply = until(&what, async || {
+            let headers = [("idempotency-key", key.as_str())];
+            let reply = self.request(Method::PUT, target, &headers, body.clone()).await;
+            Some(self.expect_reply(reply)).filter(|reply| !matches!(reply.status, 503 | 504))
+        });
+        reply.await.assert_ok();
     }
 
     pub async fn delete(&self, target: &str) -> Reply {

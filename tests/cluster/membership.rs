@@ -99,7 +99,7 @@ async fn wiped_node_rejoins_under_same_name() {
     // The wiped node is a voter again, so the cluster tolerates the loss of another node.
     let leader = cluster.leader().await;
     cluster.nodes[if leader == 2 { 0 } else { leader }].kill();
-    cluster.nodes[2].put("/kv/one-more", "v").await.assert_ok();
+    cluster.nodes[2].put_with_retries("/kv/one-more", "v").await;
 }
 
 #[tokio::test]
