@@ -95,7 +95,7 @@ step_fast_tests() {
 }
 
 # Runs the README's test command, which must need nothing but Rust and a C compiler: the programs that ignored tests name are
-# hidden behind ones that fail.
+# shadowed on the PATH by stubs that fail.
 step_tests() {
     local program
     mkdir "$WORK/hidden"

@@ -18,8 +18,8 @@
 //! `paths` (paths), `addresses` (advertised addresses), `check` (constraints between settings), [`cli`] (flags),
 //! `print`.
 //!
-//! Only two modules do I/O: `files` reads the disk and the environment, and `paths` checks whether an oddly named path
-//! is in use. Settings cannot be reloaded at run time; use a rolling restart.
+//! Only two modules do I/O: `files` reads the disk and the environment, and `paths` checks whether a path with quotes
+//! or shell syntax exists under that literal name. Settings cannot be reloaded at run time; use a rolling restart.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -355,7 +355,7 @@ impl Config {
     }
 }
 
-/// The cluster's shared secret. Only [`Secret::expose`] shows it; `Debug` does not.
+/// A cluster secret or the admin token. Only [`Secret::expose`] shows it; `Debug` does not.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(String);
 

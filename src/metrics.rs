@@ -81,7 +81,7 @@ metrics! {
     http_body_bytes: balance_bytes("http_body", "Bytes of request and response bodies held in memory"),
     http_connections: gauge("http_connections", "Open client connections"),
     http_slow_requests: counter("http_slow_requests", "Requests that took longer than log_slow_request"),
-    http_pinned_scans: gauge("http_pinned_scans", "Snapshots pinned by paginated scans"),
+    http_pinned_scans: gauge("http_pinned_scans", "Revisions pinned by paginated scans"),
     watchers: gauge("watchers", "Active watches"),
     watch_events: counter("watch_events", "Events delivered to watchers"),
     watchers_cut: counter("watchers_cut", "Watches disconnected because the client was too slow"),
@@ -275,9 +275,9 @@ mod tests {
         let metrics = Metrics::new("1");
         metrics.peers.observe_round_trip("node2", Duration::from_millis(1));
         metrics.peers.set_lag("node2", 3);
-        let text = metrics.encode().expect("text");
+        let text = metrics.encode().unwrap();
         assert!(text.contains("conuredb_peer_lag_entries{peer=\"node2\"} 3"), "{text}");
         metrics.peers.forget();
-        assert!(!metrics.encode().expect("text").contains("node2"));
+        assert!(!metrics.encode().unwrap().contains("node2"));
     }
 }

@@ -11,7 +11,8 @@ use sha2::Sha256;
 /// The scheme in the `Authorization` header.
 pub const SCHEME: &str = "Conure-Node";
 
-/// The maximum clock skew between two nodes.
+/// The maximum difference between the timestamp of a proof and the verifier's clock. It limits both the age of a proof
+/// and the clock skew between two nodes.
 const MAX_CLOCK_SKEW_MS: u64 = 10 * 60 * 1_000;
 
 const LABEL: &[u8] = b"conuredb node over http ";

@@ -51,7 +51,8 @@ resources:
 {{ include "conuredb.scheme" . }}://{{ include "conuredb.fullname" . }}.{{ .Release.Namespace }}.svc:{{ include "conuredb.port" . }}
 {{- end }}
 
-{{- /* The CA certificate with which tools verify nodes. The Secret may not exist yet at the first pre-update check. */}}
+{{- /* The CA certificate with which tools verify nodes. Its volume is optional, because the Secret may not exist yet at
+the first pre-update check. */}}
 {{- define "conuredb.toolMounts" -}}
 {{- if eq (include "conuredb.scheme" .) "https" -}}
 - { name: tls, mountPath: /etc/conuredb/tls, readOnly: true }

@@ -55,7 +55,8 @@ fn entry(index: u64, operation: Operation) -> Entry {
     Entry { id: LogId { term: 1, index }, payload: Payload::Command(command) }
 }
 
-/// Builds a checkpointed store that uses every tree, with long keys, large values, tombstones and TTLs.
+/// Builds a checkpointed store with long keys, large values, deletions, TTLs and sessions. It has no leases and no KVS
+/// data.
 pub fn populated_store() -> (Kv, MemDisk) {
     let disk = MemDisk::new();
     let mut kv = Kv::open(Arc::new(disk.clone()), options())

@@ -121,9 +121,9 @@ pub mod tests {
 
     /// Creates the identity and the files of a node that bootstrapped a cluster.
     pub fn identity_store(disk: Arc<dyn Disk>) -> IdentityStore {
-        identity(1).store(&disk).expect("an identity");
+        identity(1).store(&disk).unwrap();
         for name in [kv::FILE, SEGMENT] {
-            disk.open(name).expect("a file");
+            disk.open(name).unwrap();
         }
         let info = PeerInfo {
             cluster_id: ClusterId(9),
@@ -141,7 +141,7 @@ pub mod tests {
             let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
             let store = identity_store(disk.clone());
             assert_eq!(store.check_directory(SEGMENT), Ok(()));
-            disk.remove(name).expect("a file");
+            disk.remove(name).unwrap();
             assert!(store.check_directory(SEGMENT).unwrap_err().contains(name), "{name}");
         }
     }
@@ -150,31 +150,31 @@ pub mod tests {
     fn identity_of_another_incarnation_is_detected() {
         let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
         let store = identity_store(disk.clone());
-        identity(2).store(&disk).expect("an identity");
+        identity(2).store(&disk).unwrap();
         assert!(store.check_directory(SEGMENT).unwrap_err().contains("belongs to another node"));
     }
 
     #[test]
     #[allow(clippy::disallowed_methods)] // simulates an external process, bypassing `Disk`
     fn moved_or_replaced_directory_is_detected() {
-        let temporary = tempfile::tempdir().expect("a directory");
+        let temporary = tempfile::tempdir().unwrap();
         let (data, moved) = (temporary.path().join("data"), temporary.path().join("aside"));
-        let store = identity_store(Arc::new(FileDisk::open(&data).expect("a disk")));
+        let store = identity_store(Arc::new(FileDisk::open(&data).unwrap()));
         assert_eq!(store.check_directory(SEGMENT), Ok(()));
 
-        std::fs::rename(&data, &moved).expect("moved");
-        assert!(store.check_directory(SEGMENT).unwrap_err().contains(data.to_str().expect("text")));
-        std::fs::create_dir(&data).expect("created");
+        std::fs::rename(&data, &moved).unwrap();
+        assert!(store.check_directory(SEGMENT).unwrap_err().contains(data.to_str().unwrap()));
+        std::fs::create_dir(&data).unwrap();
         for name in [identity::FILE, kv::FILE, SEGMENT] {
-            std::fs::copy(moved.join(name), data.join(name)).expect("copied");
+            std::fs::copy(moved.join(name), data.join(name)).unwrap();
         }
         assert!(
             store.check_directory(SEGMENT).is_err(),
             "open files still point into the moved directory"
         );
 
-        std::fs::remove_dir_all(&data).expect("removed");
-        std::fs::rename(&moved, &data).expect("moved back");
+        std::fs::remove_dir_all(&data).unwrap();
+        std::fs::rename(&moved, &data).unwrap();
         assert_eq!(store.check_directory(SEGMENT), Ok(()));
     }
 }

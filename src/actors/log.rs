@@ -117,7 +117,7 @@ impl LogActor {
         }
     }
 
-    /// Returns whether `error` is a full disk that lost nothing, so that the staged writes can be retried.
+    /// Returns whether `error` reports a full disk and no data was lost, so that the staged writes can be retried.
     fn is_retryable_disk_full(&self, error: &LogError) -> bool {
         error.is_disk_full() && !self.writer.is_poisoned()
     }
@@ -316,7 +316,7 @@ mod tests {
             let (before, actor) = (log.durable().0, actor.start());
             for index in 1..=10 {
                 let entry = LogEntry { id: LogId { term: 1, index }, payload: "entry".into() };
-                log.append(vec![entry]).expect("staged");
+                log.append(vec![entry]).unwrap();
                 actor.send(Persist { done: Box::new(drop) }).await.expect("the actor is running");
                 sleep(MAINTENANCE_DELAY / 2).await;
             }
@@ -340,8 +340,8 @@ mod tests {
             let (actor, id) = (actor.start(), |index| LogId { term: 1, index });
             // Each entry fills a segment.
             let entry = |index| LogEntry { id: id(index), payload: vec![7; 3_000].into() };
-            log.append((1..=13).map(entry).collect()).expect("staged");
-            log.purge(id(12)).expect("staged");
+            log.append((1..=13).map(entry).collect()).unwrap();
+            log.purge(id(12)).unwrap();
             actor.send(Persist { done: Box::new(drop) }).await.expect("the actor is running");
             sleep(IDLE_AFTER / 2).await;
             assert_eq!(spares(), 12);
@@ -360,7 +360,7 @@ mod tests {
         let used_bytes: usize = memory.contents().values().map(Vec::len).sum();
         memory.set_capacity(Some(used_bytes as u64 + 2 * RESERVE_BYTES));
         let payload = vec![7; 60 << 10].into();
-        log.append(vec![LogEntry { id: LogId { term: 1, index: 1 }, payload }]).expect("staged");
+        log.append(vec![LogEntry { id: LogId { term: 1, index: 1 }, payload }]).unwrap();
         let done = Arc::new(AtomicBool::new(false));
         let done_flag = done.clone();
         actor

@@ -4,8 +4,8 @@
 //!   [`autopilot`], which promotes learners that have caught up. Other nodes forward these requests to the leader.
 //! * A node outside the cluster sends join requests to its configured seeds.
 //! * A member whose address has changed announces the new one. The leader still dials the old address, so the member
-//!   may receive nothing; it then has its seeds and the other members forward the announcement. If too many members
-//!   have moved for a leader to be elected, the recipients remember the new address and dial it directly.
+//!   may receive nothing. It then sends the announcement to its seeds and the other members, which forward it. If too
+//!   many members have moved for a leader to be elected, the recipients remember the new address and dial it directly.
 //! * A member that has had no contact with a leader for a while checks whether it has been removed.
 //!
 //! The leader handles a join as follows:

@@ -169,11 +169,11 @@ pub enum Consistency {
     /// Linearizable as of `arrived`, the time at which the request reached this node. The read may share any read index
     /// round that began after that time.
     AsOf { arrived: Instant },
-    /// Served without a quorum round if this node is the leader and its lease is valid by its own clock (`raft::read`).
-    /// Otherwise the same as [`Consistency::Linearizable`].
+    /// Served without a quorum round if this node is the leader and its read lease is valid by its own clock
+    /// (`raft::read`). Otherwise the same as [`Consistency::Linearizable`].
     Lease,
-    /// Served from this node's own state. If `max_stale` is set, the last contact with a leader must be at most that
-    /// long ago.
+    /// Served from this node's own state. If `max_stale` is set, that state must be known to have been up to date at
+    /// most that long ago. Recent contact with the leader is not enough (`raft::freshness`).
     Stale { max_stale: Option<Duration> },
 }
 

@@ -68,7 +68,7 @@ fn in_paused_time(scenario: impl Future<Output = ()>) {
         .enable_time()
         .start_paused(true)
         .build()
-        .expect("a runtime without I/O");
+        .expect("failed to build the runtime");
     runtime.block_on(tokio::task::LocalSet::new().run_until(scenario));
 }
 

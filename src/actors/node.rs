@@ -80,7 +80,7 @@ pub struct NodeOptions {
     pub retention: Retention,
     pub store: StoreOptions,
     pub log: LogOptions,
-    /// The membership changes that the leader may make automatically.
+    /// The membership changes that this node may make or request automatically.
     pub rules: Rules,
     pub threads: Threads,
 }

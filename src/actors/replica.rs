@@ -141,7 +141,7 @@ struct Core {
     options: ReplicaOptions,
     env: ReplicaEnvironment,
     peers: RefCell<Peers>,
-    /// The cached replication state, with the last applied log ID of the snapshot that it was read from.
+    /// The cached replication state, with the last applied log ID of the pinned state that it was read from.
     cached_state: RefCell<Option<(Option<LogId>, Rc<Replica>)>>,
     cached_batch: RefCell<Option<stream::Batch>>,
     /// Wakes the streaming loop when a member's message arrives or a batch request finishes.
@@ -292,7 +292,7 @@ impl Core {
         Step::Take { there: peer_state, records, knows: coverage, anew: self.new_origin() }
     }
 
-    /// Returns the latest snapshot and its replication state.
+    /// Pins the newest state of the store, and returns it with its replication state.
     fn state(&self) -> Result<(KvSnapshot, Rc<Replica>), String> {
         let state = self.env.reader.snapshot();
         let applied = state.applied();

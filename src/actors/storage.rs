@@ -6,13 +6,14 @@
 //! receiving a snapshot.
 //!
 //! A checkpoint that finds the disk full is retried: immediately if the reserve was released, and otherwise every
-//! second until there is space. The caller waits meanwhile, because openraft shuts down if a snapshot fails, but
+//! second until there is space. The caller waits meanwhile, because openraft shuts down if a checkpoint fails, but
 //! tolerates a slow one and keeps the log. A snapshot from the leader that finds the disk full is refused and releases
 //! the reserve, and the leader restarts the transfer.
 //!
-//! A checkpoint starts when Raft requests a snapshot, or when dirty pages reach half of the page cache. On a full disk
-//! the limit is half of the reserve, because deletes need space for new pages before they free any. If the disk is
-//! slower than the writers, the responses to their batches wait for the checkpoint (backpressure), which bounds memory.
+//! A checkpoint starts when Raft requests one (`TakeSnapshot`), or when dirty pages reach half of the page cache. On a
+//! full disk the limit is half of the reserve, because deletes need space for new pages before they free any. If the
+//! disk is slower than the writers, the responses to their batches wait for the checkpoint (backpressure), which bounds
+//! memory.
 //!
 //! The last checkpoint pins deleted data until the next one, and an idle store would never take one. A checkpoint is
 //! therefore also taken when it would free much space.
@@ -92,14 +93,14 @@ impl Handler<Close> for CheckpointActor {
 }
 
 /// The reply channel of a caller that waits for a checkpoint.
-type SnapshotReply = oneshot::Sender<Result<KvSnapshot, io::Error>>;
+type CheckpointReply = oneshot::Sender<Result<KvSnapshot, io::Error>>;
 
 /// The actor that owns the state machine.
 pub struct StorageActor {
     kv: Kv,
     writer: Addr<CheckpointActor>,
     published: Published,
-    snapshot_waiters: Vec<SnapshotReply>,
+    checkpoint_waiters: Vec<CheckpointReply>,
     receiving: Option<Receiving>,
     /// Completely received snapshots, by transfer number.
     received: BTreeMap<u64, Import>,
@@ -145,7 +146,7 @@ impl StorageActor {
             kv,
             writer,
             published,
-            snapshot_waiters: Vec::new(),
+            checkpoint_waiters: Vec::new(),
             receiving: None,
             received: BTreeMap::new(),
             last_transfer: 0,
@@ -222,12 +223,12 @@ impl StorageActor {
                             actor.finish_checkpoint(written, ctx)
                         }
                         // The store was replaced meanwhile, and the new one is already durable.
-                        _ => actor.reply_to_snapshots(),
+                        _ => actor.reply_to_waiters(),
                     }
                 }));
             }
             Ok(None) if self.kv.checkpoint_in_flight() => {}
-            Ok(None) => self.reply_to_snapshots(),
+            Ok(None) => self.reply_to_waiters(),
             Err(error) => self.checkpoint_failed(error, ctx),
         }
     }
@@ -241,7 +242,7 @@ impl StorageActor {
             Ok(()) => {
                 log::debug!("checkpoint finished: {:?}", self.kv.stats());
                 self.publish_sizes();
-                self.reply_to_snapshots();
+                self.reply_to_waiters();
                 self.checkpoint_if_level_rose(ctx);
                 self.compact(ctx);
             }
@@ -251,20 +252,20 @@ impl StorageActor {
 
     fn checkpoint_failed(&mut self, error: StorageError, ctx: &mut Context<Self>) {
         if !error.is_disk_full() {
-            return self.fail_snapshots(error);
+            return self.fail_fatally(error);
         }
         let freed_space = self.space.note_full(&error);
         if !freed_space {
             self.abort_compaction(&error);
             if self.closing {
-                return self.refuse_snapshots(&error.to_string());
+                return self.fail_waiters(&error.to_string());
             }
         }
         self.is_retry_scheduled = true;
         let delay = if freed_space { Duration::ZERO } else { CHECKPOINT_RETRY_DELAY };
         ctx.run_later(delay, |actor, ctx| {
             actor.is_retry_scheduled = false;
-            match actor.snapshot_waiters.is_empty() && actor.compacting.is_none() {
+            match actor.checkpoint_waiters.is_empty() && actor.compacting.is_none() {
                 true => actor.checkpoint_if_level_rose(ctx),
                 false => actor.checkpoint(ctx),
             }
@@ -280,18 +281,19 @@ impl StorageActor {
         }
     }
 
-    fn reply_to_snapshots(&mut self) {
+    fn reply_to_waiters(&mut self) {
         let state = self.kv.durable().unwrap_or_else(|| self.kv.reader().snapshot());
-        self.snapshot_waiters.drain(..).for_each(|reply| drop(reply.send(Ok(state.clone()))));
+        self.checkpoint_waiters.drain(..).for_each(|reply| drop(reply.send(Ok(state.clone()))));
     }
 
-    fn fail_snapshots(&mut self, error: StorageError) {
+    /// Stops the node because of `error`, and reports the error to the callers that wait for a checkpoint.
+    fn fail_fatally(&mut self, error: StorageError) {
         let reason = self.fatal(error).to_string();
-        self.refuse_snapshots(&reason);
+        self.fail_waiters(&reason);
     }
 
-    fn refuse_snapshots(&mut self, reason: &str) {
-        for reply in self.snapshot_waiters.drain(..) {
+    fn fail_waiters(&mut self, reason: &str) {
+        for reply in self.checkpoint_waiters.drain(..) {
             let _ = reply.send(Err(io::Error::other(reason.to_owned())));
         }
     }
@@ -329,7 +331,7 @@ impl Handler<TakeSnapshot> for StorageActor {
 
     fn handle(&mut self, _: TakeSnapshot, ctx: &mut Self::Context) -> Self::Result {
         let (reply, response) = oneshot::channel();
-        self.snapshot_waiters.push(reply);
+        self.checkpoint_waiters.push(reply);
         self.checkpoint(ctx);
         Box::pin(async move {
             response

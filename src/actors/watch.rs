@@ -3,17 +3,17 @@
 //! ```text
 //!   storage actor ── applied index ──▶ watch actor ── batches ──▶ mailboxes ──▶ feeds (polled by HTTP workers)
 //!        │                                  │                                     │
-//!        └── commits roots ──▶ pinned state ┴── change index ── walked by both ───┘
+//!        └── commits roots ──▶ pinned state ┴── change index ─── read by both ────┘
 //! ```
 //!
 //! Nothing is copied on the apply path. After entries were applied, the actor runs a *round*: it pins the newest
-//! snapshot, reads the new changes from its change index, which lists the history in revision order, and distributes
+//! state, reads the new changes from its change index, which lists the history in revision order, and distributes
 //! them to the watchers (`fanout`). Changes that are applied meanwhile are read in the next round. If history is
-//! trimmed before the actor has read it, the storage actor keeps the older snapshot pinned in a *backlog*
+//! trimmed before the actor has read it, the storage actor keeps the older state pinned in a *backlog*
 //! (`watch_backlog` in `storage::kv`). Without watchers the actor does nothing.
 //!
 //! A *feed* (`feed`) is the event stream of one watcher. A feed that starts at an earlier revision first reads history
-//! itself, in chunks and at the pace of its client. It pins a snapshot only while it reads a chunk, so a slow client
+//! itself, in chunks and at the pace of its client. It pins a state only while it reads a chunk, so a slow client
 //! keeps no pages from being reused. When the feed has nearly caught up it is *attached*: from then on, the actor
 //! queues all events after its *position*, the last revision that it has distributed, in the watcher's `mailbox`. The
 //! feed reads history up to that position and then switches to the mailbox, skipping what it has already read.
@@ -60,7 +60,7 @@ use crate::types::{KeyRange, Revision};
 /// After a round, the actor pauses for one millisecond per this many deliveries, which is about the time needed to send
 /// them. Changes that arrive meanwhile share the next round. A large number of streams thus uses a bounded share of the
 /// CPU, while a small number gets each change immediately.
-const STREAMS_PER_PAUSE_MS: u32 = 100;
+const DELIVERIES_PER_PAUSE_MS: u32 = 100;
 
 /// The id of a watcher.
 type WatcherId = u64;
@@ -85,7 +85,7 @@ struct Watcher {
 /// Serves all watches of a node.
 pub struct WatchActor {
     reader: KvReader,
-    /// Changes with every applied batch.
+    /// The applied index, which the storage actor publishes after every batch.
     applied: watch::Receiver<u64>,
     metrics: Arc<Metrics>,
     watchers: BTreeMap<WatcherId, Watcher>,
@@ -142,9 +142,9 @@ impl WatchActor {
                 actor.end_all(shutdown_error());
             } else if !actor.fanout.is_empty() {
                 let deliveries = actor.run_round();
-                actor.release_snapshots();
+                actor.release_pinned_states();
                 actor.schedule_stall_check(ctx);
-                let pause_ms = deliveries / STREAMS_PER_PAUSE_MS;
+                let pause_ms = deliveries / DELIVERIES_PER_PAUSE_MS;
                 actor.schedule_round(Duration::from_millis(pause_ms.into()), ctx);
             }
         }));
@@ -160,8 +160,8 @@ impl WatchActor {
             self.position.advance(newest.revision());
             return 0;
         }
-        // Fetch the backlog after `newest`, so that it includes every snapshot with changes that were trimmed from
-        // `newest`. An entry that only trims history creates no revision, so a snapshot in the backlog may have the
+        // Fetch the backlog after `newest`, so that it includes every state with changes that were trimmed from
+        // `newest`. An entry that only trims history creates no revision, so a state in the backlog may have the
         // same revision as `newest`.
         let mut states = self.reader.watch_backlog().snapshots();
         states.retain(|state| state.revision() <= newest.revision());
@@ -169,7 +169,7 @@ impl WatchActor {
         states.iter().map(|state| self.deliver(state)).sum()
     }
 
-    /// Delivers the new changes of one snapshot, and returns the number of deliveries.
+    /// Delivers the new changes of one pinned state, and returns the number of deliveries.
     fn deliver(&mut self, state: &KvSnapshot) -> u32 {
         let (position, mut deliveries) = (self.position.get(), 0);
         if state.revision() > position {
@@ -194,7 +194,7 @@ impl WatchActor {
     /// Moves the position to the newest revision if no watcher is attached, since no rounds ran meanwhile.
     fn catch_up_if_idle(&mut self) {
         if self.fanout.is_empty() {
-            // Enable the backlog before pinning the snapshot, so that no later change is trimmed before it has been
+            // Enable the backlog before pinning the state, so that no later change is trimmed before it has been
             // read.
             self.reader.watch_backlog().keep_after(0);
             self.applied.borrow_and_update();
@@ -215,8 +215,8 @@ impl WatchActor {
         self.schedule_round(Duration::ZERO, ctx);
     }
 
-    /// Tells the backlog which changes have not been delivered yet, so that it can release older snapshots.
-    fn release_snapshots(&self) {
+    /// Tells the backlog which changes have not been delivered yet, so that it can release older states.
+    fn release_pinned_states(&self) {
         if self.fanout.is_empty() {
             self.reader.watch_backlog().clear();
         } else {
@@ -224,7 +224,7 @@ impl WatchActor {
         }
     }
 
-    /// Periodically disconnects watchers that pin a snapshot without reading it.
+    /// Periodically disconnects watchers that pin a state without reading it.
     fn schedule_stall_check(&mut self, ctx: &mut Context<Self>) {
         if !self.fanout.has_spans() || std::mem::replace(&mut self.is_stall_check_scheduled, true) {
             return;
@@ -232,7 +232,7 @@ impl WatchActor {
         ctx.run_later(STALL_TIMEOUT / 4, |actor, ctx| {
             actor.is_stall_check_scheduled = false;
             actor.metrics.watchers_cut.inc_by(actor.fanout.disconnect_stalled());
-            actor.release_snapshots();
+            actor.release_pinned_states();
             actor.schedule_stall_check(ctx);
         });
     }
@@ -240,7 +240,7 @@ impl WatchActor {
     fn end_all(&mut self, reason: RequestError) {
         self.watchers.values().for_each(|watcher| watcher.mailbox.end(reason.clone()));
         self.fanout.end_all(&reason);
-        self.release_snapshots();
+        self.release_pinned_states();
     }
 }
 
@@ -262,7 +262,7 @@ impl Handler<Watch> for WatchActor {
         if next <= revision
             && let Err(error) = state.changes(next, false)
         {
-            self.release_snapshots();
+            self.release_pinned_states();
             return Err(history_error(error, revision));
         }
         self.last_id += 1;
@@ -279,7 +279,7 @@ impl Handler<Watch> for WatchActor {
         if is_attached {
             self.attach(self.last_id, ctx);
         }
-        self.release_snapshots();
+        self.release_pinned_states();
         let feed = WatcherFeed::new(feed::FeedParams {
             id: self.last_id,
             actor: ctx.address(),
@@ -302,7 +302,7 @@ impl Handler<Attach> for WatchActor {
     fn handle(&mut self, Attach(id): Attach, ctx: &mut Self::Context) {
         self.catch_up_if_idle();
         self.attach(id, ctx);
-        self.release_snapshots();
+        self.release_pinned_states();
     }
 }
 
@@ -313,7 +313,7 @@ impl Handler<Detach> for WatchActor {
         if let Some(watcher) = self.watchers.remove(&id) {
             self.fanout.leave(&watcher.range, id);
             self.position.remove_waker(id);
-            self.release_snapshots();
+            self.release_pinned_states();
         }
         self.metrics.watchers.set(self.watchers.len() as u64);
     }

@@ -8,7 +8,7 @@ use std::io;
 
 use crate::text::NotText;
 
-/// A single configuration error.
+/// A single configuration error. `origin` is the source of the value, such as `file conure.yml` or `flag --node-id`.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     #[error(

@@ -45,7 +45,7 @@ mod tests {
     fn host_name_ignores_case_and_rejects_urls() {
         assert!("db.example".parse::<HostName>().unwrap().is("DB.Example"));
         assert!(!"db.example".parse::<HostName>().unwrap().is("other.example"));
-        assert!("*".parse::<HostName>().expect("any").is("evil.example"));
+        assert!("*".parse::<HostName>().unwrap().is("evil.example"));
         for text in ["", "http://db.example", "db.example:8081", "*.example", "a b"] {
             assert!(text.parse::<HostName>().is_err(), "{text}");
         }

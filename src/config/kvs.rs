@@ -1,5 +1,5 @@
-//! The configuration file of an eventually consistent node (`conure-db kvs`). Its keys are those of the original KVS,
-//! the store with which this mode is compatible.
+//! The configuration file of an eventually consistent node (`conure-db kvs`). Its keys are those of KVS, the Go
+//! store with which this mode is compatible (docs/KVS.md).
 
 use std::time::Duration;
 
@@ -190,7 +190,7 @@ impl KvsConfig {
                 "Delay, in milliseconds, after each 4 MiB fetched by a new node that does not serve clients yet",
             ),
         ];
-        lines.map(|(key, value, about)| format!("# {about}.\n{key}: {value}\n")).concat()
+        lines.map(|(key, value, comment)| format!("# {comment}.\n{key}: {value}\n")).concat()
     }
 
     /// Returns the listen address as `host:port`.

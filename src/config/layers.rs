@@ -155,6 +155,7 @@ pub fn merge(layers: Vec<Layer>, mut errors: Vec<ConfigError>) -> Result<Config,
         }
     }
     if config.tls_dir.is_some() {
+        // With TLS, plain HTTP defaults to loopback, and HTTPS to all interfaces.
         let at = |host: &str, port| HostPort { host: host.to_owned(), port };
         if !config.origins.contains_key("http_addr") {
             config.http_addr = at("127.0.0.1", config.http_addr.port);

@@ -248,14 +248,14 @@ fn http_advertise_defaults_to_raft_advertise_host() {
 }
 
 #[test]
-fn default_etcd_port_yields_and_can_be_disabled() {
-    let config = load("", &[], &["--http-addr=:2379"]).expect("two ports, of which one is needed");
+fn etcd_port_is_optional_and_has_an_advertised_url() {
+    let config = load("", &[], &["--http-addr=:2379"]).expect("the etcd port is optional");
     assert!(config.is_etcd_port_taken() && !config.requires_etcd());
     assert!(!Config::default().is_etcd_port_taken());
     let printed = Config::default().to_yaml();
     assert!(!load(&printed, &[], &[]).unwrap().requires_etcd(), "{printed}");
 
-    let config = load("etcd_addr: none", &[], &[]).expect("it is off");
+    let config = load("etcd_addr: none", &[], &[]).unwrap();
     assert_eq!((&config.etcd_addr, config.etcd_advertise()), (&None, None));
     let url = |flags| load("", &[], flags).unwrap().etcd_advertise();
     let advertised = |flags| url(flags).unwrap().to_string();
@@ -323,7 +323,7 @@ fn secret_file_is_read_and_missing_files_are_reported() {
 }
 
 #[test]
-fn the_flags_are_consistent() {
+fn every_top_level_setting_has_a_flag() {
     use clap::CommandFactory;
     Cli::command().debug_assert();
     for setting in SETTINGS.iter().filter(|setting| !setting.key.contains('.')) {

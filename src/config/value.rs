@@ -187,7 +187,7 @@ pub fn clamped_size(
     Ok(size.min(max))
 }
 
-/// Parses a log filter. A filter with an unknown target would leave the log nearly empty, so it is replaced by the
+/// Parses a log filter. A filter with an invalid target would leave the log nearly empty, so it is replaced by the
 /// default, with a warning.
 pub fn log_filter(raw: &ValueKind, warnings: &mut Vec<Problem>) -> Result<String, Problem> {
     let filter = text(raw)?;

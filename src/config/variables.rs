@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 /// The prefix of the environment variables that are settings. Two underscores represent the dot in a key.
 const PREFIX: &str = "CONURE_";
 
-/// Variables with the prefix that are not node settings: the path of the settings file, and the shell's options.
+/// Variables with the prefix that are not node settings: the path of the settings file, and the options of `conuresh`.
 const OTHER_VARIABLES: &[&str] =
     &["CONURE_CONFIG", "CONURE_SERVER", "CONURE_CA", "CONURE_CERT", "CONURE_KEY", "CONURE_TOKEN"];
 

@@ -119,7 +119,8 @@ pub async fn leader(request: LeaderRequest, call: Arc<Call>) -> Result<LeaderRes
     Ok(LeaderResponse { header: call.header(state.view.revision()), kv: Some(kv) })
 }
 
-/// Streams every change of the election's leader (the client at the head of the queue) or of its value.
+/// Streams the election's leader (the client at the head of the queue): the current one, each new one, and each update
+/// of its value.
 pub async fn observe(
     mut requests: RequestStream<LeaderRequest>,
     responses: ResponseSender<LeaderResponse>,

@@ -21,8 +21,8 @@ thread_local! {
     static ADMISSION: Admission = Admission::new(&Options::default(), Arc::new(Metrics::new("0")));
 }
 
-/// Decodes `body` as a stream of gRPC or JSON messages that arrives in chunks of `chunk_bytes`. Returns the messages up to the
-/// first error, and its code.
+/// Decodes `body` as a stream of gRPC or JSON messages that arrives in chunks of `chunk_bytes`. Returns the messages up
+/// to the first error, and its code.
 pub fn decode<Q>(body: &[u8], is_json: bool, chunk_bytes: usize) -> (Vec<Q>, Option<Code>)
 where
     Q: Message + Json + Default + 'static,

@@ -11,7 +11,8 @@
 //! client does not read stay in the feeds, which are bounded. etcd clients do not expect a watch to be canceled for
 //! being slow, so a feed that overflows is replaced by one that reads the missed events from history.
 //!
-//! [`watches`] handles requests and orders the responses, [`watcher`] is a single watch, and [`ready_set`] tracks which watches are ready.
+//! [`watches`] handles requests and orders the responses, [`watcher`] is a single watch, and [`ready_set`] tracks which
+//! watches are ready.
 
 mod ready_set;
 mod watcher;

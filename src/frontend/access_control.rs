@@ -1,9 +1,10 @@
 //! Authentication and authorization for all client protocols.
 //!
-//! 1. [`authenticate`] runs before every handler. It authenticates the caller (`credentials`), checks the permission that the
-//!    API contract requires for the endpoint ([`RequiredPermission`]) and applies the user's rate limit (`rates`).
-//! 2. Every read or write of keys goes through [`super::node`], which authorizes operations with [`authorize`] and returns
-//!    views that enforce read permissions (`view`). A handler therefore cannot omit the check.
+//! 1. [`authenticate`] runs before every handler. It authenticates the caller (`credentials`), checks the permission
+//!    that the API contract requires for the endpoint ([`RequiredPermission`]) and applies the user's rate limit
+//!    (`rates`).
+//! 2. Every read or write of keys goes through [`super::node`], which authorizes operations with [`authorize`] and
+//!    returns views that enforce read permissions (`view`). A handler therefore cannot omit the check.
 //!
 //! A write carries the auth epoch (the version of the access rules) under which it was authorized. If the epoch has
 //! changed when the write is applied, the state machine rejects it, and the front end checks the caller's credential

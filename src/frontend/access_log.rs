@@ -4,8 +4,9 @@
 //! body and waiting for the node. Values are never logged, nor are query strings, which may contain them. Timing stops
 //! at the response headers, so a long-running watch does not count as slow.
 //!
-//! The audit log ([`Audit`]) records changes together with the user who made them. A line is written before the
-//! response is sent, and also if the client disconnected before the response (status 499).
+//! By default the audit log ([`Audit`]) records administrative requests (cluster, users, roles, backups) and denied
+//! requests, with the user who made them. A line is written before the response is sent, and also if the client
+//! disconnected before the response (status 499).
 //!
 //! Lines about slow requests are rate-limited, because they would slow an overloaded node further. So are lines about
 //! refused unauthenticated clients, because they would let anyone fill the disk. The next line that is written reports
@@ -45,10 +46,10 @@ pub struct RequestInfo<'a, K> {
     pub started: Instant,
     pub method: &'static str,
     pub route: &'static str,
-    /// A function that formats the key or range prefix, called only if a line is written. `subject_name` is the name of
-    /// the log field that holds the result.
+    /// A function that formats the key or range prefix, called only if a line is written.
     pub key: K,
-    pub subject_name: &'static str,
+    /// The name of the log field that holds `key`.
+    pub key_field: &'static str,
     pub client: Option<SocketAddr>,
     /// The permission that the request required.
     pub required: RequiredPermission,
@@ -182,7 +183,7 @@ impl<K: Fn() -> LogField> FinishedRequest<'_, K> {
             self.request.context.caller().who.name(),
             about.unwrap_or_default(),
             tried.unwrap_or_default(),
-            key_field = self.request.subject_name,
+            key_field = self.request.key_field,
         );
     }
 }
@@ -214,7 +215,7 @@ impl LogField {
             pairs.find_map(|pair| pair.strip_prefix("key=").or(pair.strip_prefix("prefix=")))
         };
         let raw = in_path.or_else(in_query).unwrap_or_default();
-        // The percent-encoding may be invalid: the request may have been refused for that.
+        // Estimate the decoded length instead of decoding, because the percent-encoding may be invalid.
         let escapes = raw.bytes().filter(|byte| *byte == b'%').count();
         let mut text = raw.chars().take(MAX_KEY_CHARS).flat_map(char::escape_default).collect();
         if raw.chars().nth(MAX_KEY_CHARS).is_some() {

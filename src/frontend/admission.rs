@@ -152,7 +152,7 @@ impl Admission {
         MemoryHold { permit: None, budget: self.bytes.clone(), metrics: self.metrics.clone() }
     }
 
-    /// Creates an empty reservation in the budget for responses that wait for memory.
+    /// Creates an empty reservation in the response budget of the etcd API ([`super::responses`]).
     pub fn reservation(&self) -> Reservation {
         self.responses.reservation()
     }

@@ -1,7 +1,7 @@
 //! A scanner that measures JSON without allocating.
 //!
-//! A parsed document can be a hundred times larger than its text (`[{},{},…]`), so requests are measured before they are
-//! parsed. The scanner does not validate; its counts are upper bounds for whatever a parser accepts.
+//! A parsed document can be a hundred times larger than its text (`[{},{},…]`), so requests are measured before they
+//! are parsed. The scanner does not validate; its counts are upper bounds for whatever a parser accepts.
 
 /// The size of the JSON value scanned so far.
 #[derive(Debug, Default)]

@@ -1,8 +1,8 @@
 //! Calls from the front end to the node's actors, through the gateway.
 //!
 //! The node promises to respond within the timeout that a message carries. If it does not, the front end fails the
-//! request [`RESPONSE_GRACE_PERIOD`] later, so no request hangs. For a write the error is "outcome unknown", since the message was
-//! delivered.
+//! request [`RESPONSE_GRACE_PERIOD`] later, so no request hangs. For a write the error is "outcome unknown", since the
+//! message was delivered.
 //!
 //! Admission control must not depend on clients staying connected. The protocol layer drops a handler when its
 //! connection breaks. The call then continues in a task of its own, and keeps its permit and its share of the byte
@@ -201,8 +201,8 @@ pub async fn watch(watch: Watch, state: &Frontend) -> Result<Watching, RequestEr
     watching.map_err(|_| unanswered_read("the node is shutting down".to_owned()))?
 }
 
-/// Returns the origins under which this node has counted its revisions, or `None` on a Raft node. Only a node of an
-/// eventually consistent store counts its own revisions.
+/// Returns the current and previous origins of this node of an eventually consistent store, whose revisions are local
+/// to the node. Returns `None` on a Raft node.
 pub async fn origins(state: &Frontend) -> Result<Option<OriginHistory>, RequestError> {
     let Some(replicas) = &state.gateway.replica else { return Ok(None) };
     query_local(&replicas.lives, GetLives).await?.map(Some)

@@ -31,7 +31,7 @@ pub struct Options {
     pub takes_any_bytes: bool,
     /// The address of the metaStore listener, if there is one. On that listener every path is a key.
     pub bare_addr: Option<SocketAddr>,
-    /// The origins whose web pages may send requests to this node.
+    /// The web origins whose pages may send requests to this node.
     pub origins: Vec<WebOrigin>,
     /// The host names that local clients may use, in addition to those that cannot belong to a public web page. The
     /// protection against DNS rebinding refuses unknown names.
@@ -74,8 +74,8 @@ pub struct Options {
 }
 
 impl Options {
-    /// Adjusts the memory limits: the byte budget must fit a response with the largest value, and the largest response
-    /// must fit the `memory_bytes` that the process may use.
+    /// Adjusts the memory limits: a response with the largest value must fit into the byte budget, and the largest
+    /// response must fit into the `memory_bytes` that the process may use.
     pub fn fitted_to_memory(mut self, memory_bytes: Option<u64>) -> Options {
         // JSON takes up to six bytes for a byte of a value. The factor of seven leaves some memory for other requests.
         let largest_reply = u32::try_from(7 * self.limits.max_value_bytes).unwrap_or(u32::MAX);

@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn partial_holders_do_not_deadlock() {
+    async fn growing_reservations_do_not_deadlock() {
         let budget = budget();
         let responses = (0..10).map(async |_| {
             let mut reservation = budget.reservation();

@@ -109,7 +109,7 @@ impl Path {
 
     /// Returns the name under which the access log records what a request addresses: the name of the path parameter, or
     /// `key` if the path has none.
-    pub fn subject_name(self) -> &'static str {
+    pub fn key_field(self) -> &'static str {
         match self {
             Path::Exact(_) => "key",
             Path::Parameterized { parameter, .. } => parameter.name,

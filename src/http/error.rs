@@ -380,7 +380,8 @@ impl Problem {
         Problem::new(Code::MissingKey, detail)
     }
 
-    /// Creates the error for a failed precondition. `current` is the key's `mod_revision`.
+    /// Creates the error for a failed precondition. `current` is the key's `mod_revision`, or `None` if the key does
+    /// not exist. `revision` is the store's revision.
     pub fn condition_failed(current: Option<Revision>, revision: Revision) -> Problem {
         let detail = match current {
             Some(current) => format!("the key was last modified at revision {current}"),

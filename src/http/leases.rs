@@ -5,7 +5,7 @@
 //! already expired and were not deleted by this request.
 //!
 //! Listings are paginated. `cursor` takes the `next` of the previous page, which is its last lease ID or its last key
-//! in base64. No snapshot is kept, so a listing may miss entries that are added or removed between pages.
+//! in base64. No view is pinned, so a listing may miss entries that are added or removed between pages.
 
 use std::time::Duration;
 
@@ -64,7 +64,7 @@ fn parse_ttl(body: &[u8]) -> Result<Duration, Problem> {
     if body.is_empty() {
         return Err(bad_body("missing lease TTL"));
     }
-    let fields: Map<String, Value> = serde_json::from_slice(text::without_mark(body))
+    let fields: Map<String, Value> = serde_json::from_slice(text::strip_bom(body))
         .map_err(|error| bad_body(&error.to_string()))?;
     if let Some(other) = fields.keys().find(|name| *name != "ttl") {
         return Err(bad_body(&format!("unknown field {other:?}")));

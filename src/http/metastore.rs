@@ -188,7 +188,7 @@ fn parse_node_name(target: &str, usage: &str) -> Result<String, Problem> {
 
 /// Parses the peer address from the URL in a request body.
 fn parse_peer_address(body: &Bytes) -> Result<String, Problem> {
-    let url = String::from_utf8_lossy(text::without_mark(body)).into_owned();
+    let url = String::from_utf8_lossy(text::strip_bom(body)).into_owned();
     cluster::parse_address("request body", text::unquoted(&url))
 }
 

@@ -13,7 +13,7 @@
 //! | `protocol` | request targets, headers, bodies with bounded memory, responses and CORS |
 //! | `node`, `replay` | reads and writes through the gateway; repeated writes with an `Idempotency-Key` |
 //! | `kv` | single-key requests, and the history of a key |
-//! | `scan` | range requests: pagination, cursors, pinned snapshots and NDJSON streams |
+//! | `scan` | range requests: pagination, cursors, pinned views and NDJSON streams |
 //! | `txn`, `leases`, `watch` | transactions; leases; watches as server-sent events |
 //! | `admin` | cluster, users, health, backup, compaction and the log filter |
 //! | `metastore` | the metaStore API, on a listener where every path is a key |
@@ -27,14 +27,14 @@
 //! As an example, for a PUT `route::serve` starts the request's metrics and dispatches to `kv::put`. That handler
 //! decodes the key, reads the body within its size limit and the byte budget (the node's memory limit for all bodies),
 //! acquires a write permit and sends the write to the node. The outcome or error becomes the response. The only state
-//! that this module keeps between requests is the pinned snapshots of scans and the pending joins of the metaStore API.
+//! that this module keeps between requests is the pinned views of scans and the pending joins of the metaStore API.
 //!
 //! Below this module is actix-http 3, which the comments call the *protocol layer*. It has limits of its own. It
 //! responds with 400 to a request header that it cannot parse or a target over 64 KiB, with 431 to more than 96 fields
-//! or 128 KiB of headers, and with 408 if the first request header takes longer than `request_timeout`. These responses
-//! have no body and do not name the serving node. It queues up to 16 pipelined requests per connection. Two limitations
-//! remain: a slow request header on a connection that has already served a request has no timeout (`max_connections`
-//! bounds such connections), and HTTP/2 is not offered.
+//! or 128 KiB of headers, and with 408 if the first request header takes longer than `timeouts.request`. These
+//! responses have no body and do not name the serving node. It queues up to 16 pipelined requests per connection. Two
+//! limitations remain: a slow request header on a connection that has already served a request has no timeout
+//! (`max_connections` bounds such connections), and HTTP/2 is not offered.
 
 mod admin;
 mod contract;
@@ -86,7 +86,7 @@ const LINGER: Duration = Duration::from_secs(5);
 /// The state shared by all requests and workers of a server.
 pub struct State {
     frontend: Arc<Frontend>,
-    pinned_snapshots: Pins,
+    pinned_views: Pins,
     pending_joins: PendingJoins,
     served_by: HeaderValue,
     /// The state of the eventually consistent store that runs alongside the cluster, served under `/eventual`.
@@ -111,7 +111,7 @@ impl State {
     pub fn from_frontend(frontend: Arc<Frontend>) -> State {
         let Frontend { options, metrics, .. } = &*frontend;
         State {
-            pinned_snapshots: Pins::new(options.limits.max_pinned_scans, metrics.clone()),
+            pinned_views: Pins::new(options.limits.max_pinned_scans, metrics.clone()),
             pending_joins: PendingJoins::default(),
             served_by: node_name_header(&options.node_name),
             eventual: None,
@@ -207,7 +207,7 @@ pub struct Socket {
 ///
 /// The server runs in an actix system while the returned future is polled, and handles no signals. Stop it through its
 /// handle (`Server::handle`, then `stop(true)`): it stops accepting, closes idle connections, gives requests in flight
-/// `shutdown_timeout` to finish, and exits. Those requests need the node, so stop the server before the node.
+/// `timeouts.shutdown` to finish, and exits. Those requests need the node, so stop the server before the node.
 pub fn server(state: State, sockets: Vec<Socket>, workers: usize) -> io::Result<Server> {
     let workers = workers.max(1);
     let options = state.options.clone();

@@ -61,8 +61,8 @@ pub async fn read(
     Ok((access_control::restrict_view(state, read), permit))
 }
 
-/// Returns a view of all keys, regardless of the caller. [`access_control::restrict_view`] restricts it to those that the caller may
-/// read.
+/// Returns a view of all keys, regardless of the caller. [`access_control::restrict_view`] restricts it to those that
+/// the caller may read.
 pub async fn read_unrestricted(
     query: Read,
     request: &HttpRequest,

@@ -6,8 +6,8 @@
 //! then, this module reads the session table directly:
 //!
 //! * [`stored_outcome`] returns the stored result in place of the refusal;
-//! * [`mark_if_applied_earlier`] changes `applied` to `unknown` where the result cannot be returned, because the body was not read or the user
-//!   has lost the permission.
+//! * [`mark_if_applied_earlier`] changes `applied` to `unknown` where the result cannot be returned, because the body
+//!   was not read or the user has lost the permission.
 
 use actix_web::http::Method;
 use actix_web::{HttpMessage, HttpRequest};
@@ -25,7 +25,8 @@ use crate::types::{Operation, Outcome, RequestId};
 /// of an earlier attempt can be looked up, but it is never proposed.
 struct RateLimited(Refusal);
 
-/// Postpones the rate-limit refusal of a write with an idempotency key until [`check_deferred_refusal`]. Returns any other refusal at once.
+/// Postpones the rate-limit refusal of a write with an idempotency key until [`check_deferred_refusal`]. Returns any
+/// other refusal at once.
 pub fn defer_rate_limit(
     refusal: Refusal,
     endpoint: Option<Endpoint>,

@@ -47,8 +47,8 @@ pub async fn serve(
     let mut body = RequestBody::new(&request, payload);
     let allowed_origin = cors::allowed(&request, &state.options.origins);
     let required = required_permission(&request, path, matched, is_metastore, state);
-    let (route, subject_name, path_param) = match matched {
-        Some((resource, path_param)) => (resource.label, resource.path.subject_name(), path_param),
+    let (route, key_field, path_param) = match matched {
+        Some((resource, path_param)) => (resource.label, resource.path.key_field(), path_param),
         // `bare` is the route label of the metaStore listener.
         None if is_metastore => ("bare", "key", Some(metastore::raw_target(&request))),
         None if state.gateway.replica.is_some() => (kvs::label(path), "key", None),
@@ -62,7 +62,7 @@ pub async fn serve(
             method: method_label(request.method()),
             route,
             key: || LogField::from_target(path_param, request.uri().query()),
-            subject_name,
+            key_field,
             client: request.peer_addr(),
             required,
             is_access_control: ["login", "access"].contains(&route),

@@ -1,8 +1,8 @@
 //! Range requests: paginated `GET /kv?prefix=…` and atomic `DELETE /kv?prefix=…`.
 //!
-//! This module parses the request and obtains the snapshot, and [`page`] scans it. A scan sees one revision, named in
+//! This module parses the request and obtains a view, and [`page`] scans it. A scan sees one revision, named in
 //! its cursor, from the first page to the last. Any node can serve that revision while it is in the history. Once the
-//! revision has been trimmed, only the node that issued the cursor can serve it, because that node keeps the snapshot
+//! revision has been trimmed, only the node that issued the cursor can serve it, because that node keeps the view
 //! pinned for a while ([`pins`]). If the revision is neither in the history nor pinned, the response is 410. The client
 //! then either restarts the scan, or continues from its last key with `start` at the cost of seeing a later state.
 
@@ -36,7 +36,7 @@ use page::Page;
 /// The page size if the request has no `limit`.
 const DEFAULT_LIMIT: usize = 100;
 
-/// The maximum length of a delimiter, which a cursor stores in one byte.
+/// The maximum length of a delimiter. A cursor stores the length in one byte.
 const MAX_DELIMITER_BYTES: usize = u8::MAX as usize;
 
 /// Returns whether a request to `/kv` is a range request.
@@ -63,7 +63,7 @@ pub async fn get(request: &HttpRequest, state: &State) -> HandlerResult {
         }
         Some(token) => {
             let cursor = parse_cursor(&token, &params)?;
-            let (read, permit) = snapshot_for_cursor(&cursor, &params, request, state).await?;
+            let (read, permit) = view_for_cursor(&cursor, &params, request, state).await?;
             (read, cursor.remaining, cursor.fingerprint, permit)
         }
     };
@@ -76,8 +76,8 @@ pub async fn get(request: &HttpRequest, state: &State) -> HandlerResult {
     if is_ndjson {
         let revision = view.revision();
         let revoked = Box::pin(access_control::revocation(state, plan.range.clone()));
-        // `in_passing` bypasses the page cache, so that a long scan does not evict hot pages.
-        let lines = NdjsonStream::new(view.in_passing(), plan, limit, revoked, hold, permit);
+        // `uncached` bypasses the page cache, so that a long scan does not evict hot pages.
+        let lines = NdjsonStream::new(view.uncached(), plan, limit, revoked, hold, permit);
         let reply = Reply::stream(headers::NDJSON, BoxBody::new(lines)).header(vary.0, vary.1);
         return Ok(reply.stale_for(stale_for).revision(revision));
     }
@@ -86,7 +86,7 @@ pub async fn get(request: &HttpRequest, state: &State) -> HandlerResult {
     let page = page.map_err(|error| error.into_problem(request))?;
     let revision = view.revision();
     let next = page.next.as_ref().map(|remaining| {
-        state.pinned_snapshots.pin(read);
+        state.pinned_views.pin(read);
         Cursor { revision, fingerprint, remaining: remaining.clone() }.encode()
     });
     let reply = page_reply(page, next, revision).holding(hold).header(vary.0, vary.1);
@@ -125,8 +125,8 @@ async fn count(
     }
     let plan = parse_plan(params)?;
     let (view, _permit) = history::read(params, request, state).await?;
-    // `in_passing` bypasses the page cache.
-    let count = page::count(&*view.view.in_passing(), &plan.range, deadline).await;
+    // `uncached` bypasses the page cache.
+    let count = page::count(&*view.view.uncached(), &plan.range, deadline).await;
     let count = count.map_err(|error| error.into_problem(request))?;
     let revision = view.view.revision();
     let document = json!({ "items": [], "next": null, "revision": revision, "count": count });
@@ -216,9 +216,9 @@ fn parse_cursor(token: &[u8], params: &Params) -> Result<Cursor, Problem> {
     Err(Problem::parameter("cursor", format!("belongs to a scan with different values of {names}")))
 }
 
-/// Returns the snapshot at a cursor's revision, not yet restricted to the caller's permissions: the pinned one, or else
-/// a historical view of a newer snapshot.
-async fn snapshot_for_cursor(
+/// Returns the view at a cursor's revision, not yet restricted to the caller's permissions: the pinned one, or else
+/// one that is derived from the current view through the history.
+async fn view_for_cursor(
     cursor: &Cursor,
     params: &Params,
     request: &HttpRequest,
@@ -226,7 +226,7 @@ async fn snapshot_for_cursor(
 ) -> Result<(ReadView, Permit), Problem> {
     let query = node::read_request(params, state)?;
     let generation = (state.gateway.state)().life;
-    if let Some(pinned) = state.pinned_snapshots.find(generation, cursor.revision) {
+    if let Some(pinned) = state.pinned_views.find(generation, cursor.revision) {
         return Ok((pinned, state.admission.read()?));
     }
     let (current, permit) = node::read_unrestricted(query, request, state).await?;

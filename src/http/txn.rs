@@ -85,7 +85,7 @@ fn parse(bytes: &[u8], max_ops: usize, value_limit: SizeLimit) -> Result<Txn, Pr
         return Err(Problem::new(Code::TooManyOps, detail).with("max_ops", max_ops));
     }
     let with_example = |problem: Problem| problem.hint(&format!("expected JSON such as {EXAMPLE}"));
-    let body = serde_json::from_slice(text::without_mark(bytes));
+    let body = serde_json::from_slice(text::strip_bom(bytes));
     let body = body.map_err(|error| with_example(bad_body(error.to_string())))?;
     let lists = parse_lists(&body).map_err(with_example)?;
     for (list, items) in LISTS.iter().zip(&lists) {

@@ -67,6 +67,7 @@ pub struct Tls {
     dir: PathBuf,
     names: Names,
     files: ArcSwap<Files>,
+    /// The number of times that changed files were loaded.
     renewals: watch::Sender<u64>,
     node_certificates: NodeCertificates,
     rejections: RejectionLog,

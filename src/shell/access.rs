@@ -21,7 +21,7 @@ use crate::types::{hash_of, token_id};
 impl Session {
     pub(super) async fn access(&mut self, access: Access) -> Result<(), Failure> {
         match access {
-            Access::Login { user, password_file: password } => self.login(user, password).await,
+            Access::Login { user, password_file } => self.login(user, password_file).await,
             Access::Logout => self.logout().await,
             Access::WhoAmI => {
                 let identity = self.client.who_am_i().await?;
@@ -35,12 +35,12 @@ impl Session {
                 };
                 self.print_result(text, || json!(identity))
             }
-            Access::AddUser { name, roles, password_file: password } => {
-                self.add_user(name, roles, password).await
+            Access::AddUser { name, roles, password_file } => {
+                self.add_user(name, roles, password_file).await
             }
-            Access::SetPassword { name, password_file: password } => {
+            Access::SetPassword { name, password_file } => {
                 let is_own = self.client.who_am_i().await?.user.as_ref() == Some(&name);
-                let password = self.set_password(&name, None, password).await?;
+                let password = self.set_password(&name, None, password_file).await?;
                 // The change revoked all of the user's tokens, including the current one.
                 let logged_in = match is_own {
                     true => self.log_in_with_password(&name, password.text.clone()).await,

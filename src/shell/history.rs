@@ -1,6 +1,6 @@
 //! The `history` and `diff` commands.
 //!
-//! A diff scans the keys of both revisions in parallel, without their values. A key differs if its `mod_revision`
+//! A diff is a merge join of two scans, one at each revision, that omit the values. A key differs if its `mod_revision`
 //! differs, and only then are its values fetched, so the values of unchanged keys are never transferred. As in a text
 //! diff, `-` marks the old record and `+` the new one.
 

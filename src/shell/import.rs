@@ -33,10 +33,11 @@ const BATCH_BYTES: usize = 512 * 1024;
 /// Maximum number of single puts in flight, each on its own connection.
 const MAX_CONCURRENT_PUTS: usize = 64;
 
-/// Error codes for a transaction with too many puts and, in the next constant, too many bytes. An eventually consistent
-/// (KVS) node has no transactions and responds with `not_found`. Treating that as "too many puts" shrinks the batches
-/// down to single puts.
+/// Error codes for a transaction with too many puts. An eventually consistent (KVS) node has no transactions and
+/// responds with `not_found`. Treating that as "too many puts" shrinks the batches down to single puts.
 const TOO_MANY_OPS_CODES: [&str; 2] = ["too_many_ops", "not_found"];
+
+/// The error code for a transaction with too many bytes.
 const TOO_LARGE_CODE: &str = "value_too_large";
 
 impl Session {
@@ -129,7 +130,7 @@ impl<'s> Import<'s> {
             {
                 return Err(Failure::NotText { what: input.to_string(), why });
             }
-            let start = text::without_mark(&text).trim_ascii();
+            let start = text::strip_bom(&text).trim_ascii();
             // An array, or an object that is indented as `jq` prints it.
             let is_multiline = start.starts_with(b"[") || (line_number == 0 && start == b"{");
             if is_multiline {

@@ -78,7 +78,7 @@ mod tests {
     #[test]
     fn password_input_handles_editing_keys_and_stops_at_enter() {
         let typing = |mut keys: &[u8]| {
-            let input = read_until_enter(|byte| io::Read::read(&mut keys, byte)).expect("bytes");
+            let input = read_until_enter(|byte| io::Read::read(&mut keys, byte)).unwrap();
             (input, keys.to_vec())
         };
         let line = |text: &str| Some(text.to_owned());

@@ -84,7 +84,7 @@ impl<R: BufRead> Script<R> {
             };
             // Strip a byte order mark before every command, since several files may be concatenated.
             let is_first = self.lines == first_line;
-            lexer.feed(if is_first { text::without_mark(&read) } else { &read });
+            lexer.feed(if is_first { text::strip_bom(&read) } else { &read });
             if !is_open(&lexer) {
                 self.is_crlf = is_crlf;
                 if is_crlf {

@@ -63,7 +63,7 @@ impl Session {
                 )
             }
             TxnOpResult::Get { forgotten: true, .. } | TxnOpResult::Range { .. } => for_terminal_or_script(
-                "(already applied by an earlier attempt; its read results are no longer available)",
+                "(read result unavailable: an earlier attempt was applied, or the server is short of memory)",
                 "(done before, and what was read then is not known any more)",
             )
             .to_owned(),

@@ -3,12 +3,12 @@
 //! ```text
 //! chunk 0        "CONURESN" · version u8
 //! chunk 1 … n-1  records, each: tree u8 · key length u16 · head length u8 · value length u32 · key · value
-//! chunk n        number of records u64 · metadata (64 bytes) · CRC-32 over all earlier chunks, in order
+//! chunk n        number of records u64 · metadata (64 bytes) · CRC-32 of all preceding bytes of the stream
 //! ```
 //!
 //! All integers are little-endian. The head is the prefix of a value that stays in the B-tree leaf when the value is
 //! too large for a leaf; its length is 0 if the whole value is inline. A chunk holds whole records: about `CHUNK_BYTES`
-//! of them, or one larger record. The first byte of every chunk gives its kind (0, 1 or 2).
+//! of them, or one larger record. Every chunk starts with a byte, not shown above, that gives its kind (0, 1 or 2).
 //!
 //! Between nodes, each chunk is a message. Stored in a file, the same chunks are a backup:
 //!

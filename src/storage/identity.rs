@@ -1,9 +1,9 @@
 //! The `identity` file of a data directory.
 //!
 //! It holds the state that must persist from the first start and is not part of any log: the node's name, its
-//! incarnation ([`NodeId`], chosen at random whenever the node starts with new data), its cluster, and its status in
-//! that cluster. The file is at most 512 bytes. It is written in full to `identity.new`, synced and renamed, so a crash
-//! leaves either the old or the new version.
+//! incarnation ([`NodeId`], chosen at random whenever the node starts with an empty or wiped directory), its cluster,
+//! and its status in that cluster. The file is at most [`MAX_BYTES`] long. It is written in full to `identity.new`,
+//! synced and renamed, so a crash leaves either the old or the new version.
 //!
 //! Discarding an incarnation (to join another cluster, or to rejoin after a removal) changes several files.
 //! [`Standing::Resetting`] is written first and cleared last. A node that finds this status when it opens the directory
@@ -23,7 +23,7 @@ const MAGIC: [u8; 8] = *b"CONUREID";
 pub(super) const VERSION: u8 = 1;
 /// The format version for an eventually consistent store.
 pub(super) const EVENTUAL_VERSION: u8 = 2;
-/// Magic, version, status, name length, cluster id, node id, and the checksum after the name.
+/// The size of all fields except the name: magic, version, status, name length, cluster id, node id and checksum.
 const FIXED_BYTES: usize = 8 + 1 + 1 + 2 + 16 + 8 + 4;
 /// Maximum size of the file.
 pub const MAX_BYTES: u64 = (FIXED_BYTES + MAX_NODE_NAME_BYTES) as u64;

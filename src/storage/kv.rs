@@ -256,7 +256,7 @@ impl Kv {
         })
     }
 
-    /// Returns a reader that any thread may use. It stays valid across snapshot installs.
+    /// Returns a reader that any thread may use. It stays valid when a Raft snapshot is installed.
     pub fn reader(&self) -> KvReader {
         self.reader.clone()
     }
@@ -354,7 +354,7 @@ impl Kv {
         self.reopen_store(true)
     }
 
-    /// Opens the file that now has the store's name. Readers switch to it, and existing snapshots stay readable.
+    /// Opens the file that now has the store's name. Readers switch to it, and pinned states stay readable.
     pub(crate) fn reopen(&mut self) -> Result<(), StorageError> {
         self.reopen_store(false)
     }

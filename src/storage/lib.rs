@@ -1,4 +1,4 @@
-//! The storage engine of ConureDB, and the modules of layer 0 that it needs (`base/`).
+//! The storage engine of ConureDB, and the shared base modules that it needs (`base/`).
 //!
 //! This file is the root of the crate `conure-storage`. The crate depends on no async runtime, actor framework or Raft
 //! library, so `cargo test -p conure-storage` does not compile the server. All its sources are in this directory,

@@ -208,7 +208,7 @@ impl Log {
         recovery::open(disk, options)
     }
 
-    /// Removes all files of a log. Any handles on it must be dropped.
+    /// Removes all files of a log. All handles on it must have been dropped.
     pub fn wipe(disk: &Arc<dyn Disk>) -> Result<(), LogError> {
         segment::remove_all(&**disk)
     }
@@ -301,7 +301,8 @@ impl Log {
         }
         let last_kept =
             after.and_then(|index| Some(LogId { term: inner.view.term_at(index)?, index }));
-        // `last_kept` is `None` when truncating before the first entry, which is possible only if the log was never purged.
+        // `last_kept` is `None` when truncating before the first entry, which is possible only if the log was never
+        // purged.
         inner.stage(&last_kept.map_or(Record::Clear, Record::Truncate));
         Ok(inner.last_lsn)
     }

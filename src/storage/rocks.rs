@@ -67,12 +67,12 @@ fn key_in(tree: TreeId, key: &[u8]) -> Vec<u8> {
 }
 
 /// Encodes a value for storage: head, body, and one byte with the length of the head.
-fn joined(head: &[u8], body: &[u8]) -> Vec<u8> {
+fn encode_value(head: &[u8], body: &[u8]) -> Vec<u8> {
     [head, body, &[head.len() as u8]].concat()
 }
 
 /// Splits a stored value into head and body. A short value is all head, as in a B-tree leaf.
-fn parts(stored: &[u8]) -> (&[u8], &[u8]) {
+fn split_value(stored: &[u8]) -> (&[u8], &[u8]) {
     match stored.split_last() {
         Some((&head, value)) if value.len() > MAX_INLINE_VALUE_BYTES => {
             value.split_at(usize::from(head).min(value.len()))
@@ -82,7 +82,8 @@ fn parts(stored: &[u8]) -> (&[u8], &[u8]) {
     }
 }
 
+/// Copies a stored value into an owned head and body.
 fn stored(bytes: &[u8]) -> StoredValue {
-    let (head, body) = parts(bytes);
+    let (head, body) = split_value(bytes);
     StoredValue { head: Bytes::copy_from_slice(head), body: Bytes::copy_from_slice(body) }
 }

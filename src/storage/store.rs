@@ -1,7 +1,8 @@
 //! The store: a single writer with concurrent snapshots and checkpoints.
 //!
 //! [`Store`] is the writer's side and is not shared, so its owner is the only writer. Readers take snapshots through a
-//! [`Reader`]. They share only the page table and the committed root with the writer, and both are lock-free.
+//! [`Reader`]. They share only the page table and the committed root with the writer, and both are lock-free. In
+//! this module a *snapshot* is a pinned root, not the Raft snapshot that is sent to a follower.
 //!
 //! A commit does no I/O; the log makes it durable. It publishes the transaction's pages in the page table, swaps the
 //! root, and retires the replaced pages. Pages that exist only in memory (*dirty* pages) accumulate until a checkpoint,
@@ -238,8 +239,9 @@ impl Store {
         });
     }
 
-    /// Pins the committed root for a checkpoint, or returns `None` if it is already durable. The outcome must be passed
-    /// to [`Store::finish_checkpoint`] before another checkpoint can begin.
+    /// Pins the committed root for a checkpoint, or returns `None` if it is already durable and the free tail of the
+    /// file is too short to be worth truncating. The outcome must be passed to [`Store::finish_checkpoint`] before
+    /// another checkpoint can begin.
     pub fn begin_checkpoint(&mut self) -> Result<Option<Checkpoint>, StorageError> {
         let pager = Arc::clone(&self.pager);
         let file = || pager.location().to_owned();
@@ -318,8 +320,7 @@ impl Store {
                 let previous = std::mem::replace(&mut self.durable, pending.meta);
                 let free_before = self.draft.freemap.free_pages();
                 self.draft.release(previous.root.txn);
-                // Release the roots that are no longer pinned now, rather than at the next write, which may never
-                // come.
+                // Release unpinned roots here rather than at the next write, which may never come.
                 self.release_unpinned();
                 let free_after = self.draft.freemap.free_pages();
                 if !self.is_compacting() {

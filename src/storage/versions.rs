@@ -1,5 +1,4 @@
-//! Format versions of all stored files, and of the streams that are sent to be stored. docs/FORMAT.md lists them in a
-//! table.
+//! Format versions of all stored files and of the snapshot stream. docs/FORMAT.md lists them in a table.
 
 use std::ops::RangeInclusive;
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Checks with cargo-semver-checks that the two library crates are a minor release after 0.2.0, so that programs written against it
-# still compile. That includes hidden items, and items that they re-export from other crates of the workspace. Every finding fails
-# the check, except those that tests/api/additions.txt lists.
+# Checks with cargo-semver-checks that the two library crates are backward compatible with release 0.2.0, so that
+# programs written against it still compile. That includes hidden items, and items that the crates re-export from other
+# crates of the workspace. Every finding fails the check, except those that tests/api/additions.txt lists.
 set -euo pipefail
 
 cd "$(dirname "$0")/../.."
@@ -15,7 +15,8 @@ export CARGO_TARGET_DIR
 readonly WORK BASELINE
 trap 'rm -rf "$WORK"' EXIT
 
-# JSON output is unstable. Only rustdoc gets the variable that permits it, because Cargo would recompile the dependencies.
+# JSON output is unstable and needs RUSTC_BOOTSTRAP. This wrapper sets it for rustdoc only: if Cargo saw the variable,
+# it would recompile the dependencies.
 cat >"$WORK/rustdoc" <<'SH'
 #!/bin/sh
 RUSTC_BOOTSTRAP=1 exec rustdoc "$@"
@@ -28,7 +29,7 @@ describe_api() {
     local to=$1 crate
     shift
     rm -f "$CARGO_TARGET_DIR"/doc/*.json
-    # A flag that differs each time, so that Cargo never considers the output up to date.
+    # The --cfg flag differs each time, so that Cargo never considers the output up to date.
     RUSTDOC=$WORK/rustdoc RUSTDOCFLAGS="-Z unstable-options --output-format json --document-private-items --document-hidden-items \
         --cap-lints allow --cfg run_$$_$RANDOM" cargo doc --workspace --lib --no-deps --locked --quiet
     mkdir "$to"
@@ -39,7 +40,8 @@ describe_api() {
 
 if [[ ! -d $BASELINE ]]; then
     extract_release "$RELEASE" "$WORK/release"
-    # This patch of a dependency has the same version in both trees, so they must agree on its files to share a build directory.
+    # crates/histogram replaces a dependency and has the same version in both source trees. They share a build
+    # directory, so its files must be identical in both.
     cp --archive crates/histogram "$WORK/release/crates/"
     (cd "$WORK/release" && describe_api "$WORK/baseline" "${CRATES[@]}")
     mkdir -p "$(dirname "$BASELINE")"

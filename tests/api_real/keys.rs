@@ -141,8 +141,8 @@ async fn max_stale_requires_stale_read(fixture: &Fixture) {
     fixture.store("bounded", "v").await;
     let reply = fixture.get_until(200, "/kv/bounded?stale=true&max_stale=1h").await;
     assert_eq!(reply.text(), "v");
-    let unbounded = fixture.get("/kv/bounded?max_stale=1h").await;
-    unbounded.assert_problem(400, "bad_parameter");
+    let without_stale = fixture.get("/kv/bounded?max_stale=1h").await;
+    without_stale.assert_problem(400, "bad_parameter");
 }
 
 async fn lease_reads_require_clock_drift_bound(fixture: &Fixture) {

@@ -27,7 +27,7 @@ async fn key_with_ttl_expires(fixture: &Fixture) {
     assert_eq!(fixture.put("/kv/ttl/long?ttl=1h", "v").await.status, 200);
     let reply = fixture.get("/kv/ttl/long").await;
     let remaining = reply.header("x-conure-ttl").and_then(|remaining| remaining.strip_suffix("ms"));
-    assert!((3_000_000..=3_600_000).contains(&remaining.expect("ms").parse::<u64>().unwrap()));
+    assert!((3_000_000..=3_600_000).contains(&remaining.unwrap().parse::<u64>().unwrap()));
     assert!(fixture.get_json("/kv/ttl/long").await["expires_at_ms"].is_u64());
     fixture.store("ttl/long", "for good").await;
     assert_eq!(fixture.get("/kv/ttl/long").await.header("x-conure-ttl"), None);
@@ -104,7 +104,7 @@ async fn leases_are_listed(fixture: &Fixture) {
     let (mut found, mut target) = (Vec::new(), "/leases?limit=2".to_owned());
     loop {
         let page = fixture.get_json(&target).await;
-        let items = page["items"].as_array().expect("items");
+        let items = page["items"].as_array().unwrap();
         assert!(items.len() <= 2);
         found.extend(items.iter().map(|lease| lease["id"].as_str().unwrap().to_owned()));
         let Some(next) = page["next"].as_str() else { break };

@@ -14,7 +14,7 @@
 //! txn.rs       transactions
 //! leases.rs    TTLs and leases
 //! watch.rs     watches
-//! members.rs   cluster status and membership changes; backups, compaction, probes
+//! members.rs   cluster status and membership changes; backups, file compaction, probes
 //! errors.rs    every error code that a healthy node returns
 //! logs.rs      log output
 //! quorum.rs    responses of a follower that has lost its quorum
@@ -23,7 +23,7 @@
 #![allow(clippy::disallowed_methods, reason = "these tests open real sockets")]
 
 #[path = "../http_contract/client.rs"]
-#[allow(dead_code, reason = "pipelines are tested elsewhere")]
+#[allow(dead_code, reason = "HTTP pipelining is tested elsewhere")]
 mod client;
 #[path = "../cluster/cluster.rs"]
 #[allow(dead_code, reason = "these tests use only a few of its helpers")]
@@ -120,7 +120,7 @@ const COVERED_ELSEWHERE: &[(&str, &str)] = &[
     ("| 429 | `slow_watcher` |", "tests/http_contract/watch.rs, tests/cluster/watch.rs"),
     (
         "| 500 | `storage_failed`, `internal` |",
-        "crates/sim/tests/simulation/corruption.rs; a defect has no test",
+        "crates/sim/tests/simulation/corruption.rs; `internal` means a bug and has no test",
     ),
     ("| `POST /login`, also with", "tests/http_contract/authorization.rs, tests/cluster/users.rs"),
     ("| `GET /whoami` |", "tests/http_contract/authorization.rs, tests/cluster/users.rs"),

@@ -1,4 +1,4 @@
-//! Cluster status and membership changes; backups, compaction and probes.
+//! Cluster status and membership changes; backups, file compaction and probes.
 
 use serde_json::{Value, json};
 
@@ -56,7 +56,7 @@ async fn members_are_listed(fixture: &Fixture) {
     let members = fixture.get_json("/raft/config").await;
     let leader = fixture.leader();
     assert_eq!(members["leader"], leader.raft_addr());
-    let servers = members["servers"].as_array().expect("servers");
+    let servers = members["servers"].as_array().unwrap();
     assert_eq!(servers.len(), if fixture.is_single_node() { 1 } else { 3 });
     let first = json!({
         "id": leader.name, "address": leader.raft_addr(), "suffrage": "voter", "http_address": leader.url()
@@ -77,7 +77,7 @@ async fn leader_reports_follower_progress(fixture: &Fixture) {
 /// Returns the entry of `node` in the member list.
 async fn member(fixture: &Fixture, node: &Node) -> Option<Value> {
     let members = fixture.get_json("/raft/config").await;
-    members["servers"].as_array().expect("servers").iter().find(|it| it["id"] == node.name).cloned()
+    members["servers"].as_array().unwrap().iter().find(|it| it["id"] == node.name).cloned()
 }
 
 async fn node_joins_and_leaves(fixture: &Fixture) {

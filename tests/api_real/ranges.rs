@@ -25,7 +25,7 @@ cases! {
 
 /// Returns the keys of a page with `prefix` stripped.
 fn keys<'a>(page: &'a Value, prefix: &str) -> Vec<&'a str> {
-    let items = page["items"].as_array().expect("items").iter();
+    let items = page["items"].as_array().unwrap().iter();
     items.map(|item| item["key"].as_str().unwrap().strip_prefix(prefix).unwrap()).collect()
 }
 
@@ -170,12 +170,12 @@ async fn history_lists_changes_of_key(fixture: &Fixture) {
     let third = revision(&fixture.delete("/kv/history").await);
     let history = fixture.get_json("/kv?key=history&history=true&limit=2").await;
     let kinds = |history: &Value| -> Vec<(String, u64)> {
-        let items = history["items"].as_array().expect("items").iter();
+        let items = history["items"].as_array().unwrap().iter();
         let kind = |item: &Value| item["kind"].as_str().unwrap().to_owned();
         items.map(|item| (kind(item), item["revision"].as_u64().unwrap())).collect()
     };
     assert_eq!(kinds(&history), [("delete".to_owned(), third), ("put".to_owned(), second)]);
-    let next = history["next"].as_u64().expect("more");
+    let next = history["next"].as_u64().expect("the history should have another page");
     let rest = fixture.get_json(&format!("/kv?key=history&history=true&revision={next}")).await;
     assert_eq!(kinds(&rest), [("put".to_owned(), first)]);
     assert_eq!((&rest["items"][0]["value"], &rest["next"]), (&json!("v1"), &Value::Null));

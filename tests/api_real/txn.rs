@@ -167,7 +167,7 @@ async fn keys_and_ranges_are_deleted(fixture: &Fixture) {
     )
     .await;
     let counts: Vec<&Value> =
-        response["results"].as_array().expect("results").iter().map(|it| &it["deleted"]).collect();
+        response["results"].as_array().unwrap().iter().map(|it| &it["deleted"]).collect();
     assert_eq!(counts, [1, 2, 1]);
 }
 

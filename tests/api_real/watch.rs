@@ -40,7 +40,7 @@ async fn event(client: &mut Client) -> (String, Value, Option<u64>) {
         let field = |name: &str| lines.iter().find_map(|line| line.strip_prefix(name));
         // The first block of the stream and the heartbeats are not events: they only carry an ID to resume from.
         let Some(kind) = field("event: ") else { continue };
-        let data = serde_json::from_str(field("data: ").expect("data")).expect("JSON");
+        let data = serde_json::from_str(field("data: ").unwrap()).unwrap();
         return (kind.to_owned(), data, field("id: ").map(|id| id.parse().unwrap()));
     }
 }

@@ -106,7 +106,7 @@ class Release:
         until(f"cluster of {names}", lambda: self.voters(pod) == names and self.ready() >= count)
 
     def stop_pod(self, pod: int) -> str:
-        """Kills the container and returns the pod's UID. Only a new pod can start while the UID is blocked."""
+        """Kills the container, blocks restarts of this pod and returns its UID. A replacement pod can still start."""
         worker = self.agent.worker_of(self.namespace, f"{NAME}-{pod}")
         self.agent.blocked.add(worker.uid)
         assert worker.container
@@ -115,7 +115,8 @@ class Release:
         until(f"{worker.pod_name} to become unready", lambda: self.run(ready) == "false")
         return worker.uid
 
-    def write(self, tls: ssl.SSLContext | None = None) -> Writer:
+    def start_writer(self, tls: ssl.SSLContext | None = None) -> Writer:
+        """Starts a background writer, and waits for its first acknowledged write."""
         writer = Writer(self.agent.client, NAME, self.namespace, tls)
         writer.start()
         until("write", lambda: writer.acknowledged)

@@ -6,7 +6,7 @@ from conftest import GAP_S, NAME, Release
 def test_scaling_and_an_update_with_a_node_down(release: Release) -> None:
     release.run("helm install mydb conuredb-ha --wait")
     release.await_voters(3)
-    writer = release.write()
+    writer = release.start_writer()
 
     # The last pod is replaced first. Without it and pod 0 there would be no quorum.
     blocked = release.stop_pod(0)

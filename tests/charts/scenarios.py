@@ -64,7 +64,7 @@ def test_install_commands_of_the_original_conuredb_work(release: Release, comman
 def test_update_and_rollback_replace_one_node_at_a_time(release: Release) -> None:
     release.run("helm install mydb conuredb-ha --wait")
     release.await_voters(3)
-    writer = release.write()
+    writer = release.start_writer()
     for command in ["helm upgrade mydb conuredb-ha --set image.tag=next --wait", "helm rollback mydb 1 --wait"]:
         changing = threading.Thread(target=release.run, args=[command])
         changing.start()
@@ -80,7 +80,7 @@ def test_update_and_rollback_replace_one_node_at_a_time(release: Release) -> Non
 def test_broken_image_affects_one_node_until_rollback(release: Release) -> None:
     release.run("helm install mydb conuredb-ha --wait")
     release.await_voters(3)
-    writer = release.write()
+    writer = release.start_writer()
     release.refused("helm upgrade mydb conuredb-ha --set image.tag=broken --wait --timeout=30s")
     assert release.ready() == 2
     release.run("helm rollback mydb 1 --wait")
@@ -92,7 +92,7 @@ def test_first_pod_rejoins_after_losing_its_volume(release: Release) -> None:
     release.run("helm install mydb conuredb-ha --wait")
     release.await_voters(3)
     cluster = release.cluster_id()
-    writer = release.write()
+    writer = release.start_writer()
     lose = f"kubectl delete pvc/data-{NAME}-0 pod/{NAME}-0"
     release.run(lose)
     release.await_voters(3)
@@ -112,7 +112,7 @@ def test_first_pod_rejoins_after_losing_its_volume(release: Release) -> None:
 def test_permanent_host_failure_loses_no_data(release: Release) -> None:
     release.run("helm install mydb conuredb-ha --wait")
     release.await_voters(3)
-    writer = release.write()
+    writer = release.start_writer()
     host = release.run(f"kubectl get pod {NAME}-1 -o jsonpath={{.spec.nodeName}}")
     release.stop_pod(1)
     release.run(f"kubectl delete node {host}")
@@ -128,7 +128,7 @@ def test_permanent_host_failure_loses_no_data(release: Release) -> None:
 def test_drains_evict_one_node_at_a_time(release: Release) -> None:
     release.run("helm install mydb conuredb-ha --wait")
     release.await_voters(3)
-    writer = release.write()
+    writer = release.start_writer()
     hosts = release.run("kubectl get pods -o jsonpath={.items[*].spec.nodeName}").split()
     assert len(set(hosts)) == 3, "each pod must be on its own host"
     try:
@@ -144,7 +144,7 @@ def test_stopped_cluster_restarts_with_its_data(release: Release) -> None:
     release.run("helm install mydb conuredb-ha --wait")
     release.await_voters(3)
     cluster = release.cluster_id()
-    writer = release.write()
+    writer = release.start_writer()
     release.run("kubectl delete pod --all")
     release.await_voters(3)
     release.run(f"kubectl scale statefulset {NAME} --replicas=0")
@@ -187,13 +187,13 @@ def test_tls_is_enabled_without_downtime_and_renewed_without_restart(release: Re
     release.run("helm install mydb conuredb-ha --wait")
     release.await_voters(3)
 
-    writer = release.write()
+    writer = release.start_writer()
     release.run("helm upgrade mydb conuredb-ha --set tls.existingSecret=mydb-tls,tls.mixed=true --wait")
     release.check(writer, GAP_S)
     trusted = ssl.create_default_context(cafile=tmp_path / "ca.crt")
     # The writer connects to pods by IP address.
     trusted.check_hostname = False
-    writer = release.write(trusted)
+    writer = release.start_writer(trusted)
     release.run("helm upgrade mydb conuredb-ha --set tls.existingSecret=mydb-tls --wait")
     release.run("helm test mydb")
     address = release.run(f"kubectl get pod {NAME}-0 -o jsonpath={{.status.podIP}}")
@@ -233,7 +233,7 @@ def test_upgrade_enables_authentication(release: Release) -> None:
 def test_printed_commands_expand_the_volumes(release: Release) -> None:
     release.run("helm install mydb conuredb-ha --wait")
     release.await_voters(3)
-    writer = release.write()
+    writer = release.start_writer()
     assert "volumes cannot be shrunk" in release.refused("helm upgrade mydb conuredb-ha --set voters.pvc.size=9Gi")
     upgrade = "helm upgrade mydb conuredb-ha --set voters.pvc.size=20Gi --wait"
     commands = re.findall(r"^ +(kubectl .+)$", release.refused(upgrade), re.MULTILINE)
@@ -280,7 +280,7 @@ def test_single_node_migrates_to_a_cluster_without_downtime(release: Release) ->
     release.run(f"helm install mydb conuredb-ha {secret} --set joinExisting={{http://old-conuredb:8081}} --wait")
     nodes = [f"{NAME}-{pod}" for pod in range(3)]
     until("cluster of four", lambda: release.voters() == [*nodes, "old-conuredb-0"])
-    writer = release.write()
+    writer = release.start_writer()
     assert "OK" in release.shell(0, "remove old-conuredb-0")
     release.run("helm uninstall old --wait")
     release.run(f"helm upgrade mydb conuredb-ha {secret} --wait")

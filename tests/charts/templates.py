@@ -217,7 +217,7 @@ def test_update_hook_removes_members_and_checks_quorum_in_rollout_order() -> Non
 
 
 @pytest.mark.parametrize("chart", [HA, SINGLE])
-def test_pods_pass_the_restricted_standard(chart: str) -> None:
+def test_pods_meet_the_restricted_pod_security_standard(chart: str) -> None:
     specs = list(pods(render(chart, *ALL_FEATURES)))
     assert len(specs) == (5 if chart == HA else 4)
     for spec in specs:

@@ -140,7 +140,7 @@ async fn parallel_writes_use_distinct_idempotency_keys() {
 }
 
 #[tokio::test]
-async fn client_fails_over_from_dead_server_and_stays() {
+async fn client_fails_over_from_dead_server_and_keeps_live_one() {
     let (dead, live) = (dead_url().await, Server::start(store(100)).await);
     let client = client(&[&dead, &live.url]);
     // "No such key" counts as a successful response from the server.

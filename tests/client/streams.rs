@@ -51,7 +51,7 @@ async fn watch_resumes_after_disconnect_within_a_revision() {
     let events: Vec<&str> = events.iter().map(|event| &event.as_ref().unwrap()[..]).collect();
     assert_eq!(events, ["a@5", "b@6", "c@6", "d@6", "e@10"]);
     assert!(last.as_ref().is_err_and(|error| error.is_code("revision_trimmed")));
-    let target_with = |target_with: &str| format!("/watch?prefix=a%20b{target_with}");
+    let target_with = |suffix: &str| format!("/watch?prefix=a%20b{suffix}");
     assert_eq!(
         targets,
         [

@@ -165,7 +165,7 @@ async fn backup_under_load_restores_as_new_cluster() {
     fs::write(&file, &reply.body).unwrap();
     let verified = run_conure_db(&["verify-backup", "--json", path_str(&file)]).await;
     assert_eq!(verified.status.code(), Some(0), "{}", combined_output(&verified));
-    let verified: Value = serde_json::from_slice(&verified.stdout).expect("JSON");
+    let verified: Value = serde_json::from_slice(&verified.stdout).unwrap();
     let old_cluster_id = node.status().await.unwrap().cluster_id.unwrap();
     assert_eq!(verified["status"], "sound");
     assert_eq!(
@@ -270,8 +270,7 @@ async fn corrupt_or_truncated_backup_is_refused_with_offset() {
             "{name}: {}",
             combined_output(&restored)
         );
-        let leftover_files: Vec<String> =
-            FileDisk::open(&directory).unwrap().list().expect("names");
+        let leftover_files: Vec<String> = FileDisk::open(&directory).unwrap().list().unwrap();
         assert_eq!(leftover_files, Vec::<String>::new(), "{name}");
     }
 
@@ -284,13 +283,15 @@ async fn corrupt_or_truncated_backup_is_refused_with_offset() {
     assert!(combined_output(&refused).contains("in use"), "{}", combined_output(&refused));
     drop(node);
 
-    // The leftovers of an interrupted restore are not a valid data directory, and the next restore replaces them.
+    // A restore refuses to overwrite a completed one.
     let directory = restore(&good, "node1", &temp_dir).await;
     let refused =
         run_conure_db(&["restore", "--from", path_str(&good), "--data-dir", path_str(&directory)])
             .await;
     assert_eq!(refused.status.code(), Some(2), "{}", combined_output(&refused));
     assert!(combined_output(&refused).contains("is not empty"), "{}", combined_output(&refused));
+
+    // The leftovers of an interrupted restore are not a valid data directory, and the next restore replaces them.
     let mut node = Node::start_at("node1", RELAXED_TIMEOUTS, &directory).await;
     node.kill();
     {

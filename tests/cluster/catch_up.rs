@@ -23,9 +23,9 @@ const VALUE_BYTES: usize = 16 * 1024;
 /// seconds at the rate that `FLAGS` sets.
 const INITIAL_VALUES: usize = 256;
 
-/// The number of writes that start once the snapshot transfer has begun. They add up to 20 MiB of log, which is several
-/// times the size of the data, and more than the leader would retain for a catching-up follower if the store were
-/// smaller.
+/// The number of writes that start once the snapshot transfer has begun. They add up to 20 MiB of log, several times
+/// the size of the data. That exceeds the 16 MiB that the leader retains for a catching-up follower regardless of the
+/// size of the state, so the test depends on the higher limit that is proportional to that size.
 const CONCURRENT_WRITES: usize = 1_280;
 
 /// The number of keys that those writes overwrite, which is also their concurrency.
@@ -34,7 +34,7 @@ const CONCURRENT_KEYS: usize = 64;
 #[tokio::test]
 #[cfg_attr(
     feature = "rocksdb",
-    ignore = "the retained log is as large as the state, which RocksDB compresses"
+    ignore = "the limit on the retained log depends on the size of the state, which RocksDB compresses"
 )]
 async fn node_joining_under_load_needs_one_snapshot() {
     let mut cluster = Cluster::start(1, FLAGS).await;

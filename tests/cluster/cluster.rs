@@ -140,7 +140,8 @@ impl Node {
         }
     }
 
-    /// Returns all records under `prefix`, read linearizably from this node.
+    /// Returns all records under `prefix`, read linearizably from this node. `prefix` is inserted into the query string
+    /// verbatim, so it must be percent-encoded and may be followed by further parameters.
     pub async fn records(&self, prefix: &str) -> BTreeMap<Vec<u8>, StoredRecord> {
         let mut records = BTreeMap::new();
         let mut cursor = String::new();

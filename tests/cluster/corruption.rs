@@ -36,7 +36,10 @@ fn identity(node: &Node) -> Vec<u8> {
 }
 
 #[tokio::test]
-#[cfg_attr(feature = "rocksdb", ignore = "RocksDB compresses what this looks for")]
+#[cfg_attr(
+    feature = "rocksdb",
+    ignore = "RocksDB compresses the marker that this test searches for"
+)]
 async fn corrupt_node_is_replaced_by_peers_under_load() {
     let mut cluster = Cluster::start(3, &[]).await;
     let value = [MARKER, &[7; 100_000]].concat();

@@ -22,10 +22,10 @@ mod watch;
 async fn examples_run_and_clean_up() {
     let cluster = Cluster::start(1, &[]).await;
     let client = cluster.client(0);
-    put_get::run(&client).await.expect("put_get");
-    watch::run(&client).await.expect("watch");
-    txn::run(&client).await.expect("txn");
-    lock::run(&client).await.expect("lock");
+    put_get::run(&client).await.unwrap();
+    watch::run(&client).await.unwrap();
+    txn::run(&client).await.unwrap();
+    lock::run(&client).await.unwrap();
     let remaining = cluster.nodes[0].get("/kv?prefix=&count_only=true").await.json();
     assert_eq!(remaining["count"], 0);
     assert_eq!(cluster.nodes[0].get("/leases").await.json()["items"].as_array().unwrap().len(), 0);
@@ -34,6 +34,6 @@ async fn examples_run_and_clean_up() {
 #[test]
 fn embedded_node_reads_its_own_write() {
     let directory = tempfile::tempdir().unwrap();
-    let value = actix::System::new().block_on(embed::run(directory.path())).expect("embed");
+    let value = actix::System::new().block_on(embed::run(directory.path())).unwrap();
     assert_eq!(value, "hello");
 }

@@ -57,7 +57,7 @@ async fn key_expires_at_same_revision_across_leader_change() {
 }
 
 #[tokio::test]
-async fn keys_expire_after_full_cluster_restart() {
+async fn keys_expire_after_restart_of_single_node() {
     let mut cluster = Cluster::start(1, &[]).await;
     let node = &mut cluster.nodes[0];
     let put = run(conuresh(node, &["put", "a", "v", "--ttl", "3s"])).await;

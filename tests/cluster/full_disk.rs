@@ -1,8 +1,8 @@
 //! Behaviour on a full disk. The data directory is on a small file system that fills up. Puts are then refused while
 //! reads and deletes continue, and all writes are accepted again, without a restart, once there is free space.
 //!
-//! Mounting the file system requires root. Without that permission the test fails with an explanation; run the other
-//! tests with `cargo test --test cluster -- --skip full_disk`.
+//! Mounting the file system requires root, so the test is ignored by default. Run it as root with
+//! `cargo test --test cluster full_disk -- --ignored`.
 
 use std::path::PathBuf;
 use std::process::Command;

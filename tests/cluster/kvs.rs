@@ -45,7 +45,7 @@ async fn example_configs_form_one_store_in_any_start_order() {
     assert_eq!(listed[0]["address"], nodes.address(1));
 
     let document = nodes.get(3, "/openapi.json").await;
-    let paths = document["paths"].as_object().expect("paths");
+    let paths = document["paths"].as_object().unwrap();
     assert!(paths.contains_key("/members/") && !paths.contains_key("/txn"), "{document}");
     let member_paths = paths.iter().filter(|(_, item)| item["get"]["tags"] == json!(["members"]));
     for (path, _) in member_paths {
@@ -54,7 +54,7 @@ async fn example_configs_form_one_store_in_any_start_order() {
 
     let value = r#"{"name":"John Doe","age":30,"email":"john@example.com"}"#;
     let (status, body) = nodes.request(1, Method::PUT, "/kv/users/john/profile", value).await;
-    let body: Value = serde_json::from_str(&body).expect("JSON");
+    let body: Value = serde_json::from_str(&body).unwrap();
     assert_eq!(status, StatusCode::OK, "{body}");
     assert!(body["timestamp"].as_u64().is_some_and(|ms| ms > 1_700_000_000_000), "{body}");
     let has_revision_2 = |uuid: &str| uuid.starts_with("00000000-0002-");
@@ -160,6 +160,7 @@ async fn older_node_wins_timestamp_tie() {
     let set_clock = |id: usize, time: &str| {
         fs::write(&clocks[id - 1], format!("2027-01-01 {time}\n")).unwrap();
     };
+    // Node 1 starts second, but is the older node: its clock shows an earlier time when it creates its directory.
     for id in [2, 1] {
         nodes.configure(id, 0, "");
         set_clock(id, &format!("00:00:0{id}"));

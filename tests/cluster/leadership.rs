@@ -61,7 +61,7 @@ async fn partitioned_follower_fails_requests_promptly_and_recovers() {
     // Stale reads continue and report their staleness.
     let stale = isolated.get("/kv/k?stale=true").await;
     assert_eq!(stale.text(), "before");
-    let age = stale.header("x-conure-stale-ms").parse::<u64>().expect("milliseconds");
+    let age = stale.header("x-conure-stale-ms").parse::<u64>().unwrap();
     assert!(age > 0, "{stale:?}");
     isolated.get("/kv/k?stale=true&max_stale=1ms").await.assert_problem(503, "too_stale", "");
 
@@ -79,7 +79,7 @@ async fn partitioned_follower_fails_requests_promptly_and_recovers() {
 }
 
 #[tokio::test]
-async fn frozen_leader_is_replaced_and_rejoins_as_follower() {
+async fn frozen_leader_is_replaced_and_rejoins() {
     let cluster = Cluster::start(3, &[]).await;
     let load = Load::start(&cluster, 8);
     load.wait_for_writes(100).await;

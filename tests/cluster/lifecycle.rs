@@ -16,7 +16,7 @@ fn exit_code_and_output(output: &Output) -> (Option<i32>, String) {
 }
 
 #[tokio::test]
-async fn idle_heap_uses_small_pages_and_grows_into_huge_pages() {
+async fn idle_heap_uses_small_pages_and_requests_huge_pages_for_growth() {
     if !fs::exists("/sys/kernel/mm/transparent_hugepage").expect("/sys is readable") {
         return eprintln!("this kernel has no huge pages");
     }
@@ -46,7 +46,7 @@ async fn sigterm_finishes_request_in_flight_and_exits_0() {
     stream.set_read_timeout(Some(DEFAULT_TIMEOUT)).unwrap();
     let headers = "PUT /kv/under-way HTTP/1.1\r\nHost: a\r\nContent-Length: 10\r\n\r\n";
     stream.write_all(headers.as_bytes()).expect("the headers are sent");
-    stream.write_all(b"01234").expect("half a body");
+    stream.write_all(b"01234").expect("half of the body is sent");
     let in_flight = "conuredb_http_in_flight 2";
     until("the request to be in flight", async || {
         // Two requests are in flight: the partial put, and this request for the metrics.
@@ -297,7 +297,7 @@ async fn idle_connections_never_stop_a_node() {
     assert_eq!(put(0).await, 200);
     let idle_connections: Vec<_> = (0..150).map(|_| TcpStream::connect(node.http_addr())).collect();
     assert!(idle_connections.iter().all(Result::is_ok));
-    // Write more than one log segment holds.
+    // Write enough to fill a log segment, so that the node needs another file.
     for key in 1..24 {
         assert_eq!(put(key).await, 200);
     }
@@ -323,8 +323,7 @@ async fn node_exits_when_data_directory_is_deleted() {
     assert!(node.log().contains(&expected), "{}", node.log_tail());
 }
 
-/// Guards the reason for `crates/histogram`: the tables of the histogram library that it replaces would exceed this
-/// limit on their own.
+/// Fails if `crates/histogram` no longer replaces the upstream histogram library, whose tables alone exceed this limit.
 #[tokio::test]
 async fn idle_node_allocates_less_than_25_mb() {
     let node = Node::start("node1", &[]).await;

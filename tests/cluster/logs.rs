@@ -65,7 +65,7 @@ async fn slow_request_is_logged_as_json_with_timings() {
     assert!(reply.contains("HTTP/1.1 200"), "{reply}");
 
     let line = wait_for_log_line(&node, &["conuredb::http::slow", "s-1"]).await;
-    let line: Value = serde_json::from_str(&line).expect("JSON");
+    let line: Value = serde_json::from_str(&line).unwrap();
     for (field, value) in [
         ("level", "WARN"),
         ("message", "slow"),

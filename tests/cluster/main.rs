@@ -40,7 +40,7 @@
 //! backup.rs       backup under load, check and restore; corrupt backups
 //! bulk.rs         export and import in the shell
 //! recover.rs      recovery from a survivor after the loss of the quorum
-//! retention.rs    history retention and compaction
+//! retention.rs    history retention, and file compaction
 //! logs.rs         request IDs in the logs, slow requests, log level changes
 //! monitoring.rs   the dashboard and alerts, checked against the metrics of a real cluster
 //! latency.rs      a printed latency measurement

@@ -141,13 +141,13 @@ async fn add_nonvoter(member: &Node) -> Node {
 }
 
 #[tokio::test]
-async fn a_nonvoter_follows_and_never_votes() {
+async fn nonvoter_serves_requests_and_cannot_become_leader() {
     let cluster = Cluster::start(1, &[]).await;
     let reader = add_nonvoter(&cluster.nodes[0]).await;
     cluster.nodes[0].put("/kv/k", "v").await.assert_ok();
     assert_eq!(reader.get("/kv/k").await.text(), "v");
     reader.put("/kv/k", "w").await.assert_ok();
-    let members = cluster.nodes[0].members().await.expect("members");
+    let members = cluster.nodes[0].members().await.unwrap();
     let suffrage: Vec<_> = members.servers.iter().map(|member| &member.suffrage[..]).collect();
     assert!(suffrage.contains(&"nonvoter") && suffrage.len() == 2, "{suffrage:?}");
     cluster.nodes[0].transfer("reader").await.assert_problem(409, "refused", "learner");

@@ -39,10 +39,10 @@ fn alerts() -> Vec<(String, String)> {
         .add_source(config::File::from_str(ALERTS, config::FileFormat::Yaml))
         .build()
         .and_then(config::Config::try_deserialize::<Value>)
-        .expect("YAML");
-    let groups = rules["groups"].as_array().expect("groups").iter();
-    let rules = groups.flat_map(|group| group["rules"].as_array().expect("rules"));
-    let text = |value: &Value| value.as_str().expect("valid UTF-8").to_owned();
+        .unwrap();
+    let groups = rules["groups"].as_array().unwrap().iter();
+    let rules = groups.flat_map(|group| group["rules"].as_array().unwrap());
+    let text = |value: &Value| value.as_str().expect("the field should be a string").to_owned();
     let alert = |rule: &Value| {
         for annotation in ["summary", "description"] {
             assert!(
@@ -60,9 +60,9 @@ fn alerts() -> Vec<(String, String)> {
 
 /// Returns the expressions of the dashboard, each with the title of its panel.
 fn panels() -> Vec<(String, String)> {
-    let dashboard: Value = serde_json::from_str(DASHBOARD).expect("JSON");
+    let dashboard: Value = serde_json::from_str(DASHBOARD).unwrap();
     let mut expressions = Vec::new();
-    for panel in dashboard["panels"].as_array().expect("panels") {
+    for panel in dashboard["panels"].as_array().unwrap() {
         let title = panel["title"].as_str().unwrap();
         for target in panel["targets"].as_array().into_iter().flatten() {
             let expression = target["expr"].as_str().unwrap();

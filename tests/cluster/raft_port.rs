@@ -57,7 +57,7 @@ async fn garbage_on_raft_port_is_logged_once_and_harmless() {
         }
         assert!(
             node.resident_bytes() < memory + 64 * 1024 * 1024,
-            "the node allocated an announced length"
+            "the node allocated memory for the length that a frame header announced"
         );
         client.put(node.name.as_bytes(), "v", Condition::None).await.unwrap();
         let status = node.status().await.unwrap();
@@ -110,7 +110,7 @@ async fn wrong_secret_is_refused_via_seeds_and_join() {
     let no_secret =
         Node::start("node3", &[RELAXED_TIMEOUTS, &["--bootstrap=false"]].concat()).await;
     first.join(&no_secret).await.assert_problem(503, "not_ready", "secrets differ");
-    assert_eq!(first.members().await.expect("members").servers.len(), 1);
+    assert_eq!(first.members().await.unwrap().servers.len(), 1);
     for node in [&first, &wrong_secret, &no_secret] {
         assert!(
             !node.log().contains("sesame") && !node.log().contains("barley"),

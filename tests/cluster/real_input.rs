@@ -130,7 +130,8 @@ async fn text_and_repository_round_trip_byte_for_byte() {
     // Add a fourth node after the start of the log has been purged.
     let seeds = format!("--seeds={}", cluster.nodes[1].url());
     until("the leader to purge its log", async || {
-        (cluster.nodes[0].first_log_index().await > Some(0)).then_some(()) // the new node's log is empty
+        // The new node's log is empty, so any purge forces it to catch up by snapshot.
+        (cluster.nodes[0].first_log_index().await > Some(0)).then_some(())
     })
     .await;
     let new_node =

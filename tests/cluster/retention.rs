@@ -10,7 +10,7 @@ async fn oldest_revision(node: &Node) -> u64 {
 }
 
 #[tokio::test]
-async fn all_nodes_apply_leader_retention() {
+async fn all_nodes_trim_history_to_the_same_revision() {
     let mut cluster = Cluster::start(3, &["--set=storage.history_max_changes=10"]).await;
     let client = cluster.client(0);
     until("the retention limit to take effect", async || {

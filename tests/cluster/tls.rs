@@ -95,7 +95,7 @@ async fn tls_cluster_serves_https_and_refuses_user_certificate_as_peer() {
     let value = client.get(b"k", ReadOptions::default()).await.unwrap();
     assert_eq!(value.expect("the key exists").bytes, "v");
 
-    let members = cluster.nodes[0].members().await.expect("members");
+    let members = cluster.nodes[0].members().await.unwrap();
     assert!(members.servers.iter().all(|member| member.http_address.starts_with("https://")));
     let client_without_ca = Client::new(
         vec![format!("https://localhost:{}", ports[0])],
@@ -195,8 +195,8 @@ async fn renewed_certificates_are_reloaded_and_revoked_ones_refused() {
     let get =
         async |target: &str| http.get(format!("https://localhost:{port}{target}")).send().await;
     let (name, roles) = ("ada".to_owned(), Some(vec!["admin".to_owned()]));
-    let first = Change::SetUser { name, roles, password: Some("open sesame".to_owned()) };
-    client.change_access(&first).await.unwrap();
+    let add_admin = Change::SetUser { name, roles, password: Some("open sesame".to_owned()) };
+    client.change_access(&add_admin).await.unwrap();
     let watch = get("/watch?prefix=").await.unwrap();
     assert_eq!((watch.status(), get("/status").await.unwrap().status()), (OK, OK));
 
@@ -275,8 +275,8 @@ async fn join_and_backup_work_with_tls_users_and_windows_style_pem_files() {
     let (url, _first) =
         (format!("https://localhost:{port}"), start("node1", port, "--bootstrap").await);
     let (name, roles) = ("ada".to_owned(), Some(vec!["admin".to_owned()]));
-    let first = Change::SetUser { name, roles, password: Some("open sesame".to_owned()) };
-    certificates.client(port).change_access(&first).await.unwrap();
+    let add_admin = Change::SetUser { name, roles, password: Some("open sesame".to_owned()) };
+    certificates.client(port).change_access(&add_admin).await.unwrap();
     let _second = start("node2", free_port(), &format!("--seeds={url}")).await;
 
     // Save the files as a Windows editor would, with a byte order mark and CRLF line endings. The certificate file

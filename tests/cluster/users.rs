@@ -218,7 +218,7 @@ async fn cluster_with_users_admits_nodes_and_survives_restart() {
 
 #[tokio::test]
 #[ignore = "needs curl"]
-async fn audit_log_records_changes_and_abandoned_logins() {
+async fn audit_log_records_admin_requests_and_abandoned_logins() {
     let node = Node::start("node1", &[]).await;
     node.wait_until_ready().await;
     let ada = ShellUser::new();

@@ -49,7 +49,7 @@ fn assert_delivered_once(events: &[Event], acknowledged: &BTreeSet<String>) {
         assert_eq!(keys.insert(key, ()), None, "{event:?} was delivered twice");
     }
     let missed = acknowledged.iter().filter(|key| !keys.contains_key(*key)).count();
-    assert_eq!(missed, 0, "events missing for {} acknowledged writes", acknowledged.len());
+    assert_eq!(missed, 0, "some of {} acknowledged writes have no event", acknowledged.len());
 }
 
 fn watch_all() -> Watch {
@@ -90,7 +90,7 @@ async fn interrupted_watches_resume_without_gaps_or_duplicates() {
             let (mut all, mut watch) = (Vec::new(), watch_all());
             for attempt in number.. {
                 let mut watcher = clients[attempt % 3].watch(watch.clone());
-                // A client that has received no event yet resumes from its previous position.
+                // Read 1 to 90 events, then drop the watcher and resume from its position with the next client.
                 for _ in 0..(attempt * 37) % 90 + 1 {
                     let event = next_event(&mut watcher).await;
                     if event.item.key == LAST_KEY {
@@ -152,7 +152,7 @@ async fn stalled_watcher_is_disconnected_and_others_continue() {
     let read = timeout(DEFAULT_TIMEOUT, async {
         while !stream.ends_with(b"0\r\n\r\n") {
             assert_ne!(
-                stalled.read_buf(&mut stream).await.expect("bytes"),
+                stalled.read_buf(&mut stream).await.unwrap(),
                 0,
                 "the connection closed without an error event"
             );
@@ -226,7 +226,7 @@ async fn shutdown_closes_watches_immediately() {
     let mut stream = open_stalled_watch(&node).await;
     let mut received = Vec::new();
     while !received.windows(4).any(|bytes| bytes == b"id: ") {
-        stream.read_buf(&mut received).await.expect("bytes");
+        stream.read_buf(&mut received).await.unwrap();
     }
     let start = Instant::now();
     node.terminate().await;

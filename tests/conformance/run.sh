@@ -45,7 +45,7 @@ case $mode in
     lint) (($# == 1)) || usage ;;
     short | full | apiserver)
         (($# >= 2)) || usage
-        [[ -x $2/conure-db ]] || fail "$2/conure-db is missing. Build it with cargo build, and name its folder."
+        [[ -x $2/conure-db ]] || fail "$2/conure-db is missing. Build it with cargo build, and pass its directory as BINDIR."
         CONFORMANCE_CONURE_DB=$(cd "$2" && pwd)/conure-db
         shift 2
         ;;

@@ -92,14 +92,14 @@ fn fill_log(disk: &Arc<dyn Disk>) {
     log.save_vote(Bytes::from_static(b"vote")).unwrap();
     for first in (1..=1_500).step_by(50) {
         let entry = |index| LogEntry { id: LogId { term: 1, index }, payload: vec![7; 100].into() };
-        log.append((first..first + 50).map(entry).collect()).expect("entries");
+        log.append((first..first + 50).map(entry).collect()).expect("the append should succeed");
         writer.flush().expect("the flush should succeed");
     }
     writer.maintain().expect("log maintenance should succeed");
     // Append two more entries in a final flush. No later record proves that this flush completed, so corruption in
     // these entries counts as a torn tail.
     let entry = |index| LogEntry { id: LogId { term: 1, index }, payload: vec![8; 100].into() };
-    log.append(vec![entry(1_501), entry(1_502)]).expect("entries");
+    log.append(vec![entry(1_501), entry(1_502)]).expect("the append should succeed");
     writer.flush().expect("the flush should succeed");
 }
 
@@ -148,7 +148,7 @@ impl Directory {
     pub fn purge_log(&self, index: u64) {
         let disk = Arc::new(FileDisk::open(self.path()).unwrap());
         let (log, mut writer, _) = Log::open(disk, log_options()).unwrap();
-        log.purge(LogId { term: 1, index }).expect("entries");
+        log.purge(LogId { term: 1, index }).expect("the purge should succeed");
         writer.flush().expect("the write should succeed");
     }
 
@@ -205,8 +205,8 @@ impl Directory {
         pages.next().unwrap()
     }
 
-    /// Returns the page number and keys of a B-tree node at `level`. Skips the first node, whose keys have no lower
-    /// bound.
+    /// Returns the page number and keys of a B-tree node at `level` whose keys, except perhaps the first, all start
+    /// with `key-0`.
     pub fn node(&self, level: u8) -> (u64, Vec<String>) {
         self.find(|_, body| match body {
             Body::Node(node) if node.level == level && keys_have_prefix(&node.cells, "key-0") => {

@@ -2,8 +2,8 @@
 //!
 //! `conure-bench storage` compares the storage engine with others, alternating on the same keys in one process.
 //! `conure-bench cluster` compares clusters of real processes, and `conure-bench beside` measures background workloads
-//! on such a cluster. crates/bench/README.md describes the flags and the method, and docs/BENCHMARKS.md has the results.
-//! Suggested reading order:
+//! on such a cluster. crates/bench/README.md describes the flags and the method, and docs/BENCHMARKS.md has the
+//! results. Suggested reading order:
 //!
 //! ```text
 //! cli         the command line

@@ -46,7 +46,7 @@ fn bench(arguments: &[&str]) -> Output {
 }
 
 fn text(bytes: &[u8]) -> &str {
-    std::str::from_utf8(bytes).expect("text")
+    std::str::from_utf8(bytes).expect("the output should be UTF-8")
 }
 
 #[test]
@@ -113,7 +113,7 @@ fn cluster(dir: &Path, arguments: &[&str]) -> Command {
 
 /// Counts the processes whose command line mentions `dir`.
 fn processes_in(dir: &Path) -> usize {
-    let dir = dir.to_str().expect("text").as_bytes();
+    let dir = dir.to_str().expect("the path should be UTF-8").as_bytes();
     let processes = fs::read_dir("/proc").unwrap();
     let lines = processes.filter_map(|entry| fs::read(entry.ok()?.path().join("cmdline")).ok());
     lines.filter(|line| line.windows(dir.len()).any(|part| part == dir)).count()
@@ -144,7 +144,7 @@ fn cluster_is_started_measured_verified_and_removed() {
 }
 
 #[test]
-#[ignore = "long: starts 24 nodes"]
+#[ignore = "long: starts eight nodes"]
 fn secured_clusters_alternate_with_a_plain_one() {
     for peer in ["tls", "users", "guessed", "twin"] {
         let dir = tempfile::tempdir().unwrap();
@@ -171,7 +171,7 @@ fn secured_clusters_alternate_with_a_plain_one() {
 }
 
 #[test]
-#[ignore = "long: starts four clusters"]
+#[ignore = "long: starts two clusters"]
 fn floor_cluster_stores_and_returns_values() {
     let dir = tempfile::tempdir().unwrap();
     let mut command = Command::new(env!("CARGO_BIN_EXE_conure-bench"));
@@ -196,7 +196,7 @@ fn background_workloads_run_and_are_verified() {
     assert!(output.status.success(), "{}", text(&output.stderr));
     let last = text(&output.stdout).lines().last().unwrap();
     let report: Value = serde_json::from_str(last).unwrap();
-    let rows = report["results"].as_array().expect("rows");
+    let rows = report["results"].as_array().unwrap();
     let workloads: Vec<&str> = rows.iter().filter_map(|row| row["work"].as_str()).collect();
     assert_eq!(workloads, ["stream", "backup", "watch", "compact", "join"]);
     for row in rows {

@@ -182,7 +182,8 @@ fn safe_ttl(ttl: Duration) -> Duration {
     ttl - ttl / MARGIN_DIVISOR
 }
 
-/// Sends keepalives until the lease is lost. `last_confirmed_at` is the send time of the last successful grant or keepalive.
+/// Sends keepalives until the lease is lost. `last_confirmed_at` is the send time of the last successful grant or
+/// keepalive.
 async fn send_keepalives<F: Future<Output = Result<(), ClientError>>>(
     keepalive: impl Fn() -> F,
     ttl: Duration,
@@ -236,8 +237,8 @@ mod tests {
         ClientError::Refused { problem, applied: Applied::No }
     }
 
-    /// Runs `send_keepalives` against scripted responses, each with a delay; further keepalives hang. Returns why and when the
-    /// lease was lost, and when the keepalives were sent.
+    /// Runs `send_keepalives` against scripted responses, each with a delay; further keepalives hang. Returns why and
+    /// when the lease was lost, and when the keepalives were sent.
     async fn run_with_responses(
         responses: Vec<(Duration, Result<(), ClientError>)>,
     ) -> (LeaseLost, Duration, Vec<Duration>) {

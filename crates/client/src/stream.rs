@@ -253,7 +253,7 @@ impl Records {
             return Err(ClientError::BadReply { server, what, applied: Applied::No });
         };
         self.scan.read.revision = Some(revision);
-        // A line holds a key and a value, and JSON escaping may expand each byte to six.
+        // A line holds one record, so it has the size limit of a whole response.
         let lines = LineReader::new(options.max_reply_bytes);
         Ok(Connection { server, response, lines, last_received: Instant::now() })
     }

@@ -1,6 +1,6 @@
 //! A harness that starts, probes, signals and restarts real `conure-db` processes.
 //!
-//! It is shared by `tests/cluster`, `conure-soak` and `conure-bench`. Suggested reading order:
+//! It is shared by the integration tests in `tests/` and by `conure-soak`. Suggested reading order:
 //!
 //! ```text
 //! node    one process: its directory, ports, log and signals

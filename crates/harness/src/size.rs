@@ -1,7 +1,7 @@
 //! The choice between the short and the full size of randomized tests.
 
-/// Returns `full` if `CONUREDB_TEST_SIZE=full` is set, as in `.ci/run full`, and otherwise `short`, which keeps `cargo test`
-/// quick.
+/// Returns `full` if `CONUREDB_TEST_SIZE=full` is set, as in `.ci/run full`, and otherwise `short`, which keeps
+/// `cargo test` quick.
 pub fn test_size<T>(short: T, full: T) -> T {
     if std::env::var_os("CONUREDB_TEST_SIZE").is_some_and(|size| size == "full") {
         full

@@ -37,7 +37,8 @@ fn outcome_unknown() -> RequestError {
     RequestError::OutcomeUnknown { reason: "the node died or did not respond".into() }
 }
 
-/// Sends a message to a node that may die or hang before responding. Waits twice `node_timeout`, the node's own timeout.
+/// Sends a message to a node that may die or hang before responding. Waits for twice `node_timeout`, which is the
+/// node's own timeout.
 async fn request<M>(
     recipient: Option<impl Into<Service<M>>>,
     message: M,

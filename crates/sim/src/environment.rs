@@ -221,8 +221,8 @@ pub fn scale_timing(timing: RaftTiming, per_mille: u32) -> RaftTiming {
     }
 }
 
-/// The range of clock rates, in thousandths of the true rate. The slowest and the fastest differ by about the drift
-/// that lease reads tolerate: 50 ms (`lease_clock_drift`) in 300 ms (`election_timeout_min`).
+/// The range of monotonic clock rates, in thousandths of the true rate. The slowest and the fastest differ by about
+/// the drift that lease reads tolerate: 50 ms (`lease_clock_drift`) in 300 ms (`election_timeout_min`).
 pub const CLOCK_RATES: std::ops::RangeInclusive<u32> = 920..=1_080;
 
 /// Returns the etcd URL that a machine advertises after its `start`-th start. It changes with every start.

@@ -267,7 +267,7 @@ impl<'a> Faults<'a> {
         let (one, other) = self.random_pair();
         match kind {
             Kind::Partition => {
-                // A random part of the machines, with at least one on each side.
+                // Split the machines at random, with at least one on each side.
                 let names = self.operator.names();
                 let inside = |name: &String| *name == one || (*name != other && self.below(2) == 0);
                 let (ours, theirs): (Vec<_>, Vec<_>) = names.iter().partition(|name| inside(name));

@@ -1,7 +1,8 @@
 //! A minimal gRPC client for the etcd API of simulated nodes.
 //!
-//! It speaks real HTTP/2 over an in-memory pipe, so a call passes through the node's transport, authentication and handlers.
-//! Each call has its own connection: `h2` expires reset streams by the system clock, which must not affect a later call.
+//! It speaks real HTTP/2 over an in-memory pipe, so a call passes through the node's transport, authentication and
+//! handlers. Each call has its own connection: `h2` expires reset streams by the system clock, which must not affect a
+//! later call.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -95,7 +96,7 @@ enum Response {
     Body(RecvStream),
 }
 
-/// Sends a unary call whose message follows its headers after `delay`.
+/// Makes a unary call. Sends the headers at once, and the message after `delay`.
 pub async fn unary<A: Message + Default>(
     world: &World,
     node: &str,

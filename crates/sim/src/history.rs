@@ -153,7 +153,7 @@ impl Call {
         })
     }
 
-    /// Returns the executed steps with their results. Empty if the call was refused or had no response.
+    /// Returns the executed steps with their results. Empty if the call's condition failed or it had no response.
     pub fn executed_steps(&self) -> impl Iterator<Item = (Step, StepResult)> + '_ {
         let executed = match self.response() {
             Some(Response::Done { succeeded, results, .. }) => Some((*succeeded, results)),

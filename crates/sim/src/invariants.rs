@@ -71,6 +71,8 @@ impl<'a> Invariants<'a> {
         }
     }
 
+    /// Checks the resource bounds, and the lag of new voters. Without `reports_lag`, it only notes who is a voter, so
+    /// that the initial voters are not checked.
     async fn check(&self, reports_lag: bool) {
         let world = &self.operator.world;
         bounds::check(self.operator, self.max_watches);

@@ -163,7 +163,7 @@ impl SimNetwork {
         });
     }
 
-    /// Heals all cut, refusing and degraded links.
+    /// Heals all links that are cut or degraded, or that refuse connections.
     pub fn heal(&self) {
         self.change(|state| {
             state.cuts.clear();
@@ -172,8 +172,8 @@ impl SimNetwork {
         });
     }
 
-    /// Waits for the delivery of one message: the link's delay, and until the link is open. Returns `false` if the
-    /// message was lost.
+    /// Simulates the delivery of one message: waits for the link's delay, then until it is open. Returns `false` if the
+    /// message was lost because a host died or the link was reset.
     pub async fn transmit(&self, from: &str, to: &str) -> bool {
         let direction = self.direction(from, to);
         tokio::time::sleep(self.delay(&direction.link)).await;

@@ -184,8 +184,8 @@ pub trait Recorder: Observer + Sized {
         record_call(self, group, Call { caller, action, invoked, returned });
     }
 
-    /// Checks and records a stale read. `connection` names the client, the node and the node's incarnation when the read
-    /// began, and `is_same_incarnation` is whether that incarnation is known to have served it.
+    /// Checks and records a stale read. `connection` names the client, the node and the node's incarnation when the
+    /// read began, and `is_same_incarnation` is whether that incarnation is known to have served it.
     fn record_stale_read(
         &self,
         connection: &str,

@@ -255,7 +255,7 @@ impl<'a> Scenario<'a> {
                     self.findings.record_fault("crash");
                     world.crash(&one);
                 }
-                2 | 3 => self.restart_all().await,
+                2 | 3 => self.start_crashed_nodes().await,
                 4 if one != other => {
                     self.findings.record_fault("cut");
                     world.network.cut(&one, &other);
@@ -314,7 +314,7 @@ impl<'a> Scenario<'a> {
         }
     }
 
-    async fn restart_all(&self) {
+    async fn start_crashed_nodes(&self) {
         for name in self.names.iter().filter(|name| !self.world.is_running(name)) {
             self.start(name).await;
         }
@@ -323,7 +323,7 @@ impl<'a> Scenario<'a> {
     async fn converge(&self) -> bool {
         let world = self.world;
         world.network.heal();
-        self.restart_all().await;
+        self.start_crashed_nodes().await;
         world.trace("all faults repaired");
         let timeout = if self.loses_directories { REPAIR_TIMEOUT } else { CONVERGENCE_TIMEOUT };
         let timeout =

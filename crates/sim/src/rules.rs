@@ -2,7 +2,7 @@
 //!
 //! Nodes are maps of a few keys. Messages are values that may be lost, duplicated, delayed and reordered. Links are
 //! cut in one or both directions. Nodes crash, start from older copies or another node's directory, lose their disks,
-//! leave, join, and are evicted while alive. Clocks jump by more than the time that many writes take. Nodes make their
+//! leave, join, and are evicted while alive. Clock jumps are long enough to span many writes. Nodes make their
 //! decisions with the production code in [`conuredb::eventual`].
 //!
 //! ```text
@@ -39,8 +39,8 @@ use rand::{Rng, SeedableRng};
 use self::disk::{Disk, KEYS, Member, Record, Writes};
 use self::store::Store;
 
-/// The maximum number of nodes. Most runs have at most [`USUAL_MAX_NODES`], because smaller stores reach rare cases
-/// more often.
+/// The maximum number of nodes. Most runs have at most [`USUAL_MAX_NODES`], because runs with fewer nodes reach rare
+/// cases more often.
 const MAX_NODES: usize = 8;
 const USUAL_MAX_NODES: usize = 5;
 
@@ -59,7 +59,8 @@ pub enum Faults {
     /// All faults.
     #[default]
     All,
-    /// No member is evicted or removed, and none starts alone: deleted data must never reappear.
+    /// All members are kept: none is evicted or removed, and every node starts with the member list instead of as a
+    /// separate store. Deleted data must never reappear.
     Kept,
     /// Only network, process and clock faults: no node may need a full resync.
     Calm,
@@ -158,6 +159,7 @@ enum Body {
         records: Vec<(usize, Record)>,
         /// The values of versions that this vector covers are omitted.
         omit_values: Vector,
+        /// For the checks only: per key, the writes that the sender has, or had until they were superseded.
         known: [Writes; KEYS],
     },
 }
@@ -187,7 +189,7 @@ struct Scan {
 struct Node {
     disk: Disk,
     is_up: bool,
-    /// Whether the node is outside the store: it has left or was never started. It is not required to converge.
+    /// Whether the node is not a member: it has left or was never started. It is not required to converge.
     is_outside_store: bool,
     /// The offset of the node's clock.
     skew_ms: i64,
@@ -196,7 +198,7 @@ struct Node {
     last_headers: [Option<Header>; MAX_NODES],
     scan: Option<Scan>,
     /// The candidate for the next GC horizon, which all members must cover before it is adopted.
-    cut: Option<Vector>,
+    horizon_candidate: Option<Vector>,
     /// Records that no member's version vector covered at the last check.
     orphans: [Option<Record>; KEYS],
     /// An older copy of its directory.
@@ -226,7 +228,7 @@ struct World {
     now_ms: i64,
     nodes: Vec<Node>,
     network: Vec<Message>,
-    is_cut: [[bool; MAX_NODES]; MAX_NODES],
+    is_link_cut: [[bool; MAX_NODES]; MAX_NODES],
     writes: Vec<Write>,
     /// Every version that was ever assigned a dot, including reissued versions, with its key.
     all_versions: Vec<(usize, Record)>,
@@ -260,7 +262,7 @@ impl World {
                 .map(|_| Node { is_outside_store: true, ..Node::default() })
                 .collect(),
             network: Vec::new(),
-            is_cut: [[false; MAX_NODES]; MAX_NODES],
+            is_link_cut: [[false; MAX_NODES]; MAX_NODES],
             writes: Vec::new(),
             all_versions: Vec::new(),
             origin_count: 0,

@@ -14,7 +14,7 @@
 //! Checked at the end, in [`verdict`]:
 //! * the calls on each key group are linearizable ([`super::linearizable`]);
 //! * every observation and response matches the timeline, which is the store's change history ([`super::timeline`]);
-//! * records expire on time and never early;
+//! * no record expires early;
 //! * every node has every acknowledged write-once key, in its first version;
 //! * each lease ended correctly ([`leases`]);
 //! * no write was applied under outdated permissions ([`users`]).
@@ -73,7 +73,7 @@ pub struct WorkloadOptions {
 }
 
 impl WorkloadOptions {
-    /// Returns the maximum number of watches that one node may count.
+    /// Returns the maximum number of watches that may be open on one node.
     pub fn max_watches(&self) -> usize {
         self.watchers + if self.has_etcd { etcd::MAX_WATCHES } else { 0 }
     }

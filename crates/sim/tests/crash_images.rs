@@ -40,7 +40,7 @@ fn flipped_bits_are_never_served() {
 
 #[test]
 fn image_is_reproduced_by_its_seed() {
-    // Workload 2 (a node), with a random cut before call 40.
+    // Workload 2 (a node), with a random power cut before disk call 40.
     let seed = (2_u64 << 20 | 40) << 4 | 3;
     let arguments = ["crash".to_owned(), format!("--seed={seed}")];
     let (once, again) = (sim(&arguments), sim(&arguments));

@@ -28,6 +28,7 @@ pub async fn inject(faults: &mut Faults<'_>) -> Result<String, Failure> {
     faults.fleet.start(victim).await?;
     faults.fleet.wait_until_healthy().await?;
     let term = term(faults).await?;
+    // The log may have grown since the copy, so this is an upper bound on the copy's last index.
     let copied_index = stats(faults, victim).await?.last_log_index;
     let goal = faults.workload.operations() + OPS_AFTER_COPY;
     let deadline = Instant::now() + DEFAULT_TIMEOUT;
@@ -86,7 +87,7 @@ pub async fn inject(faults: &mut Faults<'_>) -> Result<String, Failure> {
     Ok(name)
 }
 
-/// Returns a node's Raft statistics. Its log may have grown since the copy, which is harmless here.
+/// Returns a node's Raft statistics.
 async fn stats(faults: &Faults<'_>, node: usize) -> Result<Stats, Failure> {
     let url = format!("{}/raft/stats", faults.fleet.nodes[node].url());
     let description = format!("{} to report its Raft statistics", faults.fleet.name(node));

@@ -34,7 +34,7 @@ const MIN_VOTERS: usize = 3;
 /// The number of failed requests to connect back to the leader after which a learner is reported in the log.
 const WARN_AFTER_ATTEMPTS: u32 = 2;
 
-/// The optional behaviours of the autopilot. It always promotes learners.
+/// The optional automatic membership changes. Learners are always promoted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Rules {
     /// The time without a response after which a member is removed; `None` disables removal.
@@ -129,7 +129,7 @@ impl Shared {
         }
     }
 
-    /// Returns the members as this leader sees them. `silent_for` is capped at the time that this leader has monitored
+    /// Returns the members as this leader sees them. `silent_for` is capped at how long this leader has monitored
     /// the member, because a new member, or any member under a new leader, has had no time to respond.
     pub(super) fn monitored_peers(&self) -> Vec<Peer> {
         let mut peers = self.admin.peers();

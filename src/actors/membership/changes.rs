@@ -149,12 +149,13 @@ impl Shared {
             }
         }
         self.refuse_if_name_is_in_use(&members, &member).await?;
-        // The node was found corrupt before it became a member, so it has no vote and can safely be wiped.
+        // A node that was found corrupt before it became a member has no vote, so it can safely be wiped.
         let replaces = (join.asked_by == AskedBy::Damaged).then_some(member.node_id);
         self.admit(member, replaces, join.voter, deadline).await
     }
 
-    /// Invites a node, removes previous incarnations with its name, and adds it as a learner.
+    /// Invites a node, removes previous incarnations with its name, and adds it as a learner. `replaces` is the corrupt
+    /// incarnation whose data the node may discard, if any.
     pub(super) async fn admit(
         &self,
         mut member: Member,

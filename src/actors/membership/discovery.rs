@@ -79,7 +79,7 @@ impl Shared {
         let has_cluster = self.admin.has_cluster();
         match next_step(targets, &results) {
             Step::Join(addresses) => {
-                // From here on, the seeds' responses explain why the node is not ready.
+                // Clear the not-ready reason of an earlier `Step::Wait`. The result of the join request replaces it.
                 if !has_cluster {
                     self.admin.accept_requests();
                 }

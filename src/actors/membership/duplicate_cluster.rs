@@ -82,8 +82,8 @@ impl Shared {
             return false;
         };
         let holds_data = self.admin.holds_data();
-        // Once this node refuses requests, it keeps refusing them even if the other cluster has no leader, which may
-        // be only brief.
+        // Once this node refuses requests, it keeps refusing them even if the other cluster has no leader, because it
+        // may elect one at any moment.
         let yields_already = self.admin.refuses_requests((self.info)().cluster_id);
         if holds_data && !yields_already && !other.has_leader_other_than(own) {
             return false;

@@ -21,7 +21,8 @@ const MAX_LOGGED_SEEDS: usize = 1_024;
 /// there is no leader, the recipients record the address themselves.
 ///
 /// A removed node sends nothing unless it is configured to rejoin ([`super::rejoin`]); otherwise an operator must
-/// add it again. A response may be lost, so each request is cancelled as soon as it is no longer needed.
+/// add it again. A request may succeed although its response is lost, so it is cancelled as soon as this node sees that
+/// it is no longer needed.
 pub(super) async fn contact_seeds(
     shared: Shared,
     targets: DiscoveryTargets,

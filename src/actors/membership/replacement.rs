@@ -3,11 +3,11 @@
 //! Corrupt files are not repaired in place, because a single node cannot know the correct bytes. The node requests its
 //! replacement, and the leader:
 //!
-//! 1. checks that the *other* voters form a quorum, are responsive and have all committed entries, and otherwise
-//!    changes nothing;
+//! 1. checks that the *other* voters form a quorum, are responsive and lag by at most `MAX_PROMOTION_LAG` entries, and
+//!    otherwise changes nothing;
 //! 2. demotes the node, a change that this quorum can commit without it;
-//! 3. invites the node, which wipes its disk, joins as a learner, receives a snapshot and is promoted;
-//! 4. removes the previous incarnation.
+//! 3. invites the node, which wipes its disk and becomes a new incarnation;
+//! 4. removes the previous incarnation and adds the new one as a learner, which receives a snapshot and is promoted.
 //!
 //! A node that can operate without the corrupt page keeps running in the meantime. Otherwise it stops participating
 //! (`crate::storage::identity::Standing::Damaged`). A node that cannot read its member list contacts its seeds.

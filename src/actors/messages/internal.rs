@@ -107,7 +107,7 @@ pub struct WipeStore;
 #[rtype(result = "KvReader")]
 pub struct GetReader;
 
-/// To any actor that owns files: finish pending work, make it durable if possible, and stop.
+/// To any actor: finish pending work, make it durable if possible, and stop.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct Close;

@@ -77,6 +77,7 @@ pub struct ReplicaMember {
     pub address: String,
     /// Milliseconds since the Unix epoch.
     pub last_seen_ms: u64,
+    /// The creation time of the member's data directory, in milliseconds since the Unix epoch.
     pub joined_ms: u64,
     /// Whether the member has been unreachable long enough to be omitted from listings. Tombstone garbage collection
     /// still waits for it.
@@ -100,8 +101,8 @@ pub struct JoinReplica {
     pub merges_stores: bool,
 }
 
-/// Adds the other members of this node's Raft cluster to the eventually consistent store. A node that belongs to
-/// another Raft cluster is not added.
+/// Adds the other members of a Raft cluster to an eventually consistent store that runs alongside it
+/// (`eventual: true`). A node that belongs to another Raft cluster is not added.
 #[derive(Debug, Clone, Message)]
 #[rtype(result = "()")]
 pub struct FollowCluster {
@@ -131,6 +132,7 @@ pub struct GetDigest;
 pub struct DataDigest {
     pub keys: u64,
     pub digest: String,
+    /// The node's version vector.
     pub vector: String,
 }
 

@@ -29,6 +29,11 @@ pub trait View: Send + Sync {
 
     /// Returns an uncached view of the same state, for a large scan: pages that are read from disk do not enter the
     /// cache.
+    fn uncached(&self) -> Arc<dyn View> {
+        self.in_passing()
+    }
+
+    /// Implements [`View::uncached`], which callers use.
     fn in_passing(&self) -> Arc<dyn View>;
 
     /// Returns the state immediately after `revision`, if that is within retained history.

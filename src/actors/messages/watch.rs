@@ -113,8 +113,8 @@ impl Event {
 /// An ordered batch of events, shared by all watchers with the same request.
 pub struct Batch {
     pub events: Vec<Arc<Event>>,
-    /// The revision up to which all events have been delivered once this batch is, so that a watch can resume after it.
-    /// The last events of the batch may belong to the next revision, which is then incomplete.
+    /// The revision up to which this batch and the earlier ones contain all events. A watch can resume after it. The
+    /// last events of the batch may belong to the next revision, which is then incomplete.
     pub through: Revision,
     /// Whether the watchers requested previous records.
     pub with_previous: bool,

@@ -89,7 +89,8 @@ enum Reply {
     Reject(Reject),
 }
 
-/// The reason for rejecting a caller, sent to it before the connection closes.
+/// The reason for rejecting a caller, sent to it before the connection closes. In a rejection that is sent, `ours`
+/// describes the caller and `theirs` the listener.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum Reject {
     #[error(
@@ -108,7 +109,7 @@ pub enum Reject {
     WrongNode { name: String, found: NodeId, wanted: NodeId },
     #[error("the cluster secrets differ: set the same cluster_secret on all nodes")]
     WrongSecret,
-    /// Sent only over TLS.
+    /// The caller's TLS certificate does not match the node that it claims to be.
     #[error("{why}")]
     OtherCertificate { why: String },
 }
@@ -118,7 +119,7 @@ pub enum Reject {
 pub enum HandshakeError {
     #[error(transparent)]
     Rejected(#[from] Reject),
-    /// The peer's version is too old: a member's protocol version is below the cluster's protocol level.
+    /// A member's protocol version is below the cluster's protocol level.
     #[error(
         "{who} uses protocol version {version}, but this cluster has been upgraded to version {level}; \
          install the same release there as on the other members"

@@ -247,7 +247,7 @@ impl LinkTask {
             let renewals = self.dialer.network.renewals();
             match self.dialer.dial(&self.address, self.purpose).await {
                 Ok(dialed) => {
-                    self.note_reachable(None);
+                    self.log_connect_result(None);
                     let _connection = InFlight::new(&self.dialer.metrics.peer_connections);
                     self.dialer.versions.note(&self.address, dialed.version);
                     self.version.store(dialed.version, Ordering::Relaxed);
@@ -268,10 +268,10 @@ impl LinkTask {
         while let Ok(call) = self.queue.try_recv() {
             call.reply.send(Err(error.clone()));
         }
-        self.note_reachable(Some(reason));
+        self.log_connect_result(Some(reason));
     }
 
-    fn note_reachable(&mut self, failure: Option<String>) {
+    fn log_connect_result(&mut self, failure: Option<String>) {
         match (&failure, self.reachable) {
             (Some(reason), true) => {
                 log::warn!("failed to connect to peer {}: {reason}", self.address)
@@ -328,6 +328,7 @@ impl LinkTask {
 enum CloseReason {
     /// The connection is idle, or the link has been dropped.
     Unused,
+    /// The TLS certificates were renewed.
     Renewed,
 }
 

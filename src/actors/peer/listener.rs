@@ -1,6 +1,6 @@
 //! The server side of the peer protocol: accepts connections, authenticates peers and serves their requests.
 //!
-//! The listener holds at most [`MAX_CONNECTIONS`] connections, and limits a handshake in time and to a few KiB. Each
+//! The listener holds at most [`MAX_CONNECTIONS`] connections, and limits the duration and size of a handshake. Each
 //! connection may have [`MAX_IN_FLIGHT`] requests and [`MAX_IN_FLIGHT_BYTES`] of payload in progress; at either limit
 //! it is no longer read, and TCP applies backpressure. An unauthenticated connection causes one log line, and a member
 //! that keeps dialing the wrong node one warning per [`REPEAT_AFTER`]. A connection that is idle for [`IDLE_TIMEOUT`]

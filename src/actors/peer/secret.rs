@@ -19,7 +19,9 @@ pub struct Secret {
 
 #[derive(Clone, Default)]
 struct Key {
+    /// The secret without surrounding whitespace.
     secret: Bytes,
+    /// The secret exactly as it was configured, for versions up to `LAST_LITERAL_VERSION`.
     literal: Bytes,
 }
 

@@ -37,7 +37,7 @@ use super::leadership::{stall, takeover};
 use super::log_store::LogStore;
 use super::members::admin::Admin;
 use super::members::{level, removal};
-use super::monitor as watcher;
+use super::monitor;
 use super::purge::CatchUps;
 use super::replication::network::NetworkFactory;
 use super::replication::pipeline::Signals;
@@ -185,16 +185,16 @@ impl Shared {
         ));
         self.context.raft.store(Some(raft.clone()));
         self.campaign_if_sole_voter(&raft).await;
-        self.spawner.spawn(watcher::follow(self.context.clone(), raft.clone()));
+        self.spawner.spawn(monitor::run(self.context.clone(), raft.clone()));
         if !self.context.is_eventual() {
-            self.spawner.spawn(clock_sync::follow(self.context.clone(), raft.clone()));
+            self.spawner.spawn(clock_sync::run(self.context.clone(), raft.clone()));
         }
-        self.spawner.spawn(expiry::follow(self.context.clone(), raft.clone()));
-        self.spawner.spawn(retention::follow(self.context.clone(), raft.clone()));
-        self.spawner.spawn(level::follow(self.context.clone(), raft.clone()));
-        self.spawner.spawn(stall::follow(self.context.clone(), raft.clone()));
-        self.spawner.spawn(takeover::follow(self.context.clone(), raft.clone()));
-        self.spawner.spawn(watcher::checkpoints(self.context.clone(), raft));
+        self.spawner.spawn(expiry::run(self.context.clone(), raft.clone()));
+        self.spawner.spawn(retention::run(self.context.clone(), raft.clone()));
+        self.spawner.spawn(level::run(self.context.clone(), raft.clone()));
+        self.spawner.spawn(stall::run(self.context.clone(), raft.clone()));
+        self.spawner.spawn(takeover::run(self.context.clone(), raft.clone()));
+        self.spawner.spawn(monitor::checkpoints(self.context.clone(), raft));
         Ok(())
     }
 

@@ -42,9 +42,9 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine> for Builder {
             max_payload_bytes: 16 << 10,
             ..LogOptions::default()
         };
-        let (log, writer, _) = Log::open(disk.clone(), options.clone()).expect("an empty disk");
-        let kv = Kv::open(disk.clone(), StoreOptions::default()).expect("an empty disk");
-        let space = Space::open(disk.clone(), 1 << 10, metrics.clone()).expect("an empty disk");
+        let (log, writer, _) = Log::open(disk.clone(), options.clone()).unwrap();
+        let kv = Kv::open(disk.clone(), StoreOptions::default()).unwrap();
+        let space = Space::open(disk.clone(), 1 << 10, metrics.clone()).unwrap();
         let space = Arc::new(space);
         let identity_store = Arc::new(identity_store(disk.clone()));
         let log_actor = {
@@ -65,7 +65,7 @@ fn run<T>(test: impl Future<Output = T>) -> T {
         .enable_time()
         .start_paused(true)
         .build()
-        .expect("a runtime without I/O");
+        .unwrap();
     let actors = LocalSet::new();
     runtime.block_on(DeterministicRng::<openraft::TokioRuntime>::scope(1, actors.run_until(test)))
 }
@@ -78,12 +78,12 @@ fn log_and_state_machine_pass_openraft_storage_suite() {
 #[test]
 fn replication_read_of_purged_entries_returns_nothing() {
     run(async {
-        let ((), mut log, _) = Builder.build().await.expect("an empty disk");
+        let ((), mut log, _) = Builder.build().await.unwrap();
         let id = |index| raft_log_id(LogId { term: 1, index });
-        log.begin_with((0..6).map(|index| Entry::new_blank(id(index)))).await.expect("an append");
-        log.purge(id(2)).await.expect("a purge");
+        log.begin_with((0..6).map(|index| Entry::new_blank(id(index)))).await.unwrap();
+        log.purge(id(2)).await.unwrap();
         for (start, expected) in [(1, &[][..]), (2, &[]), (3, &[3, 4, 5])] {
-            let entries = log.limited_get_log_entries(start, 6).await.expect("a read");
+            let entries = log.limited_get_log_entries(start, 6).await.unwrap();
             let indexes: Vec<u64> = entries.iter().map(|entry| entry.log_id.index).collect();
             assert_eq!(indexes, expected, "from {start}");
         }

@@ -73,6 +73,7 @@ pub struct Context {
     pub freshness: Freshness,
     /// The failure tracker: the connected members, and any leader that is known to have failed.
     pub departures: Arc<FailureTracker>,
+    /// The members that have connected to this node, and whether it can reach its leader.
     pub reach: Reachability,
     /// The time at which this node was last elected, in milliseconds after `started`.
     pub elected_ms: AtomicU64,

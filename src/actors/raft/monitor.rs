@@ -32,8 +32,11 @@ const LOW_SPACE_DIVISOR: u64 = 8;
 /// taken once the load drops.
 const BUSY_BYTES: u64 = 256 * 1024;
 
+#[doc(hidden)]
+pub use self::run as follow;
+
 /// Updates the metrics until this Raft instance stops.
-pub async fn follow(context: Arc<Context>, raft: Arc<RaftHandle>) {
+pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
     let mut changes = raft.metrics();
     let mut leader: Option<NodeId> = None;
     let mut elected_term = None;

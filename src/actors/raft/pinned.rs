@@ -42,7 +42,7 @@ impl Handler<TakeBackup> for RaftActor {
                 let reason = "this node has no data to back up yet".into();
                 RequestError::NotReady { reason }
             })?;
-            let file::BackupHeader { cluster_id, revision, applied, .. } = *backup.about();
+            let file::BackupHeader { cluster_id, revision, applied, .. } = *backup.header();
             log::info!(
                 "backup started at revision {revision} request_id={}",
                 request_id_for_log(&message.trace)

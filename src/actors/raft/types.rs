@@ -117,7 +117,7 @@ mod tests {
         let voters = |sets: Vec<BTreeSet<NodeId>>| -> Vec<bool> {
             let node = |id: NodeId| PeerNode { name: format!("node{id}"), ..PeerNode::default() };
             let nodes: BTreeMap<NodeId, PeerNode> = (1..=3).map(|id| (id, node(id))).collect();
-            let membership = openraft::Membership::new(sets, nodes).expect("sets of known nodes");
+            let membership = openraft::Membership::new(sets, nodes).unwrap();
             let members = members(&StoredMembership::new(None, membership));
             members.iter().map(|member| member.voter).collect()
         };

@@ -268,7 +268,7 @@ impl Core {
             };
             if !self.commit_step(step).await?.is_done {
                 scan.needs_all_values = true;
-                return Err("a value that was omitted is needed".into());
+                return Err("the peer omitted a value that this node does not have".into());
             }
             if is_last {
                 return Ok(());

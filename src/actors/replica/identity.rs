@@ -99,6 +99,7 @@ impl Core {
         merge: Merge,
     ) -> Result<(), String> {
         let (state, replica) = self.state()?;
+        // A node that has left its store (`is_apart`) joins one again only by invitation.
         if self.is_leaving.get() || replica.is_apart && !merge.is_invitation() {
             return Ok(());
         }

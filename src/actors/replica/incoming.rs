@@ -94,6 +94,7 @@ impl Core {
         if header.is_returning || replica.before.is_some() {
             return Ok(true);
         }
+        // An empty merge advances this node's GC horizon (`Forget`) or starts a full resync (`Return`).
         if let Agreement::Forget(_) | Agreement::Return = agree(&replica.standing, &header.standing)
         {
             self.try_commit_step(self.merge_step(
@@ -216,7 +217,9 @@ impl Core {
                 let (state, replica) = self.state()?;
                 let (mut from, mut differing) = (after, Vec::new());
                 for (number, sum) in sums.into_iter().enumerate() {
-                    if state.sum(&replica, &from, &sum.to).map_err(storage_error)? != sum.sum {
+                    if state.range_checksum(&replica, &from, &sum.to).map_err(storage_error)?
+                        != sum.sum
+                    {
                         differing.push(number as u32);
                     }
                     from = sum.to;

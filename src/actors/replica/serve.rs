@@ -156,7 +156,7 @@ impl Core {
 
     async fn digest(&self) -> Result<DataDigest, RequestError> {
         let (state, replica) = self.state().map_err(storage_error)?;
-        let (state, now_ms) = (state.in_passing(), self.now_ms());
+        let (state, now_ms) = (state.uncached(), self.now_ms());
         let (mut digest, mut after) = (Digest::default(), None);
         loop {
             after = state

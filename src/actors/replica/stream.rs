@@ -95,6 +95,7 @@ impl Core {
         for (name, peer) in self.peers.borrow_mut().iter_mut() {
             let after = peer.sync_state.vector.of(replica.origin);
             let is_ready = peer.is_responsive && !peer.is_resyncing && !peer.is_streaming;
+            // A member whose missing writes are no longer in the index of local writes needs an anti-entropy scan.
             if !is_ready || !replica.has_local_writes_after(after) {
                 continue;
             }

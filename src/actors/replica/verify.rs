@@ -23,8 +23,8 @@ use crate::types::Key;
 /// The delay before a differing range is checked again, since a write may have been in flight.
 const RECHECK_DELAY: Duration = Duration::from_secs(5);
 
-/// The maximum number of checksums in one request, each over 4,096 keys. It bounds how long other tasks on this thread
-/// wait, on both nodes.
+/// The maximum number of checksums in one request. Each covers up to 4,096 keys. The limit bounds how long other tasks
+/// on this thread wait, on both nodes.
 const MAX_CHECKSUMS: usize = 32;
 
 impl Core {
@@ -50,13 +50,13 @@ impl Core {
     ) -> Result<(), String> {
         let (state, replica) = self.state()?;
         let mut joined_vector = replica.standing.vector.clone();
-        for to in self.other_destinations(&replica) {
+        for destination in self.other_destinations(&replica) {
             let peers = self.peers.borrow();
-            let peer = to.name.as_ref().and_then(|name| peers.get(name));
+            let peer = destination.name.as_ref().and_then(|name| peers.get(name));
             joined_vector = joined_vector
                 .join(&peer.ok_or("a member has sent no message yet")?.sync_state.vector);
         }
-        let state = state.in_passing();
+        let state = state.uncached();
         let limits = Limits { looked_at: VERSIONS_PER_YIELD, ..self.chunk_limits() };
         let (mut found, mut after) = (BTreeSet::new(), None);
         loop {
@@ -83,22 +83,22 @@ impl Core {
     /// Compares range checksums with a random member in the same sync state, and repairs differences.
     async fn compare_with_random_peer(&self) -> Result<(), String> {
         let (_, replica) = self.state()?;
-        let Some(to) = self.random_peer(&replica, |peer_state| *peer_state == replica.standing)
+        let Some(peer) = self.random_peer(&replica, |peer_state| *peer_state == replica.standing)
         else {
             return Ok(());
         };
         let mut after = None;
         loop {
             let (state, replica) = self.state()?;
-            let checksums = state.in_passing().sums(&replica, &after, MAX_CHECKSUMS);
+            let checksums = state.uncached().range_checksums(&replica, &after, MAX_CHECKSUMS);
             let checksums = checksums.map_err(|error| error.to_string())?;
-            let differing = self.differing_ranges(&to, &after, &checksums).await?;
+            let differing = self.differing_ranges(&peer, &after, &checksums).await?;
             for number in differing {
                 let from = number.checked_sub(1).map_or(&after, |before| &checksums[before].to);
                 sleep(RECHECK_DELAY).await;
-                self.recheck_range(&to, from, &checksums[number].to).await?;
+                self.recheck_range(&peer, from, &checksums[number].to).await?;
             }
-            after = checksums.last().and_then(|sum| sum.to.clone());
+            after = checksums.last().and_then(|checksum| checksum.to.clone());
             if after.is_none() {
                 return Ok(());
             }
@@ -107,12 +107,12 @@ impl Core {
 
     async fn differing_ranges(
         &self,
-        to: &Destination,
+        peer: &Destination,
         after: &Option<Key>,
         checksums: &[RangeChecksum],
     ) -> Result<Vec<usize>, String> {
         let body = SyncRequestBody::Compare { after: after.clone(), sums: checksums.to_vec() };
-        match self.send_request(to, body).await?.told {
+        match self.send_request(peer, body).await?.told {
             SyncReplyBody::Differ(differing) => Ok(differing
                 .into_iter()
                 .map(|it| it as usize)
@@ -125,14 +125,15 @@ impl Core {
     /// Checks a range again, and repairs it chunk by chunk if it still differs.
     async fn recheck_range(
         &self,
-        to: &Destination,
+        peer: &Destination,
         after: &Option<Key>,
         end: &Option<Key>,
     ) -> Result<(), String> {
         let (state, replica) = self.state()?;
-        let sum = state.sum(&replica, after, end).map_err(|error| error.to_string())?;
+        let checksum =
+            state.range_checksum(&replica, after, end).map_err(|error| error.to_string())?;
         if self
-            .differing_ranges(to, after, &[RangeChecksum { to: end.clone(), sum }])
+            .differing_ranges(peer, after, &[RangeChecksum { to: end.clone(), sum: checksum }])
             .await?
             .is_empty()
         {
@@ -140,7 +141,7 @@ impl Core {
         }
         let mut after = after.clone();
         loop {
-            after = self.repair_chunk(to, after, end).await?;
+            after = self.repair_chunk(peer, after, end).await?;
             if after == *end {
                 return Ok(());
             }
@@ -151,7 +152,7 @@ impl Core {
     /// last key processed.
     async fn repair_chunk(
         &self,
-        to: &Destination,
+        peer: &Destination,
         after: Option<Key>,
         end: &Option<Key>,
     ) -> Result<Option<Key>, String> {
@@ -163,7 +164,7 @@ impl Core {
             before: Some(vector.clone()),
             most_bytes: max_bytes,
         };
-        let (mut theirs, end) = match self.send_request(to, body).await? {
+        let (mut theirs, end) = match self.send_request(peer, body).await? {
             SyncReply { head: header, told: SyncReplyBody::Piece { records, to: chunk_end } }
                 if header.standing == replica.standing =>
             {
@@ -185,12 +186,12 @@ impl Core {
             log::error!(
                 "replica divergence: this node and {} unexpectedly differ in {} keys, including \"{first}\". \
                  The cause is a bug or disk corruption; both nodes keep the greater version of each key",
-                to.address,
+                peer.address,
                 differing.len()
             );
         }
         for (before, key) in differing {
-            self.exchange_versions(to, before, Some(key)).await?;
+            self.exchange_versions(peer, before, Some(key)).await?;
         }
         Ok(end)
     }

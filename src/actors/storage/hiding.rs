@@ -40,7 +40,7 @@ impl View for HidingView {
     }
 
     fn in_passing(&self) -> Arc<dyn View> {
-        Arc::new(HidingView { view: self.view.in_passing(), now_ms: self.now_ms })
+        Arc::new(HidingView { view: self.view.uncached(), now_ms: self.now_ms })
     }
 
     fn before(&self, change: ChangeId) -> Result<Arc<dyn View>, NotKept> {

@@ -38,7 +38,7 @@ fn start(cache_bytes: usize, metrics: Arc<Metrics>) -> Addr<StorageActor> {
     StorageActor::new(kv, writer, published, space, metrics, on_fatal).start()
 }
 
-/// Without any snapshot request, checkpoints must start before dirty pages fill the cache.
+/// Even if Raft requests no checkpoint, one must start before dirty pages fill the cache.
 #[test]
 fn fast_writers_wait_for_a_checkpoint() {
     let scenario = async {
@@ -106,7 +106,7 @@ fn idle_store_checkpoints_to_shorten_log_replay() {
         let entries = (1..=1_200).map(|index| put(index, vec![7; 8_000].into())).collect();
         apply(&actor, entries).await;
         let durable = async || actor.send(LastSnapshot).await.expect("the actor is running");
-        assert!(durable().await.is_none(), "half of the pool is not dirty yet");
+        assert!(durable().await.is_none(), "less than half of the page cache is dirty");
         tokio::time::sleep(Duration::from_secs(20)).await;
         let applied = durable().await.and_then(|state| state.applied());
         assert_eq!(applied.map(|last| last.index), Some(1_200));
@@ -128,7 +128,7 @@ fn overwrites_trigger_no_compaction_and_few_checkpoints() {
             apply(&actor, vec![Entry { id: LogId { term: 1, index }, ..entry }]).await;
             tokio::time::sleep(Duration::from_millis(5)).await;
             if index % KEYS == 0 {
-                // Raft requests a snapshot like this when the log has grown.
+                // Raft requests a checkpoint like this when the log has grown.
                 actor.send(TakeSnapshot).await.expect("the actor is running").unwrap();
             }
             if index % (KEYS * ROUNDS / 3) == KEYS / 2 {
@@ -138,7 +138,7 @@ fn overwrites_trigger_no_compaction_and_few_checkpoints() {
         let (compactions, file) = (metrics.compactions.get(), metrics.db_file_bytes.get());
         assert!(file > 8 << 20, "a file of {file} bytes is too small to be compacted");
         assert_eq!(compactions, 0, "file size: {file} bytes");
-        let encoded = metrics.encode().expect("text");
+        let encoded = metrics.encode().unwrap();
         let count = encoded.lines().find_map(|line| {
             line.strip_prefix("conuredb_checkpoint_duration_seconds_count ")?.parse::<u64>().ok()
         });

@@ -11,7 +11,7 @@ use crate::types::{
     Key, KeyRange, Lease, LeaseId, Operation, Outcome, Record, RequestId, Revision,
 };
 
-/// A pinned state, as the HTTP layer reads it.
+/// A pinned state, as the client APIs read it.
 pub struct PinnedView(pub KvSnapshot);
 
 /// A pinned state as it was before `change`, which is known to be retained.
@@ -76,7 +76,7 @@ impl View for PinnedView {
     }
 
     fn in_passing(&self) -> Arc<dyn View> {
-        Arc::new(PinnedView(self.0.in_passing()))
+        Arc::new(PinnedView(self.0.uncached()))
     }
 
     fn before(&self, change: ChangeId) -> Result<Arc<dyn View>, NotKept> {
@@ -129,7 +129,7 @@ impl View for HistoricalView {
     }
 
     fn in_passing(&self) -> Arc<dyn View> {
-        Arc::new(HistoricalView { state: self.state.in_passing(), change: self.change })
+        Arc::new(HistoricalView { state: self.state.uncached(), change: self.change })
     }
 
     fn before(&self, change: ChangeId) -> Result<Arc<dyn View>, NotKept> {

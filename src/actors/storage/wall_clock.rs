@@ -91,7 +91,7 @@ impl View for WallClockView {
     }
 
     fn in_passing(&self) -> Arc<dyn View> {
-        self.offset.view(self.view.in_passing())
+        self.offset.view(self.view.uncached())
     }
 
     fn before(&self, change: ChangeId) -> Result<Arc<dyn View>, NotKept> {

@@ -1,12 +1,15 @@
 //! The events of one watcher: history from the change index, then its mailbox, as one stream.
 //!
-//! ```text
-//!   History ──▶ Attaching ──▶ Joining ──▶ Live
-//!   nearly caught up │  position p of the fan-out │  read up to p
-//! ```
+//! A feed passes through these stages:
 //!
-//! All events after `p` arrive in the mailbox. Those that the feed has already read from a snapshot newer than `p` are skipped. A watch
-//! that starts after the current revision is live from the start, and skips earlier revisions by the same rule.
+//! 1. `History`: it reads history until it has nearly caught up.
+//! 2. `Attaching`: it waits for the watch actor to attach it and report the fan-out's position `p`.
+//! 3. `Joining`: it reads the remaining history up to `p`.
+//! 4. `Live`: it reads its mailbox.
+//!
+//! All events after `p` arrive in the mailbox. Those that the feed has already read from a state newer than `p` are
+//! skipped. A watch that starts after the current revision is live from the start, and skips earlier revisions by the
+//! same rule.
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -116,7 +119,7 @@ impl WatcherFeed {
         }
     }
 
-    /// Reads the next chunk from the newest snapshot. Also returns how many revisions are left.
+    /// Reads the next chunk from the newest state. Also returns how many revisions are left.
     fn read_history(&mut self) -> Result<(Batch, u64), RequestError> {
         if let Some(reason) = self.params.mailbox.end_reason() {
             return Err(reason);

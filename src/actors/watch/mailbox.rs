@@ -27,7 +27,7 @@ pub const MAX_BYTES: usize = 8 * 1024 * 1024;
 /// Maximum spans in a mailbox.
 const MAX_SPANS: usize = 64;
 
-/// The longest time for which a watcher with a span may read nothing. A span keeps the pages of its snapshot from being
+/// The longest time for which a watcher with a span may read nothing. A span keeps the pages of its state from being
 /// reused.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -37,7 +37,7 @@ const MAX_SPAN_AGE: Duration = Duration::from_secs(600);
 /// Queue capacity that an empty mailbox keeps.
 const IDLE_CAPACITY: usize = 4;
 
-/// The changes of a snapshot from `from` on. The snapshot keeps them readable even if history is trimmed.
+/// The changes of a pinned state, starting at `from`. The pin keeps them readable even if history is trimmed.
 #[derive(Clone)]
 pub struct Span {
     pub state: KvSnapshot,

@@ -111,7 +111,7 @@ fn events_of(batch: &Batch) -> impl Iterator<Item = Delivered> + '_ {
 async fn collect_through(feed: &mut Feed, through: Revision) -> Vec<Delivered> {
     let mut delivered = Vec::new();
     loop {
-        let batch = timeout(WAIT_TIMEOUT, feed.next()).await.expect("in time");
+        let batch = timeout(WAIT_TIMEOUT, feed.next()).await.expect("the feed timed out");
         let batch = batch.unwrap().unwrap();
         delivered.extend(events_of(&batch));
         if batch.through >= through {
@@ -122,7 +122,7 @@ async fn collect_through(feed: &mut Feed, through: Revision) -> Vec<Delivered> {
 
 async fn final_error(feed: &mut Feed) -> RequestError {
     loop {
-        match timeout(WAIT_TIMEOUT, feed.next()).await.expect("in time") {
+        match timeout(WAIT_TIMEOUT, feed.next()).await.expect("the feed timed out") {
             Some(Ok(_)) => {}
             Some(Err(reason)) => return reason,
             None => panic!("the feed ended without an error"),
@@ -209,7 +209,8 @@ async fn watch_at_random(seed: u64) {
     let last = fixture.revision();
     for client in &mut clients {
         while client.through < last {
-            let batch = timeout(WAIT_TIMEOUT, client.feed.next()).await.expect("in time");
+            let batch =
+                timeout(WAIT_TIMEOUT, client.feed.next()).await.expect("the feed timed out");
             client.receive(&batch.unwrap().unwrap());
         }
         assert_eq!(client.delivered, fixture.history(&client.range, client.from));
@@ -239,7 +240,7 @@ fn large_revision_completes_only_with_its_last_batch() {
         for feed in [&mut live, &mut history] {
             let mut delivered = Vec::new();
             while delivered.len() < 3_000 {
-                let batch = timeout(WAIT_TIMEOUT, feed.next()).await.expect("in time");
+                let batch = timeout(WAIT_TIMEOUT, feed.next()).await.expect("the feed timed out");
                 let batch = batch.unwrap().unwrap();
                 delivered.extend(events_of(&batch));
                 let is_last = delivered.len() == 3_000;
@@ -281,7 +282,7 @@ fn slow_watcher_is_disconnected_while_others_continue() {
     });
 }
 
-/// Each watcher stays within its own limit.
+/// Each watcher stays within its own limit, so only the limit on the total can disconnect it.
 #[test]
 fn total_queued_bytes_are_bounded() {
     in_paused_time(async {
@@ -437,7 +438,7 @@ fn thousand_overlapping_watchers_each_get_their_events() {
             let history = fixture.history(range, 1);
             let mut delivered = Vec::new();
             while delivered.len() < history.len() {
-                let batch = timeout(WAIT_TIMEOUT, feed.next()).await.expect("in time");
+                let batch = timeout(WAIT_TIMEOUT, feed.next()).await.expect("the feed timed out");
                 let batch = batch.unwrap().unwrap();
                 assert!(batch.through <= last);
                 delivered.extend(events_of(&batch));

@@ -174,6 +174,7 @@ pub fn new_node(name: &str) -> Result<NewNode, Failure> {
     })
 }
 
+/// Opens a backup file or standard input. Rejects gzip-compressed input.
 fn open(path: &Path) -> io::Result<Box<dyn Read>> {
     let mut reader: Box<dyn BufRead> = match path.as_os_str() == STDIN {
         true => Box::new(io::stdin().lock()),

@@ -104,7 +104,9 @@ fn open(path: &Path) -> Result<File, String> {
 
 fn describe_restore(args: &RestoreArgs, from: &Path, node: &NewNode, outcome: &FromEtcd) -> String {
     let FromEtcd { revision, keys, leases, had_users, has_sum } = outcome;
-    let no_checksum_note = "          the file has no checksum: this is normal for a data directory, but a saved snapshot has one\n";
+    let no_checksum_note = "          \
+        the file has no checksum, so corrupt values are not detected. This is normal for a data directory;\n          \
+        if the file came from `etcdctl snapshot save`, save it again\n";
     let users_warning = "          \
         etcd had authentication enabled, but users are not imported: ANYONE can read and write the new store.\n          \
         Create an administrator before clients can reach it: conuresh user add NAME --admin\n";

@@ -13,7 +13,8 @@ use conuredb::os::{files, net};
 
 /// The sockets on which a node serves clients.
 pub struct Listeners {
-    pub all: Vec<Socket>,
+    /// The sockets of the HTTP server, including those for HTTPS and the bare-key API.
+    pub http: Vec<Socket>,
     /// The address of the bare-key API.
     pub bare_addr: Option<SocketAddr>,
     /// The socket of etcd's API.
@@ -24,7 +25,7 @@ impl Listeners {
     /// Serves the whole HTTP API on a single socket.
     pub fn only(listener: TcpListener, tls: Option<&Arc<Tls>>) -> Listeners {
         Listeners {
-            all: vec![Socket { listener, tls: tls.map(client_tls) }],
+            http: vec![Socket { listener, tls: tls.map(client_tls) }],
             bare_addr: None,
             etcd: None,
         }
@@ -149,23 +150,23 @@ pub fn listen(
     // An eventually consistent (KVS) node and the bare-key API have no separate HTTPS port, so their one port must use
     // TLS when client certificates are required.
     let tls_if_required = || tls.filter(|_| config.client_cert_auth).map(client_tls);
-    let mut all = Vec::new();
+    let mut http = Vec::new();
     if !config.serves_only_bare() {
-        all.push(Socket {
+        http.push(Socket {
             listener: bind("http_addr", &config.http_addr)?,
             tls: tls_if_required().filter(|_| is_eventual),
         });
     }
     if let (Some(addr), Some(tls)) = (&config.https_addr, tls) {
-        all.push(Socket { listener: bind("https_addr", addr)?, tls: Some(client_tls(tls)) });
+        http.push(Socket { listener: bind("https_addr", addr)?, tls: Some(client_tls(tls)) });
     }
     let mut bare_addr = None;
     if let Some(bare) = &config.bare_http_addr {
         let listener = bind("bare_http_addr", bare)?;
         bare_addr = Some(listener.local_addr().map_err(|error| error.to_string())?);
-        all.push(Socket { listener, tls: tls_if_required() });
+        http.push(Socket { listener, tls: tls_if_required() });
     }
-    Ok(Listeners { all, bare_addr, etcd: listen_for_etcd(config)? })
+    Ok(Listeners { http, bare_addr, etcd: listen_for_etcd(config)? })
 }
 
 /// Binds the socket for etcd's API. If that fails and the API was not explicitly requested, the node continues without

@@ -93,7 +93,7 @@ pub fn run_with_mode(cli: &Cli, eventual: Option<EventualSettings>) -> ExitCode 
     }
 }
 
-/// Returns the runtime of an arbiter's thread.
+/// Names an arbiter's thread `consensus`, and returns its runtime.
 pub async fn runtime_of(arbiter: &Arbiter) -> Result<Handle, String> {
     let (sender, runtime) = oneshot::channel();
     arbiter.spawn_fn(move || {
@@ -136,7 +136,7 @@ async fn serve(
     let setup = NodeSetup {
         disk: disk::open_node(&directory, log_dir.as_deref())
             .map_err(|error| to_message(&error))?,
-        http: listen(&config, tls.as_ref(), is_eventual)?,
+        listeners: listen(&config, tls.as_ref(), is_eventual)?,
         log,
         network: match (&eventual, &tls) {
             (Some(_), _) => Arc::new(NoNetwork),
@@ -189,7 +189,7 @@ async fn serve(
 /// The resources of a node on this machine, and its handler for fatal errors.
 pub struct NodeSetup {
     pub disk: Arc<dyn Disk>,
-    pub http: Listeners,
+    pub listeners: Listeners,
     /// The process-wide logger.
     pub log: LogSwitch,
     pub network: Arc<dyn Network>,
@@ -238,7 +238,7 @@ impl RunningNode {
         };
         let options = node_options(config, consensus.handle());
         let options = if setup.eventual.is_some() { single_node_options(options) } else { options };
-        let etcd_url = setup.http.etcd.as_ref().and(config.etcd_advertise());
+        let etcd_url = setup.listeners.etcd.as_ref().and(config.etcd_advertise());
         let options = NodeOptions { etcd_url: etcd_url.map(|url| url.to_string()), ..options };
         let is_read_only = setup.eventual.as_ref().is_some_and(|settings| settings.is_read_only);
         let started = Node::start(options.clone(), env.clone()).await;
@@ -261,11 +261,11 @@ impl RunningNode {
         if let Some(tls) = &setup.tls {
             actix::spawn(tls.clone().follow(metrics.clone()));
         }
-        let bare_addr = setup.http.bare_addr;
+        let bare_addr = setup.listeners.bare_addr;
         let options =
             http::HttpOptions { bare_addr, is_read_only, ..http_options(config, setup.log) };
         let frontend = Arc::new(Frontend::new(node.gateway(), metrics, options.clone()));
-        let etcd = setup.http.etcd.map(|socket| {
+        let etcd = setup.listeners.etcd.map(|socket| {
             let (config, tls, frontend) = (config.clone(), setup.tls.clone(), frontend.clone());
             EtcdPort::open(socket, node.identity(), move |socket| {
                 serve_etcd(&config, socket, tls.as_ref(), frontend.clone(), HTTP_WORKERS)
@@ -281,7 +281,7 @@ impl RunningNode {
         let companion_admin =
             companion.as_ref().and_then(|companion| companion.node.replica_admin());
         let state = state.with_replica_admins(node.replica_admin(), companion_admin);
-        let server = http::server(state, setup.http.all, HTTP_WORKERS)
+        let server = http::server(state, setup.listeners.http, HTTP_WORKERS)
             .map_err(|error| to_message(&error))?;
         let handle = server.handle();
         Ok(RunningNode {

@@ -93,7 +93,7 @@ struct Cli {
     command: Vec<OsString>,
 
     #[command(subcommand)]
-    pages: Option<DocCommand>,
+    doc_command: Option<DocCommand>,
 }
 
 /// Subcommands that do not contact a server.
@@ -141,7 +141,7 @@ fn main() -> ExitCode {
     }
     let matches = ignore_empty_variables(Cli::command()).get_matches();
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    match &cli.pages {
+    match &cli.doc_command {
         Some(DocCommand::Completions(args)) => return args.run(describe::full_command()),
         Some(DocCommand::Man(args)) => return args.run(describe::full_command()),
         None => {}

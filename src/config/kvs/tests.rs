@@ -6,7 +6,7 @@ fn read(text: &str) -> Result<KvsConfig, String> {
     KvsConfig::parse("node1.yaml", text, "host.lan").map_err(|errors| errors.to_string())
 }
 
-/// An example from the documentation of the original KVS.
+/// An example from the documentation of KVS, the Go store with which this mode is compatible.
 const NODE3: &str = "# node3.yaml\nnode_id: \"node3\" \nport: 8083\nseed_nodes: [\"127.0.0.1:8081\", \
                          \"127.0.0.1:8082\"]  # Multiple seeds for reliability\n";
 

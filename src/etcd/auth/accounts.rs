@@ -200,6 +200,7 @@ pub async fn role_revoke_permission(
 
 /// Returns the users and roles, including all changes acknowledged before the call.
 async fn read_access(call: &Call) -> Result<Arc<Access>, Status> {
+    // The linearizable read serves only as a barrier.
     drop(call.read(false).await?);
     Ok(call.frontend().security.access())
 }

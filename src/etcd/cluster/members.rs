@@ -185,6 +185,7 @@ pub async fn check_health(query: &str, call: &Call) -> Result<(), String> {
 /// Performs the read of a health check. A serializable (local) read must succeed without a quorum, so unlike a client's
 /// read it does not wait until this member has applied the writes that it has acknowledged.
 pub async fn probe_read(is_serializable: bool, call: &Call) -> Result<(), Status> {
+    // A new store is at revision 0 until its first election, and its reads are linearizable until then.
     let is_local = is_serializable && call.state().revision > 0;
     if is_local { call.read_local().await } else { call.read(false).await }.map(drop)
 }

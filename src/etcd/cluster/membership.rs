@@ -85,7 +85,8 @@ async fn find_member(id: NodeId, call: &Call) -> Result<messages::Member, Status
     found.ok_or_else(|| EtcdError::MemberNotFound.into())
 }
 
-/// Lists the members after a change that has succeeded. A failure is reported as an unknown outcome, never as a refusal.
+/// Lists the members after a change that has succeeded. A failure is reported as an unknown outcome, never as a
+/// refusal.
 async fn members_after_change(call: &Call) -> Result<Vec<Member>, Status> {
     call.catch_up_after_change().await;
     list_members(call).await.map_err(|_| EtcdError::LeaderFailed.into())

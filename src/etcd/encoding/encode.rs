@@ -83,7 +83,7 @@ where
     Ok(Slices::new(out.into()))
 }
 
-/// Encodes the responses of a streaming call. The result ends after the first error.
+/// Encodes the responses of a streaming call. The returned stream ends after the first error.
 pub fn messages<A>(
     responses: ResponseStream<A>,
     format: Format,

@@ -100,7 +100,7 @@ pub fn read_field<'de, T: Json, A: MapAccess<'de>>(
 
 /// Parses a message. An empty body is an empty message.
 pub fn parse<M: Json + Default>(body: &[u8]) -> Result<M, serde_json::Error> {
-    let body = text::without_mark(body).trim_ascii();
+    let body = text::strip_bom(body).trim_ascii();
     if body.is_empty() {
         return Ok(M::default());
     }

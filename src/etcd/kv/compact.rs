@@ -24,7 +24,8 @@ pub async fn compact(
         Outcome::Compacted { revision } => revision,
         outcome => return Err(from_rejected_write(outcome)),
     };
-    // The compaction is committed, so from here on the call can only time out, which clients read as an unknown outcome.
+    // The compaction is committed, so from here on the call can only time out, which clients read as an unknown
+    // outcome.
     while request.physical && !is_removed(oldest, &call).await {
         sleep(POLL_INTERVAL).await;
     }

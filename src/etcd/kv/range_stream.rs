@@ -1,6 +1,6 @@
 //! `RangeStream`: a range whose response is streamed in chunks, so that neither side needs memory for all of it.
 //!
-//! All chunks come from one snapshot, which stays pinned until the last is sent. The store cannot reuse the snapshot's
+//! All chunks come from one root, which stays pinned until the last is sent. The store cannot reuse the root's
 //! pages meanwhile, so a client that stops reading is timed out. Clients merge the chunks into the response that
 //! `Range` would give: each chunk has keys, and the last also has the header, `count` and `more`.
 
@@ -21,7 +21,7 @@ use crate::etcd::rpc::call::Call;
 use crate::etcd::rpc::stream::{RequestStream, ResponseSender};
 use crate::frontend::access_control;
 
-/// The minimum that a client must read per stall timeout.
+/// The lowest read rate of a client: it gets one more stall timeout for each such number of bytes in a chunk.
 const MIN_BYTES_PER_STALL_TIMEOUT: usize = 1024 * 1024;
 
 pub async fn range_stream(

@@ -61,7 +61,7 @@ pub struct ResponseBuilder<'a> {
     is_write: bool,
     /// The store's revision before the write, or the revision that is read.
     before: Revision,
-    /// The revision of the write, if it changed anything.
+    /// The revision of the write, or `before` if nothing was changed.
     revision: Revision,
     /// For each transaction on the path that is still to be replayed, whether its comparisons held.
     succeeded: vec::IntoIter<bool>,

@@ -1,8 +1,8 @@
 //! The `LeaseKeepAlive` stream.
 //!
-//! Clients send the keep-alives of all their leases on one stream, and every renewal is a log entry. Requests are therefore
-//! read into a bounded [`Backlog`] while a commit is in flight, and the next commit renews all of them, each lease once.
-//! Every request gets a response, in request order.
+//! Clients send the keep-alives of all their leases on one stream, and every renewal is a log entry. Requests are
+//! therefore read into a bounded [`Backlog`] while a commit is in flight, and the next commit renews all of them, each
+//! lease once. Every request gets a response, in request order.
 //!
 //! A renewal is idempotent, so it is retried across a leader change and the stream stays open.
 
@@ -20,7 +20,7 @@ use crate::etcd::rpc::call::Call;
 use crate::etcd::rpc::stream::{RequestStream, ResponseSender};
 use crate::frontend::admission::MemoryHold;
 use crate::frontend::{access_control, node};
-use crate::types::{LEASE_LEVEL, LeaseId, Operation, Outcome, Renewal};
+use crate::types::{LEASE_CLOCK_LEVEL, LeaseId, Operation, Outcome, Renewal};
 
 /// The maximum number of requests per commit. At 100 ms per commit, this allows 40,000 renewals a second. Applying a
 /// full batch takes about 10 ms.
@@ -32,11 +32,12 @@ const MAX_BACKLOG: usize = 4 * MAX_BATCH;
 /// The memory charged per waiting request: its id in the backlog, in the batch, in the operation and in the outcome.
 const REQUEST_BYTES: usize = 64;
 
-/// The maximum number of unbatched renewals in flight per stream. Batches require the protocol level [`LEASE_LEVEL`].
+/// The maximum number of unbatched renewals in flight per stream. Batches require the protocol level
+/// [`LEASE_CLOCK_LEVEL`].
 const MAX_SINGLE_RENEWALS: usize = 256;
 
-/// Renews the requested leases until the client closes the stream or its credential is revoked. A lease that does not exist is
-/// reported with a TTL of 0.
+/// Renews the requested leases until the client closes the stream or its credential is revoked. A lease that does not
+/// exist is reported with a TTL of 0.
 pub async fn keep_alive(
     requests: RequestStream<LeaseKeepAliveRequest>,
     responses: ResponseSender<LeaseKeepAliveResponse>,
@@ -126,7 +127,7 @@ impl Backlog {
 /// Commits the renewals of one stream.
 struct Renewer<'a> {
     call: &'a Call,
-    /// Whether the cluster is known to have reached [`LEASE_LEVEL`].
+    /// Whether the cluster is known to have reached [`LEASE_CLOCK_LEVEL`].
     can_batch: bool,
 }
 
@@ -161,7 +162,7 @@ impl Renewer<'_> {
         let call = self.call;
         if ids.len() > 1 && !self.can_batch {
             let status = node::status(call.frontend()).await;
-            self.can_batch = status.is_ok_and(|status| status.level >= LEASE_LEVEL);
+            self.can_batch = status.is_ok_and(|status| status.level >= LEASE_CLOCK_LEVEL);
         }
         if ids.len() > 1 && self.can_batch {
             return match commit(Operation::LeaseKeepAliveBatch { ids: ids.to_vec() }, call).await? {

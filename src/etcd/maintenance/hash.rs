@@ -20,8 +20,8 @@ use crate::types::{KeyRange, Lease, LeaseId};
 
 pub async fn hash(_: HashRequest, call: Arc<Call>) -> Result<HashResponse, Status> {
     let (state, _permit) = call.read_unrestricted().await?;
-    // `in_passing` bypasses the page cache, so that the full scan does not evict hot pages.
-    let view = state.view.in_passing();
+    // `uncached` bypasses the page cache, so that the full scan does not evict hot pages.
+    let view = state.view.uncached();
     let mut hasher = Hasher::new();
     hasher.update(&view.revision().to_le_bytes());
     hash_keys(&*view, &mut hasher, &call).await?;
@@ -31,7 +31,7 @@ pub async fn hash(_: HashRequest, call: Arc<Call>) -> Result<HashResponse, Statu
 
 pub async fn hash_kv(request: HashKvRequest, call: Arc<Call>) -> Result<HashKvResponse, Status> {
     let (current, _permit) = call.read_unrestricted().await?;
-    let current = current.view.in_passing();
+    let current = current.view.uncached();
     let view = match u64::try_from(request.revision) {
         Ok(requested @ 1..) => current.at(requested).map_err(from_history_error)?,
         _ => current.clone(),

@@ -72,7 +72,7 @@ fn read_chunks(file: EtcdFile, sender: &mpsc::Sender<SnapshotResponse>) -> Resul
         log::error!("failed to stream an etcd snapshot: {error}");
         from_node_error(error)
     };
-    // `file` is a function that scans the store for the file's length, and returns it with the chunks.
+    // `file` is a function that scans the store for the file's length, and returns that length and the chunks.
     let (mut remaining_bytes, chunks) = file().map_err(log_error)?;
     let mut hasher = Sha256::new();
     let response = |remaining_bytes, blob| SnapshotResponse { header: None, remaining_bytes, blob };

@@ -84,7 +84,7 @@ impl Call {
         })
     }
 
-    /// Creates the call for the next request of the same stream, with a deadline of its own.
+    /// Creates a call with a fresh deadline, for the next request that a stream or a waiting call sends to the node.
     pub fn for_next_request(&self) -> Arc<Call> {
         let (etcd, client) = (self.etcd.clone(), self.client.clone());
         Call::new(etcd, client, &HeaderMap::new(), Instant::now(), self.max_timeout)
@@ -201,7 +201,8 @@ impl Call {
         }
     }
 
-    /// Returns a view: linearizable, or the local one if `is_serializable`.
+    /// Returns a view of the store from a linearizable read or, if `is_serializable`, from the local state once that
+    /// includes every write that this member has acknowledged.
     pub async fn read(&self, is_serializable: bool) -> Result<(ReadView, Permit), Status> {
         self.read_as_of(Instant::now(), is_serializable).await
     }

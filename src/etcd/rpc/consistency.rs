@@ -1,8 +1,8 @@
 //! Read-your-writes on a member, and retries across leader changes.
 //!
-//! A follower acknowledges a forwarded write as soon as the leader has applied it, which can be some milliseconds before the
-//! follower learns of the commit. etcd responds only after the member itself has applied the write, and clients rely on that:
-//! a serializable read or a new watch on the same member must see it.
+//! A follower acknowledges a forwarded write as soon as the leader has applied it, which can be some milliseconds
+//! before the follower learns of the commit. etcd responds only after the member itself has applied the write, and
+//! clients rely on that: a serializable read or a new watch on the same member must see it.
 //!
 //! Waiting in every write would slow down all writers. Instead the member remembers the highest revision that it has
 //! acknowledged, and a read waits only if the local state is older than that. The few writes that change visible state
@@ -111,8 +111,8 @@ impl Call {
             timeout(self.time_left() / 2, Box::pin(self.read_linearizable(Instant::now()))).await;
     }
 
-    /// Repeats an idempotent request while the cluster is unavailable or this member is overloaded. Each attempt gets a call with
-    /// a deadline of its own.
+    /// Repeats an idempotent request while the cluster is unavailable or this member is overloaded. Each attempt gets a
+    /// call with a deadline of its own.
     pub async fn retry<T, F>(&self, attempt: impl Fn(Arc<Call>) -> F) -> Result<T, Status>
     where
         F: Future<Output = Result<T, Status>>,

@@ -69,8 +69,8 @@ pub enum Endpoint {
     Unknown,
 }
 
-/// An endpoint, its gRPC method (also its label in metrics and logs), its path in the JSON gateway, and its required
-/// permission.
+/// An endpoint, its gRPC method (also its label in metrics and logs), its path in the JSON gateway (empty if it has
+/// none), and its required permission.
 type Row = (Endpoint, &'static str, &'static str, RequiredPermission);
 
 const CALLS: &[Row] = {

@@ -70,7 +70,7 @@ pub async fn serve(
             method: if *request.method() == Method::GET { "GET" } else { "POST" },
             route: endpoint.label(),
             key: || LogField::from_bytes(call.key.get().map_or(&[], |key| &key[..])),
-            subject_name: "key",
+            key_field: "key",
             client: Some(client.address),
             required: endpoint.required_permission(),
             is_access_control: endpoint.is_auth_call(),

@@ -1,9 +1,9 @@
 //! A filter on the input of an HTTP/2 connection that makes every `:authority` acceptable.
 //!
 //! etcd ignores this header, and its clients send values that are not URI authorities: `http://host:2379`,
-//! `#initially=[host:2379]`, or a list of addresses. The h2 crate resets such streams and has no option to allow them. So the
-//! filter parses each header block and replaces the offending characters (see [`hpack`]). All other bytes pass unchanged and
-//! without a copy.
+//! `#initially=[host:2379]`, or a list of addresses. The h2 crate resets such streams and has no option to allow them.
+//! So the filter parses each header block and replaces the offending characters (see [`hpack`]). All other bytes pass
+//! unchanged and without a copy.
 //!
 //! The filter rejects nothing. When it meets input that it cannot parse it turns itself off, and h2 reports the error.
 

@@ -1,7 +1,8 @@
 //! An HTTP/2 connection, driven with the h2 crate.
 //!
-//! All requests of a connection are served by the task that reads and writes it. With a task for each, every response would
-//! wake a thread and need a system call of its own; here the responses that are ready together are written together.
+//! All requests of a connection are served by the task that reads and writes it. With a task for each, every response
+//! would wake a thread and need a system call of its own; here the responses that are ready together are written
+//! together.
 //!
 //! hyper's server cannot be used. h2 keeps each unread DATA frame in a slot of about 256 bytes, and closes the
 //! connection when there are too many, so frames must be taken out of h2 promptly. But when hyper takes a frame, it
@@ -41,8 +42,8 @@ use crate::frontend::options::Options;
 /// connection.
 const MAX_STREAMS: u32 = 10_000;
 
-/// The maximum number of streams that a client may open and reset before they are accepted. Programs cancel many calls
-/// at a time.
+/// The maximum number of streams that a client may open and reset before they are accepted. It is large because
+/// clients may cancel many calls at a time.
 const MAX_PENDING_RESETS: usize = 1_024;
 
 /// The flow-control windows: the maximum unread request bytes of a stream and of a connection. The connection's window
@@ -50,7 +51,7 @@ const MAX_PENDING_RESETS: usize = 1_024;
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 
-/// Bytes read from the socket before the frames move to their inboxes. This bounds the frames that h2 holds.
+/// The maximum bytes read from the socket before the frames move to their inboxes. This bounds the frames in h2.
 const READ_BYTES_PER_ROUND: usize = 64 * 1024;
 
 /// Frames up to this size are copied into a shared buffer; larger ones are queued without a copy.

@@ -230,8 +230,8 @@ async fn serve_requests(
     drop(shutdown_watcher);
 }
 
-/// Resolves when a connection should accept no new calls: the server is stopping, or the client certificate is no longer valid.
-/// Running streams continue, and the client opens another connection for new calls.
+/// Resolves when a connection should accept no new calls: the server is stopping, or the client certificate is no
+/// longer valid. Running streams continue, and the client opens another connection for new calls.
 async fn drain_requested(client: &Client, etcd: &Etcd) {
     let mut closing = etcd.closing.subscribe();
     let invalidated = async {

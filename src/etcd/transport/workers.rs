@@ -10,7 +10,8 @@ use tokio::runtime::{Builder, Handle, Runtime};
 
 use crate::threads;
 
-/// Transactions are decoded, evaluated and encoded recursively, up to 128 levels deep. Unused stack takes no memory.
+/// The stack size of a worker. Transactions are decoded, evaluated and encoded recursively, up to 128 levels deep.
+/// Unused stack takes no memory.
 const STACK_BYTES: usize = 8 << 20;
 
 /// The worker threads. Dropping them cancels all their tasks at once.

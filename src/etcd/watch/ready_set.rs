@@ -1,5 +1,5 @@
-//! The set of ready watches. Each watch has its own waker, so the cost of an event does not depend on how many other watches the
-//! stream has.
+//! The set of ready watches. Each watch has its own waker, so the cost of an event does not depend on how many other
+//! watches the stream has.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -44,7 +44,7 @@ impl ReadySet {
         std::mem::take(&mut self.lock().ids)
     }
 
-    /// Wakes the task as soon as any watch is ready.
+    /// Registers the current task to be woken as soon as any watch is ready. Does not block.
     pub fn wait(&self, cx: &mut Context<'_>) {
         let mut state = self.lock();
         if state.ids.is_empty() {

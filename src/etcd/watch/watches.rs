@@ -38,8 +38,8 @@ const NO_ID: i64 = -1;
 const MAX_QUEUED_REPLIES: usize = 256;
 
 /// The time for which progress responses are withheld after the node has canceled a watch for a reason other than
-/// compaction, which etcd never does. The Go client panics if it has to broadcast a progress response before it has
-/// finished closing that watch.
+/// compaction (etcd cancels a watch only for compaction). The Go client panics if it has to broadcast a progress
+/// response before it has finished closing that watch.
 const PROGRESS_DELAY: Duration = Duration::from_secs(1);
 
 /// The reply to a create or cancel request.
@@ -386,8 +386,8 @@ fn created(revision: Revision) -> Response {
 
 /// Returns the range of a create request, or `None` if it is empty.
 ///
-/// Bounds are truncated to one byte more than the longest key, which selects the same keys. They are also copied, because a slice
-/// would keep the request's buffer alive.
+/// Bounds are truncated to one byte more than the longest key, which selects the same keys. They are also copied,
+/// because a slice would keep the request's buffer alive.
 fn watched_range(key: &[u8], range_end: &[u8]) -> Option<KeyRange> {
     let truncated =
         |bound: &[u8]| Bytes::copy_from_slice(&bound[..bound.len().min(MAX_KEY_BYTES + 1)]);

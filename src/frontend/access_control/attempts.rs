@@ -88,11 +88,11 @@ mod tests {
         assert!(!attempts.is_allowed(&ada));
         assert!(
             !attempts.is_allowed(&attempt_keys("bob", "10.0.0.7".parse().ok())),
-            "the same address"
+            "another user at the same address must be refused"
         );
         assert!(
             !attempts.is_allowed(&attempt_keys("ada", "10.0.0.8".parse().ok())),
-            "the same name"
+            "the same user at another address must be refused"
         );
         assert!(attempts.is_allowed(&attempt_keys("bob", "10.0.0.8".parse().ok())));
         tokio::time::advance(Duration::from_secs(1)).await;

@@ -1,8 +1,9 @@
 //! The authenticated caller of a request, and the revalidation of its credential while the request runs.
 //!
-//! Expiry is checked only when a request starts, because most clients do not restart a watch that the server has
-//! canceled. Revocation is checked for as long as the request runs. A credential is revoked when its user is removed or
-//! gets a new password, when its token is removed, or when its certificate is no longer trusted.
+//! Expiry is checked only when a request starts: ending a watch on expiry would break most clients, which do not
+//! restart a watch that the server has canceled. Revocation is checked for as long as the request runs. A credential is
+//! revoked when its user is removed or gets a new password, when its token is removed, or when its certificate is no
+//! longer trusted.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -31,7 +31,9 @@ pub struct ClientCertificate {
     /// The earliest expiry in the chain, in Unix time.
     expires_at_ms: u64,
     is_trusted: Box<dyn Fn() -> bool + Send + Sync>,
+    /// The time and the result of the last call of `is_trusted`.
     last_verified: Mutex<(Instant, bool)>,
+    /// Notified when a request is refused because the certificate has expired or was revoked.
     refused: Notify,
 }
 
@@ -88,7 +90,7 @@ impl ClientCertificate {
         (!self.is_node && !self.name.is_empty()).then_some(&self.name)
     }
 
-    /// Returns whether the connection can stay open for another `idle` without outliving the certificate.
+    /// Returns whether the connection can stay open for the duration `idle` without outliving the certificate.
     pub(crate) fn is_valid_for(&self, idle: Duration, state: &Frontend) -> bool {
         let until_ms = state.security.wall.unix_ms().saturating_add(idle.as_millis() as u64);
         until_ms < self.expires_at_ms && self.is_still_trusted()

@@ -50,7 +50,7 @@ const TOO_MANY_WAITING: &str = "too many password logins are waiting; retry late
 const DUMMY_HASH: &str =
     "$argon2id$v=19$m=19456,t=2,p=1$bm9ib2R5aGFzdGhpcw$AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
 
-/// The lock on hashing. It holds the earliest time at which the next computation may start.
+/// The guard of the hashing lock. The guarded value is the earliest time at which the next computation may start.
 type HashingGuard = OwnedMutexGuard<Option<Instant>>;
 
 /// The rate-limited password verifier and hasher.

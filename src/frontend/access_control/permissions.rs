@@ -81,7 +81,8 @@ impl Permissions {
         Err(RequestError::Forbidden { detail })
     }
 
-    /// Fails if the credential is revoked or `is_allowed` is false. `action` completes the message "user NAME cannot …".
+    /// Fails if the credential is revoked or `is_allowed` is false. `action` completes the message "user NAME cannot
+    /// …".
     pub(super) fn require(
         &self,
         is_allowed: bool,

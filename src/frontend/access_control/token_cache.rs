@@ -1,5 +1,5 @@
-//! A per-thread cache of verified tokens and their permissions, so that a request resolves no roles, computes no hash or signature,
-//! and touches no reference count that other threads share.
+//! A per-thread cache of verified tokens and their permissions, so that a request resolves no roles, computes no hash
+//! or signature, and touches no reference count that other threads share.
 //!
 //! The cache is valid for one version of the access rules ([`Access`]) and is cleared when a request finds another
 //! version, so no entry outlives its token or its permissions. The cache holds tokens in plaintext, as the buffers of
@@ -19,7 +19,7 @@ use super::{Permissions, Principal};
 use crate::types::Access;
 
 /// The time for which a token far from expiry is accepted without reading the log clock again. It is short because that
-/// clock may be set forward.
+/// clock may jump forward.
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The maximum number of entries per thread, of about 700 bytes each. The number of signed tokens has no other limit.

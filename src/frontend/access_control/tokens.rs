@@ -7,8 +7,9 @@
 //! conure_ + base64url(public key: 32 bytes, expiry: 8, nonce: 16, Ed25519 signature of these: 64)
 //! ```
 //!
-//! A node keeps one private key per user, in memory only, and registers the public key in the replicated state before it signs
-//! with it. Every node can therefore verify the token, and nothing on disk or in a backup can be used to forge one.
+//! A node keeps one private key per user, in memory only, and registers the public key in the replicated state before
+//! it signs with it. Every node can therefore verify the token, and nothing on disk or in a backup can be used to forge
+//! one.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -51,7 +52,7 @@ const PUBLIC_KEY_BYTES: usize = 32;
 const CLAIMS_BYTES: usize = PUBLIC_KEY_BYTES + 8 + 16;
 const SIGNED_BYTES: usize = CLAIMS_BYTES + 64;
 
-/// The PKCS#8 encoding of an Ed25519 key, up to its 32-byte seed (RFC 8410, section 7).
+/// The bytes that precede the 32-byte seed in the PKCS#8 encoding of an Ed25519 key (RFC 8410, section 7).
 const PKCS8_HEADER: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
 
 /// A token for a client.

@@ -44,7 +44,7 @@ impl View for RestrictedView {
     }
 
     fn in_passing(&self) -> Arc<dyn View> {
-        RestrictedView::wrap(self.view.in_passing(), self.permissions.clone())
+        RestrictedView::wrap(self.view.uncached(), self.permissions.clone())
     }
 
     fn before(&self, change: ChangeId) -> Result<Arc<dyn View>, NotKept> {

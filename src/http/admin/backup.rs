@@ -1,15 +1,15 @@
 //! `GET /backup`: streams the whole store as one file while writes continue.
 //!
-//! A snapshot is pinned when the response starts, and is read chunk by chunk at the client's pace. The reads run on a
+//! A root is pinned when the response starts, and is read chunk by chunk at the client's pace. The reads run on a
 //! blocking thread, so they do not stall the worker's other connections. One thread reads all chunks: if the reads were
 //! spread over the thread pool, each of a dozen threads would retain the memory that it had allocated for chunks. At
 //! most three chunks are in memory, each about 256 KiB or one large value: one being sent, one queued and one being
 //! read.
 //!
-//! Pages of the pinned snapshot cannot be reused during the backup, so the database file grows by whatever is written
+//! Pages of the pinned root cannot be reused during the backup, so the database file grows by whatever is written
 //! meanwhile. Backups therefore have their own small pool of permits. The kernel disconnects a stalled client, as for
-//! other responses ([`crate::http::server`]). If the stream fails or the client loses its permission, HTTP's terminating
-//! chunk is omitted, and so is the backup's own end marker.
+//! other responses ([`crate::http::server`]). If the stream fails or the client loses its permission, HTTP's
+//! terminating chunk is omitted, and so is the backup's own end marker.
 
 use std::io;
 use std::pin::Pin;
@@ -179,7 +179,7 @@ mod tests {
     #[test]
     fn buffered_data_is_flushed_before_the_body_fails() {
         let failure = RequestError::Storage { detail: "page 7 is corrupt".into() };
-        // The thread finished before the first poll.
+        // Simulate a reader thread that has failed before the first poll.
         let (sender, receiver) = mpsc::channel(1);
         sender.try_send(Some(Err(failure))).unwrap();
         let mut stream = BackupStream::from_receiver(receiver, Box::pin(pending()));

@@ -202,7 +202,7 @@ pub async fn read_body(body: &mut RequestBody, state: &State) -> Result<Bytes, P
 }
 
 pub fn parse_json<T: DeserializeOwned>(bytes: &[u8], example: &str) -> Result<T, Problem> {
-    serde_json::from_slice(text::without_mark(bytes))
+    serde_json::from_slice(text::strip_bom(bytes))
         .map_err(|error| bad_body(format!("{error}; expected JSON such as {example}")))
 }
 

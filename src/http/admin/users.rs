@@ -280,7 +280,7 @@ async fn read_body(body: &mut RequestBody, state: &State) -> Result<bytes::Bytes
 }
 
 fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
-    serde_json::from_slice(text::without_mark(bytes)).map_err(|error| {
+    serde_json::from_slice(text::strip_bom(bytes)).map_err(|error| {
         let example =
             format!(r#"{{"set_user":{{"name":"ada","roles":["{ADMIN}"],"password":"…"}}}}"#);
         Problem::new(Code::BadBody, format!("{error}; expected JSON such as {example}"))

@@ -251,12 +251,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn default_media_type_is_listed_first() {
+    fn json_media_type_is_listed_last() {
         let content =
             json!({ "content": { "application/json": [1], "text/plain": { "a": null } } });
         let text = serde_json::to_string(&JsonLast(&content)).unwrap();
         assert_eq!(text, r#"{"content":{"text/plain":{"a":null},"application/json":[1]}}"#);
-        assert_eq!(serde_json::from_slice::<Value>(&DOCUMENT).expect("JSON"), document());
+        assert_eq!(serde_json::from_slice::<Value>(&DOCUMENT).unwrap(), document());
     }
 
     /// Client generators skip any type that contains an array without an `items` schema.

@@ -53,7 +53,7 @@ pub const COMMON_ERRORS: &[Code] =
 /// The errors from reading a request body.
 pub const BODY_ERRORS: &[Code] = &[Code::BadBody, Code::RequestTimeout, Code::ValueTooLarge];
 
-/// The errors from obtaining a snapshot to read.
+/// The errors from obtaining a view to read.
 pub const READ_ERRORS: &[Code] = &[
     Code::NotLeader,
     Code::Overloaded,
@@ -85,7 +85,7 @@ pub const LEASE_ERRORS: &[Code] = &[Code::LeaseNotFound, Code::LeaseLimit];
 /// The only error of a request that the node serves from memory: the node does not respond, as during a shutdown.
 pub const STATUS_ERRORS: &[Code] = &[Code::NotReady];
 
-/// Describes a GET of a document about the node or the cluster.
+/// Describes a GET with the tag `node` and no inputs. Other operations use it as a base and override its fields.
 pub const fn get_operation(
     endpoint: Endpoint,
     id: &'static str,

@@ -1,6 +1,6 @@
 //! Historical reads: `revision=N`, and the history of a key.
 //!
-//! A historical read obtains a current snapshot like any other read, and derives the view of the earlier revision from
+//! A historical read obtains a current view like any other read, and derives the view of the earlier revision from
 //! it. A requested revision therefore counts as in the future if it exceeds the leader's revision or, with `stale`,
 //! this node's revision.
 //!
@@ -28,7 +28,7 @@ use crate::types::{Key, Revision};
 /// The page size if the request has no `limit`.
 const DEFAULT_LIMIT: usize = 100;
 
-/// Returns a view of the keys that the caller may read, at the current revision or at `revision`.
+/// Returns a view of the keys that the caller may read, at the current revision or at the parameter `revision`.
 pub async fn read(
     params: &Params,
     request: &HttpRequest,

@@ -131,7 +131,7 @@ mod tests {
     #[test]
     fn document_lists_only_supported_routes() {
         let document = document();
-        let paths = document["paths"].as_object().expect("paths");
+        let paths = document["paths"].as_object().unwrap();
         for path in paths.keys() {
             assert!(!matches!(find(path), Some(Resource::Unsupported(_))), "{path}");
         }

@@ -22,7 +22,7 @@ use crate::http::route::method_not_allowed;
 use crate::http::{State, access_control};
 use crate::text;
 
-/// A member, in the JSON format of the original KVS.
+/// A member, in the JSON format of KVS, the Go store whose HTTP API this mode implements (docs/KVS.md).
 #[derive(Debug, Serialize, Deserialize)]
 struct Member {
     id: String,
@@ -173,12 +173,13 @@ async fn leave(
     state: &State,
 ) -> HandlerResult {
     let bytes = read_body(body, state).await?;
-    let name = match text::without_mark(&bytes) {
+    let name = match text::strip_bom(&bytes) {
         [] => None,
         bytes => parse_json::<Option<LeaveRequest>>(bytes, LEAVE_EXAMPLE)?
             .map_or(Ok(None), LeaveRequest::name)?,
     };
-    // A leaving node waits up to 30 s for another member to receive all of its data.
+    // Double the timeout: a leaving node may first wait 30 s (`LEAVE_TIMEOUT`) for another member to receive all of its
+    // data.
     let (timeout, permit) = (2 * state.options.join_timeout, state.admission.admin()?);
     let result =
         node::call(&replicas.leave, Leave { name }, timeout, permit, outcome_unknown).await;

@@ -61,7 +61,7 @@ async fn put(
         kv::receive_put(&params, request, body, state).await?;
     let is_json = !state.options.takes_any_bytes;
     let value =
-        if is_json { body_bytes.slice_ref(text::without_mark(&body_bytes)) } else { body_bytes };
+        if is_json { body_bytes.slice_ref(text::strip_bom(&body_bytes)) } else { body_bytes };
     if is_json {
         check_json(&value)?;
     }

@@ -62,7 +62,8 @@ mod tests {
     use super::*;
     use crate::http::error::Code;
 
-    /// Runs the origin checks on a request with these headers, each given as `name: value`.
+    /// Runs the origin checks on a request with these headers, each given as `name: value`. Unless the request is
+    /// refused, returns whether its origin is on the allowlist.
     fn run_checks(method: Method, headers: &[&str]) -> Result<bool, Code> {
         let mut request = TestRequest::default().method(method).insert_header(("host", "db:8081"));
         for line in headers {

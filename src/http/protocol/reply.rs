@@ -169,8 +169,8 @@ impl Reply {
         Reply { closes_connection: true, ..self }
     }
 
-    /// Builds the response for the protocol layer. `id_headers` holds the node name and request ID headers, and `unread` is
-    /// the rest of the request body.
+    /// Builds the response for the protocol layer. `id_headers` holds the node name and request ID headers, and
+    /// `unread` is the rest of the request body.
     pub fn finish(
         self,
         id_headers: [(HeaderName, HeaderValue); 2],

@@ -1,9 +1,10 @@
 //! Parsing of the raw request target: a binary key in the path, and parameters in the query.
 //!
 //! Keys are bytes, so nothing between the socket and [`Key`] may decode them as text or normalize them. Routes are
-//! matched on the raw path (see [`crate::http::route`]), and the rest is percent-decoded here, exactly once. `..`, `//`,
-//! `%2f`, `%00` and invalid UTF-8 get no special treatment. `+` is a space in a query and a plus sign in the path, as
-//! in HTML forms and the standard libraries of Go, Python and JavaScript. `%2B` and `%20` mean the same in both.
+//! matched on the raw path (see [`crate::http::route`]), and the rest is percent-decoded here, exactly once. `..`,
+//! `//`, `%2f`, `%00` and invalid UTF-8 get no special treatment. `+` is a space in a query and a plus sign in the
+//! path, as in HTML forms and the standard libraries of Go, Python and JavaScript. `%2B` and `%20` mean the same in
+//! both.
 //!
 //! Parsing is strict, because silently ignoring a parameter gives a wrong result: `?stale=ture` would be a linearizable
 //! read, and `?kye=` a scan. Unknown or repeated parameters, malformed escapes and out-of-range values are refused with
@@ -273,7 +274,7 @@ mod tests {
     #[test]
     fn unknown_repeated_and_invalid_parameters_are_rejected() {
         let parse = |query| Params::parse(Some(query), &[ONE_KEY, READ_KEY]);
-        let params = parse("key=a%26b=c&stale&&limit=7&max_stale=1s+500ms").expect("valid");
+        let params = parse("key=a%26b=c&stale&&limit=7&max_stale=1s+500ms").unwrap();
         assert_eq!(params.bytes("key"), Some(Bytes::from_static(b"a&b=c")));
         assert_eq!(params.flag("stale").ok(), Some(true));
         assert_eq!(params.count("limit").ok(), Some(Some(7)));

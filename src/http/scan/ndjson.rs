@@ -5,9 +5,9 @@
 //! [`CHUNK_BYTES`], or one large entry, and counts against the byte budget while it is held. No iterator is kept
 //! between chunks, only the next position. Every second poll yields to the worker's other connections.
 //!
-//! A stalled reader would pin an old snapshot and prevent the reuse of its pages, so the snapshot is released after
-//! [`STALL_TIMEOUT`]. The stream then fails as it does on a corrupt page: it sends a line with an `error` and omits HTTP's
-//! terminating chunk, so the client sees a truncated body.
+//! A stalled reader would pin an old state and prevent the reuse of its pages, so the state is released after
+//! [`STALL_TIMEOUT`]. The stream then fails as it does on a corrupt page: it sends a line with an `error` and omits
+//! HTTP's terminating chunk, so the client sees a truncated body.
 
 use std::io;
 use std::pin::{Pin, pin};
@@ -51,7 +51,7 @@ pub struct NdjsonStream {
     _permit: Permit,
 }
 
-/// The snapshot being scanned, shared with the task that releases it on a stall.
+/// The pinned state that is being scanned, shared with the task that releases it on a stall.
 struct Source {
     view: Option<Arc<dyn View>>,
     last_use: Instant,
@@ -196,13 +196,13 @@ fn storage_problem(error: RequestError) -> Problem {
 
 fn stall_problem() -> Problem {
     let detail = format!(
-        "snapshot released because the client read nothing for {} s; resume after the last key with start= and revision=",
+        "scan aborted because the client read nothing for {} s; resume after the last key with start= and revision=",
         STALL_TIMEOUT.as_secs()
     );
     Problem::new(Code::Timeout, detail)
 }
 
-/// Releases the snapshot after it has been unused for `STALL_TIMEOUT`. Exits once the stream is dropped.
+/// Releases the pinned state after it has been unused for `STALL_TIMEOUT`. Exits once the stream is dropped.
 async fn release_when_stalled(source: Weak<Mutex<Source>>) {
     loop {
         let deadline = {
@@ -265,16 +265,16 @@ mod tests {
     }
 
     #[test]
-    fn stalled_reader_releases_the_snapshot() {
+    fn stalled_reader_releases_the_pinned_state() {
         rt::System::new().block_on(async {
             tokio::time::pause();
             let view = Arc::new(EmptyView(1));
             let mut stalled = lines(view.clone());
             assert_eq!(Arc::strong_count(&view), 2);
             tokio::time::sleep(STALL_TIMEOUT + Duration::from_millis(2)).await;
-            assert_eq!(Arc::strong_count(&view), 1, "the snapshot must be released");
+            assert_eq!(Arc::strong_count(&view), 1, "the state must be released");
             let line = next(&mut stalled).unwrap().expect("the body is not aborted yet");
-            let line: serde_json::Value = serde_json::from_slice(&line).expect("JSON");
+            let line: serde_json::Value = serde_json::from_slice(&line).unwrap();
             assert_eq!(line["error"]["code"], "timeout");
             assert!(next(&mut stalled).unwrap().is_err());
             assert!(next(&mut lines(view)).is_none(), "an empty range ends without a line");
@@ -306,8 +306,7 @@ mod tests {
                     while (&mut next).await.is_some() {}
                 }
             });
-            let (mut write_end, mut read_end) =
-                tokio::net::UnixStream::pair().expect("two sockets");
+            let (mut write_end, mut read_end) = tokio::net::UnixStream::pair().unwrap();
             let reader = rt::spawn(async move { read_end.read_exact(&mut [0]).await });
             // Let the reader find the socket empty and wait for readiness.
             yield_now().await;

@@ -312,10 +312,10 @@ pub mod tests {
         let mut entries = Vec::new();
         loop {
             let mut hold = admission.hold();
-            let page = build(view, plan, limit, deadline, &mut hold).await.ok().expect("a page");
-            let page_json = String::from_utf8(page.json).expect("text") + "}";
-            let json: Value = serde_json::from_str(&page_json).expect("JSON");
-            let items = json["items"].as_array().expect("a list");
+            let page = build(view, plan, limit, deadline, &mut hold).await.ok().unwrap();
+            let page_json = String::from_utf8(page.json).unwrap() + "}";
+            let json: Value = serde_json::from_str(&page_json).unwrap();
+            let items = json["items"].as_array().unwrap();
             let empty = Vec::new();
             let prefixes = json["common_prefixes"].as_array().unwrap_or(&empty);
             assert!(items.len() + prefixes.len() <= limit);
@@ -365,12 +365,12 @@ pub mod tests {
                 };
             }
             let plan = ScanPlan { range, reverse, keys_only: true, delimiter, prefix_len: prefix.len() };
-            let rt = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
+            let rt = tokio::runtime::Builder::new_current_thread().build().unwrap();
             let entries = rt.block_on(collect_pages(&view, plan, limit));
 
             let encode = |bytes: &Bytes| {
-                let key = Key::new(bytes.clone()).expect("a key");
-                let item = serde_json::to_value(item::record_entry(&key, &record, true)).expect("JSON");
+                let key = Key::new(bytes.clone()).unwrap();
+                let item = serde_json::to_value(item::record_entry(&key, &record, true)).unwrap();
                 tagged_key(&item, "key")
             };
             let expected: BTreeSet<String> = items

@@ -1,7 +1,7 @@
-//! Pinned snapshots, kept between the pages of a scan.
+//! Pinned states, kept between the pages of a scan.
 //!
 //! A scan sees one revision throughout. History is retained by the number of changes, so on a busy store it may be
-//! trimmed before a scan finishes. The node that served the first page therefore pins the snapshot, whose history
+//! trimmed before a scan finishes. The node that served the first page therefore pins the state, whose history
 //! cannot be trimmed meanwhile.
 //!
 //! Pins are keyed by revision, not by scan. All nodes have the same state at a given revision, so scans share pins, and
@@ -9,9 +9,9 @@
 //! its caller may read. A pin belongs to one generation of the store. The generation (`ReadView::life`) changes
 //! whenever this node wipes its store, after which the same revision may denote a different state.
 //!
-//! A pin prevents the reuse of an old snapshot's pages, so pins are few and short-lived. The least recently used one is
-//! evicted to make room, and a sweeper task drops a pin [`IDLE_TIMEOUT`] after its last use. The sweeper runs only while there
-//! are pins.
+//! A pin prevents the reuse of an old state's pages, so pins are few and short-lived. The least recently used one is
+//! evicted to make room, and a sweeper task drops a pin [`IDLE_TIMEOUT`] after its last use. The sweeper runs only
+//! while there are pins.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -24,10 +24,10 @@ use crate::actors::messages::ReadView;
 use crate::metrics::Metrics;
 use crate::types::Revision;
 
-/// The time for which an unused snapshot stays pinned.
+/// The time for which an unused state stays pinned.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The pinned snapshots of one server, shared by its workers.
+/// The pinned states of one server, shared by its workers.
 pub struct Pins {
     table: Arc<Mutex<Table>>,
 }
@@ -50,11 +50,11 @@ impl Pins {
         Pins { table: Arc::new(Mutex::new(table)) }
     }
 
-    /// Pins a snapshot, which must not be restricted to a caller's permissions, until it has been unused for
-    /// [`IDLE_TIMEOUT`].
+    /// Pins a state until it has been unused for [`IDLE_TIMEOUT`]. Other callers will share it, so `read` must not be
+    /// restricted to one caller's permissions.
     pub fn pin(&self, read: ReadView) {
         let mut table = lock(&self.table);
-        // The snapshot ages while it is pinned, so its staleness bound would be wrong for later pages.
+        // The state ages while it is pinned, so its staleness bound would be wrong for later pages.
         let read = ReadView { stale_for: None, ..read };
         table.pins.insert(read.view.revision(), Pin { read, last_use: Instant::now() });
         while table.pins.len() > table.max_pins {
@@ -68,7 +68,7 @@ impl Pins {
         }
     }
 
-    /// Returns the snapshot of `revision` in the store generation `generation`, if it is still pinned.
+    /// Returns the state at `revision` in the store generation `generation`, if it is still pinned.
     pub fn find(&self, generation: u64, revision: Revision) -> Option<ReadView> {
         let mut table = lock(&self.table);
         let pin = table.pins.get_mut(&revision).filter(|pin| pin.read.life == generation)?;
@@ -182,7 +182,7 @@ pub mod tests {
             tokio::time::sleep(IDLE_TIMEOUT / 2).await;
             assert!(pins.find(0, 2).is_some());
             tokio::time::sleep(IDLE_TIMEOUT / 2 + Duration::from_millis(2)).await;
-            // The sweeper has released the unused snapshot.
+            // The sweeper has released the unused state.
             assert_eq!((Arc::strong_count(&idle), Arc::strong_count(&used)), (1, 2));
             assert!(pins.find(0, 1).is_none());
             tokio::time::sleep(2 * IDLE_TIMEOUT).await;

@@ -119,7 +119,7 @@ mod tests {
     #[test]
     fn escapes_are_decoded_and_last_duplicate_field_wins() {
         let body = r#"{"key":"first","k\u0065y":"a\n\u00e4","value":null,"value_base64":"/w=="}"#;
-        let body: Value<'_> = serde_json::from_str(body).expect("JSON");
+        let body: Value<'_> = serde_json::from_str(body).unwrap();
         let Ok(mut fields) = Fields::new(&body) else { panic!("the body must be an object") };
         assert_eq!(fields.bytes(KEY).ok(), Some(Some("a\nä".into())));
         assert_eq!(fields.bytes(VALUE).ok(), Some(Some(vec![0xff].into())));

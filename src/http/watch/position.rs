@@ -37,7 +37,7 @@ impl FromStr for Position {
             Some((origin, revision)) => (Some(origin), revision),
             None => (None, text),
         };
-        // `parse` would accept a sign.
+        // Check the digits first, because `parse` and `from_str_radix` accept a leading `+`.
         let is_hex = |digits: &str| digits.bytes().all(|byte| byte.is_ascii_hexdigit());
         if !is_hex(revision) || !origin.is_none_or(is_hex) {
             return Err(InvalidPosition);

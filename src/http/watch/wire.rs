@@ -101,7 +101,7 @@ mod tests {
 
     fn text(events: Vec<Arc<Event>>, through: Revision) -> String {
         let batch = Batch::new(events, through, false, false);
-        String::from_utf8(encode_batch(&batch, None).concat()).expect("text")
+        String::from_utf8(encode_batch(&batch, None).concat()).unwrap()
     }
 
     fn ids(text: &str) -> Vec<&str> {

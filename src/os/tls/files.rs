@@ -46,9 +46,11 @@ pub enum TlsError {
     OtherHost { path: PathBuf, host: String, node: String },
 }
 
-/// The names for which a node's certificate must be valid.
+/// The names of the node that a certificate is validated for.
 pub struct Names {
+    /// The hosts for which the certificate must be valid.
     pub hosts: Vec<String>,
+    /// The node's name. It is used only in error messages.
     pub node: String,
 }
 
@@ -105,7 +107,7 @@ impl Files {
         })
     }
 
-    /// Checks that the certificate is valid for a node with these names.
+    /// Checks that the certificate is a trusted server certificate for all of the node's hosts.
     pub fn validate(self, names: &Names) -> Result<Files, TlsError> {
         let path = || self.dir.join(CERTIFICATE);
         let refused = |refusal| TlsError::Refused { path: path(), refusal };

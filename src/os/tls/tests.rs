@@ -60,7 +60,7 @@ impl Ca {
     /// Issues a certificate, and returns it with its key.
     fn sign(&self, leaf: &Leaf) -> (String, String) {
         let hosts: Vec<String> = leaf.hosts.iter().map(ToString::to_string).collect();
-        let mut params = CertificateParams::new(hosts).expect("hosts");
+        let mut params = CertificateParams::new(hosts).unwrap();
         params.distinguished_name.push(DnType::CommonName, "leaf");
         params.extended_key_usages = vec![leaf.usage.clone()];
         let node = leaf.node.map(|node| format!("{NODE_URN}{node}").as_str().try_into());
@@ -127,7 +127,7 @@ fn pem_files_are_parsed_leniently() {
         let tls = open(home.path()).unwrap_or_else(|why| panic!("{why}\n{chain}"));
         let own = tls.files.load().certified_key.cert.clone();
         let expected = if chain == reversed || own.len() == 3 { 3 } else { 2 };
-        assert_eq!(own.len(), expected, "the leaf comes first, followed by its issuers");
+        assert_eq!(own.len(), expected, "the chain must keep the leaf and all of its issuers");
     }
 }
 
@@ -229,7 +229,7 @@ async fn accept_from(root: &Ca, presented: &Leaf, ca: &Ca) -> Result<Opened, Str
     let caller = Arc::new(Tls {
         dir: caller_home.path().to_owned(),
         names,
-        files: ArcSwap::from_pointee(Files::read(caller_home.path()).expect("files")),
+        files: ArcSwap::from_pointee(Files::read(caller_home.path()).unwrap()),
         renewals: watch::Sender::new(0),
         node_certificates: NodeCertificates::Rejected,
         rejections: RejectionLog::default(),

@@ -261,7 +261,7 @@ mod tests {
             let read = std::iter::from_fn(|| sorted.next().unwrap());
             prop_assert!(read.eq(model));
             drop(sorted);
-            prop_assert_eq!(disk.list().expect("names"), Vec::<String>::new());
+            prop_assert_eq!(disk.list().unwrap(), Vec::<String>::new());
         }
     }
 }

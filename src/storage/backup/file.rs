@@ -2,12 +2,15 @@
 //!
 //! ```text
 //! header   64 bytes: identifies the cluster and the state, with a checksum
-//! frame    length u32 · CRC-32 u32 over number u64 and chunk · chunk
-//!    ⋮     numbered from 0, without gaps; the last one holds the last chunk, and nothing follows it
+//! frame    length u32 · checksum u32 · chunk
+//!    ⋮     numbered from 0, without gaps; the last frame holds the trailer, and nothing follows it
 //! ```
 //!
+//! A frame's checksum is the CRC-32 of its number (a u64, which is not stored) and its chunk. The trailer is the last
+//! chunk of a snapshot.
+//!
 //! A reader can therefore verify the data as it goes, report the offset of any corruption, and distinguish a truncated
-//! backup from a complete one: the last chunk holds the record count and a checksum of all chunks. Nothing is read
+//! backup from a complete one: the trailer holds the record count and a checksum of all chunks. Nothing is read
 //! twice and only one chunk is in memory, so a backup can be read from a pipe.
 //!
 //! Compression and encryption are left to other programs, which can process the stream.
@@ -157,11 +160,12 @@ impl Backup {
     /// Starts a backup of this state. Returns `None` if the state has not applied any log entry.
     pub fn new(state: KvSnapshot, cluster_id: ClusterId, taken_at_ms: u64) -> Option<Backup> {
         let (applied, revision) = (state.applied()?, state.revision());
-        let about = BackupHeader { cluster_id, revision, applied, taken_at_ms };
-        let header =
-            Some(Bytes::copy_from_slice(&about.encode(FIRST_VERSION + levels_above_first(&state))));
+        let backup_header = BackupHeader { cluster_id, revision, applied, taken_at_ms };
+        let header = Some(Bytes::copy_from_slice(
+            &backup_header.encode(FIRST_VERSION + levels_above_first(&state)),
+        ));
         Some(Backup {
-            backup_header: about,
+            backup_header,
             export: Export::new(state),
             encoded_header: header,
             chunk: None,
@@ -170,8 +174,13 @@ impl Backup {
     }
 
     /// Returns the header of the backup.
-    pub fn about(&self) -> &BackupHeader {
+    pub fn header(&self) -> &BackupHeader {
         &self.backup_header
+    }
+
+    #[doc(hidden)]
+    pub fn about(&self) -> &BackupHeader {
+        self.header()
     }
 
     /// Returns the next part of the file (its header, a frame header or a snapshot chunk), or `None` at the end. A part
@@ -211,11 +220,11 @@ impl<R: Read> BackupReader<R> {
                 false => Err(wrong_format_error(&header)),
             };
         };
-        let about = BackupHeader::decode(header_bytes)?;
+        let backup_header = BackupHeader::decode(header_bytes)?;
         let offset = HEADER_BYTES as u64;
         Ok(BackupReader {
             input,
-            backup_header: about,
+            backup_header,
             offset,
             next_frame_number: 0,
             has_read_last: false,
@@ -223,8 +232,13 @@ impl<R: Read> BackupReader<R> {
     }
 
     /// Returns the header of the backup.
-    pub fn about(&self) -> &BackupHeader {
+    pub fn header(&self) -> &BackupHeader {
         &self.backup_header
+    }
+
+    #[doc(hidden)]
+    pub fn about(&self) -> &BackupHeader {
+        self.header()
     }
 
     /// Returns the next chunk, or `None` after the last one. Trailing data is an error.
@@ -269,7 +283,7 @@ impl<R: Read> BackupReader<R> {
         Ok(())
     }
 
-    /// Passes each chunk with its number to `on_chunk`, and checks that the last chunk matches the header.
+    /// Passes each chunk with its number to `on_chunk`, and checks that the trailer matches the header.
     pub fn for_each_chunk(
         &mut self,
         mut on_chunk: impl FnMut(u64, Bytes) -> Result<(), ImportError>,
@@ -295,7 +309,7 @@ impl<R: Read> BackupReader<R> {
         self.for_each_chunk(on_chunk)
     }
 
-    /// Checks that the metadata in the last chunk matches the header.
+    /// Checks that the metadata in the trailer matches the header.
     fn check_trailer(&self, trailer: &[u8], offset: u64) -> Result<(), BackupError> {
         let metadata = trailer.get(1 + 8..).and_then(|metadata| metadata.first_chunk());
         let metadata = metadata.map(KvMetadata::decode);
@@ -303,7 +317,7 @@ impl<R: Read> BackupReader<R> {
         match metadata.is_some_and(|it| it.revision == revision && it.applied == Some(applied)) {
             true => Ok(()),
             false => {
-                let what = "the metadata in the last chunk does not match the header".to_owned();
+                let what = "the metadata in the trailer does not match the header".to_owned();
                 Err(BackupError::Damaged { offset, what })
             }
         }

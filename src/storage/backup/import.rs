@@ -101,8 +101,8 @@ impl Import {
     }
 
     /// Makes the imported state the start of a new log. Applied entries keep their effect but lose their log position,
-    /// and `membership` is treated as the first entry of the new log. Revisions also restart (`super::revisions`).
-    /// Returns the first revision.
+    /// and `membership` is treated as the first entry of the new log. The revision jumps far ahead
+    /// (`super::revisions`). Returns the new revision.
     pub(super) fn start_new_log(
         &mut self,
         membership: &[u8],

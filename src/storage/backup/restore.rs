@@ -88,7 +88,7 @@ pub fn restore(
     let mut reader = BackupReader::open(backup).map_err(RestoreError::Backup)?;
     initialize_directory(disk, node, || {
         let (revision, is_eventual) = build(disk, options, node, &mut reader)?;
-        Ok((Restored { about: *reader.about(), revision, is_eventual }, is_eventual))
+        Ok((Restored { about: *reader.header(), revision, is_eventual }, is_eventual))
     })
 }
 

@@ -33,9 +33,11 @@ pub enum DurationError {
 pub use self::DurationError as NoDuration;
 
 /// Strips a leading UTF-8 byte-order mark.
-pub fn without_mark(bytes: &[u8]) -> &[u8] {
+pub fn strip_bom(bytes: &[u8]) -> &[u8] {
     bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(bytes)
 }
+#[doc(hidden)]
+pub use self::strip_bom as without_mark;
 
 /// Decodes a whole file, or its first line, as UTF-8 and strips the byte-order mark.
 pub fn decode(bytes: &[u8]) -> Result<&str, NotText> {
@@ -45,8 +47,8 @@ pub fn decode(bytes: &[u8]) -> Result<&str, NotText> {
             Err(NotText::Utf16)
         }
         [0x1f, 0x8b, ..] => Err(NotText::Gzip),
-        _ => std::str::from_utf8(without_mark(bytes)).map_err(|error| {
-            let mark = bytes.len() - without_mark(bytes).len();
+        _ => std::str::from_utf8(strip_bom(bytes)).map_err(|error| {
+            let mark = bytes.len() - strip_bom(bytes).len();
             NotText::NotUtf8 { at: mark + error.valid_up_to() }
         }),
     }

@@ -7,9 +7,9 @@
 //! last page      the root tree, which lists the buckets
 //! ```
 //!
-//! The first pages refer to the root, and the receiver needs the length of the file in advance. The trees are therefore
-//! built twice from the same state: once to count their pages and once to write them (`TreeBuilder`). Memory holds one page
-//! and the sort buffer of [`ByChange`].
+//! The meta pages come first but refer to the last page, and the receiver needs the length of the file in advance. The
+//! trees are therefore built twice from the same state: once to count their pages and once to write them
+//! (`TreeBuilder`). Memory holds one page and the sort buffer of [`ByChange`].
 //!
 //! To etcd, the store appears compacted at the revision of the state: each key has only its current version.
 
@@ -79,7 +79,7 @@ enum Part {
 impl File {
     /// Counts the pages, which takes as long as reading all keys.
     pub fn new(state: &KvSnapshot) -> Result<File, StorageError> {
-        let state = state.in_passing();
+        let state = state.uncached();
         let mut counting = TreeBuilder::new(state.clone(), None);
         while counting.step()? {}
         let builder = TreeBuilder::new(state, Some(Vec::new()));

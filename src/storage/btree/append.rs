@@ -74,8 +74,8 @@ pub fn is_after_last_key(
     }
 }
 
-/// Appends `cell`, whose key must satisfy [`is_after_last_key`], to the tree under `root`. Returns `false` if the fast path
-/// does not apply.
+/// Appends `cell`, whose key must satisfy [`is_after_last_key`], to the tree under `root`. Returns `false` if the fast
+/// path does not apply.
 pub fn append(
     draft: &mut Draft,
     root: PageRef,

@@ -7,7 +7,7 @@
 //! A search is dominated by memory latency, so it should touch few cache lines. The common *prefix* of the node's keys
 //! is stored once, after the header. The next four bytes of each key, the *key head* (just "head" in the layout below),
 //! are stored in the slot as an integer. Binary search compares these integers and reads cells only to break ties.
-//! Prefix and key head are not repeated in the cell.
+//! Prefix and key head are not repeated in the cell. Bytes 0..28 are the common page header (`pages::page`).
 //!
 //! ```text
 //! 28..30  number of cells           34      level: 0 for a leaf, else its children's plus 1

@@ -10,8 +10,8 @@
 //! Every error includes the path and the operation, and keeps the [`io::ErrorKind`] of the OS error, which callers
 //! match on (`StorageFull`, `UnexpectedEof`).
 //!
-//! Direct I/O is not used. Buffered writes followed by `fdatasync` give the same guarantee, and the page cache serves
-//! subsequent reads.
+//! Direct I/O is not used. Buffered writes followed by `fdatasync` give the same guarantee, and the OS page cache
+//! serves subsequent reads.
 
 // This is the layer that accesses real files; everything above it uses only `Disk`.
 #![allow(clippy::disallowed_methods)]

@@ -177,7 +177,7 @@ mod tests {
         create_files(&*open_node(&data, Some(&log)).unwrap(), &names);
         assert!(data.join("conure.db").is_file() && log.join("identity").is_file());
         // Open them one at a time, since each locks the directories.
-        let list = |disk: io::Result<Arc<dyn Disk>>| disk.unwrap().list().expect("names");
+        let list = |disk: io::Result<Arc<dyn Disk>>| disk.unwrap().list().unwrap();
         assert_eq!(list(open_node(&data, None)), names);
         assert_eq!(list(open_node_read_only(&data)), names);
     }
@@ -186,7 +186,8 @@ mod tests {
     fn missing_log_is_reported() {
         let temp_dir = tempfile::tempdir().unwrap();
         let (data, log) = (temp_dir.path().join("data"), temp_dir.path().join("log"));
-        let open_error = || open_node(&data, Some(&log)).err().expect("refused").to_string();
+        let open_error =
+            || open_node(&data, Some(&log)).err().expect("the log is missing").to_string();
         create_files(&*open_node(&data, None).unwrap(), &["conure.db", "identity", "log-1.seg"]);
         assert!(open_error().contains("mv identity log-1.seg"), "{}", open_error());
         for name in ["identity", "log-1.seg"] {

@@ -4,8 +4,9 @@
 //! one (`super::history`). A deleted key leaves a tombstone, so that its history stays reachable from its entry in the
 //! `KV` tree. Conditions, counts and reads treat a tombstone as an absent key.
 //!
-//! A range delete holds [`RANGE_BATCH_KEYS`] keys at a time, and writes tombstones and changes as single deletes do. If
-//! history cannot record it ([`Policy::can_record`]), it removes the records directly and discards all history.
+//! A range delete holds [`RANGE_BATCH_KEYS`] keys in memory at a time, and writes tombstones and changes as single
+//! deletes do. If history cannot record it ([`Policy::can_record`]), it removes the records directly and discards all
+//! history.
 
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
@@ -38,7 +39,7 @@ pub(super) struct Batch<'a> {
     pub(super) policy: Policy,
     /// The revision before the log entry that is being applied.
     pub(super) revision_before_entry: Revision,
-    /// The highest revision of which this commit removed a change, or 0.
+    /// The revision of the newest change that this commit removed from history, or 0.
     pub(super) trimmed_through: Revision,
     /// Tombstones added minus tombstones removed since counting began (`super::tombstones`).
     pub(super) tombstones_added: i64,
@@ -114,7 +115,8 @@ impl<'a> Batch<'a> {
             Some((epoch, _)) => {
                 epoch != self.access.epoch && !planted(PlantedBug::FormerRulesCount)
             }
-            // Without authorization, a client operation was admitted before authentication was enabled.
+            // A client operation that carries no authorization was admitted while authentication was disabled. It is
+            // outdated if authentication has been enabled since.
             None => !self.access.is_open() && operation.is_client_operation(),
         };
         // Return before a session records the outcome: the command is authorized again and resubmitted with the same
@@ -247,8 +249,8 @@ impl<'a> Batch<'a> {
         self.put_with_expiry(key, value, self.expiry_for(lifetime), condition, None)
     }
 
-    /// Stores a value with the expiry `expiry` if `condition` holds. An eventually consistent store passes the version's
-    /// `stamp`.
+    /// Stores a value with the expiry `expiry` if `condition` holds. An eventually consistent store passes the
+    /// version's `stamp`.
     pub(super) fn put_with_expiry(
         &mut self,
         key: &Key,

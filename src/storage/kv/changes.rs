@@ -1,4 +1,4 @@
-//! Iteration over the changes of a store in order, which feeds watches and partial replicas.
+//! Iteration over the changes of a store in order, which feeds watches.
 //!
 //! A change holds the record that it replaced. The record that it wrote is in the key's *next* change, or in the `KV`
 //! tree if there is none. The iterator therefore works in windows of [`WINDOW_CHANGES`] changes: it reads their heads,

@@ -1,8 +1,8 @@
 //! Applying log entries: which entries share a commit, and what must happen before a commit becomes visible.
 //!
-//! Watchers read changes from committed snapshots, so every change must be part of at least one. Entries normally share one commit.
-//! If an entry trims changes that an earlier entry of the same commit made, the commit is rolled back and split before that entry.
-//! The resulting state is the same, however the entries are grouped.
+//! Watchers read changes from committed states, so every change must be in the history of at least one of them. Entries
+//! normally share one commit. If an entry trims changes that an earlier entry of the same commit made, the commit is
+//! rolled back and split before that entry. The resulting state is the same, however the entries are grouped.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::storage::error::StorageError;
 use crate::storage::store::txn::PREFETCH_KEYS;
 use crate::types::{Access, Outcome};
 
-/// A callback that receives new access rules before any snapshot that has them becomes visible.
+/// A callback that receives new access rules before readers can see a state that has them.
 pub(super) type AccessListener = Box<dyn Fn(&Arc<Access>) + Send + Sync>;
 
 enum CommitAttempt {

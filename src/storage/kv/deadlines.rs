@@ -51,7 +51,8 @@ struct Deadline {
     /// When the entry must be processed, by the log clock.
     due_ms: u64,
     subject: Subject,
-    /// When the subject expires, by the log clock. Later than `due_ms` only for a lease that has to move to the second section.
+    /// When the subject expires, by the log clock. Later than `due_ms` only for a lease that has to move to the second
+    /// section.
     expires_ms: u64,
 }
 
@@ -105,7 +106,8 @@ impl KvSnapshot {
 }
 
 impl Batch<'_> {
-    /// Removes what is due, in one revision, until [`EXPIRE_BATCH_KEYS`] keys are gone. A lease is always removed whole.
+    /// Removes what is due, in one revision, until [`EXPIRE_BATCH_KEYS`] keys are gone. A lease is always removed
+    /// whole.
     pub(super) fn expire(&mut self) -> Result<Outcome, StorageError> {
         let (mut keys, mut leases) = (0, 0);
         for Deadline { subject, expires_ms, .. } in self.due_deadlines()? {

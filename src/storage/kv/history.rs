@@ -1,8 +1,8 @@
 //! Writing and trimming history: one change for each key that a command modifies.
 //!
-//! Changes are keyed by revision, so they are appended at the right edge of their tree and trimmed at the left, and one page serves
-//! many writes. Trimming a delete also removes its tombstone, unless the key was written since. The limits are part of the state
-//! (`retention`), so trimming is a function of the log.
+//! Changes are keyed by revision, so they are appended at the right edge of their tree and trimmed at the left, and one
+//! page serves many writes. Trimming a delete also removes its tombstone, unless the key was written since. The limits
+//! are part of the state (`retention`), so trimming is a function of the log.
 //!
 //! A client may compact history ([`Batch::compact`]). Earlier revisions can no longer be requested, but their changes
 //! stay until the leader proposes an `Operation::Retain` that removes them, so that watches that are slightly behind
@@ -17,9 +17,10 @@
 //! that:
 //!
 //! * the number of changes is within its limit and the slack after every command;
-//! * their bytes are at most about twice the limit plus one change: small old changes may be trimmed more slowly than large new ones
-//!   arrive, but all of them are gone once the new ones have filled the limit;
-//! * changes that are too old, or beyond a lowered limit, are trimmed at the same rate, and by the leader's `Operation::Retain`.
+//! * their bytes are at most about twice the limit plus one change: small old changes may be trimmed more slowly than
+//!   large new ones arrive, but all of them are gone once the new ones have filled the limit;
+//! * changes that are too old, or beyond a lowered limit, are trimmed at the same rate, and by the leader's
+//!   `Operation::Retain`.
 
 use std::ops::{Bound, ControlFlow};
 
@@ -117,7 +118,7 @@ impl Batch<'_> {
     /// Makes `revision` the oldest readable revision.
     pub(super) fn compact(&mut self, revision: Revision) -> Outcome {
         let metadata = &mut self.metadata;
-        // A complete history starts at revision 0, so there is nothing to compact.
+        // While history is complete, compacting to revision 0 succeeds and has no effect.
         if (revision, metadata.oldest()) == (0, 0) {
             return Outcome::Compacted { revision: metadata.revision };
         }
@@ -132,8 +133,8 @@ impl Batch<'_> {
         Outcome::Compacted { revision: metadata.revision }
     }
 
-    /// Removes the oldest changes after a command. `extra_trims` is positive only for the leader's `Operation::Retain`, which
-    /// trims that many more changes, enforces the soft limits and removes compacted changes.
+    /// Removes the oldest changes after a command. `extra_trims` is positive only for the leader's `Operation::Retain`,
+    /// which trims that many more changes, enforces the soft limits and removes compacted changes.
     pub(super) fn trim(&mut self, extra_trims: u64) -> Result<(), StorageError> {
         let (level, now_ms) = (self.metadata.level(), self.metadata.clock_ms);
         let first_unexpired = self.first_unexpired_revision()?;

@@ -6,7 +6,7 @@
 //! ```text
 //! metadata (64 bytes in the root)
 //!   flags u64 (bit 0: an entry was applied; bit 1: a client compacted to `trimmed` + 1;
-//!   bit 2: changes up to `trimmed` remain; bits 16 to 31: protocol level minus the first) ·
+//!   bit 2: changes up to `trimmed` remain; bits 16 to 31: protocol level minus `FIRST_LEVEL`) ·
 //!   applied term u64 · applied index u64 · revision u64 · sessions u64 (count) ·
 //!   trimmed u64 (last revision whose changes are gone) ·
 //!   change bytes u64 (values of tree 4; the tree counts its own entries) · clock_ms u64
@@ -36,6 +36,7 @@
 //!   From protocol level 8 on, leases follow in a section of their own, see `deadlines`.
 //! tree 6, leases: id u64 big-endian → ttl_ms u64 · expires_at_ms u64 · keys u64
 //! tree 7, lease-keys: id u64 big-endian · key → nothing
+//! trees 8 and 9, stamps and replica: only in an eventually consistent store, see `replica`
 //! ```
 
 mod stamp;
@@ -91,7 +92,8 @@ pub struct KvMetadata {
     pub sessions: u64,
     /// The last revision whose changes have been trimmed or compacted, wholly or in part.
     pub trimmed: Revision,
-    /// Whether a client's compaction set `trimmed`. If so, that revision cannot be read either.
+    /// Whether a client's history compaction set `trimmed`. If so, the oldest readable revision is `trimmed + 1`;
+    /// otherwise it is `trimmed` itself.
     pub is_compacted: bool,
     /// Whether some compacted changes have yet to be removed.
     pub has_leftover: bool,

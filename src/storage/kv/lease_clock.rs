@@ -1,15 +1,16 @@
 //! The lease clock: the log clock minus the time during which the cluster could not accept keep-alives.
 //!
-//! From [`LEASE_LEVEL`] on, lease deadlines are stored as times of this clock. After an outage, a single write of the
-//! offset between the two clocks therefore postpones all leases, however many there are. The offset depends on the log
-//! alone:
+//! From [`LEASE_CLOCK_LEVEL`] on, lease deadlines are stored as times of this clock. After an outage, a single write
+//! of the offset between the two clocks therefore postpones all leases, however many there are. The offset depends on
+//! the log alone:
 //!
 //! * the time between the last command of one leader and the first command of the next is not counted;
-//! * within a term, at most [`MAX_STEP_MS`] is counted between two commands. While leases exist, an idle leader proposes
-//!   `Operation::Tick` more often than that, so a longer gap means that it had lost its quorum or was suspended.
+//! * within a term, at most [`MAX_STEP_MS`] is counted between two commands. While leases exist, an idle leader
+//!   proposes `Operation::Tick` more often than that, so a longer gap means that it had lost its quorum or was
+//!   suspended.
 //!
-//! The lease clock never runs faster than the log clock, so a lease never expires before its TTL has elapsed. Deadlines are
-//! converted to the log clock before they leave the state machine.
+//! The lease clock never runs faster than the log clock, so a lease never expires before its TTL has elapsed. Deadlines
+//! are converted to the log clock before they leave the state machine.
 
 use bytes::Bytes;
 
@@ -18,7 +19,7 @@ use super::layout::{BadBytes, KvMetadata};
 use super::view::KvSnapshot;
 use super::{LEASES, SYSTEM, bad_value};
 use crate::storage::error::StorageError;
-use crate::types::{LEASE_LEVEL, LEASE_TICK_MS, Lease};
+use crate::types::{LEASE_CLOCK_LEVEL, LEASE_TICK_MS, Lease};
 
 /// The key in the system tree. If it is absent, the two clocks are equal.
 const LEASE_CLOCK: &[u8] = b"lease-clock";
@@ -76,7 +77,7 @@ impl LeaseClock {
 impl KvMetadata {
     /// Returns whether leases are timed by the lease clock.
     pub(super) fn has_lease_clock(&self) -> bool {
-        self.level() >= LEASE_LEVEL
+        self.level() >= LEASE_CLOCK_LEVEL
     }
 }
 
@@ -84,7 +85,8 @@ impl KvSnapshot {
     /// Returns this state with the lease clock advanced to log time `now_ms`, as a command at that time would advance
     /// it.
     ///
-    /// Without this, a read between an outage and the first command after it would count the outage against every lease.
+    /// Without this, a read between an outage and the first command after it would count the outage against every
+    /// lease.
     #[doc(hidden)]
     pub fn observed_at(self, now_ms: u64) -> KvSnapshot {
         KvSnapshot { observed_at_ms: now_ms, ..self }

@@ -11,8 +11,8 @@
 //! expire     does the same when the leader finds it due
 //! ```
 //!
-//! A lease and all its keys are removed by one log entry, in one revision; [`MAX_LEASE_KEYS`] bounds the work of that entry.
-//! Granting or renewing a lease takes no revision, nor does removing one without keys.
+//! A lease and all its keys are removed by one log entry, in one revision; [`MAX_LEASE_KEYS`] bounds the work of that
+//! entry. Granting or renewing a lease takes no revision, nor does removing one without keys.
 //!
 //! From [`EXTENDED_LEASES_LEVEL`] on, a generated id is positive as an `i64` and has 16 hexadecimal digits without a
 //! leading zero. The key of a lock contains the lease id, and with this form it is the same in the HTTP API and the

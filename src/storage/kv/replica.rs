@@ -17,8 +17,9 @@
 //! local_writes   local writes to stream to members
 //! ```
 //!
-//! A version within the GC horizon ([`crate::eventual::GcHorizon`]) is treated as absent at once. Later log entries
-//! remove it physically, a few keys at a time, so that no request waits for a million tombstones to be purged.
+//! A deleted or expired version is *within the GC horizon* once the horizon ([`crate::eventual::GcHorizon`]) allows it
+//! to be purged. It is then treated as absent at once. Later log entries remove it physically, a few keys at a time, so
+//! that no request waits for a million tombstones to be purged.
 
 mod checksums;
 mod local_writes;
@@ -163,7 +164,7 @@ impl KvSnapshot {
 }
 
 impl Batch<'_> {
-    /// Applies a step. In a store that is not eventually consistent, only `Step::Begin` has an effect.
+    /// Applies a replication step. In a store that is not eventually consistent, only `Step::Begin` has an effect.
     pub(super) fn step(&mut self, step: &Step) -> Result<Outcome, StorageError> {
         let done = StepResult { is_done: true, ..StepResult::default() };
         let result = match (step, self.replica.is_some()) {

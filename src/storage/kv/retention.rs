@@ -1,14 +1,16 @@
 //! The retention policy: how much history is kept.
 //!
-//! The policy is part of the state. Log entries set it (`Operation::Retain`, `Operation::BoundHistory`), so every node trims the same
-//! changes at the same entry. The defaults apply until then.
+//! The policy is part of the state. Log entries set it (`Operation::Retain`, `Operation::BoundHistory`), so every node
+//! trims the same changes at the same entry. The defaults apply until then.
 //!
 //! From [`HISTORY_LEVEL`] on:
 //! * A size limit that has its default value is *soft*. Changes of the last [`RECENT_MS`] are kept beyond it, up to
-//!   [`MAX_RECENT_BYTES`] or what the leader's disk allows. Client writes only record their time; the leader's `Operation::Retain`
-//!   trims to a soft limit.
-//! * A log entry never trims its own changes, so watchers can read every change from some snapshot (`watch_backlog`).
-//! * A transaction that exceeds the limits by itself and has to read its response from history is kept for [`RESPONSE_MS`].
+//!   [`MAX_RECENT_BYTES`] or what the leader's disk allows. A client write records its time but does not trim to a soft
+//!   limit; only the leader's `Operation::Retain` does.
+//! * A log entry never trims its own changes, so watchers can read every change from some committed state
+//!   (`watch_backlog`).
+//! * A transaction that exceeds the limits by itself and has to read its response from history is kept for
+//!   [`RESPONSE_MS`].
 //!
 //! Changes carry no timestamp. To enforce the maximum age, they are grouped into time buckets, called *marks*. A mark
 //! is an entry of the system tree with the first revision and the end time of its bucket. The first change after the
@@ -71,7 +73,9 @@ pub(super) struct Policy {
     bounds: HistoryBounds,
     first_mark: Option<Mark>,
     last_mark: Option<Mark>,
+    /// The revisions of the last [`RECENT_MS`], which may be kept beyond the soft limits.
     recent: Window,
+    /// Starts at the oldest oversized transaction of the last [`RESPONSE_MS`]. No revision in it is trimmed.
     responses: Window,
 }
 
@@ -210,7 +214,8 @@ impl Batch<'_> {
         Ok(Outcome::None)
     }
 
-    /// Protects the current command's revision from trimming until its response has been read.
+    /// Protects the current command's revision from trimming for [`RESPONSE_MS`], so that its response can be read
+    /// from history.
     pub(super) fn keep_for_response(&mut self) -> Result<(), StorageError> {
         let revision = self.command_revision();
         self.policy.responses.record(&mut self.txn, revision, self.metadata.clock_ms)

@@ -65,6 +65,8 @@ struct Driver {
 }
 
 impl Driver {
+    /// Creates a driver whose store is at revision 0. A real cluster moves to revision 1 when it raises its protocol
+    /// level.
     fn new() -> Driver {
         Driver { kv: open(&MemDisk::new()), next_index: 0 }
     }

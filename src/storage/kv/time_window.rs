@@ -59,7 +59,7 @@ impl Window {
         self.marks.is_empty()
     }
 
-    /// Returns the first revision in the window, or `Revision::MAX` if it is empty.
+    /// Returns the first revision in the window at `now_ms`, or `Revision::MAX` if none was recorded recently enough.
     pub fn start(&self, now_ms: u64) -> Revision {
         let first = self.marks.iter().find(|mark| self.covers(mark, now_ms));
         first.map_or(Revision::MAX, |mark| mark.revision)

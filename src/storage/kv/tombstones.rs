@@ -59,7 +59,7 @@ impl Kv {
             match std::mem::replace(&mut self.tombstones.scan, ScanState::Finished) {
                 ScanState::NotStarted => {
                     self.tombstones.added = 0;
-                    let state = self.reader.snapshot().in_passing();
+                    let state = self.reader.snapshot().uncached();
                     ScanState::Running(Box::new(Scan { state, from: Bounds::ALL, oldest: None }))
                 }
                 ScanState::Running(mut scan) => match scan.step()? {

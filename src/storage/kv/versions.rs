@@ -1,8 +1,8 @@
 //! The version history of one key, newest first.
 //!
 //! The iterator follows the same chain as `historical_read`: from the key's entry in the `KV` tree back through its
-//! changes. It returns each version whose change is retained. Each change stores the record that it replaced, so it can
-//! also return the one version before those. Whether earlier versions existed is then unknown, which
+//! changes. It returns each version whose change is retained. Each change stores the record that it replaced, so the
+//! iterator can also return the one version before those. Whether earlier versions existed is then unknown, which
 //! [`Versions::is_truncated`] reports.
 
 use super::change::{ChangeId, ChangeKind};

@@ -1,4 +1,6 @@
-//! Read access to the state machine through pinned, immutable snapshots.
+//! Read access to the state machine.
+//!
+//! A [`KvSnapshot`] is one pinned, immutable state. It is not a Raft snapshot, although one can be exported from it.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -18,16 +20,16 @@ use crate::storage::verify::scrub::ScrubReport;
 use crate::storage::{Metadata, TreeId};
 use crate::types::{Key, KeyRange, LogId, Record, Revision};
 
-/// A lock-free source of the newest state, usable from any thread and cheap to clone. After a snapshot is installed, it
-/// reads the new store.
+/// A lock-free source of the newest state, usable from any thread and cheap to clone. After a Raft snapshot is
+/// installed, it reads the new store.
 #[derive(Clone)]
 pub struct KvReader {
     current: Arc<ArcSwap<Current>>,
     watch_backlog: Arc<WatchBacklog>,
 }
 
-/// The current store and its generation, which counts wipes. Installing a snapshot continues the same history and keeps
-/// the generation.
+/// The current store and its generation, which counts wipes. Installing a Raft snapshot continues the same history and
+/// keeps the generation.
 struct Current {
     reader: Reader,
     generation: u64,
@@ -51,7 +53,7 @@ impl KvReader {
         self.current.store(Arc::new(Current { reader, generation, is_placeholder: false }));
     }
 
-    /// Returns the snapshots that are kept for this node's watchers.
+    /// Returns the earlier states that stay pinned for this node's watchers.
     #[doc(hidden)]
     pub fn watch_backlog(&self) -> &WatchBacklog {
         &self.watch_backlog
@@ -109,8 +111,13 @@ impl KvSnapshot {
     }
 
     /// Returns the same state for a large scan: its reads leave the page cache unchanged.
+    pub fn uncached(&self) -> KvSnapshot {
+        KvSnapshot { snapshot: self.snapshot.uncached(), ..*self }
+    }
+
+    #[doc(hidden)]
     pub fn in_passing(&self) -> KvSnapshot {
-        KvSnapshot { snapshot: self.snapshot.in_passing(), ..*self }
+        self.uncached()
     }
 
     /// Checks that the metadata in the root is valid.
@@ -171,8 +178,8 @@ impl KvSnapshot {
         scrub.step(&self.snapshot, max_bytes)
     }
 
-    /// Returns the records of a range, in ascending or descending key order. With `keys_only`, overflow values are not
-    /// read.
+    /// Returns the records of a range, in ascending or descending key order. With `keys_only`, no values are read, and
+    /// every record has an empty value.
     pub fn records(&self, range: &KeyRange, reverse: bool, keys_only: bool) -> Records {
         let now = ChangeId::after_revision(self.metadata.revision);
         Records::new(self, range, now, reverse, keys_only)

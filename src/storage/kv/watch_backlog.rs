@@ -1,4 +1,4 @@
-//! Snapshots that keep changes readable until this node's watchers have read them.
+//! Pinned states ([`KvSnapshot`]) that keep changes readable until this node's watchers have read them.
 //!
 //! Log entries determine when history is trimmed, identically on all nodes and regardless of watchers. With small
 //! limits, or after a large write, a commit may therefore remove changes that were committed a moment ago. Before such
@@ -10,8 +10,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use super::view::KvSnapshot;
 use crate::types::Revision;
 
-/// Maximum queued snapshots. Each one pins the pages that the next commit replaced. Watches that fall further behind
-/// must resume.
+/// Maximum queued snapshots. Each one pins the pages that the next commit replaced. If the watch actor falls further
+/// behind, its watches are ended, and their clients must resume them.
 const MAX_SNAPSHOTS: usize = 4_096;
 
 /// The queue between the writer and the watch actor.

@@ -267,8 +267,7 @@ mod tests {
             record.encode(payload, &mut bytes);
             assert_eq!(staged_record(&bytes).1, record);
             seal(&mut bytes, &seed, 64, Lsn(5), Lsn(2));
-            let (header, decoded, read) =
-                decode(&seed, 64, &bytes.clone().into(), 0).expect("valid");
+            let (header, decoded, read) = decode(&seed, 64, &bytes.clone().into(), 0).unwrap();
             assert_eq!((decoded, &read), (record, payload));
             assert_eq!((header.lsn, header.synced), (Lsn(5), Lsn(2)));
             assert_eq!(header.len_bytes(), bytes.len());

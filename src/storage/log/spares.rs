@@ -231,8 +231,8 @@ impl Spares {
         synced.map_err(|error| LogError::io("sync the directory", self.disk.locate(""), 0, error))
     }
 
-    /// Removes all but `max_spares` spares, and a partially filled one if a complete spare exists. Stops early if the disk is
-    /// too full even for a removal.
+    /// Removes all but `max_spares` spares, and a partially filled one if a complete spare exists. Stops early if the
+    /// disk is too full even for a removal.
     pub fn trim(&mut self, max_spares: usize) -> Result<(), LogError> {
         if !self.names.is_empty() && self.partial.take().is_some() {
             self.remove(PARTIAL_SPARE_NAME)?;

@@ -79,8 +79,8 @@ const SEARCH_PREFETCH_BYTES: usize = 256;
 /// to the limit set by `OVERSIZE_DIVISOR`.
 const PROBES_PER_FRAME: usize = 16;
 
-/// Once the pool exceeds its size by `1 / OVERSIZE_DIVISOR`, an eviction scan may take at least `MIN_OVERSIZE_PROBES`
-/// probes, so that the pool stops growing merely because scans give up early.
+/// Once the pool exceeds its size by `1 / OVERSIZE_DIVISOR`, the probe limit of an eviction scan is raised to at least
+/// `MIN_OVERSIZE_PROBES`, so that the pool does not keep growing merely because scans give up early.
 const OVERSIZE_DIVISOR: usize = 16;
 const MIN_OVERSIZE_PROBES: usize = 4_096;
 
@@ -340,7 +340,7 @@ impl Cache {
         self.pool_bytes.saturating_sub(self.large.clean_bytes()) / PAGE_BYTES
     }
 
-    /// Removes up to `count` clean pages that were not read recently from the table. Examines at most `max_probes` entries.
+    /// Evicts up to `count` clean pages that were not read recently. Examines at most `max_probes` page table entries.
     fn evict(&self, pool: &mut Pool, count: usize, max_probes: usize) -> EvictionResult {
         let frames = &self.memory.frames;
         let mut evicted = Vec::with_capacity(count);

@@ -30,9 +30,9 @@ pub struct Draft {
     fresh: Vec<PageRef>,
     /// Committed pages that the transaction replaced.
     retired: Vec<PageRef>,
-    /// Reusable buffer for the path of a change.
+    /// Reusable buffer for the root-to-leaf path of a put or removal.
     pub(crate) path: Vec<PathStep>,
-    /// Reusable buffer for the value of a change.
+    /// Reusable buffer for the value of a put.
     pub(crate) value_buffer: Vec<u8>,
     /// An overflow page that must not be discarded with its entry, because another entry will take it over.
     pub(crate) kept_page: Option<PageRef>,
@@ -128,8 +128,8 @@ impl Draft {
         Ok(copy)
     }
 
-    /// Discards a page, unless it is `kept_page`. A fresh page is freed immediately; a committed one is retired when the
-    /// transaction commits.
+    /// Discards a page, unless it is `kept_page`. A fresh page is freed immediately; a committed one is retired when
+    /// the transaction commits.
     pub fn discard(&mut self, at: PageRef) -> Result<(), StorageError> {
         if self.kept_page == Some(at) {
             return Ok(());
@@ -144,8 +144,8 @@ impl Draft {
         Ok(())
     }
 
-    /// Publishes the transaction's pages and calls `on_publish` for each. Returns the pages that the transaction
-    /// replaced.
+    /// Publishes the transaction's pages and calls `on_publish` for each, with its cache frame if it has one. Returns
+    /// the pages that the transaction replaced.
     pub fn publish(&mut self, mut on_publish: impl FnMut(PageRef, Option<u32>)) -> Vec<PageRef> {
         for at in self.fresh.drain(..) {
             if self.cache.publish(at) {

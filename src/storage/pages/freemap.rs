@@ -81,7 +81,7 @@ pub struct Freemap {
     /// free pages finds them.
     recently_freed: Vec<u64>,
     holders: Holders,
-    /// The root of the newest serialized map, and the end of the file in that map.
+    /// The map root of the newest serialized map, and the end of the file in that map.
     root: Option<PageRef>,
     serialized_end: u64,
     in_flight: Option<serialize::Undo>,
@@ -132,7 +132,7 @@ impl Freemap {
         self.holders.held_pages()
     }
 
-    /// Returns the root of the newest map, to be stored in the meta page.
+    /// Returns the newest map root, to be stored in the meta page.
     pub fn root(&self) -> Option<PageRef> {
         self.root
     }
@@ -203,7 +203,7 @@ impl Freemap {
         true
     }
 
-    /// Frees a page that is in no root.
+    /// Frees a page that no root contains, such as one allocated by a transaction that was rolled back.
     pub fn free(&mut self, page: PageRef) {
         self.mark_dead(page);
         self.mark_free(page);

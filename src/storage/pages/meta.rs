@@ -39,8 +39,8 @@ pub const META_BYTES: usize = 512;
 
 pub const MAGIC: [u8; 8] = *b"CONUREDB";
 
-/// The magic number of the placeholder file that a RocksDB build writes instead of a B-tree. The file names the RocksDB
-/// directory.
+/// The magic number of the pointer file that a RocksDB build writes instead of a B-tree. The file contains the name of
+/// the RocksDB directory.
 pub const ROCKS_MAGIC: [u8; 8] = *b"RocksDB ";
 
 const METADATA_OFFSET: usize = 64;

@@ -222,7 +222,7 @@ pub fn verify(bytes: &[u8], at: PageRef) -> Result<(), Mismatch> {
     }
 }
 
-/// A heap-allocated page: either one with a span above one, which does not fit in a frame ([`super::cache::frames`]),
+/// A heap-allocated page: either an extent of several pages, which does not fit in a frame ([`super::cache::frames`]),
 /// or a buffer for disk I/O. Immutable once shared.
 #[derive(Clone)]
 pub struct Page {

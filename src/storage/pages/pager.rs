@@ -240,7 +240,7 @@ impl Pager {
         }
     }
 
-    /// Adds a page to the cache that was read without it, by [`Pager::read`].
+    /// Caches a page that was read by [`Pager::read`], which bypasses the cache.
     pub fn insert_into_cache(&self, page: &Arc<Page>, guard: &Guard) {
         let at = page.reference();
         if at.span > 1 {

@@ -1,7 +1,7 @@
 //! Uncached reads for scans over most or all of a store.
 //!
-//! Pages that a scan needs only once should neither evict hot pages nor grow the pool to its limit. A snapshot in this
-//! mode uses a cached page if there is one. Otherwise it reads the page from disk and keeps the last few in a private
+//! Pages that a scan needs only once should neither evict hot pages nor grow the page cache to its limit. An uncached
+//! read uses a cached page if there is one. Otherwise it reads the page from disk and keeps the last few in a private
 //! buffer instead of the cache. Branches do enter the cache: they are one page in a hundred, and every scan returns to
 //! them.
 
@@ -15,7 +15,7 @@ use crate::storage::pages::pager::Pager;
 /// Number of buffered pages. A history scan reads three trees at once, and revisits each leaf for every entry.
 const BUFFERED_PAGES: usize = 4;
 
-/// Maximum span of a buffered page. Larger pages are values, which are read only once.
+/// The longest extent that is buffered, in pages. Longer extents hold large values, which are read only once.
 const MAX_BUFFERED_SPAN: u32 = 4;
 
 /// The most recently read pages, oldest first.

@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use rocksdb::{DB, Options};
 
-use super::store::explain;
+use super::store::storage_error;
 use crate::storage::disk::Disk;
 use crate::storage::error::StorageError;
 use crate::storage::kv::FILE;
@@ -65,7 +65,7 @@ impl Home {
         }
         options.create_if_missing(is_new);
         let rocks = DB::open(&options, home.path())
-            .map_err(|error| explain(home.location(), "open it", error))?;
+            .map_err(|error| storage_error(home.location(), "open it", error))?;
         if is_new {
             home.write().map_err(io("write the name of its directory"))?;
         }
@@ -104,8 +104,10 @@ impl Home {
             return;
         }
         for entry in fs::read_dir(&self.parent).into_iter().flatten().flatten() {
-            let is_other =
-                entry.file_name().to_str().is_some_and(|name| is_ours(name) && name != self.name);
+            let is_other = entry
+                .file_name()
+                .to_str()
+                .is_some_and(|name| is_store_directory(name) && name != self.name);
             // RocksDB refuses to destroy an open database.
             if is_other && DB::destroy(&Options::default(), entry.path()).is_ok() {
                 let _ = fs::remove_dir_all(entry.path());
@@ -114,7 +116,7 @@ impl Home {
     }
 
     /// Returns whether a pointer file still refers to this directory.
-    fn is_named(&self) -> Result<bool, StorageError> {
+    fn is_referenced(&self) -> Result<bool, StorageError> {
         let points_here = |file| Ok(read(&*self.disk, file)?.is_some_and(|name| name == self.name));
         Ok(points_here(FILE)? || points_here(&self.file)?)
     }
@@ -122,14 +124,14 @@ impl Home {
 
 impl Drop for Home {
     fn drop(&mut self) {
-        if self.is_named().is_ok_and(|is_named| !is_named) {
+        if self.is_referenced().is_ok_and(|is_referenced| !is_referenced) {
             // If this fails, the directory is removed at the next start.
             let _ = fs::remove_dir_all(self.path());
         }
     }
 }
 
-fn is_ours(name: &str) -> bool {
+fn is_store_directory(name: &str) -> bool {
     let is_number = |number: &str| number.parse::<u64>().is_ok();
     match name.strip_prefix(DIRECTORY) {
         Some(rest) => rest.is_empty() || rest.strip_prefix('-').is_some_and(is_number),
@@ -166,7 +168,7 @@ fn read(disk: &dyn Disk, file: &str) -> Result<Option<String>, StorageError> {
         return Err(StorageError::NotInRocksDb { file: location });
     }
     let name = bytes.strip_prefix(&ROCKS_MAGIC).and_then(|rest| rest.split(|&b| b == b'\n').next());
-    match name.and_then(|name| str::from_utf8(name).ok()).filter(|name| is_ours(name)) {
+    match name.and_then(|name| str::from_utf8(name).ok()).filter(|name| is_store_directory(name)) {
         Some(name) => Ok(Some(name.to_owned())),
         None => {
             let found = format!("\"{}\"", bytes[..bytes.len().min(8)].escape_ascii());

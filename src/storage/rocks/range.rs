@@ -10,7 +10,7 @@ use bytes::Bytes;
 use self_cell::self_cell;
 
 use super::snapshot::Snapshot;
-use super::{key_in, parts, stored};
+use super::{key_in, split_value, stored};
 use crate::storage::error::StorageError;
 use crate::storage::pages::pager::StoredValue;
 use crate::storage::store::cursor::Bounds;
@@ -27,7 +27,7 @@ pub trait Source {
 
     fn changes(&self) -> &Changes;
 
-    /// Returns the floor of this tree: a key below which `base` has no entries in it (see `Floors`).
+    /// Returns the floor of `tree`: a key below which that tree has no entries in `base` (see `Floors`).
     fn floor(&self, tree: usize) -> Vec<u8>;
 
     /// Records that `base` has no entries in `low..first`.
@@ -82,7 +82,7 @@ pub struct EntryRef<'a> {
 impl<'a> EntryRef<'a> {
     /// Returns all of a short value, or the part of a large value that its writer designated as the head.
     pub fn head(&self) -> &'a [u8] {
-        parts(self.stored).0
+        split_value(self.stored).0
     }
 
     pub fn value_len(&self) -> usize {

@@ -10,7 +10,7 @@ use self_cell::self_cell;
 use super::range::{Iter, Range};
 use super::store::Database;
 use super::txn::Floors;
-use super::{key_in, parts, stored};
+use super::{key_in, split_value, stored};
 use crate::storage::error::StorageError;
 use crate::storage::pages::page::TxnId;
 use crate::storage::pages::pager::StoredValue;
@@ -51,7 +51,7 @@ pub struct Reader {
 
 impl Reader {
     pub fn snapshot(&self) -> Snapshot {
-        Snapshot { state: self.committed.load_full(), is_passing: false }
+        Snapshot { state: self.committed.load_full(), is_uncached: false }
     }
 
     /// Returns the message of the last corruption error since the store was opened.
@@ -65,13 +65,18 @@ impl Reader {
 pub struct Snapshot {
     state: Arc<State>,
     /// Whether scans through this snapshot bypass the block cache.
-    is_passing: bool,
+    is_uncached: bool,
 }
 
 impl Snapshot {
     /// Returns a snapshot of the same state whose scans do not fill the block cache, for large scans.
+    pub fn uncached(&self) -> Snapshot {
+        Snapshot { is_uncached: true, ..self.clone() }
+    }
+
+    #[doc(hidden)]
     pub fn in_passing(&self) -> Snapshot {
-        Snapshot { is_passing: true, ..self.clone() }
+        self.uncached()
     }
 
     pub(in crate::storage) fn root(&self) -> &Root {
@@ -120,7 +125,7 @@ impl Snapshot {
         key: &[u8],
         read: impl FnOnce(&[u8]) -> T,
     ) -> Result<Option<T>, StorageError> {
-        self.read(&key_in(tree, key), |stored| read(parts(stored).0))
+        self.read(&key_in(tree, key), |stored| read(split_value(stored).0))
     }
 
     /// Passes the value stored under a raw RocksDB key to `read`.
@@ -144,7 +149,7 @@ impl Snapshot {
         let mut options = ReadOptions::default();
         options.set_iterate_lower_bound(low);
         options.set_iterate_upper_bound(high);
-        options.fill_cache(!self.is_passing);
+        options.fill_cache(!self.is_uncached);
         self.state.borrow_dependent().raw_iterator_opt(options)
     }
 }

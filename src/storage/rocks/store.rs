@@ -22,8 +22,8 @@ use crate::storage::store::root::{NEWEST_FORMAT, Root};
 use crate::storage::store::{StoreOptions, StoreStats};
 
 /// The number and maximum size of RocksDB's info log files. Each start begins a new one.
-const REPORTS: usize = 4;
-const REPORT_BYTES: usize = 1 << 20;
+const INFO_LOG_FILES: usize = 4;
+const MAX_INFO_LOG_BYTES: usize = 1 << 20;
 
 /// Read-locked while a database is being closed. `before_exit` takes the write lock and never releases it.
 static CLOSING: RwLock<()> = RwLock::new(());
@@ -63,7 +63,7 @@ pub struct Database {
 impl Database {
     /// Converts a RocksDB error, and records it if it indicates corruption.
     pub fn failed(&self, action: &'static str, error: rocksdb::Error) -> StorageError {
-        let error = explain(self.home.location(), action, error);
+        let error = storage_error(self.home.location(), action, error);
         if error.is_corrupt() {
             self.damage.note(&error);
         }
@@ -71,7 +71,8 @@ impl Database {
     }
 }
 
-pub fn explain(file: String, action: &'static str, error: rocksdb::Error) -> StorageError {
+/// Converts a RocksDB error into a corruption error or an I/O error.
+pub fn storage_error(file: String, action: &'static str, error: rocksdb::Error) -> StorageError {
     match error.kind() {
         ErrorKind::Corruption => {
             let (expected, found) = ("valid RocksDB data".into(), error.into_string());
@@ -131,7 +132,7 @@ impl Store {
         name: &str,
         options: StoreOptions,
     ) -> Result<Store, StorageError> {
-        let failed = |error| explain(disk.locate(name), "create its cache", error);
+        let failed = |error| storage_error(disk.locate(name), "create its cache", error);
         let cache = Cache::new_lru_cache(options.cache_bytes).map_err(failed)?;
         let (home, rocks) = Home::open(disk, name, rocks_options(&cache))?;
         let rocks = Rocks(Some(rocks));
@@ -151,7 +152,7 @@ impl Store {
             in_flight_bytes: 0,
             file_bytes: 0,
         };
-        store.measure();
+        store.update_file_bytes();
         Ok(store)
     }
 
@@ -226,11 +227,11 @@ impl Store {
         let CheckpointDone { txn } = result?;
         self.durable_txn = txn;
         self.in_flight_bytes = 0;
-        self.measure();
+        self.update_file_bytes();
         Ok(txn)
     }
 
-    fn measure(&mut self) {
+    fn update_file_bytes(&mut self) {
         let bytes = self.database.rocks.property_int_value("rocksdb.total-sst-files-size");
         self.file_bytes = bytes.ok().flatten().unwrap_or(self.file_bytes);
     }
@@ -260,8 +261,8 @@ fn rocks_options(cache: &Cache) -> Options {
     let mut options = Options::default();
     options.set_block_based_table_factory(&table);
     options.set_compression_type(DBCompressionType::Zstd);
-    options.set_keep_log_file_num(REPORTS);
-    options.set_max_log_file_size(REPORT_BYTES);
+    options.set_keep_log_file_num(INFO_LOG_FILES);
+    options.set_max_log_file_size(MAX_INFO_LOG_BYTES);
     options
 }
 

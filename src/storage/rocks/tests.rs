@@ -37,7 +37,7 @@ fn folders(temp_dir: &Path) -> Vec<String> {
     let entries = fs::read_dir(temp_dir).unwrap().map(|entry| entry.unwrap());
     let folders = entries.filter(|entry| entry.path().is_dir());
     let mut names: Vec<String> =
-        folders.map(|folder| folder.file_name().into_string().expect("text")).collect();
+        folders.map(|folder| folder.file_name().into_string().unwrap()).collect();
     names.sort();
     names
 }
@@ -118,7 +118,7 @@ fn ranges_match_a_map_from_both_ends_with_uncommitted_changes() {
 fn each_engine_rejects_the_file_of_the_other() {
     let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
     drop(store::Store::open(&disk, FILE, StoreOptions::default()).unwrap());
-    let error = open(&disk).err().expect("refused");
+    let error = open(&disk).err().expect("the B-tree's file should be refused");
     assert!(matches!(error, StorageError::NotInRocksDb { .. }), "{error}");
 
     let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
@@ -136,7 +136,7 @@ fn unreferenced_directory_is_removed_after_its_last_reader() {
     txn.put(T, b"key", b"old").unwrap();
     txn.commit().unwrap();
     let pinned = old.snapshot();
-    let received = Store::open(&disk, "incoming-1.db", StoreOptions::default()).expect("another");
+    let received = Store::open(&disk, "incoming-1.db", StoreOptions::default()).unwrap();
     assert_eq!(folders(temp_dir.path()), ["rocks", "rocks-1"]);
 
     drop(received);
@@ -177,7 +177,7 @@ fn missing_directory_and_flipped_bytes_are_corruption() {
         let mut bytes = fs::read(&file).unwrap();
         let middle = bytes.len() / 2;
         bytes[middle] ^= 1;
-        fs::write(&file, bytes).expect("written");
+        fs::write(&file, bytes).unwrap();
     }
     let store = open(&disk).expect("only the middle of each file is corrupt");
     let refused = store.snapshot().range(T, Bounds::ALL).find_map(Result::err);
@@ -185,6 +185,6 @@ fn missing_directory_and_flipped_bytes_are_corruption() {
     assert!(store.reader().damage().is_some());
     drop(store);
 
-    fs::remove_dir_all(&rocks).expect("removed");
+    fs::remove_dir_all(&rocks).unwrap();
     assert!(open(&disk).is_err_and(|error| error.is_corrupt()));
 }

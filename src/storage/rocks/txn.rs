@@ -9,7 +9,7 @@ use rocksdb::WriteBatch;
 use super::range::{Changes, Range, Source};
 use super::snapshot::Snapshot;
 use super::store::Store;
-use super::{joined, key_in, parts, stored};
+use super::{encode_value, key_in, split_value, stored};
 use crate::storage::btree::check_size;
 use crate::storage::btree::node::MAX_VALUE_HEAD_BYTES;
 use crate::storage::error::StorageError;
@@ -62,11 +62,12 @@ impl Draft {
         value: Option<Vec<u8>>,
     ) -> Result<bool, StorageError> {
         let was_present = self.read(&key, |_| ())?.is_some();
-        self.note(tree, key, value, was_present);
+        self.record(tree, key, value, was_present);
         Ok(was_present)
     }
 
-    fn note(&mut self, tree: TreeId, key: Vec<u8>, value: Option<Vec<u8>>, was_present: bool) {
+    /// Records a change, and updates the entry count of its tree.
+    fn record(&mut self, tree: TreeId, key: Vec<u8>, value: Option<Vec<u8>>, was_present: bool) {
         let len = &mut self.root.trees[tree.index()].len;
         *len = *len - u64::from(was_present) + u64::from(value.is_some());
         if value.is_some() || was_present {
@@ -157,7 +158,7 @@ impl<'a> WriteTxn<'a> {
         key: &[u8],
         read: impl FnOnce(&[u8]) -> T,
     ) -> Result<Option<T>, StorageError> {
-        self.store.draft.read(&key_in(tree, key), |stored| read(parts(stored).0))
+        self.store.draft.read(&key_in(tree, key), |stored| read(split_value(stored).0))
     }
 
     /// Returns the entries within `bounds` as this transaction sees them, iterable from either end.
@@ -205,7 +206,7 @@ impl<'a> WriteTxn<'a> {
         body: &[u8],
     ) -> Result<bool, StorageError> {
         check_size(key, head, body.len())?;
-        self.store.draft.set(tree, key_in(tree, key), Some(joined(head, body)))
+        self.store.draft.set(tree, key_in(tree, key), Some(encode_value(head, body)))
     }
 
     /// Like `put_parts`, with a body that [`WriteTxn::replace`] kept.
@@ -236,8 +237,8 @@ impl<'a> WriteTxn<'a> {
         if !decide(present, &mut head)? {
             return Ok(None);
         }
-        let (key, value) = (key_in(tree, key), joined(&head, body));
-        self.store.draft.note(tree, key, Some(value), stored.is_some());
+        let (key, value) = (key_in(tree, key), encode_value(&head, body));
+        self.store.draft.record(tree, key, Some(value), stored.is_some());
         Ok(kept.into_inner())
     }
 

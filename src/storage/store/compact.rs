@@ -1,4 +1,4 @@
-//! Online compaction: shrinks the file after the data has shrunk.
+//! File compaction: shrinks the file, online, after the data has shrunk.
 //!
 //! Deletes leave two kinds of waste: half-empty leaves, and free pages throughout the file, of which only those at the
 //! end can be truncated. A compaction walks all trees in key order, merges sparse leaves, and relocates the pages
@@ -331,7 +331,7 @@ impl Store {
         Ok(CompactProgress::Stepped)
     }
 
-    /// Waits for a checkpoint of everything committed so far.
+    /// Suspends the compaction until a checkpoint includes everything committed so far. Does not block.
     fn wait(&self, compaction: &mut Compaction) -> CompactProgress {
         compaction.written_pages = 0;
         compaction.awaited_checkpoint = Some(Wait::Txn(self.root().txn));

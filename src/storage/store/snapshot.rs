@@ -91,8 +91,13 @@ pub struct Snapshot {
 impl Snapshot {
     /// Returns a snapshot of the same state that does not fill the page cache, for a large scan. Pages that are not
     /// cached are read without being added to the cache, except branches.
-    pub fn in_passing(&self) -> Snapshot {
+    pub fn uncached(&self) -> Snapshot {
         Snapshot { uncached: Some(Arc::default()), ..self.clone() }
+    }
+
+    #[doc(hidden)]
+    pub fn in_passing(&self) -> Snapshot {
+        self.uncached()
     }
 
     /// Returns the last transaction visible in this snapshot.

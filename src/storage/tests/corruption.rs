@@ -27,7 +27,7 @@ fn is_detected(image: BTreeMap<String, Vec<u8>>, model: &Model, context: &str) -
 }
 
 #[test]
-fn bit_flip_in_any_sector_is_detected() {
+fn bit_flip_in_any_live_page_is_detected() {
     let (disk, model) = populated_disk();
     let good = disk.contents();
     let live = open(&disk).unwrap().stats().live_bytes / PAGE_BYTES as u64;
@@ -127,7 +127,7 @@ fn corrupt_nodes_with_valid_checksum_never_panic() {
     for round in 0..60_000 {
         let number = rng.random_range(2..file.len() / PAGE_BYTES);
         let mut page = file[number * PAGE_BYTES..(number + 1) * PAGE_BYTES].to_vec();
-        // A node's structure is dense at both ends; aim at its start half of the time.
+        // A node's structural bytes are concentrated at both ends. Half of the time, corrupt a byte near its start.
         for _ in 0..rng.random_range(1..4) {
             let within = if rng.random() { 28..100 } else { 28..PAGE_BYTES };
             page[rng.random_range(within)] = rng.random();

@@ -43,7 +43,7 @@ const U: TreeId = TreeId::new(1);
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 
 fn open(disk: &MemDisk) -> Result<Store, StorageError> {
-    // A pool of 64 pages, small enough that tests reach its limit.
+    // A page cache of 64 pages, small enough that tests reach its limit.
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
     Store::open(&disk, FILE, StoreOptions { cache_bytes: 256 << 10 })
 }

@@ -1,4 +1,5 @@
-//! Tests that the scrub finds corruption in unread pages, with any step size and with concurrent writes.
+//! Tests that the scrub finds corruption on disk, even in pages that are cached, with any step size, and that it
+//! reports none under concurrent writes.
 
 use std::collections::BTreeSet;
 
@@ -83,7 +84,7 @@ fn scrub_detects_bit_flips_in_cached_pages() {
 }
 
 #[test]
-fn scrub_continues_past_corruption_and_reports_keys() {
+fn scrub_continues_past_corruption_with_any_step_size() {
     let disk = MemDisk::new();
     let store = populated_store(&disk);
     let pages = disk.contents()[FILE].len() / PAGE_BYTES;

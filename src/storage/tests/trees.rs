@@ -73,7 +73,7 @@ fn sorted_and_reverse_loads_round_trip() {
 }
 
 #[test]
-fn long_keys_create_multi_page_nodes() {
+fn long_keys_with_shared_prefix_round_trip() {
     // A shared prefix of 4,000 bytes makes the separators very long too.
     let mut entries = random_entries(200, 24, 10, 5);
     for (nth, (key, _)) in entries.iter_mut().enumerate() {
@@ -109,7 +109,7 @@ fn key_length_limits_are_enforced() {
 }
 
 #[test]
-fn values_grow_in_place_and_shrink_again() {
+fn values_grow_past_inline_limit_and_shrink_again() {
     let mut store = open(&MemDisk::new()).unwrap();
     let mut model: Model = random_entries(300, 24, 150, 7).into_iter().collect();
     put_all(&mut store, model.iter().map(|(key, value)| (&key[..], &value[..])));
@@ -424,14 +424,14 @@ fn uncached_scan_does_not_fill_the_cache() {
     drop(store);
 
     let store = reopened();
-    assert_matches_model(&store.snapshot().in_passing(), &model);
-    let backwards = store.snapshot().in_passing().range(T, Bounds::ALL).rev();
+    assert_matches_model(&store.snapshot().uncached(), &model);
+    let backwards = store.snapshot().uncached().range(T, Bounds::ALL).rev();
     assert_eq!(backwards.count(), model.len());
     let cached_after_scans = store.stats().cached_bytes;
     assert!(cached_after_scans < 512 << 10, "only branches may be cached: {cached_after_scans}");
     assert_matches_model(&store.snapshot(), &model);
     let warm = store.stats().cached_bytes;
     assert!(warm > 3 << 20, "{warm}");
-    assert_matches_model(&store.snapshot().in_passing(), &model);
+    assert_matches_model(&store.snapshot().uncached(), &model);
     assert_eq!(store.stats().cached_bytes, warm);
 }

@@ -142,7 +142,7 @@ async fn node_without_an_id_does_not_take_over_a_running_node() {
 }
 
 #[tokio::test]
-#[ignore = "long: starts a Raft node with a second store five times"]
+#[ignore = "long: starts a node with --eventual five times"]
 async fn eventual_store_readmits_wiped_member_and_refuses_other_cluster() {
     let mut cluster = Cluster::start(3, &["--eventual"]).await;
     cluster.nodes[0].put("/eventual/kv?key=k", "v").await.assert_ok();

@@ -1,4 +1,4 @@
-//! Request validation on a single node: bodies, keys, conditions and imports.
+//! Request validation: bodies, keys, conditions and imports.
 
 use std::fs;
 
@@ -89,7 +89,7 @@ async fn path_after_kv_is_the_key_without_normalization() {
 }
 
 #[tokio::test]
-async fn conditions_match_etag_from_node() {
+async fn conditions_use_uuid_as_etag() {
     let nodes = KvsNodes::start_all(1);
     let previous = format!("\"{}\"", nodes.put(1, "k", &json!(1)).await);
     let current = format!("\"{}\"", nodes.put(1, "k", &json!(2)).await);
@@ -145,7 +145,7 @@ async fn retried_conditional_write_reports_unknown_outcome() {
         let request = nodes.http.put(format!("http://{}/kv/k", nodes.address(1))).body("2");
         let response =
             request.header("if-match", &tag).header("idempotency-key", "c:1").send().await;
-        response.unwrap().json::<serde_json::Value>().await.expect("JSON")
+        response.unwrap().json::<serde_json::Value>().await.unwrap()
     };
     assert!(send().await["uuid"].is_string());
     let retry = send().await;

@@ -87,7 +87,7 @@ func newServer(t *testing.T, store *cluster.Cluster) *server {
 	cluster.LogOnFailure(t, s.log)
 
 	host, port, _ := net.SplitHostPort(s.addr)
-	// A node's certificate is valid for loopback, so it serves the API server as well.
+	// A node's certificate is valid for loopback, so the API server can use it as its serving certificate.
 	root, serving := store.Files(cluster.Root), store.Files(store.Nodes[0].Name)
 	s.args = []string{
 		"--etcd-servers=" + strings.Join(cluster.URLs(store.Nodes), ","),
@@ -145,7 +145,8 @@ func (s *server) create(object secret) {
 func (s *server) verify(count int) {
 	var list struct{ Items []secret }
 	cluster.Eventually(s.t, "listing the Secrets", func(context.Context) error {
-		// Version 0 is served by the watch cache. Encoding it may take longer than one attempt is given.
+		// resourceVersion=0 is served from the watch cache. Encoding the list may exceed the timeout of
+		// one attempt, so this uses the test's context.
 		_, body, err := s.request(s.t.Context(), http.MethodGet, secretsPath+"?resourceVersion=0", nil)
 		if err == nil {
 			err = json.Unmarshal(body, &list)

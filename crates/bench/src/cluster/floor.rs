@@ -2,7 +2,7 @@
 //! nothing but exchange the messages and perform the fsyncs that such a put needs.
 //!
 //! The leader forwards each request unchanged, and each node writes it over preallocated zeros and syncs. The leader
-//! responds once it has synced and the first followers in its list have too, as many as make a majority. One thread
+//! responds once a majority has synced, which consists of the leader and the first followers in its list. One thread
 //! does all of this for a request, with blocking I/O. There is no consensus, checksum or tree; values are kept in
 //! memory so that the benchmark can verify them.
 //!

@@ -37,7 +37,7 @@ use crate::cluster::window::{Measurement, Window, histogram};
 use crate::cluster::{self, etcd};
 use crate::data::Rng;
 
-/// History limits large enough for a whole run. The default limits of both systems are too small.
+/// History limits large enough for a whole run. ConureDB's defaults are too small, as is etcd's default quota.
 const CONURE_SETTINGS: [&str; 2] =
     ["storage.history_max_changes=1000000000", "storage.history_max_bytes=1024GiB"];
 

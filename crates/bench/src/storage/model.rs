@@ -106,18 +106,18 @@ mod tests {
         let mut model = Model::new(&data);
         let context = (EngineKind::Raw, "test");
         let old = data.value(3, 0);
-        model.check(&data, 3, Some(&old), context).expect("as loaded");
+        model.check(&data, 3, Some(&old), context).expect("the loaded value should match");
         let newest: Vec<Pair> = (0..100).flat_map(|_| model.overwrites(&data, 100)).collect();
         let last = newest.iter().rev().find(|pair| *pair.key == *data.key(3));
         let last = last.expect("10,000 writes to 1,000 keys should include key 3");
-        model.check(&data, 3, Some(&last.value), context).expect("as overwritten");
-        model.check(&data, 3, Some(&old), context).expect_err("a stale value");
-        model.check(&data, 3, None, context).expect_err("missing");
+        model.check(&data, 3, Some(&last.value), context).expect("the last write should match");
+        model.check(&data, 3, Some(&old), context).expect_err("a stale value should fail");
+        model.check(&data, 3, None, context).expect_err("a missing key should fail");
 
         assert_eq!(model.delete_half(&data).len(), 500);
         assert_eq!(model.live().count(), 500);
-        model.check(&data, 4, None, context).expect("deleted");
-        model.check(&data, 4, Some(&old), context).expect_err("a resurrected key");
+        model.check(&data, 4, None, context).expect("a deleted key should be absent");
+        model.check(&data, 4, Some(&old), context).expect_err("a resurrected key should fail");
         model.overwrite_live(&data, 5_000);
         assert_eq!(model.live().count(), 500, "deleted keys must stay deleted");
     }

@@ -27,7 +27,7 @@ pub enum Kind {
     DiskFull,
     WriteError,
     SyncError,
-    /// A failed fsync whose data later fsyncs skip, as on Linux.
+    /// An fsync fails, and later fsyncs succeed without writing its data, as on Linux.
     SyncLosesWrites,
     ReadError,
     FlipPage,

@@ -35,7 +35,7 @@ pub struct Load<'a> {
     world: &'a World,
     findings: &'a Findings,
     names: Vec<String>,
-    /// Whether nodes may do a full resync, which can change the timestamps of versions.
+    /// Whether directories are lost. Nodes may then do a full resync, which can change the timestamps of versions.
     loses_directories: bool,
     written: RefCell<BTreeMap<Key, Vec<AcknowledgedWrite>>>,
     /// Every value that a client tried to write, with its key.
@@ -223,7 +223,7 @@ impl<'a> Load<'a> {
         }
     }
 
-    /// Checks that the converged version of each key is a possible last writer.
+    /// Checks that no acknowledged write was lost: the converged version of its key is that write, or supersedes it.
     pub async fn verify(&self) {
         let all = self.written.borrow().clone();
         for (key, written) in &all {
@@ -248,7 +248,7 @@ impl<'a> Load<'a> {
                 };
                 let was_purged =
                     current.as_ref().is_some_and(|value| was_purged(written, value, write));
-                // A full resync may have changed the timestamp of a version.
+                // Skip this check if directories are lost: a full resync may have changed the timestamp of a version.
                 if !is_accounted_for && !was_purged && !self.loses_directories {
                     self.findings.lost(
                         self.world,

@@ -81,7 +81,7 @@ impl World {
         let purged = self.writes.iter().enumerate().filter(|(_, write)| is_purged(write));
         let purged_tombstones = purged.fold(0, |all, (number, _)| all | 1 << number);
         let known_writes = self.nodes[n].disk.known[key];
-        let stamp = Stamp::over(previous.map(|it| it.stamp).as_ref(), clock, self.next_dot(n));
+        let stamp = Stamp::for_write(previous.map(|it| it.stamp).as_ref(), clock, self.next_dot(n));
         let expiry = ttl_ms.map(|ms| HybridTimestamp::at_ms(clock.ms() + ms));
         let record = Record { stamp, is_deleted, expiry, write: self.writes.len() };
         self.store_own_change(n, key, record);
@@ -257,17 +257,17 @@ impl World {
             let theirs = headers.iter().map(|peer| &peer.sync_state.vector);
             theirs.chain([&node.disk.sync_state.vector])
         };
-        let mut cut = cut(node.cut.as_ref(), vectors());
+        let mut cut = cut(node.horizon_candidate.as_ref(), vectors());
         if self.is_broken(BrokenRule::NoCut) {
             cut = vectors().fold(cut, |all, vector| all.meet(vector));
         }
         if !vectors().all(|vector| vector.covers_all(&cut)) {
-            self.nodes[n].cut = Some(cut);
+            self.nodes[n].horizon_candidate = Some(cut);
             return;
         }
         let time = headers.iter().map(|peer| peer.clock).fold(self.clock(n), HybridTimestamp::min);
         let horizon = node.disk.sync_state.settled.join(&GcHorizon { vector: cut, time });
-        self.nodes[n].cut = None;
+        self.nodes[n].horizon_candidate = None;
         let disk = &mut self.nodes[n].disk;
         if disk.records.iter().flatten().any(|record| record.is_purged(&horizon)) {
             disk.advance_horizon(horizon.clone());

@@ -55,7 +55,7 @@ impl World {
                     for to in 0..MAX_NODES {
                         let are_separated = (side >> from ^ side >> to) & 1 == 1;
                         // Three of the four kinds partition the network, in one direction or both.
-                        self.is_cut[from][to] =
+                        self.is_link_cut[from][to] =
                             kind > 0 && are_separated && (kind > 1 || from < to);
                     }
                 }
@@ -91,15 +91,15 @@ impl World {
         }
         let at = self.below(self.network.len());
         let (from, to) = (self.network[at].from, self.network[at].to);
-        let (roll, is_cut) = (self.below(20), self.is_cut[from][to]);
-        if is_cut && roll < 14 {
+        let (roll, is_link_cut) = (self.below(20), self.is_link_cut[from][to]);
+        if is_link_cut && roll < 14 {
             return; // it stays in flight
         }
         let message = match roll {
             19 => self.network[at].clone(),
             _ => self.network.swap_remove(at),
         };
-        if roll != 18 && !is_cut {
+        if roll != 18 && !is_link_cut {
             self.deliver(message);
         }
     }
@@ -130,14 +130,14 @@ impl World {
         let node = &mut self.nodes[n];
         node.is_up = is_up;
         node.last_headers = Default::default();
-        (node.origin, node.scan, node.cut) = (None, None, None);
+        (node.origin, node.scan, node.horizon_candidate) = (None, None, None);
     }
 
     /// Heals all links, starts all nodes and unifies their member lists, then requires convergence.
     pub(super) fn quiesce(&mut self) -> Result<(), String> {
         self.trace(|| "quiescent phase".into());
         self.is_quiescent = true;
-        self.is_cut = Default::default();
+        self.is_link_cut = Default::default();
         let all: Vec<usize> = (0..MAX_NODES).filter(|n| !self.nodes[*n].is_outside_store).collect();
         if all.is_empty() {
             return Ok(());

@@ -8,7 +8,8 @@ use conuredb::actors::messages::Consistency;
 use conuredb::types::{Alarm, AlarmKind, Operation, Outcome};
 
 impl Workload {
-    /// Raises a new alarm and, in half of the cases, clears it again. A `Corrupt` alarm does not block other clients' writes.
+    /// Raises a new alarm and, in half of the cases, clears it again. Its kind is `Corrupt`, because that kind does not
+    /// block the writes of other clients.
     pub(super) async fn toggle_alarm(&self, node: &str) {
         let alarm = Alarm { kind: AlarmKind::Corrupt, node_id: self.next_event() };
         for is_on in [true, false].into_iter().take(1 + self.below(2)) {

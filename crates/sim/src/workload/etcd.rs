@@ -25,7 +25,8 @@ use crate::grpc::{self, Caller, Status, code};
 use crate::timeline::Timeline;
 use conuredb::types::{AccessChange, KeyRange, Operation, Outcome, hash_of};
 
-/// The maximum number of watches that these clients hold on one node. A paused node may still count those of a closed stream.
+/// The maximum number of watches that these clients hold on one node. It is doubled because a paused node may not have
+/// released the watches of a closed stream yet.
 pub const MAX_WATCHES: usize = 2 * (streams::MAX_WATCHES + credentials::WATCHES);
 
 const ADMIN_TOKEN: &str = "admin-token";

@@ -5,7 +5,7 @@
 //! * a lease has the requested TTL;
 //! * its key count matches the keys that are attached;
 //! * it disappears only when it is revoked or its TTL has passed since the last grant or renewal, and then permanently.
-//!   Time without a leader only extends a lease; `tests/simulation/lease_clock.rs` checks by how much.
+//!   Time without a leader can only extend a lease; `tests/simulation/lease_clock.rs` checks by how much.
 //!
 //! Checked at the end against the timeline, in which all keys of a lease must expire atomically ([`Timeline::check`]):
 //! every attached key existed, no lease expired before the time promised to its holder, and the response to each

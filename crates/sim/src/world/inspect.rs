@@ -5,6 +5,7 @@ use conuredb::storage::kv::KvSnapshot;
 
 /// The resource usage of a node.
 pub struct ResourceUsage {
+    /// The size of the log records that are not flushed yet.
     pub staged_log_bytes: usize,
     pub peer_connections: u64,
     pub watchers: u64,

@@ -1,4 +1,4 @@
-//! Leases and TTLs under wall clocks that are days off: only elapsed time counts.
+//! Leases and TTLs under wall clocks that are wrong by several days: only elapsed time counts.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ const DAY_MS: i64 = 86_400_000;
 /// expires nothing.
 const MAX_EXPIRY_DELAY: Duration = Duration::from_millis(3_500);
 
-/// The maximum downtime of the whole cluster that may fail to count toward a TTL.
+/// The longest part of an outage of the whole cluster that may go uncounted toward a TTL.
 const MAX_UNCOUNTED_TIME: Duration = Duration::from_secs(1);
 
 async fn grant(world: &World, ttl: Duration) -> LeaseId {
@@ -65,9 +65,9 @@ fn lease_expires_on_time_despite_clock_jumps_and_leader_change() {
                 .await
                 .expect("leadership transfer failed");
             sleep(started_at + ttl - Duration::from_millis(200) - world.elapsed()).await;
-            assert!(lease_exists(&world, lease).await, "too early with {days:?}");
+            assert!(lease_exists(&world, lease).await, "expired early with {days:?}");
             sleep(MAX_EXPIRY_DELAY).await;
-            assert!(!lease_exists(&world, lease).await, "too late with {days:?}");
+            assert!(!lease_exists(&world, lease).await, "expired late with {days:?}");
         });
     }
 }
@@ -95,9 +95,9 @@ fn lease_from_leader_with_lagging_clock_does_not_expire_early() {
             sleep(Duration::from_millis(500)).await;
             make_leader(&world, &first).await;
             sleep(started_at + ttl - Duration::from_millis(2) - world.elapsed()).await;
-            assert!(lease_exists(&world, lease).await, "too early with seed {seed}");
+            assert!(lease_exists(&world, lease).await, "expired early with seed {seed}");
             sleep(MAX_EXPIRY_DELAY).await;
-            assert!(!lease_exists(&world, lease).await, "too late with seed {seed}");
+            assert!(!lease_exists(&world, lease).await, "expired late with seed {seed}");
         });
     }
 }
@@ -124,9 +124,9 @@ fn ttl_counts_cluster_downtime_despite_wall_clock_offsets() {
                 world.start(name, &["n1", "n2", "n3"]).await;
             }
             sleep(started_at + ttl - Duration::from_millis(200) - world.elapsed()).await;
-            assert!(key_exists().await, "too early with {days:?}");
+            assert!(key_exists().await, "expired early with {days:?}");
             sleep(MAX_EXPIRY_DELAY + MAX_UNCOUNTED_TIME).await;
-            assert!(!key_exists().await, "too late with {days:?}");
+            assert!(!key_exists().await, "expired late with {days:?}");
         });
     }
 }

@@ -278,7 +278,7 @@ fn corrupt_node_refuses_to_join_another_cluster() {
     });
 }
 
-/// A node replaces a store that it cannot open with an empty placeholder. Reading from the placeholder would wrongly
+/// If a node cannot open its store, it uses an empty placeholder instead. Reading from the placeholder would wrongly
 /// report that no keys exist.
 #[test]
 fn unopenable_store_refuses_reads_and_watches() {

@@ -1,5 +1,5 @@
-//! Lease reads: the leader needs no quorum while its lease is valid and refuses afterwards, and followers honor the
-//! lease.
+//! Lease reads: a partitioned leader serves them until its read lease expires, and no other leader is elected before
+//! then.
 
 use std::time::Duration;
 

@@ -66,7 +66,7 @@ fn a_node_that_holds_data_of_another_cluster_refuses_to_join() {
 }
 
 #[test]
-fn a_wrong_name_and_a_taken_address_are_conflicts() {
+fn requests_for_misnamed_unknown_or_unreachable_nodes_fail() {
     World::run(3, |world| async move {
         super::start_three_nodes(&world).await;
         let wrong = Join { name: "n9".into(), ..join_request("n2", AskedBy::Operator) };

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use super::NAMES;
 
-/// Longer than the leader's check of its members' levels, plus an election.
+/// Longer than the interval at which the leader checks its members' protocol levels, plus an election.
 const LEVEL_CHECK_WAIT: Duration = Duration::from_secs(5);
 
 /// Starts a node that supports only the first protocol level.

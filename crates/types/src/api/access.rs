@@ -14,7 +14,7 @@ pub struct Role {
     pub write: Vec<String>,
     /// Permission to read status and metrics.
     pub monitor: bool,
-    /// Permission to change membership, transfer leadership, compact and set the log level.
+    /// Permission to change membership, transfer leadership, compact the file or the history, and set the log level.
     pub operate: bool,
     /// Permission to download a backup of the whole store.
     pub backup: bool,

@@ -38,7 +38,7 @@ pub struct Status {
     pub db_bytes_live: u64,
     /// Whether the database file is being compacted.
     pub compacting: bool,
-    /// The number of compactions completed since the node started.
+    /// The number of file compactions completed since the node started.
     pub compactions: u64,
     /// The oldest revision that can be read.
     pub oldest_revision: u64,

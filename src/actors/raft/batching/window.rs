@@ -42,7 +42,7 @@ const MIN_CONCLUSIVE_COMMANDS: usize = 16;
 /// factor exceeds [`MAX_WAIT_COMMIT_LATENCIES`], so that open-loop traffic cannot reach it merely by waiting.
 const IN_STEP_RATIO: usize = 8;
 
-/// An entry does not wait for `1 / SLACK_DIVISOR` of the clients, to allow for those that have finished and for the
+/// An entry waits for all but `1 / SLACK_DIVISOR` of the clients, to allow for those that have finished and for the
 /// slowest.
 const SLACK_DIVISOR: usize = 10;
 
@@ -170,7 +170,7 @@ impl BatchWindow {
                 State::InStep { entries: 0, has_missed: false }
             }
             State::Trial { remaining: 0 } => self.back_off(),
-            // Late arrivals are expected before the last entry of a trial, so only a missed wait ends it early.
+            // Late arrivals are expected before the last entry of a trial, so only a timeout ends it early.
             State::Trial { .. } if self.wait == WaitResult::TimedOut => self.back_off(),
             State::Trial { remaining } => State::Trial { remaining: remaining - 1 },
             State::InStep { entries, .. } if wait == WaitResult::TargetReached => {

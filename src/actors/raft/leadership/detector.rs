@@ -27,17 +27,17 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailureSignal {
-    Ended,
-    Silent,
+    ProcessExited,
+    Unreachable,
 }
 
 impl fmt::Display for FailureSignal {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(match self {
-            FailureSignal::Ended => {
+            FailureSignal::ProcessExited => {
                 "its process has exited (its connections closed, and its port refuses new ones)"
             }
-            FailureSignal::Silent => {
+            FailureSignal::Unreachable => {
                 "it is unreachable (no heartbeats, and its port does not respond)"
             }
         })
@@ -68,8 +68,8 @@ pub async fn next_failure(
 ) -> Option<(FollowedLeader, FailureSignal)> {
     tokio::select! {
         biased;
-        followed = wait_for_unreachable(context, raft) => Some((followed?, FailureSignal::Silent)),
-        followed = wait_for_exit(context, raft) => is_running(context, raft).then_some((followed, FailureSignal::Ended)),
+        followed = wait_for_unreachable(context, raft) => Some((followed?, FailureSignal::Unreachable)),
+        followed = wait_for_exit(context, raft) => is_running(context, raft).then_some((followed, FailureSignal::ProcessExited)),
     }
 }
 

@@ -91,7 +91,7 @@ impl FailureTracker {
     /// Marks `leader` as failed. A signal that its process has exited is ignored if it is still connected.
     pub fn note_failed(&self, leader: NodeId, signal: FailureSignal) {
         self.state.send_modify(|state| {
-            if signal == FailureSignal::Silent || !state.connected.contains_key(&leader) {
+            if signal == FailureSignal::Unreachable || !state.connected.contains_key(&leader) {
                 state.failed_leader = Some(leader);
             }
         });
@@ -186,11 +186,11 @@ mod tests {
             "the disconnect was already reported"
         );
 
-        tracker.note_failed(1, FailureSignal::Ended);
+        tracker.note_failed(1, FailureSignal::ProcessExited);
         assert!(tracker.is_known_failed(1) && tracker.wait_until_failed(1, limit).await);
         tracker.note_connected(&info(1));
         assert!(!tracker.is_known_failed(1) && !tracker.wait_until_failed(1, limit).await);
-        tracker.note_failed(1, FailureSignal::Ended);
+        tracker.note_failed(1, FailureSignal::ProcessExited);
         assert!(!tracker.is_known_failed(1), "the member is connected");
     }
 
@@ -198,14 +198,14 @@ mod tests {
     fn message_clears_an_unreachable_leader_but_not_an_exited_one() {
         let tracker = FailureTracker::default();
         tracker.note_connected(&info(1));
-        tracker.note_failed(1, FailureSignal::Silent);
+        tracker.note_failed(1, FailureSignal::Unreachable);
         tracker.note_message(2);
         assert!(tracker.is_known_failed(1));
         tracker.note_message(1);
         assert!(!tracker.is_known_failed(1));
 
         tracker.note_disconnected(1);
-        tracker.note_failed(1, FailureSignal::Ended);
+        tracker.note_failed(1, FailureSignal::ProcessExited);
         tracker.note_message(1);
         assert!(tracker.is_known_failed(1));
     }

@@ -50,7 +50,7 @@ impl StallDetector {
 }
 
 /// Monitors log flushes until this Raft instance stops.
-pub async fn follow(context: Arc<Context>, raft: Arc<RaftHandle>) {
+pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
     let stall_timeout = context.timing.contact_timeout();
     let mut detector = StallDetector::default();
     loop {

@@ -43,7 +43,8 @@ const TAKEOVER_LEVEL: Level = 7;
 /// The time that a node waits to detect the failure itself before it responds to a query or a vote request.
 const DETECTION_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// The number of takeover attempts per failure. Each waits up to `DETECTION_TIMEOUT` for an election.
+/// The number of takeover attempts per failure. Each waits up to `DETECTION_TIMEOUT` for an election. Also the number
+/// of times that a node waits for the old leader's read lease to expire.
 const MAX_ATTEMPTS: usize = 8;
 
 /// The interval between requests that keep connections to the other voters open for a failover. It starts short and
@@ -52,7 +53,7 @@ const MAX_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
 const INITIAL_KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Replaces failed leaders until this Raft instance stops.
-pub async fn follow(context: Arc<Context>, raft: Arc<RaftHandle>) {
+pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
     if context.is_eventual() {
         return;
     }

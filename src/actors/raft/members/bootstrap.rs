@@ -1,9 +1,9 @@
 //! Cluster bootstrap: creates a single-node cluster, to which other nodes are then added.
 //!
 //! A bootstrap node that has no other nodes to query does this when it opens an empty directory
-//! (`crate::actors::node`). Otherwise it queries them first, and the membership actor triggers the bootstrap
-//! ([`BootstrapCluster`]). The identity is marked as that of a bootstrap node (`Founder`) before Raft starts, so the
-//! next start completes a bootstrap that a crash interrupted.
+//! (`crate::actors::node`). Otherwise it first asks them whether a cluster already exists, and the membership actor
+//! triggers the bootstrap ([`BootstrapCluster`]). The identity is marked as that of a bootstrap node (`Founder`) before
+//! Raft starts, so the next start completes a bootstrap that a crash interrupted.
 //!
 //! The initial entries are written to the log before Raft runs on it, so they precede every client write:
 //!

@@ -40,8 +40,11 @@ impl Context {
     }
 }
 
+#[doc(hidden)]
+pub use self::run as follow;
+
 /// Raises the protocol level when possible, until it is the newest or this Raft instance stops.
-pub async fn follow(context: Arc<Context>, raft: Arc<RaftHandle>) {
+pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
     let newest = context.peers.dialer().versions.newest();
     let admin = Admin::new(context.clone());
     let mut last_negotiated = Instant::now();

@@ -32,7 +32,7 @@ struct State {
     reached_leader: Option<NodeId>,
     /// The leader that it failed to reach, with the reason and the time.
     failed: Option<(NodeId, String, Instant)>,
-    /// The reason why the last seed refused this node's join request.
+    /// The reason why the last seed node refused this node's join request.
     join_refusal: Option<String>,
 }
 
@@ -101,7 +101,7 @@ impl Reachability {
         self.not_ready_reason(leader)
     }
 
-    /// Records the last seed's reason for refusing this node's join request.
+    /// Records the last seed node's reason for refusing this node's join request.
     pub fn note_refusal(&self, reason: Option<String>) {
         self.state().join_refusal = reason;
     }

@@ -65,8 +65,11 @@ impl Context {
     }
 }
 
+#[doc(hidden)]
+pub use self::run as follow;
+
 /// Keeps the log clock synchronized until this Raft instance stops.
-pub async fn follow(context: Arc<Context>, raft: Arc<RaftHandle>) {
+pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
     let mut last_query: Option<(Instant, NodeId)> = None;
     let mut step_detector = StepDetector::new(&context);
     let mut skewed = Vec::new();
@@ -228,11 +231,11 @@ impl MajorityTime {
     fn from_offsets(mut behind_ms: Vec<i64>, voters: usize) -> Option<MajorityTime> {
         behind_ms.sort_unstable();
         let last = voters / 2;
-        let reached = *behind_ms.get(last)?;
+        let majority_ms = *behind_ms.get(last)?;
         // The result if all missing clocks were ahead of the others.
-        let earliest = last.checked_sub(voters - behind_ms.len()).map(|at| behind_ms[at]);
-        let is_certain = earliest.is_some_and(|earliest| reached - earliest <= OFFSET_TOLERANCE_MS);
-        Some(MajorityTime { behind_ms: reached, is_certain })
+        let least_ms = last.checked_sub(voters - behind_ms.len()).map(|at| behind_ms[at]);
+        let is_certain = least_ms.is_some_and(|ms| majority_ms - ms <= OFFSET_TOLERANCE_MS);
+        Some(MajorityTime { behind_ms: majority_ms, is_certain })
     }
 }
 

@@ -24,7 +24,7 @@ use crate::actors::raft::monitor::is_running;
 use crate::actors::raft::write::{Attempt, propose};
 use crate::storage::error::StorageError;
 use crate::storage::kv::KvSnapshot;
-use crate::types::{LEASE_LEVEL, LEASE_TICK_MS, Operation, Outcome};
+use crate::types::{LEASE_CLOCK_LEVEL, LEASE_TICK_MS, Operation, Outcome};
 
 /// The deadline polling interval. On an idle cluster a record expires at most this late, plus the time of a write.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -39,8 +39,11 @@ pub const GRACE: Duration = Duration::from_secs(2);
 /// The time to wait for the outcome of an `Expire` before checking again.
 const EXPIRE_TIMEOUT: Duration = Duration::from_secs(5);
 
+#[doc(hidden)]
+pub use self::run as follow;
+
 /// Expires what is due, until this Raft instance stops.
-pub async fn follow(context: Arc<Context>, raft: Arc<RaftHandle>) {
+pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
     let mut leader_since = None;
     let (mut applied, mut is_idle) = (context.applied.clone(), false);
     loop {
@@ -63,7 +66,7 @@ pub async fn follow(context: Arc<Context>, raft: Arc<RaftHandle>) {
             context.metrics.expired_leases.inc_by(leases);
         }
         if needs_tick(&context, is_new_leader) {
-            // A longer wait could hide a loss of the quorum from this loop.
+            // Wait no longer than the leader lease, or this loop could miss a temporary loss of the quorum.
             submit(&context, &raft, Operation::Tick, context.timing.leader_lease()).await;
         }
         is_idle = context.is_eventual() && !is_due(&context, IDLE_POLL_INTERVAL.as_millis() as u64);
@@ -96,7 +99,7 @@ async fn submit(
 fn needs_tick(context: &Context, is_new_leader: bool) -> bool {
     let state = context.reader.snapshot();
     let is_idle = || context.log_ms().saturating_sub(state.clock_ms()) >= LEASE_TICK_MS;
-    state.level() >= LEASE_LEVEL && state.lease_count() > 0 && (is_new_leader || is_idle())
+    state.level() >= LEASE_CLOCK_LEVEL && state.lease_count() > 0 && (is_new_leader || is_idle())
 }
 
 /// Returns whether a deadline has passed or will pass within `ahead_ms`.
@@ -108,7 +111,7 @@ fn is_due(context: &Context, ahead_ms: u64) -> bool {
 /// leader.
 fn has_overdue_lease(context: &Context) -> bool {
     let overdue_ms = |deadline_ms: u64| deadline_ms.saturating_add(GRACE.as_millis() as u64);
-    context.level() >= LEASE_LEVEL
+    context.level() >= LEASE_CLOCK_LEVEL
         && has_passed(context, |state| Ok(state.next_lease_deadline_ms()?.map(overdue_ms)))
 }
 

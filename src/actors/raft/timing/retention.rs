@@ -39,8 +39,11 @@ struct CheckState {
     oldest: Revision,
 }
 
+#[doc(hidden)]
+pub use self::run as follow;
+
 /// Enforces the retention until this Raft instance stops.
-pub async fn follow(context: Arc<Context>, raft: Arc<RaftHandle>) {
+pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
     let mut checks = CheckState::default();
     loop {
         context.next_tick(CHECK_INTERVAL).await;
@@ -88,6 +91,7 @@ fn next_operation(
         );
         checks.logged = Some(effective);
     }
+    // The changes that a history compaction has discarded since the last check are removed only at the next one.
     let is_newly_compacted = state.has_leftover() && state.oldest_revision() != checks.oldest;
     checks.oldest = state.oldest_revision();
     if !leads {

@@ -39,7 +39,7 @@ fn a_large_write_between_others_in_one_batch_is_delivered() {
         assert_eq!((events.len(), fixture.metrics.watchers_cut.get()), (KEYS + 1, 0));
         assert!(
             fixture.kv.reader().watch_backlog().snapshots().is_empty(),
-            "no snapshot stays pinned"
+            "no state stays pinned"
         );
     });
 }

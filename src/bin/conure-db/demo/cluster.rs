@@ -52,7 +52,7 @@ enum StopMode {
     Graceful,
 }
 
-/// All nodes, running or not.
+/// All nodes, running or not. Methods identify a node by its zero-based `number`: 0 is `node1`.
 pub struct Cluster {
     nodes: Vec<Member>,
     pub links: Links,
@@ -196,7 +196,7 @@ impl Cluster {
         let tls = open_tls(&node.config, false)?;
         let setup = NodeSetup {
             disk: Arc::new(disk),
-            http: Listeners::only(http, tls.as_ref()),
+            listeners: Listeners::only(http, tls.as_ref()),
             log: self.log.clone(),
             network: self.links.network_for(number, raft, tls.as_ref()),
             tls,

@@ -181,7 +181,7 @@ impl Commands {
         others.map(|other| self.cluster.name(other)).collect()
     }
 
-    /// Returns the index of the node `id`, which is its name or just its number.
+    /// Returns the zero-based index of the node `id`, which is a name such as `node2`, or just `2`.
     fn node_index(&self, id: &str) -> Result<usize, String> {
         let matches_id =
             |number: &usize| id == self.cluster.name(*number) || id == (number + 1).to_string();

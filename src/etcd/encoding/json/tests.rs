@@ -39,7 +39,7 @@ fn output_keeps_field_order_and_omits_empty_fields() {
 }
 
 #[test]
-fn enums_use_names_and_set_oneof_fields_are_written() {
+fn enums_are_written_by_name_and_oneof_fields_even_if_zero() {
     let deleted = Event { r#type: 1, kv: Some(KeyValue::default()), prev_kv: None };
     assert_eq!(to_json(&deleted), r#"{"type":"DELETE","kv":{}}"#);
     let unknown = RangeRequest { sort_order: 1, sort_target: 7, ..Default::default() };

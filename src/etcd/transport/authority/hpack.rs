@@ -14,7 +14,7 @@ const STATIC_INDEX: usize = 1;
 
 const FIRST_DYNAMIC_INDEX: usize = 62;
 
-/// Replaces an invalid character, or an empty value.
+/// The byte that replaces an invalid character or an empty value.
 const FILLER: u8 = b'_';
 
 /// The number of Huffman codes of each length from 1 to 30 bits. The code is canonical, so this determines the codes.
@@ -33,8 +33,9 @@ pub struct Malformed;
 /// Rewrites the header blocks of one connection, in order.
 #[derive(Default)]
 pub struct Rewriter {
-    /// Bit n is set if the nth newest entry of the dynamic table is an `:authority`. The table has 4,096 bytes and an entry
-    /// takes at least 32, so 128 bits suffice. Evictions need no tracking: they do not renumber the remaining entries.
+    /// Bit n is set if the nth newest entry of the dynamic table is an `:authority`. The table has 4,096 bytes and an
+    /// entry takes at least 32, so 128 bits suffice. Evictions need no tracking: they do not renumber the remaining
+    /// entries.
     authorities: u128,
 }
 

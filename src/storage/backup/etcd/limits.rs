@@ -83,7 +83,7 @@ fn describe_key(key: &[u8]) -> String {
 
 pub fn describe_large_value(key: &[u8], bytes: usize) -> String {
     format!(
-        "the value of {} of {bytes} bytes (at most {DEFAULT_MAX_VALUE_BYTES})",
+        "{} with a value of {bytes} bytes (at most {DEFAULT_MAX_VALUE_BYTES})",
         describe_key(key)
     )
 }

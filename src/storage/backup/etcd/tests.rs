@@ -70,11 +70,11 @@ fn all_limit_violations_are_reported_together_and_no_file_remains() {
     }
     let (disk, refused) = import(&changes, 1);
     let refused = refused.expect_err("the snapshot exceeds several limits").to_string();
-    for part in ["lll…\" of 4097 bytes", "\"large\" of 8388609 bytes", "with 4097 keys"] {
+    for part in ["lll…\" of 4097 bytes", "\"large\" with a value of 8388609", "with 4097 keys"] {
         assert!(refused.contains(part), "{refused}");
     }
     assert!(!refused.contains("was large") && !refused.contains("kkk"), "{refused}");
-    assert_eq!(disk.list().expect("names"), Vec::<String>::new());
+    assert_eq!(disk.list().unwrap(), Vec::<String>::new());
 }
 
 #[test]

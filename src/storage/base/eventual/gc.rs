@@ -42,8 +42,8 @@ impl GcHorizon {
     }
 }
 
-/// The sync state of a node: its version vector and GC horizon. Every message carries it, read from the same snapshot
-/// as the message's data.
+/// The sync state of a node: its version vector and GC horizon. Every message carries it, read from the same
+/// pinned state as the message's data.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SyncState {
     pub vector: Vector,
@@ -59,8 +59,8 @@ pub enum Agreement {
     /// The horizons are equal, so the data are accepted.
     Same,
     /// Advance the GC horizon, which is safe because each node's version vector covers the other's horizon. The value
-    /// is the join of both horizons. The receiver advances to it, and may accept the data if it equals the sender's
-    /// horizon.
+    /// is the join of both horizons. The receiver advances to the join, and may accept the data if the join equals the
+    /// sender's horizon.
     Forget(GcHorizon),
     /// Start a full resync: the receiver has missed tombstones that the sender has purged.
     Return,
@@ -156,7 +156,7 @@ mod tests {
     #[test]
     fn only_covered_tombstones_and_expired_records_are_purged() {
         let dot = |revision| Dot { origin: Origin::new(1, 0), revision, ordinal: 0 };
-        let stamp = |revision| Stamp::over(None, HybridTimestamp::at_ms(5), dot(revision));
+        let stamp = |revision| Stamp::for_write(None, HybridTimestamp::at_ms(5), dot(revision));
         let horizon = GcHorizon { vector: vector([(1, 3)]), time: HybridTimestamp::at_ms(9) };
         assert!(horizon.removes(&stamp(3), true, None));
         assert!(!horizon.removes(&stamp(4), true, None), "not every member has it");

@@ -61,8 +61,8 @@ mod tests {
     const REMOTE: u64 = 2;
 
     fn stamp(joined: u64, revision: u64, ms: u64) -> Stamp {
-        let name = Dot { origin: Origin::new(joined, 0), revision, ordinal: 0 };
-        Stamp::over(None, HybridTimestamp::at_ms(ms), name)
+        let dot = Dot { origin: Origin::new(joined, 0), revision, ordinal: 0 };
+        Stamp::for_write(None, HybridTimestamp::at_ms(ms), dot)
     }
 
     fn vector<const N: usize>(entries: [(u64, u64); N]) -> Vector {

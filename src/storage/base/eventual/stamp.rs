@@ -32,8 +32,8 @@ const COUNTER_BITS: u32 = 16;
 pub struct Origin(u64);
 
 impl Origin {
-    /// Creates an origin for a node that joined at `joined_ms`, in milliseconds since the Unix epoch. `random`
-    /// distinguishes the runs of that node.
+    /// Creates an origin for a node whose data directory was created at `joined_ms`, in milliseconds since the Unix
+    /// epoch. `random` distinguishes the runs of that node.
     pub fn new(joined_ms: u64, random: u64) -> Origin {
         let random = random & ((1 << RANDOM_BITS) - 1);
         Origin((joined_ms << RANDOM_BITS | random) & ((1 << ORIGIN_BITS) - 1))
@@ -172,10 +172,15 @@ pub struct Stamp {
 impl Stamp {
     /// Creates the stamp of a write that replaces `previous`, the node's current version or tombstone of the key. The
     /// timestamp is `clock`, raised if necessary to exceed that of `previous`.
-    pub fn over(previous: Option<&Stamp>, clock: HybridTimestamp, dot: Dot) -> Stamp {
+    pub fn for_write(previous: Option<&Stamp>, clock: HybridTimestamp, dot: Dot) -> Stamp {
         let base = previous.map_or(HybridTimestamp::default(), |previous| previous.time);
         let earliest = previous.map_or(HybridTimestamp::default(), |previous| previous.time.next());
         Stamp { time: clock.max(earliest), name: dot, told: None, base }
+    }
+
+    #[doc(hidden)]
+    pub fn over(previous: Option<&Stamp>, clock: HybridTimestamp, dot: Dot) -> Stamp {
+        Stamp::for_write(previous, clock, dot)
     }
 
     /// Returns the dot under which the version is replicated: the reissued one, if any.
@@ -219,7 +224,7 @@ mod tests {
     }
 
     fn stamp(ms: u64, dot: Dot) -> Stamp {
-        Stamp::over(None, HybridTimestamp::at_ms(ms), dot)
+        Stamp::for_write(None, HybridTimestamp::at_ms(ms), dot)
     }
 
     #[test]
@@ -258,7 +263,7 @@ mod tests {
     #[test]
     fn write_beats_the_version_it_replaces_despite_the_clock() {
         let first = stamp(1_000, dot(1, 1));
-        let second = Stamp::over(Some(&first), HybridTimestamp::at_ms(3), dot(2, 1));
+        let second = Stamp::for_write(Some(&first), HybridTimestamp::at_ms(3), dot(2, 1));
         assert!(second.beats(&first) && !second.conflicts_with(&first));
         assert_eq!(second.time.ms(), 1_000);
         let concurrent = stamp(2_000, dot(3, 1));

@@ -1,7 +1,7 @@
 //! Steps: the replication commands that an eventually consistent store logs besides client writes, and their results.
 //!
 //! A node writes everything that it receives from other nodes to its own log, so a crash loses none of it and the state
-//! remains a function of the log. A step is proposed on the basis of an earlier snapshot. It therefore carries its
+//! remains a function of the log. A step is proposed on the basis of an earlier state. It therefore carries its
 //! preconditions, and has no effect if they no longer hold when it is applied.
 
 use bytes::Bytes;

@@ -274,7 +274,8 @@ impl Access {
 
     /// Returns whether the store can still be administered after `change`: authentication is not required, or an admin
     /// exists. Once required, authentication ends only by being disabled explicitly. A change that makes it required
-    /// needs an admin who can authenticate, with a password or with the credentials that requested the change.
+    /// needs an admin who can log in: one who has a password, or whom this `SetUser` change names, and who is assumed
+    /// to have a client certificate.
     fn is_manageable_after(&self, before: &Access, change: &AccessChange) -> bool {
         let (was_open, is_open) = (before.is_open(), self.is_open());
         let can_log_in = |name: &String, user: &User| {

@@ -314,7 +314,7 @@ impl Operation {
             | Operation::Compact { .. }
             | Operation::LeaseGrantAs { .. }
             | Operation::SetAlarm { .. } => ETCD_LEVEL,
-            Operation::LeaseKeepAliveBatch { .. } => LEASE_LEVEL,
+            Operation::LeaseKeepAliveBatch { .. } => LEASE_CLOCK_LEVEL,
             Operation::Judged(authorized) => authorized.operation.level(),
             Operation::Replica(step) => step.level(),
             _ => FIRST_LEVEL,

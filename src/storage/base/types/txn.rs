@@ -31,7 +31,8 @@ pub enum TxnResult {
     Deleted {
         count: u64,
     },
-    /// The result of a read when a retry is served from the session, which discarded the read results because of their
-    /// size.
+    /// A read whose result was discarded because of its size. Sessions store no read results, so a retry that is served
+    /// from one gets this. The HTTP API also returns it if the results of a transaction that wrote exceed the memory
+    /// available for responses.
     Forgotten,
 }

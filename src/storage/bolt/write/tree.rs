@@ -91,7 +91,8 @@ impl Leaf {
 }
 
 impl Tree {
-    /// Adds an entry. The caller must append its value, of `value_bytes` bytes, to the returned buffer.
+    /// Adds an entry. The caller must append the value, of `value_bytes` bytes, to the returned buffer, unless pages
+    /// are only counted.
     pub fn put(
         &mut self,
         pages: &mut Pages,

@@ -35,11 +35,17 @@ fn random_power_cut_mixes_sectors_deterministically() {
         read(&disk.crash(PowerCut::ByChance(&mut StdRng::seed_from_u64(seed))), "a")
     };
     let images: Vec<Vec<u8>> = (0..200).map(image_of).collect();
-    assert!(images.iter().any(|image| *image == [1; 2048]), "nothing kept");
-    assert!(images.iter().any(|image| image[0] == 2 && image[256..1280] == [3; 1024]), "all kept");
-    assert!(images.iter().any(|image| image[0] == 1 && image[600] == 3), "a later sector only");
+    assert!(images.iter().any(|image| *image == [1; 2048]), "no cut lost both writes");
+    assert!(
+        images.iter().any(|image| image[0] == 2 && image[256..1280] == [3; 1024]),
+        "no cut kept both writes"
+    );
+    assert!(
+        images.iter().any(|image| image[0] == 1 && image[600] == 3),
+        "no cut kept a later sector and lost an earlier one"
+    );
     let torn = |image: &Vec<u8>| image[1536..].windows(2).any(|pair| pair[0] != pair[1]);
-    assert!(images.iter().any(torn), "a torn sector");
+    assert!(images.iter().any(torn), "no cut tore a sector");
     assert_eq!(images[7], image_of(7));
 }
 

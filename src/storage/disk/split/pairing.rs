@@ -1,9 +1,9 @@
 //! Pairing of a data directory with its log directory.
 //!
-//! Each directory records the path of the other: the data directory in the symbolic link [`LOG_LINK_NAME`], the log directory in
-//! the file [`OWNER_FILE_NAME`]. The link alone is not enough, because a copy of the data directory still links to the log of the
-//! original. Both paths are relative if the directories are siblings or nested, so the pair can be moved or copied
-//! together.
+//! Each directory records the path of the other: the data directory in the symbolic link [`LOG_LINK_NAME`], the log
+//! directory in the file [`OWNER_FILE_NAME`]. The link alone is not enough, because a copy of the data directory still
+//! links to the log of the original. Both paths are relative if the directories are siblings or nested, so the pair can
+//! be moved or copied together.
 //!
 //! Release 0.2 wrote an absolute link and no owner file. Directories from that release are paired by their names: under
 //! `conure-db metastore`, the name of the data directory is that of the log directory plus [`SNAP_SUFFIX`].

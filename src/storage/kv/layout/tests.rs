@@ -40,7 +40,7 @@ proptest! {
         let inline = StoredValue { head: [&head, &value].map(|b| &b[..]).concat().into(), body: Bytes::new() };
         prop_assert_eq!(decode_stamped(inline), Ok((stored.clone(), None)));
         let name = Dot { origin: Origin::new(revisions.0, 7), revision: 9, ordinal: ordinal as u16 };
-        let stamp = Stamp::over(None, HybridTimestamp::at_ms(revisions.1), name);
+        let stamp = Stamp::for_write(None, HybridTimestamp::at_ms(revisions.1), name);
         let stamp = if is_deleted { stamp } else { stamp.reissue(name) };
         let mut stamped = head.to_vec();
         add_stamp(&mut stamped, &stamp);

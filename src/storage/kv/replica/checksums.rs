@@ -50,8 +50,9 @@ impl Digest {
 }
 
 impl KvSnapshot {
-    /// Returns the checksums of at most `max_count` consecutive ranges after `after`, each of up to `KEYS_PER_CHECKSUM` keys.
-    pub fn sums(
+    /// Returns the checksums of at most `max_count` consecutive ranges after `after`, each of up to `KEYS_PER_CHECKSUM`
+    /// keys.
+    pub fn range_checksums(
         &self,
         replica: &Replica,
         after: &Option<Key>,
@@ -83,8 +84,18 @@ impl KvSnapshot {
         Ok(checksums)
     }
 
+    #[doc(hidden)]
+    pub fn sums(
+        &self,
+        replica: &Replica,
+        after: &Option<Key>,
+        max_count: usize,
+    ) -> Result<Vec<RangeChecksum>, StorageError> {
+        self.range_checksums(replica, after, max_count)
+    }
+
     /// Returns the checksum of the versions in `(after, to]`.
-    pub fn sum(
+    pub fn range_checksum(
         &self,
         replica: &Replica,
         after: &Option<Key>,
@@ -98,8 +109,18 @@ impl KvSnapshot {
         Ok(finish(hasher))
     }
 
-    /// Scans up to `max_count` versions after `after` and adds them to `digest`, except tombstones and versions that have
-    /// expired at `now_ms`. Returns the last key scanned, or `None` if the scan is complete.
+    #[doc(hidden)]
+    pub fn sum(
+        &self,
+        replica: &Replica,
+        after: &Option<Key>,
+        to: &Option<Key>,
+    ) -> Result<u128, StorageError> {
+        self.range_checksum(replica, after, to)
+    }
+
+    /// Scans up to `max_count` versions after `after` and adds them to `digest`, except tombstones and versions that
+    /// have expired at `now_ms`. Returns the last key scanned, or `None` if the scan is complete.
     pub fn digest(
         &self,
         replica: &Replica,
@@ -154,7 +175,7 @@ mod tests {
         let (mut digest, mut all) = (Digest::default(), Vec::new());
         for revision in 0..1_000 {
             let dot = Dot { origin: Origin::from_number(7), revision, ordinal: 0 };
-            let stamp = Stamp::over(None, HybridTimestamp::at_ms(revision), dot);
+            let stamp = Stamp::for_write(None, HybridTimestamp::at_ms(revision), dot);
             let key = vec![b'k'; 1 + 4 * revision as usize];
             digest.add(&key, &stamp);
             encode_version(&key, &stamp, |bytes| all.extend_from_slice(bytes));

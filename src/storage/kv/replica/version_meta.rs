@@ -57,6 +57,7 @@ impl VersionMeta {
         self.is_deleted || self.end_ms.is_some()
     }
 
+    /// Returns whether this version is within `horizon`, and so treated as absent even if it is still stored.
     pub fn is_purged(&self, horizon: &GcHorizon) -> bool {
         horizon.removes(&self.stamp, self.is_deleted, self.end_ms.map(HybridTimestamp::at_ms))
     }

@@ -87,7 +87,7 @@ impl Batch<'_> {
     fn next_stamp(&mut self, previous: Option<&VersionMeta>) -> Stamp {
         let clock = HybridTimestamp::at_ms(self.metadata.clock_ms);
         let previous = previous.filter(|meta| !self.is_purged(meta)).map(|meta| meta.stamp);
-        Stamp::over(previous.as_ref(), clock, self.peek_dot())
+        Stamp::for_write(previous.as_ref(), clock, self.peek_dot())
     }
 
     /// Returns the next dot of the current origin without consuming it.
@@ -163,7 +163,7 @@ impl Batch<'_> {
         // A record that expired within the GC horizon may still be stored.
         self.remove_record(key, ChangeKind::Expire)?;
         let previous = self.raw_version_meta(key)?;
-        let stamp = Stamp::over(Some(remote), HybridTimestamp::default(), self.new_dot());
+        let stamp = Stamp::for_write(Some(remote), HybridTimestamp::default(), self.new_dot());
         let meta = VersionMeta { stamp, is_deleted: true, end_ms: None };
         self.set_tombstone_stamp(key, previous.as_ref(), Some(&meta))?;
         self.index_local_write(key, stamp.name)

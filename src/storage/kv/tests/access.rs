@@ -40,13 +40,14 @@ fn write_applies_only_in_the_epoch_that_authorized_it() {
     assert_eq!(driver.apply(as_user("ada", 1, write())), Outcome::Outdated);
 }
 
+/// Runs at the first protocol level. From level 8 on, a user who may write all keys of a lease may use it too.
 #[test]
 fn lease_is_usable_only_by_its_owner_or_an_admin() {
     let mut driver = Driver::new();
     let Outcome::Lease(Lease { id: unowned_lease, .. }) =
         driver.apply(Operation::LeaseGrant { ttl_ms: 1_000 })
     else {
-        panic!("a grant")
+        panic!("the lease was not granted")
     };
     driver.apply(access(user("ada", ADMIN)));
     let granted = driver.apply(as_user("bob", 1, Operation::LeaseGrant { ttl_ms: 1_000 }));

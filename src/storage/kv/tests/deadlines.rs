@@ -61,15 +61,15 @@ fn put_replaces_the_deadline_and_delete_removes_it() {
     let mut driver = Driver::new();
     driver.apply_at(0, put_with_ttl("longer", 10));
     driver.apply_at(0, put_with_ttl("longer", 100));
-    driver.apply_at(0, put_with_ttl("for good", 10));
-    driver.apply_at(0, put("for good", "", Condition::None));
+    driver.apply_at(0, put_with_ttl("no ttl", 10));
+    driver.apply_at(0, put("no ttl", "", Condition::None));
     driver.apply_at(0, put_with_ttl("gone", 10));
     driver.apply_at(0, Operation::Delete { key: key("gone"), condition: Condition::None });
     driver.apply_at(0, put_with_ttl("refused", 10));
     driver.apply_at(0, put("refused", "", Condition::Absent));
     assert_eq!(driver.deadline_count(), 2);
     assert_eq!(driver.apply_at(50, Operation::Expire), expired(1, 8));
-    assert!(driver.value("longer").is_some() && driver.value("for good").is_some());
+    assert!(driver.value("longer").is_some() && driver.value("no ttl").is_some());
     assert_eq!(driver.apply_at(100, Operation::Expire), expired(1, 9));
     assert_eq!((driver.value("longer"), driver.deadline_count()), (None, 0));
     // The longest key and the latest possible time also get a deadline.

@@ -3,7 +3,7 @@
 use super::*;
 use crate::storage::kv::{CHANGES, Change, ChangeKind, HistoryError, KV};
 
-/// Puts `rounds` values to each of `keys` keys, in one commit. Each value is its own revision.
+/// Puts `rounds` values to each of `keys` keys, in one commit. Each value is the revision of its put, in decimal.
 fn put_rounds(driver: &mut Driver, keys: usize, rounds: usize) {
     let first = driver.snapshot().revision() as usize + 1;
     let entries = (0..keys * rounds).map(|n| {

@@ -3,9 +3,9 @@
 use super::*;
 
 impl Driver {
-    fn at_lease_level() -> Driver {
+    fn with_lease_clock() -> Driver {
         let mut driver = Driver::new();
-        driver.apply(Operation::Raise { level: LEASE_LEVEL });
+        driver.apply(Operation::Raise { level: LEASE_CLOCK_LEVEL });
         driver
     }
 
@@ -21,7 +21,7 @@ impl Driver {
         }
     }
 
-    /// Returns the keys and the leases that an `Expire` removes.
+    /// Applies an `Expire`, and returns the number of keys and the number of leases that it removed.
     fn expire_at(&mut self, time_ms: u64) -> (u64, u64) {
         match self.apply_at(time_ms, Operation::Expire) {
             Outcome::Expired { keys, leases, .. } => (keys, leases),
@@ -39,7 +39,7 @@ impl Driver {
 
 #[test]
 fn an_election_pauses_leases_but_not_keys_with_a_ttl() {
-    let mut driver = Driver::at_lease_level();
+    let mut driver = Driver::with_lease_clock();
     let id = driver.grant_lease(1_000, 1_200);
     let (value, condition, lifetime) = (Bytes::new(), Condition::None, Lifetime::Ttl { ms: 5_000 });
     driver.apply_at(1_000, Operation::Put { key: key("ttl"), value, condition, lifetime });
@@ -58,7 +58,7 @@ fn an_election_pauses_leases_but_not_keys_with_a_ttl() {
 
 #[test]
 fn a_long_gap_within_a_term_counts_as_two_ticks() {
-    let mut driver = Driver::at_lease_level();
+    let mut driver = Driver::with_lease_clock();
     let id = driver.grant_lease(1_000, 5_000);
     assert_eq!(driver.expire_at(90_000), (0, 0));
     assert_eq!(driver.remaining_ms_at(90_000, id), 5_000 - 2 * LEASE_TICK_MS);
@@ -77,7 +77,7 @@ fn a_long_gap_within_a_term_counts_as_two_ticks() {
 fn leases_from_before_the_upgrade_are_paused_too() {
     let mut driver = Driver::new();
     let [untouched, renewed, revoked] = [(); 3].map(|()| driver.grant_lease(1_000, 800));
-    driver.apply_at(1_000, Operation::Raise { level: LEASE_LEVEL });
+    driver.apply_at(1_000, Operation::Raise { level: LEASE_CLOCK_LEVEL });
     driver.elect_new_leader();
     driver.apply_at(50_000, Operation::LeaseRevoke { id: revoked });
     driver.apply_at(50_100, Operation::LeaseKeepAlive { id: renewed });
@@ -89,9 +89,9 @@ fn leases_from_before_the_upgrade_are_paused_too() {
 }
 
 #[test]
-fn below_the_lease_level_all_time_counts() {
+fn without_the_lease_clock_all_time_counts() {
     let mut driver = Driver::new();
-    driver.apply(Operation::Raise { level: LEASE_LEVEL - 1 });
+    driver.apply(Operation::Raise { level: LEASE_CLOCK_LEVEL - 1 });
     driver.grant_lease(1_000, 5_000);
     driver.elect_new_leader();
     assert_eq!(driver.expire_at(6_000), (0, 1));

@@ -89,7 +89,7 @@ fn generated_ids_are_positive_with_16_digits_from_level_7() {
         let ids = (0..64).map(|_| driver.grant_at(0, 100).number() as i64);
         ids.filter(|id| *id < 0 || format!("{id:x}").len() != 16).count()
     };
-    // Release 0.1 generates ids of any form, and all members must generate the same ones.
+    // Below level 7, ids have any form, as in release 0.1, because all members must generate the same ids.
     assert!((16..48).contains(&ill_formed(&mut driver)));
     driver.apply_at(0, Operation::Raise { level: 7 });
     assert_eq!(ill_formed(&mut driver), 0);
@@ -116,23 +116,22 @@ fn a_revoked_lease_deletes_its_keys_and_an_empty_one_takes_no_revision() {
 fn last_put_determines_the_lease_of_a_key() {
     let mut driver = Driver::new();
     let (first, second) = (driver.grant_at(0, 100), driver.grant_at(0, 200));
-    for text in ["stays", "moves", "for good", "own time", "deleted"] {
+    for text in ["stays", "moves", "no ttl", "own ttl", "deleted"] {
         driver.apply_at(0, put_with_lease(text, first));
     }
     driver.apply_at(0, put_with_lease("moves", second));
-    driver.apply_at(0, put("for good", "", Condition::None));
+    driver.apply_at(0, put("no ttl", "", Condition::None));
     let lifetime = Lifetime::Ttl { ms: 300 };
     let (value, condition) = (Bytes::new(), Condition::None);
-    driver.apply_at(0, Operation::Put { key: key("own time"), value, condition, lifetime });
+    driver.apply_at(0, Operation::Put { key: key("own ttl"), value, condition, lifetime });
     driver.apply_at(0, Operation::Delete { key: key("deleted"), condition });
     let keys = |driver: &Driver, id| driver.lease(id).map(|lease| lease.keys);
     assert_eq!((keys(&driver, first), keys(&driver, second)), (Some(1), Some(1)));
     driver.apply_at(100, Operation::Expire);
-    let exists =
-        ["stays", "moves", "for good", "own time"].map(|text| driver.value(text).is_some());
+    let exists = ["stays", "moves", "no ttl", "own ttl"].map(|text| driver.value(text).is_some());
     assert_eq!(exists, [false, true, true, true]);
     driver.apply_at(300, Operation::Expire);
-    let exists = ["moves", "for good", "own time"].map(|text| driver.value(text).is_some());
+    let exists = ["moves", "no ttl", "own ttl"].map(|text| driver.value(text).is_some());
     assert_eq!((exists, driver.snapshot().lease_count()), ([false, true, false], 0));
 }
 

@@ -179,7 +179,8 @@ impl Model {
         self.states.push(last);
     }
 
-    /// Trims after a command that began at revision `base` and may trim `extra` changes more than twice its own.
+    /// Trims after a command that began at revision `base`. Its budget is twice the changes that it added, plus a fixed
+    /// allowance, plus `extra`.
     fn trim(&mut self, base: Revision, extra: usize) {
         let protected = match self.level {
             ..HISTORY_LEVEL => Revision::MAX,

@@ -41,7 +41,7 @@ impl Store {
         self.kv.apply(entry).unwrap().remove(0)
     }
 
-    /// Overwrites one key, which adds `count` MiB to history.
+    /// Puts a value of 1 MiB to one key `count` times. Each overwrite adds 1 MiB to history.
     fn write_mib(&mut self, count: usize) {
         let value = "v".repeat(MIB);
         (0..count).for_each(|_| drop(self.apply(put("large", &value, Condition::None))));
@@ -126,7 +126,7 @@ fn a_large_delete_is_recorded_unless_the_disk_is_short_of_space() {
 }
 
 #[test]
-fn an_oversized_transaction_is_kept_until_its_response_was_read() {
+fn oversized_transaction_is_kept_briefly_for_its_response() {
     let mut store = Store::at_level(HISTORY_LEVEL);
     store.apply(few_changes());
     store.put_keys(20);

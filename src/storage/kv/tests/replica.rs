@@ -67,13 +67,16 @@ fn nodes_with_the_same_data_have_equal_digests_and_checksums() {
         while after.is_some() || digest.keys == 0 {
             after = state.digest(&replica, 0, &after, 1_000, &mut digest).unwrap();
         }
-        ((digest.keys, digest.finish()), state.sums(&replica, &None, 10).unwrap())
+        ((digest.keys, digest.finish()), state.range_checksums(&replica, &None, 10).unwrap())
     };
     let (before, checksums) = digest(&one);
     assert_eq!((before, &checksums), (digest(&other).0, &digest(&other).1));
     assert_eq!((before.0, checksums.len()), (CHECKSUMMED_KEYS as u64 + 1, 3));
     let (state, replica) = state(&other);
-    assert_eq!(state.sum(&replica, &checksums[0].to, &checksums[1].to).unwrap(), checksums[1].sum);
+    assert_eq!(
+        state.range_checksum(&replica, &checksums[0].to, &checksums[1].to).unwrap(),
+        checksums[1].sum
+    );
 
     one.apply(put("key 05000", "changed", Condition::None));
     let (after, changed) = digest(&one);

@@ -18,8 +18,8 @@ fn closed_log() -> (BTreeMap<String, Vec<u8>>, ModelState) {
     }
     log.truncate_after(Some(95)).unwrap();
     writer.maintain().unwrap();
-    let snapshot = ModelState::from_log(&log);
-    (disk.contents(), snapshot)
+    let expected_state = ModelState::from_log(&log);
+    (disk.contents(), expected_state)
 }
 
 fn segments(contents: &BTreeMap<String, Vec<u8>>) -> Vec<String> {
@@ -37,7 +37,7 @@ fn end_of_acknowledged(content: &[u8], is_last: bool) -> usize {
 
 #[test]
 fn bit_flip_in_acknowledged_data_is_reported_with_location() {
-    let (contents, snapshot) = closed_log();
+    let (contents, expected_state) = closed_log();
     let names = segments(&contents);
     assert_eq!(names.len(), 3);
     for (at, name) in names.iter().enumerate() {
@@ -48,7 +48,7 @@ fn bit_flip_in_acknowledged_data_is_reported_with_location() {
             let result = open(&disk);
             if offset >= acknowledged {
                 let (log, _, _) = result.unwrap_or_else(|error| panic!("{offset}: {error}"));
-                assert_eq!(ModelState::from_log(&log), snapshot, "{name} {offset}");
+                assert_eq!(ModelState::from_log(&log), expected_state, "{name} {offset}");
                 continue;
             }
             let Err(LogError::Corrupt { segment, offset: found, .. }) = result else {
@@ -140,14 +140,14 @@ fn reappearing_purged_segment_is_removed() {
     let before = disk.contents();
     log.purge(id(1, 350)).unwrap();
     writer.maintain().unwrap();
-    let snapshot = ModelState::from_log(&log);
+    let expected_state = ModelState::from_log(&log);
     let expected = segments(&disk.contents());
     for name in segments(&before) {
         let mut contents = disk.contents();
         contents.entry(name.clone()).or_insert_with(|| before[&name].clone());
         let disk = MemDisk::from_contents(contents);
         let (log, mut writer) = reopen(&disk);
-        assert_eq!(ModelState::from_log(&log), snapshot, "{name}");
+        assert_eq!(ModelState::from_log(&log), expected_state, "{name}");
         log.save_vote(vote(1)).unwrap();
         writer.flush().unwrap();
         assert_eq!(segments(&disk.contents()), expected);

@@ -37,7 +37,7 @@ fn run_with_fault(
 }
 
 #[test]
-fn any_io_error_is_permanent_and_keeps_durable_records() {
+fn io_errors_keep_durable_records_and_are_permanent_unless_disk_is_full() {
     let kinds = [io::ErrorKind::Other, io::ErrorKind::StorageFull];
     let faults = kinds.map(Fault::Error).into_iter().chain([Fault::SyncForgets]);
     for fault in faults {

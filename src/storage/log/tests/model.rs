@@ -1,4 +1,4 @@
-//! A model of the log: a vector of entries, with a snapshot of the state after every record.
+//! A model of the log: a vector of entries, with a copy of the state after every record.
 //!
 //! The state after a crash must equal the state after some record at or beyond the durable one. This single property
 //! implies the others: durable entries, votes and purges survive, only a suffix is lost, nothing is reordered, and no
@@ -57,9 +57,9 @@ impl StateHistory {
     }
 
     fn push(&mut self, lsn: Lsn, change: impl FnOnce(&mut ModelState)) {
-        let mut snapshot = self.current().clone();
-        change(&mut snapshot);
-        self.states.push((lsn, snapshot));
+        let mut model = self.current().clone();
+        change(&mut model);
+        self.states.push((lsn, model));
     }
 
     /// Checks a log that was opened after a crash.
@@ -92,9 +92,9 @@ impl Driver {
             (next..next + count).map(|index| sized_entry(term, index, payload_bytes)).collect();
         let last = self.log.append(new.clone())?;
         for (entry, back) in new.into_iter().zip((0..count).rev()) {
-            self.history.push(Lsn(last.0 - back), |snapshot| {
-                snapshot.state.last = Some(entry.id);
-                snapshot.entries.push(entry);
+            self.history.push(Lsn(last.0 - back), |model| {
+                model.state.last = Some(entry.id);
+                model.entries.push(entry);
             });
         }
         Ok(())
@@ -102,7 +102,7 @@ impl Driver {
 
     pub fn save_vote(&mut self, number: u64) -> Result<(), LogError> {
         let lsn = self.log.save_vote(vote(number))?;
-        self.history.push(lsn, |snapshot| snapshot.state.vote = Some(vote(number)));
+        self.history.push(lsn, |model| model.state.vote = Some(vote(number)));
         Ok(())
     }
 
@@ -114,19 +114,19 @@ impl Driver {
             None => current.state.purged,
         };
         let lsn = self.log.truncate_after(last.map(|last| last.index))?;
-        self.history.push(lsn, |snapshot| snapshot.truncate_after(last));
+        self.history.push(lsn, |model| model.truncate_after(last));
         Ok(())
     }
 
     pub fn purge(&mut self, upto: LogId) -> Result<(), LogError> {
         let lsn = self.log.purge(upto)?;
-        self.history.push(lsn, |snapshot| {
-            if snapshot.state.purged.is_some_and(|purged| purged.index >= upto.index) {
+        self.history.push(lsn, |model| {
+            if model.state.purged.is_some_and(|purged| purged.index >= upto.index) {
                 return;
             }
-            snapshot.entries.retain(|entry| entry.id.index > upto.index);
-            snapshot.state.purged = Some(upto);
-            snapshot.state.last = snapshot.state.last.max(Some(upto));
+            model.entries.retain(|entry| entry.id.index > upto.index);
+            model.state.purged = Some(upto);
+            model.state.last = model.state.last.max(Some(upto));
         });
         Ok(())
     }

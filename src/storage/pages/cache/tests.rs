@@ -78,7 +78,7 @@ fn fully_dirty_pool_backs_off_eviction() {
 }
 
 #[test]
-fn pool_grows_after_probe_limit() {
+fn eviction_scan_stops_at_probe_limit() {
     let pages = 8 * PROBES_PER_FRAME * EVICTION_BATCH;
     let (cache, _writer) = Cache::new(pages * PAGE_BYTES);
     (2..pages as u64 + 2).for_each(|number| install(&cache, number));

@@ -6,7 +6,7 @@
 //!        live taken
 //! free     0    0    may be allocated
 //! live     1    1    part of the newest root, or a page of the newest map
-//! dead     0    1    not live, but possibly still held, or withheld for another reason
+//! dead     0    1    not live, but not yet free: for example, an older pinned root may still contain it
 //! ```
 //!
 //! Pages beyond the end of the file are marked dead, so that a search does not need to know the end.
@@ -88,7 +88,7 @@ impl Group {
         let live: u32 = bits.live.iter().map(|word| word.count_ones()).sum();
         if live != self.live {
             let free = pages - live;
-            return Err(format!("{free} free pages, but the root records {}", self.free));
+            return Err(format!("{free} free pages, but the map root records {}", self.free));
         }
         if self.first == 0
             && next_bit(&bits.live, 0, false).is_some_and(|bit| bit < META_PAGES as u32)

@@ -1,4 +1,4 @@
-//! Serialization of the free map for a checkpoint, and decoding of its root.
+//! Serialization of the free map for a checkpoint, and decoding of the map root.
 //!
 //! Every changed group gets a new map page. Allocating that page changes a group, and releasing the old page may change
 //! another, so serialization iterates until every changed group has been handled. The iteration terminates because a
@@ -16,16 +16,16 @@ use crate::storage::error::StorageError;
 use crate::storage::pages::meta::META_PAGES;
 use crate::storage::pages::page::{PageRef, span_of_payload, u32_at};
 
-/// Size of a group's entry in the root: the reference to its map page, and its free page count.
+/// Size of a group's entry in the map root: the reference to its map page, and its free page count.
 const ENTRY_BYTES: usize = PageRef::ENCODED_BYTES + 4;
 
 /// The serialized map pages that a checkpoint must write.
 pub struct SerializedMap {
-    /// The new map root and its payload; `None` if nothing changed and the previous root remains valid.
+    /// The new map root and its payload; `None` if nothing changed and the previous map root remains valid.
     pub root: Option<(PageRef, Vec<u8>)>,
     /// New map pages with their payloads.
     pub pages: Vec<(PageRef, Vec<u8>)>,
-    /// The end of the file, which is needed to decode the root.
+    /// The end of the file, which is needed to decode the map root.
     pub end: u64,
 }
 
@@ -201,7 +201,7 @@ impl Freemap {
     }
 
     /// Marks the groups whose map pages block truncation of the tail as changed, so that they get new pages at the
-    /// lowest free addresses. Returns whether any map page, including the root, must move.
+    /// lowest free addresses. Returns whether any map page, including the map root, must move.
     fn vacate_tail(&mut self) -> bool {
         let must_move = self.tail_pages() > 0;
         let tail = self.movable_tail_start();

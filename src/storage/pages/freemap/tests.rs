@@ -164,7 +164,7 @@ fn extent_crosses_group_boundary_only_if_needed() {
 }
 
 #[test]
-fn truncation_includes_recent_pages_and_stops_at_held() {
+fn truncation_includes_recently_freed_pages_and_stops_at_held_page() {
     let mut map = full_map(3 * GROUP_PAGES as u32);
     let end = map.end();
     map.hold(1);

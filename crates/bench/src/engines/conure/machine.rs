@@ -182,8 +182,8 @@ impl StateMachine for ConureMachine {
         self.with_writer(|writer| writer.finish_checkpoint(written, applied))
     }
 
-    /// Runs one compaction, and takes the checkpoints that it requests. A final checkpoint makes the writes durable
-    /// that `between_steps` made after the last of them.
+    /// Runs one compaction, and takes the checkpoints that it requests. Ends with one more checkpoint, so that the
+    /// last writes of `between_steps` are durable too.
     fn compact(self: Box<Self>, between_steps: CompactionHook<'_>) -> Result<(), EngineError> {
         loop {
             match self.with_writer(|it| it.kv.compact_step())? {
@@ -253,7 +253,7 @@ mod tests {
             let mut value = None;
             reopened
                 .get(&pair(number).key, &mut |found| value = Some(found.to_vec()))
-                .expect("read");
+                .expect("the read should succeed");
             assert_eq!(value.as_deref(), Some(&b"value"[..]), "key {number} of {written}");
         }
     }

@@ -85,8 +85,8 @@ impl Pool {
         Ok(child)
     }
 
-    /// Returns the report of the next seed to finish, in any order. Returns `None` after the last seed, and `TimedOut` if
-    /// none finishes before `deadline`.
+    /// Returns the report of the next seed to finish, in any order. Returns `None` after the last seed, and `TimedOut`
+    /// if none finishes before `deadline`.
     pub fn next(&mut self, deadline: Instant) -> io::Result<Option<Result<SeedReport, TimedOut>>> {
         loop {
             if self.workers.iter().all(|worker| worker.is_done) {

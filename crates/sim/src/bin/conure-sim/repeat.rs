@@ -13,7 +13,7 @@ pub const REPORT_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// Runs the seeds twice, and returns whether every trace was reproduced.
 pub fn run(args: &RepeatArgs) -> io::Result<bool> {
     let end = args.from + args.seeds;
-    // The second run has one more worker, so that a seed runs after different seeds in its process. This exposes state
+    // The second run has one more worker, so that each seed has other predecessors in its process. This exposes state
     // that leaks from one seed to the next.
     let jobs = args.jobs.count();
     let first = digests(PoolOptions {

@@ -54,8 +54,8 @@ impl Workload {
     pub(super) async fn run_kv_client(&self) {
         while !self.is_stopped() {
             let node = self.random_node();
-            // A node serves a read as of the arrival of its headers. Delaying the body thus lets the node use a read
-            // index that it obtained before the body arrived.
+            // A read is linearizable as of the arrival of its headers (`Consistency::AsOf`). Delaying the body thus
+            // lets the node use a read index that it obtained before the body arrived.
             let delay = if self.below(3) == 0 { self.duration_below(60) } else { Duration::ZERO };
             let newest = self.history.borrow().newest_revision;
             let (request, response) = match self.below(5) {
@@ -237,7 +237,9 @@ impl Txn {
             (Ok((before, response)), _) => (*before, Some(response)),
             (Err(_), None) => return Ok(()),
             (Err(status), Some(revision)) if status.is_refusal() => {
-                return Err(format!("was refused with {status}, but applied as {revision}"));
+                return Err(format!(
+                    "was refused with {status}, but applied at revision {revision}"
+                ));
             }
             (Err(_), Some(revision)) => (revision - 1, None),
         };

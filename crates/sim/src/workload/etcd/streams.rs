@@ -189,7 +189,8 @@ impl Workload {
             return Ok(ControlFlow::Continue(()));
         }
         let subscription = stream.watches.get_mut(&id);
-        let subscription = subscription.ok_or_else(|| format!("sent {response:?}"))?;
+        let subscription =
+            subscription.ok_or_else(|| format!("sent {response:?} for an unknown watch"))?;
         let mut index = subscription.watch;
         let watch = &mut watches[index];
         if response.canceled {
@@ -201,7 +202,7 @@ impl Workload {
                 index = watches.len();
                 watches.push(Watch { prefix, prev_kv, fragment, ..Watch::default() });
             } else if !subscription.is_canceling {
-                return Err(format!("canceled a watch at {}: {response:?}", watch.next));
+                return Err(format!("canceled a watch at revision {}: {response:?}", watch.next));
             }
             stream.watches.remove(&id);
             stream.create(index, &watches[index]);
@@ -214,7 +215,7 @@ impl Workload {
         } else if let Some(last) = response.events.last() {
             let (first, last) = (event_revision(&response.events[0]), event_revision(last));
             if first < watch.next {
-                return Err(format!("sent revision {first} to a watch at {}", watch.next));
+                return Err(format!("sent revision {first} to a watch already at {}", watch.next));
             }
             stream.delivered = stream.delivered.max(last);
             watch.next = last + 1;
@@ -282,7 +283,7 @@ impl Stream {
         Ok(Some(message))
     }
 
-    /// Moves all established watches past `revision`.
+    /// Applies a progress notification: every created watch has received all events up to `revision`.
     fn apply_progress(&mut self, revision: Revision, watches: &mut [Watch]) -> Result<(), String> {
         if revision < self.delivered {
             return Err(format!("reported progress {revision} after revision {}", self.delivered));

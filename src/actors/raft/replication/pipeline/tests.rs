@@ -151,13 +151,13 @@ async fn empty_request_is_sent_after_the_delay() {
 
 #[tokio::test(start_paused = true)]
 async fn delay_grows_with_entry_size_up_to_a_limit() {
-    for (commands, times) in [(7, 1), (16, 3), (512, 8)] {
+    for (commands, delay_steps) in [(7, 1), (16, 3), (512, 8)] {
         let peer = Peer::new();
         peer.sequence.begin(commands);
         let mut peer = peer.with_pending_commit_index();
-        for (passed, arrived) in [(times - 1, 1), (1, 2)] {
-            advance(passed * EMPTY_REQUEST_DELAY).await;
-            assert_eq!((peer.acknowledged(), peer.arrived().len()), (None, arrived));
+        for (elapsed_steps, expected_requests) in [(delay_steps - 1, 1), (1, 2)] {
+            advance(elapsed_steps * EMPTY_REQUEST_DELAY).await;
+            assert_eq!((peer.acknowledged(), peer.arrived().len()), (None, expected_requests));
         }
     }
 }
@@ -192,7 +192,11 @@ async fn response_to_an_empty_request_replaces_earlier_ones() {
     assert_eq!(peer.acknowledged(), None);
     assert_eq!(peer.arrived(), [(0, 2), (2, 0)]);
     peer.respond(0, Success);
-    assert_eq!(peer.acknowledged(), None, "openraft would credit it to both requests");
+    assert_eq!(
+        peer.acknowledged(),
+        None,
+        "the first response must be suppressed: both requests end at the same log id"
+    );
     peer.respond(1, Success);
     assert_eq!([peer.acknowledged(), peer.acknowledged()], [Some(2), None]);
 }
@@ -209,7 +213,7 @@ async fn requests_to_a_hung_peer_are_bounded() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn stream_ends_at_the_first_incomplete_success_or_conflict() {
+async fn stream_ends_at_the_first_conflict_or_partial_success() {
     let conflict = |result: &Option<Option<Result>>| match result {
         Some(Some(Ok(Err(StreamAppendError::Conflict(at))))) => Some(at.index),
         _ => None,

@@ -9,8 +9,8 @@
 //! * **Closing must not lock everyone out.** An admin must have a password, or the caller a client certificate.
 //! * **Only an admin reopens the store**, by disabling authentication. Users, roles and tokens are kept. The store
 //!   closes again on `auth enable`, or when a user is next set over HTTP.
-//! * **While the store is closed**, the user `root` and the role `root` cannot be removed, as in etcd. Neither can the
-//!   last admin.
+//! * **While the store is closed**, the etcd API cannot remove the user `root` or the role `root`, as in etcd. Neither
+//!   API can remove the last admin.
 //! * **While the store is open**, no tokens are issued, since any client could keep one for later.
 //!
 //! A permission on a range that equals a prefix is stored as that prefix, so that both APIs change the same permission.

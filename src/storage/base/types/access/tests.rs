@@ -43,7 +43,7 @@ fn last_admin_cannot_be_removed() {
 }
 
 #[test]
-fn tokens_expire_are_evicted_and_revoked_by_a_new_password() {
+fn tokens_end_by_expiry_eviction_or_password_change() {
     let token = |hash: u8, ttl_ms| AccessChange::AddToken {
         hash: [hash; 32],
         user: "ada".to_owned(),
@@ -227,7 +227,7 @@ proptest! {
 
     /// Checks against all keys of up to four bytes from the same alphabet and its neighbouring bytes.
     #[test]
-    fn range_is_readable_if_all_its_keys_are(prefixes in proptest::collection::vec(bytes(), 0..3), start in bytes(), end in proptest::option::of(bytes())) {
+    fn range_is_readable_only_if_all_its_keys_are(prefixes in proptest::collection::vec(bytes(), 0..3), start in bytes(), end in proptest::option::of(bytes())) {
         let texts: Vec<String> = prefixes.iter().map(|it| String::from_utf8(it.clone()).expect("ASCII")).collect();
         let role = Role { read: texts, ..Role::default() };
         let permissions = RolePermissions { roles: vec![&role], ..RolePermissions::default() };

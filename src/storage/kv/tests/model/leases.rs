@@ -1,4 +1,5 @@
-//! The model of expiry and leases. A lease is a row, and its keys are the records that refer to it.
+//! The model of expiry and leases. It stores only the TTL and deadline of a lease, and finds its keys by scanning the
+//! records.
 
 use std::collections::{BTreeMap, BTreeSet};
 

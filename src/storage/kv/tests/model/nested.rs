@@ -155,7 +155,7 @@ pub fn map_lifetimes(part: TxnPart, resolve: &impl Fn(Lifetime) -> Lifetime) -> 
 /// Generates nested transactions over the same few keys as the other operations.
 pub fn nested(newest: Revision) -> impl Strategy<Value = Operation> {
     let range = || {
-        // Some ranges have more keys than a small retention limit allows changes.
+        // Some ranges are so large that deleting them exceeds a small retention limit.
         let len = prop_oneof![4 => 0..6u8, 1 => Just(24)];
         (0..24u8, len).prop_map(|(start, len)| KeyRange {
             start: vec![start].into(),

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn corrupt_root_is_rejected() {
+fn corrupt_map_root_is_rejected() {
     let at = page(5, 9);
     let entry = |number: u64, free: u32| {
         let mut entry = vec![0; PageRef::ENCODED_BYTES + 4];
@@ -34,7 +34,7 @@ fn corrupt_root_is_rejected() {
     long[PageRef::ENCODED_BYTES - 4] = 2;
     decode_error(long);
     let at = page(end, 9);
-    assert!(Freemap::decode_root(at, &payload, end).is_err(), "the root itself");
+    assert!(Freemap::decode_root(at, &payload, end).is_err(), "the map root is past the end");
 }
 
 #[test]
@@ -61,7 +61,8 @@ fn corrupt_group_is_rejected() {
             .contains("page 32511 past the end of the file (104 pages)")
     );
     assert!(
-        load_error(&|payload| payload[3] = 0x7f).contains("1 free pages, but the root records 0")
+        load_error(&|payload| payload[3] = 0x7f)
+            .contains("1 free pages, but the map root records 0")
     );
     let map_page_free = Freemap::decode_root(root, &[0; 24], serialized.end);
     assert!(map_page_free.is_err());

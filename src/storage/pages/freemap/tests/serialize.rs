@@ -122,7 +122,7 @@ fn group_changed_by_serialization_is_written_too() {
     assert_eq!(
         serialized.pages.len(),
         3,
-        "expected the groups of the old root, the change and the old map page"
+        "expected the groups of the old map root, the freed extent and the old map page"
     );
     assert_reopens(&map, &pages, &serialized);
 }

@@ -35,8 +35,8 @@ pub trait Subject {
     /// Opens the disk as a restart does, checks all invariants and returns the recovered state.
     fn recover(disk: &MemDisk) -> Result<Self::State, Failure>;
 
-    /// Opens a disk that holds `recovered` and performs one more durable write. Returns the expected state after the write,
-    /// and the result of the write.
+    /// Opens a disk that holds `recovered` and performs one more durable write. Returns the expected state after the
+    /// write, and the result of the write.
     fn write_after_recovery(
         disk: &MemDisk,
         recovered: &Self::State,
