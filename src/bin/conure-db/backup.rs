@@ -91,7 +91,13 @@ fn node_name(text: &str) -> Result<String, String> {
 pub fn run_verify(args: &VerifyArgs) -> ExitCode {
     run_tool(|out| {
         let opened = open(&args.file).map_err(|error| read_error(&args.file, error));
-        let (verdict, document, text) = match opened.map(verify) {
+        let verified = opened.and_then(|reader| match verify(reader) {
+            Err(BackupError::Read { offset, source }) => {
+                Err(format!("{} at byte {offset}", read_error(&args.file, source)))
+            }
+            result => Ok(result),
+        });
+        let (verdict, document, text) = match verified {
             Err(reason) if args.json => {
                 writeln!(out, "{}", json!({ "status": "unopened", "error": reason }))?;
                 return Err(Failure::CannotOpen(reason));
@@ -100,10 +106,6 @@ pub fn run_verify(args: &VerifyArgs) -> ExitCode {
             Ok(Ok(contents)) => {
                 let text = describe(&args.file, &contents);
                 (Verdict::Intact, to_json(&contents), text)
-            }
-            Ok(Err(BackupError::Read { offset, source })) => {
-                let reason = format!("{} at byte {offset}", read_error(&args.file, source));
-                return Err(Failure::CannotOpen(reason));
             }
             Ok(Err(error)) => {
                 let document = json!({ "status": "damaged", "error": error.to_string(), "offset": offset(&error) });

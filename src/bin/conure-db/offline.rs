@@ -99,7 +99,7 @@ impl From<io::Error> for Failure {
 
 /// Runs a subcommand with buffered standard output, and converts its result to an exit status.
 pub fn run_tool(tool: impl FnOnce(&mut dyn Write) -> Result<Verdict, Failure>) -> ExitCode {
-    let mut out = BufWriter::new(io::stdout().lock());
+    let mut out = BufWriter::new(IgnoreClosedPipe(io::stdout().lock()));
     let result = tool(&mut out).and_then(|verdict| {
         out.flush()?;
         Ok(verdict)
@@ -111,13 +111,29 @@ pub fn run_tool(tool: impl FnOnce(&mut dyn Write) -> Result<Verdict, Failure>) -
             eprintln!("conure-db: {reason}");
             ExitCode::from(2)
         }
-        // The reader closed the pipe, as `head` does.
-        Err(Failure::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => {
-            ExitCode::SUCCESS
-        }
         Err(Failure::Output(error)) => {
             eprintln!("conure-db: cannot write to standard output: {error}");
             ExitCode::from(2)
+        }
+    }
+}
+
+/// A writer that discards its output once the reader has closed the pipe, as `head` does. The tool then runs to its
+/// end, so that the exit status still reports corruption.
+struct IgnoreClosedPipe<W>(W);
+
+impl<W: Write> Write for IgnoreClosedPipe<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        match self.0.write(bytes) {
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(bytes.len()),
+            result => result,
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        match self.0.flush() {
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+            result => result,
         }
     }
 }
