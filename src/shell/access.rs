@@ -11,7 +11,7 @@ use super::exit::Failure;
 use super::files::{FileArg, InFile};
 use super::lexer::quote;
 use super::output::for_terminal_or_script;
-use super::run::Session;
+use super::run::{Mode, Session};
 use super::{password, tokens};
 use crate::api::access::{Access as AccessRules, Change, RangePermission, Role, Token, User};
 use crate::client::Credentials;
@@ -183,7 +183,7 @@ impl Session {
             ));
         };
         let password = match password_file {
-            Some(file) => read_password(&file)?,
+            Some(file) => self.read_password(&file)?,
             None => {
                 password::prompt_password(&format!("Password for {user}: "))?.ok_or_else(|| {
                     Failure::Extra(
@@ -209,6 +209,16 @@ impl Session {
         tokens::save(&self.client.servers(), Some(token))
     }
 
+    /// Returns the first line of a file, trimmed.
+    fn read_password(&self, file: &FileArg) -> Result<String, Failure> {
+        if matches!(file, FileArg::Stdio) && self.mode == Mode::Pipe {
+            let (by, instead) = ("--password-file -", "give a file name");
+            return Err(Failure::StdinTaken { by, instead });
+        }
+        let line = InFile::open(file)?.read_line()?.unwrap_or_default();
+        Ok(text::trimmed(&String::from_utf8_lossy(&line)).to_owned())
+    }
+
     /// Reads a password from a file or the terminal, or else generates one.
     fn obtain_password(
         &self,
@@ -216,7 +226,7 @@ impl Session {
         password_file: Option<FileArg>,
     ) -> Result<Password, Failure> {
         if let Some(file) = password_file {
-            return Ok(Password { text: read_password(&file)?, is_generated: false });
+            return Ok(Password { text: self.read_password(&file)?, is_generated: false });
         }
         let prompt = format!("Password for {name} (leave empty to generate one): ");
         let typed = if self.is_terminal && std::io::stdin().is_terminal() {
@@ -264,12 +274,6 @@ fn format_expiry(expires_at_ms: u64) -> String {
         return "never".to_owned();
     }
     humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(expires_at_ms)).to_string()
-}
-
-/// Returns the first line of a file, trimmed.
-fn read_password(file: &FileArg) -> Result<String, Failure> {
-    let line = InFile::open(file)?.read_line()?.unwrap_or_default();
-    Ok(text::trimmed(&String::from_utf8_lossy(&line)).to_owned())
 }
 
 fn describe_permissions<'a>(

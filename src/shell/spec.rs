@@ -45,9 +45,9 @@ impl Spec {
         self.name == name || self.aliases.contains(&name)
     }
 
-    /// Returns whether the command accepts any number of arbitrary words, which `…` in its usage indicates.
+    /// Returns whether the command accepts any number of arbitrary words, which `]…` in its usage indicates.
     pub fn takes_anything(&self) -> bool {
-        self.usage.contains('…')
+        self.usage.contains("]…")
     }
 }
 
@@ -86,6 +86,12 @@ mod tests {
                 assert!(invocation.unwrap_or_else(|why| panic!("{example}: {why}")).is_some());
             }
         }
+    }
+
+    #[test]
+    fn only_txn_and_lock_take_arbitrary_words() {
+        let specs = COMMANDS.iter().filter(|spec| spec.takes_anything());
+        assert_eq!(specs.map(|spec| spec.name).collect::<Vec<_>>(), ["txn", "lock"]);
     }
 
     #[test]
