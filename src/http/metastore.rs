@@ -113,7 +113,7 @@ async fn put(
     let (condition, lifetime) = (Condition::default(), Lifetime::Unbounded);
     let operation = Operation::Put { key, value, condition, lifetime };
     let outcome = node::write(state, operation, None, true, permit, hold).await;
-    match outcome.map_err(|error| Problem::from_node(error, request))? {
+    match outcome.map_err(|error| Problem::from_node(error, request))?.unstamped() {
         Outcome::Put { .. } => Ok(Reply::no_content()),
         outcome => Err(kv::outcome_to_problem(outcome)),
     }

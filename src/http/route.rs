@@ -156,7 +156,7 @@ fn extract_credentials(request: &HttpRequest, arrived: Instant) -> Credentials<'
 /// not a stale read.
 fn needs_current_users(request: &HttpRequest) -> bool {
     (request.headers().contains_key(header::AUTHORIZATION) || client_certificate(request).is_some())
-        && !target::names(request.uri().query()).any(|name| name == "stale")
+        && !target::has_true_flag(request.uri().query(), "stale")
 }
 
 /// Returns the permission that a request requires.

@@ -161,7 +161,7 @@ pub fn query_parameter(parameter: &Parameter) -> Value {
         "name": parameter.name,
         "in": "query",
         "description": parameter.description,
-        "allowEmptyValue": matches!(parameter.kind, super::parameters::Kind::Bytes | super::parameters::Kind::Flag),
+        "allowEmptyValue": matches!(parameter.kind, super::parameters::Kind::Bytes),
         "schema": parameter.kind.schema(),
     })
 }

@@ -39,7 +39,7 @@ impl Kind {
         match self {
             Kind::Key => json!({ "type": "string", "minLength": 1, "maxLength": MAX_KEY_BYTES }),
             Kind::Bytes => json!({ "type": "string" }),
-            Kind::Flag => json!({ "type": "string", "enum": ["true", "1", "false", "0", ""] }),
+            Kind::Flag => json!({ "type": "string", "enum": ["true", "1", "false", "0"] }),
             Kind::Count => json!({ "type": "integer", "minimum": 1 }),
             Kind::Revision => json!({ "type": "integer", "minimum": 0 }),
             Kind::Duration => {

@@ -69,6 +69,16 @@ pub fn names(query: Option<&str>) -> impl Iterator<Item = &str> {
     pairs.map(|pair| pair.split_once('=').map_or(pair, |(name, _)| name))
 }
 
+/// Returns whether a query sets the flag `name` to true. The other parameters are not validated.
+pub(crate) fn has_true_flag(query: Option<&str>, name: &str) -> bool {
+    query.unwrap_or("").split('&').any(|pair| match pair.split_once('=') {
+        Some((seen, raw)) => {
+            seen == name && matches!(decode_in_query(raw).as_deref(), Ok(b"true" | b"1"))
+        }
+        None => pair == name,
+    })
+}
+
 /// The decoded parameters of a query.
 pub struct Params(Vec<(&'static Parameter, Option<Bytes>)>);
 
@@ -269,6 +279,16 @@ mod tests {
             assert_eq!(params.bytes("key").as_deref(), Some(key), "{raw}");
         }
         assert_eq!(code(Params::parse(Some("key=%+1"), &[ONE_KEY])), Some(Code::BadParameter));
+    }
+
+    #[test]
+    fn flag_is_true_only_with_a_true_value_or_none() {
+        for query in ["stale", "key=a&stale=true", "stale=%31"] {
+            assert!(has_true_flag(Some(query), "stale"), "{query}");
+        }
+        for query in ["stale=false", "stale=0", "stale=", "max_stale=1", "key=stale"] {
+            assert!(!has_true_flag(Some(query), "stale"), "{query}");
+        }
     }
 
     #[test]

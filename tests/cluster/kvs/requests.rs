@@ -48,6 +48,18 @@ async fn invalid_requests_are_refused_with_error_codes() {
     }
 }
 
+#[tokio::test]
+async fn bare_key_port_acknowledges_a_write() {
+    let mut nodes = KvsNodes::new(2);
+    let bare_address = nodes.address(2);
+    nodes.configure(1, 0, "");
+    nodes.start_with(1, &[("CONURE_BARE_HTTP_ADDR", bare_address)]);
+    nodes.put(1, "a", &json!(1)).await;
+    let (status, body) = nodes.request(2, Method::PUT, "/a", "2").await;
+    assert_eq!(status, StatusCode::NO_CONTENT, "{body}");
+    assert_eq!(nodes.get(1, "/kv/a").await, json!(2));
+}
+
 /// Sends a request with one extra header to the first node, and returns the status.
 async fn status(nodes: &KvsNodes, method: Method, header: (&str, &str), body: &[u8]) -> u16 {
     let request = nodes.http.request(method, format!("http://{}/kv/k", nodes.address(1)));
