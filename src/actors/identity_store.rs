@@ -84,7 +84,8 @@ impl IdentityStore {
                         Ok(Some(stored)) if stored.node_id == own.node_id => return Ok(()),
                         // A read error does not show that the directory is gone.
                         Err(IdentityError::Io { .. }) => return Ok(()),
-                        Ok(_) | Err(_) => format!("{} belongs to another node", identity::FILE),
+                        Ok(_) => format!("{} belongs to another node", identity::FILE),
+                        Err(error) => error.to_string(),
                     },
                 }
             }

@@ -179,10 +179,10 @@ impl WatchActor {
                     self.metrics.watchers_cut.inc_by(stats.disconnected);
                     deliveries = stats.deliveries;
                 }
-                // An installed snapshot moved the node far ahead. Each watcher learns on resuming whether the history
-                // that it needs is still retained.
+                // An installed snapshot moved the node far ahead, or the backlog reached its limit. Each watcher learns
+                // on resuming whether the history that it needs is still retained.
                 Err(HistoryError::Trimmed { .. }) => {
-                    self.fanout.end_all(&snapshot_installed_error())
+                    self.fanout.end_all(&skipped_revisions_error())
                 }
                 Err(error) => self.fanout.end_all(&history_error(error, state.revision())),
             }
@@ -340,8 +340,8 @@ fn store_reset_error() -> RequestError {
     RequestError::NotReady { reason }
 }
 
-fn snapshot_installed_error() -> RequestError {
-    let reason = "this node installed a snapshot and skipped revisions; resume the watch on this or another node".into();
+fn skipped_revisions_error() -> RequestError {
+    let reason = "this node skipped revisions, because it installed a snapshot or delivered events too slowly; resume the watch on this or another node".into();
     RequestError::NotReady { reason }
 }
 

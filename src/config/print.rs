@@ -40,6 +40,7 @@ impl Config {
     fn placeholder(&self, key: &str) -> &'static str {
         match key {
             "cluster_secret" if self.cluster_secret.is_some() => "(set, not shown)",
+            "former_cluster_secret" if self.former_cluster_secret.is_some() => "(set, not shown)",
             "bootstrap" if self.bootstraps() => "(not set; defaults to true)",
             "bootstrap" => "(not set; defaults to false with seeds, cluster or join)",
             "etcd_addr" => "(not set; defaults to 127.0.0.1:2379 if that is free)",

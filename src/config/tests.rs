@@ -302,6 +302,8 @@ fn a_secret_is_never_shown() {
     assert!(!format!("{config:?}").contains("hunter2"));
     assert!(config.to_yaml().contains("# cluster_secret: (set, not shown)"));
     assert!(!config.to_yaml().contains("hunter2"));
+    let rotating = load("cluster_secret: new\nformer_cluster_secret: hunter2", &[], &[]).unwrap();
+    assert!(rotating.to_yaml().contains("# former_cluster_secret: (set, not shown)"));
     assert!(!errors("cluster_secret: 52341", &[], &[]).contains("52341"));
     assert!(!errors("cluster_secret: [hunter2]", &[], &[]).contains("hunter2"));
 }

@@ -181,7 +181,7 @@ impl Shared {
 fn not_replaceable_error() -> RequestError {
     RequestError::NotReady {
         reason: "a corrupt member can be replaced only when the leader is intact, a quorum of the other voters is \
-            reachable and has all committed entries, and no other member is joining"
+            reachable and has caught up, and no other member is joining"
             .into(),
     }
 }
