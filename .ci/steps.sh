@@ -211,7 +211,7 @@ step_compare() {
     build_release
     PATH=$(tests/conformance/etcd.sh):$PATH
     CONURE_COMPARE_PROGRAM=$RELEASE/conure-db CONURE_COMPARE_PAIRS=4 CONURE_COMPARE_REQUESTS=25000 \
-        cargo test --workspace --locked --test etcd --test bench -- compare --ignored --nocapture
+        cargo test --workspace --locked --test etcd --test bench -- compare comparison --ignored --nocapture
 }
 
 needs_kubernetes() {

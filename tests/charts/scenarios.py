@@ -5,7 +5,7 @@ import itertools
 import re
 import socket
 import ssl
-import threading
+from concurrent import futures
 from pathlib import Path
 
 import pytest
@@ -66,12 +66,13 @@ def test_update_and_rollback_replace_one_node_at_a_time(release: Release) -> Non
     release.await_voters(3)
     writer = release.start_writer()
     for command in ["helm upgrade mydb conuredb-ha --set image.tag=next --wait", "helm rollback mydb 1 --wait"]:
-        changing = threading.Thread(target=release.run, args=[command])
-        changing.start()
         fewest = 3
-        while changing.is_alive():
-            fewest = min(fewest, release.ready())
-            changing.join(0.1)
+        with futures.ThreadPoolExecutor() as executor:
+            changing = executor.submit(release.run, command)
+            while not changing.done():
+                fewest = min(fewest, release.ready())
+                futures.wait([changing], timeout=0.1)
+        changing.result()
         assert fewest == 2
         release.await_voters(3)
     release.check(writer, GAP_S)

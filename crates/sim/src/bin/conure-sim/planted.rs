@@ -35,6 +35,10 @@ mod built {
         let is_selected =
             |bug: &PlantedBug| args.only.as_ref().is_none_or(|name| bug.name() == name);
         let bugs: Vec<PlantedBug> = PlantedBug::ALL.into_iter().filter(is_selected).collect();
+        if let (Some(name), []) = (&args.only, bugs.as_slice()) {
+            let names = PlantedBug::ALL.map(|bug| bug.name()).join(", ");
+            return Err(io::Error::other(format!("unknown bug {name}; expected one of {names}")));
+        }
         let mut found = 0;
         for bug in &bugs {
             let started_at = Instant::now();
