@@ -89,7 +89,7 @@ fn example_config_lists_every_setting_with_its_default() {
 
 #[test]
 fn unit_has_valid_command_line() {
-    let [command] = unit_values("ExecStart")[..] else { panic!("one command") };
+    let [command] = unit_values("ExecStart")[..] else { panic!("expected one command") };
     let words: Vec<&str> = command.split_whitespace().collect();
     let cli = Cli::try_parse_from(&words).expect("the unit should use valid flags");
     let config = cli.config.unwrap();
@@ -100,11 +100,11 @@ fn unit_has_valid_command_line() {
     assert!(MANIFEST.contains("\"target/release/conure-db\", \"usr/bin/\""));
     assert_eq!(words[0], "/usr/bin/conure-db");
     // `./data` is inside the state directory that systemd creates for the node.
-    let [state] = unit_values("StateDirectory")[..] else { panic!("one directory") };
+    let [state] = unit_values("StateDirectory")[..] else { panic!("expected one directory") };
     assert_eq!(unit_values("WorkingDirectory"), [format!("%S/{state}")]);
     assert!(Config::default().data_dir.is_relative());
     // systemd must wait longer than the node takes to drain its requests.
-    let [stop] = unit_values("TimeoutStopSec")[..] else { panic!("one limit") };
+    let [stop] = unit_values("TimeoutStopSec")[..] else { panic!("expected one timeout") };
     let stop = humantime::parse_duration(stop).unwrap();
     assert!(stop > Config::default().timeouts.shutdown * 2);
 }
@@ -176,7 +176,7 @@ fn stdout_of(program: &str, arguments: &[&str]) -> String {
         .output()
         .expect("the program should start");
     assert!(output.status.success(), "{arguments:?}: {output:?}");
-    String::from_utf8(output.stdout).expect("text")
+    String::from_utf8(output.stdout).unwrap()
 }
 
 #[test]

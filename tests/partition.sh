@@ -39,8 +39,8 @@ all_agree() {
 # Succeeds if every node knows all members.
 all_joined() { (($(get_all /health | grep -c "\"member_count\":$NODES,") == NODES)); }
 
-# Writes keys through a node and prints how many were acknowledged. The first node of each half starts with the shared
-# keys.
+# Writes keys through a node and prints how many were acknowledged. The first node of each half writes the shared keys
+# first.
 write() {
     local node=$1 number key
     for ((number = 0; number < WRITES; number++)); do

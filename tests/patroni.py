@@ -136,7 +136,7 @@ class Testbed:
         raise AssertionError("timed out waiting for a primary")
 
     def await_patronis(self) -> None:
-        """Waits until all servers are running and follow the primary."""
+        """Waits until every Patroni reports that its PostgreSQL server is running."""
         deadline = time.monotonic() + TIMEOUT_S
         for node in NODES:
             while True:

@@ -74,7 +74,7 @@ fn import_of_api_page_warns_if_incomplete() {
 }
 
 #[test]
-fn members_that_deny_their_status_are_listed_as_reachable() {
+fn members_that_refuse_the_status_request_are_listed_as_reachable() {
     let shell = Shell::with_script(|request| match request.target.as_str() {
         "/raft/config" => Response::json(json!({
             "leader": "127.0.0.1:7001",
@@ -103,7 +103,7 @@ fn empty_variables_count_as_unset() {
 }
 
 #[test]
-fn summaries_in_the_help_are_not_cut_inside_code() {
+fn help_summaries_are_not_truncated_inside_backticks() {
     let help = Shell::new().run(&["--help"]);
     assert!(text(&help.stdout).matches('`').count().is_multiple_of(2), "{}", text(&help.stdout));
 }

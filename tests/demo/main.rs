@@ -58,7 +58,7 @@ impl DemoDir {
 }
 
 fn text(bytes: &[u8]) -> &str {
-    std::str::from_utf8(bytes).expect("text")
+    std::str::from_utf8(bytes).unwrap()
 }
 
 /// A demo process that is stopped when its test finishes.
@@ -86,7 +86,7 @@ impl DemoProcess {
         let mut lines = BufReader::new(self.0.stdout.take().unwrap()).lines();
         let mut urls = Vec::new();
         for line in lines.by_ref() {
-            let line = line.expect("text");
+            let line = line.unwrap();
             if line.starts_with("try") {
                 return urls;
             }
@@ -187,7 +187,7 @@ fn demo_works_with_tls_and_users() {
 }
 
 #[test]
-fn no_shell_serves_until_ctrl_c_and_cleans_up() {
+fn demo_without_shell_serves_until_ctrl_c_and_cleans_up() {
     let dir = DemoDir::empty();
     let mut demo = DemoProcess(dir.demo(&["--no-shell"]).spawn().expect("the binary should start"));
     let urls = demo.urls();
@@ -206,7 +206,7 @@ fn no_shell_serves_until_ctrl_c_and_cleans_up() {
 }
 
 #[test]
-fn keep_leaves_data_of_cleanly_stopped_nodes() {
+fn keep_flag_leaves_data_of_cleanly_stopped_nodes() {
     let dir = DemoDir::empty();
     let mut demo = DemoProcess(
         dir.demo(&["--no-shell", "--keep", "--nodes=1"]).spawn().expect("the binary should start"),

@@ -107,7 +107,7 @@ fn input_typed_before_first_prompt_is_executed() {
     let start = tempfile::tempdir().unwrap();
     let start = start.path().join("start");
     let wrapper = "until [ -e \"$START\" ]; do sleep 0.02; done; exec \"$@\"";
-    let variables = [("TMPDIR", dir.path()), ("START", start.to_str().expect("text"))];
+    let variables = [("TMPDIR", dir.path()), ("START", start.to_str().unwrap())];
     let terminal = Terminal::run(&["sh", "-c", wrapper, "sh", CONURE_DB, "demo"], &variables);
     terminal.type_text("put a 1\rput b \"two\rlines\"\rdelete --prefix ''\ryes\rput c 3\rget ");
     terminal.wait_for_text("put c 3\nget");

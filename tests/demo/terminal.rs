@@ -11,10 +11,10 @@ const COLUMNS: &str = "150";
 const LINES: &str = "45";
 
 /// A shell script that runs its arguments as a program and records the program's PID. Afterwards it prints
-/// `MODES_NOT_RESTORED` (passed as `$MISUSED`) if that applies, and the exit status, which tmux does not always learn.
+/// `MODES_NOT_RESTORED` (passed as `$WARNING`) if that applies, and the exit status, which tmux does not always learn.
 /// Only the program reacts to Ctrl-C: the shell that wraps it survives.
 const WRAPPER_SCRIPT: &str = "trap : INT; sh -c 'echo $$ >\"$HOME/pid\"; exec \"$@\"' sh \"$@\"; code=$?; \
-                      case $(stty -a) in *-icrnl*|*-icanon*|*' -echo '*) stty sane; echo \"$MISUSED\";; esac; \
+                      case $(stty -a) in *-icrnl*|*-icanon*|*' -echo '*) stty sane; echo \"$WARNING\";; esac; \
                       echo \"ended with $code\"; exec cat";
 
 /// The message printed if the program does not restore the terminal modes.
@@ -36,7 +36,7 @@ impl Terminal {
     pub fn run(program: &[&str], variables: &[(&str, &str)]) -> Terminal {
         let terminal = Terminal { home: tempfile::tempdir().unwrap() };
         let home = format!("HOME={}", terminal.home.path().display());
-        let modes_message = format!("MISUSED={MODES_NOT_RESTORED}");
+        let modes_message = format!("WARNING={MODES_NOT_RESTORED}");
         let mut arguments = vec!["new-session", "-d", "-x", COLUMNS, "-y", LINES];
         arguments.extend(["-e", &home, "-e", &modes_message]);
         let variables: Vec<String> =

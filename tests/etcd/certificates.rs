@@ -93,7 +93,7 @@ impl Ca {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(certificates(&self.root));
         let config = ClientConfig::builder_with_provider(Arc::new(conuredb::client::crypto()));
-        let config = config.with_safe_default_protocol_versions().expect("versions");
+        let config = config.with_safe_default_protocol_versions().unwrap();
         let config = config.with_root_certificates(roots);
         let config = match identity {
             None => config.with_no_client_auth(),
@@ -108,7 +108,7 @@ impl Ca {
     }
 
     async fn grpc(&self, address: &str, identity: Option<&Identity>) -> Client {
-        Client::from_stream(address, self.connect(address, identity).await).await.expect("HTTP/2").0
+        Client::from_stream(address, self.connect(address, identity).await).await.unwrap().0
     }
 
     async fn get(&self, address: &str, identity: Option<&Identity>, path: &str) -> String {
@@ -231,7 +231,7 @@ async fn kvs_nodes_replicate_while_their_port_requires_certificates() {
 }
 
 #[tokio::test]
-async fn rejected_certificate_is_logged_and_alerted_on_every_port() {
+async fn rejected_certificate_gets_tls_alert_and_is_logged_on_every_port() {
     let (ca, other) =
         (Ca::new("authority", in_days(900), None), Ca::new("other", in_days(900), None));
     let tls = ca.start("node1", &[]).await;

@@ -56,7 +56,7 @@ impl Client {
     /// Connects, and also returns a task that resolves to the connection's result when it closes.
     pub async fn connect_with_task(address: &str) -> (Client, JoinHandle<hyper::Result<()>>) {
         let stream = TcpStream::connect(address).await.unwrap();
-        Client::from_tcp(address, stream).await.expect("HTTP/2")
+        Client::from_tcp(address, stream).await.unwrap()
     }
 
     /// Connects, or returns `None` if the server is unreachable.

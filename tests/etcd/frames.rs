@@ -267,8 +267,8 @@ async fn a_compressed_request_is_served_within_the_limit() {
     let mut connection = Connection::connect(&node.etcd_addr().unwrap()).await;
     let mut put_compressed = async |request: Vec<u8>| {
         let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
-        std::io::Write::write_all(&mut gzip, &request).expect("memory");
-        let mut body = grpc_frame(&gzip.finish().expect("memory"));
+        std::io::Write::write_all(&mut gzip, &request).unwrap();
+        let mut body = grpc_frame(&gzip.finish().unwrap());
         body[0] = 1;
         connection.call("/etcdserverpb.KV/Put", &body).await
     };

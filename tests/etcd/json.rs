@@ -139,7 +139,7 @@ async fn json_works_over_http2() {
     let address = server.address();
     let stream = TcpStream::connect(&address).await.unwrap();
     let connected = handshake(TokioExecutor::new(), TokioIo::new(stream)).await;
-    let (mut requests, connection) = connected.expect("HTTP/2");
+    let (mut requests, connection) = connected.unwrap();
     tokio::spawn(connection);
     let request = http::Request::post(format!("http://{address}/v3/kv/range"));
     let body = Bytes::from(r#"{"key":"bm9uZQ=="}"#);
@@ -229,7 +229,7 @@ async fn json_watch_streams_lines_as_etcd() {
     let mut next = async || {
         let mut line = Vec::new();
         while !line.ends_with(b"\n") {
-            line.extend(watch.chunk().await.expect("more").unwrap());
+            line.extend(watch.chunk().await.unwrap().unwrap());
         }
         serde_json::from_slice::<Value>(&line).expect("JSON")["result"].take()
     };

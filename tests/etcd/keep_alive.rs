@@ -114,8 +114,7 @@ async fn an_outage_neither_expires_nor_renews_a_lease() {
         let has_aged = async || {
             remaining(&node).await.filter(|left| *left + MAX_EXTENSION + max_read_delay < TTL)
         };
-        let before =
-            until("the lease to age", DEFAULT_TIMEOUT, has_aged).await.expect("time passes");
+        let before = until("the lease to age", DEFAULT_TIMEOUT, has_aged).await.unwrap();
         node.kill().unwrap();
         sleep(OUTAGE).await;
         let restarted = Instant::now();

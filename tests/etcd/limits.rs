@@ -70,7 +70,7 @@ async fn responses_beyond_the_budget_wait_and_are_served() {
     }));
     let as_json = gateway.post_json("/v3/kv/range", json!({ "key": "aw==", "range_end": "bA==" }));
     let (_, _, as_json) = tokio::join!(lists, txns, as_json);
-    assert_eq!(as_json["kvs"].as_array().expect("keys").len(), 64);
+    assert_eq!(as_json["kvs"].as_array().unwrap().len(), 64);
     let is_released = async || (metrics.http_body_bytes.get() == 0).then_some(());
     until("the memory to be released", DEFAULT_TIMEOUT, is_released).await.unwrap();
 }
@@ -157,7 +157,7 @@ async fn announced_length_allocates_no_memory() {
     let node = start_node("node1", &[]).await;
     let virtual_kib = || {
         let pid = node.pid().unwrap().as_raw_nonzero();
-        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("/proc");
+        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
         let line = status.lines().find_map(|line| line.strip_prefix("VmSize:")).unwrap();
         line.trim_end_matches("kB").trim().parse::<usize>().unwrap()
     };

@@ -60,7 +60,7 @@ async fn member_list_has_current_client_urls() {
     let mut nodes = start_three_nodes().await;
     // A node that restarts on other ports announces its new addresses.
     nodes[2].terminate().await.unwrap();
-    nodes[2].choose_new_ports().expect("free ports");
+    nodes[2].choose_new_ports().unwrap();
     nodes[2].start().await.unwrap_or_else(|error| panic!("{error}"));
     let members = wait_for_members(&nodes).await;
 
@@ -150,7 +150,7 @@ async fn running_node_is_added_as_learner_and_promoted() {
 async fn invalid_member_changes_are_refused_as_etcd() {
     let server = Server::start().await;
     let mut client = server.client().await;
-    let own_member = members(&mut client).await.expect("members").remove(0);
+    let own_member = members(&mut client).await.unwrap().remove(0);
     let etcd_error = |code, text: &str| (code, format!("etcdserver: {text}"));
     let (unknown, bad_urls) = (
         etcd_error(Code::NotFound, "member not found"),

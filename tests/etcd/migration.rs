@@ -151,7 +151,7 @@ async fn corrupt_snapshot_is_refused_and_leaves_no_files() {
         ("changed", &corrupt[..], 1, "the checksum at its end"),
         ("cut", &snapshot_bytes()[..40_000], 1, "truncated at byte 40000"),
         (
-            "cut in its sum",
+            "cut in its checksum",
             &corrupt[..corrupt.len() - 1],
             1,
             "not a whole number of pages plus a checksum",

@@ -28,7 +28,7 @@ async fn exercise_grpc(client: &mut Client) {
     let members: Result<MemberListResponse, _> = client
         .unary("/etcdserverpb.Cluster/MemberList", MemberListRequest { linearizable: true })
         .await;
-    assert!(!members.expect("members").members.is_empty());
+    assert!(!members.unwrap().members.is_empty());
     let hash: Result<HashKvResponse, _> =
         client.unary("/etcdserverpb.Maintenance/HashKV", HashKvRequest { revision: 0 }).await;
     assert_ne!(hash.unwrap().hash, 0);
@@ -51,7 +51,7 @@ async fn exercise_http(node: &NodeProcess) {
     client.scan(&Scan::default()).await.unwrap();
     let lease = client.lease_grant(Duration::from_secs(600)).await.unwrap();
     client.lease_revoke(lease).await.expect("the lease is revoked");
-    assert!(!client.members().await.expect("members").servers.is_empty());
+    assert!(!client.members().await.unwrap().servers.is_empty());
 }
 
 /// Waits for the node's first successful put. Then sends every kind of request in rounds, until a round starts with
@@ -67,7 +67,7 @@ async fn exercise_until_voters(node: &NodeProcess, count: usize) {
     while !has_all_voters {
         let members: Result<MemberListResponse, _> =
             client.unary("/etcdserverpb.Cluster/MemberList", MemberListRequest::default()).await;
-        let members = members.expect("members").members;
+        let members = members.unwrap().members;
         has_all_voters = members.iter().filter(|member| !member.is_learner).count() == count;
         join(exercise_grpc(&mut client), exercise_http(node)).await;
     }

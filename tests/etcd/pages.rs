@@ -94,9 +94,7 @@ async fn each_page_counts_remaining_keys_despite_concurrent_writes() {
             let list = &mut lists[index];
             let is_streamed = list.next.sort_order == 0 && random.random_bool(0.3);
             let page = match is_streamed {
-                true => merge_chunks(
-                    collect_chunks(&mut client, list.next.clone()).await.expect("parts"),
-                ),
+                true => merge_chunks(collect_chunks(&mut client, list.next.clone()).await.unwrap()),
                 false => client.range(list.next.clone()).await,
             };
             list.check(&page);
@@ -165,9 +163,7 @@ async fn only_first_page_scans_whole_range() {
         let mut scan_counts = Vec::new();
         while !list.remaining.is_empty() {
             let page = match is_streamed {
-                true => merge_chunks(
-                    collect_chunks(&mut client, list.next.clone()).await.expect("parts"),
-                ),
+                true => merge_chunks(collect_chunks(&mut client, list.next.clone()).await.unwrap()),
                 false => client.range(list.next.clone()).await,
             };
             list.check(&page);

@@ -46,7 +46,7 @@ async fn probes_report_failed_checks_and_honor_exclude() {
 async fn status_over_http2(address: &str, path: &str) -> u16 {
     let stream = TcpStream::connect(address).await.unwrap();
     let connected = handshake(TokioExecutor::new(), TokioIo::new(stream)).await;
-    let (mut requests, connection) = connected.expect("HTTP/2");
+    let (mut requests, connection) = connected.unwrap();
     tokio::spawn(connection);
     let request = http::Request::get(format!("http://{address}{path}")).body(Empty::<Bytes>::new());
     requests.send_request(request.unwrap()).await.unwrap().status().as_u16()

@@ -28,7 +28,7 @@ async fn tls_encrypts_calls_and_certificates_authenticate() {
     let ctl = Etcdctl { endpoint: format!("https://localhost:{port}") };
     let ca_flag = format!("--cacert={}", certs.join("ca.crt").display());
     ctl.assert_output(&format!("put a 1 {ca_flag}"), "OK\n").await;
-    // For this call, an older `etcdctl` sends the whole URL in the request.
+    // For this call, an older `etcdctl` sends the whole URL as the request's `:authority`.
     let expected = format!("Finished defragmenting etcd member[{}]\n", ctl.endpoint);
     ctl.assert_output(&format!("defrag {ca_flag}"), &expected).await;
     // Loopback connections need not be encrypted.

@@ -133,11 +133,7 @@ async fn ops_see_earlier_writes_of_their_txn_as_etcd() {
         ResponseOp { response_put: Some(put), .. } => revision(&put.header),
         ResponseOp { response_delete_range: Some(delete), .. } => revision(&delete.header),
         ResponseOp { response_txn, .. } => revision(
-            &response_txn.as_ref().expect("one is set").responses[0]
-                .response_range
-                .as_ref()
-                .unwrap()
-                .header,
+            &response_txn.as_ref().unwrap().responses[0].response_range.as_ref().unwrap().header,
         ),
     };
     assert!(header_revision(&results[0]) < written);
@@ -257,16 +253,23 @@ async fn invalid_txn_is_refused_as_etcd() {
         txn_of(ops)
     };
     let compares = |count| txn_if(vec![is_absent("v/a"); count], Vec::new(), Vec::new());
-    let last = |compare, count| txn_if(compare, Vec::new(), vec![nested_txn(txn_of(reads(count)))]);
-    for request in
-        [txn_of(reads(128)), nested(28, 100), compares(128), last(vec![is_absent("v/a"); 100], 28)]
-    {
+    let nested_in_failure =
+        |compare, count| txn_if(compare, Vec::new(), vec![nested_txn(txn_of(reads(count)))]);
+    for request in [
+        txn_of(reads(128)),
+        nested(28, 100),
+        compares(128),
+        nested_in_failure(vec![is_absent("v/a"); 100], 28),
+    ] {
         client.txn(request).await;
     }
     let too_many = invalid_argument("too many operations in txn request");
-    for request in
-        [txn_of(reads(129)), nested(28, 101), compares(129), last(vec![is_absent("v/a"); 100], 29)]
-    {
+    for request in [
+        txn_of(reads(129)),
+        nested(28, 101),
+        compares(129),
+        nested_in_failure(vec![is_absent("v/a"); 100], 29),
+    ] {
         assert_eq!(code_and_message(client.try_txn(request).await), too_many);
     }
 

@@ -23,10 +23,10 @@ fn shell(directory: &Path, line: &str) {
 fn create(home: &Path, data: &str, log: &str, has_0_2_layout: bool) {
     let (data, log) = (home.join(data), home.join(log));
     if has_0_2_layout {
-        fs::create_dir_all(&data).and_then(|()| fs::create_dir_all(&log)).expect("directories");
+        fs::create_dir_all(&data).and_then(|()| fs::create_dir_all(&log)).unwrap();
         symlink(&log, data.join("log")).unwrap();
     } else {
-        open_node(&data, Some(&log)).expect("directories");
+        open_node(&data, Some(&log)).unwrap();
     }
     fs::write(data.join("conure.db"), "").unwrap();
     fs::write(log.join("identity"), "").unwrap();

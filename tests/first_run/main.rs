@@ -52,7 +52,7 @@ impl Process {
     }
 
     fn output(&self) -> String {
-        fs::read_to_string(self.output.path()).expect("text")
+        fs::read_to_string(self.output.path()).unwrap()
     }
 
     async fn wait(mut self) -> (i32, String) {

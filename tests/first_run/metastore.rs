@@ -1,4 +1,4 @@
-//! The messages of metaStore mode.
+//! The usage text and the startup warning of metaStore mode.
 
 use std::os::unix::fs::symlink;
 

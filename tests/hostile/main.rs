@@ -9,7 +9,7 @@
 //! ```text
 //! bystander.rs   the client that must be unaffected
 //! bodies.rs      1 GiB bodies, endless headers, slow clients, pipelining
-//! sockets.rs     ten thousand idle connections, and half-open ones
+//! sockets.rs     ten thousand idle connections, and half-closed ones
 //! targets.rs     absurd limits, cursors, keys and parameters
 //! peers.rs       the Raft port: truncated, replayed and invalid frames, and floods
 //! ```

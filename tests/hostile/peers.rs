@@ -36,7 +36,7 @@ struct Hello {
 /// A copy of the handshake response. The variants match the real ones by position.
 #[derive(Serialize, Deserialize)]
 enum HandshakeResponse {
-    _Welcome { _version: u16, _card: PeerInfo, _nonce: u128, _proof: [u8; 32] },
+    _Welcome { _version: u16, _info: PeerInfo, _nonce: u128, _proof: [u8; 32] },
     _Accepted,
     Reject(Reject),
 }

@@ -57,7 +57,7 @@ async fn idle_connections_use_bounded_memory_and_do_not_block_service() {
 }
 
 #[tokio::test]
-async fn half_open_and_reset_connections_are_released() {
+async fn half_closed_and_reset_connections_are_released() {
     let node = start_node(&["--set=timeouts.request=2s"]).await;
     let bystander = Bystander::start(&node);
     let requests_in_flight = async || {
@@ -65,7 +65,7 @@ async fn half_open_and_reset_connections_are_released() {
         let line = metrics.lines().find_map(|line| line.strip_prefix("conuredb_http_in_flight "));
         line.and_then(|number| number.parse::<u64>().ok()).unwrap()
     };
-    let mut half_open = Vec::new();
+    let mut half_closed = Vec::new();
     for number in 0..600 {
         let mut stream = TcpStream::connect(node.http_addr()).await.unwrap();
         let partial_request = match number % 3 {
@@ -84,18 +84,18 @@ async fn half_open_and_reset_connections_are_released() {
             _ => stream.set_zero_linger().unwrap(),
         }
         if number % 2 == 0 {
-            half_open.push(stream);
+            half_closed.push(stream);
         }
     }
     bystander.wait_until_served(20).await;
-    for mut stream in half_open {
+    for mut stream in half_closed {
         let mut received = Vec::new();
         let closed = tokio::time::timeout(
             crate::harness::DEFAULT_TIMEOUT,
             stream.read_to_end(&mut received),
         )
         .await;
-        assert!(closed.is_ok(), "a half-open connection stayed open");
+        assert!(closed.is_ok(), "a half-closed connection stayed open");
     }
     until("all requests except this one and the bystander's to finish", async || {
         (requests_in_flight().await <= 2).then_some(())

@@ -1,5 +1,5 @@
-//! Well-formed requests with absurd content. Each must get a response that explains the problem, cause no server error,
-//! and use bounded resources.
+//! Well-formed requests with absurd content. Each must be served, or refused with a response that explains the problem.
+//! None may cause a server error or use unbounded resources.
 
 use crate::bystander::Bystander;
 use crate::harness::Node;

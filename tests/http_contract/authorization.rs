@@ -113,7 +113,7 @@ async fn only_probes_and_openapi_are_unauthenticated() {
     let server = server_with_users(&[]).await;
     let contract = server.get("/openapi.json").await.json();
     let (mut open, mut closed) = (Vec::new(), 0);
-    for (path, operations) in contract["paths"].as_object().expect("paths") {
+    for (path, operations) in contract["paths"].as_object().unwrap() {
         let target: String = path.replace(['{', '}'], "");
         let methods = ["get", "put", "post", "delete"].into_iter();
         for method in methods.filter(|method| operations.get(method).is_some()) {
@@ -134,7 +134,7 @@ async fn rate_limit_is_per_user_and_changed_only_by_admin() {
     server.fake.access.send_modify(|access| {
         Arc::make_mut(access).users.get_mut("app").unwrap().rate = Some(NonZeroU32::MIN);
     });
-    // If the machine stalls for a second, the rate limit admits one more request.
+    // Repeat until a request is refused: each time the machine stalls for a second, the rate limit admits one more.
     let replies = stream::iter(0..20).then(|_| request_as(&server, "app", "GET /kv/app/1", None));
     let refusals = replies.filter(|reply| ready(reply.status != 200));
     let refused = pin!(refusals).next().await.unwrap();
@@ -155,7 +155,7 @@ async fn rate_limit_is_per_user_and_changed_only_by_admin() {
 }
 
 #[actix_web::test]
-async fn node_proof_allows_only_status_and_join() {
+async fn node_proof_allows_only_monitoring_and_join() {
     let node_secrets = vec![Bytes::from_static(b"open sesame")];
     let server = Server::with_options(HttpOptions { node_secrets, ..HttpOptions::default() });
     server.fake.access.send_replace(users(&[]));
@@ -383,7 +383,7 @@ async fn backup_aborts_when_user_is_removed() {
 }
 
 #[actix_web::test]
-async fn first_user_needs_credentials() {
+async fn first_user_is_refused_without_password() {
     let server = Server::start();
     let first = |extra_fields: &str| {
         format!(r#"{{"set_user":{{"name":"ada","roles":["admin"]{extra_fields}}}}}"#)
@@ -438,13 +438,12 @@ async fn admin_token_authenticates_before_first_user() {
 async fn user_list_omits_secrets() {
     let server = server_with_users(&[("app", app_role())]).await;
     let listing = request_as(&server, "ada", "GET /access", None).await.json();
-    let roles: BTreeMap<String, Role> =
-        serde_json::from_value(listing["roles"].clone()).expect("roles");
+    let roles: BTreeMap<String, Role> = serde_json::from_value(listing["roles"].clone()).unwrap();
     assert_eq!(roles["app"], app_role());
     assert_eq!(
         listing["users"][1],
         json!({ "name": "app", "roles": ["app"], "has_password": false })
     );
-    assert_eq!(listing["tokens"].as_array().expect("tokens").len(), 2);
+    assert_eq!(listing["tokens"].as_array().unwrap().len(), 2);
     assert!(!listing.to_string().contains("hash"));
 }

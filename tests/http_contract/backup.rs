@@ -48,7 +48,7 @@ async fn backup_streams_node_chunks_with_metadata_headers() {
 }
 
 #[actix_web::test]
-async fn failed_backup_omits_final_chunk() {
+async fn failed_backup_omits_terminating_http_chunk() {
     let server = Server::start();
     let failure = RequestError::Storage { detail: "page 7 is damaged".into() };
     *server.fake.backup.lock().unwrap() = vec![Ok(Bytes::from_static(b"head")), Err(failure)];
@@ -56,7 +56,8 @@ async fn failed_backup_omits_final_chunk() {
     client.send(&request("GET", "/backup", &[], None)).await;
     assert_eq!(client.reply().await.status, 200);
     let mut rest = Vec::new();
-    // The HTTP library decides whether the connection is closed or reset. Only the missing final chunk matters here.
+    // The HTTP library decides whether the connection is closed or reset. What matters is that the zero-length chunk
+    // is missing.
     let _ = client.stream.read_to_end(&mut rest).await;
     assert_eq!(rest, b"4\r\nhead\r\n");
 }

@@ -99,7 +99,7 @@ async fn metrics_count_requests() {
 }
 
 #[actix_web::test]
-async fn join_accepts_original_fields_and_rejects_invalid_bodies() {
+async fn join_accepts_valid_bodies_and_rejects_invalid_ones() {
     let server = Server::start();
     let post = |body: &'static str| server.request("POST", "/join", &[], Some(body.as_bytes()));
     for body in [
@@ -160,7 +160,7 @@ async fn join_accepts_original_fields_and_rejects_invalid_bodies() {
 }
 
 #[actix_web::test]
-async fn remove_and_transfer_name_a_member() {
+async fn remove_and_transfer_require_a_member_id() {
     let server = Server::start();
     let post = |target: &'static str, body: &'static str| {
         server.request("POST", target, &[], Some(body.as_bytes()))

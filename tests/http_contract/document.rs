@@ -21,7 +21,7 @@ static VALIDATORS: LazyLock<Mutex<HashMap<String, Arc<Validator>>>> = LazyLock::
 
 /// Looks up a request in the document. Returns the path item and the operation, each if it exists.
 pub fn operation(method: &str, path: &str) -> (Option<&'static Value>, Option<&'static Value>) {
-    let paths = DOCUMENT["paths"].as_object().expect("paths");
+    let paths = DOCUMENT["paths"].as_object().unwrap();
     // Choose the most specific matching path template.
     let match_template = || {
         let candidates = paths.iter().filter(|(template, _)| {
@@ -95,7 +95,7 @@ fn documented_methods(resource: &Value) -> Vec<String> {
 
 #[track_caller]
 fn check_headers(method: &str, target: &str, response: &Value, reply: &Reply) {
-    let headers = response["headers"].as_object().expect("headers");
+    let headers = response["headers"].as_object().unwrap();
     for (name, header) in headers {
         let Some(text) = reply.header(&name.to_ascii_lowercase()) else {
             assert!(header["required"] != true, "{method} {target}: {name} is missing: {reply:?}");

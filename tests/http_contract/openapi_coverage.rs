@@ -24,7 +24,7 @@ struct TestRequest {
 }
 
 impl TestRequest {
-    /// Returns a valid request for the operation `id`. Every new operation must be added here.
+    /// Returns a valid request for the operation `id`. Operations that need parameters or a body must be listed here.
     fn for_operation(id: &str, method: &str, path: &str) -> TestRequest {
         let (target, body) = match id {
             "readKey" | "deleteKey" => ("/kv/k", None),
@@ -98,7 +98,7 @@ async fn populated_server() -> Server {
 
 /// Returns every operation except HEAD: its ID, a valid request, and its part of the document.
 fn operations() -> impl Iterator<Item = (&'static str, TestRequest, &'static Value)> {
-    let paths = DOCUMENT["paths"].as_object().expect("paths").iter();
+    let paths = DOCUMENT["paths"].as_object().unwrap().iter();
     paths.flat_map(|(path, resource)| {
         let methods = resource.as_object().unwrap().iter();
         methods.filter(|(name, _)| !matches!(name.as_str(), "head" | "parameters")).map(
@@ -160,7 +160,7 @@ async fn every_documented_parameter_and_header_is_read() {
 #[actix_web::test]
 async fn every_documented_success_is_reachable() {
     for (id, valid, operation) in operations() {
-        let responses = operation["responses"].as_object().expect("responses");
+        let responses = operation["responses"].as_object().unwrap();
         for (status, response) in responses.iter().filter(|(status, _)| status.as_str() < "307") {
             let no_body = serde_json::Map::new();
             let content = response["content"].as_object().unwrap_or(&no_body);
@@ -192,7 +192,7 @@ async fn every_documented_success_is_reachable() {
 #[actix_web::test]
 async fn every_documented_error_can_be_provoked() {
     for (id, valid, operation) in operations() {
-        for (status, response) in operation["responses"].as_object().expect("responses") {
+        for (status, response) in operation["responses"].as_object().unwrap() {
             let schema = &response["content"]["application/problem+json"]["schema"];
             let codes = schema["allOf"][1]["properties"]["code"]["enum"].as_array();
             for code in codes.into_iter().flatten().filter_map(Value::as_str) {

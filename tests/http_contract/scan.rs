@@ -127,7 +127,7 @@ async fn cursor_works_on_any_node_while_revision_is_retained() {
 }
 
 #[actix_web::test]
-async fn least_recently_used_pin_is_evicted() {
+async fn pin_beyond_the_limit_evicts_the_earlier_pin() {
     let options = HttpOptions {
         limits: Limits { max_pinned_scans: 1, ..Limits::default() },
         ..HttpOptions::default()
@@ -159,7 +159,7 @@ async fn pin_is_ignored_after_store_generation_changes() {
 }
 
 #[actix_web::test]
-async fn garbage_and_foreign_cursors_are_refused() {
+async fn invalid_cursors_and_cursors_of_other_ranges_are_refused() {
     let server = server_with_keys(HttpOptions::default(), &["a", "b"]).await;
     let page = server.get("/kv?prefix=&limit=1").await.json();
     let next = page["next"].as_str().unwrap();

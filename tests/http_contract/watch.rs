@@ -64,7 +64,7 @@ impl Server {
 
 fn data(block: &[String]) -> Value {
     let line = block.iter().find_map(|line| line.strip_prefix("data: "));
-    serde_json::from_str(line.expect("data")).expect("JSON")
+    serde_json::from_str(line.expect("the event should have a data line")).expect("JSON")
 }
 
 #[actix_web::test]
@@ -225,7 +225,7 @@ async fn watch_limit_is_separate_from_read_limit() {
     assert_eq!(server.get("/kv/a").await.status, 200);
     let (_, sender) = server.fake.watches.lock().unwrap()[0].clone();
     drop(first);
-    // The server detects the closed connection only when it writes to it.
+    // Send heartbeats, so that the server detects the closed connection at the latest when it writes to it.
     let wait = async {
         while server.get("/watch?prefix=nobody").await.status == 429 {
             let _ = sender.send(Ok(batch(Vec::new(), 1, false)));

@@ -1,6 +1,6 @@
 //! `conure-db check` and `conure-db inspect`, run through the real binary on a directory that is corrupted in one known
 //! place. docs/FORMAT.md gives the offsets of the bytes that these tests change. `certificates` tests `conure-db cert`
-//! in the same way.
+//! through the real binary too.
 #![allow(clippy::disallowed_methods)] // these tests corrupt real files
 
 mod certificates;
@@ -26,7 +26,7 @@ fn single_finding(report: &Value) -> &Value {
 
 #[track_caller]
 fn assert_problem(finding: &Value, expected: &str) {
-    let problem = finding["problem"].as_str().expect("text");
+    let problem = finding["problem"].as_str().unwrap();
     assert!(problem.contains(expected), "{problem}");
 }
 
@@ -122,12 +122,12 @@ fn corrupt_leaf_is_reported_with_its_key_range() {
     assert_eq!((status, &report["status"]), (1, &"damaged".into()));
     let finding = single_finding(&report);
     assert_problem(finding, "checksum");
-    assert_eq!(finding["file"], directory.file(STORE_FILE).to_str().expect("text"));
+    assert_eq!(finding["file"], directory.file(STORE_FILE).to_str().unwrap());
     assert_eq!(finding["page"], page);
     assert_eq!(finding["offset"], page * PAGE_BYTES as u64);
     assert_eq!(finding["tree"], 0);
-    let from = finding["keys"]["from"].as_str().expect("text");
-    let below = finding["keys"]["below"].as_str().expect("text");
+    let from = finding["keys"]["from"].as_str().unwrap();
+    let below = finding["keys"]["below"].as_str().unwrap();
     let (first, last) = (&keys[0][..], &keys[keys.len() - 1][..]);
     assert!(from <= first && below > last, "{from} {below} {keys:?}");
     assert_eq!(
@@ -162,7 +162,7 @@ fn corrupt_branch_is_reported_with_its_key_range() {
 }
 
 #[test]
-fn corrupt_root_makes_all_keys_unreadable() {
+fn corrupt_root_page_makes_all_keys_unreadable() {
     let directory = Directory::new();
     let store = directory.store();
     let root = store.meta().unwrap().root.trees[0].root.unwrap();
@@ -189,7 +189,7 @@ fn corrupt_value_is_reported_with_its_key() {
 }
 
 #[test]
-fn every_corruption_is_reported() {
+fn simultaneous_corruptions_are_all_reported() {
     let directory = Directory::new();
     let (leaf, _) = directory.node(0);
     let (value, ()) = directory.find(|_, body| matches!(body, Body::Value { .. }).then_some(()));
@@ -206,7 +206,7 @@ fn every_corruption_is_reported() {
     assert_eq!(pages.collect::<BTreeSet<_>>(), BTreeSet::from([leaf, value, map]));
     for file in ["log-0000000000000001.seg", "identity"] {
         let file = directory.file(file);
-        let is_reported = findings.iter().any(|it| it["file"] == file.to_str().expect("text"));
+        let is_reported = findings.iter().any(|it| it["file"] == file.to_str().unwrap());
         assert!(is_reported, "{report:#}");
     }
     assert_eq!(findings.len(), 5, "{report:#}");
@@ -328,7 +328,7 @@ fn corrupt_log_is_reported_and_later_segments_are_read() {
         assert_eq!(status, 1, "{report:#}");
         let finding = single_finding(&report);
         assert_problem(finding, problem);
-        assert_eq!(finding["file"], directory.file(file).to_str().expect("text"));
+        assert_eq!(finding["file"], directory.file(file).to_str().unwrap());
         let found = finding["offset"].as_u64().unwrap() as usize;
         assert!(found <= offset && offset < found + 4_096, "{found} for {offset}");
         let read = report["log"]["segments"].as_array().unwrap();
@@ -371,7 +371,7 @@ fn uncheckable_directory_is_refused_with_reason() {
     fn assert_refused(directory: &Directory, expected: &str) {
         let (status, report) = directory.check();
         assert_eq!((status, &report["status"]), (2, &"unopened".into()));
-        assert!(report["error"].as_str().expect("text").contains(expected), "{report}");
+        assert!(report["error"].as_str().unwrap().contains(expected), "{report}");
         let output = directory.run(&["check"]);
         assert_eq!(output.status.code(), Some(2));
         assert!(text(&output).contains(expected), "{}", text(&output));

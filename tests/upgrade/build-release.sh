@@ -8,7 +8,7 @@ cd "$(dirname "$0")/../.."
 # shellcheck source=tests/releases.sh
 . tests/releases.sh
 cache=$(realpath -m "${CARGO_TARGET_DIR:-target}")/released
-readonly cache program=$cache/${1:?name a version, such as 0.2.0}/conure-db
+readonly cache program=$cache/${1:?pass a version, such as 0.2.0}/conure-db
 
 if [[ ! -x $program ]]; then
     extract_release "$1" "$cache/$1/source"

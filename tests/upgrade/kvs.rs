@@ -82,7 +82,7 @@ fn has_refusal(log: &str) -> bool {
 
 #[tokio::test]
 #[ignore = "needs conure-db 0.2.0"]
-async fn rolling_upgrade_keeps_replicating_and_ends_with_one_identity() {
+async fn rolling_upgrade_keeps_replicating_and_ends_with_one_store_id() {
     let (mut nodes, ids) = (KvsNodes::new(3), [1, 2, 3]);
     // Without seeds, nothing but their member lists ties the upgraded nodes together.
     for id in ids {
@@ -146,7 +146,7 @@ async fn nodes_of_either_release_join_through_a_seed_of_the_other() {
 
 #[tokio::test]
 #[ignore = "needs conure-db 0.2.0"]
-async fn unrelated_node_of_the_other_release_stays_apart() {
+async fn unrelated_node_of_the_other_release_is_refused() {
     for [ours, theirs] in [[old_program(), NEW_PROGRAM.into()], [NEW_PROGRAM.into(), old_program()]]
     {
         let mut nodes = KvsNodes::new(2);

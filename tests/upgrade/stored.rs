@@ -225,7 +225,7 @@ async fn killed_kvs_node_of_0_2_opens() {
     let dir = extract(RELEASE_0_2, "kvs-killed.tar.gz").await;
     let expected = expected_records(RELEASE_0_2, "kvs.ndjson.gz", 77).await;
     let port = free_port().unwrap();
-    let settings = fs::read_to_string(dir.path().join("k.yaml")).expect("its settings");
+    let settings = fs::read_to_string(dir.path().join("k.yaml")).unwrap();
     fs::write(dir.path().join("k.yaml"), settings.replace("8080", &port.to_string())).unwrap();
     let data_dir = dir.path().join("kvs/k1");
     check_offline(&data_dir).await;

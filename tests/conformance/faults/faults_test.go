@@ -30,7 +30,8 @@ const (
 	writesBetweenFaults = 20
 )
 
-// A fault affects a victim. It calls hold while it is in effect, and repairs the damage.
+// A fault is applied to a victim node. One that lasts calls hold to wait for its duration, and is
+// then undone.
 type fault struct {
 	name   string
 	inject func(w *workload, victim *cluster.Node, hold func())
@@ -114,7 +115,7 @@ func (w *workload) assertCutOff(n *cluster.Node) {
 	}
 }
 
-// compact discards the history that every watcher has received, so no watch may be canceled.
+// compact discards only the history that every watcher has received, so it must not cancel any watch.
 func (w *workload) compact() {
 	var revision int64
 	cluster.Eventually(w.t, "waiting for all watchers to advance", func(context.Context) error {
@@ -140,7 +141,8 @@ func (w *workload) compact() {
 
 func verify(w *workload, lastRevision int64, seed uint64) {
 	t := w.t
-	// The first watcher follows all keys. The other checks tie its events to what clients wrote.
+	// The first watcher follows all keys, so its events serve as the log. The checks below compare
+	// that log with what the clients wrote and saw.
 	var log check.Log
 	for _, watch := range w.watchers[0].watches {
 		log = append(log, watch.Events()...)

@@ -50,7 +50,7 @@ func (w *workload) startWatchers(client *clientv3.Client, newRandom func() *rand
 	})
 }
 
-// follow records one watch. Nothing entitles the server to end it.
+// follow records one watch for a duration. The test fails if the server ends the watch earlier.
 func (w *workload) follow(client *clientv3.Client, watcher *watcher, watch *check.Watch, duration time.Duration) {
 	ctx, cancel := context.WithTimeout(w.watching.ctx, duration)
 	defer cancel()

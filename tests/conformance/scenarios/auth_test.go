@@ -48,15 +48,15 @@ func (s *scenario) expectDenied(client *clientv3.Client, key string) {
 	}
 }
 
-// useAsApp verifies that a client of the user App has its permissions and no others, and keeps a
-// watch and a lease while between runs.
-func (s *scenario) useAsApp(client *clientv3.Client, between func()) {
+// useAsApp verifies that a client of the user App has its permissions and no others, and that its
+// watch and its lease survive a call of disrupt.
+func (s *scenario) useAsApp(client *clientv3.Client, disrupt func()) {
 	s.Helper()
 	w := s.watch(client, cluster.AppPrefix, s.commit()+1)
 	lease := s.grant(client, 60)
 	w.expect(s.commit(clientv3.OpPut(appKey, "before", clientv3.WithLease(lease))), 1)
 	s.expectDenied(client, "other")
-	between()
+	disrupt()
 	w.expect(s.commit(clientv3.OpPut(appKey, "after", clientv3.WithLease(lease))), 1)
 	retry(s, func(ctx context.Context) (*clientv3.LeaseKeepAliveResponse, error) {
 		return client.KeepAliveOnce(ctx, lease)
@@ -77,7 +77,7 @@ func TestPasswords(t *testing.T) {
 		}
 		s.useAsApp(client, func() {
 			s.changeLeader()
-			// Other logins of the same user, as of short-lived programs, must not disturb the client.
+			// Other logins of the same user, such as short-lived programs make, must not disturb the client.
 			for range 70 {
 				s.must(cluster.Retry(s.ctx, login(cluster.Password)))
 			}
@@ -94,7 +94,7 @@ func TestPasswords(t *testing.T) {
 		})
 		s.must(cluster.Retry(s.ctx, login("new password")))
 		s.expectError("a login with the old password", rpctypes.ErrAuthFailed, login(cluster.Password))
-		// The client's token is void, so it logs in again, with the old password.
+		// The client's token is no longer valid, so it logs in again, with the old password.
 		s.cluster.AwaitHealthy()
 		s.expectError("a request with the old token", rpctypes.ErrAuthFailed, func(ctx context.Context) error {
 			_, err := client.Get(ctx, appKey)
@@ -113,7 +113,7 @@ func TestCertificates(t *testing.T) {
 		leader := s.cluster.Leader()
 		retry(s, func(ctx context.Context) (*clientv3.StatusResponse, error) { return client.Status(ctx, leader.URL) })
 
-		// The server may refuse the handshake or the request. The first shows as a timeout.
+		// The server may refuse the handshake or the request. A refused handshake appears as a timeout.
 		foreign := s.cluster.ForeignCertificate(cluster.Root)
 		for name, certificate := range map[string]*tls.Certificate{"no certificate": {}, "a certificate of another CA": &foreign} {
 			config := s.cluster.Config(leader)

@@ -20,8 +20,8 @@ import (
 // leases and no delay.
 //
 // The client repeats every unanswered keep-alive twice a second, so a server that falls behind must
-// handle two requests per lease and second to recover. The short size allows for that in a debug
-// build on a busy machine.
+// handle two requests per lease and second to recover. With -short there are few enough leases for
+// a debug build on a busy machine to do that.
 func TestManyLeases(t *testing.T) {
 	const ttl, granters = 15, 100
 	run(t, cluster.Options{Relays: true, PeerDelay: 10 * time.Millisecond}, func(s *scenario) {
@@ -68,7 +68,7 @@ func TestManyLeases(t *testing.T) {
 		wg.Wait()
 		s.changeLeader()
 
-		// When a lease that is granted now has expired, all others would have without keep-alives.
+		// Wait for a new, longer lease to expire. Without keep-alives, all others would be gone by then.
 		created := s.commit(clientv3.OpPut("abandoned", "", clientv3.WithLease(s.grant(s.admin, ttl+1))))
 		if event := s.watch(s.admin, "abandoned", created+1).next().Events[0]; !event.Deleted() {
 			s.Fatalf("got %+v, want the expiry of the abandoned lease", event)

@@ -18,7 +18,7 @@ import (
 	"conuredb/conformance/internal/cluster"
 )
 
-// maxTxnOps leaves room below etcd's limit of 128 operations for the marker of commit.
+// maxTxnOps leaves room below etcd's limit of 128 operations for the marker key that commit adds.
 const maxTxnOps = 100
 
 // A variant says where the clients of a scenario connect, and what happens to the leader.
@@ -84,7 +84,7 @@ func newScenario(t *testing.T, c *cluster.Cluster, v variant) *scenario {
 	return s
 }
 
-// size picks the size of a scenario.
+// size returns short if the tests run with -short, and full otherwise.
 func size(short, full int) int {
 	if testing.Short() {
 		return short

@@ -122,7 +122,7 @@ func TestProgressRequests(t *testing.T) {
 	})
 }
 
-// A compaction ends only the watches that need what it discarded, and names its revision.
+// A compaction ends only the watches that need what it discarded, and they report its revision.
 func TestCompaction(t *testing.T) {
 	run(t, cluster.Options{}, func(s *scenario) {
 		client, first := s.client(), s.commit(clientv3.OpPut("key", "1"))

@@ -169,7 +169,7 @@ async fn two_etcds_match_until_one_gets_extra_write() {
     let [etcd, other] = [Etcd::start().await, Etcd::start().await];
     let mut comparison = Comparison::new(1, ALL_CALLS, &etcd.address, &other.address).await;
     comparison.run(2_000).await.unwrap_or_else(|report| panic!("{report}"));
-    Client::connect(&other.address).await.put(put("a", "of one alone")).await;
+    Client::connect(&other.address).await.put(put("a", "extra write")).await;
     let report = comparison.run(100).await.expect_err("a difference");
     assert!(report.contains("differ"), "{report}");
 }

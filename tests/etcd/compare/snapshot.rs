@@ -80,7 +80,8 @@ async fn fill(client: &mut Client) {
 #[ignore = "needs etcd"]
 async fn etcd_restores_node_snapshot_with_same_data() {
     let memory = memory_dir();
-    // A debug build cannot delete `MANY_KEYS` keys within the write timeout; the gate names a release build.
+    // A debug build cannot delete `MANY_KEYS` keys within the write timeout, so the gate sets
+    // `CONURE_COMPARE_PROGRAM` to a release build.
     let node = super::start_node(memory.path()).await;
     let (mut client, endpoint) = (grpc_client(&node).await, node.etcd_addr().unwrap());
     compare(&mut client, &endpoint, 0).await;
@@ -96,7 +97,7 @@ async fn etcd_restores_node_snapshot_with_same_data() {
     }
     compare(&mut client, &endpoint, MANY_KEYS as i64 + 4).await;
 
-    // Delete the most recently written keys.
+    // Delete all keys except `one`, so that no remaining key has the store's current revision.
     let (key, range_end) = (Bytes::from_static(b"\0"), Bytes::from_static(b"one"));
     client.delete(DeleteRangeRequest { key, range_end, ..Default::default() }).await;
     compare(&mut client, &endpoint, 1).await;

@@ -26,7 +26,8 @@ async fn etcdctl_watches_from_past_revision_as_etcd() {
     let first = revision(&client.put(put("foo", "bar")).await.header);
     client.put(put("foo", "baz")).await;
     let from = format!("--rev={first}");
-    let mut child = watch_command(&server.address(), &[&from, "foo"]).spawn().expect("etcdctl");
+    let mut child =
+        watch_command(&server.address(), &[&from, "foo"]).spawn().expect("this test needs etcdctl");
     let mut stdout = child.stdout.take().unwrap();
     let mut assert_prints = async |expected: &str| {
         let mut text = vec![0; expected.len()];
@@ -58,7 +59,7 @@ async fn etcdctl_reports_trimmed_history() {
     let output = timeout(DEFAULT_TIMEOUT, output)
         .await
         .expect("an exit before the timeout")
-        .expect("etcdctl");
+        .expect("this test needs etcdctl");
     let stderr = String::from_utf8_lossy(&output.stderr);
     let expected = "watch was canceled (etcdserver: mvcc: required revision has been compacted)\n";
     assert!(stderr.starts_with(expected), "{stderr}");

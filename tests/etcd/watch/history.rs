@@ -25,6 +25,8 @@ async fn recent_history_is_kept_by_default() {
     assert_eq!(historical.kvs[0].value, "first");
 }
 
+/// Recent changes may exceed `storage.history_max_bytes` only if it is not set. Once set, it is a hard limit, even if
+/// its value equals the default.
 #[tokio::test]
 async fn explicit_default_limit_is_enforced_strictly() {
     let node = start_node("node1", &["--set=storage.history_max_bytes=64MiB"]).await;

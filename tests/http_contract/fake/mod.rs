@@ -20,7 +20,7 @@ mod store;
 mod view;
 
 use store::Store;
-use view::Snapshot;
+use view::FakeView;
 
 /// The sender through which a test feeds batches to a watch.
 pub type BatchSender = mpsc::UnboundedSender<Result<Arc<Batch>, RequestError>>;
@@ -274,7 +274,7 @@ impl Handler<Read> for Node {
             fake.reads.lock().unwrap().push(read);
             fake.admit().await?;
             let store = fake.store();
-            let view = Snapshot {
+            let view = FakeView {
                 revision: store.revision,
                 oldest: *fake.oldest.lock().unwrap(),
                 map: store.map.clone(),

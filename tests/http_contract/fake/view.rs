@@ -5,7 +5,7 @@ use std::ops::Bound;
 use super::*;
 
 #[derive(Clone)]
-pub struct Snapshot {
+pub struct FakeView {
     pub revision: Revision,
     pub oldest: Revision,
     pub map: Arc<Map>,
@@ -14,7 +14,7 @@ pub struct Snapshot {
     pub scanned: Arc<AtomicU64>,
 }
 
-impl Snapshot {
+impl FakeView {
     fn keys_of(&self, id: LeaseId) -> Vec<Key> {
         let attached = self.map.iter().filter(|(_, record)| record.lease() == Some(id));
         attached.map(|(key, _)| Key::new(key.clone()).unwrap()).collect()
@@ -25,7 +25,7 @@ impl Snapshot {
     }
 }
 
-impl View for Snapshot {
+impl View for FakeView {
     fn revision(&self) -> Revision {
         self.revision
     }

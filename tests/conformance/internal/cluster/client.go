@@ -34,7 +34,8 @@ var reconnectQuickly = grpc.WithConnectParams(grpc.ConnectParams{
 	MinConnectTimeout: attemptTimeout,
 })
 
-// Config returns the configuration of a client of the given nodes. In a secure cluster it is Root.
+// Config returns the configuration of a client of the given nodes. In a secure cluster the client
+// authenticates as Root.
 func (c *Cluster) Config(nodes ...*Node) clientv3.Config {
 	config := clientv3.Config{
 		Endpoints:   URLs(nodes),

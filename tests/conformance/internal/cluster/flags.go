@@ -33,7 +33,8 @@ func (c *Cluster) etcdArgs(n *Node) []string {
 		args = append(args, "--client-cert-auth", "--trusted-ca-file="+files.CA,
 			"--cert-file="+files.Cert, "--key-file="+files.Key)
 		// A follower rejects etcd's simple tokens until it has applied the login, which ends a watch
-		// that resumes there. Signed tokens are valid at once. Any file that all members share is a key.
+		// that resumes there. Signed tokens are valid at once. Any file that all members share can
+		// serve as the HMAC key.
 		args = append(args, "--auth-token=jwt,sign-method=HS256,ttl=1h,priv-key="+files.CA)
 	}
 	return args
