@@ -249,7 +249,7 @@ async fn default_port_in_use_does_not_stop_the_node() {
             format!("--raft-addr=127.0.0.1:{}", port()),
             format!("--http-addr=127.0.0.1:{}", port()),
         ]);
-        let mut node = command.spawn().unwrap();
+        let mut node = tokio::process::Command::from(command).kill_on_drop(true).spawn().unwrap();
         let log = || std::fs::read_to_string(temp_dir.path().join("log")).expect("valid UTF-8");
         until("a node to serve", DEFAULT_TIMEOUT, async || {
             log().contains("serves HTTP on").then_some(())
@@ -260,9 +260,6 @@ async fn default_port_in_use_does_not_stop_the_node() {
     }
     let expected = "is not serving the etcd API: etcd_addr: cannot listen on 127.0.0.1:2379";
     assert!(nodes.iter().any(|(_, log)| log.contains(expected)), "{nodes:?}");
-    for (node, _) in &mut nodes {
-        node.kill().and_then(|()| node.wait()).expect("the node is killed");
-    }
 }
 
 /// This test runs only against a node. etcd accepts a compaction to revision 0 only as its first compaction, and an

@@ -91,7 +91,6 @@ async fn pages_have_no_gaps_or_duplicates_at_one_revision() {
         loop {
             let page = server.get(&target).await;
             server.put("/kv/k10x", b"new").await;
-            server.call("DELETE", "/kv/k10x").await;
             seen.extend(keys(&page));
             let page = page.json();
             assert_eq!(*revision.get_or_insert(page["revision"].clone()), page["revision"]);
@@ -103,6 +102,7 @@ async fn pages_have_no_gaps_or_duplicates_at_one_revision() {
             };
         }
         assert_eq!(seen, *expected);
+        server.call("DELETE", "/kv/k10x").await;
     }
 }
 
