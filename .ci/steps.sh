@@ -94,8 +94,8 @@ step_fast_tests() {
     cargo test --workspace --locked --no-fail-fast --lib --bins --test architecture --test docs --test http_contract
 }
 
-# Runs the README's test command, which must need nothing but Rust and a C compiler: the programs that ignored tests name are
-# shadowed on the PATH by stubs that fail.
+# Runs the README's test command, which must need nothing but Rust and a C compiler. Every program listed in
+# an `#[ignore = "needs …"]` attribute is shadowed on the PATH by a stub that fails.
 step_tests() {
     local program
     mkdir "$WORK/hidden"
@@ -138,6 +138,7 @@ step_upgrade() {
     cargo test --workspace --locked --test upgrade -- --ignored --nocapture
 }
 
+# Tests `cargo install --git`, and applications that depend on the crates, from outside the checkout.
 step_outside() { tests/outside.sh; }
 
 step_rocksdb() {
@@ -216,7 +217,7 @@ step_compare() {
 
 needs_kubernetes() {
     command -v micromamba >/dev/null || command -v kube-apiserver >/dev/null ||
-        skip 'neither the programs of Kubernetes nor micromamba, which fetches them, are installed'
+        skip 'neither the Kubernetes binaries nor micromamba, which fetches them, are installed'
 }
 
 step_apiserver() {

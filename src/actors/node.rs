@@ -8,9 +8,9 @@
 //! ```
 //!
 //! Everything that differs between a real node and a simulated one is injected through [`Environment`]: disk, network,
-//! clocks, randomness and threads. A real node gives each writer its own thread; a simulated one runs all actors on the
-//! calling thread. `open` opens the data directory, `startup` starts the actors, and `shutdown` closes or kills the
-//! node.
+//! clocks, randomness and threads. A real node gives the log, storage and checkpoint actors a thread each; a simulated
+//! one runs all actors on the calling thread. `open` opens the data directory, `startup` starts the actors, and
+//! `shutdown` closes or kills the node.
 
 mod arbiters;
 mod environment;

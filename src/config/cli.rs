@@ -77,8 +77,8 @@ pub struct Cli {
     #[arg(long, value_name = "ORIGINS")]
     pub http_origins: Option<String>,
 
-    /// Comma-separated host names that clients on this machine may use in the Host header, which is checked to prevent
-    /// DNS rebinding; * allows any [default: none]
+    /// Comma-separated additional host names that clients on this machine may use in the Host header, which is checked
+    /// to prevent DNS rebinding; IP addresses and local names are always allowed, and * allows any [default: none]
     #[arg(long, value_name = "NAMES")]
     pub http_hosts: Option<String>,
 
@@ -143,7 +143,7 @@ pub struct Cli {
     #[arg(long, value_name = "FORMAT")]
     pub log_format: Option<String>,
 
-    /// Requests to write to the audit log, with their caller: none, changes (of the cluster, users or roles, plus
+    /// Which requests the audit log records, with their caller: none, changes (of the cluster, users or roles, plus
     /// backups and denied requests) or all [default: changes]
     #[arg(long, value_name = "LEVEL")]
     pub audit: Option<String>,

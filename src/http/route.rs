@@ -89,8 +89,8 @@ pub async fn serve(
             access_control::authenticate(|| extract_credentials(&request, started), required, state)
                 .await
         {
-            // A KVS node has its own handlers for the same paths, so its rate-limit refusals are never deferred (see
-            // `replay`).
+            // A rate-limited write may be the retry of one that was applied, so its handler refuses it, after looking
+            // that up (see `replay`). The handlers of a KVS node do not, so there it is refused at once.
             let resource = matched.filter(|_| state.gateway.replica.is_none());
             let operation = resource.and_then(|(resource, _)| resource.operation(request.method()));
             replay::defer_rate_limit(

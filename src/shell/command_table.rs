@@ -165,7 +165,8 @@ commands![
             aliases: &[],
             usage: "txn [if KEY FIELD RELATION VALUE | if KEY exists|absent]… [then|else put|get|delete|scan …]… commit",
             about: "run an atomic transaction; if every `if` comparison holds, the `then` operations run, \
-                otherwise the `else` operations. It may span several lines",
+                otherwise the `else` operations. FIELD is value, version, create_revision or mod_revision, and \
+                RELATION is one of = != < <= > >=. The command may span several lines",
             options: &[],
             arguments: 0..=0,
             examples: &[

@@ -348,7 +348,7 @@ async fn expiry_metric_and_warning_follow_the_first_certificate_to_expire() {
                 .await
                 .text()
                 .await
-                .expect("valid UTF-8")
+                .expect("read failed")
                 .contains(&metric)
         );
     }

@@ -1,4 +1,6 @@
 //! Tests with the real `etcdctl`, from the Debian package etcd-client.
+//!
+//! The suffix `as_etcd` marks a test that also passes against etcd (see `main.rs`).
 
 use std::io::Write;
 use std::process::{Command, Output, Stdio};
@@ -150,7 +152,7 @@ async fn etcdctl_reports_healthy_cluster_as_etcd() {
     {
         let reply = http.get(format!("http://{endpoint}{path}")).send().await.unwrap();
         let document: Value =
-            serde_json::from_str(&reply.text().await.expect("valid UTF-8")).expect(path);
+            serde_json::from_str(&reply.text().await.expect("read failed")).expect(path);
         assert_eq!(document[field], value, "{path}");
     }
 }

@@ -37,7 +37,7 @@ impl Gateway {
             request = request.header(*name, value);
         }
         let reply = request.send().await.unwrap();
-        (reply.status(), reply.text().await.expect("valid UTF-8"))
+        (reply.status(), reply.text().await.expect("read failed"))
     }
 
     pub async fn post_json(&self, path: &str, body: Value) -> Value {

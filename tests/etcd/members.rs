@@ -279,5 +279,5 @@ async fn monitor_permission_allows_no_changes() {
     assert_eq!(metrics().send().await.unwrap().status(), 401);
     let reply = metrics().bearer_auth(&token).send().await.unwrap();
     assert_eq!(reply.status(), 200);
-    assert!(reply.text().await.expect("valid UTF-8").contains("conuredb_raft_has_leader 1"));
+    assert!(reply.text().await.expect("read failed").contains("conuredb_raft_has_leader 1"));
 }

@@ -250,7 +250,7 @@ async fn default_port_in_use_does_not_stop_the_node() {
             format!("--http-addr=127.0.0.1:{}", port()),
         ]);
         let mut node = tokio::process::Command::from(command).kill_on_drop(true).spawn().unwrap();
-        let log = || std::fs::read_to_string(temp_dir.path().join("log")).expect("valid UTF-8");
+        let log = || std::fs::read_to_string(temp_dir.path().join("log")).expect("read failed");
         until("a node to serve", DEFAULT_TIMEOUT, async || {
             log().contains("serves HTTP on").then_some(())
         })

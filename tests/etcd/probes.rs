@@ -16,7 +16,7 @@ async fn probes_report_failed_checks_and_honor_exclude() {
     let http = conure_harness::http().build().unwrap();
     let probe = async |path: &str| {
         let reply = http.get(format!("http://{address}{path}")).send().await.unwrap();
-        (reply.status().as_u16(), reply.text().await.expect("valid UTF-8"))
+        (reply.status().as_u16(), reply.text().await.expect("read failed"))
     };
     let ok = (200, "ok\n".to_owned());
     for path in ["/livez", "/readyz", "/livez/serializable_read", "/readyz/data_corruption"] {

@@ -16,7 +16,7 @@
 //! scripted      a scripted case that random steps reach too rarely
 //! ```
 //!
-//! A node has few keys and a short change index (the list of its own recent writes, which it streams to the others), so
+//! A node has few keys and a short index of local writes (its own recent writes, which it streams to the others), so
 //! that scans, conflicts and tombstone purges are frequent.
 
 mod anti_entropy;
@@ -91,7 +91,7 @@ pub enum BrokenRule {
     SettledNotCarried,
     /// A stream sends the version that each change wrote, instead of the key's current version.
     OldVersionsStreamed,
-    /// Orphaned versions are never reissued.
+    /// Orphans, the versions that no member's version vector covers because their writer is gone, are never reissued.
     NoOrphans,
     /// A full resync is never abandoned.
     NoGiveUp,
@@ -238,7 +238,7 @@ struct World {
     /// Whether any node has started a full resync.
     has_resynced: bool,
     is_quiescent: bool,
-    /// The number of a node's own changes that its change index retains.
+    /// The number of writes that a node's index of local writes retains.
     index_capacity: usize,
     /// The first divergence between a real store and its model.
     divergence: Option<String>,

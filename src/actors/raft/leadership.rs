@@ -45,7 +45,7 @@ pub async fn transfer_leadership(
     if since_response > context.timing.contact_timeout() {
         let (name, elapsed_ms) = (&to.name, since_response.as_millis());
         let reason = format!(
-            "{name} has not responded for {elapsed_ms} ms, so this node remains the leader; start {name}, or \
+            "{name} has not responded for {elapsed_ms} ms, so leadership was not transferred; start {name}, or \
              choose another node"
         );
         return Err(RequestError::NotReady { reason });

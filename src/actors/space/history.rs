@@ -5,17 +5,18 @@ use std::sync::PoisonError;
 use super::{HISTORY_RESERVE_DIVISOR, Space};
 use crate::types::{HistoryBounds, Retention};
 
-/// History may use the disk space that would be free without any history, divided by this. The rest is left for page
-/// overhead and for the growth of the store.
+/// History may use a third of the disk space that would be free without any history. The rest is left for page overhead
+/// and for the growth of the store.
 const FREE_SPACE_DIVISOR: u64 = 3;
 
 impl Space {
-    /// Returns the retention that a leader with the settings `own` enforces now.
-    pub fn retention(&self, own: Retention) -> Retention {
+    /// Returns the retention that a leader enforces now: `configured`, with a lower byte limit while space is scarce.
+    pub fn retention(&self, configured: Retention) -> Retention {
         if self.is_scarce() {
-            Retention { bytes: own.bytes.min(self.reserve_bytes / HISTORY_RESERVE_DIVISOR), ..own }
+            let bytes = configured.bytes.min(self.reserve_bytes / HISTORY_RESERVE_DIVISOR);
+            Retention { bytes, ..configured }
         } else {
-            own
+            configured
         }
     }
 
@@ -25,15 +26,15 @@ impl Space {
         *self.history_bounds.lock().unwrap_or_else(PoisonError::into_inner) = bounds;
     }
 
-    /// Returns the bounds that a leader with the settings `own` enforces now, given the `current` bounds and the size
-    /// of history.
+    /// Returns the bounds that a leader enforces now, given its `configured` retention, the `current` bounds and the
+    /// size of history.
     ///
     /// Each change of the bounds costs a log entry, so changes are kept rare. There is no space bound while the store
     /// is small compared with the free space. Otherwise the bound is a power of two, which is lowered immediately but
     /// raised only once it can grow at least fourfold.
     pub(crate) fn history_bounds(
         &self,
-        own: Retention,
+        configured: Retention,
         current: HistoryBounds,
         history_bytes: u64,
     ) -> HistoryBounds {
@@ -54,8 +55,8 @@ impl Space {
         let fixed = *self.history_bounds.lock().unwrap_or_else(PoisonError::into_inner);
         let default = Retention::default();
         HistoryBounds {
-            fixed_changes: fixed.fixed_changes && own.changes == default.changes,
-            fixed_bytes: fixed.fixed_bytes && own.bytes == default.bytes,
+            fixed_changes: fixed.fixed_changes && configured.changes == default.changes,
+            fixed_bytes: fixed.fixed_bytes && configured.bytes == default.bytes,
             space_bytes,
         }
     }

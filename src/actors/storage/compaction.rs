@@ -55,7 +55,7 @@ impl StorageActor {
     fn begin_compaction(&mut self) {
         let stats = self.kv.stats();
         log::info!(
-            "file compaction started: {} of {} bytes are free",
+            "file compaction started: {} of the file's {} bytes are unused",
             stats.free_bytes,
             stats.file_bytes
         );

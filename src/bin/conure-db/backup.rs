@@ -47,7 +47,8 @@ pub struct VerifyArgs {
 ///
 /// Restores all keys with their revisions and expiry times, and the client sessions that deduplicate retried writes.
 /// History is not restored. New revisions start far above any revision of the old cluster, so that old cursors, watches
-/// and fencing tokens are rejected instead of misinterpreted. This relies on the clock of this machine being correct.
+/// and fencing tokens are rejected instead of misinterpreted. The first revision is derived from this machine's clock,
+/// so the clock must be correct.
 ///
 /// The node bootstraps a cluster with a new ID, which other nodes join as usual (--seeds). Start it with the same
 /// --node-id as given here. The directory must be empty or not exist. A failed restore leaves it empty, and a node

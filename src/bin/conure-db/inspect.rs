@@ -40,7 +40,7 @@ enum InspectCommand {
     },
     /// Show the shape of a B+tree: levels, nodes and fill factor
     Tree {
-        /// Name or number of the tree
+        /// Name or number of the tree, as listed by `inspect meta`
         tree: String,
     },
     /// List the log segments

@@ -4,11 +4,11 @@
 //! would wake a thread and need a system call of its own; here the responses that are ready together are written
 //! together.
 //!
-//! hyper's server cannot be used. h2 keeps each unread DATA frame in a slot of about 256 bytes, and closes the
-//! connection when there are too many, so frames must be taken out of h2 promptly. But when hyper takes a frame, it
-//! also enlarges the client's flow-control window, which removes the backpressure. Here every frame moves into a
-//! compact [`Inbox`] at once, and the window is enlarged only when the handler reads the frame, so a stalled handler
-//! slows its client.
+//! hyper's server cannot be used. h2 keeps each unread DATA frame in a slot of about 256 bytes, and by default
+//! closes the connection when there are too many, so frames must be taken out of h2 promptly. But when hyper takes a
+//! frame, it also enlarges the client's flow-control window, which removes the backpressure. Here every frame moves
+//! into a compact [`Inbox`] at once, and the window is enlarged only when the handler reads the frame, so a stalled
+//! handler slows its client.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;

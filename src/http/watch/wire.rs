@@ -1,5 +1,5 @@
-//! Encoding of watch events. The encoding of an event (without its `id`) and that of a batch are cached, so they are
-//! computed only once however many watchers receive them.
+//! Encoding of watch events as server-sent events (SSE). The encoding of an event (without its `id`) and that of a
+//! batch are cached, so they are computed only once however many watchers receive them.
 
 use bytes::Bytes;
 

@@ -7,7 +7,7 @@ pub const STATUS: Spec = Spec {
     name: "status",
     aliases: &[],
     usage: "status",
-    about: "show the status of the connected node",
+    about: "show the status of the connected node; `oldest kept` is the oldest readable revision",
     options: &[],
     arguments: 0..=0,
     examples: &["status"],

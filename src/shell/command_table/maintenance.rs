@@ -38,7 +38,8 @@ pub const COMPACT: Spec = Spec {
     name: "compact",
     aliases: &[],
     usage: "compact",
-    about: "shrink the database file of the connected node; waits until the compaction has finished",
+    about: "shrink the database file of the connected node; like `etcdctl defrag`, it discards no history. Waits \
+        until the compaction has finished",
     options: &[flag("--no-wait", "start the compaction and return immediately")],
     arguments: 0..=0,
     examples: &["compact"],

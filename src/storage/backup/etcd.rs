@@ -47,7 +47,8 @@ const COMMIT_LEASES: usize = 4_096;
 /// Maximum size of an encoded [`KeyValue`] without its value: the key, and the numbers with their tags.
 const MAX_RECORD_OVERHEAD_BYTES: usize = MAX_KEY_BYTES + 64;
 
-/// The start of the new cluster's log. The state already includes the two entries with which every cluster begins.
+/// The log id that the imported store records as applied. It already includes the two entries, at indexes 0 and 1, with
+/// which every cluster begins.
 const BOOTSTRAP_LOG_ID: LogId = LogId { term: 0, index: 1 };
 
 /// Summary of an import.

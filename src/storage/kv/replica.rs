@@ -119,7 +119,7 @@ fn decode_store_ids(bytes: &[u8]) -> Result<StoreIds, StorageError> {
     codec::decode(bytes).map_err(|_| bad_value(BadBytes("the store IDs cannot be decoded")))
 }
 
-/// Reads the replication state from a snapshot. Returns `None` for the store of a Raft cluster.
+/// Reads the replication state from a snapshot. Returns `None` if the store is not eventually consistent.
 pub(super) fn load(state: &Snapshot) -> Result<Option<Replica>, StorageError> {
     state.get(SYSTEM, REPLICA_STATE_KEY)?.map(|bytes| decode(&bytes)).transpose()
 }

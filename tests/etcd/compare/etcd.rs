@@ -82,7 +82,7 @@ impl Etcd {
     }
 
     fn log(&self) -> String {
-        std::fs::read_to_string(self.temp_dir.path().join("log")).expect("valid UTF-8")
+        std::fs::read_to_string(self.temp_dir.path().join("log")).expect("read failed")
     }
 }
 

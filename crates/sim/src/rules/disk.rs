@@ -34,7 +34,7 @@ pub(super) struct Disk {
     /// The version vector from before a full resync. While it is set, the node sends no data.
     pub resync_vector: Option<Vector>,
     pub revision: Revision,
-    /// The change index: the writes of the current origin, each as its revision, its key and the version that it wrote.
+    /// The index of local writes: the revision, key and version of each write of the current origin.
     /// The oldest come first and are trimmed first.
     pub changes: Vec<(Revision, usize, Record)>,
     /// The revision of the last change that was trimmed from `changes`.

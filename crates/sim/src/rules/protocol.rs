@@ -214,8 +214,8 @@ impl World {
         (0..MAX_NODES).filter(|m| *m != n && members[*m].is_present).collect()
     }
 
-    /// Streams to member `to` the writes of node `n`'s current origin that the member is missing, if the change index
-    /// still has them.
+    /// Streams to member `to` the writes of node `n`'s current origin that the member is missing, if the index of
+    /// local writes still has them.
     pub(super) fn stream(&mut self, n: usize, to: usize) {
         let node = &self.nodes[n];
         let (Some(origin), Some(peer)) = (node.origin, &node.last_headers[to]) else { return };

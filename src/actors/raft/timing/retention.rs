@@ -85,7 +85,8 @@ fn next_operation(
     let effective = state.retention()?;
     if effective != own && checks.logged != Some(effective) {
         log::info!(
-            "history retention differs from this node's settings: the cluster uses {}; this node has {}",
+            "history retention differs between the cluster and this node: the cluster uses {}; this node would use {}. \
+             The leader's settings apply, and a leader that is short of disk space lowers them",
             describe(effective),
             describe(own)
         );

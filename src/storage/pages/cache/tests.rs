@@ -124,8 +124,8 @@ fn clock_hand_resumes_among_dirty_pages() {
     );
 }
 
-/// Pages that are read in every revolution of the hand are never evicted. Even if they fill the pool, the other pages
-/// must make it grow by at most a tenth.
+/// Pages that are read in every revolution of the hand are never evicted. Even if they fill the pool, loading other
+/// pages must not grow it by more than a tenth.
 #[test]
 fn hot_pool_exceeds_size_by_at_most_a_tenth() {
     let pages = 4_096;
@@ -177,6 +177,7 @@ fn private_pages_are_invisible_to_readers() {
     assert!(cache.get(reused, &guard).is_none());
 }
 
+/// A reader that follows a corrupt reference can load a free page, here page 9, which the writer then allocates.
 #[test]
 fn writer_replaces_page_loaded_via_corrupt_reference() {
     let (cache, mut writer) = Cache::new(128 * PAGE_BYTES);
