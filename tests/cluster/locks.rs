@@ -159,6 +159,21 @@ async fn killed_holder_loses_lock_when_lease_expires() {
     assert_eq!(client.lease(lease_of(&lock_key), None).await.unwrap(), None);
 }
 
+/// Clients of etcd's API format lease ids as Go does: without leading zeros, and with a sign.
+#[tokio::test]
+async fn queue_includes_keys_of_etcd_clients_but_not_of_nested_queues() {
+    let cluster = Cluster::start(1, &[]).await;
+    let client = cluster.client(0);
+    for (suffix, is_waiter) in
+        [("7b", true), ("-694d7a3b2c1e0f55", true), ("a/694d7a3b2c1e0f", false), ("notes", false)]
+    {
+        let key = format!("election/job/{suffix}");
+        client.put(key.as_bytes(), "candidate", Condition::None).await.unwrap();
+        assert_eq!(client.leader(b"job").await.unwrap().is_some(), is_waiter, "{key}");
+        assert_eq!(cluster.nodes[0].delete(&format!("/kv/{key}")).await.status, 200);
+    }
+}
+
 #[tokio::test]
 async fn shell_runs_program_under_lock_and_returns_its_exit_code() {
     let cluster = Cluster::start(1, &[]).await;

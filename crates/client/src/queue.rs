@@ -21,8 +21,7 @@ use crate::types::{
     Compare, Condition, Key, KeyError, Lifetime, Operand, Relation, Revision, Txn, TxnOp,
 };
 
-/// The length of a lease id, which follows the prefix in a waiter's key. Checking the length of a key excludes the keys
-/// of other queues whose names start with this queue's prefix.
+/// The maximum number of hexadecimal digits of a lease id, which follows the prefix in a waiter's key.
 const ID_DIGITS: usize = 16;
 
 /// The timeout for removing the key of a waiter that was cancelled while joining the queue. After it, the key expires
@@ -183,6 +182,15 @@ impl Waiter {
     }
 }
 
+/// Returns whether `key` is `prefix` followed by a lease id. This excludes the keys of other queues whose names start
+/// with `prefix`. Clients of etcd's API write the id without leading zeros, and with a sign if it is negative.
+fn is_waiter_key(key: &[u8], prefix: &[u8]) -> bool {
+    key.strip_prefix(prefix).is_some_and(|id| {
+        let digits = id.strip_prefix(b"-").unwrap_or(id);
+        (1..=ID_DIGITS).contains(&digits.len()) && digits.iter().all(u8::is_ascii_hexdigit)
+    })
+}
+
 /// Calls `visit` for each key of a queue, without its value. Returns the revision of the scan.
 async fn for_each_waiter(
     client: &Client,
@@ -193,7 +201,7 @@ async fn for_each_waiter(
     loop {
         let page = client.scan(&scan).await?;
         let items = page.items.into_iter();
-        items.filter(|item| item.key.len() == prefix.len() + ID_DIGITS).for_each(&mut visit);
+        items.filter(|item| is_waiter_key(&item.key, prefix)).for_each(&mut visit);
         scan.cursor = page.next;
         if scan.cursor.is_none() {
             return Ok(page.revision);
