@@ -23,6 +23,9 @@ const PRIVATE_DOMAINS: [&str; 9] = [
     "example",
 ];
 
+/// Stands for a `Host` header that is not ASCII. The inner dot makes [`check`] treat it as a public name.
+pub(crate) const NON_ASCII_HOST: &str = "?.?";
+
 /// Refuses a loopback request whose host name may be controlled by an attacker. `hosts` lists the hosts in the request;
 /// browsers always send one.
 pub async fn check(
@@ -102,6 +105,7 @@ mod tests {
             "notlocal.com",
             "10.0.0.7.evil.com",
             "xlocal.io",
+            NON_ASCII_HOST,
         ] {
             assert!(!is_private_host(strip_port(host)), "{host}");
         }

@@ -137,7 +137,7 @@ pub async fn serve(
 
 async fn check_host(request: &HttpRequest, state: &State) -> Result<(), Problem> {
     let hosts = request.headers().get_all(header::HOST);
-    let hosts = hosts.map(|host| host.to_str().unwrap_or("?."));
+    let hosts = hosts.map(|host| host.to_str().unwrap_or(host::NON_ASCII_HOST));
     let peer = request.peer_addr().map(|peer| peer.ip());
     Ok(host::check(peer, hosts, state).await?)
 }

@@ -296,7 +296,7 @@ async fn check_browser_request(
     let host = request.uri().authority().map(Authority::as_str);
     let header_value = |name| match name {
         "host" if host.is_some() => host,
-        _ => headers.get(name).map(|value| value.to_str().unwrap_or("?.")),
+        _ => headers.get(name).map(|value| value.to_str().unwrap_or(host::NON_ASCII_HOST)),
     };
     origin::check([Method::GET, Method::HEAD].contains(request.method()), header_value)?;
     // The host check is skipped for gRPC, whose clients send arbitrary authorities. That is safe because a browser
