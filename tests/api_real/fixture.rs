@@ -50,7 +50,7 @@ impl Fixture {
     }
 
     async fn start(count: usize, tested_index: usize) -> Fixture {
-        let cluster = Cluster::start_with(count, FLAGS).await;
+        let cluster = Cluster::start(count, FLAGS).await;
         let address = cluster.nodes[tested_index].http_addr().parse().unwrap();
         Fixture { cluster, tested_index, address }
     }

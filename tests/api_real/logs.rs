@@ -19,7 +19,7 @@ cases! {
 }
 
 /// Waits for a log line that contains all of `texts`.
-async fn wait_for_log_line(node: &Node, texts: &[&str]) -> String {
+pub async fn wait_for_log_line(node: &Node, texts: &[&str]) -> String {
     until(&format!("a line with {texts:?} in the log of {}", node.name), async || {
         let log = node.log();
         log.lines().find(|line| texts.iter().all(|text| line.contains(text))).map(str::to_owned)

@@ -26,7 +26,7 @@
 #[allow(dead_code, reason = "HTTP pipelining is tested elsewhere")]
 mod client;
 #[path = "../cluster/cluster.rs"]
-#[allow(dead_code, reason = "these tests use only a few of its helpers")]
+#[allow(dead_code, unused_imports, reason = "these tests use only a few of its helpers")]
 mod cluster;
 #[path = "../http_contract/document.rs"]
 mod document;

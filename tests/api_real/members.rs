@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use crate::cases;
 use crate::fixture::{Fixture, revision};
 use crate::harness::{Node, conure_db, conuresh, run, until};
+use crate::logs::wait_for_log_line;
 
 // Each case pairs a quotation from the documentation, usually the start of a table row, with the check for it.
 cases! {
@@ -112,8 +113,7 @@ async fn assert_unreachable_join_fails(fixture: &Fixture) {
 
 /// Checks the leader's log for the join of the previous case.
 async fn leader_logs_joins(fixture: &Fixture) {
-    let lines = fixture.leader().log_lines("request_id=join-1");
-    assert!(lines.iter().any(|line| line.contains("actors::membership")), "{lines:?}");
+    wait_for_log_line(fixture.leader(), &["actors::membership", "request_id=join-1"]).await;
 }
 
 /// Checks that a nonvoter cannot be made leader, and that its address cannot join under another name.
@@ -189,11 +189,8 @@ async fn compact_runs_on_receiving_node(fixture: &Fixture) {
 async fn backups_and_compactions_are_logged(fixture: &Fixture) {
     fixture.send("GET", "/backup", &["X-Request-Id: backup-2"], None).await;
     compact(fixture, "compact-2").await;
-    for id in ["request_id=backup-2", "request_id=compact-2"] {
-        let has_target =
-            |line: &String| line.contains("raft::pinned") || line.contains("storage::compaction");
-        assert!(fixture.node().log_lines(id).iter().any(has_target), "{id} is not in the log");
-    }
+    wait_for_log_line(fixture.node(), &["raft::pinned", "request_id=backup-2"]).await;
+    wait_for_log_line(fixture.node(), &["storage::compaction", "request_id=compact-2"]).await;
 }
 
 async fn livez_reports_ok(fixture: &Fixture) {

@@ -9,6 +9,7 @@ mod streams;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use conure_harness::with_growing_timeout;
 use conuredb::client::{Applied, Client, ClientError, ClientOptions, Join, ReadOptions, Scan};
 use conuredb::types::{AskedBy, Condition};
 use scripted::{Request, Response, Server, dead_url, store};
@@ -151,13 +152,16 @@ async fn client_fails_over_from_dead_server_and_keeps_live_one() {
 
 #[tokio::test]
 async fn client_fails_over_after_attempt_timeout() {
-    let unresponsive = Server::start(always(Response::Hang)).await;
-    let live = Server::start(store(100)).await;
-    let client = client_with(&[&unresponsive.url, &live.url], |options| {
-        options.attempt_timeout = Duration::from_secs(1);
-    });
-    client.put(b"k", "v", Condition::None).await.unwrap();
-    assert_eq!(idempotency_keys(&unresponsive.requests()), idempotency_keys(&live.requests()));
+    with_growing_timeout(Duration::from_millis(500), async |timeout| {
+        let unresponsive = Server::start(always(Response::Hang)).await;
+        let live = Server::start(store(100)).await;
+        let client = client_with(&[&unresponsive.url, &live.url], |options| {
+            options.attempt_timeout = timeout;
+        });
+        client.put(b"k", "v", Condition::None).await.unwrap();
+        assert_eq!(idempotency_keys(&unresponsive.requests()), idempotency_keys(&live.requests()));
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -196,41 +200,50 @@ async fn redirect_preserves_method_body_and_idempotency_key() {
 
 #[tokio::test]
 async fn redirect_loop_terminates() {
-    let server = Server::start(|request: &Request| {
-        let host = request.header("host").unwrap();
-        Response::problem(307, "not_leader", "no")
-            .with_header("Location", format!("http://{host}{}", request.target))
+    with_growing_timeout(Duration::from_millis(200), async |timeout| {
+        let server = Server::start(|request: &Request| {
+            let host = request.header("host").unwrap();
+            Response::problem(307, "not_leader", "no")
+                .with_header("Location", format!("http://{host}{}", request.target))
+        })
+        .await;
+        let client = client_with(&[&server.url], |options| options.timeout = timeout);
+        let error = client.put(b"k", "v", Condition::None).await.unwrap_err();
+        assert!(error.is_code("not_leader"), "{error}");
+        assert_eq!(error.applied(), Applied::No);
+        assert!(
+            server.requests().len() < timeout.as_millis() as usize / 4,
+            "{}",
+            server.requests().len()
+        );
     })
     .await;
-    let client =
-        client_with(&[&server.url], |options| options.timeout = Duration::from_millis(200));
-    let error = client.put(b"k", "v", Condition::None).await.unwrap_err();
-    assert!(error.is_code("not_leader"), "{error}");
-    assert_eq!(error.applied(), Applied::No);
-    assert!(server.requests().len() < 50, "{}", server.requests().len());
 }
 
 #[tokio::test]
 async fn unknown_outcome_survives_later_refusals() {
-    let refusal = Response::problem(503, "no_leader", "no");
-    for failure in [Response::problem(504, "timeout", "unknown"), Response::Disconnect] {
-        let mut failures = Some(failure).into_iter();
-        let refusal = refusal.clone();
-        let server =
-            Server::start(move |_: &Request| failures.next().unwrap_or_else(|| refusal.clone()))
-                .await;
-        let client =
-            client_with(&[&server.url], |options| options.timeout = Duration::from_secs(1));
+    with_growing_timeout(Duration::from_millis(500), async |timeout| {
+        let refusal = Response::problem(503, "no_leader", "no");
+        for failure in [Response::problem(504, "timeout", "unknown"), Response::Disconnect] {
+            let mut failures = Some(failure).into_iter();
+            let refusal = refusal.clone();
+            let server = Server::start(move |_: &Request| {
+                failures.next().unwrap_or_else(|| refusal.clone())
+            })
+            .await;
+            let client = client_with(&[&server.url], |options| options.timeout = timeout);
+            let error = client.put(b"k", "v", Condition::None).await.unwrap_err();
+            assert!(error.is_code("no_leader"), "{error}");
+            assert_eq!(error.applied(), Applied::Unknown);
+            assert!(error.to_string().contains("may or may not have been applied"), "{error}");
+        }
+        let server = Server::start(always(refusal)).await;
+        let client = client_with(&[&server.url], |options| options.timeout = timeout);
         let error = client.put(b"k", "v", Condition::None).await.unwrap_err();
-        assert!(error.is_code("no_leader"), "{error}");
-        assert_eq!(error.applied(), Applied::Unknown);
-        assert!(error.to_string().contains("may or may not have been applied"), "{error}");
-    }
-    let server = Server::start(always(refusal)).await;
-    let client = client_with(&[&server.url], |options| options.timeout = Duration::from_secs(1));
-    let error = client.put(b"k", "v", Condition::None).await.unwrap_err();
-    assert_eq!(error.applied(), Applied::No);
-    assert!(server.requests().len() > 1);
+        assert_eq!(error.applied(), Applied::No);
+        assert!(server.requests().len() > 1);
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -280,25 +293,31 @@ async fn permanent_errors_are_not_retried() {
 
 #[tokio::test]
 async fn unreachable_error_lists_all_servers_tried() {
-    let (a, b) = (dead_url().await, dead_url().await);
-    let client = client_with(&[&a, &b], |options| options.timeout = Duration::from_secs(1));
-    let error = client.get(b"k", ReadOptions::default()).await.unwrap_err();
-    assert!(
-        matches!(&error, ClientError::Unreachable { tried, .. } if *tried == [a, b]),
-        "{error:?}"
-    );
-    assert!(error.to_string().contains("Connection refused"), "{error}");
-    assert_eq!(error.applied(), Applied::No);
+    with_growing_timeout(Duration::from_millis(500), async |timeout| {
+        let (a, b) = (dead_url().await, dead_url().await);
+        let client = client_with(&[&a, &b], |options| options.timeout = timeout);
+        let error = client.get(b"k", ReadOptions::default()).await.unwrap_err();
+        assert!(
+            matches!(&error, ClientError::Unreachable { tried, .. } if *tried == [a, b]),
+            "{error:?}"
+        );
+        assert!(error.to_string().contains("Connection refused"), "{error}");
+        assert_eq!(error.applied(), Applied::No);
+    })
+    .await;
 }
 
 #[tokio::test]
 async fn timeout_error_includes_previous_failure() {
-    let mut responses = [Response::Disconnect].into_iter();
-    let server = Server::start(move |_| responses.next().unwrap_or(Response::Hang)).await;
-    let client = client_with(&[&server.url], |options| options.timeout = Duration::from_secs(1));
-    let error = client.get(b"k", ReadOptions::default()).await.unwrap_err();
-    assert_eq!(server.requests().len(), 2);
-    assert!(error.to_string().contains("closed"), "{error}");
+    with_growing_timeout(Duration::from_millis(500), async |timeout| {
+        let mut responses = [Response::Disconnect].into_iter();
+        let server = Server::start(move |_| responses.next().unwrap_or(Response::Hang)).await;
+        let client = client_with(&[&server.url], |options| options.timeout = timeout);
+        let error = client.get(b"k", ReadOptions::default()).await.unwrap_err();
+        assert_eq!(server.requests().len(), 2);
+        assert!(error.to_string().contains("closed"), "{error}");
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use conure_harness::with_growing_timeout;
 use conuredb::client::Applied;
 use conuredb::types::Condition;
 
@@ -14,15 +15,18 @@ const REFUSAL_TIME: Duration = Duration::from_millis(800);
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[allow(clippy::disallowed_methods, reason = "the script is synchronous and must be slow")]
 async fn slowly_refused_write_reports_not_applied() {
-    let server = Server::start(|_| {
-        tokio::task::block_in_place(|| std::thread::sleep(REFUSAL_TIME));
-        Response::problem(503, "no_leader", "no")
+    with_growing_timeout(REFUSAL_TIME, async |refusal_time| {
+        let server = Server::start(move |_| {
+            tokio::task::block_in_place(|| std::thread::sleep(refusal_time));
+            Response::problem(503, "no_leader", "no")
+        })
+        .await;
+        let dead = dead_url().await;
+        let client = client_with(&[&dead, &server.url], |options| {
+            options.timeout = refusal_time * 11 / 4;
+        });
+        let error = client.put(b"k", "v", Condition::None).await.unwrap_err();
+        assert!(error.is_code("no_leader") && error.applied() == Applied::No, "{error}");
     })
     .await;
-    let dead = dead_url().await;
-    let client = client_with(&[&dead, &server.url], |options| {
-        options.timeout = REFUSAL_TIME * 11 / 4;
-    });
-    let error = client.put(b"k", "v", Condition::None).await.unwrap_err();
-    assert!(error.is_code("no_leader") && error.applied() == Applied::No, "{error}");
 }

@@ -228,7 +228,7 @@ async fn backup_under_load_restores_as_new_cluster() {
 
 #[tokio::test]
 async fn corrupt_or_truncated_backup_is_refused_with_offset() {
-    let node = Node::start("node1", RELAXED_TIMEOUTS).await;
+    let node = Node::start("node1", &[]).await;
     node.wait_until_ready().await;
     fill(&client(vec![node.url()])).await;
     let temp_dir = tempfile::tempdir().unwrap();
@@ -292,7 +292,7 @@ async fn corrupt_or_truncated_backup_is_refused_with_offset() {
     assert!(combined_output(&refused).contains("is not empty"), "{}", combined_output(&refused));
 
     // The leftovers of an interrupted restore are not a valid data directory, and the next restore replaces them.
-    let mut node = Node::start_at("node1", RELAXED_TIMEOUTS, &directory).await;
+    let mut node = Node::start_at("node1", &[], &directory).await;
     node.kill();
     {
         let disk: Arc<dyn Disk> = Arc::new(FileDisk::open(&directory).unwrap());

@@ -34,7 +34,7 @@ async fn bootstrapped_cluster_survives_loss_of_first_disk() {
         node.wait_until_ready().await;
     }
     wait_for_three_voters(&nodes[0]).await;
-    nodes[1].put("/kv/key", "kept").await.assert_ok();
+    nodes[1].put_with_retries("/kv/key", "kept").await;
 
     nodes[0].kill();
     nodes[0].wipe();

@@ -4,7 +4,7 @@
 use conuredb::types::Condition;
 use futures_util::future::join_all;
 
-use crate::cluster::{Cluster, RELAXED_TIMEOUTS};
+use crate::cluster::Cluster;
 use crate::harness::{Node, until};
 
 /// Flags that purge the log early and make a snapshot transfer take seconds.
@@ -52,7 +52,7 @@ async fn node_joining_under_load_needs_one_snapshot() {
     })
     .await;
     let seeds = format!("--seeds={}", leader.url());
-    let flags = [RELAXED_TIMEOUTS, FLAGS, &["--bootstrap=false", &seeds]].concat();
+    let flags = [FLAGS, &["--bootstrap=false", &seeds]].concat();
     let new_node = Node::start("node2", &flags).await;
     until("a snapshot transfer to start", async || {
         (leader.metric("conuredb_snapshot_sent_bytes_total").await? > 0.0).then_some(())

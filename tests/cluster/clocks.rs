@@ -6,7 +6,7 @@ use conure_harness::{WallClock, clock};
 use conuredb::client::ReadOptions;
 use conuredb::types::Condition;
 
-use crate::cluster::{RELAXED_TIMEOUTS, client};
+use crate::cluster::client;
 use crate::harness::{Node, until};
 
 /// Longer than a test takes, and shorter than the smallest clock jump.
@@ -32,7 +32,7 @@ async fn restart_with_fake_clock(node: &mut Node) -> WallClock {
 #[tokio::test]
 #[ignore = "needs faketime"]
 async fn wall_clock_jumps_do_not_affect_expiry() {
-    let mut node = Node::start("lone", RELAXED_TIMEOUTS).await;
+    let mut node = Node::start("lone", &[]).await;
     let clock = restart_with_fake_clock(&mut node).await;
     let client = client(vec![node.url()]);
     let long_lease = client.lease_grant(LONG_TTL).await.unwrap();

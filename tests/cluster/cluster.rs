@@ -8,12 +8,7 @@ use serde::de::DeserializeOwned;
 
 use crate::harness::{DEFAULT_TIMEOUT, Node, POLL_INTERVAL, until};
 
-/// Election timeouts that a busy machine does not trigger by accident. An election still completes in a second or two.
-pub const RELAXED_TIMEOUTS: &[&str] = &[
-    "--set=raft.heartbeat_interval=200ms",
-    "--set=raft.election_timeout_min=800ms",
-    "--set=raft.election_timeout_max=1600ms",
-];
+pub use conure_harness::RELAXED_TIMEOUTS;
 
 /// Nodes `node1`, `node2` …, all voters.
 pub struct Cluster {
@@ -28,14 +23,9 @@ pub struct StoredRecord {
 }
 
 impl Cluster {
-    /// Starts a cluster with `RELAXED_TIMEOUTS` election timeouts. The first node bootstraps it, and the others use that node as
-    /// their seed.
+    /// Starts a cluster. The first node bootstraps and leads it, and the others use that node as their seed. A test that
+    /// waits for an election passes [`RELAXED_TIMEOUTS`].
     pub async fn start(count: usize, flags: &[&str]) -> Cluster {
-        Cluster::start_with(count, &[RELAXED_TIMEOUTS, flags].concat()).await
-    }
-
-    /// Starts a cluster like `start`, but with only the given flags.
-    pub async fn start_with(count: usize, flags: &[&str]) -> Cluster {
         let first = Node::start("node1", flags).await;
         let seeds = format!("--seeds={}", first.url());
         let mut nodes = vec![first];

@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::fs::FileExt;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, RELAXED_TIMEOUTS};
 use crate::harness::{Node, conure_db, run, until};
 use crate::load::Load;
 
@@ -41,9 +41,9 @@ fn identity(node: &Node) -> Vec<u8> {
     ignore = "RocksDB compresses the marker that this test searches for"
 )]
 async fn corrupt_node_is_replaced_by_peers_under_load() {
-    let mut cluster = Cluster::start(3, &[]).await;
+    let mut cluster = Cluster::start(3, RELAXED_TIMEOUTS).await;
     let value = [MARKER, &[7; 100_000]].concat();
-    cluster.nodes[0].put("/kv/marked", value.clone()).await.assert_ok();
+    cluster.nodes[0].put_with_retries("/kv/marked", value.clone()).await;
     let load = Load::start(&cluster, 4);
     load.wait_for_writes(200).await;
     // Corrupt the bootstrap node, which has no seed nodes configured. It may be the leader or a follower by now.
@@ -60,11 +60,10 @@ async fn corrupt_node_is_replaced_by_peers_under_load() {
     node.wait_for_voters(3).await;
     node.wait_until_ready().await;
     assert!(node.get_until(200, "/kv/marked").await.body == value, "the value changed");
-    let cleared_metric = "conuredb_scrub_damaged 0";
-    assert!(
-        node.get("/metrics").await.text().contains(cleared_metric),
-        "the corruption metric must be cleared"
-    );
+    until("the corruption metric to be cleared", async || {
+        (node.metric("conuredb_scrub_damaged").await? == 0.0).then_some(())
+    })
+    .await;
     load.wait_for_writes(200).await;
     load.stop().await.verify(&cluster).await;
     let node = &mut cluster.nodes[0];

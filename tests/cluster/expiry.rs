@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use conuredb::client::ReadOptions;
 use conuredb::types::Condition;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, RELAXED_TIMEOUTS};
 use crate::harness::{Node, conuresh, run, until};
 
 /// The TTL of the test keys: longer than it takes to write and check them.
@@ -24,7 +24,7 @@ async fn wait_for_expiry(node: &Node, key: &str) -> u64 {
 
 #[tokio::test]
 async fn key_expires_at_same_revision_across_leader_change() {
-    let mut cluster = Cluster::start(3, &[]).await;
+    let mut cluster = Cluster::start(3, RELAXED_TIMEOUTS).await;
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
     let client = cluster.client(follower);
     let start = Instant::now();

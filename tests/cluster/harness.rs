@@ -1,9 +1,9 @@
 //! Test wrappers for nodes and other processes. Any process error fails the test and prints the node's log. Process
 //! management itself is in `conure_harness`, which `conure-soak` also uses.
 
-use std::fs::{self, File, Permissions};
+use std::fs::{self, File};
 use std::ops::{Deref, DerefMut};
-use std::os::unix::fs::PermissionsExt;
+
 use std::path::Path;
 use std::process::{Command, ExitStatus, Output};
 use std::time::Instant;
@@ -35,6 +35,7 @@ impl DerefMut for Node {
 
 impl Node {
     /// Starts a node with `flags` in addition to its name, directory and addresses, and waits until it responds.
+    /// Unless the flags override them, it has `STABLE_TIMEOUTS`, under which only a fault changes the leader.
     pub async fn start(name: &str, flags: &[&str]) -> Node {
         Node::start_process(new_process(name, flags)).await
     }
@@ -45,10 +46,14 @@ impl Node {
         let program = temp_dir.path().join("limited");
         let node = env!("CARGO_BIN_EXE_conure-db");
         let script = format!("#!/bin/sh\nulimit -n {max_fds}\nexec '{node}' \"$@\"\n");
-        fs::write(&program, script).unwrap();
-        fs::set_permissions(&program, Permissions::from_mode(0o700))
-            .expect("the script is made executable");
-        Node::start_program(&program, name, flags).await
+        // A child process writes the script. If this process had it open for writing while another test forks, executing
+        // it would fail with ETXTBSY.
+        let mut write = Command::new("sh");
+        write.args(["-c", r#"printf %s "$1" >"$0" && chmod +x "$0""#]).arg(&program).arg(script);
+        assert!(run(write).await.status.success(), "failed to write {}", program.display());
+        let mut process = new_process(name, flags);
+        process.set_program(&program);
+        Node::start_process(process).await
     }
 
     /// Starts a node on the given data directory.
@@ -57,6 +62,7 @@ impl Node {
     }
 
     /// Starts a node from another binary than the one under test.
+    #[allow(dead_code, reason = "only the upgrade suite uses it")]
     pub async fn start_program(program: &Path, name: &str, flags: &[&str]) -> Node {
         Node::start_process(or_panic(NodeProcess::new(program, name, flags))).await
     }
@@ -115,7 +121,8 @@ impl Drop for Node {
 }
 
 fn new_process(name: &str, flags: &[&str]) -> NodeProcess {
-    or_panic(NodeProcess::new(Path::new(env!("CARGO_BIN_EXE_conure-db")), name, flags))
+    let program = Path::new(env!("CARGO_BIN_EXE_conure-db"));
+    or_panic(NodeProcess::new(program, name, flags)).with_stable_timeouts()
 }
 
 #[track_caller]

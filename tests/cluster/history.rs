@@ -1,6 +1,6 @@
 //! History in real processes: it is identical on every node, survives restarts, and can be read in the shell.
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, RELAXED_TIMEOUTS};
 use crate::harness::{conuresh, run};
 
 /// Runs a shell command and returns its output.
@@ -63,6 +63,7 @@ async fn history_is_identical_on_all_nodes_and_survives_restart() {
 
     for node in &mut cluster.nodes {
         node.kill();
+        node.set_flags(RELAXED_TIMEOUTS);
     }
     for node in &mut cluster.nodes {
         node.restart().await;

@@ -1,6 +1,6 @@
 //! `kill -9` under load: every acknowledged write can be read from every node, and none is applied twice.
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, RELAXED_TIMEOUTS};
 use crate::load::Load;
 
 const CLIENTS: usize = 8;
@@ -10,7 +10,7 @@ const WRITES_BETWEEN_KILLS: usize = 200;
 
 #[tokio::test]
 async fn acknowledged_writes_survive_repeated_kills_of_the_leader() {
-    let mut cluster = Cluster::start(3, &[]).await;
+    let mut cluster = Cluster::start(3, RELAXED_TIMEOUTS).await;
     let load = Load::start(&cluster, CLIENTS);
     for _ in 0..conure_harness::test_size(2, 5) {
         load.wait_for_writes(WRITES_BETWEEN_KILLS).await;
@@ -28,7 +28,8 @@ async fn acknowledged_writes_survive_repeated_kills_of_the_leader() {
 #[tokio::test]
 async fn acknowledged_writes_survive_kill_of_all_nodes_at_once() {
     // Checkpoint often, so that a node recovers from a checkpoint plus the log after it.
-    let mut cluster = Cluster::start(3, &["--set=raft.checkpoint_log_bytes=1MiB"]).await;
+    let flags = [RELAXED_TIMEOUTS, &["--set=raft.checkpoint_log_bytes=1MiB"]].concat();
+    let mut cluster = Cluster::start(3, &flags).await;
     let load = Load::start(&cluster, CLIENTS);
     for _ in 0..conure_harness::test_size(1, 2) {
         load.wait_for_writes(5 * WRITES_BETWEEN_KILLS).await;

@@ -64,7 +64,12 @@ async fn example_configs_form_one_store_in_any_start_order() {
     );
     for id in 1..=3 {
         let path = format!("/kv/users/john/profile?after={}", body["uuid"].as_str().unwrap());
-        assert_eq!(nodes.request(id, Method::GET, &path, "").await, (StatusCode::OK, value.into()));
+        // A node that does not receive the write in time refuses the read, but never serves an older state.
+        let reply = until("the write to be replicated", async || {
+            Some(nodes.request(id, Method::GET, &path, "").await)
+                .filter(|(status, _)| *status != StatusCode::SERVICE_UNAVAILABLE)
+        });
+        assert_eq!(reply.await, (StatusCode::OK, value.into()));
     }
     let deleted = nodes.request(2, Method::DELETE, "/kv/users/john/profile", "").await;
     assert_eq!(deleted, (StatusCode::NO_CONTENT, String::new()));
@@ -136,7 +141,8 @@ async fn separate_stores_merge_and_log_conflict() {
         nodes.wait_for(id, "/kv/of/2", |value| *value == 2).await;
     }
     nodes.wait_until_equal(&[1, 2]).await;
-    assert!((1..=2).any(|id| has_conflict(&nodes.log(id))));
+    until("the conflict to be logged", async || (1..=2).find(|id| has_conflict(&nodes.log(*id))))
+        .await;
 
     let (status, body) =
         nodes.request(1, Method::POST, "/members/leave", r#"{"id":"node2"}"#).await;

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use conuredb::types::{Condition, LeaseId};
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, RELAXED_TIMEOUTS};
 use crate::harness::{Node, conuresh, run, until};
 
 /// Longer than any of these tests takes.
@@ -27,7 +27,7 @@ async fn wait_for_removal(node: &Node, key: &str) -> (String, u64) {
 
 #[tokio::test]
 async fn lease_survives_failover_and_restart_until_revoked() {
-    let mut cluster = Cluster::start(3, &[]).await;
+    let mut cluster = Cluster::start(3, RELAXED_TIMEOUTS).await;
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
     let client = cluster.client(follower);
     let lease = client.lease_grant(LONG_TTL).await.unwrap();
@@ -48,8 +48,10 @@ async fn lease_survives_failover_and_restart_until_revoked() {
     assert_eq!((lease_info.lease.keys, lease_info.lease.ttl), (2, LONG_TTL));
     for node in &cluster.nodes {
         assert_eq!(node.get("/kv/a").await.header("x-conure-lease"), lease.to_string());
-        let metrics = node.get("/metrics").await.text();
-        assert!(metrics.contains("\nconuredb_leases 1\n"), "{metrics}");
+        until("the lease to be counted", async || {
+            (node.metric("conuredb_leases").await? == 1.0).then_some(())
+        })
+        .await;
     }
     let revoked = client.lease_revoke(lease).await.expect("the lease exists");
     assert_eq!(revoked.deleted, 2);
@@ -64,7 +66,7 @@ async fn lease_survives_failover_and_restart_until_revoked() {
 
 #[tokio::test]
 async fn expired_lease_removes_all_keys_at_one_revision() {
-    let mut cluster = Cluster::start(3, &[]).await;
+    let mut cluster = Cluster::start(3, RELAXED_TIMEOUTS).await;
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
     let client = cluster.client(follower);
     let start = Instant::now();

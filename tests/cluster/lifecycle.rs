@@ -74,7 +74,7 @@ async fn sigterm_finishes_request_in_flight_and_exits_0() {
 
 #[tokio::test]
 async fn rolling_restart_under_load_loses_nothing() {
-    let mut cluster = Cluster::start(3, &[]).await;
+    let mut cluster = Cluster::start(3, RELAXED_TIMEOUTS).await;
     let load = Load::start(&cluster, 4);
     for number in 0..3 {
         load.wait_for_writes(100).await;
@@ -89,7 +89,7 @@ async fn rolling_restart_under_load_loses_nothing() {
 
 #[tokio::test]
 async fn graceful_stop_of_all_nodes_loses_nothing() {
-    let mut cluster = Cluster::start(3, &[]).await;
+    let mut cluster = Cluster::start(3, RELAXED_TIMEOUTS).await;
     let load = Load::start(&cluster, 4);
     load.wait_for_writes(500).await;
     let outcome = load.stop().await;
@@ -105,7 +105,7 @@ async fn graceful_stop_of_all_nodes_loses_nothing() {
 
 #[tokio::test]
 async fn constant_status_polling_does_not_block_writes() {
-    let node = Node::start("node1", RELAXED_TIMEOUTS).await;
+    let node = Node::start("node1", &[]).await;
     node.wait_until_ready().await;
     let cluster = Cluster { nodes: vec![node] };
     let load = Load::start(&cluster, 8);
@@ -193,10 +193,10 @@ async fn directory_of_another_node_is_refused() {
 async fn address_in_use_error_names_the_setting() {
     let node = Node::start("node1", &[]).await;
     let temp_dir = tempfile::tempdir().unwrap();
-    for (raft, http, key) in [
-        ("127.0.0.1:1".to_owned(), node.http_addr(), "http_addr"),
-        (node.raft_addr(), "127.0.0.1:2".to_owned(), "raft_addr"),
-    ] {
+    let free_addr = || format!("127.0.0.1:{}", conure_harness::free_port().unwrap());
+    for (raft, http, key) in
+        [(free_addr(), node.http_addr(), "http_addr"), (node.raft_addr(), free_addr(), "raft_addr")]
+    {
         let mut other = conure_db();
         other.args(["--raft-addr", &raft, "--http-addr", &http, "--data-dir"]).arg(temp_dir.path());
         let (code, text) = exit_code_and_output(&run(other).await);
@@ -260,7 +260,7 @@ async fn invalid_settings_exit_2_with_key_and_source() {
 
 #[tokio::test]
 async fn logs_are_json_lines_on_request() {
-    let mut node = Node::start("node1", &[RELAXED_TIMEOUTS, &["--log-format=json"]].concat()).await;
+    let mut node = Node::start("node1", &["--log-format=json"]).await;
     node.wait_until_ready().await;
     node.terminate().await;
     let log = node.log();
@@ -274,6 +274,16 @@ async fn logs_are_json_lines_on_request() {
 #[tokio::test]
 async fn sighup_does_not_stop_the_node() {
     let mut node = Node::start("node1", &[]).await;
+    // The node starts to serve HTTP just before it installs its signal handlers.
+    let status =
+        format!("/proc/{}/status", node.pid().expect("the node is running").as_raw_nonzero());
+    until("the SIGHUP handler to be installed", async || {
+        let status = fs::read_to_string(&status).unwrap();
+        let caught = status.lines().find_map(|line| line.strip_prefix("SigCgt:"))?;
+        // SIGHUP is the lowest bit of the mask.
+        (u128::from_str_radix(caught.trim(), 16).unwrap() & 1 == 1).then_some(())
+    })
+    .await;
     node.signal(rustix::process::Signal::HUP);
     until("SIGHUP to be logged", async || node.log().contains("SIGHUP").then_some(())).await;
     node.wait_until_ready().await;

@@ -1,6 +1,6 @@
 //! Nodes with different limits, as during a rolling increase of a limit.
 
-use crate::cluster::{Cluster, RELAXED_TIMEOUTS};
+use crate::cluster::Cluster;
 use crate::harness::{Node, until};
 
 /// Flags that allow values larger than a log segment of a node with default settings.
@@ -13,7 +13,7 @@ const VALUE_BYTES: usize = 20 << 20;
 async fn large_value_replicates_to_node_with_lower_limit() {
     let mut cluster = Cluster::start(1, &[]).await;
     let seeds = format!("--seeds={}", cluster.nodes[0].url());
-    let large = [RELAXED_TIMEOUTS, LARGE_VALUE_FLAGS, &["--bootstrap=false", &seeds]].concat();
+    let large = [LARGE_VALUE_FLAGS, &["--bootstrap=false", &seeds]].concat();
     cluster.nodes.push(Node::start("node2", &large).await);
     let (small, large) = (&cluster.nodes[0], &cluster.nodes[1]);
     large.wait_for_voters(2).await;

@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 use crate::cluster::Cluster;
 use crate::harness::until;
 
-/// The timeout of a plain client: longer than the node's own write timeout.
+/// The timeout of a plain client: long enough for an election, after which it gives up on a node that hangs.
 const PLAIN_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The backoff after a failed attempt. A dead node refuses immediately, so the client would otherwise spin.

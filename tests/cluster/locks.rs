@@ -11,7 +11,7 @@ use conuredb::types::{Condition, Key, LeaseId, Lifetime, Revision, Txn, TxnOp};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, RELAXED_TIMEOUTS};
 use crate::harness::{DEFAULT_TIMEOUT, Node, conuresh, run, until};
 
 /// A TTL longer than any stall of a busy machine, so that no holder loses its lock by accident.
@@ -99,7 +99,7 @@ async fn increment(client: &Client, tokens: &Mutex<Vec<Revision>>) -> Result<boo
 async fn lock_is_exclusive_and_tokens_increase_across_leader_kills() {
     const HOLDERS: usize = 5;
     const ROUNDS: usize = 6;
-    let mut cluster = Cluster::start(3, &[]).await;
+    let mut cluster = Cluster::start(3, RELAXED_TIMEOUTS).await;
     let client = cluster.client(0);
     client.put(b"count", "0", Condition::None).await.unwrap();
     let tokens = Arc::new(Mutex::new(Vec::new()));
@@ -321,7 +321,7 @@ async fn lock_is_held_until_background_children_exit() {
 
 #[tokio::test]
 async fn election_hands_over_and_notifies_observers() {
-    let mut cluster = Cluster::start(3, &[]).await;
+    let mut cluster = Cluster::start(3, RELAXED_TIMEOUTS).await;
     let client = cluster.client(0);
     let mut observer = client.observe(b"boss");
     assert_eq!(observer.next().await.unwrap(), None);

@@ -71,7 +71,7 @@ async fn removing_leader_under_load_loses_nothing() {
 
 #[tokio::test]
 async fn the_last_voter_cannot_be_removed() {
-    let node = Node::start("node1", RELAXED_TIMEOUTS).await;
+    let node = Node::start("node1", &[]).await;
     node.wait_until_ready().await;
     node.remove("node1").await.assert_problem(409, "refused", "last voter");
     node.put("/kv/k", "v").await.assert_ok();
@@ -104,8 +104,8 @@ async fn wiped_node_rejoins_under_same_name() {
 
 #[tokio::test]
 async fn node_with_data_refuses_to_join_another_cluster() {
-    let first = Node::start("node1", RELAXED_TIMEOUTS).await;
-    let other = Node::start("node2", RELAXED_TIMEOUTS).await;
+    let first = Node::start("node1", &[]).await;
+    let other = Node::start("node2", &[]).await;
     for node in [&first, &other] {
         node.wait_until_ready().await;
     }
@@ -132,10 +132,13 @@ async fn join_with_address_of_another_member_is_a_conflict() {
 
 /// Starts a node named `reader` and joins it as a nonvoter.
 async fn add_nonvoter(member: &Node) -> Node {
-    let reader = Node::start("reader", &[RELAXED_TIMEOUTS, &["--bootstrap=false"]].concat()).await;
+    let reader = Node::start("reader", &["--bootstrap=false"]).await;
     let address = reader.raft_addr();
     let body = format!(r#"{{"ID":"reader","RaftAddr":"{address}","Suffrage":"nonvoter"}}"#);
-    member.post("/join", &body).await.assert_ok();
+    until("the nonvoter to be added", async || {
+        (member.post("/join", &body).await.status == 200).then_some(())
+    })
+    .await;
     reader.wait_until_ready().await;
     reader
 }
@@ -155,7 +158,7 @@ async fn nonvoter_serves_requests_and_cannot_become_leader() {
 
 #[tokio::test]
 async fn member_announces_new_address_and_keeps_suffrage() {
-    let mut cluster = Cluster::start(3, &[]).await;
+    let mut cluster = Cluster::start(3, RELAXED_TIMEOUTS).await;
     cluster.nodes.push(add_nonvoter(&cluster.nodes[0]).await);
 
     let leader = cluster.leader().await;
@@ -166,7 +169,7 @@ async fn member_announces_new_address_and_keeps_suffrage() {
         node.restart().await;
         let (node, other) = (&cluster.nodes[moved], &cluster.nodes[(moved + 1) % 3]);
         node.wait_until_ready().await;
-        node.put("/kv/k", node.raft_addr()).await.assert_ok();
+        node.put_with_retries("/kv/k", node.raft_addr()).await;
         assert_eq!(other.get("/kv/k").await.text(), node.raft_addr());
         let member = wait_for_new_address(node, other).await;
         assert_eq!(member.suffrage == "voter", moved < 3, "{}", member.suffrage);
@@ -186,7 +189,7 @@ async fn wait_for_new_address(node: &Node, other: &Node) -> Member {
 
 #[tokio::test]
 async fn members_that_swap_addresses_rejoin() {
-    let mut cluster = Cluster::start(3, &[]).await;
+    let mut cluster = Cluster::start(3, RELAXED_TIMEOUTS).await;
     let leader = cluster.leader().await;
     cluster.nodes.rotate_left(leader);
     let [_, one, two] = &mut cluster.nodes[..] else { panic!("three nodes") };
@@ -197,7 +200,7 @@ async fn members_that_swap_addresses_rejoin() {
     two.restart().await;
     for node in &cluster.nodes {
         node.wait_until_ready().await;
-        node.put("/kv/k", node.raft_addr()).await.assert_ok();
+        node.put_with_retries("/kv/k", node.raft_addr()).await;
         assert_eq!(cluster.nodes[0].get("/kv/k").await.text(), node.raft_addr());
     }
     for node in &cluster.nodes {
@@ -207,14 +210,20 @@ async fn members_that_swap_addresses_rejoin() {
 
 #[tokio::test]
 async fn leader_with_longer_log_finds_majority_at_new_addresses() {
-    let mut cluster = Cluster::start(3, &[]).await;
-    let leader = cluster.leader().await;
-    cluster.nodes.rotate_left(leader);
-    cluster.nodes[0].put("/kv/k", "first").await.assert_ok();
-    cluster.nodes[1].kill();
-    cluster.nodes[2].kill();
-    // This entry is only in the leader's log, so neither of the other two nodes can be elected.
-    assert_eq!(cluster.nodes[0].put("/kv/k", "second").await.status, 504);
+    // The write timeout outlasts the leader lease.
+    let flags = [RELAXED_TIMEOUTS, &["--set=timeouts.write=2s"]].concat();
+    // After a stall, the leader may lose its lease before it gets the second put, and refuse it.
+    let mut cluster = until("a leader with an uncommitted entry", async || {
+        let mut cluster = Cluster::start(3, &flags).await;
+        cluster.nodes[0].put_with_retries("/kv/k", "first").await;
+        let leader = cluster.leader().await;
+        cluster.nodes.rotate_left(leader);
+        cluster.nodes[1].kill();
+        cluster.nodes[2].kill();
+        // This entry is only in the leader's log, so neither of the other two nodes can be elected.
+        (cluster.nodes[0].put("/kv/k", "second").await.status == 504).then_some(cluster)
+    })
+    .await;
     for node in &mut cluster.nodes[1..] {
         node.choose_new_ports().expect("free ports");
         node.restart().await;

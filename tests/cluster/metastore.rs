@@ -201,12 +201,18 @@ async fn cluster_survives_node_loss_and_changes_members() {
 
     // The member is added before it is started.
     let url = stores.peer_url(4);
-    assert_eq!(stores.request(1, Method::POST, "4", &url).await, (204, String::new()));
+    let added = until("a leader to add the member", async || {
+        Some(stores.request(1, Method::POST, "4", &url).await)
+            .filter(|(status, _)| !matches!(status, 503 | 504))
+    });
+    assert_eq!(added.await, (204, String::new()));
     stores.start(4, 4, &["--join"]);
     stores.wait_for(4, "my-key", "bar").await;
 
-    let try_remove =
-        async || (stores.request(1, Method::DELETE, "3", "").await.0 == 204).then_some(());
+    let try_remove = async || {
+        matches!(stores.request(1, Method::DELETE, "3", "").await.0, 204 | 404).then_some(())
+    };
+    // 404 follows an attempt whose outcome was unknown.
     until("the removal", try_remove).await;
     assert!(stores.wait_for_exit(3).await.success());
     stores.put(2, "my-key", "baz").await;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use conuredb::types::Condition;
 
-use crate::cluster::{Cluster, RELAXED_TIMEOUTS};
+use crate::cluster::Cluster;
 use crate::harness::{DEFAULT_TIMEOUT, Node, until};
 
 /// Sends `bytes` to the Raft port and waits until the node closes the connection. Any response is ignored.
@@ -92,14 +92,13 @@ async fn idle_connections_time_out_and_do_not_block_peers() {
 
 #[tokio::test]
 async fn wrong_secret_is_refused_via_seeds_and_join() {
-    let flags = [RELAXED_TIMEOUTS, &["--cluster-secret=open sesame"]].concat();
+    let flags = ["--cluster-secret=open sesame"];
     let first = Node::start("node1", &flags).await;
     first.wait_until_ready().await;
     let seeds = format!("--seeds={}", first.url());
 
     // The node requests to join. The leader connects back to it and finds that the secrets differ.
-    let wrong =
-        [RELAXED_TIMEOUTS, &["--bootstrap=false", &seeds, "--cluster-secret=open barley"]].concat();
+    let wrong = ["--bootstrap=false", &seeds, "--cluster-secret=open barley"];
     let wrong_secret = Node::start("node2", &wrong).await;
     let line = until("the refusal in the log", async || {
         wrong_secret.log_lines("the cluster secrets differ").into_iter().next()
@@ -107,8 +106,7 @@ async fn wrong_secret_is_refused_via_seeds_and_join() {
     .await;
     assert!(line.contains("set the same cluster_secret on all nodes"), "{line}");
     first.join(&wrong_secret).await.assert_problem(503, "not_ready", "secrets differ");
-    let no_secret =
-        Node::start("node3", &[RELAXED_TIMEOUTS, &["--bootstrap=false"]].concat()).await;
+    let no_secret = Node::start("node3", &["--bootstrap=false"]).await;
     first.join(&no_secret).await.assert_problem(503, "not_ready", "secrets differ");
     assert_eq!(first.members().await.unwrap().servers.len(), 1);
     for node in [&first, &wrong_secret, &no_secret] {
@@ -123,7 +121,7 @@ async fn wrong_secret_is_refused_via_seeds_and_join() {
     let file = temp_dir.path().join("secret");
     std::fs::write(&file, "open sesame\n").unwrap();
     let from_file = format!("--cluster-secret-file={}", file.display());
-    let correct_flags = [RELAXED_TIMEOUTS, &["--bootstrap=false", &seeds, &from_file]].concat();
+    let correct_flags = ["--bootstrap=false", &seeds, &from_file];
     let correct_secret = Node::start("node4", &correct_flags).await;
     correct_secret.wait_for_voters(2).await;
 }

@@ -121,7 +121,7 @@ async fn assert_all_stored(node: &Node, input: &BTreeMap<Vec<u8>, Vec<u8>>) {
 #[tokio::test]
 async fn text_and_repository_round_trip_byte_for_byte() {
     let input = Arc::new(input());
-    let mut cluster = Cluster::start(3, EARLY_PURGE_FLAGS).await;
+    let mut cluster = Cluster::start(3, &[RELAXED_TIMEOUTS, EARLY_PURGE_FLAGS].concat()).await;
     load(&cluster, &input).await;
     for node in &cluster.nodes {
         assert_all_stored(node, &input).await;
@@ -159,7 +159,7 @@ async fn text_and_repository_round_trip_byte_for_byte() {
 
 #[tokio::test]
 async fn the_shell_puts_and_gets_the_files_of_this_repository() {
-    let node = Node::start("node1", RELAXED_TIMEOUTS).await;
+    let node = Node::start("node1", &[]).await;
     node.wait_until_ready().await;
     let files = repository();
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));

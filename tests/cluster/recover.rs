@@ -6,7 +6,7 @@ use std::process::Output;
 
 use conuredb::types::Condition;
 
-use crate::cluster::{Cluster, RELAXED_TIMEOUTS};
+use crate::cluster::Cluster;
 use crate::harness::{Node, conure_db, run, until};
 
 async fn recover(arguments: &[&str]) -> (Option<i32>, String) {
@@ -75,7 +75,7 @@ async fn survivor_becomes_new_cluster_with_all_received_writes() {
     assert!(files() == before, "the survivor's directory must not change");
 
     let name = cluster.nodes[follower].name.clone();
-    let recovered = Node::start_at(&name, RELAXED_TIMEOUTS, into.as_ref()).await;
+    let recovered = Node::start_at(&name, &[], into.as_ref()).await;
     recovered.wait_until_ready().await;
     let status = recovered.status().await.unwrap();
     assert!(
@@ -88,6 +88,7 @@ async fn survivor_becomes_new_cluster_with_all_received_writes() {
 
     // The rest of the old cluster has no quorum, and the recovered node is not one of its members.
     let other = (follower + 1) % 3;
+    cluster.nodes[other].set_flags(&["--barrier-timeout=500ms"]);
     cluster.nodes[other].restart().await;
     let reply = cluster.nodes[other].get("/kv/k000").await;
     assert_eq!(reply.status, 503, "{}", reply.text());

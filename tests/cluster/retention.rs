@@ -11,7 +11,8 @@ async fn oldest_revision(node: &Node) -> u64 {
 
 #[tokio::test]
 async fn all_nodes_trim_history_to_the_same_revision() {
-    let mut cluster = Cluster::start(3, &["--set=storage.history_max_changes=10"]).await;
+    let flags = [RELAXED_TIMEOUTS, &["--set=storage.history_max_changes=10"]].concat();
+    let mut cluster = Cluster::start(3, &flags).await;
     let client = cluster.client(0);
     until("the retention limit to take effect", async || {
         client.put(b"k", "v", Condition::None).await.unwrap();
@@ -54,7 +55,7 @@ async fn all_nodes_trim_history_to_the_same_revision() {
 
 #[tokio::test]
 async fn idle_store_trims_history_by_age() {
-    let flags = [RELAXED_TIMEOUTS, &["--set=storage.history_max_age=2s"]].concat();
+    let flags = ["--set=storage.history_max_age=2s"];
     let node = Node::start("node1", &flags).await;
     node.wait_until_ready().await;
     let client = client(vec![node.url()]);
@@ -70,7 +71,7 @@ async fn idle_store_trims_history_by_age() {
 #[tokio::test]
 #[cfg_attr(feature = "rocksdb", ignore = "RocksDB compacts by itself")]
 async fn compaction_reclaims_deleted_space() {
-    let flags = [RELAXED_TIMEOUTS, &["--set=storage.history_max_changes=1"]].concat();
+    let flags = ["--set=storage.history_max_changes=1"];
     let node = Node::start("node1", &flags).await;
     node.wait_until_ready().await;
     let client = client(vec![node.url()]);

@@ -86,7 +86,7 @@ async fn tls_cluster_serves_https_and_refuses_user_certificate_as_peer() {
         let https = format!("--https-addr=localhost:{port}");
         let seeds = nodes.first().map(|first| format!("--seeds={}", first.url()));
         let seeds = seeds.as_deref().unwrap_or("--bootstrap");
-        nodes.push(Node::start(&name, &[RELAXED_TIMEOUTS, &[&tls, &https, seeds]].concat()).await);
+        nodes.push(Node::start(&name, &[&tls, &https, seeds]).await);
     }
     let cluster = Cluster { nodes };
     cluster.nodes[0].wait_for_voters(3).await;
@@ -116,7 +116,7 @@ async fn tls_cluster_serves_https_and_refuses_user_certificate_as_peer() {
 async fn cluster_migrates_to_tls_under_load() {
     let names = ["node1", "node2", "node3"];
     let certificates = Certificates::for_nodes(&names).await;
-    let mut cluster = Cluster::start(3, &[]).await;
+    let mut cluster = Cluster::start(3, RELAXED_TIMEOUTS).await;
     let load = Load::start(&cluster, 4);
     for is_mixed in [true, false] {
         for (number, name) in names.iter().enumerate() {
@@ -140,7 +140,7 @@ async fn cluster_migrates_to_tls_under_load() {
 #[tokio::test]
 async fn cluster_secret_is_rotated_under_load() {
     let first = [RELAXED_TIMEOUTS, &["--cluster-secret=open sesame"]].concat();
-    let mut cluster = Cluster::start_with(3, &first).await;
+    let mut cluster = Cluster::start(3, &first).await;
     let load = Load::start(&cluster, 4);
     let second = ["--cluster-secret=open barley", "--former-cluster-secret=open sesame"];
     for secrets in [&second[..], &second[..1]] {
@@ -162,7 +162,7 @@ async fn renewed_certificates_are_reloaded_and_revoked_ones_refused() {
     let port = free_port();
     let (tls, https) =
         (certificates.tls_dir_flag("node1"), format!("--https-addr=localhost:{port}"));
-    let node = Node::start("node1", &[RELAXED_TIMEOUTS, &[&tls, &https]].concat()).await;
+    let node = Node::start("node1", &[&tls, &https]).await;
     let client = certificates.client(port);
     client.put(b"k", "v", Condition::None).await.unwrap();
     let wait_for_reloads = async |count: usize| {
@@ -228,7 +228,7 @@ async fn tls_errors_in_shell_name_the_fix() {
     let port = free_port();
     let (tls, https) =
         (certificates.tls_dir_flag("node1"), format!("--https-addr=localhost:{port}"));
-    let node = Node::start("node1", &[RELAXED_TIMEOUTS, &[&tls, &https]].concat()).await;
+    let node = Node::start("node1", &[&tls, &https]).await;
     let plain = node.url().replace("http://", "https://");
     let (secure, wrong) = (format!("https://localhost:{port}"), format!("http://localhost:{port}"));
     let path = |name: &str| certificates.path(name).display().to_string();
@@ -264,12 +264,7 @@ async fn join_and_backup_work_with_tls_users_and_windows_style_pem_files() {
     let start = async |name: &str, port: u16, join_flag: &str| {
         let (tls, https) =
             (certificates.tls_dir_flag(name), format!("--https-addr=localhost:{port}"));
-        Node::start(
-            name,
-            &[RELAXED_TIMEOUTS, &[&tls, &https, "--cluster-secret=open sesame", join_flag]]
-                .concat(),
-        )
-        .await
+        Node::start(name, &[&tls, &https, "--cluster-secret=open sesame", join_flag]).await
     };
     let port = free_port();
     let (url, _first) =

@@ -2,7 +2,7 @@
 //! failures.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use conuredb::client::{Client, Event, Keys, Watch, Watcher};
 use conuredb::types::Condition;
@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::cluster::{Cluster, client};
+use crate::cluster::{Cluster, RELAXED_TIMEOUTS, client};
 use crate::harness::{DEFAULT_TIMEOUT, Node, until};
 use crate::load::{Load, value_for};
 
@@ -58,7 +58,7 @@ fn watch_all() -> Watch {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn watch_survives_node_kills_without_missing_events() {
-    let mut cluster = Cluster::start(3, &[]).await;
+    let mut cluster = Cluster::start(3, RELAXED_TIMEOUTS).await;
     let load = Load::start(&cluster, 4);
     let mut watchers = JoinSet::new();
     for number in 0..3 {
@@ -221,16 +221,15 @@ fn key_for(n: u64) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn shutdown_closes_watches_immediately() {
-    let mut node = Node::start("node1", &["--set=timeouts.shutdown=60s"]).await;
+    let mut node = Node::start("node1", &["--set=timeouts.shutdown=10m"]).await;
     node.wait_until_ready().await;
     let mut stream = open_stalled_watch(&node).await;
     let mut received = Vec::new();
     while !received.windows(4).any(|bytes| bytes == b"id: ") {
         stream.read_buf(&mut received).await.unwrap();
     }
-    let start = Instant::now();
+    // A shutdown that waited for the watch would outlast the timeout of `terminate`.
     node.terminate().await;
-    assert!(start.elapsed() < Duration::from_secs(30), "the shutdown waited for the watch");
     stream.read_to_end(&mut received).await.unwrap();
     let received = String::from_utf8_lossy(&received).into_owned();
     assert!(

@@ -8,7 +8,9 @@ mod scripted;
 
 use std::io::Write;
 use std::process::{Command, Output, Stdio};
+use std::time::Duration;
 
+use conure_harness::with_growing_timeout_blocking;
 use scripted::{Request, Response, Server, dead_url, store};
 
 struct Shell {
@@ -56,6 +58,13 @@ fn run_with_input(mut command: Command, input: &[u8]) -> Output {
         threads.spawn(move || stdin.write_all(&input));
         child.wait_with_output().unwrap()
     })
+}
+
+/// Runs a test that waits for the shell's `--timeout` to elapse, and passes it the value for that flag.
+fn with_short_timeout(test: impl Fn(&str)) {
+    with_growing_timeout_blocking(Duration::from_millis(400), |timeout| {
+        test(&format!("{}ms", timeout.as_millis()))
+    });
 }
 
 fn text(bytes: &[u8]) -> &str {
@@ -118,37 +127,43 @@ fn failures_have_exit_codes_and_remedies() {
         assert!(output.stdout.is_empty(), "{arguments:?}: {output:?}");
     }
     let dead = shell.runtime.block_on(dead_url());
-    let output = run_with_input(command(&dead, &["--timeout", "300ms", "get", "k"]), b"");
-    assert!(text(&output.stderr).contains("no server can be reached"), "{output:?}");
-    assert_eq!(output.status.code(), Some(3));
+    with_short_timeout(|timeout| {
+        let output = run_with_input(command(&dead, &["--timeout", timeout, "get", "k"]), b"");
+        assert!(text(&output.stderr).contains("no server can be reached"), "{output:?}");
+        assert_eq!(output.status.code(), Some(3));
+    });
     let output = run_with_input(command(&dead, &["help", "get"]), b"");
     assert!(text(&output.stdout).contains("get greeting --meta"));
 }
 
 #[test]
 fn unknown_outcome_has_distinct_exit_code() {
-    let shell = Shell::with_script(|_: &Request| Response::problem(504, "timeout", "unknown"));
-    let output = shell.run(&["--timeout", "300ms", "put", "k", "v"]);
-    assert!(text(&output.stderr).contains("read before writing again"), "{output:?}");
-    assert_eq!(output.status.code(), Some(6));
+    with_short_timeout(|timeout| {
+        let shell = Shell::with_script(|_: &Request| Response::problem(504, "timeout", "unknown"));
+        let output = shell.run(&["--timeout", timeout, "put", "k", "v"]);
+        assert!(text(&output.stderr).contains("read before writing again"), "{output:?}");
+        assert_eq!(output.status.code(), Some(6));
+    });
 }
 
 #[test]
 fn timeout_reports_last_server_error() {
-    let mut requests = 0;
-    let shell = Shell::with_script(move |_: &Request| {
-        requests += 1;
-        match requests {
-            1 => Response::problem(503, "no_leader", "no"),
-            _ => Response::Hang,
-        }
+    with_short_timeout(|timeout| {
+        let mut requests = 0;
+        let shell = Shell::with_script(move |_: &Request| {
+            requests += 1;
+            match requests {
+                1 => Response::problem(503, "no_leader", "no"),
+                _ => Response::Hang,
+            }
+        });
+        let output = shell.run(&["--timeout", timeout, "get", "k"]);
+        assert!(text(&output.stderr).contains("scripted no_leader (503"), "{output:?}");
+        assert!(
+            text(&output.stderr).contains("a majority of the voters must be running"),
+            "{output:?}"
+        );
     });
-    let output = shell.run(&["--timeout", "1s", "get", "k"]);
-    assert!(text(&output.stderr).contains("scripted no_leader (503"), "{output:?}");
-    assert!(
-        text(&output.stderr).contains("a majority of the voters must be running"),
-        "{output:?}"
-    );
 }
 
 #[test]

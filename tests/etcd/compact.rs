@@ -1,6 +1,6 @@
 //! History compaction, and the hashes that show whether nodes have the same records.
 
-use conure_harness::{DEFAULT_TIMEOUT, until};
+use conure_harness::{DEFAULT_TIMEOUT, RELAXED_TIMEOUTS, until};
 use conuredb::api::access::Role;
 use conuredb::client::{Keys, ReadOptions, Watch};
 use conuredb::etcd::proto::*;
@@ -178,6 +178,7 @@ async fn all_nodes_have_same_history_and_hash() {
         if !is_restarted {
             for node in &mut nodes {
                 node.kill().expect("the node is running");
+                node.set_flags(RELAXED_TIMEOUTS);
             }
             for node in &mut nodes {
                 node.spawn().unwrap();

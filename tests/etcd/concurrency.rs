@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use conure_harness::{DEFAULT_TIMEOUT, until};
+use conure_harness::{DEFAULT_TIMEOUT, until, with_growing_timeout};
 use conuredb::etcd::proto::*;
 use conuredb::types::Condition;
 use tokio::task::JoinHandle;
@@ -255,16 +255,19 @@ async fn lock_wait_fails_on_lease_revocation_and_shutdown() {
 /// The request timeout does not apply to the time spent waiting for another client to release the lock.
 #[tokio::test]
 async fn lock_wait_outlasts_request_timeout() {
-    let flags = ["--set=timeouts.request=1s", "--set=timeouts.write=1s"];
-    let node = start_node("node1", &flags).await;
-    let mut client = grpc_client(&node).await;
-    // This lease expires by itself, later than the request timeout.
-    let short_lease = try_grant(&mut client, 0, 3).await.unwrap();
-    let own_lease = grant(&mut client).await;
-    try_lock(&mut client, "l", short_lease).await.unwrap();
-    try_lock(&mut client, "l", own_lease)
-        .await
-        .expect("the lock, once the holder's lease has expired");
+    with_growing_timeout(Duration::from_secs(1), async |timeout| {
+        let flags = ["request", "write"].map(|name| format!("--set=timeouts.{name}={timeout:?}"));
+        let node = start_node("node1", &[&flags[0], &flags[1]]).await;
+        let mut client = grpc_client(&node).await;
+        // This lease expires by itself, later than the request timeout.
+        let short_lease = try_grant(&mut client, 0, 3 * timeout.as_secs() as i64).await.unwrap();
+        let own_lease = grant(&mut client).await;
+        try_lock(&mut client, "l", short_lease).await.unwrap();
+        try_lock(&mut client, "l", own_lease)
+            .await
+            .expect("the lock, once the holder's lease has expired");
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -112,9 +112,11 @@ async fn an_outage_neither_expires_nor_renews_a_lease() {
     let mut max_read_delay = Duration::from_secs(1);
     loop {
         let has_aged = async || {
-            remaining(&node).await.filter(|left| *left + MAX_EXTENSION + max_read_delay < TTL)
+            let read_at = Instant::now();
+            let left = remaining(&node).await?;
+            (left + MAX_EXTENSION + max_read_delay < TTL).then_some((left, read_at))
         };
-        let before = until("the lease to age", DEFAULT_TIMEOUT, has_aged).await.unwrap();
+        let (before, read_at) = until("the lease to age", DEFAULT_TIMEOUT, has_aged).await.unwrap();
         node.kill().unwrap();
         sleep(OUTAGE).await;
         let restarted = Instant::now();
@@ -122,7 +124,12 @@ async fn an_outage_neither_expires_nor_renews_a_lease() {
         let after =
             until("the lease", DEFAULT_TIMEOUT, async || remaining(&node).await).await.unwrap();
         let read_delay = restarted.elapsed();
-        assert!(after > before - OUTAGE, "the outage was counted: {before:?}, then {after:?}");
+        // The lease ages while the node runs, which on a busy machine can take longer than the outage.
+        let uptime = read_at.elapsed() - OUTAGE;
+        assert!(
+            after > before - OUTAGE.max(uptime),
+            "the outage was counted: {before:?}, then {after:?}"
+        );
         assert!(
             after < before + MAX_EXTENSION,
             "the lease was renewed: {before:?}, then {after:?}"
@@ -168,17 +175,28 @@ async fn lease_use_requires_write_permission_on_its_keys() {
 
 #[tokio::test]
 async fn lock_is_not_granted_from_stale_follower_state() {
+    let attempt = until(
+        "a follower to apply the release",
+        DEFAULT_TIMEOUT,
+        release_lock_at_isolated_follower,
+    );
+    attempt.await.unwrap();
+}
+
+/// Returns `None` if the follower does not learn of the release. This happens if the leader gives up on the paused
+/// follower before it has sent the commit index.
+async fn release_lock_at_isolated_follower() -> Option<()> {
     let nodes = leader_first(start_three_nodes().await).await;
     let (mut leader, mut follower) = (grpc_client(&nodes[0]).await, grpc_client(&nodes[2]).await);
     let (first, second) = (grant(&mut leader).await, grant(&mut leader).await);
     lock(leader.clone(), first).await.unwrap();
     let mut waiter = tokio::spawn(lock(follower.clone(), second));
-    let mut wait_for_queue = async |count| {
+    let mut wait_for_queue = async |count, limit| {
         let queue = RangeRequest { range_end: "l0".into(), serializable: true, ..get("l/") };
         let probe = async || (follower.range(queue.clone()).await.count == count).then_some(());
-        until("the follower to apply", DEFAULT_TIMEOUT, probe).await.unwrap();
+        until("the follower to apply", limit, probe).await
     };
-    wait_for_queue(2).await;
+    wait_for_queue(2, DEFAULT_TIMEOUT).await.unwrap();
 
     // Pause the follower while the lock is released. When the follower resumes, it applies the release, but the other
     // nodes are paused, so it cannot confirm with a quorum that its state is current.
@@ -187,10 +205,11 @@ async fn lock_is_not_granted_from_stale_follower_state() {
     leader.put(put("carries the commit index", "")).await;
     signal(&nodes[..2], Signal::STOP);
     signal(&nodes[2..], Signal::CONT);
-    wait_for_queue(1).await;
+    wait_for_queue(1, DEFAULT_TIMEOUT / 10).await.ok()?;
     let early = timeout(Duration::from_millis(500), &mut waiter).await;
     assert!(early.is_err(), "granted without a quorum: {early:?}");
 
     signal(&nodes[..2], Signal::CONT);
     waiter.await.unwrap().expect("the lock, once it is confirmed");
+    Some(())
 }

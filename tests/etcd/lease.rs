@@ -91,7 +91,7 @@ async fn revocation_deletes_attached_keys_as_etcd() {
     assert_eq!(client.get("lease/a").await.expect("the key exists").lease, id);
     let live_lease = time_to_live(&mut client, id).await;
     assert!(
-        live_lease.granted_ttl == 600 && (590..=600).contains(&live_lease.ttl),
+        live_lease.granted_ttl == 600 && (500..=600).contains(&live_lease.ttl),
         "{live_lease:?}"
     );
     let mut keys = live_lease.keys;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use conure_harness::{DEFAULT_TIMEOUT, NodeProcess, until};
+use conure_harness::{DEFAULT_TIMEOUT, NodeProcess, until, with_growing_timeout};
 use conuredb::api::access::Change;
 use conuredb::client::{Client as HttpClient, Credentials};
 use conuredb::etcd::proto::*;
@@ -144,13 +144,17 @@ async fn signed_token_is_valid_at_every_node_and_cannot_be_altered() {
 
 #[tokio::test]
 async fn streams_survive_token_expiry_but_not_a_later_password_change() {
+    with_growing_timeout(Duration::from_secs(2), assert_streams_survive_token_expiry).await;
+}
+
+async fn assert_streams_survive_token_expiry(token_ttl: Duration) {
     let (node, ada) = node_with_users().await;
     let mut writer = grpc_with_token(&node, &ada.login(None, None).await.unwrap().token).await;
     let (lease, waiter_lease) = (grant(&mut writer).await, grant(&mut writer).await);
     let lock = |lease| LockRequest { name: "lock".into(), lease };
     let held: LockResponse = writer.unary("/v3lockpb.Lock/Lock", lock(lease)).await.unwrap();
 
-    let token = ada.login(Some("bob"), Some(Duration::from_secs(5))).await.unwrap().token;
+    let token = ada.login(Some("bob"), Some(token_ttl)).await.unwrap().token;
     let mut bob = grpc_with_token(&node, &token).await;
     let mut watch_stream = watch(&mut bob, key_watch("k")).await;
     let renew = LeaseKeepAliveRequest { id: lease };

@@ -46,10 +46,14 @@ fn url_of(node: &NodeProcess) -> String {
 }
 
 pub async fn start_three_nodes() -> Vec<NodeProcess> {
-    let mut nodes = vec![start_node("node1", &[]).await];
+    start_three_nodes_with(&[]).await
+}
+
+pub async fn start_three_nodes_with(flags: &[&str]) -> Vec<NodeProcess> {
+    let mut nodes = vec![start_node("node1", flags).await];
     let seeds = format!("--seeds={}", nodes[0].url());
     for name in ["node2", "node3"] {
-        nodes.push(start_node(name, &["--bootstrap=false", &seeds]).await);
+        nodes.push(start_node(name, &[flags, &["--bootstrap=false", &seeds]].concat()).await);
     }
     wait_for_members(&nodes).await;
     nodes

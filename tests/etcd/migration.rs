@@ -131,7 +131,8 @@ async fn etcd_directory_is_imported_unless_in_use() {
     database.lock().expect("the file lock that a running etcd holds");
     let (status, output) = restore(&temp_dir, "etcd").await;
     assert!(status == 2 && output.contains("is in use by etcd"), "{output}");
-    drop(database);
+    // Closing the file would not release the lock while a child that another test has forked shares it.
+    database.unlock().unwrap();
     let (status, output) =
         run(&temp_dir, &["restore", "--data-dir=etcd", "--from-etcd=etcd"]).await;
     assert!(status == 2 && output.contains("etcd is an etcd data directory"), "{output}");

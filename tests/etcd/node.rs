@@ -18,8 +18,12 @@ use crate::test_users::Admin;
 use crate::txn::{is_absent, read, txn_if, write};
 
 pub fn http_client(node: &NodeProcess) -> HttpClient {
-    let client = HttpClient::new(vec![node.url()], ClientOptions::new(rand::random()));
-    client.unwrap()
+    let options = ClientOptions {
+        timeout: DEFAULT_TIMEOUT,
+        attempt_timeout: DEFAULT_TIMEOUT,
+        ..ClientOptions::new(rand::random())
+    };
+    HttpClient::new(vec![node.url()], options).unwrap()
 }
 
 pub async fn start_node(name: &str, flags: &[&str]) -> NodeProcess {

@@ -1,6 +1,6 @@
 //! Authenticated clients of a node that was killed and has not replayed its log yet.
 
-use conure_harness::{DEFAULT_TIMEOUT, NodeProcess, http, until};
+use conure_harness::{DEFAULT_TIMEOUT, NodeProcess, RELAXED_TIMEOUTS, http, until};
 use conuredb::etcd::proto::*;
 use tonic::Code;
 
@@ -17,10 +17,10 @@ async fn client_with_token(token: &str, node: &NodeProcess) -> Client {
 
 #[tokio::test]
 async fn restarted_node_does_not_authenticate_from_stale_checkpoint() {
-    let flags = ["--cluster-secret=a secret of sufficient length", "--barrier-timeout=500ms"];
-    let mut first = start_node("node1", &flags).await;
+    let secret = "--cluster-secret=a secret of sufficient length";
+    let mut first = start_node("node1", &[secret]).await;
     let seeds = format!("--seeds={}", first.url());
-    let mut second = start_node("node2", &[flags[0], flags[1], "--bootstrap=false", &seeds]).await;
+    let mut second = start_node("node2", &[secret, "--bootstrap=false", &seeds]).await;
     let mut client = grpc_client(&second).await;
     until("node2 to become a voter", DEFAULT_TIMEOUT, async || {
         let path = "/etcdserverpb.Cluster/MemberList";
@@ -33,8 +33,10 @@ async fn restarted_node_does_not_authenticate_from_stale_checkpoint() {
     let token = Admin::create(&first).await.add_user("bob", &["admin"]).await;
 
     // Without node1 there is no quorum, so node2 stays at a checkpoint that has no users.
-    first.kill().unwrap();
-    second.kill().unwrap();
+    for node in [&mut first, &mut second] {
+        node.kill().unwrap();
+        node.set_flags(&[RELAXED_TIMEOUTS, &[secret, "--barrier-timeout=500ms"]].concat());
+    }
     second.restart().await.unwrap();
     let mut bob = client_with_token(&token, &second).await;
     let refusal = try_watch(&mut bob, create(key_watch("a"))).await.err().unwrap();

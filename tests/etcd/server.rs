@@ -11,11 +11,12 @@ pub enum Server {
     Etcd(String),
 }
 
-/// Prepares a node that serves the etcd API.
+/// Prepares a node that serves the etcd API. Unless `flags` override them, it has `STABLE_TIMEOUTS`, under which only a
+/// fault changes the leader.
 pub fn node(name: &str, flags: &[&str]) -> NodeProcess {
     let program = Path::new(env!("CARGO_BIN_EXE_conure-db"));
     let node = NodeProcess::new(program, name, flags).and_then(NodeProcess::with_etcd);
-    node.unwrap()
+    node.unwrap().with_stable_timeouts()
 }
 
 impl Server {

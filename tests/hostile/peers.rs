@@ -236,8 +236,7 @@ async fn replayed_handshake_is_rejected() {
 async fn unauthenticated_flood_blocks_neither_clients_nor_peers() {
     /// More than the number of concurrent handshakes that a node allows.
     const FLOOD_CONNECTIONS: usize = 300;
-    let flags =
-        [SECRET, "--set=raft.election_timeout_min=800ms", "--set=raft.election_timeout_max=1600ms"];
+    let flags = [SECRET];
     let leader = start_node(&flags).await;
     let seeds = format!("--seeds={}", leader.url());
     let flags = [&flags[..], &["--bootstrap=false", &seeds]].concat();
@@ -275,8 +274,7 @@ async fn unauthenticated_flood_blocks_neither_clients_nor_peers() {
     follower.kill();
     follower.restart().await;
     wait_until_ready(&follower).await;
-    let through_follower = follower.put("/kv/flooded", "v").await;
-    assert_eq!(through_follower.status, 200, "{}", through_follower.text());
+    follower.put_with_retries("/kv/flooded", "v").await;
     let growth = leader.resident_bytes().saturating_sub(before);
     assert!(
         growth < 64 * MIB,

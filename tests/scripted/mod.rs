@@ -129,10 +129,8 @@ impl Drop for Server {
 }
 
 /// Returns the URL of a port that has no listener.
-#[allow(clippy::disallowed_methods, reason = "tests use real sockets")]
 pub async fn dead_url() -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    format!("http://{}", listener.local_addr().unwrap())
+    format!("http://127.0.0.1:{}", conure_harness::free_port().unwrap())
 }
 
 async fn serve(

@@ -6,7 +6,9 @@ use std::fs;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
+use std::time::Duration;
 
+use conure_harness::{free_port, with_growing_timeout_blocking};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
@@ -265,20 +267,23 @@ fn etcd_comparison_reports_etcd_version() {
 
 #[test]
 fn objects_are_updated_watched_and_listed_as_kubernetes_does() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut command = Command::new(env!("CARGO_BIN_EXE_conure-bench"));
-    command.args(["kubernetes", "--objects=1200", "--object-bytes=2000", "--kinds=2"]);
-    command.args(["--clients=8", "--rounds=2", "--seconds=1", "--page-every=20", "--watches=2"]);
-    let output = command.args(["--json", "--dir"]).arg(dir.path()).output();
-    let output = output.expect("the binary should start");
-    assert!(output.status.success(), "{}", text(&output.stderr));
-    let last = text(&output.stdout).lines().last().unwrap();
-    let report: Value = serde_json::from_str(last).unwrap();
-    for field in ["throughput_per_s", "cpu_us_per_op", "page_p50_us"] {
-        let row = &report["results"][0];
-        assert!(row[field].as_f64().is_some_and(|value| value > 0.0), "{field}: {row}");
-    }
-    assert_eq!(dir.path().read_dir().unwrap().count(), 0, "files are left behind");
+    with_growing_timeout_blocking(Duration::from_secs(1), |duration| {
+        let dir = tempfile::tempdir().unwrap();
+        let mut command = Command::new(env!("CARGO_BIN_EXE_conure-bench"));
+        command.args(["kubernetes", "--objects=1200", "--object-bytes=2000", "--kinds=2"]);
+        command.args(["--clients=8", "--rounds=2", "--page-every=20", "--watches=2"]);
+        command.arg(format!("--seconds={}", duration.as_secs()));
+        let output = command.args(["--json", "--dir"]).arg(dir.path()).output();
+        let output = output.expect("the binary should start");
+        assert!(output.status.success(), "{}", text(&output.stderr));
+        let last = text(&output.stdout).lines().last().unwrap();
+        let report: Value = serde_json::from_str(last).unwrap();
+        for field in ["throughput_per_s", "cpu_us_per_op", "page_p50_us"] {
+            let row = &report["results"][0];
+            assert!(row[field].as_f64().is_some_and(|value| value > 0.0), "{field}: {row}");
+        }
+        assert_eq!(dir.path().read_dir().unwrap().count(), 0, "files are left behind");
+    });
 }
 
 #[test]
@@ -308,8 +313,7 @@ fn rights_reports_each_request_kind() {
 fn invalid_runs_fail_with_a_reason() {
     let dir = tempfile::tempdir().unwrap();
     // A port on which nothing listens.
-    let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let dead_target = format!("--target=http://{free}");
+    let dead_target = format!("--target=http://127.0.0.1:{}", free_port().unwrap());
     for (arguments, code, reason) in [
         (&["--vs=etcd"][..], 2, "install it"),
         (&["--target=etcd"], 2, "install it"),

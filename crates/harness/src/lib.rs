@@ -3,13 +3,14 @@
 //! It is shared by the integration tests in `tests/` and by `conure-soak`. Suggested reading order:
 //!
 //! ```text
-//! node    one process: its directory, ports, log and signals
-//! ports   allocation of free ports
-//! wait    polling for a condition, with a deadline
-//! clock   an adjustable wall clock
-//! error   process errors
-//! http    a generic HTTP client
-//! size    the choice between short and full-size runs of randomized tests
+//! node      one process: its directory, ports, log and signals
+//! ports     allocation and reservation of free ports
+//! wait      polling for a condition, with a deadline
+//! timeouts  timeouts that tolerate a busy machine
+//! clock     an adjustable wall clock
+//! error     process errors
+//! http      a generic HTTP client
+//! size      the choice between short and full-size runs of randomized tests
 //! ```
 //!
 //! It is the counterpart of the simulator, using the real machine instead of a simulated environment. The only request
@@ -22,6 +23,7 @@ pub mod http;
 pub mod node;
 pub mod ports;
 pub mod size;
+pub mod timeouts;
 pub mod wait;
 
 pub use clock::WallClock;
@@ -30,4 +32,5 @@ pub use http::http;
 pub use node::NodeProcess;
 pub use ports::free_port;
 pub use size::test_size;
+pub use timeouts::{RELAXED_TIMEOUTS, with_growing_timeout, with_growing_timeout_blocking};
 pub use wait::{DEFAULT_TIMEOUT, POLL_INTERVAL, until};

@@ -1,8 +1,7 @@
 //! One `conure-db` process: its directory, ports, log and signals.
 //!
-//! Ports are chosen by binding port 0 and closing the socket, so another process may take a port before the node binds
-//! it. A first start then chooses new ports. A restart waits for the port to become free, because the peers know the
-//! address.
+//! Ports are reserved by [`free_port`]. If another process takes one nevertheless, a first start chooses new ports. A
+//! restart waits for the port to become free, because the peers know the address.
 
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
@@ -19,6 +18,7 @@ use tokio::net::TcpStream;
 
 use super::error::ProcessError;
 use super::ports::free_port;
+use super::timeouts::STABLE_TIMEOUTS;
 use super::wait::{DEFAULT_TIMEOUT, POLL_INTERVAL, until};
 
 /// The number of log lines to include in an error.
@@ -82,6 +82,14 @@ impl NodeProcess {
     pub fn with_etcd(mut self) -> Result<NodeProcess, ProcessError> {
         self.etcd_port = Some(free_port().map_err(self.io_error("find a free port"))?);
         Ok(self)
+    }
+
+    /// Applies [`STABLE_TIMEOUTS`] to future starts.
+    pub fn with_stable_timeouts(mut self) -> NodeProcess {
+        for (name, value) in STABLE_TIMEOUTS {
+            self.set_environment(name, value);
+        }
+        self
     }
 
     /// Sets an environment variable for future starts. The process inherits no variables.

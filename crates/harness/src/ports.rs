@@ -1,16 +1,31 @@
-//! Allocation of ephemeral ports.
+//! Allocation and reservation of ephemeral ports.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
-use std::net::TcpListener;
+use std::net::Ipv4Addr;
 use std::sync::{Mutex, PoisonError};
 
-/// Returns a port that was free a moment ago and that this process has not handed out before.
+use tokio::net::TcpSocket;
+
+/// The number of most recently allocated ports that stay reserved. Each takes a file descriptor.
+const MAX_RESERVED_PORTS: usize = 256;
+
+/// Returns a free port that this process has not handed out before.
+///
+/// The port stays bound to a socket that does not listen. A server that sets `SO_REUSEADDR` can listen on it, but Linux
+/// assigns it to no other listener or outgoing connection, even while that server is down.
 pub fn free_port() -> io::Result<u16> {
     static ALLOCATED: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
+    static RESERVED: Mutex<VecDeque<TcpSocket>> = Mutex::new(VecDeque::new());
     loop {
-        let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
+        let socket = TcpSocket::new_v4()?;
+        socket.set_reuseaddr(true)?;
+        socket.bind((Ipv4Addr::LOCALHOST, 0).into())?;
+        let port = socket.local_addr()?.port();
         if ALLOCATED.lock().unwrap_or_else(PoisonError::into_inner).insert(port) {
+            let mut reserved = RESERVED.lock().unwrap_or_else(PoisonError::into_inner);
+            reserved.truncate(MAX_RESERVED_PORTS - 1);
+            reserved.push_front(socket);
             return Ok(port);
         }
     }

@@ -3,7 +3,9 @@
 
 use std::collections::BTreeSet;
 use std::process::{Command, Output};
+use std::time::Duration;
 
+use conure_harness::with_growing_timeout_blocking;
 use serde_json::Value;
 
 fn soak(arguments: &[&str]) -> Output {
@@ -74,11 +76,18 @@ fn run_with_closed_stdout_exits_cleanly() {
 
 #[test]
 fn elections_are_counted_while_nothing_fails() {
-    let output = soak(&["calm", "--seconds=1", "--busy=1", "--json"]);
-    let calm = &last_line(&output)["calm"];
-    assert!(calm["writes"].as_u64().is_some_and(|writes| writes > 0), "{calm}");
-    // Other tests share the machine, so an election is possible.
-    assert_eq!(output.status.success(), calm["elections"] == 0 && calm["errors"] == 0, "{calm}");
+    with_growing_timeout_blocking(Duration::from_secs(1), |duration| {
+        let seconds = format!("--seconds={}", duration.as_secs());
+        let output = soak(&["calm", &seconds, "--busy=1", "--json"]);
+        let calm = &last_line(&output)["calm"];
+        assert!(calm["writes"].as_u64().is_some_and(|writes| writes > 0), "{calm}");
+        // Other tests share the machine, so an election is possible.
+        assert_eq!(
+            output.status.success(),
+            calm["elections"] == 0 && calm["errors"] == 0,
+            "{calm}"
+        );
+    });
 }
 
 #[test]

@@ -163,6 +163,8 @@ func TestElection(t *testing.T) {
 
 		first := nextLeader()
 		s.changeLeader()
+		// These requests are not retried, so every node must have caught up with the new leader.
+		s.cluster.AwaitHealthy()
 		s.must(candidates[first].Proclaim(s.ctx, "still here"))
 		expectObserved("still here")
 		s.must(candidates[first].Resign(s.ctx))

@@ -39,6 +39,8 @@ func TestNamespace(t *testing.T) {
 			s.Fatalf("the lease has the keys %q", attached.Keys)
 		}
 		deleteAll := clientv3.OpTxn(nil, []clientv3.Op{clientv3.OpDelete("", clientv3.WithFromKey())}, nil)
+		// The transaction is not retried, so every node must have caught up with the new leader.
+		s.cluster.AwaitHealthy()
 		response, err := kv.Txn(s.ctx).If(clientv3.Compare(clientv3.Value("b"), "=", "2")).Then(deleteAll).Commit()
 		s.must(err)
 		for _, event := range w.expect(response.Header.Revision, 2) {

@@ -2,35 +2,21 @@
 
 use std::collections::BTreeSet;
 
-use conure_harness::{DEFAULT_TIMEOUT, NodeProcess, POLL_INTERVAL, until};
+use conure_harness::{DEFAULT_TIMEOUT, NodeProcess, POLL_INTERVAL, RELAXED_TIMEOUTS, until};
 use conuredb::api::access::Role;
 use tokio::time::{sleep, timeout};
 use tonic::Code;
 
 use super::*;
+use crate::members::start_three_nodes_with;
 use crate::node::{grpc_client, start_node};
+use crate::outcomes::leader_first;
 use crate::test_users::Admin;
 
-/// Starts three voters. The first bootstraps the cluster and is therefore the leader.
-async fn start_three_voters() -> [NodeProcess; 3] {
-    let first = start_node("node1", &[]).await;
-    let seeds = format!("--seeds={}", first.url());
-    let flags = ["--bootstrap=false", &seeds];
-    let (second, third) = tokio::join!(start_node("node2", &flags), start_node("node3", &flags));
-    let mut client = grpc_client(&first).await;
-    until("three voters", DEFAULT_TIMEOUT, async || {
-        let members: Result<MemberListResponse, _> =
-            client.unary("/etcdserverpb.Cluster/MemberList", MemberListRequest::default()).await;
-        let members = members.ok()?.members;
-        let status = client.unary("/etcdserverpb.Maintenance/Status", StatusRequest {}).await;
-        let status: StatusResponse = status.ok()?;
-        let is_leader = status.header?.member_id == status.leader;
-        (is_leader && members.len() == 3 && members.iter().all(|member| !member.is_learner))
-            .then_some(())
-    })
-    .await
-    .unwrap();
-    [first, second, third]
+/// Starts three voters, and returns them with the leader first.
+async fn start_three_voters(flags: &[&str]) -> [NodeProcess; 3] {
+    let nodes = leader_first(start_three_nodes_with(flags).await).await;
+    nodes.try_into().unwrap_or_else(|_| unreachable!("there are three nodes"))
 }
 
 /// Puts `key` at any node that responds.
@@ -79,7 +65,7 @@ async fn watch_anywhere(
 #[tokio::test]
 async fn watch_has_no_gaps_or_duplicates_across_leader_kill() {
     const KEYS: usize = 60;
-    let mut nodes = start_three_voters().await;
+    let mut nodes = start_three_voters(RELAXED_TIMEOUTS).await;
     let addresses = nodes.each_ref().map(|node| node.etcd_addr().unwrap());
     let first = put_anywhere(&addresses, "c/first").await;
     let writer = async {
@@ -109,7 +95,7 @@ async fn watch_has_no_gaps_or_duplicates_across_leader_kill() {
 
 #[tokio::test]
 async fn require_leader_watch_can_start_during_failover() {
-    let [mut first, _second, third] = start_three_voters().await;
+    let [mut first, _second, third] = start_three_voters(&[]).await;
     let addresses = [third.etcd_addr().unwrap()];
     let mut client = grpc_client(&third).await;
     client.metadata = vec![("hasleader", "true".to_owned())];
@@ -127,11 +113,13 @@ async fn require_leader_watch_can_start_during_failover() {
 
 #[tokio::test]
 async fn require_leader_stream_closes_without_leader() {
-    let [mut first, mut second, third] = start_three_voters().await;
+    let [mut first, mut second, third] = start_three_voters(RELAXED_TIMEOUTS).await;
     let mut client = grpc_client(&third).await;
     let mut tolerant_stream = watch(&mut client, key_watch("l")).await;
     client.metadata = vec![("hasleader", "true".to_owned())];
-    let mut stream = watch(&mut client, key_watch("l")).await;
+    let open = async || try_watch(&mut client, create(key_watch("l"))).await.ok();
+    let mut stream = until("a watch that requires a leader", DEFAULT_TIMEOUT, open).await.unwrap();
+    assert!(stream.next().await.created);
     first.kill().and_then(|()| second.kill()).expect("the nodes are running");
     let status = stream.try_next().await.expect_err("the stream fails");
     assert_eq!((status.code(), status.message()), (Code::Unavailable, "etcdserver: no leader"));
@@ -267,9 +255,14 @@ async fn idle_watch_sends_progress_notifications() {
     let notified = WatchCreateRequest { progress_notify: true, ..key_watch("quiet") };
     let mut stream = watch(&mut client, notified).await;
     let written = revision(&client.put(put("loud", "1")).await.header);
-    let progress = stream.next().await;
-    assert_eq!((progress.watch_id, progress.events.len()), (0, 0));
-    assert!(revision(&progress.header) >= written);
+    // After a stall, the first notification may precede the put.
+    until("a notification that covers the put", DEFAULT_TIMEOUT, async || {
+        let progress = stream.next().await;
+        assert_eq!((progress.watch_id, progress.events.len()), (0, 0));
+        (revision(&progress.header) >= written).then_some(())
+    })
+    .await
+    .unwrap();
 }
 
 #[tokio::test]
