@@ -4,12 +4,14 @@ use std::time::{Duration, Instant};
 
 use conuredb::client::ReadOptions;
 use conuredb::types::Condition;
+use futures_util::future::join_all;
 
 use crate::cluster::{Cluster, RELAXED_TIMEOUTS};
 use crate::harness::{Node, conuresh, run, until};
 
-/// The TTL of the test keys: longer than it takes to write and check them.
-const TTL: Duration = Duration::from_secs(15);
+/// The TTL of the keys that expire. It is normally long enough for them to outlive their first leader, but no assertion
+/// depends on that.
+const TTL: Duration = Duration::from_secs(3);
 
 /// Waits until the node's local state shows that `key` has expired, and returns the revision of the expiry.
 async fn wait_for_expiry(node: &Node, key: &str) -> u64 {
@@ -27,14 +29,18 @@ async fn key_expires_at_same_revision_across_leader_change() {
     let mut cluster = Cluster::start(3, RELAXED_TIMEOUTS).await;
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
     let client = cluster.client(follower);
-    let start = Instant::now();
-    client.put_with_ttl(b"short", "v", TTL, Condition::None).await.unwrap();
     client.put_with_ttl(b"kept", "v", TTL, Condition::None).await.unwrap();
     client.put(b"kept", "for good", Condition::None).await.unwrap();
-    client.put_with_ttl(b"long", "v", TTL * 1_000, Condition::None).await.unwrap();
-    let read = client.get(b"short", ReadOptions::default()).await.unwrap();
+    let (long_ttl, start) = (TTL * 5_000, Instant::now());
+    client.put_with_ttl(b"long", "v", long_ttl, Condition::None).await.unwrap();
+    let read = client.get(b"long", ReadOptions::default()).await.unwrap();
     let ttl = read.expect("the key exists").ttl.expect("the key has a TTL");
-    assert!(ttl <= TTL && start.elapsed() + ttl >= TTL - Duration::from_millis(1), "{ttl:?}");
+    assert!(
+        ttl <= long_ttl && start.elapsed() + ttl >= long_ttl - Duration::from_millis(1),
+        "{ttl:?}"
+    );
+    let start = Instant::now();
+    client.put_with_ttl(b"short", "v", TTL, Condition::None).await.unwrap();
 
     // The deadlines are in the replicated state, so the next leader knows them.
     cluster.nodes[leader].kill();
@@ -62,8 +68,11 @@ async fn keys_expire_after_restart_of_single_node() {
     let node = &mut cluster.nodes[0];
     let put = run(conuresh(node, &["put", "a", "v", "--ttl", "3s"])).await;
     assert!(put.status.success(), "{put:?}");
-    for n in 0..600 {
-        node.put(&format!("/kv/many/{n}?ttl=3s"), "v").await.assert_ok();
+    let keys = (0..600).map(|n| format!("/kv/many/{n}?ttl=3s")).collect::<Vec<_>>();
+    for batch in keys.chunks(50) {
+        for reply in join_all(batch.iter().map(|target| node.put(target, "v"))).await {
+            reply.assert_ok();
+        }
     }
     node.kill();
     node.restart().await;

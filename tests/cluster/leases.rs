@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use conuredb::types::{Condition, LeaseId};
+use conuredb::types::{Condition, Key, LeaseId, Lifetime, Txn, TxnOp};
 
 use crate::cluster::{Cluster, RELAXED_TIMEOUTS};
 use crate::harness::{Node, conuresh, run, until};
@@ -10,8 +10,9 @@ use crate::harness::{Node, conuresh, run, until};
 /// Longer than any of these tests takes.
 const LONG_TTL: Duration = Duration::from_secs(3_600);
 
-/// Longer than it takes to put a few keys.
-const SHORT_TTL: Duration = Duration::from_secs(20);
+/// The TTL of a lease that expires. It is normally long enough for the lease to outlive its first leader, but no
+/// assertion depends on that.
+const SHORT_TTL: Duration = Duration::from_secs(3);
 
 /// Waits until the node's local history shows that `key` was removed, and returns the event's kind and revision.
 async fn wait_for_removal(node: &Node, key: &str) -> (String, u64) {
@@ -69,13 +70,20 @@ async fn expired_lease_removes_all_keys_at_one_revision() {
     let mut cluster = Cluster::start(3, RELAXED_TIMEOUTS).await;
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
     let client = cluster.client(follower);
-    let start = Instant::now();
-    let lease = client.lease_grant(SHORT_TTL).await.unwrap();
-    for n in 0..10 {
-        let key = format!("leased/{n}");
-        client.put_with_lease(key.as_bytes(), "v", lease, Condition::None).await.unwrap();
-    }
     client.put(b"leased/kept", "v", Condition::None).await.unwrap();
+    // After a stall, the lease may expire before its keys are attached.
+    let start = until("a lease with keys", async || {
+        let start = Instant::now();
+        let lease = client.lease_grant(SHORT_TTL).await.unwrap();
+        let put = |n| TxnOp::Put {
+            key: Key::new(format!("leased/{n}")).unwrap(),
+            value: "v".into(),
+            lifetime: Lifetime::Lease(lease),
+        };
+        let txn = Txn::new(vec![], (0..10).map(put).collect(), vec![]).unwrap();
+        client.txn(&txn).await.ok().map(|_| start)
+    })
+    .await;
     // The deadline is in the replicated state, so the next leader knows it.
     cluster.nodes[leader].kill();
     let others: Vec<usize> = (0..3).filter(|&node| node != leader).collect();

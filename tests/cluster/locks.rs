@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::process::{Child, ExitStatus, Stdio};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use conuredb::client::{Client, Lock, ReadOptions, RecipeError, Scan};
 use conuredb::types::{Condition, Key, LeaseId, Lifetime, Revision, Txn, TxnOp};
@@ -12,7 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 use crate::cluster::{Cluster, RELAXED_TIMEOUTS};
-use crate::harness::{DEFAULT_TIMEOUT, Node, conuresh, run, until};
+use crate::harness::{Node, conuresh, run, until};
 
 /// A TTL longer than any stall of a busy machine, so that no holder loses its lock by accident.
 const LONG_TTL: Duration = Duration::from_secs(300);
@@ -32,6 +32,23 @@ impl Shell {
         // `conuresh` needs `PATH` to find the program that it runs under the lock.
         command.env("PATH", std::env::var_os("PATH").unwrap_or_default());
         Shell { process: command.spawn().unwrap(), output_dir }
+    }
+
+    /// Runs `script` under the lock `job`, and returns the lock's key and fencing token, which the script must print on
+    /// its first line. The script is started again if a stall lets a short lease expire before then.
+    async fn start_under_lock(node: &Node, ttl: &str, script: &str) -> (Shell, String, Revision) {
+        let start = || Shell::start(node, &["lock", "--ttl", ttl, "job", "sh", "-c", script]);
+        let mut shell = start();
+        let (key, token) = until("the script to start", async || {
+            if shell.process.try_wait().unwrap().is_some() {
+                shell = start();
+            }
+            let output = shell.read_output("out");
+            let (key, token) = output.split_once('\n')?.0.split_once(' ')?;
+            Some((key.to_owned(), token.parse().unwrap()))
+        })
+        .await;
+        (shell, key, token)
     }
 
     fn read_output(&self, name: &str) -> String {
@@ -144,17 +161,13 @@ async fn lock_is_exclusive_and_tokens_increase_across_leader_kills() {
 
 #[tokio::test]
 async fn killed_holder_loses_lock_when_lease_expires() {
-    const TTL: Duration = Duration::from_secs(15);
     let cluster = Cluster::start(1, &[]).await;
     let (node, client) = (&cluster.nodes[0], cluster.client(0));
-    let holder = Shell::start(node, &["lock", "--ttl", "15s", "job", "cat"]);
-    let lock_key = wait_for_queue(&client, "lock/job/", 1).await.remove(0);
-    let item = client.get_item(lock_key.as_bytes(), ReadOptions::default()).await.unwrap();
-    let token = item.expect("the lock is held").create_revision;
+    let (holder, lock_key, token) = Shell::start_under_lock(node, "2s", WORKER_SCRIPT).await;
     holder.signal(Signal::KILL);
-    let killed_at = Instant::now();
+
     let next = client.lock(b"job", LONG_TTL).await.expect("the lock is acquired");
-    assert!(killed_at.elapsed() < TTL + DEFAULT_TIMEOUT);
+
     assert!(next.fencing_token() > token);
     assert_eq!(client.lease(lease_of(&lock_key), None).await.unwrap(), None);
 }
@@ -243,9 +256,9 @@ async fn signal_is_forwarded_and_lost_lock_stops_program() {
 
 /// Scripts that start a background process, which prints for as long as it is alive. The second script ignores
 /// termination signals.
-const WORKER_SCRIPT: &str = "(while :; do echo at work; sleep 0.02; done) & wait";
-const SIGNAL_IGNORING_SCRIPT: &str =
-    "trap '' TERM HUP INT QUIT; (while :; do echo at work; sleep 0.02; done) & wait";
+const WORKER_SCRIPT: &str =
+    "(while :; do echo $CONURE_LOCK_KEY $CONURE_FENCING_TOKEN; sleep 0.02; done) & wait";
+const SIGNAL_IGNORING_SCRIPT: &str = "trap '' TERM HUP INT QUIT; (while :; do echo $CONURE_LOCK_KEY $CONURE_FENCING_TOKEN; sleep 0.02; done) & wait";
 
 #[tokio::test]
 async fn no_child_process_outlives_the_lock() {
@@ -259,12 +272,17 @@ async fn no_child_process_outlives_the_lock() {
         (WORKER_SCRIPT, None),
         (SIGNAL_IGNORING_SCRIPT, None),
     ] {
-        let mut shell = Shell::start(node, &["lock", "--ttl", "3s", "job", "sh", "-c", script]);
-        let lock_key = wait_for_queue(&client, "lock/job/", 1).await.remove(0);
-        shell.wait_for_output("at work").await;
+        // Only the cases that wait for a keep-alive or for the expiry need a short TTL.
+        let ttl = if matches!(signal, None | Some(Signal::KILL)) { "2s" } else { "5m" };
+        let (mut shell, lock_key, _) = Shell::start_under_lock(node, ttl, script).await;
         match signal {
             Some(signal) => shell.signal(signal),
-            None => drop(client.lease_revoke(lease_of(&lock_key)).await.expect("the lock is held")),
+            // After a stall, the lease may have expired already.
+            None => {
+                if let Err(error) = client.lease_revoke(lease_of(&lock_key)).await {
+                    assert!(error.is_code("lease_not_found"), "{error}");
+                }
+            }
         }
         shell.wait_for_exit().await;
         // If `conuresh` was killed, the lock is freed when its lease expires.

@@ -19,9 +19,6 @@ const WORD_LIST: &str = "/usr/share/dict/words";
 /// The number of lines to generate if the system has no word list.
 const LINES: usize = 100_000;
 
-/// The number of lines that become keys. The whole text is also stored as one value.
-const WORDS: usize = 20_000;
-
 /// The number of concurrent clients.
 const LOADERS: usize = 64;
 
@@ -78,9 +75,14 @@ fn repository() -> BTreeMap<Vec<u8>, Vec<u8>> {
 /// Returns all keys and values to store.
 fn input() -> BTreeMap<Vec<u8>, Vec<u8>> {
     let text = text();
-    let words: BTreeSet<&[u8]> =
-        text.split(|&byte| byte == b'\n').filter(|word| !word.is_empty()).take(WORDS).collect();
-    assert!(words.len() > WORDS / 2, "only {} words", words.len());
+    // Only the first lines become keys. The whole text is also stored as one value.
+    let word_count = conure_harness::test_size(2_000, 20_000);
+    let words: BTreeSet<&[u8]> = text
+        .split(|&byte| byte == b'\n')
+        .filter(|word| !word.is_empty())
+        .take(word_count)
+        .collect();
+    assert!(words.len() > word_count / 2, "only {} words", words.len());
     let mut input: BTreeMap<Vec<u8>, Vec<u8>> =
         words.iter().map(|word| ([b"word/", *word].concat(), word.to_vec())).collect();
     input.extend(repository());
