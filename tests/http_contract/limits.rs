@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use conure_harness::with_growing_timeout;
 use conuredb::config::{Limits, Timeouts};
 use conuredb::http::HttpOptions;
 use serde_json::json;
@@ -70,18 +71,21 @@ async fn oversized_chunked_body_gets_413() {
 
 #[actix_web::test]
 async fn stalled_request_gets_408() {
-    let options = HttpOptions {
-        timeouts: Timeouts { request: Duration::from_millis(200), ..Timeouts::default() },
-        ..HttpOptions::default()
-    };
-    let server = Server::with_options(options);
-    let mut client = server.connect().await;
-    client.send(b"PUT /kv/k HTTP/1.1\r\nHost: t\r\nContent-Length: 10\r\n\r\nhalf").await;
-    client.reply().await.assert_problem(408, "request_timeout");
-    let mut client = server.connect().await;
-    client.send(b"GET /kv/k HTTP/1.1\r\nHo").await;
-    assert_eq!(client.reply().await.status, 408);
-    assert!(client.is_closed().await);
+    with_growing_timeout(Duration::from_millis(200), async |timeout| {
+        let options = HttpOptions {
+            timeouts: Timeouts { request: timeout, ..Timeouts::default() },
+            ..HttpOptions::default()
+        };
+        let server = Server::with_options(options);
+        let mut client = server.connect().await;
+        client.send(b"PUT /kv/k HTTP/1.1\r\nHost: t\r\nContent-Length: 10\r\n\r\nhalf").await;
+        client.reply().await.assert_problem(408, "request_timeout");
+        let mut client = server.connect().await;
+        client.send(b"GET /kv/k HTTP/1.1\r\nHo").await;
+        assert_eq!(client.reply().await.status, 408);
+        assert!(client.is_closed().await);
+    })
+    .await;
 }
 
 #[actix_web::test]

@@ -271,7 +271,7 @@ fn objects_are_updated_watched_and_listed_as_kubernetes_does() {
         let dir = tempfile::tempdir().unwrap();
         let mut command = Command::new(env!("CARGO_BIN_EXE_conure-bench"));
         command.args(["kubernetes", "--objects=1200", "--object-bytes=2000", "--kinds=2"]);
-        command.args(["--clients=8", "--rounds=2", "--page-every=20", "--watches=2"]);
+        command.args(["--clients=8", "--rounds=2", "--warmup=0", "--page-every=20", "--watches=2"]);
         command.arg(format!("--seconds={}", duration.as_secs()));
         let output = command.args(["--json", "--dir"]).arg(dir.path()).output();
         let output = output.expect("the binary should start");
@@ -315,7 +315,7 @@ fn invalid_runs_fail_with_a_reason() {
     // A port on which nothing listens.
     let dead_target = format!("--target=http://127.0.0.1:{}", free_port().unwrap());
     for (arguments, code, reason) in [
-        (&["--vs=etcd"][..], 2, "install it"),
+        (&["--vs=etcd", "--nodes=1", "--keys=8", "--clients=1"][..], 2, "install it"),
         (&["--target=etcd"], 2, "install it"),
         (&["--via=grpc", "--vs=tls"], 2, "--via grpc supports only --vs etcd"),
         (&["--vs=floor", "--op=get"], 2, "--vs floor requires --op put --clients 1"),
