@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io;
-use std::net::TcpListener;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -196,15 +195,9 @@ pub fn total_cpu(processes: &[Process]) -> Result<Duration, ClusterError> {
     processes.iter().map(Process::cpu).sum()
 }
 
-/// Returns ports that were free a moment ago. All are bound at the same time, so they are distinct.
+/// Returns distinct free ports.
 pub fn free_ports(count: usize) -> Result<Vec<u16>, ClusterError> {
-    let bind = || TcpListener::bind("127.0.0.1:0");
-    let listeners: Result<Vec<TcpListener>, _> = (0..count).map(|_| bind()).collect();
-    let listeners = listeners.map_err(ClusterError::io("find free ports"))?;
-    let ports: Result<Vec<u16>, _> = listeners
-        .iter()
-        .map(|listener| listener.local_addr().map(|address| address.port()))
-        .collect();
+    let ports: Result<Vec<u16>, _> = (0..count).map(|_| conure_harness::free_port()).collect();
     ports.map_err(ClusterError::io("find free ports"))
 }
 
