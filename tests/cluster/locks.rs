@@ -258,7 +258,8 @@ async fn signal_is_forwarded_and_lost_lock_stops_program() {
 /// termination signals.
 const WORKER_SCRIPT: &str =
     "(while :; do echo $CONURE_LOCK_KEY $CONURE_FENCING_TOKEN; sleep 0.02; done) & wait";
-const SIGNAL_IGNORING_SCRIPT: &str = "trap '' TERM HUP INT QUIT; (while :; do echo $CONURE_LOCK_KEY $CONURE_FENCING_TOKEN; sleep 0.02; done) & wait";
+const SIGNAL_IGNORING_SCRIPT: &str = "trap '' TERM HUP INT QUIT; \
+    (while :; do echo $CONURE_LOCK_KEY $CONURE_FENCING_TOKEN; sleep 0.02; done) & wait";
 
 #[tokio::test]
 async fn no_child_process_outlives_the_lock() {
