@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use conuredb::types::Condition;
 
-use crate::cluster::client;
+use crate::cluster::{RELAXED_TIMEOUTS, client};
 use crate::harness::{Node, conuresh, run};
 
 /// More keys than fit in one transaction.
@@ -26,8 +26,10 @@ fn combined_output(output: &Output) -> String {
 
 #[tokio::test]
 async fn export_imports_into_another_cluster_repeatedly() {
-    let source = Node::start("node1", &[]).await;
-    let small = ["--set=limits.max_txn_ops=16", "--set=limits.max_txn_bytes=64KiB"];
+    let source = Node::start("node1", RELAXED_TIMEOUTS).await;
+    let small =
+        [RELAXED_TIMEOUTS, &["--set=limits.max_txn_ops=16", "--set=limits.max_txn_bytes=64KiB"]]
+            .concat();
     let target = Node::start("node1", &small).await;
     source.wait_until_ready().await;
     target.wait_until_ready().await;
@@ -74,7 +76,7 @@ async fn export_imports_into_another_cluster_repeatedly() {
 
 #[tokio::test]
 async fn failed_import_reports_line_and_can_resume() {
-    let node = Node::start("node1", &[]).await;
+    let node = Node::start("node1", RELAXED_TIMEOUTS).await;
     node.wait_until_ready().await;
     let temp_dir = tempfile::tempdir().unwrap();
     let path = temp_dir.path().join("lines");
@@ -115,7 +117,7 @@ async fn failed_import_reports_line_and_can_resume() {
 
 #[tokio::test]
 async fn etcd_and_consul_exports_are_imported() {
-    let node = Node::start("node1", &[]).await;
+    let node = Node::start("node1", RELAXED_TIMEOUTS).await;
     node.wait_until_ready().await;
     let temp_dir = tempfile::tempdir().unwrap();
     let path = temp_dir.path().join("exported");
