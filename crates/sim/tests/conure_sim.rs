@@ -68,8 +68,9 @@ fn seeds_pass_and_json_totals_have_the_documented_fields() {
 }
 
 #[test]
+#[ignore = "long: `single_seed_prints_a_readable_trace` compares the traces of two processes too"]
 fn a_seed_gives_the_same_trace_in_another_process() {
-    let seeds = conure_harness::test_size(1, 2);
+    let seeds = 2;
     let output = sim(&["repeat", "--seeds", &seeds.to_string(), "--from", "3", "--json"]);
     assert!(output.status.success(), "{}", text(&output.stdout));
     assert_eq!(last_line(&output), serde_json::json!({"seeds": seeds, "differ": 0}));
@@ -90,6 +91,7 @@ fn single_seed_prints_a_readable_trace() {
         assert!(stdout.contains(part), "{part:?} is missing in\n{stdout}");
     }
     let quiet = sim(&["--seed", "5"]);
+    // The summary contains the hash of the trace.
     let summary = |stdout: &str| stdout.lines().rev().take(2).collect::<Vec<_>>().join("\n");
     assert_eq!(summary(text(&quiet.stdout)), summary(stdout), "--trace must not change the result");
     assert_eq!(text(&quiet.stdout).lines().count(), 2);

@@ -50,8 +50,8 @@ fn set_clocks(world: &World, days: [i64; 3]) {
 
 #[test]
 fn lease_expires_on_time_despite_clock_jumps_and_leader_change() {
-    for (seed, days) in [[9, 9, 9], [-9, -9, -9], [9, 0, -9], [-1, 20, 20]].into_iter().enumerate()
-    {
+    let offsets = [[9, 9, 9], [-9, -9, -9], [9, 0, -9], [-1, 20, 20]];
+    for (seed, days) in offsets.into_iter().enumerate().skip(conure_harness::test_size(2, 0)) {
         World::run(seed as u64, |world| async move {
             start_three_nodes(&world).await;
             // Longer than an election takes.
@@ -104,10 +104,11 @@ fn lease_from_leader_with_lagging_clock_does_not_expire_early() {
 
 #[test]
 fn ttl_counts_cluster_downtime_despite_wall_clock_offsets() {
-    for (seed, days) in [[9, 9, 9], [-9, -9, -9], [0, 0, 9], [-9, 0, 0]].into_iter().enumerate() {
+    let offsets = [[9, 9, 9], [-9, -9, -9], [0, 0, 9], [-9, 0, 0]];
+    for (seed, days) in offsets.into_iter().enumerate().step_by(conure_harness::test_size(3, 1)) {
         World::run(seed as u64, |world| async move {
             start_three_nodes(&world).await;
-            let ttl = Duration::from_secs(60);
+            let ttl = Duration::from_secs(45);
             let (key, lifetime) = (key_of("k"), Lifetime::Ttl { ms: ttl.as_millis() as u64 });
             let put =
                 Operation::Put { key, value: "v".into(), condition: Condition::None, lifetime };

@@ -67,7 +67,7 @@ async fn check_outage(world: &World, outage: impl Future<Output = ()>) {
 
 #[test]
 fn a_lease_keeps_its_remaining_time_while_all_nodes_are_down() {
-    for seed in 0..2 {
+    for seed in 0..conure_harness::test_size(1, 2) {
         World::run(seed, |world| async move {
             check_outage(&world, restart_all(&world, OUTAGE)).await;
         });
@@ -76,7 +76,7 @@ fn a_lease_keeps_its_remaining_time_while_all_nodes_are_down() {
 
 #[test]
 fn a_lease_keeps_its_remaining_time_while_the_quorum_is_lost() {
-    for seed in 0..2 {
+    for seed in 0..conure_harness::test_size(1, 2) {
         World::run(seed, |world| async move {
             let partition = async {
                 NAMES.iter().for_each(|name| isolate(&world, name, &NAMES));
