@@ -115,7 +115,7 @@ fn appends_mixed_with_other_operations_match_model() {
     ];
     let choices: Vec<Change> =
         weighted.iter().flat_map(|&(change, weight)| std::iter::repeat_n(change, weight)).collect();
-    for seed in 0..30 {
+    for seed in 0..super::test_size(8, 30) {
         println!("seed {seed}");
         let rng = &mut rng(seed);
         let mut store = open(&MemDisk::new()).unwrap();

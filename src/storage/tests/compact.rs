@@ -82,7 +82,7 @@ fn assert_compact(store: &mut Store, model: &Model, context: &str) {
 
 #[test]
 fn compaction_leaves_at_most_a_quarter_overhead() {
-    for seed in 0..3 {
+    for seed in test_size(2, 0)..3 {
         let rng = &mut rng(41 + seed);
         let mut store = open(&MemDisk::new()).unwrap();
         let mut model = load(&mut store, rng, 40_000, 100..200);
@@ -181,8 +181,8 @@ fn large_values_move_into_free_runs() {
 /// Values whose lengths differ by two orders of magnitude leave free runs that few other values fit.
 #[test]
 fn mixed_value_sizes_leave_at_most_a_quarter_overhead() {
-    for (seed, lens) in [(1, 5_000..30_000), (2, 200..30_000), (3, 200..12_000), (4, 4_000..9_000)]
-    {
+    let cases = [(2, 200..30_000), (1, 5_000..30_000), (3, 200..12_000), (4, 4_000..9_000)];
+    for (seed, lens) in cases.into_iter().take(test_size(1, 4)) {
         println!("seed {seed}, values of {lens:?} bytes");
         let rng = &mut rng(seed);
         let mut store = open(&MemDisk::new()).unwrap();
@@ -281,7 +281,7 @@ fn half_deleted_store(seed: u64) -> (BTreeMap<String, Vec<u8>>, Model) {
 #[test]
 fn power_cut_during_compaction_keeps_durable_data() {
     let (image, model) = half_deleted_store(49);
-    for cut in 0.. {
+    for cut in (0..).step_by(test_size(3, 1)) {
         // Cut the power after a step, or at one of the checkpoints' disk calls.
         for at_call in [false, true] {
             let disk = MemDisk::from_contents(image.clone());

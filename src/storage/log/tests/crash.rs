@@ -32,7 +32,7 @@ fn workload_calls() -> u64 {
 #[test]
 fn power_cut_at_any_call_keeps_durable_records() {
     for calls in 0..=workload_calls() {
-        for mode in 0..6 {
+        for mode in 0..crate::storage::tests::test_size(3, 6) {
             let disk = MemDisk::new();
             let history = run_until_power_cut(&disk, calls);
             let disk = match mode {

@@ -122,7 +122,10 @@ impl StateMachineTest for StoreTest {
 }
 
 prop_state_machine! {
-    #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: crate::storage::tests::test_size(24, 64),
+        ..ProptestConfig::default()
+    })]
 
     #[test]
     fn store_matches_the_model(sequential 1..80 => StoreTest);
