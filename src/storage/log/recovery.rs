@@ -286,7 +286,9 @@ impl LoadedSegment {
         let unreadable = last_lsn.next();
         let mut torn = false;
         let mut at = self.end;
-        while at < self.content.len() {
+        // A record header is never all zeros.
+        let zeros_start = self.zeros_start();
+        while at < zeros_start {
             let Some(header) = decode_header(&self.segment.seed, at as u64, &self.content[at..])
             else {
                 at += ALIGNMENT;
@@ -303,17 +305,27 @@ impl LoadedSegment {
         Ok(torn.then(tail))
     }
 
+    /// Returns an offset from which the segment contains only zeros. It is `end` if nothing follows the last record.
+    fn zeros_start(&self) -> usize {
+        // Most of a preallocated segment is zeros, and comparing blocks is much faster than comparing bytes.
+        static ZEROS: [u8; 4_096] = [0; 4_096];
+        let mut blocks = self.content[self.end..].chunks(ZEROS.len());
+        let last_written = blocks.rposition(|block| block != &ZEROS[..block.len()]);
+        let written_bytes = last_written.map_or(0, |index| (index + 1) * ZEROS.len());
+        self.content.len().min(self.end + written_bytes)
+    }
+
     /// Makes the segment durable as it was read, with only zeros after its last record.
     fn repair(&self) -> Result<(), LogError> {
         let (records, rest) =
             self.content[SEGMENT_HEADER_BYTES..].split_at(self.end - SEGMENT_HEADER_BYTES);
-        let is_clean = self.is_marked && rest.iter().all(|&byte| byte == 0);
+        let is_clean = self.is_marked && self.zeros_start() == self.end;
         // A segment without records has no mark to rewrite. Its header already proves that all earlier records are
         // durable.
         let skipped = if is_clean { records.len().saturating_sub(HEADER_BYTES) } else { 0 };
         let mut bytes = records[skipped..].to_vec();
         if !is_clean {
-            bytes.resize(bytes.len() + rest.len(), 0);
+            bytes.extend_from_slice(&vec![0; rest.len()]);
         }
         let (file, offset) = (&self.segment.file, (SEGMENT_HEADER_BYTES + skipped) as u64);
         let written = file.write_at(offset, &bytes);

@@ -170,7 +170,7 @@ impl FileImage {
                 overwrite(durable, *offset, &chunk[..torn]);
             }
         }
-        durable.resize(len as usize, 0);
+        set_len(durable, len as usize);
     }
 }
 
@@ -190,7 +190,7 @@ struct SectorVersions<'a> {
 impl Change {
     fn apply(&self, content: &mut Vec<u8>) {
         overwrite(content, self.offset, &self.data);
-        content.resize(self.len_after as usize, 0);
+        set_len(content, self.len_after as usize);
     }
 
     /// Splits the change at sector boundaries, and yields each part with its offset.
@@ -219,7 +219,13 @@ fn overwrite(content: &mut Vec<u8>, offset: u64, data: &[u8]) {
     let start = offset as usize;
     let end = start + data.len();
     if content.len() < end {
-        content.resize(end, 0);
+        set_len(content, end);
     }
     content[start..end].copy_from_slice(data);
+}
+
+/// Truncates `content`, or extends it with zeros. `Vec::resize` writes byte by byte in the unoptimized builds of tests.
+fn set_len(content: &mut Vec<u8>, len: usize) {
+    content.truncate(len);
+    content.extend_from_slice(&vec![0; len - content.len()]);
 }
