@@ -20,7 +20,16 @@ pub fn tokens(text: &str) -> Vec<LocatedToken<'_>> {
     let (mut rest, mut line) = (text, 1);
     while let Some(first) = rest.chars().next() {
         let mut found = None;
-        let len = if let Some(len) = comment_len(rest).or_else(|| literal_len(rest)) {
+        // Dispatching on the first character keeps the lexer fast in an unoptimized build.
+        let skipped_len = match first {
+            ' ' => Some(rest.len() - rest.trim_ascii_start().len()),
+            '\n' => Some(1),
+            '/' => comment_len(rest),
+            'b' | 'c' | 'r' | '"' | '\'' => literal_len(rest),
+            _ => None,
+        };
+        let len = if let Some(len) = skipped_len {
+            line += rest[..len].matches('\n').count();
             len
         } else if is_word(first) {
             let raw = if rest.starts_with("r#") { 2 } else { 0 };
@@ -35,7 +44,6 @@ pub fn tokens(text: &str) -> Vec<LocatedToken<'_>> {
             first.len_utf8()
         };
         located.extend(found.map(|token| LocatedToken { token, line }));
-        line += rest[..len].matches('\n').count();
         rest = &rest[len..];
     }
     located
