@@ -191,12 +191,17 @@ async fn release_lock_at_isolated_follower() -> Option<()> {
     let (first, second) = (grant(&mut leader).await, grant(&mut leader).await);
     lock(leader.clone(), first).await.unwrap();
     let mut waiter = tokio::spawn(lock(follower.clone(), second));
+    let mut reader = follower.clone();
     let mut wait_for_queue = async |count, limit| {
         let queue = RangeRequest { range_end: "l0".into(), serializable: true, ..get("l/") };
         let probe = async || (follower.range(queue.clone()).await.count == count).then_some(());
         until("the follower to apply", limit, probe).await
     };
     wait_for_queue(2, DEFAULT_TIMEOUT).await.unwrap();
+    // Let the waiter's first read of the queue finish. If it were still in flight, it could validly see the release.
+    for _ in 0..3 {
+        reader.range(get("l")).await;
+    }
 
     // Pause the follower while the lock is released. When the follower resumes, it applies the release, but the other
     // nodes are paused, so it cannot confirm with a quorum that its state is current.

@@ -5,6 +5,7 @@
 //! ```text
 //! node      one process: its directory, ports, log and signals
 //! ports     allocation and reservation of free ports
+//! signal    signals to child processes
 //! wait      polling for a condition, with a deadline
 //! timeouts  timeouts that tolerate a busy machine
 //! clock     an adjustable wall clock
@@ -22,6 +23,7 @@ pub mod error;
 pub mod http;
 pub mod node;
 pub mod ports;
+pub mod signal;
 pub mod size;
 pub mod timeouts;
 pub mod wait;
@@ -31,6 +33,7 @@ pub use error::ProcessError;
 pub use http::http;
 pub use node::NodeProcess;
 pub use ports::free_port;
+pub use signal::send_signal;
 pub use size::test_size;
 pub use timeouts::{RELAXED_TIMEOUTS, with_growing_timeout, with_growing_timeout_blocking};
 pub use wait::{DEFAULT_TIMEOUT, POLL_INTERVAL, until};

@@ -11,13 +11,14 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::error::ProcessError;
 use super::ports::free_port;
+use super::signal::send_signal;
 use super::timeouts::STABLE_TIMEOUTS;
 use super::wait::{DEFAULT_TIMEOUT, POLL_INTERVAL, until};
 
@@ -264,9 +265,10 @@ impl NodeProcess {
         self.process.as_ref().map(Pid::from_child)
     }
 
+    /// Sends a signal, as [`send_signal`] does.
     pub fn signal(&self, signal: Signal) -> Result<(), ProcessError> {
         let pid = self.pid().ok_or_else(|| self.not_running())?;
-        kill_process(pid, signal).map_err(|error| self.io_error("signal the process")(error.into()))
+        send_signal(pid, signal).map_err(self.io_error("signal the process"))
     }
 
     /// Kills the process with SIGKILL, so that it cannot log or write anything further.

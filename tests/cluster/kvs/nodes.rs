@@ -5,9 +5,9 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::{Child, Command};
 
-use conure_harness::free_port;
+use conure_harness::{free_port, send_signal};
 use reqwest::{Method, StatusCode};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -90,7 +90,7 @@ impl KvsNodes {
     pub fn signal(&self, id: usize, signal: Signal) {
         let process = self.processes[id - 1].as_ref().expect("the node is running");
         let pid = Pid::from_raw(process.id() as i32).unwrap();
-        kill_process(pid, signal).expect("the node is running");
+        send_signal(pid, signal).expect("the node is running");
     }
 
     pub fn log(&self, id: usize) -> String {
