@@ -1,22 +1,21 @@
 //! Prints the latency of sequential durable writes to a single node.
 //!
 //! Timings of a debug build on a shared machine mean little, so only the responses are checked. For better numbers, run
-//! `cargo test --release --test cluster latency -- --nocapture`.
+//! `CONUREDB_TEST_SIZE=full cargo test --release --test cluster latency -- --nocapture`.
 
 use std::time::{Duration, Instant};
 
 use crate::harness::Node;
 
-const WRITES: usize = 1_000;
-
 #[tokio::test]
 async fn sequential_durable_puts_are_all_stored() {
+    let writes = conure_harness::test_size(100, 1_000);
     let node = Node::start("node1", &[]).await;
     node.wait_until_ready().await;
     let http = conure_harness::http().tcp_nodelay(true).build().unwrap();
     let start = Instant::now();
-    let mut latencies: Vec<Duration> = Vec::with_capacity(WRITES);
-    for number in 0..WRITES {
+    let mut latencies: Vec<Duration> = Vec::with_capacity(writes);
+    for number in 0..writes {
         let request_start = Instant::now();
         let put = http.put(format!("{}/kv/key-{number:04}", node.url())).body(number.to_string());
         let reply = put.send().await.unwrap();
@@ -28,13 +27,13 @@ async fn sequential_durable_puts_are_all_stored() {
     let total = start.elapsed();
     latencies.sort_unstable();
     println!(
-        "{WRITES} sequential durable writes: {total:?}; median {:?}, p99 {:?}, max {:?}",
-        latencies[WRITES / 2],
-        latencies[WRITES * 99 / 100],
-        latencies[WRITES - 1]
+        "{writes} sequential durable writes: {total:?}; median {:?}, p99 {:?}, max {:?}",
+        latencies[writes / 2],
+        latencies[writes * 99 / 100],
+        latencies[writes - 1]
     );
     let records = node.records("key-").await;
-    assert_eq!(records.len(), WRITES);
+    assert_eq!(records.len(), writes);
     for (number, (key, stored)) in records.iter().enumerate() {
         assert_eq!(key, format!("key-{number:04}").as_bytes());
         assert_eq!((&stored.value[..], stored.version), (number.to_string().as_bytes(), 1));

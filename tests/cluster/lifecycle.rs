@@ -111,7 +111,7 @@ async fn constant_status_polling_does_not_block_writes() {
     let load = Load::start(&cluster, 8);
     let node = &cluster.nodes[0];
     let poll_status = async || {
-        while load.acknowledged() < 2_000 {
+        while load.acknowledged() < conure_harness::test_size(300, 2_000) {
             for target in ["/status", "/raft/stats", "/raft/config", "/health", "/metrics"] {
                 assert_eq!(node.get(target).await.status, 200, "{target}");
             }

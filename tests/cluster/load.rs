@@ -99,8 +99,9 @@ impl Load {
         self.shared.acknowledged.load(Ordering::SeqCst)
     }
 
-    /// Waits until `more` further writes have been acknowledged.
+    /// Waits until `more` further writes have been acknowledged, or a quarter of them in a short run.
     pub async fn wait_for_writes(&self, more: usize) {
+        let more = conure_harness::test_size(more / 4, more);
         let goal = self.acknowledged() + more;
         until(&format!("{more} more writes"), async || (self.acknowledged() >= goal).then_some(()))
             .await;

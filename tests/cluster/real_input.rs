@@ -163,11 +163,12 @@ async fn text_and_repository_round_trip_byte_for_byte() {
 async fn the_shell_puts_and_gets_the_files_of_this_repository() {
     let node = Node::start("node1", &[]).await;
     node.wait_until_ready().await;
-    let files = repository();
+    let files = repository().into_iter().step_by(conure_harness::test_size(8, 1));
+    let files: BTreeMap<_, _> = files.collect();
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let temp_dir = tempfile::tempdir().unwrap();
 
-    // Store all files through shells that read their commands from standard input, as in a script. Each shell stores
+    // Store the files through shells that read their commands from standard input, as in a script. Each shell stores
     // only 200 files, so that it finishes within the timeout of `run`.
     let script = temp_dir.path().join("commands");
     for keys in files.keys().collect::<Vec<_>>().chunks(200) {

@@ -21,7 +21,7 @@ async fn survivor_becomes_new_cluster_with_all_received_writes() {
     let mut cluster = Cluster::start(3, &[]).await;
     let client = cluster.client(0);
     let mut last_revision = 0;
-    for number in 0..300 {
+    for number in 0..conure_harness::test_size(30, 300) {
         let (key, value) = (format!("k{number:03}"), format!("value {number}"));
         last_revision = client.put(key.as_bytes(), value, Condition::None).await.unwrap().revision;
     }

@@ -167,19 +167,19 @@ async fn stalled_watcher_is_disconnected_and_others_continue() {
 #[tokio::test(flavor = "multi_thread")]
 async fn thousand_watchers_receive_all_events() {
     const WATCHERS: usize = 1_000;
-    const WRITES: u64 = 500;
+    let writes: u64 = conure_harness::test_size(100, 500);
     let cluster = Cluster::start(3, &[]).await;
     let follower = &cluster.nodes[cluster.follower().await];
     let reader = client(vec![follower.url()]);
     let mut watchers = JoinSet::new();
     for number in 0..WATCHERS {
         // Nested prefixes: "", "7", "73", "731".
-        let name = key_for(number as u64 % WRITES);
+        let name = key_for(number as u64 % writes);
         let prefix = name[..number % 4].to_owned();
         let watch = Watch { from: Some(1), ..Watch::new(Keys::Prefix(prefix.clone().into())) };
         let mut watcher = reader.watch(watch);
         watchers.spawn(async move {
-            let expected = (0..WRITES).filter(|n| key_for(*n).starts_with(&prefix)).count();
+            let expected = (0..writes).filter(|n| key_for(*n).starts_with(&prefix)).count();
             let mut last = 0;
             for _ in 0..expected {
                 // No timeout here: all watchers are awaited together once everything is written.
@@ -197,7 +197,7 @@ async fn thousand_watchers_receive_all_events() {
     .await;
     let start = Instant::now();
     let writer = cluster.client(0);
-    for n in 0..WRITES {
+    for n in 0..writes {
         writer.put(key_for(n).as_bytes(), "v", Condition::None).await.unwrap();
     }
     let write_time = start.elapsed();
@@ -210,7 +210,7 @@ async fn thousand_watchers_receive_all_events() {
     .expect("all events are delivered before the timeout");
     assert_eq!(follower.metric("conuredb_watchers_cut_total").await, Some(0.0));
     println!(
-        "{WRITES} writes in {write_time:?}, delivered to {WATCHERS} watchers in {:?}",
+        "{writes} writes in {write_time:?}, delivered to {WATCHERS} watchers in {:?}",
         start.elapsed()
     );
 }
