@@ -84,6 +84,8 @@ impl Fixture {
         node.kill();
         node.set_environment("CONURE_TIMEOUTS__WRITE", "2s");
         node.restart().await;
+        // This opens the connection on which the node forwards writes, and waits until it has applied the log.
+        node.put_with_retries("/kv/get", "v").await;
         node.get_until(200, "/kv/get").await;
         self.cluster.nodes[1].kill();
         self.leader().signal(Signal::STOP);

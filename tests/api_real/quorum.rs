@@ -33,7 +33,10 @@ async fn leaderless_node_serves_only_stale_reads(fixture: &Fixture) {
     assert_eq!(fixture.get("/kv/get?stale=true").await.status, 200);
     assert_eq!(fixture.get("/backup?stale=true").await.status, 200);
     assert_eq!(fixture.get("/livez").await.status, 200);
-    assert_eq!(fixture.get_json("/status").await["leader"], "");
+    until("the status to report no leader", async || {
+        (fixture.get_json("/status").await["leader"] == "").then_some(())
+    })
+    .await;
     until("the metrics to report no leader", async || {
         let metrics = fixture.get("/metrics").await;
         metrics.text().contains("\nconuredb_raft_has_leader 0\n").then_some(())
