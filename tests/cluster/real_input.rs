@@ -169,9 +169,9 @@ async fn the_shell_puts_and_gets_the_files_of_this_repository() {
     let temp_dir = tempfile::tempdir().unwrap();
 
     // Store the files through shells that read their commands from standard input, as in a script. Each shell stores
-    // only 200 files, so that it finishes within the timeout of `run`.
+    // only 25 files, so that it finishes within the timeout of `run`.
     let script = temp_dir.path().join("commands");
-    for keys in files.keys().collect::<Vec<_>>().chunks(200) {
+    for keys in files.keys().collect::<Vec<_>>().chunks(25) {
         let mut commands = String::new();
         for key in keys {
             let key = std::str::from_utf8(key).expect("paths here are UTF-8");
