@@ -16,6 +16,7 @@ const FLAGS: &[&str] = &[
     "--set=limits.max_scan_results=50",
     "--set=limits.max_txn_ops=1024",
     "--set=timeouts.request=3s",
+    "--set=timeouts.write=10s",
     "--set=raft.heartbeat_interval=400ms",
     "--set=raft.election_timeout_min=2s",
     "--set=raft.election_timeout_max=4s",
@@ -79,14 +80,6 @@ impl Fixture {
 
     /// Kills the other follower and suspends the leader with SIGSTOP.
     pub async fn lose_quorum(&mut self) {
-        // From now on every write waits for its timeout, so restart the node under test with a short one.
-        let node = &mut self.cluster.nodes[self.tested_index];
-        node.kill();
-        node.set_environment("CONURE_TIMEOUTS__WRITE", "2s");
-        node.restart().await;
-        // This opens the connection on which the node forwards writes, and waits until it has applied the log.
-        node.put_with_retries("/kv/get", "v").await;
-        node.get_until(200, "/kv/get").await;
         self.cluster.nodes[1].kill();
         self.leader().signal(Signal::STOP);
     }

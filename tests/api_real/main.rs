@@ -167,9 +167,12 @@ const HEADER_ROWS: &[&str] = &[
     "| Remembered | Then |",
 ];
 
-async fn run_cases(fixture: &Fixture, cases: impl Iterator<Item = &'static Case>) {
+async fn check_document(fixture: &Fixture) {
     let document = fixture.get("/openapi.json").await.json();
     assert!(document == *document::DOCUMENT, "the node serves a different OpenAPI document");
+}
+
+async fn run_cases(fixture: &Fixture, cases: impl Iterator<Item = &'static Case>) {
     for case in cases {
         // On a failure, the last line printed identifies the case.
         println!("{}: {}", fixture.name(), case.quote);
@@ -179,13 +182,17 @@ async fn run_cases(fixture: &Fixture, cases: impl Iterator<Item = &'static Case>
 
 #[tokio::test]
 async fn single_node_matches_documentation() {
-    run_cases(&Fixture::single_node().await, cases()).await;
+    let fixture = Fixture::single_node().await;
+    check_document(&fixture).await;
+    run_cases(&fixture, cases()).await;
 }
 
 #[tokio::test]
 async fn follower_matches_documentation() {
     let mut fixture = Fixture::follower().await;
+    check_document(&fixture).await;
     run_cases(&fixture, cases()).await;
+    // The first of these cases must follow at once, while the node still has a connection to its leader.
     fixture.lose_quorum().await;
     run_cases(&fixture, quorum::CASES.iter()).await;
 }
