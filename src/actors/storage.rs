@@ -29,6 +29,7 @@ mod hiding;
 mod keys;
 mod published;
 mod receive;
+pub(crate) mod reorder;
 #[cfg(test)]
 mod tests;
 mod view;

@@ -62,12 +62,12 @@ pub struct LastSnapshot;
 #[rtype(result = "Result<u64, io::Error>")]
 pub struct BeginReceive;
 
-/// To the storage actor: the next chunk of the snapshot that is being received.
+/// To the storage actor: a chunk of the snapshot that is being received.
 #[derive(Message)]
 #[rtype(result = "Result<(), io::Error>")]
 pub struct Receive {
     pub transfer: u64,
-    /// The chunk number, from 0. A repetition of the last chunk is ignored; any other chunk out of order is refused.
+    /// The chunk number, from 0. A duplicate is ignored, and a chunk that arrives early waits for its predecessors.
     pub sequence: u64,
     /// The bytes of the chunk.
     pub piece: Bytes,

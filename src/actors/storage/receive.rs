@@ -6,12 +6,15 @@
 use std::io;
 
 use actix::prelude::*;
+use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::StorageActor;
+use super::reorder::ReorderBuffer;
 use crate::actors::messages::internal::{
     BeginReceive, DropReceived, FinishReceive, Install, Receive,
 };
+use crate::metrics::Metrics;
 use crate::storage::backup::{Import, ImportError};
 use crate::storage::kv::AppliedState;
 
@@ -19,7 +22,26 @@ use crate::storage::kv::AppliedState;
 pub struct Receiving {
     transfer: u64,
     import: Import,
+    reorder: ReorderBuffer,
     started: Instant,
+}
+
+impl Receiving {
+    /// Accepts a chunk, and imports all chunks whose predecessors have arrived.
+    fn accept(
+        &mut self,
+        sequence: u64,
+        chunk: Bytes,
+        metrics: &Metrics,
+    ) -> Result<(), ImportError> {
+        self.reorder.insert(sequence, chunk)?;
+        while let Some((sequence, chunk)) = self.reorder.pop() {
+            let chunk_bytes = chunk.len() as u64;
+            self.import.apply_chunk(sequence, chunk)?;
+            metrics.snapshot_received_bytes.inc_by(chunk_bytes);
+        }
+        Ok(())
+    }
 }
 
 impl StorageActor {
@@ -50,15 +72,15 @@ impl Handler<BeginReceive> for StorageActor {
         let created = Import::begin(&self.kv, self.last_transfer);
         let import = created.map_err(|error| self.receive_error(error.into()))?;
         let (transfer, started) = (self.last_transfer, Instant::now());
-        self.receiving = Some(Receiving { transfer, import, started });
+        self.receiving =
+            Some(Receiving { transfer, import, reorder: ReorderBuffer::default(), started });
         Ok(self.last_transfer)
     }
 }
 
 fn no_transfer(transfer: u64) -> io::Error {
-    io::Error::other(format!(
-        "snapshot transfer {transfer} is not in progress; restart the transfer"
-    ))
+    let message = format!("snapshot transfer {transfer} is not in progress; restart the transfer");
+    io::Error::new(io::ErrorKind::NotFound, message)
 }
 
 impl Handler<Receive> for StorageActor {
@@ -67,22 +89,11 @@ impl Handler<Receive> for StorageActor {
     fn handle(&mut self, message: Receive, _: &mut Self::Context) -> Self::Result {
         let receiving = self.receiving.as_mut().filter(|it| it.transfer == message.transfer);
         let receiving = receiving.ok_or_else(|| no_transfer(message.transfer))?;
-        // The response was lost, and the sender is repeating the chunk.
-        if receiving.import.is_last_accepted(message.sequence) {
-            return Ok(());
-        }
-        let chunk_bytes = message.piece.len() as u64;
-        match receiving.import.apply_chunk(message.sequence, message.piece) {
-            Ok(()) => {
-                self.metrics.snapshot_received_bytes.inc_by(chunk_bytes);
-                Ok(())
-            }
-            Err(error) => {
-                // The partial snapshot occupies space, which may be the cause of the error.
-                self.abort_receiving();
-                Err(self.receive_error(error))
-            }
-        }
+        receiving.accept(message.sequence, message.piece, &self.metrics).map_err(|error| {
+            // The partial snapshot occupies space, which may be the cause of the error.
+            self.abort_receiving();
+            self.receive_error(error)
+        })
     }
 }
 

@@ -18,6 +18,7 @@ mod read_rounds;
 mod removal;
 mod rollback;
 mod slow_disk;
+mod snapshot_transfer;
 mod stale_reads;
 mod stall;
 

@@ -1,12 +1,14 @@
 //! Chunked snapshot transfer between nodes.
 //!
-//! The sender streams a pinned state and waits for each chunk to be acknowledged before it sends the next. A slow
-//! receiver thus applies backpressure, and neither side buffers more than one chunk. The transfer is rate-limited
+//! The sender streams a pinned state through a sliding window of unacknowledged chunks (`window`), so the round-trip
+//! time does not limit the throughput, and a slow receiver applies backpressure. The transfer is rate-limited
 //! ([`Pace`]) to leave capacity for client writes. The receiver builds a new store next to the current one and installs
 //! it with one rename (`crate::storage::backup`).
 //!
-//! If the connection breaks, the sender resends the current chunk over a new one for up to ten seconds, and the
-//! receiver acknowledges duplicates. If either node restarts, the transfer starts over; no progress is persisted.
+//! If the connection breaks, the sender reconnects for up to ten seconds and resumes from the oldest unacknowledged
+//! chunk; the receiver ignores duplicates. If either node restarts, the transfer starts over; no progress is persisted.
+
+mod window;
 
 use std::io;
 use std::time::Duration;
@@ -15,8 +17,10 @@ use actix::Addr;
 use bytes::Bytes;
 use openraft::alias::SnapshotOf;
 use openraft::raft::SnapshotResponse;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::task::yield_now;
+use tokio::time::{Instant, sleep_until};
 
+use self::window::Window;
 use super::peers::{PeerError, ask};
 use crate::actors::messages::RequestError;
 use crate::actors::messages::internal::{
@@ -43,11 +47,9 @@ pub enum SendError {
     Own(#[from] StorageError),
 }
 
-/// The time for which a chunk is retried over new connections.
-const RESUME_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The delay between those retries.
-const RESUME_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// The maximum delay that the sender makes up for by exceeding the rate limit. Without this allowance, every late timer
+/// and every pause of the receiver would lower the average rate.
+const MAX_BURST: Duration = Duration::from_millis(100);
 
 /// The timeout and rate limit of a snapshot transfer.
 #[derive(Debug, Clone, Copy)]
@@ -84,18 +86,9 @@ pub async fn send(
     let Response::SnapshotBegun { transfer } = response else {
         return Err(PeerError::Mismatch.into());
     };
-    let mut export = Export::new(*pinned);
-    let mut sequence = 0;
-    while let Some(chunk) = export.next_chunk()? {
-        let next_at = Instant::now() + pace.time_for(chunk.len());
-        let chunk_bytes = chunk.len() as u64;
-        let request = Request::SnapshotPiece { transfer, sequence, piece: Bytes::from(chunk) };
-        deliver(&link, &request, pace.timeout).await?;
-        metrics.snapshot_sent_bytes.inc_by(chunk_bytes);
-        sequence += 1;
-        sleep_until(next_at).await;
-    }
-    log::info!("sent a snapshot of {sequence} chunks to {}", link.address());
+    let window = Window::new(link.clone(), transfer, pace.timeout);
+    let chunks = send_chunks(Export::new(*pinned), window, pace, metrics).await?;
+    log::info!("sent a snapshot of {chunks} chunks to {}", link.address());
     let end = Request::SnapshotEnd { transfer, vote, meta: snapshot.meta };
     match ask(&link, &end, pace.timeout).await? {
         Response::SnapshotEnd(response) => Ok(response),
@@ -103,19 +96,32 @@ pub async fn send(
     }
 }
 
-/// Sends one chunk, reconnecting for up to `RESUME_TIMEOUT`.
-async fn deliver(link: &Link, chunk: &Request, timeout: Duration) -> Result<(), PeerError> {
-    let deadline = Instant::now() + RESUME_TIMEOUT;
-    loop {
-        match ask(link, chunk, timeout).await {
-            Ok(_) => return Ok(()),
-            Err(PeerError::Link(error)) if Instant::now() < deadline => {
-                log::info!("snapshot transfer interrupted, retrying: {error}");
-                sleep(RESUME_RETRY_DELAY).await;
+/// Sends all chunks at the configured rate and waits until they are acknowledged. Returns their number.
+async fn send_chunks(
+    mut export: Export,
+    mut window: Window,
+    pace: Pace,
+    metrics: &Metrics,
+) -> Result<u64, SendError> {
+    let mut next_at = Instant::now();
+    while let Some(chunk) = export.next_chunk()? {
+        next_at += next_at.elapsed().saturating_sub(MAX_BURST) + pace.time_for(chunk.len());
+        window.push(Bytes::from(chunk));
+        // Chunks are read on the consensus thread. Let heartbeats and writes run between any two of them.
+        yield_now().await;
+        loop {
+            let has_room = window.has_room();
+            tokio::select! {
+                biased;
+                result = window.advance(metrics), if !window.is_empty() => result?,
+                () = sleep_until(next_at), if has_room => break,
             }
-            Err(error) => return Err(error),
         }
     }
+    while !window.is_empty() {
+        window.advance(metrics).await?;
+    }
+    Ok(window.next_sequence())
 }
 
 /// Replaces the local store with a pinned state of another store in the same process.
@@ -158,10 +164,14 @@ pub async fn receive_chunk(
     sequence: u64,
     chunk: Bytes,
 ) -> Result<Response, RequestError> {
-    map_storage_error(
-        storage.send(Receive { transfer, sequence, piece: chunk }).await.map_err(unavailable)?,
-    )?;
-    Ok(Response::SnapshotPieceTaken)
+    match storage.send(Receive { transfer, sequence, piece: chunk }).await.map_err(unavailable)? {
+        // A whole window of chunks follows the end of a transfer. Refuse them without an error, which would be logged
+        // for each of them.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            Ok(Response::Failed(RequestError::Storage { detail: error.to_string() }))
+        }
+        result => map_storage_error(result).map(|()| Response::SnapshotPieceTaken),
+    }
 }
 #[doc(hidden)]
 pub use self::receive_chunk as piece;

@@ -1,0 +1,172 @@
+//! The sliding window of a snapshot transfer: the chunks that have been read but not yet acknowledged.
+//!
+//! The window's limit adapts to the link. It doubles with every round trip while acknowledgements arrive within
+//! [`TARGET_LATENCY`], and shrinks while they do not. On a link with little bandwidth, chunks therefore do not queue
+//! until they time out. After a connection failure, all unacknowledged chunks are sent again (go-back-N).
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesOrdered;
+use tokio::time::{Instant, sleep};
+
+use crate::actors::peer::link::{Link, LinkError};
+use crate::actors::raft::replication::peers::{PeerError, ask};
+use crate::actors::raft::rpc::{Request, Response};
+use crate::actors::storage::reorder::MAX_WINDOW_BYTES;
+use crate::metrics::Metrics;
+use crate::types::Level;
+
+/// The first protocol version whose receivers accept chunks in any order. An older receiver abandons the transfer at
+/// any chunk other than the next or the previous one, so it is sent one chunk at a time.
+const WINDOW_VERSION: Level = 8;
+
+/// The limit after the first timely acknowledgement on a connection.
+const INITIAL_WINDOW_BYTES: usize = 1024 * 1024;
+
+/// The time to acknowledge a chunk above which the window shrinks. It is well above any round-trip time, and well below
+/// the timeout of a chunk.
+const TARGET_LATENCY: Duration = Duration::from_secs(2);
+
+/// The time for which the sender reconnects after a failure, unless a chunk is acknowledged.
+const RESUME_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The delay between those attempts.
+const RESUME_RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// The unacknowledged chunks of one transfer.
+pub(super) struct Window {
+    link: Link,
+    transfer: u64,
+    /// The time that the receiver has to acknowledge a chunk.
+    timeout: Duration,
+    /// The unacknowledged chunks, oldest first.
+    chunks: VecDeque<Bytes>,
+    /// The sequence number of the first of `chunks`.
+    oldest_sequence: u64,
+    /// The requests for a prefix of `chunks`. Each resolves to the time that its acknowledgement took.
+    in_flight: FuturesOrdered<BoxFuture<'static, Result<Duration, PeerError>>>,
+    bytes_in_flight: usize,
+    /// The bytes in flight at which the next chunk waits. One chunk may always be in flight.
+    limit_bytes: usize,
+    /// The time of the first failure since the last acknowledgement.
+    interrupted_at: Option<Instant>,
+}
+
+impl Window {
+    pub(super) fn new(link: Link, transfer: u64, timeout: Duration) -> Window {
+        Window {
+            link,
+            transfer,
+            timeout,
+            chunks: VecDeque::new(),
+            oldest_sequence: 0,
+            in_flight: FuturesOrdered::new(),
+            bytes_in_flight: 0,
+            limit_bytes: 0,
+            interrupted_at: None,
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.chunks.is_empty()
+    }
+
+    /// Returns whether another chunk would be sent at once.
+    pub(super) fn has_room(&self) -> bool {
+        self.in_flight.len() == self.chunks.len() && self.is_below_limit()
+    }
+
+    /// Returns the sequence number of the next chunk to be pushed.
+    pub(super) fn next_sequence(&self) -> u64 {
+        self.oldest_sequence + self.chunks.len() as u64
+    }
+
+    /// Appends the next chunk of the snapshot. Its request makes progress only in [`Window::advance`].
+    pub(super) fn push(&mut self, chunk: Bytes) {
+        self.chunks.push_back(chunk);
+        self.fill();
+    }
+
+    /// Drives the requests until the oldest chunk is acknowledged or has to be sent again. Cancel safe.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the receiver refuses a chunk, or cannot be reached for `RESUME_TIMEOUT`.
+    pub(super) async fn advance(&mut self, metrics: &Metrics) -> Result<(), PeerError> {
+        match self.in_flight.next().await {
+            Some(Ok(latency)) => self.acknowledge_oldest(latency, metrics),
+            Some(Err(PeerError::Link(error))) => self.rewind(error)?,
+            Some(Err(error)) => return Err(error),
+            None => {}
+        }
+        self.fill();
+        Ok(())
+    }
+
+    /// Starts requests for the waiting chunks that fit within the limit.
+    fn fill(&mut self) {
+        while self.in_flight.len() < self.chunks.len() && self.is_below_limit() {
+            self.send_next();
+        }
+    }
+
+    fn is_below_limit(&self) -> bool {
+        self.in_flight.is_empty() || self.bytes_in_flight < self.limit_bytes
+    }
+
+    /// Starts the request for the first chunk that is not in flight.
+    fn send_next(&mut self) {
+        let position = self.in_flight.len();
+        let piece = self.chunks[position].clone();
+        self.bytes_in_flight += piece.len();
+        let sequence = self.oldest_sequence + position as u64;
+        let request = Request::SnapshotPiece { transfer: self.transfer, sequence, piece };
+        let (link, timeout) = (self.link.clone(), self.timeout);
+        let is_retry = self.interrupted_at.is_some();
+        self.in_flight.push_back(Box::pin(async move {
+            if is_retry {
+                sleep(RESUME_RETRY_DELAY).await;
+            }
+            let sent_at = Instant::now();
+            match ask(&link, &request, timeout).await? {
+                Response::SnapshotPieceTaken => Ok(sent_at.elapsed()),
+                _ => Err(PeerError::Mismatch),
+            }
+        }));
+    }
+
+    /// Drops the oldest chunk, and adapts the limit to the time that its acknowledgement took.
+    fn acknowledge_oldest(&mut self, latency: Duration, metrics: &Metrics) {
+        let chunk_bytes = self.chunks.pop_front().expect("every request has a chunk").len();
+        metrics.snapshot_sent_bytes.inc_by(chunk_bytes as u64);
+        self.oldest_sequence += 1;
+        self.bytes_in_flight -= chunk_bytes;
+        self.interrupted_at = None;
+        if latency > TARGET_LATENCY {
+            self.limit_bytes = self.limit_bytes.saturating_sub(chunk_bytes);
+        } else if self.link.version().is_some_and(|version| version >= WINDOW_VERSION) {
+            self.limit_bytes =
+                (self.limit_bytes + chunk_bytes).clamp(INITIAL_WINDOW_BYTES, MAX_WINDOW_BYTES);
+        }
+    }
+
+    /// Abandons the requests in flight, so that sending resumes with the oldest chunk alone. Returns `error` if the
+    /// transfer has been interrupted for `RESUME_TIMEOUT`.
+    fn rewind(&mut self, error: LinkError) -> Result<(), LinkError> {
+        match self.interrupted_at {
+            Some(since) if since.elapsed() >= RESUME_TIMEOUT => return Err(error),
+            Some(_) => {}
+            None => {
+                log::info!("snapshot transfer interrupted, retrying: {error}");
+                self.interrupted_at = Some(Instant::now());
+            }
+        }
+        self.in_flight = FuturesOrdered::new();
+        (self.bytes_in_flight, self.limit_bytes) = (0, 0);
+        Ok(())
+    }
+}
