@@ -125,6 +125,8 @@ pub struct Config {
     pub audit: Audit,
     /// The threshold for logging slow requests; zero disables it.
     pub log_slow_request: Duration,
+    /// The number of threads that serve clients, for each of HTTP and the etcd API; 0 follows the CPU quota.
+    pub workers: usize,
     pub limits: Limits,
     pub timeouts: Timeouts,
     pub raft: RaftSettings,
@@ -300,6 +302,7 @@ impl Default for Config {
             log_format: LogFormat::Text,
             audit: Audit::default(),
             log_slow_request: Duration::from_secs(1),
+            workers: 0,
             limits: Limits::default(),
             timeouts: Timeouts::default(),
             raft: RaftSettings {

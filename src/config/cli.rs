@@ -152,6 +152,10 @@ pub struct Cli {
     #[arg(long, value_name = "DURATION")]
     pub log_slow_request: Option<String>,
 
+    /// Threads that serve clients, for each of HTTP and the etcd API [default: 0, one per available CPU, from 2 to 16]
+    #[arg(long, value_name = "COUNT")]
+    pub workers: Option<String>,
+
     /// Set any setting by its key, such as limits.max_value_bytes=1MiB; repeatable
     #[arg(long, value_name = "KEY=VALUE", value_parser = key_and_value)]
     pub set: Vec<(String, String)>,
@@ -202,6 +206,7 @@ impl Cli {
             ("log_format", &self.log_format),
             ("audit", &self.audit),
             ("log_slow_request", &self.log_slow_request),
+            ("workers", &self.workers),
         ];
         let top_level = top_level.into_iter().filter_map(|(key, text)| {
             let flag = format!("--{}", key.replace('_', "-"));

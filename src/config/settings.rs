@@ -244,6 +244,12 @@ pub static SETTINGS: &[Setting] = &[
         "a duration, such as 500ms, or 0s to disable it"
     ),
     setting!(
+        "workers",
+        workers,
+        |raw| value::size(raw, 0..=256),
+        "a number from 1 to 256, such as 8, or 0 to follow the CPU quota"
+    ),
+    setting!(
         "limits.max_value_bytes",
         limits.max_value_bytes,
         |raw| value::size(raw, KIB..=64 * MIB),

@@ -209,8 +209,8 @@ pub struct Socket {
 /// handle (`Server::handle`, then `stop(true)`): it stops accepting, closes idle connections, gives requests in flight
 /// `timeouts.shutdown` to finish, and exits. Those requests need the node, so stop the server before the node.
 pub fn server(state: State, sockets: Vec<Socket>, workers: usize) -> io::Result<Server> {
-    let workers = workers.max(1);
     let options = state.options.clone();
+    let workers = workers_for_connection_limit(workers, options.limits.max_connections);
     let state = web::Data::new(state);
     let metrics = state.metrics.clone();
     // Each worker builds its own application.
@@ -254,4 +254,14 @@ pub fn server(state: State, sockets: Vec<Socket>, workers: usize) -> io::Result<
         };
     }
     Ok(server.run())
+}
+
+/// Returns the largest number of workers, up to `workers`, that can share the connection limit equally.
+///
+/// actix enforces one limit per worker, so the remainder of the division is lost. It may be one connection, or one
+/// percent of the limit.
+fn workers_for_connection_limit(workers: usize, max_connections: usize) -> usize {
+    let max_remainder = (max_connections / 100).max(1);
+    let mut counts = 1..=workers.min(max_connections);
+    counts.rfind(|count| max_connections % count <= max_remainder).unwrap_or(1)
 }

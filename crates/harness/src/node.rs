@@ -362,7 +362,19 @@ impl Drop for NodeProcess {
 }
 
 /// Returns a command for one of the project's binaries, with a cleared environment so that it inherits no settings.
+/// The only exception is [`worker_environment`].
 pub fn clean_command(path: &Path) -> Command {
+    let mut command = command_without_settings(path);
+    command.envs(worker_environment().filter(|_| supports_flag(path, "--workers")));
+    command
+}
+
+/// Returns the variable that sets a node's number of workers, if the tests run with `CONUREDB_TEST_WORKERS`.
+pub fn worker_environment() -> Option<(&'static str, String)> {
+    Some(("CONURE_WORKERS", std::env::var("CONUREDB_TEST_WORKERS").ok()?))
+}
+
+fn command_without_settings(path: &Path) -> Command {
     let mut command = Command::new(path);
     command.env_clear().env("RUST_BACKTRACE", "1").stdin(Stdio::null());
     command
@@ -373,7 +385,7 @@ fn supports_flag(path: &Path, flag: &str) -> bool {
     static HELP_TEXTS: Mutex<BTreeMap<PathBuf, String>> = Mutex::new(BTreeMap::new());
     let mut help_texts = HELP_TEXTS.lock().unwrap_or_else(PoisonError::into_inner);
     let help = help_texts.entry(path.to_owned()).or_insert_with(|| {
-        let output = clean_command(path).arg("--help").output();
+        let output = command_without_settings(path).arg("--help").output();
         output.map_or(String::new(), |finished| {
             String::from_utf8_lossy(&finished.stdout).into_owned()
         })

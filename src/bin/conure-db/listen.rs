@@ -11,6 +11,8 @@ use conuredb::http::Socket;
 use conuredb::os::tls::{NodeCertificates, Tls};
 use conuredb::os::{files, net};
 
+use crate::workers;
+
 /// The sockets on which a node serves clients.
 pub struct Listeners {
     /// The sockets of the HTTP server, including those for HTTPS and the bare-key API.
@@ -194,7 +196,7 @@ fn listen_for_etcd(config: &Config) -> Result<Option<TcpListener>, String> {
 /// Returns the connection limit of etcd's API: at most a quarter of the file descriptors available for clients. HTTP
 /// gets the rest.
 pub fn etcd_connections(config: &Config) -> usize {
-    let descriptor_share = files::connections(files::raise()) / 4;
+    let descriptor_share = workers::connections(config.workers, files::raise()) / 4;
     config.etcd_addr.as_ref().map_or(0, |_| config.limits.max_connections.min(descriptor_share))
 }
 

@@ -16,6 +16,7 @@
 //! metastore         runs a node with the flags, files and API of metaStore, another key-value store
 //! kvs               runs a node with the configuration file and API of KVS, an eventually consistent store
 //! eventual          starts an eventually consistent store, standalone or alongside a Raft node
+//! workers           chooses the number of threads that serve clients
 //! demo              runs several nodes in this process, with a shell that kills and partitions them
 //! ```
 //!
@@ -41,6 +42,7 @@ mod offline;
 mod options;
 mod recover;
 mod serve;
+mod workers;
 
 use std::process::ExitCode;
 
@@ -54,8 +56,12 @@ use conuredb::storage::engine;
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;
 
-/// The expected number of threads: those of a node (docs/ARCHITECTURE.md), plus a few short-lived ones.
-const THREADS: usize = 16;
+/// The expected number of threads besides the workers: those of a node (docs/ARCHITECTURE.md), plus a few short-lived
+/// ones.
+const OTHER_THREADS: usize = 12;
+
+/// The most threads that [`heap::begin_with_small_pages`] accepts.
+const MAX_SMALL_PAGE_THREADS: usize = 32;
 
 /// Run a node of ConureDB, a distributed key-value store.
 ///
@@ -86,7 +92,8 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    heap::begin_with_small_pages(THREADS);
+    let threads = OTHER_THREADS + 2 * workers::default_count();
+    heap::begin_with_small_pages(threads.min(MAX_SMALL_PAGE_THREADS));
     heap::keep_freed_memory();
     // The demo's shell supports `lock`, which starts this binary again as the guard process that supervises the
     // program under the lock.

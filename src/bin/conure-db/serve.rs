@@ -45,12 +45,10 @@ use crate::listen::{
     Listeners, etcd_connections, listen, open_tls, serve_etcd, warn_about_exposure,
 };
 use crate::options::{cache_bytes, http_options};
+use crate::workers;
 
 /// The subdirectory of a data directory that holds the eventually consistent store.
 pub const EVENTUAL_DIR: &str = "eventual";
-
-/// Number of threads that parse requests and build responses, for each of HTTP and etcd's API.
-const HTTP_WORKERS: usize = 2;
 
 /// Runs a node with the settings from the flags, the environment and the configuration file.
 pub fn run(cli: &Cli) -> ExitCode {
@@ -112,16 +110,7 @@ async fn serve(
     for warning in config.warnings.iter().chain(eventual.iter().flat_map(|it| &it.warnings)) {
         log::warn!("{warning}");
     }
-    let (file_limit, configured) = (files::raise(), config.limits.max_connections);
-    config.limits.max_connections =
-        configured.min(files::connections(file_limit) - etcd_connections(&config));
-    if config.limits.max_connections < configured {
-        log::warn!(
-            "limits.max_connections is {configured}, but the open file limit of {file_limit} allows only {} connections; \
-             raise the limit (LimitNOFILE= in systemd, ulimit -Hn) or lower the setting",
-            config.limits.max_connections
-        );
-    }
+    fit_to_file_limit(&mut config, files::raise());
     // Use absolute paths: the meaning of a relative one depends on where the node was started.
     let directory = std::path::absolute(&config.data_dir).unwrap_or(config.data_dir.clone());
     let log_dir = config.storage.log_dir.as_deref();
@@ -186,6 +175,25 @@ async fn serve(
     Ok(())
 }
 
+/// Chooses the number of workers, and lowers it and the connection limit to what the open file limit allows.
+fn fit_to_file_limit(config: &mut Config, file_limit: u64) {
+    let warn_if_lowered = |key: &str, configured: usize, allowed: usize, what: &str| {
+        if allowed < configured {
+            log::warn!(
+                "{key} is {configured}, but the open file limit of {file_limit} allows only {allowed} {what}; \
+                 raise the limit (LimitNOFILE= in systemd, ulimit -Hn) or lower the setting"
+            );
+        }
+    };
+    let count = workers::count(config.workers, file_limit);
+    warn_if_lowered("workers", config.workers, count, "workers");
+    config.workers = count;
+    let allowed = workers::connections(count, file_limit) - etcd_connections(config);
+    let configured = config.limits.max_connections;
+    warn_if_lowered("limits.max_connections", configured, allowed, "connections");
+    config.limits.max_connections = configured.min(allowed);
+}
+
 /// The resources of a node on this machine, and its handler for fatal errors.
 pub struct NodeSetup {
     pub disk: Arc<dyn Disk>,
@@ -213,7 +221,7 @@ pub struct RunningNode {
 }
 
 impl RunningNode {
-    /// Starts a node in the actix system of this thread.
+    /// Starts a node in the actix system of this thread. The caller must have chosen `config.workers`.
     pub async fn start(config: &Config, setup: NodeSetup) -> Result<RunningNode, String> {
         let to_message = |error: &dyn std::fmt::Display| error.to_string();
         let disk = setup.disk;
@@ -268,7 +276,7 @@ impl RunningNode {
         let etcd = setup.listeners.etcd.map(|socket| {
             let (config, tls, frontend) = (config.clone(), setup.tls.clone(), frontend.clone());
             EtcdPort::open(socket, node.identity(), move |socket| {
-                serve_etcd(&config, socket, tls.as_ref(), frontend.clone(), HTTP_WORKERS)
+                serve_etcd(&config, socket, tls.as_ref(), frontend.clone(), config.workers)
             })
         });
         let etcd = etcd.transpose()?;
@@ -281,7 +289,7 @@ impl RunningNode {
         let companion_admin =
             companion.as_ref().and_then(|companion| companion.node.replica_admin());
         let state = state.with_replica_admins(node.replica_admin(), companion_admin);
-        let server = http::server(state, setup.listeners.http, HTTP_WORKERS)
+        let server = http::server(state, setup.listeners.http, config.workers)
             .map_err(|error| to_message(&error))?;
         let handle = server.handle();
         Ok(RunningNode {

@@ -8,6 +8,7 @@
 use std::cell::RefCell;
 use std::hash::BuildHasher;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use constant_time_eq::constant_time_eq;
@@ -22,18 +23,34 @@ use crate::types::Access;
 /// clock may jump forward.
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The maximum number of entries per thread, of about 700 bytes each. The number of signed tokens has no other limit.
-const MAX_ENTRIES: usize = 32_768;
+/// The maximum number of entries, of about 700 bytes each, which the threads' caches share equally. The number of signed
+/// tokens has no other limit.
+const MAX_ENTRIES: usize = 131_072;
+
+/// The number of threads that have a cache.
+static CACHE_COUNT: AtomicUsize = AtomicUsize::new(0);
 
 thread_local! {
-    static TOKEN_CACHE: RefCell<TokenCache> = RefCell::default();
+    static TOKEN_CACHE: RefCell<TokenCache> = RefCell::new(TokenCache::new());
 }
 
-#[derive(Default)]
 struct TokenCache {
     rules: Arc<Access>,
     /// Keyed by a hash of the token, because the map's comparison of keys does not take constant time.
     entries: foldhash::HashMap<u64, CachedToken>,
+}
+
+impl TokenCache {
+    fn new() -> TokenCache {
+        CACHE_COUNT.fetch_add(1, Ordering::Relaxed);
+        TokenCache { rules: Arc::default(), entries: foldhash::HashMap::default() }
+    }
+}
+
+impl Drop for TokenCache {
+    fn drop(&mut self) {
+        CACHE_COUNT.fetch_sub(1, Ordering::Relaxed);
+    }
 }
 
 struct CachedToken {
@@ -82,7 +99,8 @@ impl Permissions {
         log_ms: impl FnOnce() -> u64,
     ) -> Option<Permissions> {
         TOKEN_CACHE.with_borrow_mut(|TokenCache { rules, entries }| {
-            if !Arc::ptr_eq(rules, access) || entries.len() >= MAX_ENTRIES {
+            let is_full = entries.len() * CACHE_COUNT.load(Ordering::Relaxed) >= MAX_ENTRIES;
+            if !Arc::ptr_eq(rules, access) || is_full {
                 *rules = access.clone();
                 entries.clear();
             }

@@ -101,6 +101,8 @@ impl Cluster {
                     .into_iter()
                     .collect(),
                 cluster_secret: Some(Secret::new(secret.clone())),
+                // The nodes share one process and its open file limit.
+                workers: crate::workers::MIN_DEFAULT,
                 ..Config::default()
             };
             config.raft.heartbeat_interval = HEARTBEAT;
