@@ -50,7 +50,7 @@ impl Session {
             self.client.stream(Scan { prefix: prefix.clone().into(), ..Scan::default() });
         let (file, mut out) = open_output(file).await?;
         let (progress, mut keys, mut len_bytes) = (Progress::new("export", None), 0_u64, 0);
-        let mut lines = Vec::new();
+        let (mut lines, mut leased_keys) = (Vec::new(), 0_u64);
         let mut write = |lines: &mut Vec<u8>| -> Result<(), Failure> {
             out.write_all(lines).map_err(|why| out.to_failure(why))?;
             len_bytes += lines.len() as u64;
@@ -60,8 +60,11 @@ impl Session {
         };
         while let Some(api_line) = items.next_line().await? {
             if !export_format::copy(&api_line, &mut lines) {
-                let item = items.parse_last_line()?;
-                let Some(item) = item.filter(|item| item.lease.is_none()) else { continue };
+                let Some(item) = items.parse_last_line()? else { continue };
+                if item.lease.is_some() {
+                    leased_keys += 1;
+                    continue;
+                }
                 export_format::write(&item, &mut lines);
             }
             keys += 1;
@@ -72,7 +75,12 @@ impl Session {
         write(&mut lines)?;
         out.finish()?;
         drop(progress);
-        if keys == 0 {
+        if leased_keys > 0 {
+            print::note(&format!(
+                "omitted {} attached to a lease; use `backup` to save leases and their keys",
+                print::count(leased_keys, "key")
+            ));
+        } else if keys == 0 {
             print::note_wildcard(&prefix);
         }
         let revision = items.revision().unwrap_or_default();

@@ -1,10 +1,10 @@
-//! Watch streams.
+//! Watch and range streams.
 
-use conuredb::client::{ClientError, EventKind, Keys, Watch};
+use conuredb::client::{ClientError, EventKind, Keys, Scan, Watch};
 use serde_json::json;
 
-use super::client;
 use super::scripted::{Response, Server};
+use super::{client, client_with};
 
 /// Formats a server-sent event. Only the last event of a revision has an `id`.
 fn event(key: &str, revision: u64, id: &str) -> String {
@@ -94,4 +94,27 @@ async fn started_watch_delivers_next_write() {
     assert_eq!(server.requests().len(), 1);
     let event = watcher.next().await.expect("the watch should stay open").unwrap();
     assert_eq!(event.item.mod_revision, 5);
+}
+
+#[tokio::test]
+async fn streams_accept_a_value_that_escaping_expands_beyond_the_size_limit() {
+    const VALUE_BYTES: usize = 500_000;
+    let record = json!({
+        "key": "k", "value": "\0".repeat(VALUE_BYTES), "mod_revision": 5, "create_revision": 5, "version": 1
+    })
+    .to_string();
+    let server = Server::start(move |request| match request.target.as_str() {
+        "/raft/config" => Response::json(json!({})),
+        target if target.starts_with("/watch") => {
+            Response::ok(format!("event: put\ndata: {record}\nid: 5\n\n"))
+        }
+        _ => Response::ok(format!("{record}\n")).with_header("x-conure-revision", 5),
+    })
+    .await;
+    let client = client_with(&[&server.url], |options| options.max_reply_bytes = 512 << 10);
+    let item = client.stream(Scan::default()).next().await.unwrap().expect("a record");
+    let event = client.watch(Watch::new(Keys::One("k".into()))).next().await.unwrap().unwrap();
+    for item in [item, event.item] {
+        assert_eq!(item.value.map(|value| value.len()), Some(VALUE_BYTES));
+    }
 }

@@ -173,7 +173,8 @@ pub struct ClientOptions {
     /// have been applied. Use the value of `timeout` (the default) to survive a node restart, or less to fail fast in
     /// an interactive tool.
     pub patience: Duration,
-    /// The maximum size of a response body. Defaults to 96 MiB.
+    /// The maximum size of a response body. Defaults to 96 MiB. In a range stream or a watch it limits each record
+    /// instead, with an allowance for JSON escaping.
     pub max_reply_bytes: usize,
     /// The certificates for `https://` servers.
     pub tls: Tls,

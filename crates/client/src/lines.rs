@@ -2,6 +2,9 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 
+/// The most bytes that one byte of a key or value takes in JSON, as in `\u0000`.
+pub const MAX_ESCAPED_BYTES: usize = 6;
+
 /// A line exceeds the reader's limit.
 #[derive(Debug, PartialEq, Eq)]
 pub struct LineTooLong;

@@ -17,7 +17,7 @@ use super::Client;
 use super::call::Call;
 use super::error::{Applied, ClientError, Problem};
 use super::kv::{Scan, range_target};
-use super::lines::{LineReader, LineTooLong};
+use super::lines::{LineReader, LineTooLong, MAX_ESCAPED_BYTES};
 use crate::api::item::Item;
 use crate::types::Revision;
 
@@ -253,8 +253,7 @@ impl Records {
             return Err(ClientError::BadReply { server, what, applied: Applied::No });
         };
         self.scan.read.revision = Some(revision);
-        // A line holds one record, so it has the size limit of a whole response.
-        let lines = LineReader::new(options.max_reply_bytes);
+        let lines = LineReader::new(options.max_reply_bytes.saturating_mul(MAX_ESCAPED_BYTES));
         Ok(Connection { server, response, lines, last_received: Instant::now() })
     }
 }

@@ -19,6 +19,7 @@ use super::call::Call;
 use super::error::{Applied, ClientError, Problem};
 use super::events::{Block, EventReader};
 use super::kv::Target;
+use super::lines::MAX_ESCAPED_BYTES;
 use super::{Client, STREAM_IDLE_TIMEOUT};
 use crate::api::item::{Entry, Item};
 use crate::types::Revision;
@@ -306,7 +307,8 @@ impl Watcher {
         let open = |server: String, _| async move {
             let response = client.open_response(&server, call).await?;
             // An event has up to two values.
-            let events = EventReader::new(options.max_reply_bytes.saturating_mul(2));
+            let events =
+                EventReader::new(options.max_reply_bytes.saturating_mul(2 * MAX_ESCAPED_BYTES));
             Ok(Connection { server, response, events })
         };
         let connection = client.call_with_retries(call, open).await?;
