@@ -115,6 +115,9 @@
 # Requests slower than this are logged at level warn. At most 1h; 0s disables it.
 #log_slow_request: 1s
 
+# Threads that serve clients, for each of HTTP and the etcd API. At most 256; 0 is one per available CPU, from 2 to 16.
+#workers: 0
+
 # ── Limits per node ─────────────────────────────────────────────────────────────────────────────────────────────────
 
 limits:
