@@ -75,6 +75,22 @@ async fn export_imports_into_another_cluster_repeatedly() {
 }
 
 #[tokio::test]
+async fn export_reports_omitted_leased_keys() {
+    let node = Node::start("node1", RELAXED_TIMEOUTS).await;
+    node.wait_until_ready().await;
+    let client = client(vec![node.url()]);
+    let lease = client.lease_grant(Duration::from_secs(3_600)).await.unwrap();
+    for key in [b"a", b"c"] {
+        client.put_with_lease(key, "held", lease, Condition::None).await.unwrap();
+    }
+    client.put(b"b", "permanent", Condition::None).await.unwrap();
+    let exported = shell(&node, &["export", "-"]).await;
+    assert_eq!(String::from_utf8_lossy(&exported.stdout).lines().count(), 1);
+    let notes = String::from_utf8_lossy(&exported.stderr);
+    assert!(notes.contains("omitted 2 keys attached to a lease"), "{notes}");
+}
+
+#[tokio::test]
 async fn failed_import_reports_line_and_can_resume() {
     let node = Node::start("node1", RELAXED_TIMEOUTS).await;
     node.wait_until_ready().await;

@@ -336,7 +336,7 @@ async fn node_exits_when_data_directory_is_deleted() {
 /// Fails if `crates/histogram` no longer replaces the upstream histogram library, whose tables alone exceed this limit.
 #[tokio::test]
 async fn idle_node_allocates_less_than_25_mb() {
-    let node = Node::start("node1", &[]).await;
+    let node = Node::start("node1", &["--workers=2"]).await;
     node.wait_until_ready().await;
     let allocated = node.allocated_bytes().expect("the node is running");
     assert!(allocated < 25_000_000, "{allocated} bytes");

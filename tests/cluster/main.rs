@@ -20,6 +20,7 @@
 //! catch_up.rs     a node that joins while more is written than the log retains
 //! edge_cases.rs   unusual keys and values at their limits, through leader and follower
 //! limits.rs       nodes with different limits
+//! workers.rs      many worker threads, and the limits that they share
 //! history.rs      history, identical on all nodes
 //! raft_port.rs    invalid and unauthenticated connections to the Raft port
 //! tls.rs          certificates and secret rotation
@@ -86,3 +87,4 @@ mod tls;
 mod txn;
 mod users;
 mod watch;
+mod workers;

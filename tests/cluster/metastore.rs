@@ -44,6 +44,7 @@ impl MetaStores {
         let log = File::create(self.log_path(id)).unwrap();
         let mut command = Command::new(self.work_dir.path().join("metaStore"));
         command.env_clear().current_dir(self.work_dir.path()).stderr(log);
+        command.envs(conure_harness::node::worker_environment());
         command.args(["--id", &id.to_string(), "--cluster", &cluster.join(",")]);
         command.args(["--port", &self.ports[id - 1].1.to_string()]).args(extra_args);
         self.processes[id - 1] = Some(command.spawn().unwrap());

@@ -75,6 +75,7 @@ impl KvsNodes {
         let mut command = Command::new(self.work_dir.path().join("kvs"));
         command
             .env_clear()
+            .envs(conure_harness::node::worker_environment())
             .current_dir(self.work_dir.path())
             .stderr(log)
             .arg(format!("node{id}.yaml"));
