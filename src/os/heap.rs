@@ -12,7 +12,7 @@
 //!
 //! The heap therefore starts with small pages, and uses huge pages once it grows beyond its first segments.
 
-use std::ffi::{c_int, c_long};
+use std::ffi::{c_int, c_long, c_void};
 
 pub use mimalloc::MiMalloc as Allocator;
 
@@ -26,6 +26,14 @@ const PURGE_DELAY_OPTION: c_int = 15;
 
 unsafe extern "C" {
     fn mi_option_set_default(option: c_int, value: c_long);
+    fn mi_arena_area(arena: c_int, size: *mut usize) -> *mut c_void;
+    fn mi_reserve_os_memory_ex(
+        size: usize,
+        commit: bool,
+        allow_large: bool,
+        exclusive: bool,
+        arena: *mut c_int,
+    ) -> c_int;
 }
 
 /// Makes the [`Allocator`] keep freed memory briefly, unless `MIMALLOC_PURGE_DELAY` is set. Must be called before a
@@ -50,6 +58,36 @@ pub fn begin_with_small_pages(threads: usize) {
     // is ignored, since it only leaves huge pages enabled.
     let _ =
         unsafe { rustix::mm::madvise(start.cast_mut().cast(), threads * SEGMENT_BYTES, advice) };
+}
+
+/// The id of the allocator's first arena, the mapping that holds the first segments.
+const FIRST_ARENA: c_int = 1;
+
+/// Extends the segments without huge pages to `threads`, which may exceed 32. A thread whose segment has huge pages
+/// takes 2 MiB even when idle. Must be called at most once, before those threads are started.
+pub fn extend_small_pages(threads: usize) {
+    let wanted_bytes = threads * SEGMENT_BYTES;
+    let missing_bytes = wanted_bytes - disable_huge_pages(FIRST_ARENA, wanted_bytes);
+    if missing_bytes == 0 {
+        return;
+    }
+    // The allocator fills its arenas in the order of their creation.
+    let mut arena = 0;
+    // SAFETY: the function only reserves address space, and `arena` is valid for writes.
+    if unsafe { mi_reserve_os_memory_ex(missing_bytes, false, false, false, &raw mut arena) } == 0 {
+        disable_huge_pages(arena, missing_bytes);
+    }
+}
+
+/// Disables huge pages for up to `max_bytes` at the start of an arena. Returns the length of that range.
+fn disable_huge_pages(arena: c_int, max_bytes: usize) -> usize {
+    let mut arena_bytes = 0;
+    // SAFETY: `arena_bytes` is valid for writes. It is set to 0 if there is no such arena.
+    let start = unsafe { mi_arena_area(arena, &raw mut arena_bytes) };
+    let len_bytes = max_bytes.min(arena_bytes);
+    // SAFETY: as in `begin_with_small_pages`.
+    let _ = unsafe { rustix::mm::madvise(start, len_bytes, rustix::mm::Advice::LinuxNoHugepage) };
+    len_bytes
 }
 
 #[cfg(test)]

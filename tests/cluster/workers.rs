@@ -50,12 +50,16 @@ async fn connect_and_request(address: &str) -> BufReader<TcpStream> {
 }
 
 #[tokio::test]
-async fn sixteen_workers_serve_one_store_within_their_descriptors() {
+async fn sixteen_workers_serve_one_store_with_few_resources() {
     let (few, many) = tokio::join!(start_with_workers(2), start_with_workers(16));
     until("eight descriptors for each additional worker of both ports", async || {
         (open_files(&many) <= open_files(&few) + 14 * 8).then_some(())
     })
     .await;
+
+    // A thread whose heap has huge pages takes at least 2 MiB.
+    let [few_bytes, many_bytes] = [&few, &many].map(|node| node.allocated_bytes().unwrap());
+    assert!(many_bytes < few_bytes + 28 * (768 << 10), "{few_bytes} and {many_bytes} bytes");
 
     // Each request opens a new connection, and HTTP connections go to the workers in turn.
     let http = conure_harness::http().pool_max_idle_per_host(0).build().unwrap();

@@ -56,13 +56,6 @@ use conuredb::storage::engine;
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;
 
-/// The expected number of threads besides the workers: those of a node (docs/ARCHITECTURE.md), plus a few short-lived
-/// ones.
-const OTHER_THREADS: usize = 12;
-
-/// The most threads that [`heap::begin_with_small_pages`] accepts.
-const MAX_SMALL_PAGE_THREADS: usize = 32;
-
 /// Run a node of ConureDB, a distributed key-value store.
 ///
 /// Settings come from four sources, each overriding the previous ones: the defaults, the configuration file,
@@ -92,8 +85,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    let threads = OTHER_THREADS + 2 * workers::default_count();
-    heap::begin_with_small_pages(threads.min(MAX_SMALL_PAGE_THREADS));
+    heap::begin_with_small_pages(workers::thread_count(workers::MIN_DEFAULT));
     heap::keep_freed_memory();
     // The demo's shell supports `lock`, which starts this binary again as the guard process that supervises the
     // program under the lock.

@@ -28,7 +28,7 @@ use conuredb::metrics::Metrics;
 use conuredb::os::net::TcpNetwork;
 use conuredb::os::seeds::HttpSeeds;
 use conuredb::os::tls::{Tls, TlsNetwork};
-use conuredb::os::{OsClock, OsRandom, files, process};
+use conuredb::os::{OsClock, OsRandom, files, heap, process};
 use conuredb::storage::disk::{self, Disk};
 use conuredb::storage::log::LogOptions;
 use conuredb::storage::store::StoreOptions;
@@ -111,6 +111,7 @@ async fn serve(
         log::warn!("{warning}");
     }
     fit_to_file_limit(&mut config, files::raise());
+    heap::extend_small_pages(workers::thread_count(config.workers));
     // Use absolute paths: the meaning of a relative one depends on where the node was started.
     let directory = std::path::absolute(&config.data_dir).unwrap_or(config.data_dir.clone());
     let log_dir = config.storage.log_dir.as_deref();

@@ -15,8 +15,11 @@ const MAX_DEFAULT: usize = 16;
 /// The descriptors of one HTTP worker and one etcd worker. Each has a runtime, which holds four.
 const FILES_PER_WORKER: u64 = 8;
 
+/// The threads of a node besides the workers (docs/ARCHITECTURE.md), plus a few short-lived ones.
+const OTHER_THREADS: usize = 12;
+
 /// Returns the default number of workers: one for each CPU that the process's affinity and cgroup quota allow.
-pub fn default_count() -> usize {
+fn default_count() -> usize {
     available_parallelism().map_or(MIN_DEFAULT, |cpus| cpus.get().clamp(MIN_DEFAULT, MAX_DEFAULT))
 }
 
@@ -33,4 +36,9 @@ pub fn connections(workers: usize, file_limit: u64) -> usize {
     // The descriptors that `files::connections` reserves include those of `MIN_DEFAULT` workers.
     let worker_files = workers.saturating_sub(MIN_DEFAULT) as u64 * FILES_PER_WORKER;
     files::connections(file_limit.saturating_sub(worker_files))
+}
+
+/// Returns the expected number of threads of a node with `workers` workers for each port.
+pub fn thread_count(workers: usize) -> usize {
+    OTHER_THREADS + 2 * workers
 }
