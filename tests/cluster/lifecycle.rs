@@ -20,7 +20,7 @@ async fn idle_heap_uses_small_pages_and_requests_huge_pages_for_growth() {
     if !fs::exists("/sys/kernel/mm/transparent_hugepage").expect("/sys is readable") {
         return eprintln!("this kernel has no huge pages");
     }
-    let node = Node::start("node1", &[]).await;
+    let node = Node::start("node1", &["--workers=2"]).await;
     node.wait_until_ready().await;
     let pid = node.pid().expect("the node is running").as_raw_nonzero();
     let maps = fs::read_to_string(format!("/proc/{pid}/smaps")).unwrap();
