@@ -15,8 +15,8 @@
 //!
 //! Suggested reading order: this file (settings and defaults), `settings` (how each key is parsed, bounded and
 //! printed), `layers` (merging the sources with the `config` crate), `yaml` and `variables` (two of the sources),
-//! `paths` (paths), `addresses` (advertised addresses), `check` (constraints between settings), [`cli`] (flags),
-//! `print`.
+//! `paths` (paths), `addresses` (advertised addresses), `elections` (derived timeouts), `check` (constraints between
+//! settings), [`cli`] (flags), `print`.
 //!
 //! Only two modules do I/O: `files` reads the disk and the environment, and `paths` checks whether a path with quotes
 //! or shell syntax exists under that literal name. Settings cannot be reloaded at run time; use a rolling restart.
@@ -36,6 +36,7 @@ mod addresses;
 mod check;
 #[doc(hidden)]
 pub mod cli;
+mod elections;
 mod error;
 mod files;
 mod host;
@@ -307,8 +308,8 @@ impl Default for Config {
             timeouts: Timeouts::default(),
             raft: RaftSettings {
                 heartbeat_interval: Duration::from_millis(100),
-                election_timeout_min: Duration::from_millis(300),
-                election_timeout_max: Duration::from_millis(600),
+                election_timeout_min: elections::DEFAULT_MIN,
+                election_timeout_max: elections::DEFAULT_MAX,
                 checkpoint_log_bytes: 0,
                 keep_log_entries: 10_000,
                 snapshot_bytes_per_second: 64 * 1024 * 1024,

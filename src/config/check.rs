@@ -211,7 +211,7 @@ pub fn check(config: &Config, errors: &mut Vec<ConfigError>) {
             &["raft.lease_clock_drift", "raft.election_timeout_min"],
             "the drift must be less than the timeout, or a read lease would never be valid"
                 .to_owned(),
-            "set the drift well below the timeout, such as 50ms for 300ms, or to 0s to disable lease reads",
+            "set the drift well below the timeout, such as 50ms for 1s, or to 0s to disable lease reads",
         );
     }
     if raft.heartbeat_interval * 2 > raft.election_timeout_min {

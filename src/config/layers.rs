@@ -8,7 +8,7 @@ use config::{Map, Source, Value, ValueKind};
 
 use super::error::{ConfigError, ConfigErrors};
 use super::settings::{SETTINGS, find};
-use super::{Config, HostPort, check, paths, variables, yaml};
+use super::{Config, HostPort, check, elections, paths, variables, yaml};
 use crate::text;
 
 /// The default HTTPS port.
@@ -162,6 +162,7 @@ pub fn merge(layers: Vec<Layer>, mut errors: Vec<ConfigError>) -> Result<Config,
         }
         config.https_addr.get_or_insert_with(|| at("", HTTPS_PORT));
     }
+    elections::derive(&mut config);
     check::warn(&mut config);
     check::check(&config, &mut errors);
     match errors.is_empty() {

@@ -337,14 +337,14 @@ pub static SETTINGS: &[Setting] = &[
     setting!(
         "raft.election_timeout_min",
         raft.election_timeout_min,
-        |raw| value::duration(raw, MILLI..=MINUTE),
-        "a duration, such as 300ms"
+        |raw| value::duration(raw, MILLI..=super::elections::LONGEST),
+        "a duration, such as 1s"
     ),
     setting!(
         "raft.election_timeout_max",
         raft.election_timeout_max,
-        |raw| value::duration(raw, MILLI..=MINUTE),
-        "a duration, such as 600ms"
+        |raw| value::duration(raw, MILLI..=super::elections::LONGEST),
+        "a duration, such as 2s"
     ),
     setting!(
         "raft.checkpoint_log_bytes",

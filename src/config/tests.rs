@@ -222,8 +222,11 @@ fn conflicting_settings_are_refused_with_remedy() {
         (&["--etcd-addr=:8081"], "both listen on port 8081"),
         (&["--etcd-advertise-url=0.0.0.0:1"], "clients cannot connect to http://0.0.0.0:1"),
         (&["--cluster-secret=a", "--cluster-secret-file=b"], "the secret is given twice"),
-        (&["--set=raft.election_timeout_min=600ms"], "equal timeouts split votes"),
-        (&["--set=raft.heartbeat_interval=151ms"], "one late heartbeat would start an election"),
+        (
+            &["--set=raft.election_timeout_min=600ms", "--set=raft.election_timeout_max=600ms"],
+            "equal timeouts split votes",
+        ),
+        (&["--set=raft.heartbeat_interval=501ms"], "one late heartbeat would start an election"),
         (
             &["--set=limits.max_value_bytes=16MiB"],
             "set storage.log_segment_bytes to at least 1MiB more",
@@ -235,6 +238,30 @@ fn conflicting_settings_are_refused_with_remedy() {
         let errors = errors("", &[], flags);
         assert!(errors.contains(expected), "{flags:?}: {errors}");
         assert_eq!(errors.lines().count(), 1, "{flags:?}: {errors}");
+    }
+}
+
+#[test]
+fn unset_election_timeout_follows_the_other_and_keeps_earlier_configurations_valid() {
+    // All but the first two were valid with the defaults of release 0.2: 100ms, 300ms and 600ms.
+    for (yaml, expected_ms) in [
+        ("election_timeout_min: 3s", (3_000, 6_000)),
+        ("election_timeout_min: 45s", (45_000, 60_000)),
+        ("heartbeat_interval: 150ms", (1_000, 2_000)),
+        ("lease_clock_drift: 299ms", (1_000, 2_000)),
+        ("election_timeout_min: 200ms", (200, 600)),
+        ("election_timeout_min: 300ms", (300, 600)),
+        ("election_timeout_min: 599ms", (599, 1_198)),
+        ("election_timeout_max: 301ms, heartbeat_interval: 150ms", (300, 301)),
+        ("election_timeout_max: 600ms, lease_clock_drift: 299ms", (300, 600)),
+        ("election_timeout_max: 1001ms", (500, 1_001)),
+        ("election_timeout_max: 10s", (1_000, 10_000)),
+        ("election_timeout_min: 250ms, election_timeout_max: 260ms", (250, 260)),
+    ] {
+        let config = load(&format!("raft: {{ {yaml} }}"), &[], &[]).expect(yaml);
+        let (min, max) = (config.raft.election_timeout_min, config.raft.election_timeout_max);
+        assert_eq!((min.as_millis(), max.as_millis()), expected_ms, "{yaml}");
+        assert_eq!(load(&config.to_yaml(), &[], &[]).expect(yaml).raft, config.raft, "{yaml}");
     }
 }
 
