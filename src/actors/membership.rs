@@ -22,6 +22,7 @@
 
 pub mod autopilot;
 mod changes;
+mod commit_rate;
 pub mod discovery;
 mod duplicate_cluster;
 mod join_requests;
@@ -117,6 +118,7 @@ struct Shared {
     monitored_since: Arc<std::sync::Mutex<BTreeMap<NodeId, Instant>>>,
     /// The time of the last request to each learner to connect back to this leader, and the number of such requests.
     connect_back_requests: Arc<std::sync::Mutex<BTreeMap<NodeId, (Instant, u32)>>>,
+    commit_rate: Arc<std::sync::Mutex<commit_rate::CommitRate>>,
     replacement: Arc<std::sync::Mutex<replacement::ReplacementRequests>>,
     rejoin: Rejoin,
     /// The earliest time at which to retry a failed address announcement.
@@ -147,6 +149,7 @@ impl MembershipActor {
             rules,
             monitored_since: Arc::default(),
             connect_back_requests: Arc::default(),
+            commit_rate: Arc::default(),
             replacement: Arc::default(),
             rejoin,
             etcd_url: options.etcd_url.clone(),

@@ -130,12 +130,19 @@ impl Shared {
     }
 
     /// Returns the members as this leader sees them. `silent_for` is capped at how long this leader has monitored
-    /// the member, because a new member, or any member under a new leader, has had no time to respond.
+    /// the member, because a new member, or any member under a new leader, has had no time to respond. `lag` excludes the
+    /// entries of one round trip, which even a member that keeps up has not acknowledged yet.
     pub(super) fn monitored_peers(&self) -> Vec<Peer> {
         let mut peers = self.admin.peers();
         let mut monitored = self.monitored_since.lock().unwrap_or_else(PoisonError::into_inner);
         monitored.retain(|id, _| peers.iter().any(|peer| peer.member.node_id == *id));
+        let context = self.admin.context();
+        let mut commit_rate = self.commit_rate.lock().unwrap_or_else(PoisonError::into_inner);
+        commit_rate.observe(context.metrics.commit_index.get());
         for peer in &mut peers {
+            let in_flight =
+                commit_rate.entries_within(context.peers.round_trip(peer.member.node_id));
+            peer.lag = peer.lag.map(|lag| lag.saturating_sub(in_flight));
             let since = monitored.entry(peer.member.node_id).or_insert_with(Instant::now);
             peer.silent_for = peer.silent_for.min(since.elapsed());
         }

@@ -13,8 +13,10 @@ use crate::actors::raft::members::admin::{Admin, MemberChange, Peer};
 use crate::actors::raft::rpc::Request;
 use crate::types::{AskedBy, NodeId, is_node_name};
 
-/// The timeout for probing a member's old address before concluding that it has moved.
+/// The timeout for probing a member's old address before concluding that it has moved, in addition to the round trips
+/// of a connection with TLS and the handshake.
 const OLD_ADDRESS_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+const OLD_ADDRESS_PROBE_ROUND_TRIPS: u32 = 4;
 
 impl Shared {
     /// Completes a joint consensus change whose leader failed between the two phases. Until then, every decision needs
@@ -242,9 +244,9 @@ impl Shared {
         existing: &Member,
         requested: &Member,
     ) -> Result<(), RequestError> {
-        let probe =
-            timeout(OLD_ADDRESS_PROBE_TIMEOUT, self.admin.fetch_peer_info(&existing.raft_addr))
-                .await;
+        let round_trip = self.admin.context().peers.round_trip(existing.node_id);
+        let limit = OLD_ADDRESS_PROBE_TIMEOUT + round_trip * OLD_ADDRESS_PROBE_ROUND_TRIPS;
+        let probe = timeout(limit, self.admin.fetch_peer_info(&existing.raft_addr)).await;
         match probe {
             Ok(Ok(info))
                 if info.node_id == existing.node_id && info.raft_addr == existing.raft_addr =>

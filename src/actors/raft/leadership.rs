@@ -6,7 +6,9 @@
 
 pub mod detector;
 pub mod failure_tracker;
+pub(crate) mod heartbeats;
 pub mod stall;
+mod standby;
 pub mod takeover;
 
 use std::time::Duration;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::knobs;
+use crate::types::Level;
 
 /// The default number of applied entries between checkpoints, regardless of size. It bounds the replay of small entries
 /// after a crash to about a second. With random writes to a million records, a checkpoint writes most leaves no matter
@@ -16,6 +17,18 @@ const MAX_CHECKPOINT_BYTES: u64 = 1 << 30;
 /// Under heavy load, the threshold is chosen so that a checkpoint writes this many bytes of pages per byte of log that
 /// it covers.
 const PAGE_BYTES_PER_LOG_BYTE: u64 = 3;
+
+/// The minimum election timeout must cover this many round trips. A distant follower receives one heartbeat per round
+/// trip, and starts to probe its leader after two thirds of the timeout.
+const ROUND_TRIPS_PER_ELECTION_TIMEOUT: u32 = 3;
+
+/// The limit on the wait for a leader, unless one election takes longer. It is below the default write timeout, so that
+/// a client is told that its write was not applied before it gives up.
+const USUAL_NO_LEADER_LIMIT: Duration = Duration::from_secs(4);
+
+/// The default minimum election timeout of the releases before [`LONG_ELECTION_TIMEOUT_LEVEL`].
+const SHORT_ELECTION_TIMEOUT: Duration = Duration::from_millis(300);
+const LONG_ELECTION_TIMEOUT_LEVEL: Level = 8;
 
 /// The timing and checkpoint settings of Raft.
 #[derive(Debug, Clone, Copy)]
@@ -66,6 +79,29 @@ impl RaftTiming {
         Some(self.election_timeout_min.saturating_sub(self.lease_clock_drift?))
     }
 
+    /// Returns the duration of the read lease in a cluster at protocol level `level`. During a rolling upgrade, members
+    /// with the same configuration may have the shorter default timeout of their release, and vote that much earlier.
+    pub(crate) fn lease_of_reads_at(&self, level: Level) -> Option<Duration> {
+        let mut timing = *self;
+        if level < LONG_ELECTION_TIMEOUT_LEVEL {
+            timing.election_timeout_min = timing.election_timeout_min.min(SHORT_ELECTION_TIMEOUT);
+        }
+        timing.lease_of_reads()
+    }
+
+    /// Returns the time that openraft waits for the response to a heartbeat: the longest that it accepts.
+    pub(crate) fn heartbeat_timeout(&self) -> Duration {
+        let longest = self.election_timeout_min.saturating_sub(Duration::from_millis(1));
+        longest.max(self.heartbeat_interval)
+    }
+
+    /// Returns the minimum election timeout that a link with this round-trip time needs, if the configured one is
+    /// shorter.
+    pub(crate) fn election_timeout_needed_for(&self, round_trip: Duration) -> Option<Duration> {
+        Some(round_trip * ROUND_TRIPS_PER_ELECTION_TIMEOUT)
+            .filter(|needed| *needed > self.election_timeout_min)
+    }
+
     /// Returns the time without contact after which a follower considers its leader lost. It allows for more than one
     /// election, so if none has succeeded by then, no quorum is reachable.
     pub fn contact_timeout(&self) -> Duration {
@@ -78,9 +114,10 @@ impl RaftTiming {
     }
 
     /// Returns how long a request that no leader has accepted keeps retrying. It covers several elections, although the
-    /// first usually succeeds.
+    /// first usually succeeds. With long timeouts it covers at least one.
     pub fn no_leader_timeout(&self) -> Duration {
-        self.election_timeout_max * 4
+        let one_election = self.contact_timeout();
+        (2 * one_election).min(USUAL_NO_LEADER_LIMIT).max(one_election)
     }
 
     #[doc(hidden)]

@@ -3,7 +3,7 @@
 //!
 //! * **The process has exited**: its connections close, and its port refuses new ones.
 //! * **The machine is unreachable**: no heartbeat arrives for the minimum election timeout, and its port accepts no
-//!   connection during the last third of that time.
+//!   connection during the last third of that time. On a slow link, that probe is extended to outlast a round trip.
 
 use std::fmt;
 use std::io::ErrorKind;
@@ -21,9 +21,6 @@ use crate::types::NodeId;
 
 /// The delays between probes of a port. Several are needed because an exiting process closes its sockets one by one.
 const PROBE_DELAYS_MS: [u64; 8] = [0, 1, 1, 2, 4, 8, 16, 32];
-
-/// The timeout of one such probe. A reachable machine refuses a connection immediately.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailureSignal {
@@ -62,34 +59,48 @@ impl FollowedLeader {
 }
 
 /// Waits for a sign that the leader has failed. Returns `None` when this Raft instance has stopped.
-pub async fn next_failure(
+///
+/// Calls `on_disconnect` whenever the leader's connections have closed, before its port is probed. If that probe
+/// confirms the failure, also returns the result of the call.
+pub async fn next_failure<T>(
     context: &Context,
     raft: &Arc<RaftHandle>,
-) -> Option<(FollowedLeader, FailureSignal)> {
+    on_disconnect: impl Fn(&FollowedLeader) -> T,
+) -> Option<(FollowedLeader, FailureSignal, Option<T>)> {
     tokio::select! {
         biased;
-        followed = wait_for_unreachable(context, raft) => Some((followed?, FailureSignal::Unreachable)),
-        followed = wait_for_exit(context, raft) => is_running(context, raft).then_some((followed, FailureSignal::ProcessExited)),
+        followed = wait_for_unreachable(context, raft) => Some((followed?, FailureSignal::Unreachable, None)),
+        (followed, result) = wait_for_exit(context, raft, on_disconnect) => {
+            is_running(context, raft).then_some((followed, FailureSignal::ProcessExited, Some(result)))
+        }
     }
 }
 
-async fn wait_for_exit(context: &Context, raft: &Raft) -> FollowedLeader {
+async fn wait_for_exit<T>(
+    context: &Context,
+    raft: &Raft,
+    on_disconnect: impl Fn(&FollowedLeader) -> T,
+) -> (FollowedLeader, T) {
     loop {
         let disconnected = context.departures.next_disconnects().await;
         if let Some(followed) = FollowedLeader::current(raft)
             && let Some(address) = disconnected.get(&followed.leader)
-            && refuses_connections(context, address).await
         {
-            return followed;
+            let result = on_disconnect(&followed);
+            if refuses_connections(context, address).await {
+                return (followed, result);
+            }
         }
     }
 }
 
 /// Returns whether connections to `address` are refused, which means that the machine is up but nothing is listening.
 async fn refuses_connections(context: &Context, address: &str) -> bool {
+    // A refusal takes a name lookup and a round trip. If it takes longer than this, the leader counts as unreachable.
+    let limit = context.timing.election_timeout_min;
     for delay_ms in PROBE_DELAYS_MS {
         sleep(Duration::from_millis(delay_ms)).await;
-        match timeout(PROBE_TIMEOUT, context.peers.dialer().network.probe(address)).await {
+        match timeout(limit, context.peers.dialer().network.probe(address)).await {
             Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => return true,
             // The socket may be about to close: probe again.
             Ok(Ok(())) => {}
@@ -112,7 +123,9 @@ async fn wait_for_unreachable(context: &Context, raft: &Arc<RaftHandle>) -> Opti
             continue;
         }
         // Give the probe its full time even if this node was itself delayed.
-        let until = Instant::now() + probe_time;
+        let leader = raft.metrics().borrow_watched().current_leader;
+        let round_trip = leader.map_or(Duration::ZERO, |leader| context.peers.round_trip(leader));
+        let until = Instant::now() + probe_time.max(round_trip * 3 / 2);
         // After a longer time without contact, leave the failover to the normal election.
         if elapsed < context.timing.election_timeout_max
             && let Some(followed) = FollowedLeader::current(raft)

@@ -19,6 +19,8 @@ use crate::types::NodeId;
 struct State {
     /// The number of incoming connections and the advertised address of each connected member.
     connected: BTreeMap<NodeId, (usize, String)>,
+    /// The total number of incoming connections from members.
+    accepted: u64,
     /// Members whose last connection has closed, until `next_disconnects` returns them.
     disconnected: BTreeMap<NodeId, String>,
     /// The leader whose process has exited or whose machine is unreachable.
@@ -56,10 +58,16 @@ impl FailureTracker {
         self.state.send_modify(|state| {
             let (count, address) = state.connected.entry(info.node_id).or_default();
             *count += 1;
+            state.accepted += 1;
             address.clone_from(&info.raft_addr);
             state.disconnected.remove(&info.node_id);
             state.failed_leader.take_if(|failed| *failed == info.node_id);
         });
+    }
+
+    /// Returns the number of connections that members have opened to this node since it started.
+    pub(crate) fn connections_accepted(&self) -> u64 {
+        self.state.borrow().accepted
     }
 
     /// Records that a connection from a member has closed.

@@ -23,14 +23,15 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::detector::{self, FollowedLeader};
 use super::failure_tracker::IgnoreGuard;
+use super::standby::keep_connections_open;
 use crate::actors::messages::RequestError;
 use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::Context;
-use crate::actors::raft::monitor::is_running;
 use crate::actors::raft::replication::peers::Lane;
 use crate::actors::raft::rpc::{Request, Response};
 use crate::actors::raft::types::{Metrics, TypeConfig, Vote};
@@ -38,19 +39,15 @@ use crate::planted_bugs::{PlantedBug, planted};
 use crate::types::{Level, LogId, NodeId};
 
 /// The protocol level that introduced the takeover requests.
-const TAKEOVER_LEVEL: Level = 7;
+pub(super) const TAKEOVER_LEVEL: Level = 7;
 
-/// The time that a node waits to detect the failure itself before it responds to a query or a vote request.
-const DETECTION_TIMEOUT: Duration = Duration::from_millis(50);
+/// The time that a node waits to detect the failure itself before it responds to a query or a vote request, on a
+/// network without delay. See [`detection_timeout`].
+const BASE_DETECTION_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// The number of takeover attempts per failure. Each waits up to `DETECTION_TIMEOUT` for an election. Also the number
+/// The number of takeover attempts per failure. Each waits up to [`detection_timeout`] for an election. Also the number
 /// of times that a node waits for the old leader's read lease to expire.
 const MAX_ATTEMPTS: usize = 8;
-
-/// The interval between requests that keep connections to the other voters open for a failover. It starts short and
-/// doubles, because the cluster may not have reached the required protocol level at first.
-const MAX_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
-const INITIAL_KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Replaces failed leaders until this Raft instance stops.
 pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
@@ -64,29 +61,50 @@ pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
     }
 }
 
-async fn replace_failed_leaders(context: &Context, raft: &Arc<RaftHandle>) {
-    while let Some((FollowedLeader { leader, metrics_before }, signal)) =
-        detector::next_failure(context, raft).await
+async fn replace_failed_leaders(context: &Arc<Context>, raft: &Arc<RaftHandle>) {
+    let query = |followed: &FollowedLeader| start_choosing_successor(context, followed);
+    while let Some((FollowedLeader { leader, metrics_before }, signal, early_choice)) =
+        detector::next_failure(context, raft, query).await
     {
         if context.level() >= TAKEOVER_LEVEL {
             log::info!("leader {} has failed: {signal}", leader_name(&metrics_before, leader));
             context.departures.note_failed(leader, signal);
-            run_takeover(context, raft, leader, &metrics_before).await;
+            let successor = match early_choice {
+                Some(choice) => choice.await.ok().flatten(),
+                None => None,
+            };
+            run_takeover(context, raft, leader, &metrics_before, successor).await;
         }
     }
 }
 
-async fn keep_connections_open(context: &Arc<Context>, raft: &Arc<RaftHandle>) {
-    let mut interval = INITIAL_KEEPALIVE_INTERVAL;
-    loop {
-        sleep(interval).await;
-        if !is_running(context, raft) {
-            return;
-        }
-        let metrics = raft.metrics().borrow_watched().clone();
-        query_voter_leases(context.clone(), metrics).await;
-        interval = (2 * interval).min(MAX_KEEPALIVE_INTERVAL);
+/// Queries the other voters while the leader's port is still being probed, which saves half a round trip.
+fn start_choosing_successor(
+    context: &Arc<Context>,
+    followed: &FollowedLeader,
+) -> oneshot::Receiver<Option<NodeId>> {
+    let (sender, choice) = oneshot::channel();
+    if context.level() >= TAKEOVER_LEVEL {
+        let (shared, leader) = (context.clone(), followed.leader);
+        let metrics = followed.metrics_before.clone();
+        context.peers.dialer().spawner.spawn(async move {
+            // The receiver is gone if the leader turned out to be alive.
+            let _ = sender.send(choose_successor(&shared, leader, &metrics).await);
+        });
     }
+    choice
+}
+
+/// Returns the round-trip time to the most distant voter.
+fn slowest_round_trip(context: &Context) -> Duration {
+    let Some(raft) = context.raft.load_full() else { return Duration::ZERO };
+    raft.voter_ids().map(|id| context.peers.round_trip(id)).max().unwrap_or_default()
+}
+
+/// Returns how long to wait for this node or another to detect a failure. That takes one and a half round trips to the
+/// leader: half for its connections to close, and one for the probe.
+fn detection_timeout(context: &Context) -> Duration {
+    BASE_DETECTION_TIMEOUT + 2 * slowest_round_trip(context)
 }
 
 fn leader_name(metrics: &Metrics, leader: NodeId) -> &str {
@@ -114,16 +132,20 @@ pub async fn query_voter_leases(context: Arc<Context>, metrics: Metrics) {
     }
 }
 
-/// Runs the takeover protocol for a failed leader.
+/// Runs the takeover protocol for a failed leader. The first attempt uses `chosen`, if a successor is already chosen.
 async fn run_takeover(
     context: &Context,
     raft: &RaftHandle,
     leader: NodeId,
     metrics_before: &Metrics,
+    mut chosen: Option<NodeId>,
 ) {
     let mut changes = raft.metrics();
     for _ in 0..MAX_ATTEMPTS {
-        let successor = choose_successor(context, leader, metrics_before).await;
+        let successor = match chosen.take() {
+            Some(successor) => Some(successor),
+            None => choose_successor(context, leader, metrics_before).await,
+        };
         let has_vote_changed = changes.borrow_watched().vote != metrics_before.vote;
         if has_vote_changed || !context.departures.is_known_failed(leader) {
             return;
@@ -145,7 +167,7 @@ async fn run_takeover(
                 return;
             }
         }
-        let deadline = Instant::now() + DETECTION_TIMEOUT;
+        let deadline = Instant::now() + detection_timeout(context);
         while changes.borrow_watched().vote == metrics_before.vote {
             let remaining = deadline.saturating_duration_since(Instant::now());
             if !matches!(timeout(remaining, changes.changed()).await, Ok(Ok(()))) {
@@ -163,10 +185,11 @@ async fn choose_successor(
 ) -> Option<NodeId> {
     let membership = &metrics_before.membership_config;
     let others = membership.voter_ids().filter(|id| *id != metrics_before.id && *id != leader);
+    let limit = 2 * detection_timeout(context);
     let requests = others.map(async |id| {
         let node = membership.get_node(&id)?;
         let request = Request::AskGone { leader };
-        match context.peers.ask(id, node, Lane::Forward, &request, 2 * DETECTION_TIMEOUT).await {
+        match context.peers.ask(id, node, Lane::Forward, &request, limit).await {
             Ok(Response::Gone { last }) => Some((last, Reverse(id))),
             _ => None,
         }
@@ -227,7 +250,7 @@ pub async fn handle_failure_query(
     context: &Context,
     leader: NodeId,
 ) -> Result<Response, RequestError> {
-    match context.departures.wait_until_failed(leader, DETECTION_TIMEOUT).await {
+    match context.departures.wait_until_failed(leader, detection_timeout(context)).await {
         true => Ok(Response::Gone { last: last_log_id(context) }),
         false => Err(leader_not_failed()),
     }
@@ -241,7 +264,7 @@ pub async fn vote(
     request: VoteRequest<TypeConfig>,
 ) -> Result<VoteResponse<TypeConfig>, RequestError> {
     let raft = context.raft()?;
-    let has_failed = context.departures.wait_until_failed(leader, DETECTION_TIMEOUT).await;
+    let has_failed = context.departures.wait_until_failed(leader, detection_timeout(context)).await;
     let followed = raft.metrics().borrow_watched().vote;
     let is_next_term = request.vote.leader_id.term == followed.leader_id.term + 1;
     if !has_failed || !is_next_term || followed.leader_id.voted_for != leader {

@@ -9,10 +9,11 @@
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use futures_util::Stream;
+use futures_util::{Stream, StreamExt, stream};
 use openraft::alias::SnapshotOf;
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{
@@ -25,11 +26,12 @@ use openraft::raft::{
 };
 use openraft::type_config::TypeConfigExt;
 use openraft::{OptionalSend, RaftNetworkV2, StorageError};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::peers::{Lane, PeerError, Peers};
 use super::pipeline::{self, EMPTY_REQUEST_DELAY, Signals};
 use super::transfer::{self, Pace, SendError};
+use super::voter_logs::VoterLogs;
 use crate::actors::peer::link::LinkError;
 use crate::actors::raft::leadership::failure_tracker::FailureTracker;
 use crate::actors::raft::purge::CatchUps;
@@ -43,6 +45,7 @@ pub struct NetworkFactory {
     own_id: NodeId,
     peers: Peers,
     acknowledged: Acknowledged,
+    voter_logs: VoterLogs,
     signals: Signals,
     catch_ups: CatchUps,
     /// The rate limit for snapshots to each peer; 0 means unlimited.
@@ -86,6 +89,7 @@ impl NetworkFactory {
             own_id,
             peers,
             acknowledged,
+            voter_logs: VoterLogs::default(),
             signals,
             catch_ups,
             snapshot_bytes_per_second,
@@ -104,6 +108,7 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
             node: node.clone(),
             peers: self.peers.clone(),
             acknowledged: self.acknowledged.clone(),
+            voter_logs: self.voter_logs.clone(),
             signals: self.signals.clone(),
             catch_ups: self.catch_ups.clone(),
             lane: Lane::Raft,
@@ -124,6 +129,7 @@ pub struct PeerClient {
     node: PeerNode,
     peers: Peers,
     acknowledged: Acknowledged,
+    voter_logs: VoterLogs,
     signals: Signals,
     catch_ups: CatchUps,
     lane: Lane,
@@ -134,6 +140,9 @@ pub struct PeerClient {
 /// The timeout of an append with entries: well above the slowest fsync, and enough for the largest entry on a slow
 /// network. openraft's own timeout is meant for heartbeats, and a later response is still useful.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The end of a stream of appends is delayed by the round-trip time divided by this.
+const LINGERS_PER_ROUND_TRIP: u32 = 32;
 
 impl PeerClient {
     async fn send_rpc(
@@ -150,13 +159,19 @@ impl PeerClient {
 
     async fn append(
         &self,
-        rpc: AppendEntriesRequest<TypeConfig>,
+        mut rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         let limit = match rpc.entries.is_empty() {
             true => option.soft_ttl(),
             false => APPEND_TIMEOUT.max(option.soft_ttl()),
         };
+        if let Some(shortcut) = self.voter_logs.shorten(self.target, &mut rpc) {
+            self.acknowledged.note(self.target, rpc.vote, shortcut.last_index);
+            if shortcut.is_answered {
+                return Ok(AppendEntriesResponse::PartialSuccess(rpc.prev_log_id));
+            }
+        }
         let (vote, prev_index) = (rpc.vote, rpc.prev_log_id.map(|id| id.index));
         let last = rpc.entries.last().map(|entry| entry.log_id.index).or(prev_index);
         // Read this before sending. An acknowledgement recorded later may be newer than this request's response.
@@ -266,9 +281,24 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             Lane::Heartbeat => Duration::ZERO,
             _ => EMPTY_REQUEST_DELAY,
         };
+        let may_commit = Arc::new(AtomicBool::new(false));
+        let sent_own_term = may_commit.clone();
         let responses = pipeline::run(input, signals, empty_request_delay, move |rpc| {
+            let term = rpc.vote.leader_id.term;
+            if rpc.entries.last().is_some_and(|entry| *entry.log_id.leader_id == term) {
+                sent_own_term.store(true, Ordering::Relaxed);
+            }
             client.append(rpc, option.clone())
         });
+        // A new leader's first commit ends its first stream. If openraft's replication task learns of that commit before
+        // it is given its next stream, it spends a round trip on the commit index alone, and writes wait behind that.
+        let linger = stream::once(async move {
+            if may_commit.load(Ordering::Relaxed) {
+                sleep(client.peers.round_trip(client.target) / LINGERS_PER_ROUND_TRIP).await;
+            }
+        });
+        let responses: BoxStream<'s, _> =
+            Box::pin(responses.chain(linger.filter_map(|()| std::future::ready(None))));
         Box::pin(std::future::ready(Ok(responses)))
     }
 
@@ -279,7 +309,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         // In a voluntary transfer the leader notifies its followers, which then vote immediately. A failed leader
         // cannot, so a takeover uses `Succeed`, which has each voter verify the failure.
-        let term = rpc.vote.leader_id.term;
+        let (term, own_last) = (rpc.vote.leader_id.term, rpc.last_log_id);
         let failed_leader =
             self.failure_tracker.replaced_leader(term).filter(|_| rpc.leadership_transfer);
         let (request, lane) = match failed_leader {
@@ -289,7 +319,10 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         let limit = option.soft_ttl();
         let result = self.peers.ask(self.target, &self.node, lane, &request, limit).await;
         match result.map_err(|error| self.rpc_error(error, RPCTypes::Vote, limit))? {
-            Response::Vote(response) => Ok(response),
+            Response::Vote(response) => {
+                self.voter_logs.note_vote(self.target, term, own_last, &response);
+                Ok(response)
+            }
             _ => mismatch(),
         }
     }

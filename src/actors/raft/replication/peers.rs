@@ -14,6 +14,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::addresses::Addresses;
+use super::round_trips::RoundTrips;
 use crate::actors::messages::RequestError;
 use crate::actors::peer::dial::Dialer;
 use crate::actors::peer::handshake::{PeerInfo, Purpose};
@@ -50,6 +51,7 @@ pub struct Peers {
     dialer: Dialer,
     links: Arc<Mutex<BTreeMap<(NodeId, Lane), Link>>>,
     addresses: Arc<Mutex<Addresses>>,
+    round_trips: Arc<Mutex<RoundTrips>>,
 }
 
 /// The error of a peer request.
@@ -76,7 +78,12 @@ impl PeerError {
 
 impl Peers {
     pub fn new(dialer: Dialer) -> Peers {
-        Peers { dialer, links: Arc::default(), addresses: Arc::default() }
+        Peers {
+            dialer,
+            links: Arc::default(),
+            addresses: Arc::default(),
+            round_trips: Arc::default(),
+        }
     }
 
     /// Returns the address at which to dial a member.
@@ -121,6 +128,7 @@ impl Peers {
     pub fn remember(&self, members: BTreeMap<NodeId, String>) {
         let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
         links.retain(|(node_id, _), _| members.contains_key(node_id));
+        self.round_trips().retain(|node_id| members.contains_key(node_id));
         self.addresses().remember(members);
     }
 
@@ -136,6 +144,15 @@ impl Peers {
 
     fn addresses(&self) -> MutexGuard<'_, Addresses> {
         self.addresses.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the estimated round-trip time to a member, or zero if it has not been measured.
+    pub(crate) fn round_trip(&self, node_id: NodeId) -> Duration {
+        self.round_trips().estimate(node_id).unwrap_or_default()
+    }
+
+    fn round_trips(&self) -> MutexGuard<'_, RoundTrips> {
+        self.round_trips.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Discards all links and addresses, for a new incarnation.
@@ -167,6 +184,9 @@ impl Peers {
     ) -> Result<Response, PeerError> {
         let started = Instant::now();
         let link = self.link(node_id, node, lane);
+        // These requests wait for neither a disk nor another node, so on an open connection they take one round trip.
+        let is_immediate = matches!(request, Request::AskLease | Request::AskClock);
+        let was_connected = link.version().is_some();
         let response = ask_soon(&link, request, send_within, timeout).await;
         if let Err(PeerError::Link(LinkError::Unreachable { .. })) = &response {
             let address = link.address();
@@ -181,7 +201,10 @@ impl Peers {
         match &response {
             Err(PeerError::Link(LinkError::TakenBack { .. })) => {}
             Err(PeerError::Link(_)) => peer_metrics.count_failure(lane.name()),
-            Ok(_) if lane == Lane::Heartbeat => {
+            Ok(_) if is_immediate && was_connected => {
+                self.round_trips().record(node_id, started.elapsed());
+            }
+            Ok(_) if lane == Lane::Heartbeat && !is_immediate => {
                 peer_metrics.observe_round_trip(&node.name, started.elapsed());
             }
             _ => {}
