@@ -33,7 +33,7 @@ pub use self::IdentityStore as Place;
 use super::batching::propose::{BatchSequence, RaftHandle};
 use super::context::Context;
 use super::leadership;
-use super::leadership::{stall, takeover};
+use super::leadership::{heartbeats, stall, takeover};
 use super::log_store::LogStore;
 use super::members::admin::Admin;
 use super::members::{level, removal};
@@ -192,6 +192,7 @@ impl Shared {
         self.spawner.spawn(expiry::run(self.context.clone(), raft.clone()));
         self.spawner.spawn(retention::run(self.context.clone(), raft.clone()));
         self.spawner.spawn(level::run(self.context.clone(), raft.clone()));
+        self.spawner.spawn(heartbeats::follow(self.context.clone(), raft.clone()));
         self.spawner.spawn(stall::run(self.context.clone(), raft.clone()));
         self.spawner.spawn(takeover::run(self.context.clone(), raft.clone()));
         self.spawner.spawn(monitor::checkpoints(self.context.clone(), raft));
@@ -212,7 +213,9 @@ impl Shared {
         let ms = |duration: Duration| duration.as_millis() as u64;
         Config {
             cluster_name: "conuredb".into(),
-            heartbeat_interval: ms(timing.heartbeat_interval),
+            // `leadership::heartbeats` sends the heartbeats, so this is only their timeout.
+            heartbeat_interval: ms(timing.heartbeat_timeout()),
+            enable_heartbeat: false,
             election_timeout_min: ms(timing.election_timeout_min),
             election_timeout_max: ms(timing.election_timeout_max),
             install_snapshot_timeout: ms(SNAPSHOT_CHUNK_TIMEOUT),

@@ -35,7 +35,7 @@ fn no_leader(reason: &str) -> RequestError {
 
 /// Returns the read index for a lease read, or `None` if this node holds no lease.
 async fn lease_read_index(context: &Context) -> Option<u64> {
-    let lease = context.timing.lease_of_reads()?;
+    let lease = context.timing.lease_of_reads_at(context.level())?;
     let raft = context.raft().ok()?;
     if planted(PlantedBug::LeaseTooLong) {
         let metrics = raft.metrics().borrow_watched().clone();

@@ -197,7 +197,7 @@ impl PeerService {
                 takeover::handle_failure_query(&self.context, leader).await
             }
             Request::Succeed { leader, vote } => {
-                self.refuse_vote_after_restart(false)?;
+                // A recent restart needs no refusal here: `takeover::vote` waits for the read lease itself.
                 takeover::vote(&self.context, leader, vote).await.map(Response::Vote)
             }
         }

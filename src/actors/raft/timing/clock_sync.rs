@@ -37,8 +37,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// The interval between clock queries to other nodes.
 const QUERY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The change in offset above which it is recorded. Also the maximum round-trip time of a response that is precise
-/// enough to measure it.
+/// The change in offset above which it is recorded. Also the maximum error of a response that is used to measure it,
+/// which is half of its round-trip time.
 const OFFSET_TOLERANCE_MS: i64 = 250;
 
 /// After a full outage, if any key or lease has a deadline, the log clock resumes this much earlier than the wall
@@ -143,7 +143,12 @@ async fn compare_clocks(
     skewed: &mut Vec<NodeId>,
 ) {
     let (mut samples, voters) = query_voters(context, metrics).await;
-    samples.retain(|sample| sample.round_trip.as_millis() as i64 <= OFFSET_TOLERANCE_MS);
+    // Assume that each clock was read halfway through the round trip, as NTP does.
+    samples.retain_mut(|sample| {
+        let one_way_ms = sample.round_trip.as_millis() as i64 / 2;
+        sample.behind_ms -= one_way_ms;
+        one_way_ms <= OFFSET_TOLERANCE_MS
+    });
     let behind = samples.iter().map(|sample| sample.behind_ms).collect();
     let Some(majority) =
         MajorityTime::from_offsets(behind, voters).filter(|majority| majority.is_certain)
