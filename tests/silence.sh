@@ -2,7 +2,9 @@
 # Repeatedly disconnects the leader of three nodes from the network. A write sent through a follower immediately
 # afterwards must succeed under the next leader. Prints how long these writes took.
 #
-#   tests/silence.sh [TIMES]      20 by default
+#   tests/silence.sh [TIMES [FLAG…]]      20 times by default
+#
+# The flags are passed to the nodes, such as --set=raft.election_timeout_min=300ms.
 #
 # Needs `curl`, and the prerequisites of tests/machines.sh.
 set -euo pipefail
@@ -31,7 +33,7 @@ for ((node = 1; node <= NODES; node++)); do
     seeds=()
     if ((node > 1)); then seeds=(--bootstrap=false --seeds http://10.77.0.1:8081); fi
     start_at "$node" --node-id "node$node" --data-dir "$WORK/node$node" \
-        --raft-addr "10.77.0.$node:7001" --http-addr "10.77.0.$node:8081" "${seeds[@]}"
+        --raft-addr "10.77.0.$node:7001" --http-addr "10.77.0.$node:8081" "${seeds[@]}" "${@:2}"
 done
 await 30000 put 1 after-0 >/dev/null
 

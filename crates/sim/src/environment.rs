@@ -16,6 +16,7 @@ use conuredb::actors::messages::{Gateway, GetMembers, GetStatus, Join, Member};
 use conuredb::actors::node::{NodeOptions, Threads};
 use conuredb::actors::peer::handshake::{PeerInfo, Secret};
 use conuredb::actors::raft::context::RaftTiming;
+use conuredb::config::Config;
 use conuredb::env::{Clock, Random};
 use conuredb::storage::log::LogOptions;
 use conuredb::storage::store::StoreOptions;
@@ -205,6 +206,20 @@ pub fn options(machine: &str, seeds: &[&str]) -> NodeOptions {
         },
         rules: Rules { replace_damaged: true, ..Rules::default() },
         threads: Threads::Here,
+    }
+}
+
+/// Replaces the short timeouts of a simulated node by the defaults of a real one. The tolerated clock drift keeps its
+/// share of the election timeout.
+pub fn with_default_timeouts(timing: RaftTiming) -> RaftTiming {
+    let defaults = Config::default().raft;
+    let factor = defaults.election_timeout_min.div_duration_f64(timing.election_timeout_min);
+    RaftTiming {
+        heartbeat_interval: defaults.heartbeat_interval,
+        election_timeout_min: defaults.election_timeout_min,
+        election_timeout_max: defaults.election_timeout_max,
+        lease_clock_drift: timing.lease_clock_drift.map(|drift| drift.mul_f64(factor)),
+        ..timing
     }
 }
 

@@ -26,6 +26,7 @@
 //! invariants         continuously checked invariants
 //! bounds             resource bounds
 //! faults             fault injection, driven by the seed
+//! slow_links         distant machines, and the check for needless elections
 //! operator           restarts and replaces machines
 //! checkpoints        postponed checkpoints, and those that are synced in chunks
 //! restores           restores a backup, and checks that earlier revisions are not mistaken for new ones
@@ -62,6 +63,7 @@ pub mod report;
 mod restores;
 pub mod rules;
 pub mod scenario;
+mod slow_links;
 mod timeline;
 mod timeline_recorder;
 pub mod values;

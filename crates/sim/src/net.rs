@@ -3,7 +3,7 @@
 //! A connection is two pipes with a pump task per direction. A pump forwards each chunk after a random delay. While its
 //! direction is cut it holds the data back, as TCP does with lost packets. When a host dies, its connections close on
 //! both sides. A reset closes the connections between two hosts and drops the data in flight. Packet loss is modelled
-//! as an extra delay of one TCP retransmission timeout.
+//! as an extra delay of one TCP retransmission timeout. Between distant hosts, a delay line follows each pump.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -13,12 +13,16 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf};
 use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use conuredb::actors::peer::net::{Incoming, Listener, Network, Stream};
 use conuredb::env::Random;
 
 /// Bytes a direction of a connection holds before its writer waits.
 const PIPE_BYTES: usize = 64 * 1024;
+
+/// The number of chunks that a delay line holds, like a TCP window.
+const WINDOW_CHUNKS: usize = 256;
 
 /// The maximum number of connections waiting to be accepted.
 const BACKLOG: usize = 64;
@@ -52,6 +56,8 @@ struct State {
     /// Paused hosts, which neither send nor receive.
     paused: BTreeSet<String>,
     quality: BTreeMap<Link, LinkQuality>,
+    /// The one-way latency between distant hosts. It is no fault, so it never heals.
+    latencies: BTreeMap<Link, Duration>,
     /// The number of times each host has died. A connection ends when either host's count changes.
     deaths: BTreeMap<String, u64>,
     /// The number of resets per sorted pair of hosts.
@@ -139,6 +145,17 @@ impl SimNetwork {
         });
     }
 
+    /// Adds `round_trip` to the round-trip time between two hosts, for connections that are opened from now on.
+    pub fn set_round_trip(&self, one: &str, other: &str, round_trip: Duration) {
+        let links = [(one.to_string(), other.to_string()), (other.into(), one.into())];
+        self.lock().latencies.extend(links.map(|link| (link, round_trip / 2)));
+    }
+
+    /// Returns the longest round-trip time that was set between any two hosts.
+    pub fn longest_round_trip(&self) -> Duration {
+        self.lock().latencies.values().max().map_or(Duration::ZERO, |latency| *latency * 2)
+    }
+
     /// Closes all connections between two hosts. New ones can be opened immediately.
     pub fn reset(&self, one: &str, other: &str) {
         let (low, high) = if one < other { (one, other) } else { (other, one) };
@@ -176,7 +193,7 @@ impl SimNetwork {
     /// message was lost because a host died or the link was reset.
     pub async fn transmit(&self, from: &str, to: &str) -> bool {
         let direction = self.direction(from, to);
-        tokio::time::sleep(self.delay(&direction.link)).await;
+        sleep(self.delay(&direction.link)).await;
         self.wait_until_open(&direction).await
     }
 
@@ -193,6 +210,10 @@ impl SimNetwork {
         let link = (from.to_string(), to.to_string());
         let epoch = self.lock().epoch(&link);
         Direction { link, epoch }
+    }
+
+    fn latency(&self, link: &Link) -> Duration {
+        self.lock().latencies.get(link).copied().unwrap_or_default()
     }
 
     fn delay(&self, link: &Link) -> Duration {
@@ -243,7 +264,7 @@ impl SimNetwork {
                 read = reader.read(&mut buffer) => read,
             };
             let Ok(read @ 1..) = read else { break };
-            tokio::time::sleep(self.delay(&direction.link)).await;
+            sleep(self.delay(&direction.link)).await;
             if !self.wait_until_open(&direction).await
                 || writer.write_all(&buffer[..read]).await.is_err()
             {
@@ -254,8 +275,65 @@ impl SimNetwork {
     }
 }
 
+/// Returns a writer whose bytes, and whose end of stream, reach `writer` after `latency`.
+fn delay_line(mut writer: WriteHalf<DuplexStream>, latency: Duration) -> WriteHalf<DuplexStream> {
+    if latency.is_zero() {
+        return writer;
+    }
+    let (input, mut reader) = tokio::io::duplex(PIPE_BYTES);
+    let (sender, mut in_flight) = mpsc::channel(WINDOW_CHUNKS);
+    tokio::spawn(async move {
+        let mut buffer = vec![0; PIPE_BYTES];
+        loop {
+            let read = reader.read(&mut buffer).await.unwrap_or(0);
+            let sent = sender.send((Instant::now() + latency, buffer[..read].to_vec())).await;
+            if sent.is_err() || read == 0 {
+                break;
+            }
+        }
+    });
+    tokio::spawn(async move {
+        while let Some((arrival, chunk)) = in_flight.recv().await {
+            sleep_until(arrival).await;
+            if writer.write_all(&chunk).await.is_err() {
+                break;
+            }
+        }
+        let _ = writer.shutdown().await;
+    });
+    tokio::io::split(input).1
+}
+
 fn host_of(address: &str) -> &str {
     address.split(':').next().unwrap_or(address)
+}
+
+impl SimNetwork {
+    /// Delivers a connection request to `address`, and returns the response as it leaves that host.
+    async fn request_connection(&self, from: String, address: &str) -> io::Result<Box<dyn Stream>> {
+        let outbound = self.direction(&from, host_of(address));
+        let inbound = self.direction(host_of(address), &from);
+        let latency = self.latency(&outbound.link);
+        sleep(self.delay(&outbound.link) + latency).await;
+        if !self.wait_until_open(&outbound).await || !self.wait_until_open(&inbound).await {
+            return Err(io::ErrorKind::ConnectionReset.into());
+        }
+        if self.lock().refused.contains(&outbound.link) {
+            return Err(io::ErrorKind::ConnectionRefused.into());
+        }
+        let listener = self.lock().listeners.get(address).cloned();
+        let listener = listener.ok_or(io::Error::from(io::ErrorKind::ConnectionRefused))?;
+        let (client, client_pump) = tokio::io::duplex(PIPE_BYTES);
+        let (server, server_pump) = tokio::io::duplex(PIPE_BYTES);
+        let (client_read, client_write) = tokio::io::split(client_pump);
+        let (server_read, server_write) = tokio::io::split(server_pump);
+        tokio::spawn(self.clone().pump(client_read, delay_line(server_write, latency), outbound));
+        tokio::spawn(self.clone().pump(server_read, delay_line(client_write, latency), inbound));
+        let server: Box<dyn Stream> = Box::new(server);
+        let accepted = listener.send((server, from)).await;
+        accepted.map_err(|_| io::Error::from(io::ErrorKind::ConnectionRefused))?;
+        Ok(Box::new(client))
+    }
 }
 
 impl Network for HostNetwork {
@@ -263,29 +341,12 @@ impl Network for HostNetwork {
         let network = self.network.clone();
         let (from, address) = (self.host.clone(), address.to_string());
         Box::pin(async move {
-            let outbound = network.direction(&from, host_of(&address));
-            let inbound = network.direction(host_of(&address), &from);
-            tokio::time::sleep(network.delay(&outbound.link)).await;
-            if !network.wait_until_open(&outbound).await || !network.wait_until_open(&inbound).await
-            {
-                return Err(io::ErrorKind::ConnectionReset.into());
+            let latency = network.latency(&(host_of(&address).to_string(), from.clone()));
+            let response = network.request_connection(from, &address).await;
+            if !latency.is_zero() {
+                sleep(latency).await;
             }
-            if network.lock().refused.contains(&outbound.link) {
-                return Err(io::ErrorKind::ConnectionRefused.into());
-            }
-            let listener = network.lock().listeners.get(&address).cloned();
-            let listener = listener.ok_or(io::Error::from(io::ErrorKind::ConnectionRefused))?;
-            let (client, client_pump) = tokio::io::duplex(PIPE_BYTES);
-            let (server, server_pump) = tokio::io::duplex(PIPE_BYTES);
-            let (client_read, client_write) = tokio::io::split(client_pump);
-            let (server_read, server_write) = tokio::io::split(server_pump);
-            tokio::spawn(network.clone().pump(client_read, server_write, outbound));
-            tokio::spawn(network.clone().pump(server_read, client_write, inbound));
-            let server: Box<dyn Stream> = Box::new(server);
-            let accepted = listener.send((server, from)).await;
-            accepted.map_err(|_| io::Error::from(io::ErrorKind::ConnectionRefused))?;
-            let client: Box<dyn Stream> = Box::new(client);
-            Ok(client)
+            response
         })
     }
 

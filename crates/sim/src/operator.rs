@@ -17,6 +17,7 @@ use tokio::time::Instant;
 use super::checkpoints;
 use super::environment::{CLOCK_RATES, etcd_url, options, raft_addr, scale_timing};
 use super::report::Findings;
+use super::slow_links;
 use super::world::World;
 use conuredb::actors::node::NodeOptions;
 use conuredb::actors::raft::context::RaftTiming;
@@ -325,7 +326,8 @@ impl Operator {
             true => options(name, &seeds),
             false => NodeOptions { cluster, ..options(name, &[]) },
         };
-        let timing = scale_timing(checkpoints::adjust_timing(options.timing), rate);
+        let timing = slow_links::adjust_timing(&self.world, options.timing);
+        let timing = scale_timing(checkpoints::adjust_timing(timing), rate);
         // Some nodes have lease reads disabled, so that failover is faster when such a node is the leader.
         let drift = timing.lease_clock_drift.filter(|_| self.world.random.below(3) > 0);
         let timing = RaftTiming { lease_clock_drift: drift, ..timing };

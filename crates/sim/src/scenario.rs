@@ -6,7 +6,7 @@
 //!
 //! Finally, all data is read from every node, the nodes' states are compared byte for byte (records, sessions,
 //! membership, history), and the observations of clients and watchers are checked against the timeline, which is the
-//! store's change history. Some runs continue by restoring a backup (`restores`).
+//! store's change history. Some runs have slow links (`slow_links`), and some continue by restoring a backup (`restores`).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,6 +23,7 @@ use super::invariants::Invariants;
 use super::operator::Operator;
 use super::report::{Findings, SeedReport};
 use super::restores;
+use super::slow_links::{self, adjust_deadline};
 use super::timeline::Timeline;
 use super::timeline_recorder::{MIN_RETENTION_BYTES, TimelineRecorder};
 use super::watchers::Watchers;
@@ -88,6 +89,7 @@ async fn scenario(world: &World, findings: &Findings) {
     if !converge(&operator, BOOTSTRAP_TIMEOUT).await {
         return findings.violation(world, "the cluster failed to bootstrap");
     }
+    slow_links::check_leader_is_stable(&operator).await;
     let workload = Workload::new(world, findings, load, operator.names.clone());
     let names = operator.names.clone();
     let watchers = Watchers::new(world, findings, load, names);
@@ -104,8 +106,8 @@ async fn scenario(world: &World, findings: &Findings) {
     let work = futures_util::future::join4(faults, workload.run(), watchers.run(), backup);
     let (is_healthy, (), (), backup) = invariants.check_while(work).await;
     if !is_healthy {
-        let message =
-            format!("the cluster is not healthy {CONVERGENCE_TIMEOUT:?} after the last fault");
+        let timeout = adjust_deadline(world, CONVERGENCE_TIMEOUT);
+        let message = format!("the cluster is not healthy {timeout:?} after the last fault");
         return findings
             .violation(world, format!("{message}: {}", describe_nodes(&operator).await));
     }
@@ -136,6 +138,7 @@ async fn scenario(world: &World, findings: &Findings) {
 async fn set_up(operator: &Operator, machines: usize, trims_history: bool) {
     let world = &operator.world;
     let mut names: Vec<String> = (1..=machines).map(|number| format!("n{number}")).collect();
+    slow_links::choose_distances(world, &names);
     let uses_member_list = world.random.below(2) == 0;
     if uses_member_list {
         operator.set_initial_cluster(&names);
@@ -186,6 +189,7 @@ fn random_retention(random: &dyn Random, trims_history: bool) -> Retention {
 
 /// Waits until all nodes are healthy, restarting them as needed. Replacing a node restarts the timeout.
 async fn converge(operator: &Operator, timeout: Duration) -> bool {
+    let timeout = adjust_deadline(&operator.world, timeout);
     let started_at = Instant::now();
     loop {
         operator.supervise().await;
@@ -259,9 +263,10 @@ async fn describe_nodes(operator: &Operator) -> String {
 /// with a TTL must be gone after the longest one.
 async fn wait_for_expiry_and_trimming(operator: &Operator) -> bool {
     let started_at = Instant::now();
-    while started_at.elapsed() < CONVERGENCE_TIMEOUT {
+    let max_delay = adjust_deadline(&operator.world, MAX_EXPIRY_DELAY);
+    while started_at.elapsed() < adjust_deadline(&operator.world, CONVERGENCE_TIMEOUT) {
         let has_all_expired = has_all_expired(operator).await;
-        if has_all_expired == Some(false) && started_at.elapsed() > MAX_TTL + MAX_EXPIRY_DELAY {
+        if has_all_expired == Some(false) && started_at.elapsed() > MAX_TTL + max_delay {
             return false;
         }
         if has_all_expired == Some(true) && is_within_retention(operator).await == Some(true) {

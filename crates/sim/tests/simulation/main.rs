@@ -19,6 +19,7 @@ mod removal;
 mod rollback;
 mod slow_disk;
 mod snapshot_transfer;
+mod slow_links;
 mod stale_reads;
 mod stall;
 
