@@ -172,10 +172,10 @@ raft:
   #heartbeat_interval: 100ms
 
   # The range of the randomized election timeout. A leader whose machine is unreachable is replaced after the minimum;
-  # one that hangs, after the maximum plus one randomized timeout. On a slow network, raise both, together with
-  # heartbeat_interval.
-  #election_timeout_min: 300ms
-  #election_timeout_max: 600ms
+  # one that hangs, after the maximum plus one randomized timeout. The minimum must cover three round trips between
+  # nodes. If only one is set, the other follows from it.
+  #election_timeout_min: 1s
+  #election_timeout_max: 2s
 
   # The amount of log that triggers the next checkpoint, at least 1MiB. Larger values mean fewer checkpoints and a
   # longer replay. The log on disk grows to three times this size, or sixteen times while a follower catches up from a

@@ -93,7 +93,7 @@ groups:
           description: "The peer is down, partitioned or slow. If it lags by more than raft.keep_log_entries, it needs a snapshot."
 
       - alert: ConurePeerSlow
-        expr: histogram_quantile(0.99, sum by (instance, peer, le) (rate(conuredb_peer_round_trip_seconds_bucket[5m]))) > 0.15
+        expr: histogram_quantile(0.99, sum by (instance, peer, le) (rate(conuredb_peer_round_trip_seconds_bucket[5m]))) > 0.5
         for: 10m
         labels: { severity: warning }
         annotations:

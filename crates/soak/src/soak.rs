@@ -36,9 +36,7 @@ const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 ///
 /// * A checkpoint every few thousand writes and a short log, so that a returning node sometimes needs a snapshot.
 /// * Segments that fit on a small disk.
-/// * Timeouts that avoid spurious elections on a busy machine. A heartbeat times out after three quarters of its
-///   interval. With an interval of 100 ms that is 75 ms, which debug builds at a load average of twenty can keep
-///   missing for a minute.
+/// * Timeouts that avoid spurious elections on a busy machine.
 const FLAGS: &[&str] = &[
     "--set=raft.checkpoint_log_bytes=1MiB",
     "--set=raft.keep_log_entries=200",
