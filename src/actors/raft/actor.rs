@@ -192,7 +192,7 @@ impl Shared {
         self.spawner.spawn(expiry::run(self.context.clone(), raft.clone()));
         self.spawner.spawn(retention::run(self.context.clone(), raft.clone()));
         self.spawner.spawn(level::run(self.context.clone(), raft.clone()));
-        self.spawner.spawn(heartbeats::follow(self.context.clone(), raft.clone()));
+        self.spawner.spawn(heartbeats::run(self.context.clone(), raft.clone()));
         self.spawner.spawn(stall::run(self.context.clone(), raft.clone()));
         self.spawner.spawn(takeover::run(self.context.clone(), raft.clone()));
         self.spawner.spawn(monitor::checkpoints(self.context.clone(), raft));

@@ -18,8 +18,8 @@ mod read_rounds;
 mod removal;
 mod rollback;
 mod slow_disk;
-mod snapshot_transfer;
 mod slow_links;
+mod snapshot_transfer;
 mod stale_reads;
 mod stall;
 
