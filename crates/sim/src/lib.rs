@@ -50,7 +50,7 @@ pub mod client;
 pub mod environment;
 mod faults;
 pub mod group;
-mod grpc;
+pub mod grpc;
 pub mod history;
 mod invariants;
 pub mod linearizable;

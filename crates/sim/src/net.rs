@@ -53,6 +53,8 @@ struct State {
     cuts: BTreeSet<Link>,
     /// Links on which connections are refused, as by a rejecting firewall.
     refused: BTreeSet<Link>,
+    /// Whether good links have no random delay.
+    is_exact: bool,
     /// Paused hosts, which neither send nor receive.
     paused: BTreeSet<String>,
     quality: BTreeMap<Link, LinkQuality>,
@@ -118,6 +120,11 @@ impl SimNetwork {
 
     pub fn host(&self, host: &str) -> Arc<HostNetwork> {
         Arc::new(HostNetwork { network: self.clone(), host: host.into() })
+    }
+
+    /// Removes the random delay of good links, for tests that count round trips.
+    pub fn remove_jitter(&self) {
+        self.lock().is_exact = true;
     }
 
     /// Closes all connections and listeners of a host.
@@ -218,7 +225,8 @@ impl SimNetwork {
 
     fn delay(&self, link: &Link) -> Duration {
         let quality = self.lock().quality.get(link).copied().unwrap_or_default();
-        let max_delay = MAX_DELAY + quality.delay;
+        let jitter = if self.lock().is_exact { Duration::from_micros(1) } else { MAX_DELAY };
+        let max_delay = jitter + quality.delay;
         let mut delay = Duration::from_micros(self.random.below(max_delay.as_micros() as u64));
         while quality.lost_per_mille > 0 && self.random.below(1000) < quality.lost_per_mille {
             delay += RETRANSMIT_TIMEOUT;
