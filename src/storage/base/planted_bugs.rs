@@ -90,10 +90,18 @@ pub enum PlantedBug {
     ProgressAheadOfEvents,
     /// A request that is in flight keeps its permissions when its credential is revoked.
     RevokedCredentialAccepted,
+    /// A forwarded write whose response is lost is sent again without consulting the log.
+    LostResponseMeansLostWrite,
+    /// A node does not recognize its own proposal in the log, and proposes it again in the next term.
+    AppliedProposalMissed,
+    /// A read-index round also serves the reads of overlapping rounds that began after it.
+    RoundServesLaterRounds,
+    /// A leader and the follower that requests a read index count as a quorum of any number of voters.
+    FollowerTermIsQuorum,
 }
 
 impl PlantedBug {
-    pub const ALL: [PlantedBug; 41] = [
+    pub const ALL: [PlantedBug; 45] = [
         PlantedBug::VoteNotPersisted,
         PlantedBug::FsyncSkipped,
         PlantedBug::AckBeforeFlush,
@@ -135,6 +143,10 @@ impl PlantedBug {
         PlantedBug::FragmentsInterleaved,
         PlantedBug::ProgressAheadOfEvents,
         PlantedBug::RevokedCredentialAccepted,
+        PlantedBug::LostResponseMeansLostWrite,
+        PlantedBug::AppliedProposalMissed,
+        PlantedBug::RoundServesLaterRounds,
+        PlantedBug::FollowerTermIsQuorum,
     ];
 
     /// Returns whether the bug is in the eventually consistent store.
@@ -193,6 +205,10 @@ impl PlantedBug {
             PlantedBug::FragmentsInterleaved => "fragments-interleaved",
             PlantedBug::ProgressAheadOfEvents => "progress-ahead-of-events",
             PlantedBug::RevokedCredentialAccepted => "revoked-credential-accepted",
+            PlantedBug::LostResponseMeansLostWrite => "lost-response-means-lost-write",
+            PlantedBug::AppliedProposalMissed => "applied-proposal-missed",
+            PlantedBug::RoundServesLaterRounds => "round-serves-later-rounds",
+            PlantedBug::FollowerTermIsQuorum => "follower-term-is-quorum",
         }
     }
 }
