@@ -7,10 +7,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::{self, CodecError, decode_next};
 use crate::storage::kv::{Entry, Payload};
-use crate::types::{Command, LogId, shared};
+use crate::types::{Command, LogId, Outcome, shared};
 
 /// The concatenated commands of one log entry. They are encoded once, when proposed, and the log, the peers and the
 /// state machine all receive these bytes. openraft treats them as opaque; they are decoded when applied.
+///
+/// From protocol level 8 on, a proposal id may precede a command, which it then identifies, or end the entry, which it
+/// then identifies as a whole.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EncodedBatch(#[serde(deserialize_with = "shared::deserialize")] Bytes);
 
@@ -22,7 +25,15 @@ impl EncodedBatch {
 
     /// Decodes the commands.
     pub fn open(&self) -> Result<Vec<Command>, CodecError> {
-        shared::within(&self.0, codec::decode_all)
+        let mut commands = Vec::new();
+        shared::within(&self.0, |mut bytes| {
+            while !bytes.is_empty() {
+                if next_proposal_id(&mut bytes)?.is_none() {
+                    commands.push(decode_next(&mut bytes)?);
+                }
+            }
+            Ok(commands)
+        })
     }
 
     pub fn len_bytes(&self) -> usize {
@@ -42,6 +53,29 @@ impl fmt::Display for EncodedBatch {
     }
 }
 
+/// The id by which a node recognizes its own proposal in the log.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProposalId {
+    pub(crate) origin: u64,
+    pub(crate) sequence: u64,
+}
+
+impl ProposalId {
+    /// Appends this id to the payload of an entry.
+    pub(crate) fn append_to(self, payload: &mut Vec<u8>) {
+        codec::encode_append(&(PROPOSAL_ID_TAG, self), payload)
+            .expect("three integers are within the encoder's limit");
+    }
+}
+
+/// The result of applying one log entry.
+pub(crate) struct AppliedEntry {
+    pub outcomes: Vec<Outcome>,
+    /// The proposal ids in the entry, each with the number of commands that precede it.
+    pub proposals: Vec<(ProposalId, usize)>,
+}
+
 /// A committed entry. Its commands are decoded on the thread that applies and drops them, because freeing memory on
 /// another thread costs several times as much.
 pub enum Committed {
@@ -52,11 +86,23 @@ pub enum Committed {
 impl Committed {
     /// Decodes this entry: appends one state machine entry per command to `entries`, and returns their number.
     pub fn open_into(self, entries: &mut Vec<Entry>) -> Result<usize, CodecError> {
+        self.open_with_proposals(entries, &mut Vec::new())
+    }
+
+    /// Like `open_into`, and also collects [`AppliedEntry::proposals`].
+    pub(crate) fn open_with_proposals(
+        self,
+        entries: &mut Vec<Entry>,
+        proposals: &mut Vec<(ProposalId, usize)>,
+    ) -> Result<usize, CodecError> {
         let before = entries.len();
         match self {
             Committed::Commands { id, batch } => shared::within(&batch.0, |mut bytes| {
                 while !bytes.is_empty() {
-                    entries.push(Entry { id, payload: next_payload(&mut bytes)? });
+                    match next_proposal_id(&mut bytes)? {
+                        Some(proposal) => proposals.push((proposal, entries.len() - before)),
+                        None => entries.push(Entry { id, payload: next_payload(&mut bytes)? }),
+                    }
                 }
                 Ok::<(), CodecError>(())
             })?,
@@ -64,6 +110,16 @@ impl Committed {
         }
         Ok(entries.len() - before)
     }
+}
+
+/// The byte that precedes a proposal id. A command begins with a variable-length integer, which never has this byte first.
+const PROPOSAL_ID_TAG: u8 = 0xff;
+
+/// Decodes the next item of an entry if it is a proposal id.
+fn next_proposal_id(bytes: &mut &[u8]) -> Result<Option<ProposalId>, CodecError> {
+    let [PROPOSAL_ID_TAG, rest @ ..] = *bytes else { return Ok(None) };
+    *bytes = rest;
+    decode_next(bytes).map(Some)
 }
 
 /// The first byte of an encoded [`crate::types::Operation::Judged`]: its variant index.
@@ -106,6 +162,7 @@ mod tests {
                 Some(RequestId { client: "c".into(), sequence: AUTHORIZED_TAG.into() });
             let command = Command { time_ms: AUTHORIZED_TAG.into(), request_id, operation };
             codec::encode_append(&command, &mut bytes).expect("the command is small");
+            ProposalId { origin: u64::MAX, sequence: 255 }.append_to(&mut bytes);
         }
         let id = LogId { term: 1, index: 2 };
         for end in 0..=bytes.len() {

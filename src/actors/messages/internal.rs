@@ -8,7 +8,7 @@ use std::io;
 use actix::prelude::*;
 use bytes::Bytes;
 
-use super::entry::Committed;
+use super::entry::{AppliedEntry, Committed};
 use crate::storage::kv::{AppliedState, Entry, KvReader, KvSnapshot};
 use crate::storage::log::Log;
 use crate::types::Outcome;
@@ -46,6 +46,11 @@ pub struct ApplyCommitted {
     pub life: u64,
     pub entries: Vec<Committed>,
 }
+
+/// Like `ApplyCommitted`, but the response also has the proposal ids of each entry.
+#[derive(Message)]
+#[rtype(result = "Result<Vec<AppliedEntry>, io::Error>")]
+pub(crate) struct ApplyTracked(pub ApplyCommitted);
 
 /// To the storage actor: checkpoint the current state and return it, pinned.
 #[derive(Message)]

@@ -45,6 +45,7 @@ use super::rpc::MemberStanding;
 use super::serve::AcceptInvitation;
 use super::state_machine::StateMachine;
 use super::timing::{clock_sync, expiry, retention};
+use super::tracker::ProposalTracker;
 use super::types::Raft;
 #[doc(hidden)] // Its path in release 0.1.
 pub use crate::actors::identity_store::IdentityStore;
@@ -168,19 +169,23 @@ impl Shared {
             self.write_initial_entries(&log_store).await?;
         }
         let store_generation = self.context.store_life.load(Ordering::Acquire);
-        let state_machine = StateMachine::new(self.context.storage.clone(), store_generation);
+        let versions = self.context.peers.dialer().versions.clone();
+        let tracker = Arc::new(ProposalTracker::new(self.context.random.next_u64(), versions));
+        let storage = self.context.storage.clone();
+        let state_machine = StateMachine::with_tracker(storage, store_generation, tracker.clone());
         let creating = Raft::new(identity.node_id, config, network, log_store, state_machine);
         let seed = self.context.random.next_u64();
         let seeded = DeterministicRng::<openraft::TokioRuntime>::scope(seed, creating);
         let created = self.spawner.runtime().spawn(seeded).await;
         let raft =
             created.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
-        let raft = Arc::new(RaftHandle::new(
+        let raft = Arc::new(RaftHandle::with_tracker(
             raft,
             &log,
             batch_sequence,
             hurry_until,
             catch_ups,
+            tracker,
             &self.spawner,
         ));
         self.context.raft.store(Some(raft.clone()));

@@ -7,7 +7,7 @@
 //! * [`state_machine`]: openraft's state machine, on top of the storage actor;
 //! * `purge`: the policy for purging old log entries;
 //! * [`context`]: the state that the handlers share;
-//! * [`mod@write`] and [`batching`]: the write path;
+//! * [`mod@write`], [`batching`] and `tracker`: the write path;
 //! * [`mod@read`] and [`freshness`]: the read path;
 //! * [`services`]: the entry points of both paths;
 //! * `pinned`: pinned states for reads and backups;
@@ -43,6 +43,7 @@ pub mod services;
 mod state;
 pub mod state_machine;
 pub mod timing;
+mod tracker;
 pub mod types;
 pub mod write;
 

@@ -14,6 +14,7 @@ use openraft::raft::{
 use serde::{Deserialize, Serialize};
 
 use super::types::{ENVELOPE_BYTES, SnapshotMeta, TypeConfig, Vote, expected_bytes};
+use crate::actors::messages::entry::ProposalId;
 use crate::actors::messages::{Join, Remove, RequestError, Trace, Transfer};
 use crate::types::{ClusterId, LogId, NodeId, Operation, Outcome, RequestId};
 
@@ -86,6 +87,21 @@ pub enum Request {
     },
     /// Requests the node's current term, as recorded with its vote in its log.
     AskTerm,
+    /// A forwarded write whose sender looks for `id` in its own log if the response is lost. The leader logs the id with
+    /// the write, and appends it only in `term`. From protocol level 8 on.
+    TrackedWrite {
+        operation: Operation,
+        id: ProposalId,
+        term: u64,
+        timeout_ms: u64,
+        trace: Trace,
+    },
+    /// Requests the read index from the leader. `term` is that of the sender's stored vote after the reads began, so the
+    /// leader need not query it. From protocol level 8 on.
+    ReadIndexInTerm {
+        term: u64,
+        timeout_ms: u64,
+    },
 }
 
 /// The response to the corresponding [`Request`].
@@ -145,7 +161,9 @@ impl Request {
             + match self {
                 Request::Append(rpc) => expected_bytes(&rpc.entries),
                 Request::SnapshotPiece { piece, .. } => piece.len(),
-                Request::Write { operation, .. } => operation.payload_bytes(),
+                Request::Write { operation, .. } | Request::TrackedWrite { operation, .. } => {
+                    operation.payload_bytes()
+                }
                 _ => 0,
             }
     }
@@ -155,7 +173,9 @@ impl Request {
         matches!(
             self,
             Request::Write { .. }
+                | Request::TrackedWrite { .. }
                 | Request::ReadIndex { .. }
+                | Request::ReadIndexInTerm { .. }
                 | Request::Join(_)
                 | Request::Remove(_)
                 | Request::Transfer(_)

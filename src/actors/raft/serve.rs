@@ -13,11 +13,12 @@ use super::context::Context;
 use super::leadership::takeover;
 use super::members::callers;
 use super::members::removal::{NoteLogRegression, NoteRemoval};
-use super::read::quorum;
+use super::read::quorum::{self, TermReport};
 use super::read::rounds::{Round, confirm};
 use super::replication::peers::Lane;
 use super::replication::transfer;
 use super::rpc::{MemberStanding, Request, Response};
+use super::tracker::ProposalTag;
 use super::write;
 use crate::actors::messages::{Join, Remove, RequestError, Transfer, Write};
 use crate::actors::peer::handshake::{PeerInfo, Purpose};
@@ -146,12 +147,16 @@ impl PeerService {
                 let write = Write { operation, request_id, timeout, forward: false, trace };
                 write::serve(&self.context, write, &info.name).await
             }
-            Request::ReadIndex { timeout_ms } => {
-                let result = timeout(Duration::from_millis(timeout_ms), self.leader_read_index());
-                let index = result.await.map_err(|_| RequestError::NoLeader {
-                    reason: "the leader timed out waiting for a quorum".into(),
-                })??;
-                Ok(Response::ReadIndex { index })
+            Request::TrackedWrite { operation, id, term, timeout_ms, trace } => {
+                let timeout = Duration::from_millis(timeout_ms).min(MAX_REQUEST_TIMEOUT);
+                let write = Write { operation, request_id: None, timeout, forward: false, trace };
+                let tag = Some(ProposalTag { id, term });
+                write::serve_tagged(&self.context, write, tag, &info.name).await
+            }
+            Request::ReadIndex { timeout_ms } => self.serve_read_index(None, timeout_ms).await,
+            Request::ReadIndexInTerm { term, timeout_ms } => {
+                let report = TermReport { node_id: info.node_id, term };
+                self.serve_read_index(Some(report), timeout_ms).await
             }
             Request::Join(join) => {
                 let timeout = join.timeout.min(MAX_REQUEST_TIMEOUT);
@@ -219,14 +224,27 @@ impl PeerService {
         }
     }
 
+    async fn serve_read_index(
+        &self,
+        report: Option<TermReport>,
+        timeout_ms: u64,
+    ) -> Result<Response, RequestError> {
+        let result = timeout(Duration::from_millis(timeout_ms), self.leader_read_index(report));
+        let index = result.await.map_err(|_| RequestError::NoLeader {
+            reason: "the leader timed out waiting for a quorum".into(),
+        })??;
+        Ok(Response::ReadIndex { index })
+    }
+
     /// Returns a read index if this node is the leader. A follower does not forward the request, which could loop.
-    async fn leader_read_index(&self) -> Round {
+    async fn leader_read_index(&self, report: Option<TermReport>) -> Round {
         let raft = self.context.raft()?;
         match self.context.leader(&raft) {
             Some((leader, _)) if leader == self.context.own_id() => {
+                let round = self.context.rounds.for_follower(&self.context, &raft, report).await;
                 // The follower's reads wait until it learns that the index is committed, so send the commit index to
                 // the peers without the usual delay.
-                self.context.rounds.next().await.inspect(|_| raft.hurry())
+                round.inspect(|_| raft.hurry())
             }
             _ => Err(RequestError::NoLeader {
                 reason: "the contacted node is not the leader".into(),

@@ -5,6 +5,7 @@
 //! checkpoint includes its effects.
 
 use std::io;
+use std::sync::Arc;
 
 use actix::{Addr, MailboxError};
 use bytes::Bytes;
@@ -13,14 +14,15 @@ use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, alias::SnapshotOf};
 
 use super::replication::transfer;
+use super::tracker::ProposalTracker;
 use super::types::{
     Entry, Outcomes, RaftLogId, SnapshotMeta, StoredMembership, TypeConfig, expected_bytes, log_id,
     members, raft_log_id,
 };
 use crate::actors::messages::Member;
-use crate::actors::messages::entry::Committed;
+use crate::actors::messages::entry::{AppliedEntry, Committed};
 use crate::actors::messages::internal::{
-    ApplyCommitted, GetReader, Install, LastSnapshot, TakeSnapshot,
+    ApplyCommitted, ApplyTracked, GetReader, Install, LastSnapshot, TakeSnapshot,
 };
 use crate::actors::storage::StorageActor;
 use crate::codec;
@@ -43,6 +45,7 @@ pub struct StateMachine {
     storage: Addr<StorageActor>,
     /// The generation of the store that this state machine belongs to.
     generation: u64,
+    tracker: Arc<ProposalTracker>,
 }
 
 fn actor_stopped(_: MailboxError) -> io::Error {
@@ -55,24 +58,51 @@ fn io_error(error: impl std::error::Error + Send + Sync + 'static) -> io::Error 
 
 impl StateMachine {
     pub fn new(storage: Addr<StorageActor>, generation: u64) -> StateMachine {
-        StateMachine { storage, generation }
+        StateMachine::with_tracker(storage, generation, Arc::default())
+    }
+
+    /// Creates a state machine that reports the entries that it applies or skips to `tracker`.
+    pub(super) fn with_tracker(
+        storage: Addr<StorageActor>,
+        generation: u64,
+        tracker: Arc<ProposalTracker>,
+    ) -> StateMachine {
+        StateMachine { storage, generation, tracker }
     }
 
     /// Applies one batch and sends the outcomes to the waiting proposals.
     async fn apply_batch(&self, batch: Vec<EntryResponder<TypeConfig>>) -> Result<(), io::Error> {
-        let (entries, responders): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
-        let entries = entries.into_iter().map(committed).collect::<Result<_, _>>()?;
-        let outcomes = self
-            .storage
-            .send(ApplyCommitted { life: self.generation, entries })
-            .await
-            .map_err(actor_stopped)??;
-        for (responder, outcomes) in responders.into_iter().zip(outcomes) {
-            if let Some(responder) = responder {
-                responder.send(Outcomes(outcomes));
+        let (mut entries, mut responders) = (Vec::new(), Vec::new());
+        for (entry, responder) in batch {
+            responders.push((log_id(&entry.log_id).term, responder));
+            entries.push(committed(entry)?);
+        }
+        let message = ApplyTracked(ApplyCommitted { life: self.generation, entries });
+        let applied = self.storage.send(message).await.map_err(actor_stopped)??;
+        for ((term, responder), entry) in responders.into_iter().zip(applied) {
+            self.tracker.note_term(term);
+            match responder {
+                // This node proposed the entry and never discarded it, so the proposer does not consult the tracker.
+                Some(responder) => responder.send(Outcomes(entry.outcomes)),
+                None => self.report_proposals(term, &entry),
             }
         }
         Ok(())
+    }
+
+    fn report_proposals(&self, term: u64, AppliedEntry { outcomes, proposals }: &AppliedEntry) {
+        for (id, position) in proposals {
+            self.tracker.note_applied(*id, term, || match outcomes.get(*position) {
+                Some(outcome) => vec![outcome.clone()],
+                None => outcomes.clone(),
+            });
+        }
+    }
+}
+
+impl Drop for StateMachine {
+    fn drop(&mut self) {
+        self.tracker.abandon_through(u64::MAX);
     }
 }
 
@@ -159,9 +189,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     async fn install_snapshot(
         &mut self,
-        _: &SnapshotMeta,
+        meta: &SnapshotMeta,
         data: SnapshotData,
     ) -> Result<(), io::Error> {
+        // A proposal that is tracked from now on is too new to be in this snapshot.
+        self.tracker.abandon_through(meta.last_log_id.map_or(0, |id| log_id(&id).term));
         match data {
             // The receiver has already verified it against its metadata (`super::replication::transfer`).
             SnapshotData::Received { transfer } => self

@@ -1,22 +1,24 @@
 //! The write path: propose locally on the leader, otherwise forward to the leader, and retry while that is safe.
 //!
 //! A write is retried if it was certainly not applied, if it carries a request id, which the state machine applies
-//! once, or if it only renews leases. In every other case a lost response is [`RequestError::OutcomeUnknown`], and the
-//! caller decides.
+//! once, or if it only renews leases. If the response to any other write is lost, this node's own log shows whether it
+//! was applied (`super::tracker`). Only if that fails too is the result [`RequestError::OutcomeUnknown`].
 
 use std::time::Duration;
 
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::batching::propose::RaftHandle;
 use super::context::Context;
 use super::leadership::unless_replaced;
 use super::replication::peers::{Lane, PeerError};
 use super::rpc::{Request, Response};
+use super::tracker::{ProposalTag, Resolution, TrackedProposal};
 use super::types::PeerNode;
 use crate::actors::messages::{RequestError, Write, request_id_for_log};
 use crate::codec::CodecError;
 use crate::metrics::InFlight;
+use crate::planted_bugs::{PlantedBug, planted};
 use crate::types::{Command, FIRST_LEVEL, NodeId, Operation, Outcome};
 
 /// The result of one attempt.
@@ -34,17 +36,24 @@ pub enum Attempt {
     Refused(RequestError),
 }
 
+impl Attempt {
+    /// Returns the result of a write that was not applied because its leader's term has ended.
+    pub(crate) fn leadership_changing() -> Attempt {
+        Attempt::NotTaken { reason: "leadership is changing".into() }
+    }
+}
+
 /// Executes a client write, with retries, within its timeout.
 pub async fn write(context: &Context, write: &Write) -> Result<Outcome, RequestError> {
     let started = Instant::now();
     let deadline = started + write.timeout;
     // While no leader has accepted the write, an early and certain "not applied" is more useful than waiting out the
     // timeout.
-    let retry_deadline = deadline.min(started + context.timing.no_leader_timeout());
+    let retry_deadline = |since: Instant| deadline.min(since + context.timing.no_leader_timeout());
     // Wait briefly for the required protocol level: a newly bootstrapped cluster is about to reach it.
     let level = write.operation.level();
     while level > FIRST_LEVEL && context.level() < level {
-        if !context.pause(retry_deadline).await {
+        if !context.pause(retry_deadline(started)).await {
             let detail = "some members run an older release that does not support this write; upgrade all members first";
             return Err(RequestError::Refused { detail: detail.to_owned() });
         }
@@ -52,6 +61,7 @@ pub async fn write(context: &Context, write: &Write) -> Result<Outcome, RequestE
     let repeatable = is_repeatable(write);
     // Once an attempt may have been applied, the outcome stays unknown even if later attempts are refused.
     let mut unknown_reason: Option<String> = None;
+    let mut first_failure = None;
     loop {
         let attempted = match context.raft() {
             Ok(raft) => attempt(context, &raft, write, deadline).await,
@@ -76,8 +86,12 @@ pub async fn write(context: &Context, write: &Write) -> Result<Outcome, RequestE
             let why = why.or_else(|| unknown_reason.clone()).unwrap_or_default();
             log::debug!("retrying a write: {why} request_id={}", request_id_for_log(&write.trace));
         }
-        let until = if unknown_reason.is_some() { deadline } else { retry_deadline };
-        if !should_retry || !context.pause(until).await {
+        // The first retry needs no pause: an attempt that was lost with its leader ends when the next one is known.
+        let now = Instant::now();
+        let is_immediate = first_failure.is_none() && unknown_reason.is_none() && now < deadline;
+        let failing_since = *first_failure.get_or_insert(now);
+        let until = if unknown_reason.is_some() { deadline } else { retry_deadline(failing_since) };
+        if !(should_retry && (is_immediate || context.pause(until).await)) {
             return Err(match (unknown_reason, failure) {
                 (Some(reason), _) => RequestError::OutcomeUnknown { reason },
                 (None, Some((error, _))) => error,
@@ -107,16 +121,14 @@ async fn attempt(
     deadline: Instant,
 ) -> Attempt {
     if context.leads(raft) {
-        return propose(context, raft, write, deadline).await;
+        return propose_tagged(context, raft, write, None, deadline).await;
     }
     match context.leader(raft) {
         None => Attempt::NotTaken {
             reason: "an election is in progress, or no quorum is reachable".into(),
         },
         // This node was elected just after the check above.
-        Some((leader, _)) if leader == context.own_id() => {
-            Attempt::NotTaken { reason: "leadership is changing".into() }
-        }
+        Some((leader, _)) if leader == context.own_id() => Attempt::leadership_changing(),
         Some((_, node)) if !write.forward => Attempt::Refused(RequestError::NotLeader {
             leader_name: node.name,
             leader_raft: node.raft_addr,
@@ -136,6 +148,16 @@ pub async fn propose(
     write: &Write,
     deadline: Instant,
 ) -> Attempt {
+    propose_tagged(context, raft, write, None, deadline).await
+}
+
+async fn propose_tagged(
+    context: &Context,
+    raft: &RaftHandle,
+    write: &Write,
+    tag: Option<ProposalTag>,
+    deadline: Instant,
+) -> Attempt {
     let has_alarm = context.etcd.borrow().has_no_space();
     if let Some(refusal) = context.space.refuses(&write.operation, has_alarm) {
         return Attempt::Refused(refusal);
@@ -151,7 +173,7 @@ pub async fn propose(
     let command = super::planted::alter_command(context, command);
     let proposed = Instant::now();
     let _pending = InFlight::new(&context.metrics.proposals_pending);
-    let attempt = raft.propose(command, deadline).await;
+    let attempt = raft.propose_tagged(command, tag, deadline).await;
     if let Attempt::Done(_) = attempt {
         context.metrics.commit.observe(proposed.elapsed());
     } else {
@@ -168,19 +190,77 @@ async fn forward(
     write: &Write,
     deadline: Instant,
 ) -> Attempt {
+    let tracked = if is_repeatable(write) { None } else { raft.track() };
+    let tag = tracked.as_ref().map(|tracked| tracked.tag);
+    match (send(context, raft, leader, node, write, tag, deadline).await, tracked) {
+        (Attempt::Unknown { reason }, Some(tracked)) => {
+            match resolve(context, raft, tracked, deadline).await {
+                Resolution::Applied(mut outcomes) => {
+                    outcomes.pop().map_or(Attempt::Unknown { reason }, Attempt::Done)
+                }
+                Resolution::Lost => Attempt::NotTaken { reason },
+                Resolution::Unknown => Attempt::Unknown { reason },
+            }
+        }
+        (attempt, _) => attempt,
+    }
+}
+
+/// Waits for this node's log to show what became of a forwarded write that got no response.
+///
+/// If only the connection has failed, the term does not end, and a write that never reached the leader stays
+/// unresolved. The wait therefore ends early if the leader is still in contact an election timeout later.
+async fn resolve(
+    context: &Context,
+    raft: &RaftHandle,
+    mut tracked: TrackedProposal,
+    deadline: Instant,
+) -> Resolution {
+    if planted(PlantedBug::LostResponseMeansLostWrite) {
+        return Resolution::Lost;
+    }
+    let timing = &context.timing;
+    let deadline = deadline.min(Instant::now() + timing.no_leader_timeout());
+    loop {
+        let next_check = deadline.min(Instant::now() + timing.election_timeout_max);
+        if let Ok(resolution) = timeout_at(next_check, tracked.resolution()).await {
+            return resolution;
+        }
+        let silence = context.freshness.time_since_contact();
+        let is_in_contact = silence.is_some_and(|silence| silence < timing.election_timeout_min);
+        if next_check == deadline || is_in_contact && raft.term() == tracked.tag.term {
+            return Resolution::Unknown;
+        }
+    }
+}
+
+/// Sends a write to the leader and waits for the response.
+async fn send(
+    context: &Context,
+    raft: &RaftHandle,
+    leader: NodeId,
+    node: &PeerNode,
+    write: &Write,
+    tag: Option<ProposalTag>,
+    deadline: Instant,
+) -> Attempt {
     let timeout = deadline.saturating_duration_since(Instant::now());
-    let request = Request::Write {
-        operation: write.operation.clone(),
-        request_id: write.request_id.clone(),
-        timeout_ms: inner_timeout(timeout).as_millis() as u64,
-        trace: write.trace.clone(),
+    let timeout_ms = inner_timeout(timeout).as_millis() as u64;
+    let (operation, trace) = (write.operation.clone(), write.trace.clone());
+    let request = match tag {
+        Some(ProposalTag { id, term }) => {
+            Request::TrackedWrite { operation, id, term, timeout_ms, trace }
+        }
+        None => {
+            Request::Write { operation, request_id: write.request_id.clone(), timeout_ms, trace }
+        }
     };
     // Connecting to a dead machine hangs instead of failing, and a new leader may be elected in the meantime.
     let send_within = Some(context.timing.heartbeat_interval);
     let response =
         context.peers.ask_soon(leader, node, Lane::Forward, &request, send_within, timeout);
-    let repeatable = is_repeatable(write);
-    match unless_replaced(context, raft, leader, repeatable, response).await {
+    let may_abandon = tag.is_some() || is_repeatable(write);
+    match unless_replaced(context, raft, leader, may_abandon, response).await {
         Ok(Response::Written(outcome)) => Attempt::Done(outcome),
         Ok(_) => Attempt::Unknown { reason: PeerError::Mismatch.to_string() },
         Err(PeerError::Failed(RequestError::OutcomeUnknown { reason })) => {
@@ -207,8 +287,18 @@ pub fn inner_timeout(timeout: Duration) -> Duration {
 
 /// Handles a write forwarded by a peer. It is proposed here or refused, never forwarded again.
 pub async fn serve(context: &Context, write: Write, from: &str) -> Result<Response, RequestError> {
+    serve_tagged(context, write, None, from).await
+}
+
+/// Like `serve`, for a write that the peer may be tracking.
+pub(super) async fn serve_tagged(
+    context: &Context,
+    write: Write,
+    tag: Option<ProposalTag>,
+    from: &str,
+) -> Result<Response, RequestError> {
     let started = Instant::now();
-    let served = propose_forwarded(context, &write).await;
+    let served = propose_forwarded(context, &write, tag).await;
     if log::log_enabled!(log::Level::Debug) {
         let result = match &served {
             Ok(_) => "was applied".to_owned(),
@@ -223,15 +313,20 @@ pub async fn serve(context: &Context, write: Write, from: &str) -> Result<Respon
     served
 }
 
-async fn propose_forwarded(context: &Context, write: &Write) -> Result<Response, RequestError> {
+async fn propose_forwarded(
+    context: &Context,
+    write: &Write,
+    tag: Option<ProposalTag>,
+) -> Result<Response, RequestError> {
     let raft = context.raft()?;
     let deadline = Instant::now() + write.timeout;
-    if !context.leads(&raft) {
+    // openraft checks the term again when it appends, but would then refuse the other commands of the entry too.
+    if !context.leads(&raft) || tag.is_some_and(|tag| tag.term != raft.term()) {
         return Err(RequestError::NoLeader {
             reason: "the contacted node is not the leader".into(),
         });
     }
-    match propose(context, &raft, write, deadline).await {
+    match propose_tagged(context, &raft, write, tag, deadline).await {
         Attempt::Done(outcome) => Ok(Response::Written(outcome)),
         Attempt::NotTaken { reason } => Err(RequestError::NoLeader { reason }),
         Attempt::Unknown { reason } => Err(RequestError::OutcomeUnknown { reason }),

@@ -9,7 +9,8 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::StorageActor;
-use crate::actors::messages::internal::{Apply, ApplyCommitted};
+use crate::actors::messages::entry::AppliedEntry;
+use crate::actors::messages::internal::{Apply, ApplyCommitted, ApplyTracked};
 use crate::metrics::SLOW_APPLY_MS;
 use crate::types::Outcome;
 
@@ -29,15 +30,31 @@ impl Handler<ApplyCommitted> for StorageActor {
     type Result = ResponseFuture<Result<Vec<Vec<Outcome>>, io::Error>>;
 
     fn handle(&mut self, message: ApplyCommitted, ctx: &mut Self::Context) -> Self::Result {
-        let mut entries = Vec::new();
-        let counts = message.entries.into_iter().map(|entry| entry.open_into(&mut entries));
-        let counts = match counts.collect::<Result<Vec<usize>, _>>() {
-            Ok(counts) => counts,
-            Err(error) => return Box::pin(async { Err(io::Error::other(error)) }),
-        };
-        Box::pin(self.handle(Apply { life: message.life, entries }, ctx).map_ok(|outcomes| {
+        let applied = self.handle(ApplyTracked(message), ctx);
+        Box::pin(applied.map_ok(|entries| entries.into_iter().map(|it| it.outcomes).collect()))
+    }
+}
+
+impl Handler<ApplyTracked> for StorageActor {
+    type Result = ResponseFuture<Result<Vec<AppliedEntry>, io::Error>>;
+
+    fn handle(&mut self, message: ApplyTracked, ctx: &mut Self::Context) -> Self::Result {
+        let ApplyCommitted { life, entries: committed } = message.0;
+        let (mut entries, mut opened) = (Vec::new(), Vec::with_capacity(committed.len()));
+        for entry in committed {
+            let mut proposals = Vec::new();
+            match entry.open_with_proposals(&mut entries, &mut proposals) {
+                Ok(count) => opened.push((count, proposals)),
+                Err(error) => return Box::pin(async { Err(io::Error::other(error)) }),
+            }
+        }
+        Box::pin(self.handle(Apply { life, entries }, ctx).map_ok(|outcomes| {
             let mut outcomes = outcomes.into_iter();
-            counts.into_iter().map(|count| outcomes.by_ref().take(count).collect()).collect()
+            let applied = |(count, proposals)| AppliedEntry {
+                outcomes: outcomes.by_ref().take(count).collect(),
+                proposals,
+            };
+            opened.into_iter().map(applied).collect()
         }))
     }
 }

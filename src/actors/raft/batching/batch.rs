@@ -3,6 +3,7 @@
 use tokio::sync::oneshot;
 
 use crate::actors::messages::RequestError;
+use crate::actors::raft::tracker::ProposalTag;
 use crate::actors::raft::types::ENVELOPE_BYTES;
 use crate::actors::raft::write::Attempt;
 use crate::codec;
@@ -38,11 +39,13 @@ pub struct Batch {
     waiting: Vec<oneshot::Sender<Attempt>>,
     /// The size of the largest entry that the log accepts.
     max_record_bytes: usize,
+    /// The only term in which the entry may be appended, if it has a tracked command.
+    term: Option<u64>,
 }
 
 impl Batch {
     pub fn new(max_record_bytes: usize) -> Batch {
-        Batch { payload: Vec::new(), waiting: Vec::new(), max_record_bytes }
+        Batch { payload: Vec::new(), waiting: Vec::new(), max_record_bytes, term: None }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -82,13 +85,26 @@ impl Batch {
     }
 
     /// Adds a command, or replies with an error if it cannot be encoded or is too large. `has_room_for` must be true.
-    pub fn add(&mut self, Proposal { command, reply }: Proposal) {
+    pub fn add(&mut self, proposal: Proposal) {
+        self.add_tagged(proposal, None);
+    }
+
+    /// Like `add`, for a command that the node which forwarded it may be tracking.
+    pub(super) fn add_tagged(&mut self, proposal: Proposal, tag: Option<ProposalTag>) {
+        let Proposal { command, reply } = proposal;
         // The caller has given up and reported an unknown outcome, so the command can be dropped.
         if reply.is_closed() {
             return;
         }
         let before = self.payload.len();
         self.payload.reserve(command.operation.payload_bytes() + ENVELOPE_BYTES);
+        if let Some(tag) = tag {
+            if *self.term.get_or_insert(tag.term) != tag.term {
+                let _ = reply.send(Attempt::leadership_changing());
+                return;
+            }
+            tag.id.append_to(&mut self.payload);
+        }
         let encoded = codec::encode_append(&command, &mut self.payload);
         match encoded.map_err(|error| error.to_string()).and_then(|()| self.check_len(before)) {
             Ok(()) => self.waiting.push(reply),
@@ -116,7 +132,12 @@ impl Batch {
     pub fn take(&mut self) -> Batch {
         let payload = Vec::with_capacity(MAX_ENTRY_BYTES.min(self.payload.len() + ENVELOPE_BYTES));
         let waiting = Vec::with_capacity(self.len());
-        std::mem::replace(self, Batch { payload, waiting, max_record_bytes: self.max_record_bytes })
+        std::mem::replace(self, Batch { payload, waiting, ..Batch::new(self.max_record_bytes) })
+    }
+
+    /// Returns the only term in which the entry may be appended, if there is one.
+    pub(super) fn term(&self) -> Option<u64> {
+        self.term
     }
 
     /// Returns the entry's payload and the reply channels.

@@ -8,6 +8,7 @@
 pub mod batch;
 pub mod propose;
 mod queue;
+mod reply;
 pub mod window;
 
 // Module names of release 0.2.

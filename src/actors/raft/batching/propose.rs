@@ -25,21 +25,20 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use openraft::async_runtime::WatchReceiver;
-use openraft::errors::{ClientWriteError, Fatal};
 use openraft::impls::ProgressResponder;
-use openraft::raft::ClientWriteResult;
-use openraft::type_config::alias::OneshotReceiverOf;
 use tokio::sync::{oneshot, watch};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use super::batch::{Batch, Proposal};
 use super::queue;
+use super::reply::Committed;
 use super::window::BatchWindow;
 use crate::actors::messages::RequestError;
 use crate::actors::peer::Spawner;
 use crate::actors::raft::purge::CatchUps;
-use crate::actors::raft::types::{EncodedBatch, Outcomes, Raft, TypeConfig};
+use crate::actors::raft::tracker::{ProposalTag, ProposalTracker, TrackedProposal};
+use crate::actors::raft::types::{EncodedBatch, Raft, has_one_voter};
 use crate::actors::raft::write::Attempt;
 use crate::storage::log::Log;
 use crate::types::Command;
@@ -57,7 +56,8 @@ const NO_DELAY_PERIOD: Duration = Duration::from_millis(10);
 /// A running Raft instance and its proposal queue.
 pub struct RaftHandle {
     raft: Raft,
-    proposals: queue::Sender<Proposal>,
+    proposals: queue::Sender<Queued>,
+    tracker: Arc<ProposalTracker>,
     hurry_until: watch::Sender<Instant>,
     catch_ups: CatchUps,
 }
@@ -83,11 +83,35 @@ impl RaftHandle {
         catch_ups: CatchUps,
         spawner: &Spawner,
     ) -> RaftHandle {
+        Self::with_tracker(raft, log, sequence, hurry_until, catch_ups, Arc::default(), spawner)
+    }
+
+    /// Like `new`, for a Raft instance whose state machine reports to `tracker`.
+    pub(crate) fn with_tracker(
+        raft: Raft,
+        log: &Log,
+        sequence: Arc<BatchSequence>,
+        hurry_until: watch::Sender<Instant>,
+        catch_ups: CatchUps,
+        tracker: Arc<ProposalTracker>,
+        spawner: &Spawner,
+    ) -> RaftHandle {
         let (proposals, queue) = queue::bounded(QUEUE_COMMANDS);
         let (proposer_raft, log) = (raft.clone(), log.clone());
-        let proposer = Proposer { raft: proposer_raft, log, queue, sequence };
+        let proposer =
+            Proposer { raft: proposer_raft, log, queue, sequence, tracker: tracker.clone() };
         spawner.spawn(proposer.run());
-        RaftHandle { raft, proposals, hurry_until, catch_ups }
+        RaftHandle { raft, proposals, tracker, hurry_until, catch_ups }
+    }
+
+    /// Returns this node's current term. It may lag behind the stored vote.
+    pub(crate) fn term(&self) -> u64 {
+        self.raft.metrics().borrow_watched().current_term
+    }
+
+    /// Starts tracking a proposal for the current term, if the cluster's protocol level allows it.
+    pub(crate) fn track(&self) -> Option<TrackedProposal> {
+        self.tracker.track(self.term())
     }
 
     /// Returns the followers for which the log is retained while they catch up.
@@ -102,9 +126,19 @@ impl RaftHandle {
 
     /// Proposes a command on this node, which believes that it is the leader, and waits for the outcome.
     pub fn propose(&self, command: Command, deadline: Instant) -> impl Future<Output = Attempt> {
+        self.propose_tagged(command, None, deadline)
+    }
+
+    /// Like `propose`, for a command that the node which forwarded it may be tracking.
+    pub(crate) fn propose_tagged(
+        &self,
+        command: Command,
+        tag: Option<ProposalTag>,
+        deadline: Instant,
+    ) -> impl Future<Output = Attempt> {
         let (reply, response) = oneshot::channel();
         // Boxed, so that in the common case the future holds neither the command nor a second timer.
-        let queueing = self.proposals.try_send(Proposal { command, reply }).err();
+        let queueing = self.proposals.try_send((Proposal { command, reply }, tag)).err();
         let queueing = queueing.map(|unsent| Box::pin(self.queue(unsent.into_inner(), deadline)));
         async move {
             if let Some(queueing) = queueing
@@ -123,7 +157,7 @@ impl RaftHandle {
     }
 
     /// Waits for space in the queue.
-    async fn queue(&self, proposal: Proposal, deadline: Instant) -> Result<(), Attempt> {
+    async fn queue(&self, proposal: Queued, deadline: Instant) -> Result<(), Attempt> {
         match timeout_at(deadline, self.proposals.send(proposal)).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) => Err(Attempt::NotTaken { reason: "this node is shutting down".into() }),
@@ -134,6 +168,9 @@ impl RaftHandle {
         }
     }
 }
+
+/// A queued command, with its tag if it was forwarded and is tracked.
+type Queued = (Proposal, Option<ProposalTag>);
 
 /// The condition that the next entry waits for.
 #[derive(Clone, Copy)]
@@ -200,31 +237,11 @@ impl BatchSequence {
     }
 }
 
-/// An entry that has been committed or refused.
-struct Committed {
-    submitted: Result<(), Fatal<TypeConfig>>,
-    is_committed: bool,
-    /// The time from its proposal to its commit or refusal.
-    commit_latency: Duration,
-    completed: OneshotReceiverOf<TypeConfig, ClientWriteResult<TypeConfig>>,
-    waiting: Vec<oneshot::Sender<Attempt>>,
-}
-
-impl Committed {
-    /// Waits until the entry is applied and replies to each of its commands.
-    async fn reply_when_applied(self) {
-        let result = match self.submitted {
-            Ok(()) => self.completed.await.map_err(|_| Fatal::Stopped),
-            Err(fatal) => Err(fatal),
-        };
-        send_outcomes(self.waiting, result);
-    }
-}
-
 struct Proposer {
     raft: Raft,
     log: Log,
-    queue: queue::Receiver<Proposal>,
+    queue: queue::Receiver<Queued>,
+    tracker: Arc<ProposalTracker>,
     sequence: Arc<BatchSequence>,
 }
 
@@ -294,27 +311,32 @@ impl Proposer {
 
     /// Moves queued commands into `batch`. Returns whether a command is left that does not fit.
     fn fill_batch(&mut self, batch: &mut Batch) -> bool {
-        while let Some(next) = self.queue.peek() {
+        while let Some((next, _)) = self.queue.peek() {
             if !batch.has_room_for(&next.command) {
                 return true;
             }
-            batch.add(
-                self.queue
-                    .pop()
-                    .expect("`peek` has just returned an item, so the queue is not empty"),
-            );
+            let (proposal, tag) = self.queue.pop().expect("`peek` has just returned an item");
+            batch.add_tagged(proposal, tag);
         }
         false
     }
 
     /// Proposes an entry. Returns its turn and a future that completes when the entry is committed or refused.
     async fn propose(&self, batch: Batch) -> (u64, impl Future<Output = Committed> + use<>) {
-        let (payload, waiting) = batch.into_parts();
+        let tracked = self.track(&batch);
+        let term = tracked.as_ref().map(|tracked| tracked.tag.term).or(batch.term());
+        let (mut payload, waiting) = batch.into_parts();
+        if let Some(tracked) = &tracked {
+            tracked.tag.id.append_to(&mut payload);
+        }
         let (responder, committed, completed) = ProgressResponder::new();
         let (sequence, turn) = (self.sequence.clone(), self.sequence.begin(waiting.len()));
         let proposed = Instant::now();
-        let submitted =
-            self.raft.client_write_ff(EncodedBatch::new(payload), Some(responder)).await;
+        let write = self.raft.write(EncodedBatch::new(payload)).responder(responder);
+        let submitted = match term {
+            Some(term) => write.with_leader(term).await,
+            None => write.await,
+        };
         let committed = async move {
             // `committed` fails if the entry is refused.
             let is_committed = submitted.is_ok() && committed.await.is_ok();
@@ -324,10 +346,21 @@ impl Proposer {
                 is_committed,
                 commit_latency: proposed.elapsed(),
                 completed,
+                tracked,
                 waiting,
             }
         };
         (turn, committed)
+    }
+
+    /// Starts tracking an entry, unless this node is the sole voter, whose entries no other leader overwrites.
+    fn track(&self, batch: &Batch) -> Option<TrackedProposal> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        if has_one_voter(&metrics.membership_config) {
+            return None;
+        }
+        self.tracker.track(batch.term().unwrap_or(metrics.current_term))
     }
 }
 
@@ -367,28 +400,5 @@ async fn sleep_until_some(time: Option<Instant>) {
     match time {
         Some(time) => sleep_until(time).await,
         None => std::future::pending().await,
-    }
-}
-
-fn send_outcomes(
-    waiting: Vec<oneshot::Sender<Attempt>>,
-    result: Result<ClientWriteResult<TypeConfig>, Fatal<TypeConfig>>,
-) {
-    let failed: Box<dyn Fn() -> Attempt> = match result {
-        Ok(Ok(response)) => {
-            let Outcomes(outcomes) = response.data;
-            for (reply, outcome) in waiting.into_iter().zip(outcomes) {
-                let _ = reply.send(Attempt::Done(outcome));
-            }
-            return;
-        }
-        Ok(Err(ClientWriteError::ForwardToLeader(_))) => {
-            Box::new(|| Attempt::NotTaken { reason: "leadership is changing".into() })
-        }
-        Ok(Err(error)) => Box::new(move || Attempt::Unknown { reason: error.to_string() }),
-        Err(fatal) => Box::new(move || Attempt::Unknown { reason: fatal.to_string() }),
-    };
-    for reply in waiting {
-        let _ = reply.send(failed());
     }
 }

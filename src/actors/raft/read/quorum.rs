@@ -4,6 +4,9 @@
 //! logs of a quorum still show the leader's term after a read began, no newer leader had been elected when it began,
 //! and this leader's commit index covers every acknowledged write.
 //!
+//! A follower that requests a read index sends its own term, which it read after its reads began. That report counts
+//! like a response to the query, so with three voters the leader responds without contacting anyone.
+//!
 //! Heartbeats prove the same, but they go to every member and pass through openraft's core at both ends. They are the
 //! fallback when:
 //!
@@ -33,19 +36,40 @@ use crate::types::{Level, LogId, NodeId};
 /// The protocol level that introduced the term query.
 const TERM_QUERY_LEVEL: Level = 7;
 
+/// The protocol level from which a follower sends its term with a request for the read index.
+const TERM_REPORT_LEVEL: Level = 8;
+
 /// The delay before the remaining voters are queried too. It is the latency that an unresponsive voter adds to one
 /// round.
 const HEDGE_AFTER: Duration = Duration::from_millis(2);
 
 /// The voters that responded first in the last round. The next round queries them first.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Quorum {
     fastest: Vec<NodeId>,
+}
+
+/// The term of a follower's stored vote, at a time after its waiting reads began.
+#[derive(Clone, Copy)]
+pub(crate) struct TermReport {
+    pub node_id: NodeId,
+    pub term: u64,
 }
 
 impl Quorum {
     /// Returns the read index if a quorum confirms this leader's term.
     pub async fn confirm(&mut self, context: &Context, raft: &Raft) -> Option<u64> {
+        self.confirm_with(context, raft, None).await
+    }
+
+    /// Like `confirm`, but counts `report` as a confirmation. The index is then valid only for the reads of the node
+    /// that sent it. Returns `None` if that node is not a voter in this leader's term.
+    pub(super) async fn confirm_with(
+        &mut self,
+        context: &Context,
+        raft: &Raft,
+        report: Option<TermReport>,
+    ) -> Option<u64> {
         if context.level() < TERM_QUERY_LEVEL || planted(PlantedBug::ReadWithoutQuorum) {
             return None;
         }
@@ -68,26 +92,35 @@ impl Quorum {
         };
         let [voters] = membership.get_joint_config().as_slice() else { return None };
         let own = *voters.get(&context.own_id())?;
-        let others = voters.iter().copied().filter(|id| *id != own).collect();
+        let mut others: Vec<_> = voters.iter().copied().filter(|id| *id != own).collect();
+        let mut needed = confirmations_needed(others.len());
+        if let Some(report) = report {
+            let position = others.iter().position(|id| *id == report.node_id);
+            others.remove(position.filter(|_| report.term == term)?);
+            needed = if planted(PlantedBug::FollowerTermIsQuorum) { 0 } else { needed - 1 };
+        }
         let membership = &membership;
         let confirms_term = |id| async move {
             let Some(node) = membership.get_node(&id) else { return false };
             let request = context.peers.ask(id, node, Lane::Heartbeat, &Request::AskTerm, lease);
             matches!(request.await, Ok(Response::Term(reported)) if reported == term)
         };
-        self.majority_confirms(others, confirms_term).await.then_some(index)
+        self.enough_confirm(others, needed, confirms_term).await.then_some(index)
     }
 
-    /// Returns whether enough of the other voters confirm to form a majority together with this node.
-    async fn majority_confirms<F>(
+    /// Returns whether `needed` of the voters in `others` confirm.
+    async fn enough_confirm<F>(
         &mut self,
         mut others: Vec<NodeId>,
+        needed: usize,
         query: impl Fn(NodeId) -> F,
     ) -> bool
     where
         F: Future<Output = bool>,
     {
-        let needed = others.len().div_ceil(2);
+        if needed == 0 {
+            return true;
+        }
         others.sort_by_key(|id| !self.fastest.contains(id));
         self.fastest.clear();
         let mut remaining = others.into_iter().map(|id| {
@@ -111,6 +144,11 @@ impl Quorum {
     }
 }
 
+/// Returns how many of the `others` voters form a majority together with the leader.
+fn confirmations_needed(others: usize) -> usize {
+    others.div_ceil(2)
+}
+
 /// Returns the last log entry if it is applied and from the current term. It is then the commit index, and openraft's
 /// core need not be consulted.
 fn last_entry_if_applied(context: &Context) -> Option<LogId> {
@@ -124,13 +162,21 @@ fn last_entry_if_applied(context: &Context) -> Option<LogId> {
 pub fn handle_term_query(context: &Context) -> Result<Response, RequestError> {
     // A node that does not participate in Raft must not count towards the quorum.
     context.raft()?;
-    let term = context.log.load().as_ref().and_then(|log| term_of(&log.state()));
     let none =
         || RequestError::NotReady { reason: "this node has not followed a leader yet".into() };
-    term.map(Response::Term).ok_or_else(none)
+    stored_term(context).map(Response::Term).ok_or_else(none)
 }
 #[doc(hidden)]
 pub use self::handle_term_query as tell_term;
+
+/// Returns the term to send with a request for the read index, if the cluster's protocol level allows it.
+pub(super) fn term_to_report(context: &Context) -> Option<u64> {
+    stored_term(context).filter(|_| context.level() >= TERM_REPORT_LEVEL)
+}
+
+fn stored_term(context: &Context) -> Option<u64> {
+    term_of(&context.log.load().as_ref()?.state())
+}
 
 fn term_of(log: &LogState) -> Option<u64> {
     codec::decode::<Vote>(log.vote.as_ref()?).ok().map(|vote| vote.leader_id.term)
@@ -163,8 +209,9 @@ mod tests {
                 }
             }
         };
+        let others = (0..responses.len() as NodeId).collect();
         let confirmed =
-            quorum.majority_confirms((0..responses.len() as NodeId).collect(), query).await;
+            quorum.enough_confirm(others, confirmations_needed(responses.len()), query).await;
         (confirmed, queried.into_inner(), started.elapsed())
     }
 

@@ -4,19 +4,25 @@
 //! in one network packet have the same arrival time, so the round that the first of them starts also serves the others,
 //! however late they are processed.
 //!
-//! On a follower, a round is one request to the leader, which batches such requests in the same way.
+//! Rounds overlap on slow links, so that a read does not wait for the end of a round that it cannot use. A round that
+//! succeeds also serves the reads of all earlier ones. On fast links each round ends before the next is due.
+//!
+//! On a follower, a round is one request to the leader.
 
+use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use openraft::ReadPolicy;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{LinearizableReadError, RaftError};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::no_leader;
-use super::quorum::Quorum;
+use super::quorum::{Quorum, TermReport, term_to_report};
 use crate::actors::messages::RequestError;
 use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::Context;
@@ -28,6 +34,17 @@ use crate::planted_bugs::{PlantedBug, planted};
 /// The capacity of the read queue. It exceeds the default limit on requests in flight from clients and peers.
 const QUEUE_READS: usize = 16 * 1024;
 
+/// The minimum time from the start of an unfinished round to the start of the next. Rounds within one data center are
+/// shorter, and overlapping them would only make their batches smaller.
+const MIN_ROUND_INTERVAL: Duration = Duration::from_millis(2);
+
+/// The number of rounds that may start within the duration of one. A read waits at most this fraction of a round trip,
+/// or `MIN_ROUND_INTERVAL`, for its round to start.
+const ROUNDS_PER_ROUND_TRIP: u32 = 16;
+
+/// The maximum number of rounds in flight. It is reached only when responses stop or become much slower.
+const MAX_ROUNDS_IN_FLIGHT: usize = 2 * ROUNDS_PER_ROUND_TRIP as usize;
+
 /// The result of a round: the read index, or an error whose kind determines whether to retry.
 pub type Round = Result<u64, RequestError>;
 
@@ -36,6 +53,7 @@ pub struct Rounds {
     queue: mpsc::Sender<Reader>,
     /// The start time and read index of the last successful round.
     last: Mutex<Option<(Instant, u64)>>,
+    quorum: Mutex<Quorum>,
 }
 
 /// The receiving end of the read queue.
@@ -46,10 +64,28 @@ struct Reader {
     reply: oneshot::Sender<Round>,
 }
 
+/// The reads that have left the queue and have no result yet.
+#[derive(Default)]
+struct Schedule {
+    /// The rounds that reads are waiting for, oldest first.
+    open: VecDeque<OpenRound>,
+    /// The reads that need a round that has not started yet.
+    unassigned: Vec<Reader>,
+    next_number: u64,
+    /// The duration of the last successful round.
+    round_trip: Duration,
+}
+
+struct OpenRound {
+    number: u64,
+    started: Instant,
+    readers: Vec<Reader>,
+}
+
 impl Rounds {
     pub fn new() -> (Rounds, WaitingReads) {
         let (queue, receiver) = mpsc::channel(QUEUE_READS);
-        (Rounds { queue, last: Mutex::default() }, WaitingReads(receiver))
+        (Rounds { queue, last: Mutex::default(), quorum: Mutex::default() }, WaitingReads(receiver))
     }
 
     /// Returns the result of a round that begins after this call.
@@ -67,54 +103,163 @@ impl Rounds {
         response.await.map_err(|_| RequestError::closing())?
     }
 
+    /// Returns a read index for a follower's request. Its `report` saves one confirmation, but only for that follower's
+    /// reads, so the result is not shared. Without a report that counts, the request joins the next round.
+    pub(crate) async fn for_follower(
+        &self,
+        context: &Context,
+        raft: &RaftHandle,
+        report: Option<TermReport>,
+    ) -> Round {
+        if report.is_some()
+            && let Some(index) = self.query_quorum(context, raft, report).await
+        {
+            return Ok(index);
+        }
+        self.next().await
+    }
+
+    async fn query_quorum(
+        &self,
+        context: &Context,
+        raft: &RaftHandle,
+        report: Option<TermReport>,
+    ) -> Option<u64> {
+        let mut quorum = self.quorum().clone();
+        let index = quorum.confirm_with(context, raft, report).await?;
+        *self.quorum() = quorum;
+        Some(index)
+    }
+
+    fn quorum(&self) -> MutexGuard<'_, Quorum> {
+        self.quorum.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn last(&self) -> MutexGuard<'_, Option<(Instant, u64)>> {
         self.last.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl WaitingReads {
-    /// Runs rounds for the queued reads, one at a time.
+    /// Runs rounds for the queued reads.
     pub async fn serve(mut self, context: Arc<Context>) {
-        let (mut readers, mut quorum) = (Vec::new(), Quorum::default());
-        while !readers.is_empty() || self.0.recv_many(&mut readers, QUEUE_READS).await > 0 {
-            let started = Instant::now();
-            let round = run_round(&context, &mut quorum).await;
-            match round {
-                Ok(index) => {
-                    *context.rounds.last() = Some((started, index));
-                    context.metrics.read_index.observe(started.elapsed());
+        let (context, mut schedule) = (&*context, Schedule::default());
+        let mut in_flight = FuturesUnordered::new();
+        loop {
+            let has_capacity = in_flight.len() < MAX_ROUNDS_IN_FLIGHT;
+            tokio::select! {
+                biased;
+                Some((number, round)) = in_flight.next() => {
+                    self.drain_into(&mut schedule);
+                    schedule.finish(number, round, context);
                 }
-                Err(_) => {
-                    context.metrics.read_indexes_failed.inc();
+                is_open = self.wait_until_due(&mut schedule), if has_capacity => {
+                    if !is_open {
+                        return;
+                    }
+                    self.drain_into(&mut schedule);
+                    if let Some(number) = schedule.start() {
+                        in_flight.push(async move { (number, run_round(context).await) });
+                    }
                 }
             }
-            let arrived_meanwhile = std::iter::from_fn(|| self.0.try_recv().ok()).take(QUEUE_READS);
-            let (early, late): (Vec<_>, Vec<_>) = arrived_meanwhile.partition(|reader| {
-                reader.arrived < started || planted(PlantedBug::ReadRoundReused)
-            });
-            for reader in std::mem::replace(&mut readers, late).into_iter().chain(early) {
-                let _ = reader.reply.send(round.clone());
+        }
+    }
+
+    /// Waits until a round may start and a read has arrived. Returns `false` if the queue is closed. The queue is not
+    /// polled earlier, so that reads do not wake this task one by one.
+    async fn wait_until_due(&mut self, schedule: &mut Schedule) -> bool {
+        if let Some(due) = schedule.next_start() {
+            sleep_until(due).await;
+        }
+        if schedule.unassigned.is_empty() {
+            let Some(reader) = self.0.recv().await else { return false };
+            schedule.add(reader);
+        }
+        true
+    }
+
+    fn drain_into(&mut self, schedule: &mut Schedule) {
+        let room = QUEUE_READS.saturating_sub(schedule.unassigned.len());
+        std::iter::from_fn(|| self.0.try_recv().ok()).take(room).for_each(|it| schedule.add(it));
+    }
+}
+
+impl Schedule {
+    /// Assigns a read to the oldest open round that began after it arrived, or else to the next round.
+    fn add(&mut self, reader: Reader) {
+        let too_early = self.open.partition_point(|round| {
+            round.started <= reader.arrived && !planted(PlantedBug::ReadRoundReused)
+        });
+        match self.open.get_mut(too_early) {
+            Some(round) => round.readers.push(reader),
+            None => self.unassigned.push(reader),
+        }
+    }
+
+    /// Returns the earliest start of the next round, or `None` if it need not wait.
+    fn next_start(&self) -> Option<Instant> {
+        let interval = MIN_ROUND_INTERVAL.max(self.round_trip / ROUNDS_PER_ROUND_TRIP);
+        self.open.back().map(|newest| newest.started + interval)
+    }
+
+    /// Opens a round for the unassigned reads, if there are any, and returns its number.
+    fn start(&mut self) -> Option<u64> {
+        if self.unassigned.is_empty() {
+            return None;
+        }
+        let (number, readers) = (self.next_number, std::mem::take(&mut self.unassigned));
+        self.next_number += 1;
+        self.open.push_back(OpenRound { number, started: Instant::now(), readers });
+        Some(number)
+    }
+
+    /// Sends the result of a round to its reads and, if it succeeded, to those of all earlier rounds.
+    fn finish(&mut self, number: u64, round: Round, context: &Context) {
+        // The round is no longer open if a later one has already succeeded.
+        let Some(position) = self.open.iter().position(|open| open.number == number) else {
+            return;
+        };
+        let served = match round {
+            Ok(index) => {
+                let started = self.open[position].started;
+                self.round_trip = started.elapsed();
+                *context.rounds.last() = Some((started, index));
+                context.metrics.read_index.observe(self.round_trip);
+                let serves_all = planted(PlantedBug::RoundServesLaterRounds);
+                0..if serves_all { self.open.len() } else { position + 1 }
             }
+            Err(_) => {
+                context.metrics.read_indexes_failed.inc();
+                position..position + 1
+            }
+        };
+        for reader in self.open.drain(served).flat_map(|open| open.readers) {
+            let _ = reader.reply.send(round.clone());
         }
     }
 }
 
 /// Runs one round: a leader confirms with a quorum, and a follower queries the leader. It is limited to an election
 /// timeout, after which leadership is in doubt anyway.
-async fn run_round(context: &Context, quorum: &mut Quorum) -> Round {
+async fn run_round(context: &Context) -> Round {
     let raft = context.raft()?;
     let limit = context.timing.election_timeout_max;
     match context.leader(&raft) {
         None => Err(no_leader("an election is in progress, or no quorum is reachable")),
         Some((leader, _)) if leader == context.own_id() => {
             let started = Instant::now();
-            match timeout(limit, quorum.confirm(context, &raft)).await {
+            match timeout(limit, context.rounds.query_quorum(context, &raft, None)).await {
                 Ok(Some(index)) => Ok(index),
                 _ => confirm(&raft, limit.saturating_sub(started.elapsed())).await,
             }
         }
         Some((leader, node)) => {
-            let request = Request::ReadIndex { timeout_ms: limit.as_millis() as u64 };
+            let timeout_ms = limit.as_millis() as u64;
+            let request = match term_to_report(context) {
+                Some(term) => Request::ReadIndexInTerm { term, timeout_ms },
+                None => Request::ReadIndex { timeout_ms },
+            };
             let response = context.peers.ask(leader, &node, Lane::Forward, &request, limit);
             match unless_replaced(context, &raft, leader, true, response).await {
                 Ok(Response::ReadIndex { index }) => Ok(index),
