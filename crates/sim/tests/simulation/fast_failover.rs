@@ -109,11 +109,10 @@ fn write_is_retried_on_the_new_leader_after_the_minimum_election_timeout() {
 }
 
 #[test]
-fn write_without_idempotency_key_promptly_reports_unknown_outcome() {
+fn write_without_idempotency_key_is_retried_on_the_new_leader_too() {
     World::run(1, |world| async move {
         start(&world, None).await;
-        let written = put_with_unreachable_leader(&world, None).await;
-        assert!(matches!(written, Err(RequestError::OutcomeUnknown { .. })), "{written:?}");
+        assert_eq!(put_with_unreachable_leader(&world, None).await, Ok(()));
     });
 }
 

@@ -9,6 +9,7 @@ mod clocks;
 mod corruption;
 mod fast_failover;
 mod fence;
+mod forwarding;
 mod full_disk;
 mod lease_clock;
 mod lease_reads;
@@ -48,6 +49,16 @@ async fn start_three_nodes(world: &World) {
 /// Returns the names of the other nodes.
 fn other_nodes(name: &str) -> Vec<&'static str> {
     NAMES.into_iter().filter(|other| *other != name).collect()
+}
+
+/// Gives the connections that `names` open to each other from now on exactly this round-trip time.
+fn set_round_trip(world: &World, names: &[&str], round_trip: std::time::Duration) {
+    world.network.remove_jitter();
+    for (number, one) in names.iter().enumerate() {
+        for other in &names[..number] {
+            world.network.set_round_trip(one, other, round_trip);
+        }
+    }
 }
 
 /// Cuts the links between `name` and the other machines in `from`, in both directions.
