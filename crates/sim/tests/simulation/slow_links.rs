@@ -155,18 +155,19 @@ fn stall_of_the_leaders_network_costs_no_election_and_no_request() {
     }
 }
 
-/// Kills the leader, and requires that its successor commits a write within 50 ms and five round trips.
+/// Kills the leader, and requires a successor within four round trips and its first write within six, plus 50 ms.
 async fn assert_fast_failover(world: &World, round_trip: Duration) {
+    let limit = |round_trips: u32| ms(50) + round_trips * (round_trip + JITTER);
     let killed = Instant::now();
     world.kill("n1");
-    let (leader, elected) = (successor(world).await, killed.elapsed());
+    let leader = successor(world).await;
+    assert!(killed.elapsed() <= limit(4), "elected after {:?} at {round_trip:?}", killed.elapsed());
     put(world, leader, "k", b"after", None).await.expect("write failed");
-    let (elapsed, limit) = (killed.elapsed(), ms(50) + 5 * (round_trip + JITTER));
-    assert!(elapsed <= limit, "{elapsed:?} at {round_trip:?}, elected after {elected:?}");
+    assert!(killed.elapsed() <= limit(6), "written after {:?} at {round_trip:?}", killed.elapsed());
 }
 
 #[test]
-fn killed_leader_is_replaced_within_five_round_trips() {
+fn killed_leader_is_replaced_within_a_few_round_trips() {
     for seed in 0..conure_harness::test_size(1, 5) {
         for round_trip in [0, 30, 150, 300].map(ms) {
             World::run(seed, |world| async move {

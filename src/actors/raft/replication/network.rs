@@ -9,11 +9,10 @@
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use futures_util::{Stream, StreamExt, stream};
+use futures_util::Stream;
 use openraft::alias::SnapshotOf;
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{
@@ -26,7 +25,7 @@ use openraft::raft::{
 };
 use openraft::type_config::TypeConfigExt;
 use openraft::{OptionalSend, RaftNetworkV2, StorageError};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::peers::{Lane, PeerError, Peers};
 use super::pipeline::{self, EMPTY_REQUEST_DELAY, Signals};
@@ -140,9 +139,6 @@ pub struct PeerClient {
 /// The timeout of an append with entries: well above the slowest fsync, and enough for the largest entry on a slow
 /// network. openraft's own timeout is meant for heartbeats, and a later response is still useful.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The end of a stream of appends is delayed by the round-trip time divided by this.
-const LINGERS_PER_ROUND_TRIP: u32 = 32;
 
 impl PeerClient {
     async fn send_rpc(
@@ -281,24 +277,9 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             Lane::Heartbeat => Duration::ZERO,
             _ => EMPTY_REQUEST_DELAY,
         };
-        let may_commit = Arc::new(AtomicBool::new(false));
-        let sent_own_term = may_commit.clone();
         let responses = pipeline::run(input, signals, empty_request_delay, move |rpc| {
-            let term = rpc.vote.leader_id.term;
-            if rpc.entries.last().is_some_and(|entry| *entry.log_id.leader_id == term) {
-                sent_own_term.store(true, Ordering::Relaxed);
-            }
             client.append(rpc, option.clone())
         });
-        // A new leader's first commit ends its first stream. If openraft's replication task learns of that commit before
-        // it is given its next stream, it spends a round trip on the commit index alone, and writes wait behind that.
-        let linger = stream::once(async move {
-            if may_commit.load(Ordering::Relaxed) {
-                sleep(client.peers.round_trip(client.target) / LINGERS_PER_ROUND_TRIP).await;
-            }
-        });
-        let responses: BoxStream<'s, _> =
-            Box::pin(responses.chain(linger.filter_map(|()| std::future::ready(None))));
         Box::pin(std::future::ready(Ok(responses)))
     }
 
