@@ -58,6 +58,10 @@ async fn check_outage(world: &World, outage: impl Future<Output = ()>) {
     outage.await;
     let left = remaining(world, id).await.expect("the lease expired during the outage");
     assert!(left.abs_diff(TTL - AGE) <= TOLERANCE, "{left:?} left");
+    // If the leader keeps its term, a `Tick` from the start of the outage may commit only after the read above.
+    clients::put(world, "n1", "later", b"", None).await.expect("write failed");
+    let left = remaining(world, id).await.expect("the lease expired after the outage");
+    assert!(left.abs_diff(TTL - AGE) <= TOLERANCE, "{left:?} left after a write");
     sleep(left - Duration::from_millis(300)).await;
     assert!(remaining(world, id).await.is_some(), "the lease expired early");
     assert_eq!(clients::get(world, "n1", "ttl").await.expect("read failed"), None);
