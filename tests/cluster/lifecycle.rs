@@ -274,16 +274,6 @@ async fn logs_are_json_lines_on_request() {
 #[tokio::test]
 async fn sighup_does_not_stop_the_node() {
     let mut node = Node::start("node1", &[]).await;
-    // The node starts to serve HTTP just before it installs its signal handlers.
-    let status =
-        format!("/proc/{}/status", node.pid().expect("the node is running").as_raw_nonzero());
-    until("the SIGHUP handler to be installed", async || {
-        let status = fs::read_to_string(&status).unwrap();
-        let caught = status.lines().find_map(|line| line.strip_prefix("SigCgt:"))?;
-        // SIGHUP is the lowest bit of the mask.
-        (u128::from_str_radix(caught.trim(), 16).unwrap() & 1 == 1).then_some(())
-    })
-    .await;
     node.signal(rustix::process::Signal::HUP);
     until("SIGHUP to be logged", async || node.log().contains("SIGHUP").then_some(())).await;
     node.wait_until_ready().await;

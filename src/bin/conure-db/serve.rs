@@ -35,7 +35,7 @@ use conuredb::storage::store::StoreOptions;
 use conuredb::threads;
 use conuredb::types::{NEWEST_LEVEL, Retention};
 use tokio::runtime::Handle;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
@@ -147,6 +147,9 @@ async fn serve(
             std::process::exit(1);
         }),
     };
+    // SIGHUP must not kill a service while it starts. SIGTERM and SIGINT may, since that is as safe as a crash.
+    let signal_error = |error| format!("failed to install signal handlers: {error}");
+    let hangup = signal(SignalKind::hangup()).map_err(signal_error)?;
     let running = RunningNode::start(&config, setup).await?;
     warn_about_exposure(&config, is_eventual, running.has_users() || config.admin_token.is_some());
     if let Some(bare) = &config.bare_http_addr {
@@ -165,7 +168,7 @@ async fn serve(
     }
 
     tokio::select! {
-        signal = wait_for_shutdown_signal() => signal.map_err(|error| format!("failed to install signal handlers: {error}"))?,
+        signal = wait_for_shutdown_signal(hangup) => signal.map_err(signal_error)?,
         () = running.node.until_removed(), if config.exit_when_removed => {
             log::info!("this node was removed from its cluster; exiting because exit_when_removed is set");
         }
@@ -346,11 +349,10 @@ impl RunningNode {
 /// Waits for a shutdown signal. If the node runs on a terminal, SIGHUP means that the terminal is gone, and shuts the
 /// node down. For a service, SIGHUP conventionally means to reopen the log or reload the settings; a node does neither,
 /// and ignores the signal.
-async fn wait_for_shutdown_signal() -> io::Result<()> {
+async fn wait_for_shutdown_signal(mut hangup: Signal) -> io::Result<()> {
     let is_service = !io::stdin().is_terminal() && !io::stderr().is_terminal();
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut hangup = signal(SignalKind::hangup())?;
     loop {
         tokio::select! {
             _ = terminate.recv() => log::info!("received SIGTERM"),
