@@ -169,7 +169,7 @@ impl Tls {
 
     fn role_on_client_port(&self, leaf: &CertificateDer<'_>) -> CertRole {
         let accepts_nodes = self.node_certificates != NodeCertificates::Rejected;
-        if accepts_nodes && is_server_only(leaf) { CertRole::Server } else { CertRole::Client }
+        if accepts_nodes && is_server_only(leaf) { CertRole::Node } else { CertRole::Client }
     }
 
     /// Returns the certificate chain and key, as PEM, that this node presents to seeds.

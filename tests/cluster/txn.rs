@@ -103,7 +103,8 @@ async fn concurrent_cas_loses_no_increment() {
                     panic!("{result:?}")
                 };
                 let text = String::from_utf8(item.value.clone().unwrap().into());
-                value = text.expect("digits").parse().expect("digits");
+                let text = text.expect("the counter should be UTF-8");
+                value = text.parse().expect("the counter should be a number");
             }
         }
     };

@@ -5,7 +5,7 @@
 //!
 //! * A linearizable read or a transaction sees a revision at least as new as any that was observed before it began.
 //! * An acknowledged write gets a strictly newer revision, which no other write has.
-//! * The stale reads of one client at one incarnation of a node never go back in revision.
+//! * The stale reads of one client during one run of a node never go back in revision.
 //! * A key has one record per revision, and a read returns no record of a later revision than its own.
 //! * A write-once key is in its first version.
 
@@ -36,7 +36,7 @@ pub struct ClientHistory {
     pub operations: u64,
     /// The logical clock that orders invocations and responses.
     events: u64,
-    /// The revision of the last stale read on each connection: a combination of client, node and incarnation.
+    /// The revision of the last stale read on each connection: a combination of client, node and run of that node.
     stale_reads: BTreeMap<String, Revision>,
 }
 
@@ -184,19 +184,13 @@ pub trait Recorder: Observer + Sized {
         record_call(self, group, Call { caller, action, invoked, returned });
     }
 
-    /// Checks and records a stale read. `connection` names the client, the node and the node's incarnation when the
-    /// read began, and `is_same_incarnation` is whether that incarnation is known to have served it.
-    fn record_stale_read(
-        &self,
-        connection: &str,
-        is_same_incarnation: bool,
-        group: usize,
-        read: Read,
-    ) {
+    /// Checks and records a stale read. `connection` names the client, the node and the node's run when the
+    /// read began, and `is_same_run` is whether that run is known to have served it.
+    fn record_stale_read(&self, connection: &str, is_same_run: bool, group: usize, read: Read) {
         self.history().operations += 1;
         if let Some(revision) = read.revision {
             let previous = self.history().stale_reads.insert(connection.to_owned(), revision);
-            if let Some(previous) = previous.filter(|it| is_same_incarnation && revision < *it) {
+            if let Some(previous) = previous.filter(|it| is_same_run && revision < *it) {
                 self.violation(format!(
                     "stale reads of {connection} went back from revision {previous} to {revision}"
                 ));

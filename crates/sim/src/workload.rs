@@ -125,8 +125,8 @@ struct WorkloadState {
     is_stopped: bool,
 }
 
-/// The start count and incarnation of a node. A node that rejoins after its removal is a new incarnation.
-type Incarnation = (u64, NodeId);
+/// One run of a node: its start count and incarnation. A node that rejoins after its removal is a new incarnation.
+type NodeRun = (u64, NodeId);
 
 /// All clients of a run, and their observations.
 #[derive(Clone)]

@@ -243,9 +243,9 @@ impl Faults<'_> {
         }
         self.sleep_random(DOWNTIME_MS).await;
         // The node discards its data and receives it again from the leader, without a process restart.
-        self.fleet.endpoints[victim].end_incarnation();
+        self.fleet.endpoints[victim].end_run();
         self.join(victim, others[1]).await?;
-        self.fleet.endpoints[victim].begin_incarnation();
+        self.fleet.endpoints[victim].begin_run();
         Ok(name)
     }
 

@@ -23,26 +23,26 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct Endpoint {
     pub url: String,
     /// A counter that changes whenever the node restarts or rejoins, and is odd during a rejoin. A restart resumes from
-    /// the disk and a rejoin starts empty, so the node's revision may go backwards when the counter changes. An
-    /// incarnation in this sense thus also ends with a restart, unlike a Raft incarnation.
-    incarnations: AtomicU64,
+    /// the disk and a rejoin starts empty, so the node's revision may go backwards when the counter changes. Each
+    /// even value identifies one run of the node.
+    run_counter: AtomicU64,
 }
 
 impl Endpoint {
     /// Returns the current value of the counter, or `None` during a rejoin.
-    pub fn incarnation(&self) -> Option<u64> {
-        let incarnation = self.incarnations.load(Ordering::SeqCst);
-        incarnation.is_multiple_of(2).then_some(incarnation)
+    pub fn current_run(&self) -> Option<u64> {
+        let run = self.run_counter.load(Ordering::SeqCst);
+        run.is_multiple_of(2).then_some(run)
     }
 
-    /// Ends the current incarnation; the next starts with [`Endpoint::begin_incarnation`]. Idempotent.
-    pub fn end_incarnation(&self) {
-        self.incarnations.fetch_or(1, Ordering::SeqCst);
+    /// Ends the current run; the next starts with [`Endpoint::begin_run`]. Idempotent.
+    pub fn end_run(&self) {
+        self.run_counter.fetch_or(1, Ordering::SeqCst);
     }
 
-    pub fn begin_incarnation(&self) {
-        self.end_incarnation();
-        self.incarnations.fetch_add(1, Ordering::SeqCst);
+    pub fn begin_run(&self) {
+        self.end_run();
+        self.run_counter.fetch_add(1, Ordering::SeqCst);
     }
 }
 
@@ -95,7 +95,7 @@ impl Fleet {
             fleet.register(number);
         }
         let endpoint =
-            |node: &NodeProcess| Endpoint { url: node.url(), incarnations: AtomicU64::new(0) };
+            |node: &NodeProcess| Endpoint { url: node.url(), run_counter: AtomicU64::new(0) };
         fleet.endpoints = Arc::new(fleet.nodes.iter().map(endpoint).collect());
         fleet.wait_until_healthy().await?;
         // From now on each node can find the cluster through any other, even after losing its data.
@@ -148,7 +148,7 @@ impl Fleet {
 
     /// Starts a node that is down.
     pub async fn start(&mut self, number: usize) -> Result<(), Failure> {
-        self.endpoints[number].begin_incarnation();
+        self.endpoints[number].begin_run();
         let deadline = Instant::now() + HEALTH_TIMEOUT;
         loop {
             self.nodes[number].spawn()?;

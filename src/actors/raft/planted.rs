@@ -1,5 +1,5 @@
-//! The planted bugs of the read and write paths that need more than a condition. Only the feature `planted-bugs`
-//! compiles this module.
+//! The planted bugs of the read and write paths that need more code than an `if planted(..)` at the call site. Only the
+//! feature `planted-bugs` compiles this module.
 
 use std::sync::Arc;
 

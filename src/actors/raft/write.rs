@@ -86,7 +86,7 @@ pub async fn write(context: &Context, write: &Write) -> Result<Outcome, RequestE
             let why = why.or_else(|| unknown_reason.clone()).unwrap_or_default();
             log::debug!("retrying a write: {why} request_id={}", request_id_for_log(&write.trace));
         }
-        // The first retry needs no pause: an attempt that was lost with its leader ends when the next one is known.
+        // The first retry needs no pause: if the leader failed, the attempt ended only once a new leader was known.
         let now = Instant::now();
         let is_immediate = first_failure.is_none() && unknown_reason.is_none() && now < deadline;
         let failing_since = *first_failure.get_or_insert(now);

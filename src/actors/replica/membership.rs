@@ -13,9 +13,10 @@ use crate::actors::messages::RequestError;
 use crate::actors::messages::replica::{FollowCluster, ReplicaMember};
 use crate::eventual::step::Step;
 
-/// The times without a message after which a member is logged as failed, and after which it is marked as missing in the
-/// member listing.
+/// A member that has been silent for this long is logged as unreachable.
 const FAILED_AFTER: Duration = Duration::from_secs(5 * 60);
+
+/// A member that has been silent for this long is marked as missing in the member listing.
 const MISSING_AFTER: Duration = Duration::from_secs(10 * 60);
 
 /// The maximum time that a leaving node waits for another member to receive all of its data.

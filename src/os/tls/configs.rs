@@ -38,7 +38,7 @@ impl Tls {
             .with_safe_default_protocol_versions()
             .expect("the provider supports TLS 1.2 and 1.3")
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(Verifier::new(self, CertRole::Server)))
+            .with_custom_certificate_verifier(Arc::new(Verifier::new(self, CertRole::Node)))
             .with_client_cert_resolver(Arc::new(CertResolver(self.clone())));
         config.resumption = Resumption::disabled();
         config
@@ -51,7 +51,7 @@ impl Tls {
 
     /// Returns the server configuration for the peer port, which requires a node certificate.
     pub fn peer_server_config(self: &Arc<Tls>) -> ServerConfig {
-        self.server(Verifier::new(self, CertRole::Server))
+        self.server(Verifier::new(self, CertRole::Node))
     }
 
     #[doc(hidden)]
@@ -67,7 +67,7 @@ impl Tls {
     ) -> ServerConfig {
         self.server(Verifier {
             rejection_reason: Some(rejection_reason),
-            ..Verifier::new(self, CertRole::Server)
+            ..Verifier::new(self, CertRole::Node)
         })
     }
 
@@ -145,7 +145,7 @@ impl Verifier {
         let files = self.tls.files.load();
         let role = match self.role {
             CertRole::Client => self.tls.role_on_client_port(leaf),
-            CertRole::Server => CertRole::Server,
+            CertRole::Node => CertRole::Node,
         };
         files.trust.check(&chain, role)?;
         host.map_or(Ok(()), |host| files.trust.check_host(&chain, host))
@@ -155,7 +155,7 @@ impl Verifier {
     fn reject(&self, certificate: &CertificateDer<'_>, refusal: Refusal) -> Error {
         let port = match self.role {
             CertRole::Client => "client",
-            CertRole::Server => "peer",
+            CertRole::Node => "peer",
         };
         let reason =
             format!("the certificate of {} {refusal}", printable(common_name(certificate)));

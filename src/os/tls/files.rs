@@ -111,7 +111,7 @@ impl Files {
     pub fn validate(self, names: &Names) -> Result<Files, TlsError> {
         let path = || self.dir.join(CERTIFICATE);
         let refused = |refusal| TlsError::Refused { path: path(), refusal };
-        self.trust.check(&self.certified_key.cert, CertRole::Server).map_err(refused)?;
+        self.trust.check(&self.certified_key.cert, CertRole::Node).map_err(refused)?;
         for host in &names.hosts {
             if self.trust.check_host(&self.certified_key.cert, host).is_err() {
                 if let Some(wildcard) = short_wildcard(&self.certified_key.cert[0], host) {

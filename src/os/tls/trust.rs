@@ -26,7 +26,7 @@ pub const NODE_URN: &str = "urn:conuredb:node:";
 #[derive(Clone, Copy, Debug)]
 pub enum CertRole {
     /// A node, whether it connects or accepts.
-    Server,
+    Node,
     /// A client of a node.
     Client,
 }
@@ -157,7 +157,7 @@ impl Trust {
         at: UnixTime,
     ) -> Result<(), Error> {
         let usage = match role {
-            CertRole::Server => KeyUsage::server_auth(),
+            CertRole::Node => KeyUsage::server_auth(),
             CertRole::Client => KeyUsage::client_auth(),
         };
         let lists: Vec<&CertRevocationList<'_>> = self.revocation_lists.iter().collect();

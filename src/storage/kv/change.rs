@@ -116,7 +116,8 @@ pub fn disk_cost(key: &[u8], stored_len: usize) -> u64 {
     (OVERHEAD_BYTES + 2 * key.len() + if is_moved { 0 } else { stored_len }) as u64
 }
 
-/// Returns whether `key` fits into the head of its change, so that the value can be stored as it was in the record.
+/// Returns whether `key` fits into the head of its change. The body is then only the replaced value, whose overflow
+/// pages can be moved to the change without copying.
 pub fn key_fits_head(key: &[u8]) -> bool {
     key.len() <= MAX_INLINE_KEY_BYTES
 }

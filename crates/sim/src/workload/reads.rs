@@ -10,7 +10,7 @@ use super::super::history::{Step, StepResult};
 use super::super::plans;
 use super::super::recorder::{Read, Recorder};
 use super::super::timeline::RecordInfo;
-use super::{HistoryRead, Incarnation, Workload};
+use super::{HistoryRead, NodeRun, Workload};
 use conuredb::actors::messages::{Consistency, NotKept, RequestError, View};
 use conuredb::types::{Key, Record};
 
@@ -93,7 +93,7 @@ impl Workload {
     pub(super) async fn read_stale(&self, client: usize, node: &str) {
         let (group, keys) = self.random_group_keys();
         let (step, start_count) = (self.random_read(&keys), self.world.start_count(node));
-        let Some(before) = self.incarnation(node).await else { return };
+        let Some(before) = self.current_run(node).await else { return };
         let result = view(&self.world, node, Consistency::Stale { max_stale: None }).await;
         let result =
             result.and_then(|it| Ok((it.view.revision(), self.read_view(&*it.view, &keys, step)?)));
@@ -106,13 +106,13 @@ impl Workload {
             "{caller} read {step:?} of group {group}: {step_result:?} at revision {revision}"
         ));
         self.findings.checked(1);
-        let is_same_incarnation = self.incarnation(node).await == Some(before);
-        let connection = format!("c{client} at {node}, incarnation {before:?}");
+        let is_same_run = self.current_run(node).await == Some(before);
+        let connection = format!("c{client} at {node}, run {before:?}");
         let read = Read { step, result: step_result, revision: Some(revision) };
-        self.record_stale_read(&connection, is_same_incarnation, group, read);
+        self.record_stale_read(&connection, is_same_run, group, read);
     }
 
-    async fn incarnation(&self, node: &str) -> Option<Incarnation> {
+    async fn current_run(&self, node: &str) -> Option<NodeRun> {
         let start_count = self.world.start_count(node);
         Some((start_count, status(&self.world, node).await?.node_id))
     }

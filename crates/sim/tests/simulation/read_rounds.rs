@@ -85,7 +85,7 @@ fn round_serves_only_reads_that_arrived_before_it() {
     });
 }
 
-async fn start_distant(world: &World, names: &[&str], voters: usize) {
+async fn start_with_slow_links(world: &World, names: &[&str], voters: usize) {
     set_round_trip(world, names, ROUND_TRIP);
     start_without_lease_reads(world, names, voters).await;
 }
@@ -138,7 +138,7 @@ async fn assert_round_trips(world: &World, node: &str, count: u32) {
 #[test]
 fn reads_take_one_round_trip_at_each_of_three_voters_and_two_at_a_learner() {
     World::run(1, |world| async move {
-        start_distant(&world, &FIVE_NAMES[..4], 3).await;
+        start_with_slow_links(&world, &FIVE_NAMES[..4], 3).await;
         for (node, round_trips) in [("n1", 1), ("n2", 1), ("n3", 1), ("n4", 2)] {
             assert_round_trips(&world, node, round_trips).await;
         }
@@ -146,9 +146,9 @@ fn reads_take_one_round_trip_at_each_of_three_voters_and_two_at_a_learner() {
 }
 
 #[test]
-fn follower_reads_take_one_round_trip_beside_writes() {
+fn follower_reads_take_one_round_trip_during_writes() {
     World::run(1, |world| async move {
-        start_distant(&world, &NAMES, 3).await;
+        start_with_slow_links(&world, &NAMES, 3).await;
         let writes = async {
             for _ in 0..10 {
                 put(&world, "n1", "k", b"v", None).await.expect("write failed");
@@ -162,7 +162,7 @@ fn follower_reads_take_one_round_trip_beside_writes() {
 #[test]
 fn follower_of_five_voters_needs_one_more_confirmation() {
     World::run(1, |world| async move {
-        start_distant(&world, &FIVE_NAMES, 5).await;
+        start_with_slow_links(&world, &FIVE_NAMES, 5).await;
         assert_round_trips(&world, "n1", 1).await;
         assert_round_trips(&world, "n2", 2).await;
     });
@@ -177,10 +177,10 @@ fn follower_of_five_voters_needs_one_more_confirmation() {
 
 /// The old leader and one more node are cut off from a majority, which has replaced the leader before they notice.
 #[test]
-fn deposed_leader_and_a_learner_or_one_of_five_voters_serve_no_stale_read() {
+fn node_partitioned_with_deposed_leader_serves_no_stale_read() {
     for (names, voters) in [(&FIVE_NAMES[..], 5), (&FIVE_NAMES[..4], 3)] {
         World::run(1, |world| async move {
-            start_distant(&world, names, voters).await;
+            start_with_slow_links(&world, names, voters).await;
             let (reader, majority) = names[1..].split_last().expect("there are several nodes");
             for other in majority {
                 world.network.refuse("n1", other);

@@ -89,18 +89,16 @@ impl Workload {
         let (group, keys) = self.reserve_random_group(client);
         let slot = client.rng.random_range(0..keys.slots);
         let (key, node) = (keys.key(slot), self.random_node(client));
-        let incarnation = self.endpoints[node].incarnation();
+        let run = self.endpoints[node].current_run();
         let read = match self.get(&client.http, node, &format!("/kv/{key}?stale=true")).await {
             Some(reply) => self.parse_reply(&key, &reply),
             None => None,
         };
         if let Some((revision, item)) = read {
-            let is_same_incarnation =
-                incarnation.is_some() && self.endpoints[node].incarnation() == incarnation;
-            let connection =
-                format!("c{} at node{}, incarnation {incarnation:?}", client.number, node + 1);
+            let is_same_run = run.is_some() && self.endpoints[node].current_run() == run;
+            let connection = format!("c{} at node{}, run {run:?}", client.number, node + 1);
             let read = self.item_read(Step::Get(slot), Some(revision), item);
-            self.record_stale_read(&connection, is_same_incarnation, group, read);
+            self.record_stale_read(&connection, is_same_run, group, read);
         }
         self.end_call(group);
     }

@@ -90,8 +90,8 @@ impl Model {
             }),
         );
         expected.reverse();
-        assert_eq!(found, expected, "of {key} up to {revision}");
-        assert_eq!(iter.is_truncated(), self.oldest > 0, "of {key} up to {revision}");
+        assert_eq!(found, expected, "versions of {key} up to {revision}");
+        assert_eq!(iter.is_truncated(), self.oldest > 0, "versions of {key} up to {revision}");
     }
 
     fn check_changes(&self, state: &KvSnapshot, from: Revision) {
