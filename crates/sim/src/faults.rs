@@ -286,14 +286,19 @@ impl<'a> Faults<'a> {
             }
             Kind::Refused => {
                 // Refuse connections on one link, or on all links of the leader. In the latter case the leader keeps
-                // running, but appears dead to the others, and one of them takes over.
+                // running, but appears dead to the others, and one of them takes over. Among five machines, one
+                // follower stays with the leader.
                 let names = self.operator.names();
                 let leader = names.iter().find(|name| self.world().is_leader(name));
                 match leader.filter(|_| self.below(2) == 0) {
-                    Some(leader) => names
-                        .iter()
-                        .filter(|name| *name != leader)
-                        .for_each(|name| network.refuse(leader, name)),
+                    Some(leader) => {
+                        let (minority, majority): (Vec<_>, Vec<_>) = names
+                            .iter()
+                            .partition(|name| *name == leader || names.len() >= 5 && **name == one);
+                        for name in minority {
+                            majority.iter().for_each(|other| network.refuse(name, other));
+                        }
+                    }
                     None => network.refuse(&one, &other),
                 }
             }
