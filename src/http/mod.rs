@@ -258,8 +258,8 @@ pub fn server(state: State, sockets: Vec<Socket>, workers: usize) -> io::Result<
 
 /// Returns the largest number of workers, up to `workers`, that can share the connection limit equally.
 ///
-/// actix enforces one limit per worker, so the remainder of the division is lost. It may be one connection, or one
-/// percent of the limit.
+/// actix enforces one limit per worker, so the remainder of the division is lost. A worker count is accepted only if
+/// that remainder is at most one percent of the limit, or one connection.
 fn workers_for_connection_limit(workers: usize, max_connections: usize) -> usize {
     let max_remainder = (max_connections / 100).max(1);
     let mut counts = 1..=workers.min(max_connections);

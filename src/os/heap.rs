@@ -63,8 +63,9 @@ pub fn begin_with_small_pages(threads: usize) {
 /// The id of the allocator's first arena, the mapping that holds the first segments.
 const FIRST_ARENA: c_int = 1;
 
-/// Extends the segments without huge pages to `threads`, which may exceed 32. A thread whose segment has huge pages
-/// takes 2 MiB even when idle. Must be called at most once, before those threads are started.
+/// Disables huge pages for the first `threads` segments, one per thread, and reserves a second arena if the first is
+/// too small. A thread whose segment has huge pages takes 2 MiB even when idle. Must be called at most once, before
+/// those threads are started.
 pub fn extend_small_pages(threads: usize) {
     let wanted_bytes = threads * SEGMENT_BYTES;
     let missing_bytes = wanted_bytes - disable_huge_pages(FIRST_ARENA, wanted_bytes);

@@ -1,7 +1,7 @@
 //! The rate at which entries are committed.
 //!
 //! A distant member of a busy cluster always appears to lag by the entries of one round trip, because its
-//! acknowledgements are still in flight. The rate tells that part of its lag from a real backlog.
+//! acknowledgements are still in flight. The rate distinguishes that part of its lag from a real backlog.
 
 use std::time::Duration;
 

@@ -12,8 +12,8 @@ use crate::types::{Command, LogId, Outcome, shared};
 /// The concatenated commands of one log entry. They are encoded once, when proposed, and the log, the peers and the
 /// state machine all receive these bytes. openraft treats them as opaque; they are decoded when applied.
 ///
-/// From protocol level 8 on, a proposal id may precede a command, which it then identifies, or end the entry, which it
-/// then identifies as a whole.
+/// From protocol level 8 on, an entry may also contain proposal ids. An id before a command identifies that command.
+/// An id at the end identifies the whole entry.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EncodedBatch(#[serde(deserialize_with = "shared::deserialize")] Bytes);
 
@@ -112,7 +112,7 @@ impl Committed {
     }
 }
 
-/// The byte that precedes a proposal id. A command begins with a variable-length integer, which never has this byte first.
+/// The byte that precedes a proposal id. A command begins with a bincode varint, whose first byte is never 0xff.
 const PROPOSAL_ID_TAG: u8 = 0xff;
 
 /// Decodes the next item of an entry if it is a proposal id.

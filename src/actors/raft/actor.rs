@@ -218,7 +218,7 @@ impl Shared {
         let ms = |duration: Duration| duration.as_millis() as u64;
         Config {
             cluster_name: "conuredb".into(),
-            // `leadership::heartbeats` sends the heartbeats, so this is only their timeout.
+            // `leadership::heartbeats` sends the heartbeats, so this sets their timeout and not their interval.
             heartbeat_interval: ms(timing.heartbeat_timeout()),
             enable_heartbeat: false,
             election_timeout_min: ms(timing.election_timeout_min),

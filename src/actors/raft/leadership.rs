@@ -102,19 +102,20 @@ pub async fn step_aside(context: &Context, raft: &Raft, deadline: Instant) {
 /// Waits for the response of `leader`, but abandons it once another node is the leader. Otherwise an unresponsive
 /// machine would use up the request's whole timeout.
 ///
-/// A request that is not `repeatable` is abandoned only if the old leader is known to have failed, because a leader
+/// `may_abandon` means that the caller does not depend on the response: it can resend the request or find the outcome
+/// in its own log. Otherwise the request is abandoned only if the old leader is known to have failed, because a leader
 /// that merely transferred leadership will still report the outcome.
 pub async fn unless_replaced<T>(
     context: &Context,
     raft: &Raft,
     leader: NodeId,
-    repeatable: bool,
+    may_abandon: bool,
     response: impl Future<Output = Result<T, PeerError>>,
 ) -> Result<T, PeerError> {
     let replaced = async {
         sleep(context.timing.heartbeat_interval).await;
         let another_leads = || context.leader(raft).is_some_and(|(id, _)| id != leader);
-        while !(another_leads() && (repeatable || context.departures.is_known_failed(leader))) {
+        while !(another_leads() && (may_abandon || context.departures.is_known_failed(leader))) {
             sleep(context.timing.retry_pause()).await;
         }
     };

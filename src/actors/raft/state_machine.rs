@@ -90,6 +90,8 @@ impl StateMachine {
         Ok(())
     }
 
+    /// Reports the entry's proposal ids to the tracker. An id before a command gets that command's outcome, and an id
+    /// at the end of the entry gets all outcomes.
     fn report_proposals(&self, term: u64, AppliedEntry { outcomes, proposals }: &AppliedEntry) {
         for (id, position) in proposals {
             self.tracker.note_applied(*id, term, || match outcomes.get(*position) {
@@ -192,7 +194,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         meta: &SnapshotMeta,
         data: SnapshotData,
     ) -> Result<(), io::Error> {
-        // A proposal that is tracked from now on is too new to be in this snapshot.
+        // The snapshot may contain pending proposals, whose ids this node will never see. Proposals that start after
+        // this call cannot be in it.
         self.tracker.abandon_through(meta.last_log_id.map_or(0, |id| log_id(&id).term));
         match data {
             // The receiver has already verified it against its metadata (`super::replication::transfer`).

@@ -353,7 +353,8 @@ impl Proposer {
         (turn, committed)
     }
 
-    /// Starts tracking an entry, unless this node is the sole voter, whose entries no other leader overwrites.
+    /// Starts tracking an entry, so that its outcome can be found if another leader overwrites it. A sole voter needs no
+    /// tracking, because there is no other leader.
     fn track(&self, batch: &Batch) -> Option<TrackedProposal> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();

@@ -22,9 +22,9 @@ const PAGE_BYTES_PER_LOG_BYTE: u64 = 3;
 /// trip, and starts to probe its leader after two thirds of the timeout.
 const ROUND_TRIPS_PER_ELECTION_TIMEOUT: u32 = 3;
 
-/// The limit on the wait for a leader, unless one election takes longer. It is below the default write timeout, so that
-/// a client is told that its write was not applied before it gives up.
-const USUAL_NO_LEADER_LIMIT: Duration = Duration::from_secs(4);
+/// The cap on [`RaftTiming::no_leader_timeout`], which exceeds it only if one election takes longer. It is below the
+/// default write timeout, so that a client learns that its write was not applied before it gives up.
+const NO_LEADER_TIMEOUT_CAP: Duration = Duration::from_secs(4);
 
 /// The default minimum election timeout of the releases before [`LONG_ELECTION_TIMEOUT_LEVEL`].
 const SHORT_ELECTION_TIMEOUT: Duration = Duration::from_millis(300);
@@ -89,7 +89,9 @@ impl RaftTiming {
         timing.lease_of_reads()
     }
 
-    /// Returns the time that openraft waits for the response to a heartbeat: the longest that it accepts.
+    /// Returns the time that openraft waits for the response to a heartbeat. It is the largest value that openraft's
+    /// configuration allows: just below the minimum election timeout. openraft also checks its election timer every
+    /// 13/64 of this time.
     pub(crate) fn heartbeat_timeout(&self) -> Duration {
         let longest = self.election_timeout_min.saturating_sub(Duration::from_millis(1));
         longest.max(self.heartbeat_interval)
@@ -117,7 +119,7 @@ impl RaftTiming {
     /// first usually succeeds. With long timeouts it covers at least one.
     pub fn no_leader_timeout(&self) -> Duration {
         let one_election = self.contact_timeout();
-        (2 * one_election).min(USUAL_NO_LEADER_LIMIT).max(one_election)
+        (2 * one_election).min(NO_LEADER_TIMEOUT_CAP).max(one_election)
     }
 
     #[doc(hidden)]

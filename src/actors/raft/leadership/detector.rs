@@ -60,8 +60,8 @@ impl FollowedLeader {
 
 /// Waits for a sign that the leader has failed. Returns `None` when this Raft instance has stopped.
 ///
-/// Calls `on_disconnect` whenever the leader's connections have closed, before its port is probed. If that probe
-/// confirms the failure, also returns the result of the call.
+/// Calls `on_disconnect` whenever the leader's connections have closed, so that the caller can start work while the
+/// port is probed. If the probe confirms the failure, the third value is the result of that call.
 pub async fn next_failure<T>(
     context: &Context,
     raft: &Arc<RaftHandle>,

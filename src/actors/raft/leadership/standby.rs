@@ -47,7 +47,7 @@ pub(super) async fn keep_connections_open(context: &Arc<Context>, raft: &Arc<Raf
         if context.level() < TAKEOVER_LEVEL {
             continue;
         }
-        // A peer that has restarted is noticed by its own standby connections to this node.
+        // A restarted peer opens its standby connections to this node, so a new incoming connection signals a restart.
         let membership = *raft.metrics().borrow_watched().membership_config.log_id();
         let seen = Some((membership, context.departures.connections_accepted()));
         if std::mem::replace(&mut last_seen, seen) != seen {
@@ -64,8 +64,8 @@ pub(super) async fn keep_connections_open(context: &Arc<Context>, raft: &Arc<Raf
     }
 }
 
-/// Returns the peers to stay connected to: all members for a leader, and the present and future voters for such a
-/// voter.
+/// Returns the peers to stay connected to. A leader keeps connections to all members. Voters, and learners that are
+/// waiting for promotion, keep connections to each other.
 fn standby_peers(metrics: &Metrics) -> Vec<(NodeId, &PeerNode)> {
     let membership = &metrics.membership_config;
     let may_vote = |id: NodeId| {

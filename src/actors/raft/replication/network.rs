@@ -164,7 +164,7 @@ impl PeerClient {
         };
         if let Some(shortcut) = self.voter_logs.shorten(self.target, &mut rpc) {
             self.acknowledged.note(self.target, rpc.vote, shortcut.last_index);
-            if shortcut.is_answered {
+            if shortcut.is_answered_locally {
                 return Ok(AppendEntriesResponse::PartialSuccess(rpc.prev_log_id));
             }
         }

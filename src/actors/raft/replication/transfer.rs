@@ -165,8 +165,8 @@ pub async fn receive_chunk(
     chunk: Bytes,
 ) -> Result<Response, RequestError> {
     match storage.send(Receive { transfer, sequence, piece: chunk }).await.map_err(unavailable)? {
-        // A whole window of chunks follows the end of a transfer. Refuse them without an error, which would be logged
-        // for each of them.
+        // When a transfer is aborted, a whole window of chunks may still arrive. Refuse them with `Response::Failed`
+        // instead of `Err`, which the caller would log for each chunk.
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             Ok(Response::Failed(RequestError::Storage { detail: error.to_string() }))
         }

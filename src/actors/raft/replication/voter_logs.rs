@@ -18,7 +18,8 @@ use openraft::raft::{AppendEntriesRequest, VoteResponse};
 use crate::actors::raft::types::{RaftLogId, TypeConfig};
 use crate::types::NodeId;
 
-/// The logs of the peers that voted for this node, until entries are first sent to them. Cheap to clone.
+/// The last log index of each peer that voted for this node, kept until entries are first sent to that peer. Cheap to
+/// clone.
 #[derive(Clone, Default)]
 pub(super) struct VoterLogs(Arc<Mutex<BTreeMap<NodeId, VoterLog>>>);
 
@@ -30,11 +31,11 @@ struct VoterLog {
     answered: Option<u64>,
 }
 
-/// The treatment of a request to a peer whose log is known up to `last_index`.
+/// The decision for one append request to a peer whose log is known to match the leader's up to `last_index`.
 pub(super) struct Shortcut {
     pub(super) last_index: u64,
     /// Whether to answer the request locally instead of sending it.
-    pub(super) is_answered: bool,
+    pub(super) is_answered_locally: bool,
 }
 
 impl VoterLogs {
@@ -68,9 +69,10 @@ impl VoterLogs {
         let mut logs = self.logs();
         let log = logs.get_mut(&peer).filter(|log| log.term == request.vote.leader_id.term)?;
         let (last_index, prev_index) = (log.last_index, request.prev_log_id.map(|id| id.index));
-        // A repeated request is sent, because another local answer would not advance the search.
-        let is_answered = last_sent <= last_index && prev_index > log.answered;
-        if is_answered {
+        // If the previous log index has not advanced since the last local answer, send the request: another local
+        // answer would make openraft repeat it forever.
+        let is_answered_locally = last_sent <= last_index && prev_index > log.answered;
+        if is_answered_locally {
             log.answered = prev_index;
         } else {
             logs.remove(&peer);
@@ -78,7 +80,7 @@ impl VoterLogs {
             let last_known = request.entries.drain(..known).next_back();
             request.prev_log_id = last_known.map(|entry| entry.log_id).or(request.prev_log_id);
         }
-        Some(Shortcut { last_index, is_answered })
+        Some(Shortcut { last_index, is_answered_locally })
     }
 
     fn logs(&self) -> MutexGuard<'_, BTreeMap<NodeId, VoterLog>> {
