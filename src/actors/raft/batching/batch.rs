@@ -99,7 +99,7 @@ impl Batch {
         let before = self.payload.len();
         self.payload.reserve(command.operation.payload_bytes() + ENVELOPE_BYTES);
         if let Some(tag) = tag {
-            if *self.term.get_or_insert(tag.term) != tag.term {
+            if self.term.is_some_and(|term| term != tag.term) {
                 let _ = reply.send(Attempt::leadership_changing());
                 return;
             }
@@ -107,7 +107,10 @@ impl Batch {
         }
         let encoded = codec::encode_append(&command, &mut self.payload);
         match encoded.map_err(|error| error.to_string()).and_then(|()| self.check_len(before)) {
-            Ok(()) => self.waiting.push(reply),
+            Ok(()) => {
+                self.term = self.term.or(tag.map(|tag| tag.term));
+                self.waiting.push(reply);
+            }
             Err(detail) => {
                 self.payload.truncate(before);
                 let _ = reply.send(Attempt::Refused(RequestError::Refused { detail }));
@@ -154,6 +157,7 @@ mod tests {
     use openraft::raft::AppendEntriesRequest;
 
     use super::*;
+    use crate::actors::messages::entry::ProposalId;
     use crate::actors::raft::rpc::Request;
     use crate::actors::raft::types::{EncodedBatch, Entry, Vote, raft_log_id};
     use crate::types::{Condition, Key, Lifetime, LogId, Operation};
@@ -167,6 +171,16 @@ mod tests {
         };
         let (reply, response) = oneshot::channel();
         (Proposal { command: Command { time_ms: 0, request_id: None, operation }, reply }, response)
+    }
+
+    #[test]
+    fn refused_command_does_not_bind_the_batch_to_its_term() {
+        let tag = |term| Some(ProposalTag { id: ProposalId { origin: 1, sequence: term }, term });
+        let mut batch = Batch::new(4 << 10);
+        let ((too_long, _refused), (short, _response)) = (put(4 << 10), put(10));
+        batch.add_tagged(too_long, tag(1));
+        batch.add_tagged(short, tag(2));
+        assert_eq!((batch.len(), batch.term), (1, Some(2)));
     }
 
     #[test]
