@@ -69,7 +69,7 @@ pub struct EtcdOptions {
     pub max_connections: usize,
     /// Whether nodes use TLS with each other.
     pub peers_have_tls: bool,
-    /// The longest time until a follower detects the loss of its leader.
+    /// The unit of the time for which calls and streams wait for a leader.
     pub election_timeout: Duration,
 }
 

@@ -11,6 +11,7 @@ pub mod stall;
 mod standby;
 pub mod takeover;
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use openraft::Instant as _;
@@ -44,7 +45,7 @@ pub async fn transfer_leadership(
         let metrics = metrics.borrow_watched();
         (metrics.current_term, time_since_response(context, &metrics, to))
     };
-    if since_response > context.timing.contact_timeout() {
+    if since_response > context.timing.transfer_target_timeout() {
         let (name, elapsed_ms) = (&to.name, since_response.as_millis());
         let reason = format!(
             "{name} has not responded for {elapsed_ms} ms, so leadership was not transferred; start {name}, or \
@@ -83,15 +84,14 @@ pub async fn step_aside(context: &Context, raft: &Raft, deadline: Instant) {
         members(&metrics.membership_config)
             .into_iter()
             .filter(|member| member.voter && member.node_id != metrics.id)
-            .filter(|member| {
-                time_since_response(context, &metrics, member) <= context.timing.contact_timeout()
-            })
-            .max_by_key(|member| {
+            .map(|member| (time_since_response(context, &metrics, &member), member))
+            .filter(|(silent_for, _)| *silent_for <= context.timing.transfer_target_timeout())
+            .max_by_key(|(silent_for, member)| {
                 let matched = replication.get(&member.node_id).and_then(|matched| matched.as_ref());
-                matched.map(|matched| matched.index)
+                (matched.map(|matched| matched.index), Reverse(*silent_for))
             })
     };
-    let Some(best) = best else { return };
+    let Some((_, best)) = best else { return };
     match transfer_leadership(context, raft, &best, deadline).await {
         Ok(()) => log::info!("transferred leadership to {}", best.name),
         Err(RequestError::OutcomeUnknown { reason }) => log::warn!("{reason}"),

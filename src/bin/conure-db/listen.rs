@@ -2,6 +2,7 @@
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
+use std::time::Duration;
 
 use conuredb::config::{Config, HostPort};
 use conuredb::etcd::{Etcd, EtcdOptions, Server};
@@ -214,7 +215,9 @@ pub fn serve_etcd(
         url: url.clone(),
         max_connections: etcd_connections(config),
         peers_have_tls: config.tls_dir.is_some(),
-        election_timeout: config.raft.election_timeout_max,
+        // Clients expect the waits that follow from etcd's default of one second.
+        election_timeout: Duration::from_secs(1)
+            .clamp(config.raft.election_timeout_min, config.raft.election_timeout_max),
     };
     let server = Server::start(Etcd::new(frontend, options, tls.map(client_tls)), socket, threads);
     let server = server.map_err(|error| format!("etcd_addr: {error}"))?;

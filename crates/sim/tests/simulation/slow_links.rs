@@ -249,3 +249,17 @@ fn read_lease_ends_before_followers_of_an_earlier_release_vote() {
         assert!(matches!(stale, Err(RequestError::NoLeader { .. })), "{stale:?}");
     });
 }
+
+#[test]
+fn transfer_to_a_node_that_failed_two_seconds_ago_is_refused() {
+    World::run(1, |world| async move {
+        start(&world, Duration::ZERO).await;
+        isolate(&world, "n3", &NAMES);
+        sleep(ms(2_000)).await;
+        let refused = clients::transfer(&world, "n1", "n3").await;
+        assert!(format!("{refused:?}").contains("n3 has not responded"), "{refused:?}");
+        let started = Instant::now();
+        put(&world, "n1", "k", b"v", None).await.expect("write failed");
+        assert!(started.elapsed() < ms(100), "{:?}", started.elapsed());
+    });
+}

@@ -26,6 +26,9 @@ const ROUND_TRIPS_PER_ELECTION_TIMEOUT: u32 = 3;
 /// default write timeout, so that a client learns that its write was not applied before it gives up.
 const NO_LEADER_TIMEOUT_CAP: Duration = Duration::from_secs(4);
 
+/// Keeps a short pause of a busy voter from ruling it out as the target of a transfer.
+const MIN_TRANSFER_TARGET_TIMEOUT: Duration = Duration::from_millis(1_200);
+
 /// The default minimum election timeout of the releases before [`LONG_ELECTION_TIMEOUT_LEVEL`].
 const SHORT_ELECTION_TIMEOUT: Duration = Duration::from_millis(300);
 const LONG_ELECTION_TIMEOUT_LEVEL: Level = 8;
@@ -118,8 +121,16 @@ impl RaftTiming {
     /// Returns how long a request that no leader has accepted keeps retrying. It covers several elections, although the
     /// first usually succeeds. With long timeouts it covers at least one.
     pub fn no_leader_timeout(&self) -> Duration {
-        let one_election = self.contact_timeout();
-        (2 * one_election).min(NO_LEADER_TIMEOUT_CAP).max(one_election)
+        // The margin covers openraft's timer tick and the votes.
+        let one_election = self.contact_timeout() + self.election_timeout_min / 2;
+        (2 * self.contact_timeout()).min(NO_LEADER_TIMEOUT_CAP).max(one_election)
+    }
+
+    /// Returns the time within which a voter must have responded to become the target of a leadership transfer. A
+    /// transfer to a dead node cannot be undone, and stops all writes until the next election.
+    pub(crate) fn transfer_target_timeout(&self) -> Duration {
+        let missed_heartbeats = self.election_timeout_min + self.heartbeat_interval;
+        missed_heartbeats.max(MIN_TRANSFER_TARGET_TIMEOUT).min(self.contact_timeout())
     }
 
     #[doc(hidden)]

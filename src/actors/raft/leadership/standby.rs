@@ -16,6 +16,7 @@ use super::takeover::{TAKEOVER_LEVEL, query_voter_leases};
 use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::Context;
 use crate::actors::raft::monitor::is_running;
+use crate::actors::raft::replication::network::APPEND_TIMEOUT;
 use crate::actors::raft::replication::peers::Lane;
 use crate::actors::raft::rpc::Request;
 use crate::actors::raft::types::{Metrics, PeerNode};
@@ -28,8 +29,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const MAX_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The timeout of a keep-alive. It does not follow the election timeout, so that a link that is too slow for that
-/// timeout is still measured.
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
+/// timeout is still measured. It exceeds the timeout of an append, because a keep-alive that expires behind a large
+/// append would close their connection.
+const KEEPALIVE_TIMEOUT: Duration = APPEND_TIMEOUT.saturating_add(Duration::from_secs(1));
 
 /// The minimum interval between warnings about the same peer.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10 * 60);

@@ -138,7 +138,7 @@ pub struct PeerClient {
 
 /// The timeout of an append with entries: well above the slowest fsync, and enough for the largest entry on a slow
 /// network. openraft's own timeout is meant for heartbeats, and a later response is still useful.
-const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl PeerClient {
     async fn send_rpc(

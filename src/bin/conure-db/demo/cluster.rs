@@ -38,12 +38,6 @@ const CACHE_BYTES: usize = 32 * 1024 * 1024;
 /// The smallest segment size that holds the largest value.
 const LOG_SEGMENT_BYTES: u64 = 10 * 1024 * 1024;
 
-/// The Raft timing is slow enough that a busy machine triggers no spurious elections, and that a person can watch an
-/// election.
-const HEARTBEAT: Duration = Duration::from_millis(150);
-const ELECTION_MIN: Duration = Duration::from_millis(600);
-const ELECTION_MAX: Duration = Duration::from_millis(1_200);
-
 /// The way in which a node is stopped.
 enum StopMode {
     /// Abruptly, as if its process had died.
@@ -105,9 +99,6 @@ impl Cluster {
                 workers: crate::workers::MIN_DEFAULT,
                 ..Config::default()
             };
-            config.raft.heartbeat_interval = HEARTBEAT;
-            config.raft.election_timeout_min = ELECTION_MIN;
-            config.raft.election_timeout_max = ELECTION_MAX;
             config.storage.cache_bytes = CACHE_BYTES;
             config.storage.log_segment_bytes = LOG_SEGMENT_BYTES;
             let (sockets, running) = (Mutex::new(Some(sockets)), tokio::sync::Mutex::new(None));
