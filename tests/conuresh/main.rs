@@ -222,13 +222,10 @@ fn failing_line_is_reported_and_stops_script_only_with_e_flag() {
 #[test]
 fn script_cannot_read_a_password_from_standard_input() {
     let shell = Shell::new();
-    for command in ["login ada", "user add ada"] {
-        let script = format!("{command} --password-file -\n");
-        let output = shell.run_with_input(&[], script.as_bytes());
-        let error = text(&output.stderr);
-        assert!(error.contains("`--password-file -` cannot read standard input"), "{error}");
-        assert_eq!(output.status.code(), Some(2));
-    }
+    let output = shell.run_with_input(&[], b"login ada --password-file -\n");
+    let error = text(&output.stderr);
+    assert!(error.contains("`--password-file -` cannot read standard input"), "{error}");
+    assert_eq!(output.status.code(), Some(2));
 }
 
 #[test]

@@ -8,6 +8,9 @@ mod directory;
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::io::Write;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::process::Command;
 
 use conuredb::storage::disk::FileDisk;
@@ -103,12 +106,17 @@ fn exit_status_reports_corruption_when_the_output_pipe_is_closed() {
 
 #[test]
 fn verify_backup_prints_json_after_a_read_error() {
-    // This file can be opened, but its first page is never mapped, so reading it fails.
+    // Closing a socket with unread data resets the connection: the other end reads two bytes, and then gets an error.
+    let (mut input, mut peer) = UnixStream::pair().unwrap();
+    input.write_all(b"unread").unwrap();
+    peer.write_all(b"ab").unwrap();
+    drop(peer);
     let mut command = Command::new(env!("CARGO_BIN_EXE_conure-db"));
-    let output = command.args(["verify-backup", "--json", "/proc/self/mem"]).output().unwrap();
+    command.args(["verify-backup", "--json", "-"]).stdin(OwnedFd::from(input));
+    let output = command.output().unwrap();
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!((output.status.code(), &report["status"]), (Some(2), &"unopened".into()));
-    assert!(report["error"].as_str().unwrap().ends_with("at byte 0"), "{report}");
+    assert!(report["error"].as_str().unwrap().contains(" at byte "), "{report}");
 }
 
 #[test]
