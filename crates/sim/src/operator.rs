@@ -174,7 +174,9 @@ impl Operator {
 
     /// Checks that a node whose directory was deleted stops in time.
     fn check_directory(&self, name: &str) {
-        let is_deleted = self.world.disk(name).is_some_and(|disk| disk.is_deleted());
+        // A disk without power fails every call with another error, so the node cannot see the deletion.
+        let is_deleted =
+            self.world.disk(name).is_some_and(|disk| disk.is_deleted() && disk.has_power());
         let is_still_running =
             is_deleted && self.world.is_running(name) && !self.world.is_paused(name);
         let since = self.with_machine(name, |machine| {

@@ -174,6 +174,13 @@ impl MemDisk {
         self.lock().is_deleted
     }
 
+    /// Returns false once a power cut planned by [`MemDisk::cut_power_after`] has happened.
+    #[doc(hidden)]
+    pub fn has_power(&self) -> bool {
+        let state = self.lock();
+        state.power_off_at.is_none_or(|at| state.calls < at)
+    }
+
     /// Returns the number of calls to this disk and its files since the power came on.
     pub fn calls(&self) -> u64 {
         self.lock().calls
