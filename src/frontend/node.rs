@@ -154,7 +154,7 @@ pub async fn read_unrestricted(
     wait(state.gateway.read.send(query), query.timeout, permit, unanswered_read).await
 }
 
-/// Waits until this node has applied all previously acknowledged writes, on behalf of a client that is not
+/// Waits until this node has applied every write acknowledged before the call, on behalf of a client that is not
 /// authenticated yet.
 pub async fn catch_up(state: &Frontend) -> Result<(), Refusal> {
     let timeout = state.options.barrier_timeout;

@@ -13,7 +13,7 @@ use crate::storage::kv::{AppliedState, Entry, KvReader, KvSnapshot};
 use crate::storage::log::Log;
 use crate::types::Outcome;
 
-/// A callback that runs once, when the previously staged log writes are durable or have definitely failed.
+/// A callback that runs once, when the staged log writes are durable or have definitely failed.
 pub type Persisted = Box<dyn FnOnce(Result<(), io::Error>) + Send>;
 
 /// To the log actor: make all staged writes durable, then call `done`. Many of these requests share one fsync.

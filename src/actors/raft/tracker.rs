@@ -45,7 +45,7 @@ pub(crate) struct TrackedProposal {
     resolution: oneshot::Receiver<Resolution>,
 }
 
-/// What this node's log shows about a proposal.
+/// The state of a proposal according to this node's log.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Resolution {
     /// The proposal was applied, with these outcomes of its commands.

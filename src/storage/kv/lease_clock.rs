@@ -30,7 +30,7 @@ const MAX_STEP_MS: u64 = 2 * LEASE_TICK_MS;
 /// The state of the lease clock relative to the log clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct LeaseClock {
-    /// How far the lease clock is behind the log clock.
+    /// The lag of the lease clock behind the log clock.
     paused_ms: u64,
     /// Whether the log clock has not advanced since the last election.
     is_stopped: bool,

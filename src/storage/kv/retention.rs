@@ -15,7 +15,7 @@
 //! Changes carry no timestamp. To enforce the maximum age, they are grouped into time buckets, called *marks*. A mark
 //! is an entry of the system tree with the first revision and the end time of its bucket. The first change after the
 //! end of the last mark starts a new mark, which lasts 1/[`MARKS_PER_MAX_AGE`] of the maximum age. All changes of a
-//! mark were made before its end, and are trimmed together once the maximum age has passed since then. An idle store
+//! mark were made before its end, and are trimmed together when that end is older than the maximum age. An idle store
 //! has no writes that would trim, so the leader proposes an `Operation::Retain` (`actors::raft::timing::retention`).
 //! There are about [`MARKS_PER_MAX_AGE`] marks, and the writer caches the first and the last.
 

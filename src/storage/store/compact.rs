@@ -114,8 +114,8 @@ struct FileSize {
 /// Changes to the store since its last compaction, which decide when the next one is due.
 #[derive(Debug, Default)]
 pub struct CompactionTrigger {
-    /// The number of free pages after the last compaction, or the lowest number of free pages since then. That many are
-    /// assumed not to be reclaimable.
+    /// The minimum number of free pages from the end of the last compaction on. That many are assumed not to be
+    /// reclaimable.
     free_pages: u64,
     /// The estimated number of pages that writes replace between two checkpoints. Each checkpoint frees that many, but
     /// they are reused before the next one, so they do not count as waste.
