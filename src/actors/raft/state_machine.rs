@@ -72,7 +72,8 @@ impl StateMachine {
 
     /// Applies one batch and sends the outcomes to the waiting proposals.
     async fn apply_batch(&self, batch: Vec<EntryResponder<TypeConfig>>) -> Result<(), io::Error> {
-        let (mut entries, mut responders) = (Vec::new(), Vec::new());
+        let mut entries = Vec::with_capacity(batch.len());
+        let mut responders = Vec::with_capacity(batch.len());
         for (entry, responder) in batch {
             responders.push((log_id(&entry.log_id).term, responder));
             entries.push(committed(entry)?);

@@ -18,9 +18,7 @@ use conuredb::types::{Txn, TxnOp, TxnResult};
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
-use super::NAMES;
-
-const FIVE_NAMES: [&str; 5] = ["n1", "n2", "n3", "n4", "n5"];
+use super::{FIVE_NAMES, NAMES};
 
 /// The round-trip time of the tests that depend on the position of a message.
 const ROUND_TRIP: Duration = Duration::from_millis(30);

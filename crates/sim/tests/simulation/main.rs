@@ -29,6 +29,7 @@ use conure_simulation::world::World;
 use conuredb::actors::messages::Role;
 
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
+const FIVE_NAMES: [&str; 5] = ["n1", "n2", "n3", "n4", "n5"];
 
 /// Starts a cluster of two nodes: one bootstraps it, and the other joins through its seed.
 async fn start_two_nodes(world: &World) {

@@ -12,9 +12,8 @@ use conuredb::types::AskedBy;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
-use super::{NAMES, isolate, other_nodes, set_round_trip, start_three_nodes};
+use super::{FIVE_NAMES, NAMES, isolate, other_nodes, set_round_trip, start_three_nodes};
 
-const FIVE_NAMES: [&str; 5] = ["n1", "n2", "n3", "n4", "n5"];
 const ROUND_TRIP: Duration = Duration::from_millis(30);
 
 /// The time that a read may take beyond its round trips: the interval between rounds, and the timer's resolution.
