@@ -325,7 +325,7 @@ impl LoadedSegment {
         let skipped = if is_clean { records.len().saturating_sub(HEADER_BYTES) } else { 0 };
         let mut bytes = records[skipped..].to_vec();
         if !is_clean {
-            bytes.extend_from_slice(&vec![0; rest.len()]);
+            bytes.resize(bytes.len() + rest.len(), 0);
         }
         let (file, offset) = (&self.segment.file, (SEGMENT_HEADER_BYTES + skipped) as u64);
         let written = file.write_at(offset, &bytes);
