@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use conuredb::actors::messages::entry::{Committed, EncodedBatch};
 use conuredb::codec;
 use conuredb::storage::disk::MemDisk;
 use conuredb::storage::kv::{Entry, Kv, Payload};
@@ -13,7 +14,11 @@ use super::store::read_all;
 /// Decodes commands. Valid ones must survive a round trip. They are then applied together as one log entry, and again
 /// as a second one.
 pub fn decode(input: &[u8]) {
-    let Ok(commands) = codec::decode_all::<Command>(input) else { return };
+    let batch = EncodedBatch::new(input.to_vec());
+    let committed = Committed::Commands { id: LogId { term: 1, index: 1 }, batch: batch.clone() };
+    let applied_count = committed.open_into(&mut Vec::new());
+    let Ok(commands) = batch.open() else { return };
+    assert_eq!(applied_count.ok(), Some(commands.len()), "the two decoders disagree");
     let mut bytes = Vec::new();
     for command in &commands {
         codec::encode_append(command, &mut bytes).expect("a decoded command can be encoded");
