@@ -75,7 +75,8 @@ step_docs() { RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --locke
 
 step_api() {
     needs cargo-semver-checks python3
-    tests/api/check.sh
+    tests/api/check.sh 0.2.0
+    tests/api/check.sh 0.3.0
 }
 
 step_dependencies() {
@@ -134,7 +135,8 @@ step_long_tests() {
 step_upgrade() {
     CONURE_DB_0_1=$(tests/upgrade/build-release.sh 0.1.0)
     CONURE_DB_0_2=$(tests/upgrade/build-release.sh 0.2.0)
-    export CONURE_DB_0_1 CONURE_DB_0_2
+    CONURE_DB_0_3=$(tests/upgrade/build-release.sh 0.3.0)
+    export CONURE_DB_0_1 CONURE_DB_0_2 CONURE_DB_0_3
     cargo test --workspace --locked --test upgrade -- --ignored --nocapture
 }
 

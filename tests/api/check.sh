@@ -1,13 +1,16 @@
 #!/usr/bin/env bash
-# Checks with cargo-semver-checks that the two library crates are backward compatible with release 0.2.0, so that
+# Checks with cargo-semver-checks that the two library crates are backward compatible with a release, so that
 # programs written against it still compile. That includes hidden items, and items that the crates re-export from other
-# crates of the workspace. Every finding fails the check, except those that tests/api/additions.txt lists.
+# crates of the workspace. Every finding fails the check, except those that tests/api/additions-RELEASE.txt lists.
+#
+#   tests/api/check.sh 0.3.0
 set -euo pipefail
 
 cd "$(dirname "$0")/../.."
 # shellcheck source=tests/releases.sh
 . tests/releases.sh
-readonly RELEASE=0.2.0 CRATES=(conuredb conure_client) REEXPORTED=(conure_storage conure_types)
+readonly RELEASE=${1:?pass a version, such as 0.3.0} CRATES=(conuredb conure_client) REEXPORTED=(conure_storage conure_types)
+readonly ADDITIONS=tests/api/additions-$RELEASE.txt
 CARGO_TARGET_DIR=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 WORK=$(mktemp -d "${TMPDIR:-/tmp}/conuredb-api.XXXXXX")
 BASELINE=$CARGO_TARGET_DIR/released/$RELEASE/api-$(rustc --version | cut --delimiter=' ' --fields=2)
@@ -23,18 +26,18 @@ RUSTC_BOOTSTRAP=1 exec rustdoc "$@"
 SH
 chmod +x "$WORK/rustdoc"
 
-# Writes rustdoc's JSON for the workspace in the current directory into the folder TO, for each given CRATE. cargo-semver-checks
+# Writes rustdoc's JSON for the workspace in the current directory into the folder TO. cargo-semver-checks
 # could do this itself, but would compile all dependencies again, in their newest versions.
 describe_api() {
     local to=$1 crate
-    shift
     rm -f "$CARGO_TARGET_DIR"/doc/*.json
     # The --cfg flag differs each time, so that Cargo never considers the output up to date.
     RUSTDOC=$WORK/rustdoc RUSTDOCFLAGS="-Z unstable-options --output-format json --document-private-items --document-hidden-items \
         --cap-lints allow --cfg run_$$_$RANDOM" cargo doc --workspace --lib --no-deps --locked --quiet
     mkdir "$to"
-    for crate in "$@"; do
-        mv "$CARGO_TARGET_DIR/doc/$crate.json" "$to/"
+    for crate in "${CRATES[@]}" "${REEXPORTED[@]}"; do
+        # Release 0.2.0 has none of the re-exported crates.
+        [[ ! -e $CARGO_TARGET_DIR/doc/$crate.json ]] || mv "$CARGO_TARGET_DIR/doc/$crate.json" "$to/"
     done
 }
 
@@ -43,11 +46,11 @@ if [[ ! -d $BASELINE ]]; then
     # crates/histogram replaces a dependency and has the same version in both source trees. They share a build
     # directory, so its files must be identical in both.
     cp --archive crates/histogram "$WORK/release/crates/"
-    (cd "$WORK/release" && describe_api "$WORK/baseline" "${CRATES[@]}")
+    (cd "$WORK/release" && describe_api "$WORK/baseline")
     mkdir -p "$(dirname "$BASELINE")"
     mv "$WORK/baseline" "$BASELINE"
 fi
-describe_api "$WORK/current" "${CRATES[@]}" "${REEXPORTED[@]}"
+describe_api "$WORK/current"
 
 for crate in "${CRATES[@]}"; do
     tests/api/merge_rustdoc.py "$BASELINE" "$crate" >"$WORK/baseline.json"
@@ -67,10 +70,10 @@ for crate in "${CRATES[@]}"; do
     fi
 done
 
-if ! diff <(grep --invert-match --extended-regexp '^(#|$)' tests/api/additions.txt | sort --unique) \
+if ! diff <(grep --invert-match --extended-regexp '^(#|$)' "$ADDITIONS" | sort --unique) \
     <(sort --unique "$WORK"/*.findings) >"$WORK/differences"; then
     cat "$WORK"/*.report
-    printf '\nThe API differs from release %s. ">" marks a break, "<" a line of tests/api/additions.txt that no longer applies:\n' "$RELEASE"
+    printf '\nThe API differs from release %s. ">" marks a break, "<" a line of %s that no longer applies:\n' "$RELEASE" "$ADDITIONS"
     grep '^[<>]' "$WORK/differences"
     exit 1
 fi

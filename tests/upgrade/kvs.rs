@@ -1,4 +1,4 @@
-//! KVS nodes of release 0.2.0 are replaced one at a time while clients write to all of them.
+//! KVS nodes of a released version are replaced one at a time while clients write to all of them.
 
 #[path = "../cluster/kvs/nodes.rs"]
 #[allow(dead_code, reason = "this suite uses only part of the module")]
@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 
 use self::nodes::KvsNodes;
 use crate::harness::until;
+use crate::rolling::{RELEASE_0_2, RELEASE_0_3};
 
 const NEW_PROGRAM: &str = env!("CARGO_BIN_EXE_conure-db");
 
@@ -21,9 +22,7 @@ const NEW_PROGRAM: &str = env!("CARGO_BIN_EXE_conure-db");
 const WRITES_PER_STEP: usize = 20;
 
 fn old_program() -> PathBuf {
-    let program = std::env::var_os("CONURE_DB_0_2")
-        .expect("CONURE_DB_0_2 must be the path of conure-db 0.2.0");
-    Path::new(&program).canonicalize().expect("CONURE_DB_0_2 must be an existing file")
+    RELEASE_0_2.program()
 }
 
 /// Starts a node of `program` and waits until it accepts writes.
@@ -82,12 +81,22 @@ fn has_refusal(log: &str) -> bool {
 
 #[tokio::test]
 #[ignore = "needs conure-db 0.2.0"]
-async fn rolling_upgrade_keeps_replicating_and_ends_with_one_store_id() {
+async fn rolling_upgrade_from_0_2_keeps_replicating_and_ends_with_one_store_id() {
+    upgrade_under_load(&RELEASE_0_2.program()).await;
+}
+
+#[tokio::test]
+#[ignore = "needs conure-db 0.3.0"]
+async fn rolling_upgrade_from_0_3_keeps_replicating() {
+    upgrade_under_load(&RELEASE_0_3.program()).await;
+}
+
+async fn upgrade_under_load(old_program: &Path) {
     let (mut nodes, ids) = (KvsNodes::new(3), [1, 2, 3]);
     // Without seeds, nothing but their member lists ties the upgraded nodes together.
     for id in ids {
         nodes.configure(id, 0, "");
-        start(&mut nodes, id, &old_program()).await;
+        start(&mut nodes, id, old_program).await;
     }
     join(&nodes, 1, 2).await;
     join(&nodes, 1, 3).await;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use conuredb::types::{Level, NEWEST_LEVEL};
 
-use crate::cluster::{Cluster, RELAXED_TIMEOUTS};
+use crate::cluster::Cluster;
 use crate::harness::{Node, POLL_INTERVAL, until};
 use crate::load::Load;
 
@@ -14,11 +14,11 @@ const CLIENTS: usize = 6;
 /// The number of writes between two steps: enough for every client to have a request in flight.
 const WRITES_PER_STEP: usize = 200;
 
-/// The maximum election timeout of [`RELAXED_TIMEOUTS`]. It bounds how much longer one election may take than another.
-const MAX_ELECTION_TIMEOUT: Duration = Duration::from_millis(1_600);
+/// The longest default election timeout of any release. It bounds how much longer one election may take than another.
+const MAX_ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A released version.
-struct Release {
+pub struct Release {
     /// The environment variable that names its program.
     variable: &'static str,
     level: Level,
@@ -27,21 +27,23 @@ struct Release {
 }
 
 const RELEASE_0_1: Release = Release { variable: "CONURE_DB_0_1", level: 6, store_format: 4 };
-const RELEASE_0_2: Release = Release { variable: "CONURE_DB_0_2", level: 7, store_format: 5 };
+pub const RELEASE_0_2: Release = Release { variable: "CONURE_DB_0_2", level: 7, store_format: 5 };
+pub const RELEASE_0_3: Release = Release { variable: "CONURE_DB_0_3", level: 8, store_format: 6 };
 
 impl Release {
-    fn program(&self) -> PathBuf {
+    pub fn program(&self) -> PathBuf {
         let program = std::env::var_os(self.variable).map(PathBuf::from);
-        program.filter(|program| program.is_file()).unwrap_or_else(|| {
+        program.and_then(|program| program.canonicalize().ok()).unwrap_or_else(|| {
             panic!("{} does not name a released conure-db; run `.ci/run upgrade`", self.variable)
         })
     }
 }
 
+/// Starts three nodes without timeout settings, so that each program runs with its own defaults.
 async fn bootstrap_cluster(program: &Path) -> Cluster {
-    let first = Node::start_program(program, "node1", RELAXED_TIMEOUTS).await;
+    let first = Node::start_program(program, "node1", &[]).await;
     let seeds = format!("--seeds={}", first.url());
-    let flags = [RELAXED_TIMEOUTS, &["--bootstrap=false", &seeds]].concat();
+    let flags = ["--bootstrap=false", &seeds];
     let mut nodes = vec![first];
     for name in ["node2", "node3"] {
         nodes.push(Node::start_program(program, name, &flags).await);
@@ -146,6 +148,12 @@ async fn rolling_upgrade_from_0_2() {
     upgrade_under_load(&RELEASE_0_2).await;
 }
 
+#[tokio::test]
+#[ignore = "needs conure-db 0.3.0"]
+async fn rolling_upgrade_from_0_3() {
+    upgrade_under_load(&RELEASE_0_3).await;
+}
+
 /// Upgrades two nodes, rolls them back, and upgrades all three. No step may lose a write or stop the cluster.
 async fn upgrade_under_load(release: &Release) {
     let old_program = release.program();
@@ -205,7 +213,7 @@ async fn upgrade_under_load(release: &Release) {
     assert!(!node.wait_for_exit().await.success());
     let readable_format = release.store_format;
     let refused = node.log_lines(&format!(
-        "conure.db: format version 6, this release reads version {readable_format}"
+        "conure.db: format version 7, this release reads version {readable_format}"
     ));
     assert_eq!(refused.len(), 1, "{}", node.log_tail());
     // With an empty directory, the released program requests to join, and both sides log the version mismatch.
@@ -213,9 +221,9 @@ async fn upgrade_under_load(release: &Release) {
     node.spawn().expect("the node should start");
     let leader = cluster.leader().await;
     let leader_text = format!("uses protocol version {}, but this cluster", release.level);
-    // Release 0.2 logs why it refuses the cluster's connections. Release 0.1 logs the leader's refusal.
+    // Release 0.1 logs the leader's refusal. Later ones log why they refuse the cluster's connections.
     let released_text = if release.level >= 7 {
-        format!("it speaks protocol version 8, we speak {}", release.level)
+        format!("it speaks protocol version {NEWEST_LEVEL}, we speak {}", release.level)
     } else {
         leader_text.clone()
     };

@@ -10,11 +10,13 @@ use conure_harness::free_port;
 use serde_json::Value;
 use tempfile::TempDir;
 
+use crate::cluster::RELAXED_TIMEOUTS;
 use crate::harness::{Node, conure_db, run, until};
 
 /// The subdirectories of `tests/released` that hold the files of each release.
 const RELEASE_0_1: &str = "60ba61c";
 const RELEASE_0_2: &str = "ce484c4";
+const RELEASE_0_3: &str = "e58f310";
 
 /// The name of the Raft node that wrote the files.
 const NAME: &str = "n1";
@@ -163,14 +165,15 @@ async fn assert_opens(data_dir: &Path, expected: &[Value], login: Option<Login>)
     let api = Api { url: node.url(), login };
     api.assert_has_records(expected).await;
     if login.is_some() {
-        assert_users_and_lease_of_0_2(&api).await;
+        assert_users_and_lease(&api, expected).await;
     }
     assert!(node.terminate().await.success());
     check_offline(data_dir).await;
 }
 
-async fn assert_users_and_lease_of_0_2(root: &Api) {
-    assert_eq!(root.status_of("/leases/77a483ae4f92f33c").await, 200);
+async fn assert_users_and_lease(root: &Api, expected: &[Value]) {
+    let lease = expected.iter().find_map(|record| record["lease"].as_str()).expect("a leased key");
+    assert_eq!(root.status_of(&format!("/leases/{lease}")).await, 200);
     let app = Api { url: root.url.clone(), login: Some(APP) };
     assert_eq!((app.status_of("/kv/app/1").await, app.status_of("/kv/a").await), (200, 403));
     assert_eq!(Api { login: None, ..app }.status_of("/kv/app/1").await, 401);
@@ -221,9 +224,51 @@ async fn backup_of_0_2_is_restored() {
 }
 
 #[tokio::test]
-async fn killed_kvs_node_of_0_2_opens() {
-    let dir = extract(RELEASE_0_2, "kvs-killed.tar.gz").await;
-    let expected = expected_records(RELEASE_0_2, "kvs.ndjson.gz", 77).await;
+async fn killed_cluster_of_0_3_opens_at_new_addresses() {
+    let dir = extract(RELEASE_0_3, "cluster-killed.tar.gz").await;
+    let expected = expected_records(RELEASE_0_3, "cluster.ndjson.gz", 145).await;
+    let mut nodes = Vec::new();
+    for name in ["n1", "n2", "n3"] {
+        check_offline(&dir.path().join(name)).await;
+        nodes.push(Node::start_at(name, RELAXED_TIMEOUTS, &dir.path().join(name)).await);
+    }
+    let addresses: Vec<String> = nodes.iter().map(|node| node.raft_addr()).collect();
+    let cluster = format!("--cluster={}", addresses.join(","));
+    for node in &mut nodes {
+        node.kill();
+        node.set_flags(&[RELAXED_TIMEOUTS, &[&cluster]].concat());
+        node.restart().await;
+    }
+    let apis: Vec<Api> =
+        nodes.iter().map(|node| Api { url: node.url(), login: Some(ROOT) }).collect();
+    for api in &apis[1..] {
+        assert_eq!(api.records().await.len(), expected.len());
+    }
+    apis[0].assert_has_records(&expected).await;
+    assert_users_and_lease(&apis[0], &expected).await;
+    for node in &mut nodes {
+        assert!(node.terminate().await.success());
+        check_offline(node.data_dir()).await;
+    }
+}
+
+#[tokio::test]
+async fn backup_of_0_3_is_restored() {
+    let dir = restore_backup(RELEASE_0_3, "cluster.backup.gz").await;
+    let expected = expected_records(RELEASE_0_3, "cluster.ndjson.gz", 145).await;
+    assert_opens(&dir.path().join("restored"), &expected, Some(ROOT)).await;
+}
+
+#[tokio::test]
+async fn killed_kvs_nodes_open() {
+    for release in [RELEASE_0_2, RELEASE_0_3] {
+        assert_kvs_node_opens(release).await;
+    }
+}
+
+async fn assert_kvs_node_opens(release: &str) {
+    let dir = extract(release, "kvs-killed.tar.gz").await;
+    let expected = expected_records(release, "kvs.ndjson.gz", 77).await;
     let port = free_port().unwrap();
     let settings = fs::read_to_string(dir.path().join("k.yaml")).unwrap();
     fs::write(dir.path().join("k.yaml"), settings.replace("8080", &port.to_string())).unwrap();
@@ -238,9 +283,15 @@ async fn killed_kvs_node_of_0_2_opens() {
 }
 
 #[tokio::test]
-async fn killed_and_moved_metastore_node_of_0_2_opens() {
-    let dir = extract(RELEASE_0_2, "metastore-killed.tar.gz").await;
-    let expected = expected_records(RELEASE_0_2, "metastore.ndjson.gz", 60).await;
+async fn killed_and_moved_metastore_nodes_open() {
+    for release in [RELEASE_0_2, RELEASE_0_3] {
+        assert_metastore_node_opens(release).await;
+    }
+}
+
+async fn assert_metastore_node_opens(release: &str) {
+    let dir = extract(release, "metastore-killed.tar.gz").await;
+    let expected = expected_records(release, "metastore.ndjson.gz", 60).await;
     let [peer, bare, http] = [(); 3].map(|()| free_port().unwrap());
     let data_dir = dir.path().join("metaStore-1-snap");
     check_offline(&data_dir).await;

@@ -10,6 +10,7 @@
 //! | 6 | 0.1 |
 //! | 7 | 0.2 |
 //! | 8 | 0.3 |
+//! | 9 | 0.4 |
 
 /// A protocol level. Equal to the protocol version that nodes exchange in their handshake.
 pub type Level = u16;
@@ -18,4 +19,4 @@ pub type Level = u16;
 pub const FIRST_LEVEL: Level = 6;
 
 /// The level that this release adds.
-pub const NEWEST_LEVEL: Level = 8;
+pub const NEWEST_LEVEL: Level = 9;
