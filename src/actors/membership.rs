@@ -7,6 +7,7 @@
 //!   may receive nothing. It then sends the announcement to its seeds and the other members, which forward it. If too
 //!   many members have moved for a leader to be elected, the recipients remember the new address and dial it directly.
 //! * A member that has had no contact with a leader for a while checks whether it has been removed.
+//! * A node refuses requests if others in its `cluster` list serve another cluster (`rival_cluster.rs`).
 //!
 //! The leader handles a join as follows:
 //!
@@ -28,6 +29,7 @@ mod duplicate_cluster;
 mod join_requests;
 mod rejoin;
 mod replacement;
+mod rival_cluster;
 pub mod seeds;
 
 // Module names of release 0.2.
@@ -156,6 +158,7 @@ impl MembershipActor {
             next_announcement_at: Arc::default(),
             last_seed_results: Arc::default(),
         };
+        shared.hold_until_checked_for_rival(&options.others.cluster);
         MembershipActor {
             shared,
             options,
@@ -240,13 +243,14 @@ impl Shared {
     /// node whose own log contains its removal, because a leader that completes its predecessor's change sends no
     /// notification.
     async fn check_if_removed(&self) {
+        // Read the id first. A join during the query starts a new incarnation, to which the result does not apply.
+        let node_id = self.admin.own_id();
         let since_contact = self.admin.time_since_leader_contact();
         let may_be_removed = || self.own_member().is_some() || self.admin.was_member();
         if since_contact < REMOVAL_CHECK_AFTER || self.admin.leads() || !may_be_removed() {
             return;
         }
         if self.admin.query_own_membership().await == MemberStanding::NotMember {
-            let node_id = self.admin.own_id();
             let _ = self.removal.send(NoteRemoval { node_id }).await;
         }
     }
@@ -257,6 +261,9 @@ impl Actor for MembershipActor {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         self.schedule_tick(ctx);
+        let cluster = self.options.others.cluster.clone();
+        let check = self.shared.clone().watch_for_rival(cluster, self.seeds.clone());
+        ctx.spawn(check.into_actor(self));
     }
 }
 

@@ -18,14 +18,15 @@
 //! short.
 //!
 //! If the log actor or the storage actor finds the disk full anyway, it calls `Space::note_full`, which releases the
-//! reserve, and then retries. Reads continue in every state. Only the leader refuses writes, before proposing them. A
-//! follower with a full disk does not stop the cluster; it just does not acknowledge entries that it could not log.
+//! reserve, and then retries. Stale reads continue in every state. Only the leader refuses writes, before proposing them, and it
+//! hands over to a voter that has space. A follower with a full disk does not stop the cluster; it just does not
+//! acknowledge entries that it could not log.
 //!
 //! A snapshot that this node receives from the leader may also use the space of the reserve.
 //!
 //! # Limitations
 //!
-//! * A leader with a full disk does not transfer leadership to a follower that has space.
+//! * The leader does not refuse puts because of its followers. If a majority of them is exhausted, no write commits.
 //! * If the store that a snapshot will replace has much free space inside its file, the reserve may
 //!   be reallocated during a transfer that outlasts the check interval. The transfer then fails and
 //!   is retried until there is space for both the snapshot and the reserve.
@@ -177,7 +178,8 @@ impl Space {
             self.set_state(SpaceState::Exhausted);
             log::error!(
                 "the disk is full and the reserved space is exhausted: {error}. This node cannot acknowledge \
-                 any write, including deletes, until space is freed; reads still work"
+                 any write, including deletes, until space is freed. If the other members continue without it, \
+                 it serves only stale reads"
             );
         }
     }
@@ -310,6 +312,8 @@ fn grows_state(operation: &Operation) -> bool {
         | Operation::LeaseRevoke { .. }
         | Operation::ClockAhead { .. }
         | Operation::Tick
+        | Operation::ExpireWithGrace { .. }
+        | Operation::RewindLeaseClock { .. }
         | Operation::Access(_)
         | Operation::Compact { .. }
         | Operation::EtcdUrl { .. }

@@ -1,5 +1,7 @@
-//! Metrics about peers: round-trip time, replication lag and failed requests.
+//! Metrics about peers: round-trip time, replication lag, full disks and failed requests.
 
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use prometheus_client::encoding::EncodeLabelSet;
@@ -8,6 +10,7 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::{Registry, Unit};
 
 use super::kinds::{Counter, Gauge, buckets};
+use crate::types::NodeId;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct PeerLabels {
@@ -28,6 +31,9 @@ pub struct Peers {
     lag: Family<PeerLabels, Gauge>,
     replica_lag: Family<PeerLabels, Gauge>,
     failures: Family<LaneLabels, Counter>,
+    storage_full: Family<PeerLabels, Gauge>,
+    /// The ids and names of the peers in `storage_full`.
+    full_peers: Mutex<BTreeMap<NodeId, String>>,
 }
 
 impl Peers {
@@ -37,6 +43,8 @@ impl Peers {
             lag: Family::default(),
             replica_lag: Family::default(),
             failures: Family::default(),
+            storage_full: Family::default(),
+            full_peers: Mutex::default(),
         };
         registry.register_with_unit(
             "peer_round_trip",
@@ -50,6 +58,8 @@ impl Peers {
         registry.register_with_unit("replica_lag", help, Unit::Seconds, peers.replica_lag.clone());
         let help = "Requests to peers that got no response, by connection purpose (lane)";
         registry.register("peer_request_failures", help, peers.failures.clone());
+        let help = "1 for each other member whose disk is full";
+        registry.register("peer_storage_full", help, peers.storage_full.clone());
         for lane in LANES {
             drop(peers.failures.get_or_create(&LaneLabels { lane }));
         }
@@ -77,6 +87,22 @@ impl Peers {
     /// Clears the replica lag after the members of an eventually consistent store have changed.
     pub fn forget_replica_lag(&self) {
         self.replica_lag.clear();
+    }
+
+    /// Returns the ids and names of the other members whose disk is full.
+    pub(crate) fn full_peers(&self) -> BTreeMap<NodeId, String> {
+        self.full_peers.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn set_full_peers(&self, peers: BTreeMap<NodeId, String>) {
+        let mut current = self.full_peers.lock().unwrap_or_else(PoisonError::into_inner);
+        if *current != peers {
+            self.storage_full.clear();
+            for peer in peers.values().cloned() {
+                self.storage_full.get_or_create(&PeerLabels { peer }).set(1);
+            }
+            *current = peers;
+        }
     }
 
     /// Counts a request that got no response. `lane` must come from a fixed set.

@@ -158,6 +158,10 @@ impl<'a> Faults<'a> {
     async fn inject(&mut self, kind: Kind, label: &str) -> bool {
         let target = match kind {
             Kind::ClockJump | Kind::ClockDrift => self.clock_victim(),
+            Kind::LongPause => {
+                let mut names = self.operator.names().into_iter();
+                names.find(|name| self.world().is_leader(name)).unwrap_or(self.random_machine())
+            }
             _ if kind.destroys_data() => self.corruption_victim(),
             _ => self.random_machine(),
         };
@@ -201,10 +205,16 @@ impl<'a> Faults<'a> {
                 let (one, other) = self.random_pair();
                 self.world().network.reset(&one, &other);
             }
-            Kind::Pause => {
+            Kind::QuorumLoss => {
+                let names = self.operator.names();
+                names.iter().for_each(|name| self.operator.isolate(name, &names));
+                self.schedule_repair(self.random_duration(300, 4_000), Repair::Links);
+            }
+            Kind::Pause | Kind::LongPause => {
+                let min_ms = if kind == Kind::Pause { 50 } else { 3_000 };
                 self.world().network.set_paused(&target, true);
                 self.world().set_paused(&target, true);
-                self.schedule_repair(self.random_duration(50, 2_000), Repair::Pause(target));
+                self.schedule_repair(self.random_duration(min_ms, 2_000), Repair::Pause(target));
             }
             Kind::SlowDisk => {
                 self.world().set_paused(&target, true);

@@ -328,7 +328,7 @@ impl Operator {
             true => options(name, &seeds),
             false => NodeOptions { cluster, ..options(name, &[]) },
         };
-        let timing = slow_links::adjust_timing(&self.world, options.timing);
+        let timing = slow_links::choose_timing(&self.world, options.timing);
         let timing = scale_timing(checkpoints::adjust_timing(timing), rate);
         // Some nodes have lease reads disabled, so that failover is faster when such a node is the leader.
         let drift = timing.lease_clock_drift.filter(|_| self.world.random.below(3) > 0);

@@ -43,6 +43,21 @@ pub fn adjust_timing(world: &World, timing: RaftTiming) -> RaftTiming {
     if has_slow_links(world) { with_default_timeouts(timing) } else { timing }
 }
 
+/// Chooses the timeouts for one start of a node. Without slow links, they are longer than the other nodes' at times, as
+/// while an operator changes them node by node.
+pub fn choose_timing(world: &World, timing: RaftTiming) -> RaftTiming {
+    if has_slow_links(world) || world.random.below(4) != 0 {
+        return adjust_timing(world, timing);
+    }
+    let factor = 2 + world.random.below(2) as u32;
+    RaftTiming {
+        election_timeout_min: timing.election_timeout_min * factor,
+        election_timeout_max: timing.election_timeout_max * factor,
+        lease_clock_drift: timing.lease_clock_drift.map(|drift| drift * factor),
+        ..timing
+    }
+}
+
 /// Extends a deadline if this run has slow links.
 pub fn adjust_deadline(world: &World, timeout: Duration) -> Duration {
     if has_slow_links(world) { timeout * DEADLINE_FACTOR } else { timeout }

@@ -33,14 +33,6 @@ pub(super) async fn contact_seeds(
     if !shared.needs_to_contact_seeds() {
         return false;
     }
-    // Send an address announcement as `AskedBy::Node` even if this node is corrupt, because `AskedBy::Damaged` would
-    // trigger its replacement. A replacement is requested separately, and only if it is enabled.
-    let (initiator, success_text, action_text) = match shared.needs_to_join() {
-        true => (shared.join_initiator(), "joined the cluster", "join the cluster"),
-        false => {
-            (AskedBy::Node, "announced this node's new address", "announce this node's new address")
-        }
-    };
     let addresses = tokio::select! {
         biased;
         () = shared.wait_until_contact_is_unneeded() => return false,
@@ -51,6 +43,17 @@ pub(super) async fn contact_seeds(
         if has_moved && seed == info.http_addr {
             continue; // all members may share one seed list
         }
+        // Choose the initiator only now: this node may have become a new incarnation while it waited for other nodes.
+        // An address announcement is `AskedBy::Node` even if this node is corrupt, because `AskedBy::Damaged` would
+        // trigger its replacement. A replacement is requested separately, and only if it is enabled.
+        let (initiator, success_text, action_text) = match shared.needs_to_join() {
+            true => (shared.join_initiator(), "joined the cluster", "join the cluster"),
+            false => (
+                AskedBy::Node,
+                "announced this node's new address",
+                "announce this node's new address",
+            ),
+        };
         let result = tokio::select! {
             biased;
             () = shared.wait_until_contact_is_unneeded() => return false,
@@ -168,7 +171,9 @@ impl Shared {
         match self.clone().join(join).await {
             Ok(()) => log::info!("announced this node's new address"),
             Err(error) => {
-                log::warn!("failed to announce this node's new address, will retry: {error}");
+                let text =
+                    format!("failed to announce this node's new address, will retry: {error}");
+                self.log_seed_result("leader", log::Level::Warn, text);
                 *self.next_announcement_at() = Some(Instant::now() + ANNOUNCE_RETRY_DELAY);
             }
         }

@@ -26,11 +26,12 @@ use actix::prelude::*;
 use openraft::{Config, SnapshotPolicy};
 use openraft_rt::deterministic_rng::DeterministicRng;
 use tokio::sync::{Mutex, watch};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 #[doc(hidden)]
 pub use self::IdentityStore as Place;
 use super::batching::propose::{BatchSequence, RaftHandle};
+use super::check_in;
 use super::context::Context;
 use super::leadership;
 use super::leadership::{heartbeats, stall, takeover};
@@ -190,6 +191,8 @@ impl Shared {
         ));
         self.context.raft.store(Some(raft.clone()));
         self.campaign_if_sole_voter(&raft).await;
+        self.spawner.spawn(allow_elections(self.context.clone(), raft.clone()));
+        self.spawner.spawn(check_in::run(self.context.clone(), raft.clone()));
         self.spawner.spawn(monitor::run(self.context.clone(), raft.clone()));
         if !self.context.is_eventual() {
             self.spawner.spawn(clock_sync::run(self.context.clone(), raft.clone()));
@@ -213,6 +216,11 @@ impl Shared {
         }
     }
 
+    /// Returns whether the election timer could fire while a promise from before a restart still holds.
+    fn must_delay_elections(&self) -> bool {
+        self.context.remaining_restart_promise() > self.context.timing.election_timeout_min
+    }
+
     fn config(&self) -> Config {
         let timing = self.context.timing;
         let ms = |duration: Duration| duration.as_millis() as u64;
@@ -231,8 +239,8 @@ impl Shared {
             // last checkpoint.
             enable_leader_restore: Some(false),
             enable_pre_vote: Some(true),
-            // The minimum that openraft allows: the leader lease plus the maximum election timeout.
-            quorum_loss_probe_interval: Some(2 * ms(timing.election_timeout_max)),
+            // See `allow_elections`.
+            enable_elect: !self.must_delay_elections(),
             // Replicate entries in parallel with the leader's own fsync.
             broadcast_submitted_on_append: Some(true),
             backoff: "50ms 100ms ..500ms".into(),
@@ -361,6 +369,12 @@ impl Shared {
         self.start().await.map_err(storage_error)?;
         Ok(node_id)
     }
+}
+
+/// Lets this node campaign once any promise from before its restart has expired.
+async fn allow_elections(context: Arc<Context>, raft: Arc<RaftHandle>) {
+    sleep(context.remaining_restart_promise()).await;
+    raft.runtime_config().elect(true);
 }
 
 impl Handler<GetStatus> for RaftActor {

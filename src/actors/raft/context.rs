@@ -17,7 +17,7 @@ use openraft::async_runtime::WatchReceiver;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-pub(crate) use self::timing::scaled;
+pub(crate) use self::timing::{MAX_VOTE_PROMISE, scaled};
 pub use self::timing::{RaftTiming, USUAL_CHECKPOINT_BYTES, USUAL_CHECKPOINT_ENTRIES};
 use super::batching::propose::RaftHandle;
 use super::freshness::Freshness;
@@ -188,17 +188,20 @@ impl Context {
         self.elected_ms.store(self.started.elapsed().as_millis() as u64, Ordering::Relaxed);
     }
 
-    /// Records contact from a leader and the commit index that it sent.
-    pub fn note_leader_contact(&self, vote: &Vote, committed: Option<&RaftLogId>) {
-        let current_term_commit = committed.filter(|id| *id.leader_id >= vote.leader_id.term);
-        let applied = *self.applied.borrow();
-        self.freshness.note_contact(current_term_commit.map(|id| id.index + 1), applied);
+    /// Records a message from the leader with this vote.
+    pub(crate) fn note_message_from_leader(&self, vote: &Vote) {
+        self.freshness.note_message();
         self.departures.note_message(vote.leader_id.voted_for);
     }
 
     #[doc(hidden)]
-    pub fn hear_leader(&self, vote: &Vote, committed: Option<&RaftLogId>) {
-        self.note_leader_contact(vote, committed)
+    pub fn note_leader_contact(&self, vote: &Vote, _committed: Option<&RaftLogId>) {
+        self.note_message_from_leader(vote)
+    }
+
+    #[doc(hidden)]
+    pub fn hear_leader(&self, vote: &Vote, _committed: Option<&RaftLogId>) {
+        self.note_message_from_leader(vote)
     }
 
     /// Returns the time since the last leader contact or, on a leader, since the last quorum acknowledgement.
@@ -385,6 +388,9 @@ impl Context {
             }
             Some(_) => {}
             None => reasons.push("no contact with a leader since this node started".to_string()),
+        }
+        if !reasons.is_empty() {
+            reasons.extend(self.full_disk_reason().map(str::to_owned));
         }
         reasons
     }

@@ -1,12 +1,11 @@
-//! Staleness tracking: an estimate of the maximum age of a follower's applied state.
+//! Staleness tracking: an upper bound on the age of a follower's applied state.
 //!
-//! Each message from the leader carries the commit index. Once this node has applied that index, its state is as fresh
-//! as the moment the message arrived. Until then it is older, however often the leader makes contact, because
-//! installing a snapshot, a slow disk or log replay after a restart all take time. A new leader knows the commit index
-//! only once an entry of its own term commits, so earlier values are ignored.
+//! A follower periodically requests the read index (`check_in`). Once it has applied that index, its state includes
+//! every write that was acknowledged before it *sent* the request. Until then it is older, however often the leader
+//! makes contact, because installing a snapshot, a slow disk or log replay after a restart all take time.
 //!
-//! Network delay cannot be measured here and is not counted. A message that was held up by a partition briefly makes
-//! the state look fresher than it is.
+//! The commit index in a heartbeat gives no such bound: the heartbeat may have waited in a socket while this process was
+//! suspended, or come from a leader that has already been replaced.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -21,7 +20,7 @@ pub struct Freshness(Mutex<State>);
 struct State {
     /// The time of the last leader contact.
     last_contact: Option<Instant>,
-    /// The arrival time of a commit index that is not yet known to be applied, and that index plus one.
+    /// The request time of a read index that is not yet known to be applied, and that index plus one.
     pending_commit: Option<(Instant, u64)>,
     /// The latest time at which everything that was committed by then is known to be applied on this node.
     fresh_at: Option<Instant>,
@@ -36,20 +35,27 @@ impl State {
 }
 
 impl Freshness {
-    /// Records leader contact. `committed_end` is the leader's commit index plus one, if it is known, and `applied_end`
-    /// is the local applied index plus one.
-    pub fn note_contact(&self, committed_end: Option<u64>, applied_end: u64) {
-        let now = Instant::now();
+    /// Records a message from the leader.
+    pub(crate) fn note_message(&self) {
+        self.state().last_contact = Some(Instant::now());
+    }
+
+    /// Records that all entries committed before `at` are below `committed_end`. `applied_end` is the local applied
+    /// index plus one.
+    pub(crate) fn note_committed(&self, at: Instant, committed_end: u64, applied_end: u64) {
         let mut state = self.state();
-        state.last_contact = Some(now);
         state.note_applied(applied_end);
-        // Ignore newer commit indexes while one is pending. The age of a state that always lags slightly is then
+        // Ignore newer indexes while one is pending. The age of a state that always lags slightly is then
         // overestimated, never underestimated.
-        if let Some(end) = committed_end
-            && state.pending_commit.is_none()
-        {
-            state.pending_commit = Some((now, end));
-            state.note_applied(applied_end);
+        state.pending_commit.get_or_insert((at, committed_end));
+        state.note_applied(applied_end);
+    }
+
+    /// Records leader contact, and that the commit index plus one is `committed_end` at this moment, if that is known.
+    pub fn note_contact(&self, committed_end: Option<u64>, applied_end: u64) {
+        self.note_message();
+        if let Some(end) = committed_end {
+            self.note_committed(Instant::now(), end, applied_end);
         }
     }
 

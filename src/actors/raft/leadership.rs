@@ -1,4 +1,4 @@
-//! Leadership transfer and failover: on operator request, at shutdown, on a stalled disk and when the leader fails.
+//! Leadership transfer and failover: on operator request, at shutdown, on a stalled or full disk and when the leader fails.
 //!
 //! Once an openraft leader has started a transfer, it accepts no more writes in its term, and this cannot be undone.
 //! The target must therefore have responded recently. If it still fails to take over, a normal election follows, which
@@ -74,24 +74,28 @@ pub async fn transfer_leadership(
     }
 }
 
-/// Transfers leadership to the most up-to-date other voter that responded recently. Does nothing if there is none or
-/// this node is not the leader.
+/// Returns the best successor among the other voters that responded recently: one with free disk space if possible, and
+/// then the most up-to-date. `None` if there is none or this node is not the leader.
+fn best_successor(context: &Context, raft: &Raft) -> Option<Member> {
+    let full_members = context.full_members();
+    let metrics = raft.metrics();
+    let metrics = metrics.borrow_watched();
+    let replication = metrics.replication.as_ref()?;
+    members(&metrics.membership_config)
+        .into_iter()
+        .filter(|member| member.voter && member.node_id != metrics.id)
+        .map(|member| (time_since_response(context, &metrics, &member), member))
+        .filter(|(silent_for, _)| *silent_for <= context.timing.transfer_target_timeout())
+        .max_by_key(|(silent_for, Member { node_id, .. })| {
+            let matched = replication.get(node_id).and_then(|matched| matched.as_ref());
+            (!full_members.contains(node_id), matched.map(|id| id.index), Reverse(*silent_for))
+        })
+        .map(|(_, member)| member)
+}
+
+/// Transfers leadership to the best successor. Does nothing if there is none or this node is not the leader.
 pub async fn step_aside(context: &Context, raft: &Raft, deadline: Instant) {
-    let best = {
-        let metrics = raft.metrics();
-        let metrics = metrics.borrow_watched();
-        let Some(replication) = &metrics.replication else { return };
-        members(&metrics.membership_config)
-            .into_iter()
-            .filter(|member| member.voter && member.node_id != metrics.id)
-            .map(|member| (time_since_response(context, &metrics, &member), member))
-            .filter(|(silent_for, _)| *silent_for <= context.timing.transfer_target_timeout())
-            .max_by_key(|(silent_for, member)| {
-                let matched = replication.get(&member.node_id).and_then(|matched| matched.as_ref());
-                (matched.map(|matched| matched.index), Reverse(*silent_for))
-            })
-    };
-    let Some((_, best)) = best else { return };
+    let Some(best) = best_successor(context, raft) else { return };
     match transfer_leadership(context, raft, &best, deadline).await {
         Ok(()) => log::info!("transferred leadership to {}", best.name),
         Err(RequestError::OutcomeUnknown { reason }) => log::warn!("{reason}"),

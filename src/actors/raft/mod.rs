@@ -9,7 +9,8 @@
 //! * [`context`]: the state that the handlers share;
 //! * [`mod@write`], [`batching`] and `tracker`: the write path;
 //! * [`mod@read`] and [`freshness`]: the read path;
-//! * [`services`]: the entry points of both paths;
+//! * `check_in` and `full_disks`: what followers and the leader tell each other periodically;
+//! * [`services`]: the entry points of reads and writes;
 //! * `pinned`: pinned states for reads and backups;
 //! * [`rpc`] and [`serve`]: the RPCs between peers, and their handlers;
 //! * [`replication`]: the links that carry those RPCs;
@@ -23,10 +24,12 @@
 
 pub mod actor;
 pub mod batching;
+mod check_in;
 #[cfg(test)]
 mod conformance;
 pub mod context;
 pub mod freshness;
+mod full_disks;
 mod leadership;
 pub mod log_store;
 pub mod members;

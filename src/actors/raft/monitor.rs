@@ -68,6 +68,9 @@ pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
                 metrics.members.set(raft_metrics.membership_config.nodes().count() as u64);
                 metrics.voters.set(raft_metrics.membership_config.voter_ids().count() as u64);
                 metrics.peers.forget();
+                let mut full_peers = metrics.peers.full_peers();
+                full_peers.retain(|id, _| raft_metrics.membership_config.get_node(id).is_some());
+                metrics.peers.set_full_peers(full_peers);
                 let nodes = raft_metrics.membership_config.nodes();
                 context
                     .peers

@@ -4,22 +4,15 @@
 //! has applied that index and reads the local state. One confirmation round serves many reads ([`rounds`]), and usually
 //! contacts only as many voters as necessary ([`quorum`]).
 //!
-//! A lease read skips the round while the leader's read lease is valid (section 6.4.1). A follower neither votes nor
-//! campaigns for the minimum election timeout after it hears from the leader. It also refuses to vote for that long
-//! after a restart ([`super::serve`]). So once a quorum has acknowledged a request, no other leader can be elected
-//! within that timeout, counted from when the leader sent the request. That period is the lease.
-//!
-//! The followers measure the timeout on their clocks and the leader measures the lease on its own, so the lease is
-//! shortened by the configured clock drift (`raft.lease_clock_drift`). A leader that is transferring leadership serves
-//! no lease reads.
+//! A lease read skips the round while the leader's read lease is valid (`lease`).
 
+pub(crate) mod lease;
 pub mod quorum;
 pub mod rounds;
 
 use std::time::Duration;
 
 use openraft::LinearizerOption;
-use openraft::async_runtime::WatchReceiver;
 use tokio::time::{Instant, timeout_at};
 
 use super::context::{Context, DAMAGED};
@@ -31,18 +24,6 @@ use crate::types::LogId;
 
 fn no_leader(reason: &str) -> RequestError {
     RequestError::NoLeader { reason: reason.into() }
-}
-
-/// Returns the read index for a lease read, or `None` if this node holds no lease.
-async fn lease_read_index(context: &Context) -> Option<u64> {
-    let lease = context.timing.lease_of_reads_at(context.level())?;
-    let raft = context.raft().ok()?;
-    if planted(PlantedBug::LeaseTooLong) {
-        let metrics = raft.metrics().borrow_watched().clone();
-        let leads = metrics.current_leader == Some(metrics.id);
-        return leads.then(|| metrics.local_committed.map_or(0, |id| id.index));
-    }
-    read_log_id_if_acknowledged(&raft, lease).await.map(|id| id.index)
 }
 
 /// Returns the log id, from the current term, that reads must wait for. `None` unless this node is the leader and a
@@ -78,7 +59,7 @@ pub async fn read(context: &Context, read: Read) -> Result<Pinned, RequestError>
     let deadline = started + read.timeout;
     let retry_deadline = deadline.min(started + context.timing.no_leader_timeout());
     if read.consistency == Consistency::Lease
-        && let Some(index) = Box::pin(lease_read_index(context)).await
+        && let Some(index) = Box::pin(lease::read_index(context)).await
     {
         wait_applied(context, index, deadline).await?;
         return Ok(pin(context, None));
@@ -138,9 +119,12 @@ pub(super) async fn wait_applied(
     match timeout_at(deadline, waiting).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(_)) => Err(RequestError::closing()),
-        Err(_) => Err(RequestError::TimedOut {
-            waiting_for: format!("this node to apply log index {index}"),
-        }),
+        Err(_) => {
+            let cause = context.full_disk_reason().map(|reason| format!(": {reason}"));
+            let cause = cause.unwrap_or_default();
+            let waiting_for = format!("this node to apply log index {index}{cause}");
+            Err(RequestError::TimedOut { waiting_for })
+        }
     }
 }
 

@@ -102,6 +102,14 @@ pub enum Request {
         term: u64,
         timeout_ms: u64,
     },
+    /// An empty append whose response includes the follower's promise not to vote. From protocol level 9 on.
+    Heartbeat(AppendEntriesRequest<TypeConfig>),
+    /// A follower's periodic request for the read index, with the state of its disk. No read is waiting for the
+    /// response. From protocol level 9 on.
+    CheckIn {
+        term: u64,
+        is_full: bool,
+    },
 }
 
 /// The response to the corresponding [`Request`].
@@ -142,6 +150,20 @@ pub enum Response {
         last: Option<LogId>,
     },
     Term(u64),
+    /// The responder helps to elect no other leader for `promise_ms` after it has accepted the heartbeat.
+    Heartbeat {
+        response: AppendEntriesResponse<TypeConfig>,
+        promise_ms: u64,
+    },
+    /// The read index, and the members whose disk is full.
+    CheckIn {
+        index: u64,
+        full_members: Vec<NodeId>,
+    },
+    /// Like `Gone`, from a node whose disk is full. From protocol level 9 on.
+    GoneAndFull {
+        last: Option<LogId>,
+    },
 }
 
 /// The result of a membership query.
@@ -176,6 +198,7 @@ impl Request {
                 | Request::TrackedWrite { .. }
                 | Request::ReadIndex { .. }
                 | Request::ReadIndexInTerm { .. }
+                | Request::CheckIn { .. }
                 | Request::Join(_)
                 | Request::Remove(_)
                 | Request::Transfer(_)

@@ -7,8 +7,10 @@ use actix::{Message, Recipient};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use tokio::time::timeout;
 
+use super::check_in;
 use super::context::Context;
 use super::leadership::takeover;
 use super::members::callers;
@@ -19,6 +21,7 @@ use super::replication::peers::Lane;
 use super::replication::transfer;
 use super::rpc::{MemberStanding, Request, Response};
 use super::tracker::ProposalTag;
+use super::types::TypeConfig;
 use super::write;
 use crate::actors::messages::{Join, Remove, RequestError, Transfer, Write};
 use crate::actors::peer::handshake::{PeerInfo, Purpose};
@@ -95,20 +98,10 @@ impl PeerService {
             callers::check(&self.context, info, &request)?;
         }
         match request {
-            Request::Append(rpc) => {
-                let raft = self.context.raft()?;
-                if self.context.departures.is_ignored(rpc.vote.leader_id.voted_for) {
-                    let reason =
-                        "the leader is considered failed, and its successor is being elected"
-                            .into();
-                    return Err(RequestError::NotReady { reason });
-                }
-                // Record the contact on arrival. The response waits for the disk, and a slow disk must not make the
-                // leader look lost.
-                if rpc.vote >= raft.metrics().borrow_watched().vote {
-                    self.context.note_leader_contact(&rpc.vote, rpc.leader_commit.as_ref());
-                }
-                Ok(Response::Append(raft.append_entries(rpc).await.map_err(raft_stopped)?))
+            Request::Append(rpc) => self.append(rpc).await.map(Response::Append),
+            Request::Heartbeat(rpc) => {
+                let promise_ms = self.context.timing.vote_promise().as_millis() as u64;
+                Ok(Response::Heartbeat { response: self.append(rpc).await?, promise_ms })
             }
             Request::Vote(rpc) => {
                 self.refuse_vote_after_restart(rpc.leadership_transfer)?;
@@ -157,6 +150,10 @@ impl PeerService {
             Request::ReadIndexInTerm { term, timeout_ms } => {
                 let report = TermReport { node_id: info.node_id, term };
                 self.serve_read_index(Some(report), timeout_ms).await
+            }
+            Request::CheckIn { term, is_full } => {
+                let report = TermReport { node_id: info.node_id, term };
+                check_in::serve(&self.context, report, is_full).await
             }
             Request::Join(join) => {
                 let timeout = join.timeout.min(MAX_REQUEST_TIMEOUT);
@@ -208,12 +205,27 @@ impl PeerService {
         }
     }
 
-    /// Refuses to vote for the minimum election timeout after a restart, except in a leadership transfer. This node no
-    /// longer knows when it last acknowledged a leader, and that leader's read lease relies on it not voting for
-    /// another.
+    async fn append(
+        &self,
+        rpc: AppendEntriesRequest<TypeConfig>,
+    ) -> Result<AppendEntriesResponse<TypeConfig>, RequestError> {
+        let raft = self.context.raft()?;
+        if self.context.departures.is_ignored(rpc.vote.leader_id.voted_for) {
+            let reason = "the leader is considered failed, and its successor is being elected";
+            return Err(RequestError::NotReady { reason: reason.into() });
+        }
+        // Record the contact on arrival. The response waits for the disk, and a slow disk must not make the leader look
+        // lost.
+        if rpc.vote >= raft.metrics().borrow_watched().vote {
+            self.context.note_message_from_leader(&rpc.vote);
+        }
+        raft.append_entries(rpc).await.map_err(raft_stopped)
+    }
+
+    /// Refuses to vote shortly after a restart, except in a leadership transfer. This node no longer knows when it last
+    /// acknowledged a leader, and that leader's read lease relies on it not voting for another.
     fn refuse_vote_after_restart(&self, leadership_transfer: bool) -> Result<(), RequestError> {
-        let has_just_started =
-            self.context.started.elapsed() < self.context.timing.election_timeout_min;
+        let has_just_started = !self.context.remaining_restart_promise().is_zero();
         let may_have_acknowledged =
             || self.context.log.load_full().is_some_and(|log| log.state().vote.is_some());
         match has_just_started && !leadership_transfer && may_have_acknowledged() {
@@ -259,7 +271,8 @@ impl PeerService {
     async fn membership_status(&self, node_id: NodeId, is_self_query: bool) -> MemberStanding {
         let Ok(raft) = self.context.raft() else { return MemberStanding::Unknown };
         let request_timeout = self.context.timing.election_timeout_max;
-        if confirm(&raft, request_timeout).await.is_err() {
+        // A leader without a quorum must send no heartbeats: see `leadership::heartbeats`.
+        if !self.context.leads(&raft) || confirm(&raft, request_timeout).await.is_err() {
             let other = self.context.leader(&raft).filter(|(id, _)| *id != self.context.own_id());
             let Some((leader, node)) = other.filter(|_| is_self_query) else {
                 return MemberStanding::Unknown;

@@ -200,6 +200,8 @@ impl Permissions {
             | Operation::Raise { .. }
             | Operation::ClockAhead { .. }
             | Operation::Tick
+            | Operation::ExpireWithGrace { .. }
+            | Operation::RewindLeaseClock { .. }
             | Operation::Replica(_)
             | Operation::Judged(_)
             | Operation::EtcdUrl { .. } => Err(RequestError::Refused {

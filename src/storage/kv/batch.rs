@@ -170,7 +170,9 @@ impl<'a> Batch<'a> {
                 Ok(Outcome::Deleted { count, revision: self.metadata.revision })
             }
             Operation::Txn(txn) => self.transact(txn),
-            Operation::Expire => self.expire(),
+            Operation::Expire => self.expire(0),
+            Operation::ExpireWithGrace { grace_ms } => self.expire(*grace_ms),
+            Operation::RewindLeaseClock { lease_ms } => self.rewind_lease_clock(*lease_ms),
             Operation::Retain(retention) => self.set_retention(retention),
             Operation::BoundHistory(bounds) => self.set_history_bounds(bounds),
             Operation::LeaseGrant { ttl_ms } => self.grant_lease(None, *ttl_ms),

@@ -79,14 +79,20 @@ impl Deadline {
 impl KvSnapshot {
     /// Returns when the next `Operation::Expire` has work to do, by the log clock.
     pub fn next_deadline_ms(&self) -> Result<Option<u64>, StorageError> {
-        Ok(self.first_deadlines()?.iter().map(|deadline| deadline.due_ms).min())
+        self.next_deadline_with_grace_ms(0)
+    }
+
+    /// Returns when the next `Operation::ExpireWithGrace` with this grace period has work to do, by the log clock.
+    #[doc(hidden)]
+    pub fn next_deadline_with_grace_ms(&self, grace_ms: u64) -> Result<Option<u64>, StorageError> {
+        Ok(self.first_deadlines(grace_ms)?.iter().map(|deadline| deadline.due_ms).min())
     }
 
     /// Returns when the next lease expires, by the log clock. Only the first entry of each section is examined, so a
     /// lease that follows a record in the first section is not found.
     #[doc(hidden)]
     pub fn next_lease_deadline_ms(&self) -> Result<Option<u64>, StorageError> {
-        let first = self.first_deadlines()?;
+        let first = self.first_deadlines(0)?;
         let leases = first.iter().filter(|first| matches!(first.subject, Subject::Lease(_)));
         Ok(leases.map(|lease| lease.expires_ms).min())
     }
@@ -97,20 +103,20 @@ impl KvSnapshot {
     }
 
     /// Returns the first entry of each section.
-    fn first_deadlines(&self) -> Result<Vec<Deadline>, StorageError> {
+    fn first_deadlines(&self, grace_ms: u64) -> Result<Vec<Deadline>, StorageError> {
         let keys =
             |section: &fn() -> Bounds| self.snapshot.range(DEADLINES, section()).keys().next();
         let first = SECTIONS.iter().filter_map(keys);
-        first.map(|key| Deadline::decode(&key?, self.lease_clock()?)).collect()
+        first.map(|key| Deadline::decode(&key?, self.lease_clock()?.delayed(grace_ms))).collect()
     }
 }
 
 impl Batch<'_> {
     /// Removes what is due, in one revision, until [`EXPIRE_BATCH_KEYS`] keys are gone. A lease is always removed
-    /// whole.
-    pub(super) fn expire(&mut self) -> Result<Outcome, StorageError> {
+    /// whole, and only if it is overdue by `grace_ms`.
+    pub(super) fn expire(&mut self, grace_ms: u64) -> Result<Outcome, StorageError> {
         let (mut keys, mut leases) = (0, 0);
-        for Deadline { subject, expires_ms, .. } in self.due_deadlines()? {
+        for Deadline { subject, expires_ms, .. } in self.due_deadlines(grace_ms)? {
             if keys >= EXPIRE_BATCH_KEYS as u64 {
                 break;
             }
@@ -136,8 +142,8 @@ impl Batch<'_> {
     }
 
     /// Returns the first [`EXPIRE_BATCH_KEYS`] entries that are due, from both sections.
-    fn due_deadlines(&self) -> Result<Vec<Deadline>, StorageError> {
-        let (clock, mut due) = (self.lease_clock()?, Vec::new());
+    fn due_deadlines(&self, grace_ms: u64) -> Result<Vec<Deadline>, StorageError> {
+        let (clock, mut due) = (self.lease_clock()?.delayed(grace_ms), Vec::new());
         for section in SECTIONS {
             for key in self.txn.range(DEADLINES, section())?.keys().take(EXPIRE_BATCH_KEYS) {
                 let deadline = Deadline::decode(&key?, clock)?;

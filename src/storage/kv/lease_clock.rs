@@ -7,7 +7,9 @@
 //! * the time between the last command of one leader and the first command of the next is not counted;
 //! * within a term, at most [`MAX_STEP_MS`] is counted between two commands. While leases exist, an idle leader
 //!   proposes `Operation::Tick` more often than that, so a longer gap means that it had lost its quorum or was
-//!   suspended.
+//!   suspended;
+//! * a leader that regains its quorum takes back the time of the commands that it proposed during the outage, with
+//!   `Operation::RewindLeaseClock`.
 //!
 //! The lease clock never runs faster than the log clock, so a lease never expires before its TTL has elapsed. Deadlines
 //! are converted to the log clock before they leave the state machine.
@@ -19,7 +21,7 @@ use super::layout::{BadBytes, KvMetadata};
 use super::view::KvSnapshot;
 use super::{LEASES, SYSTEM, bad_value};
 use crate::storage::error::StorageError;
-use crate::types::{LEASE_CLOCK_LEVEL, LEASE_TICK_MS, Lease};
+use crate::types::{LEASE_CLOCK_LEVEL, LEASE_TICK_MS, Lease, Outcome};
 
 /// The key in the system tree. If it is absent, the two clocks are equal.
 const LEASE_CLOCK: &[u8] = b"lease-clock";
@@ -50,6 +52,11 @@ impl LeaseClock {
     /// Converts the deadline of a stored lease to the log clock.
     pub(super) fn with_log_clock_deadline(self, lease: Lease) -> Lease {
         Lease { expires_at_ms: self.to_log_ms(lease.expires_at_ms), ..lease }
+    }
+
+    /// Returns a clock that is `delay_ms` behind this one.
+    pub(super) fn delayed(self, delay_ms: u64) -> LeaseClock {
+        LeaseClock { paused_ms: self.paused_ms.saturating_add(delay_ms), ..self }
     }
 
     /// Returns the state after the log clock has advanced by `step_ms` in one step.
@@ -92,6 +99,12 @@ impl KvSnapshot {
         KvSnapshot { observed_at_ms: now_ms, ..self }
     }
 
+    /// Returns the time of the lease clock.
+    #[doc(hidden)]
+    pub fn lease_clock_ms(&self) -> Result<u64, StorageError> {
+        Ok(self.lease_clock()?.to_lease_ms(self.observed_at_ms.max(self.metadata.clock_ms)))
+    }
+
     pub(super) fn lease_clock(&self) -> Result<LeaseClock, StorageError> {
         if !self.metadata.has_lease_clock() {
             return Ok(LeaseClock::default());
@@ -119,6 +132,14 @@ impl Batch<'_> {
     /// Stops the lease clock at the first entry of a term, until a command of the new leader carries a time.
     pub(super) fn stop_lease_clock(&mut self) -> Result<(), StorageError> {
         self.update_lease_clock(|clock| LeaseClock { is_stopped: true, ..clock })
+    }
+
+    /// Sets the lease clock back to `lease_ms`, unless it is earlier.
+    pub(super) fn rewind_lease_clock(&mut self, lease_ms: u64) -> Result<Outcome, StorageError> {
+        let now_ms = self.metadata.clock_ms;
+        let rewind =
+            |clock: LeaseClock| clock.delayed(clock.to_lease_ms(now_ms).saturating_sub(lease_ms));
+        self.update_lease_clock(rewind).map(|()| Outcome::None)
     }
 
     fn update_lease_clock(

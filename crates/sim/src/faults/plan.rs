@@ -21,6 +21,10 @@ pub enum Kind {
     Loss,
     Delay,
     Pause,
+    /// A pause of the leader that outlasts an election.
+    LongPause,
+    /// All machines are cut off from each other.
+    QuorumLoss,
     SlowDisk,
     ClockJump,
     ClockDrift,
@@ -38,7 +42,7 @@ pub enum Kind {
     RemoveAndRejoin,
 }
 
-const KINDS: [(Kind, &str); 27] = [
+const KINDS: [(Kind, &str); 29] = [
     (Kind::Crash, "power_cut"),
     (Kind::CrashAll, "power_cut_of_all"),
     (Kind::CrashInRecovery, "power_cut_in_recovery"),
@@ -52,6 +56,8 @@ const KINDS: [(Kind, &str); 27] = [
     (Kind::Loss, "packet_loss"),
     (Kind::Delay, "slow_link"),
     (Kind::Pause, "node_paused"),
+    (Kind::LongPause, "leader_hung"),
+    (Kind::QuorumLoss, "quorum_lost"),
     (Kind::SlowDisk, "slow_disk"),
     (Kind::ClockJump, "clock_jump"),
     (Kind::ClockDrift, "clock_drift"),

@@ -58,6 +58,13 @@ impl World {
         running.is_some_and(|running| running.metrics.is_leader.get() == 1)
     }
 
+    /// Returns whether a node is running and has found its disk full.
+    pub fn is_disk_full(&self, name: &str) -> bool {
+        let machines = self.machines.borrow();
+        let running = machines.get(name).and_then(|machine| machine.running.as_ref());
+        running.is_some_and(|running| running.metrics.storage_full.get() == 1)
+    }
+
     /// Returns the number of full resyncs of the running node.
     pub fn full_resyncs(&self, name: &str) -> u64 {
         let machines = self.machines.borrow();

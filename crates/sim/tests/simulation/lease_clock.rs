@@ -9,7 +9,9 @@ use conuredb::actors::messages::Consistency;
 use conuredb::types::{Condition, Lease, LeaseId, Lifetime, Operation, Outcome};
 use tokio::time::sleep;
 
-use super::{NAMES, isolate, other_nodes, start_three_nodes};
+use super::{
+    NAMES, isolate, other_nodes, put_eventually, start_three_nodes, start_with_default_timeouts,
+};
 
 const TTL: Duration = Duration::from_secs(20);
 
@@ -21,6 +23,9 @@ const OUTAGE: Duration = Duration::from_secs(60);
 /// The amount by which an outage may change a lease's remaining time: the last `Tick` command, which advances the lease
 /// clock, may be lost, or a leader may notice late that it has no quorum.
 const TOLERANCE: Duration = Duration::from_millis(2_500);
+
+/// The time within which a leader that has regained its quorum rewinds the lease clock.
+const REWIND_TIME: Duration = Duration::from_millis(300);
 
 async fn grant(world: &World, ttl: Duration) -> LeaseId {
     let ttl_ms = ttl.as_millis() as u64;
@@ -58,8 +63,10 @@ async fn check_outage(world: &World, outage: impl Future<Output = ()>) {
     outage.await;
     let left = remaining(world, id).await.expect("the lease expired during the outage");
     assert!(left.abs_diff(TTL - AGE) <= TOLERANCE, "{left:?} left");
-    // If the leader keeps its term, a `Tick` from the start of the outage may commit only after the read above.
+    // If the leader keeps its term, a `Tick` from the start of the outage may commit only after the read above, and
+    // the leader rewinds the lease clock a moment later.
     clients::put(world, "n1", "later", b"", None).await.expect("write failed");
+    sleep(REWIND_TIME).await;
     let left = remaining(world, id).await.expect("the lease expired after the outage");
     assert!(left.abs_diff(TTL - AGE) <= TOLERANCE, "{left:?} left after a write");
     sleep(left - Duration::from_millis(300)).await;
@@ -117,4 +124,50 @@ fn frequent_elections_and_restarts_do_not_keep_an_abandoned_lease_alive() {
             panic!("the lease is alive after 12 s with a leader (restarts: {restarts})");
         });
     }
+}
+
+/// The leader keeps its term, so the writes that it accepted before it noticed the outage commit afterwards.
+#[test]
+fn writes_during_an_outage_consume_no_lease() {
+    for outage in [1_500, 3_000].map(Duration::from_millis) {
+        World::run(1, |world| async move {
+            start_with_default_timeouts(&world, &NAMES).await;
+            world.kill("n3");
+            let (long, short) = (grant(&world, TTL).await, grant(&world, TTL / 40).await);
+            sleep(Duration::from_millis(200)).await;
+            let before = remaining(&world, long).await.expect("the lease has expired");
+            isolate(&world, "n1", &NAMES);
+            let write_at = async |tenth: u32| {
+                sleep(outage * tenth / 10).await;
+                clients::put(&world, "n1", "load", b"", None).await
+            };
+            let heal = async {
+                sleep(outage).await;
+                world.network.heal();
+            };
+            tokio::join!(futures_util::future::join_all((0..10).map(write_at)), heal);
+            put_eventually(&world, "n1", "back", b"").await;
+            sleep(REWIND_TIME).await;
+            let after = remaining(&world, long).await.expect("the lease has expired");
+            assert!(before.abs_diff(after) < 3 * REWIND_TIME, "{before:?}, then {after:?}");
+            assert!(remaining(&world, short).await.is_some(), "its deadline was in the outage");
+        });
+    }
+}
+
+#[test]
+fn abandoned_lease_does_not_end_the_grace_period_of_others() {
+    World::run(1, |world| async move {
+        start_three_nodes(&world).await;
+        let ms = Duration::from_millis;
+        let (abandoned, held) = (grant(&world, ms(500)).await, grant(&world, ms(2_000)).await);
+        for next in ["n2", "n3", "n1"].into_iter().cycle() {
+            clients::transfer(&world, "n1", next).await.expect("leadership transfer failed");
+            sleep(ms(500)).await;
+            if remaining(&world, abandoned).await.is_none() {
+                break;
+            }
+        }
+        assert_eq!(remaining(&world, held).await, Some(Duration::ZERO), "overdue, but spared");
+    });
 }

@@ -7,10 +7,14 @@ use conure_simulation::client as clients;
 use conure_simulation::environment::options;
 use conure_simulation::world::World;
 use conuredb::actors::messages::{Consistency, RequestError, Role};
+use conuredb::actors::node::NodeOptions;
+use conuredb::actors::raft::context::RaftTiming;
 use conuredb::types::Key;
 use tokio::time::{Instant, sleep};
 
-use super::{NAMES, isolate, other_nodes, start_three_nodes};
+use super::{
+    NAMES, isolate, other_nodes, put_eventually, start_three_nodes, start_with_default_timeouts,
+};
 
 /// The shortest election timeout of a simulated node.
 const MIN_ELECTION_TIMEOUT: Duration = Duration::from_millis(300);
@@ -82,4 +86,50 @@ fn restarted_follower_withholds_its_vote_for_the_minimum_election_timeout() {
             );
         });
     }
+}
+
+async fn restart_with_short_timeouts(world: &World, name: &str) {
+    let (defaults, ms) = (options(name, &[]), Duration::from_millis);
+    let timing = RaftTiming {
+        heartbeat_interval: ms(50),
+        election_timeout_min: ms(200),
+        election_timeout_max: ms(250),
+        ..defaults.timing
+    };
+    world.kill(name);
+    world.try_start(name, NodeOptions { timing, ..defaults }).await.expect("node failed to start");
+}
+
+async fn assert_old_leader_serves_no_stale_read(world: &World) {
+    put_eventually(world, "n2", "k", b"new").await;
+    let read = read(world, "n1").await;
+    assert!(read.is_err(), "{read:?}");
+}
+
+#[test]
+fn lease_rests_on_the_timeouts_of_the_voters() {
+    World::run(1, |world| async move {
+        start_with_default_timeouts(&world, &NAMES).await;
+        for name in ["n2", "n3"] {
+            restart_with_short_timeouts(&world, name).await;
+            sleep(Duration::from_secs(2)).await;
+        }
+        clients::put(&world, "n1", "k", b"old", None).await.expect("write failed");
+        assert!(world.is_leader("n1"));
+        isolate(&world, "n1", &NAMES);
+        assert_old_leader_serves_no_stale_read(&world).await;
+    });
+}
+
+#[test]
+fn voter_keeps_its_promise_when_it_restarts_with_a_shorter_timeout() {
+    World::run(2, |world| async move {
+        start_with_default_timeouts(&world, &NAMES).await;
+        clients::put(&world, "n1", "k", b"old", None).await.expect("write failed");
+        isolate(&world, "n1", &NAMES);
+        for name in ["n2", "n3"] {
+            restart_with_short_timeouts(&world, name).await;
+        }
+        assert_old_leader_serves_no_stale_read(&world).await;
+    });
 }

@@ -11,12 +11,15 @@ mod fast_failover;
 mod fence;
 mod forwarding;
 mod full_disk;
+mod full_leader;
+mod hung_members;
 mod lease_clock;
 mod lease_reads;
 mod membership;
 mod protocol_levels;
 mod read_rounds;
 mod removal;
+mod rival_clusters;
 mod rollback;
 mod slow_disk;
 mod slow_links;
@@ -25,8 +28,10 @@ mod stale_reads;
 mod stall;
 
 use conure_simulation::client as clients;
+use conure_simulation::environment::{options, with_default_timeouts};
 use conure_simulation::world::World;
 use conuredb::actors::messages::Role;
+use conuredb::actors::node::NodeOptions;
 
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 const FIVE_NAMES: [&str; 5] = ["n1", "n2", "n3", "n4", "n5"];
@@ -45,6 +50,30 @@ async fn start_three_nodes(world: &World) {
     world.start("n3", &["n1", "n2"]).await;
     clients::wait_for_voters(world, &NAMES, 3).await;
     world.trace("three voters");
+}
+
+/// Starts a cluster with the default timeouts of a real node. `n1` leads it.
+async fn start_with_default_timeouts(world: &World, names: &[&str]) {
+    for (number, name) in names.iter().enumerate() {
+        let defaults = options(name, &names[..number.min(1)]);
+        let options = NodeOptions { timing: with_default_timeouts(defaults.timing), ..defaults };
+        world.try_start(name, options).await.expect("node failed to start");
+    }
+    clients::wait_for_voters(world, names, names.len()).await;
+    tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+    assert_eq!(clients::leader(world, names).await, "n1");
+}
+
+/// Suspends or resumes a node's process. Its machine still accepts connections.
+fn set_hung(world: &World, name: &str, is_hung: bool) {
+    world.network.set_paused(name, is_hung);
+    world.set_paused(name, is_hung);
+}
+
+/// Retries a put through `node` until it succeeds.
+async fn put_eventually(world: &World, node: &str, key: &str, value: &[u8]) {
+    let put = async |world: &World| clients::put(world, node, key, value, None).await.ok();
+    clients::wait_for(world, "a write to succeed", put).await;
 }
 
 /// Returns the names of the other nodes.

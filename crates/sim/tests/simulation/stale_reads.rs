@@ -12,7 +12,7 @@ use conuredb::actors::raft::context::RaftTiming;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
 
-use super::NAMES;
+use super::{FIVE_NAMES, NAMES, isolate, put_eventually, set_hung, start_with_default_timeouts};
 
 const MAX_STALE: Duration = Duration::from_millis(500);
 
@@ -125,4 +125,39 @@ fn node_replaying_its_log_is_not_ready_and_serves_no_old_state() {
             assert_eq!(value.as_deref(), Some(&b"29"[..]), "seed {seed}");
         });
     }
+}
+
+/// The heartbeats that waited in a socket arrive before the entry that replaced the value.
+#[test]
+fn follower_honors_max_stale_after_a_pause() {
+    World::run(1, |world| async move {
+        start_with_default_timeouts(&world, &NAMES).await;
+        clients::put(&world, "n1", "k", b"old", None).await.expect("write failed");
+        sleep(MAX_STALE).await;
+        assert_eq!(read(&world, "n3").await, Some(Some(b"old".to_vec())));
+        set_hung(&world, "n3", true);
+        sleep(MAX_STALE / 2).await;
+        clients::put(&world, "n1", "k", b"new", None).await.expect("write failed");
+        sleep(MAX_STALE + Duration::from_millis(100)).await;
+        // Keep the storage actor suspended a little longer, as a busy machine may.
+        world.network.set_paused("n3", false);
+        sleep(Duration::from_millis(20)).await;
+        assert_eq!(read(&world, "n3").await, None);
+        world.set_paused("n3", false);
+        let value = clients::wait_for(&world, "a read", async |world| read(world, "n3").await);
+        assert_eq!(value.await.as_deref(), Some(&b"new"[..]));
+    });
+}
+
+#[test]
+fn heartbeats_of_a_leader_without_quorum_do_not_make_a_follower_fresh() {
+    World::run(2, |world| async move {
+        start_with_default_timeouts(&world, &FIVE_NAMES).await;
+        for name in ["n1", "n2"] {
+            isolate(&world, name, &["n3", "n4", "n5"]);
+        }
+        put_eventually(&world, "n3", "k", b"new").await;
+        sleep(MAX_STALE + Duration::from_millis(10)).await;
+        assert_eq!(read(&world, "n2").await, None);
+    });
 }

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use crate::knobs;
-use crate::types::Level;
 
 /// The default number of applied entries between checkpoints, regardless of size. It bounds the replay of small entries
 /// after a crash to about a second. With random writes to a million records, a checkpoint writes most leaves no matter
@@ -29,9 +28,9 @@ const NO_LEADER_TIMEOUT_CAP: Duration = Duration::from_secs(4);
 /// Keeps a short pause of a busy voter from ruling it out as the target of a transfer.
 const MIN_TRANSFER_TARGET_TIMEOUT: Duration = Duration::from_millis(1_200);
 
-/// The default minimum election timeout of the releases before [`LONG_ELECTION_TIMEOUT_LEVEL`].
-const SHORT_ELECTION_TIMEOUT: Duration = Duration::from_millis(300);
-const LONG_ELECTION_TIMEOUT_LEVEL: Level = 8;
+/// The longest time for which a voter promises not to vote. It is the same for all nodes, so a node that restarts with
+/// other settings still knows how long its last promise may last.
+pub(crate) const MAX_VOTE_PROMISE: Duration = Duration::from_secs(1);
 
 /// The timing and checkpoint settings of Raft.
 #[derive(Debug, Clone, Copy)]
@@ -76,20 +75,28 @@ impl RaftTiming {
         self.election_timeout_max
     }
 
-    /// Returns the duration of the read lease: how long a leader may serve lease reads, counted from when it sent the
-    /// request that a quorum last acknowledged. `None` if lease reads are disabled.
+    /// Returns the upper limit on the read lease: how long a leader may serve lease reads, counted from when it sent
+    /// the request that a quorum last acknowledged. `None` if lease reads are disabled.
     pub fn lease_of_reads(&self) -> Option<Duration> {
         Some(self.election_timeout_min.saturating_sub(self.lease_clock_drift?))
     }
 
-    /// Returns the duration of the read lease in a cluster at protocol level `level`. During a rolling upgrade, members
-    /// with the same configuration may have the shorter default timeout of their release, and vote that much earlier.
-    pub(crate) fn lease_of_reads_at(&self, level: Level) -> Option<Duration> {
-        let mut timing = *self;
-        if level < LONG_ELECTION_TIMEOUT_LEVEL {
-            timing.election_timeout_min = timing.election_timeout_min.min(SHORT_ELECTION_TIMEOUT);
-        }
-        timing.lease_of_reads()
+    /// Returns how long after a heartbeat this node promises its leader to help elect no other.
+    pub(crate) fn vote_promise(&self) -> Duration {
+        self.election_timeout_min.min(MAX_VOTE_PROMISE)
+    }
+
+    /// Returns the part of a voter's promise that the leader may rely on despite clock drift. `None` if lease reads are
+    /// disabled.
+    pub(crate) fn lease_from(&self, promise: Duration) -> Option<Duration> {
+        let share = self.lease_of_reads()?.div_duration_f64(self.election_timeout_min);
+        Some(promise.min(self.vote_promise()).mul_f64(share))
+    }
+
+    /// Returns the time without contact after which a follower considers its leader hung, even if its port accepts
+    /// connections.
+    pub(crate) fn hang_timeout(&self) -> Duration {
+        self.election_timeout_min * 4 / 3
     }
 
     /// Returns the time that openraft waits for the response to a heartbeat. It is the largest value that openraft's

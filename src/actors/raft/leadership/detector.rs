@@ -1,9 +1,10 @@
-//! Leader failure detection. There are two signals of a failure. Both come from the kernel of the leader's machine,
-//! which accepts connections no matter how busy the process is.
+//! Leader failure detection. There are three signals of a failure. The first two come from the kernel of the leader's
+//! machine, which accepts connections no matter how busy the process is.
 //!
 //! * **The process has exited**: its connections close, and its port refuses new ones.
 //! * **The machine is unreachable**: no heartbeat arrives for the minimum election timeout, and its port accepts no
 //!   connection during the last third of that time. On a slow link, that probe is extended to outlast a round trip.
+//! * **The process hangs**: its port accepts connections, but no heartbeat arrives for 4/3 of that timeout.
 
 use std::fmt;
 use std::io::ErrorKind;
@@ -26,6 +27,7 @@ const PROBE_DELAYS_MS: [u64; 8] = [0, 1, 1, 2, 4, 8, 16, 32];
 pub enum FailureSignal {
     ProcessExited,
     Unreachable,
+    Hung,
 }
 
 impl fmt::Display for FailureSignal {
@@ -37,6 +39,7 @@ impl fmt::Display for FailureSignal {
             FailureSignal::Unreachable => {
                 "it is unreachable (no heartbeats, and its port does not respond)"
             }
+            FailureSignal::Hung => "it hangs (no heartbeats, although its port responds)",
         })
     }
 }
@@ -69,7 +72,7 @@ pub async fn next_failure<T>(
 ) -> Option<(FollowedLeader, FailureSignal, Option<T>)> {
     tokio::select! {
         biased;
-        followed = wait_for_unreachable(context, raft) => Some((followed?, FailureSignal::Unreachable, None)),
+        failure = wait_for_silence(context, raft) => failure.map(|(followed, signal)| (followed, signal, None)),
         (followed, result) = wait_for_exit(context, raft, on_disconnect) => {
             is_running(context, raft).then_some((followed, FailureSignal::ProcessExited, Some(result)))
         }
@@ -111,7 +114,11 @@ async fn refuses_connections(context: &Context, address: &str) -> bool {
     false
 }
 
-async fn wait_for_unreachable(context: &Context, raft: &Arc<RaftHandle>) -> Option<FollowedLeader> {
+/// Waits until the leader is unreachable or hangs.
+async fn wait_for_silence(
+    context: &Context,
+    raft: &Arc<RaftHandle>,
+) -> Option<(FollowedLeader, FailureSignal)> {
     let limit = context.timing.election_timeout_min;
     let probe_time = limit / 3;
     let probe_after = limit - probe_time;
@@ -131,23 +138,25 @@ async fn wait_for_unreachable(context: &Context, raft: &Arc<RaftHandle>) -> Opti
             && let Some(followed) = FollowedLeader::current(raft)
             && !context.departures.is_known_failed(followed.leader)
             && let Some(node) = followed.metrics_before.membership_config.get_node(&followed.leader)
-            && !accepts_connection(context, &context.peers.address(followed.leader, node), until)
-                .await
-            && since_contact() >= limit
         {
-            return Some(followed);
+            let address = context.peers.address(followed.leader, node);
+            let (signal, silence) = match accepts_connection(context, &address, until).await {
+                true => (FailureSignal::Hung, context.timing.hang_timeout()),
+                false => (FailureSignal::Unreachable, limit),
+            };
+            sleep_until(until).await;
+            // If this node was itself suspended, the leader's heartbeats may be waiting in a socket.
+            if since_contact() >= silence && until.elapsed() < probe_time {
+                return Some((followed, signal));
+            }
         }
         sleep_until(until).await;
     }
     None
 }
 
-/// Returns whether `address` accepts a connection. `false` is returned at `until`, never earlier.
+/// Returns whether `address` accepts a connection before `until`.
 async fn accepts_connection(context: &Context, address: &str, until: Instant) -> bool {
     let probed = timeout_at(until, context.peers.dialer().network.probe(address)).await;
-    let is_accepted = matches!(probed, Ok(Ok(())));
-    if !is_accepted {
-        sleep_until(until).await;
-    }
-    is_accepted
+    matches!(probed, Ok(Ok(())))
 }

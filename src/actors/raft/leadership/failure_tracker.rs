@@ -23,7 +23,7 @@ struct State {
     accepted: u64,
     /// Members whose last connection has closed, until `next_disconnects` returns them.
     disconnected: BTreeMap<NodeId, String>,
-    /// The leader whose process has exited or whose machine is unreachable.
+    /// The leader that has exited, hangs or is unreachable.
     failed_leader: Option<NodeId>,
     /// The term in which this node is a takeover candidate, and the failed leader that it replaces.
     candidacy: Option<(u64, NodeId)>,
@@ -99,7 +99,7 @@ impl FailureTracker {
     /// Marks `leader` as failed. A signal that its process has exited is ignored if it is still connected.
     pub fn note_failed(&self, leader: NodeId, signal: FailureSignal) {
         self.state.send_modify(|state| {
-            if signal == FailureSignal::Unreachable || !state.connected.contains_key(&leader) {
+            if signal != FailureSignal::ProcessExited || !state.connected.contains_key(&leader) {
                 state.failed_leader = Some(leader);
             }
         });

@@ -1,10 +1,12 @@
-//! Leadership transfer when the leader's disk stalls.
+//! Leadership transfer when the leader's disk stalls or is full.
 //!
 //! The followers' disks form a quorum, so entries still commit without the leader's disk. But they accumulate in its
 //! memory, which is bounded, and it stops applying once a checkpoint or a vote also waits for the disk. If a log flush
 //! takes longer than twice the maximum election timeout, the leader therefore transfers leadership to the most
-//! up-to-date other voter, and retries as long as it remains the leader. A full disk does not trigger this: reads and
-//! deletes still work ([`crate::actors::space`]), and the other disks may be just as full.
+//! up-to-date other voter, and retries as long as it remains the leader.
+//!
+//! A leader whose disk is full refuses puts for the whole cluster ([`crate::actors::space`]). It transfers leadership
+//! only to a voter that has space and has caught up, so leadership does not circulate if all disks are full.
 //!
 //! A disk that is merely slow is not handled, because only an operator knows how slow is too slow. The metrics show it,
 //! and `POST /transfer` moves leadership.
@@ -16,15 +18,18 @@ use openraft::async_runtime::WatchReceiver;
 use tokio::time::Instant;
 
 use crate::actors::raft::batching::propose::RaftHandle;
-use crate::actors::raft::context::Context;
-use crate::actors::raft::leadership::step_aside;
+use crate::actors::raft::check_in::CHECK_IN_LEVEL;
+use crate::actors::raft::context::{Context, peer_progress};
+use crate::actors::raft::leadership::{best_successor, step_aside};
 use crate::actors::raft::monitor::is_running;
 use crate::actors::raft::types::has_one_voter;
-use crate::actors::space::SpaceState;
 use crate::storage::log::Lsn;
 
 /// The number of checks per stall timeout.
 const CHECKS_PER_TIMEOUT: u32 = 12;
+
+/// The most entries that the successor of a full leader may be missing. It cannot be elected before it has them.
+const MAX_SUCCESSOR_LAG: u64 = 16;
 
 /// A detector that tracks how long staged data has waited without any flush completing.
 #[derive(Default)]
@@ -60,10 +65,11 @@ pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
             return;
         }
         let stalled = detector.stalled_for(log.staged_bytes() > 0, log.durable(), Instant::now());
-        if stalled < stall_timeout
-            || context.space.state() != SpaceState::Enough
-            || !context.leads(&raft)
-        {
+        if context.is_full() {
+            hand_over_if_another_has_space(&context, &raft).await;
+            continue;
+        }
+        if stalled < stall_timeout || !context.leads(&raft) {
             continue;
         }
         if has_one_voter(&raft.metrics().borrow_watched().membership_config) {
@@ -74,6 +80,23 @@ pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
         );
         step_aside(&context, &raft, Instant::now() + stall_timeout).await;
         detector = StallDetector::default();
+    }
+}
+
+async fn hand_over_if_another_has_space(context: &Context, raft: &RaftHandle) {
+    // A new leader first waits for the followers to report their disks.
+    let knows_disks = context.level() >= CHECK_IN_LEVEL
+        && context.led_for() >= context.timing.election_timeout_min;
+    if !knows_disks || !context.leads(raft) {
+        return;
+    }
+    let Some(successor) = best_successor(context, raft) else { return };
+    let progress =
+        peer_progress(&raft.metrics().borrow_watched(), std::slice::from_ref(&successor));
+    let has_caught_up = progress.values().any(|peer| peer.lag <= MAX_SUCCESSOR_LAG);
+    if has_caught_up && !context.full_members().contains(&successor.node_id) {
+        log::warn!("the leader's disk is full; transferring leadership to {}", successor.name);
+        step_aside(context, raft, Instant::now() + context.timing.contact_timeout()).await;
     }
 }
 

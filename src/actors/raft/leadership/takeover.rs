@@ -1,9 +1,10 @@
 //! Fast failover: a leader that has failed ([`super::detector`]) is replaced without waiting for the election timeout.
 //!
 //! ```text
-//! 1. Each surviving voter detects that the leader's process has exited or its machine is unreachable.
+//! 1. Each surviving voter detects that the leader has exited, hangs or is unreachable.
 //! 2. It queries the other voters for whether they see the failure too, and for their last log id.
-//! 3. If a majority agrees, the one with the most up-to-date log campaigns. The lowest id breaks ties.
+//! 3. If a majority agrees, the one with the most up-to-date log campaigns. Free disk space, then the lowest id,
+//!    breaks ties.
 //! 4. A voter grants its vote only if it has detected the failure too.
 //! ```
 //!
@@ -12,9 +13,6 @@
 //! any read lease of the old leader has expired, unless that leader has confirmed that it serves no lease reads. From
 //! the end of that wait until the vote is decided, they reject the old leader's messages, so that it cannot renew its
 //! lease.
-//!
-//! A leader whose port still accepts connections is replaced by a normal election. This applies if it hangs, is behind
-//! a proxy, or restarted before it was probed.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -31,6 +29,7 @@ use super::failure_tracker::IgnoreGuard;
 use super::standby::keep_connections_open;
 use crate::actors::messages::RequestError;
 use crate::actors::raft::batching::propose::RaftHandle;
+use crate::actors::raft::check_in::CHECK_IN_LEVEL;
 use crate::actors::raft::context::Context;
 use crate::actors::raft::replication::peers::Lane;
 use crate::actors::raft::rpc::{Request, Response};
@@ -190,17 +189,23 @@ async fn choose_successor(
         let node = membership.get_node(&id)?;
         let request = Request::AskGone { leader };
         match context.peers.ask(id, node, Lane::Forward, &request, limit).await {
-            Ok(Response::Gone { last }) => Some((last, Reverse(id))),
+            Ok(Response::Gone { last }) => Some((last, true, Reverse(id))),
+            Ok(Response::GoneAndFull { last }) => Some((last, false, Reverse(id))),
             _ => None,
         }
     });
     let mut agreeing: Vec<_> = join_all(requests).await.into_iter().flatten().collect();
-    agreeing.push((last_log_id(context), Reverse(metrics_before.id)));
+    agreeing.push((last_log_id(context), !reports_full(context), Reverse(metrics_before.id)));
     let is_majority = |voters: &std::collections::BTreeSet<NodeId>| {
-        agreeing.iter().filter(|(_, Reverse(id))| voters.contains(id)).count() > voters.len() / 2
+        agreeing.iter().filter(|(.., Reverse(id))| voters.contains(id)).count() > voters.len() / 2
     };
     let is_agreed = membership.get_joint_config().iter().all(is_majority);
-    agreeing.iter().max().filter(|_| is_agreed).map(|(_, Reverse(id))| *id)
+    agreeing.iter().max().filter(|_| is_agreed).map(|(.., Reverse(id))| *id)
+}
+
+/// Returns whether this node's disk is full and the protocol level lets it tell the other voters.
+fn reports_full(context: &Context) -> bool {
+    context.is_full() && context.level() >= CHECK_IN_LEVEL
 }
 
 fn last_log_id(context: &Context) -> Option<LogId> {
@@ -217,16 +222,12 @@ async fn wait_for_lease_expiry<'a>(
     let may_serve_lease_reads =
         !context.departures.is_without_lease(vote) && !planted(PlantedBug::LeaseNotAwaited);
     let remaining = || {
-        // If there has been no contact since this node started, it may have acknowledged the leader just before the
-        // restart, so count from the startup.
-        let since_contact =
-            context.freshness.time_since_contact().unwrap_or_else(|| context.started.elapsed());
-        let lease = if may_serve_lease_reads {
-            context.timing.election_timeout_min
-        } else {
-            Duration::ZERO
-        };
-        lease.saturating_sub(since_contact)
+        if !may_serve_lease_reads {
+            return Duration::ZERO;
+        }
+        let since_contact = context.freshness.time_since_contact().unwrap_or(Duration::MAX);
+        let promise = context.timing.election_timeout_min.saturating_sub(since_contact);
+        promise.max(context.remaining_restart_promise())
     };
     for _ in 0..MAX_ATTEMPTS {
         // Take the guard first, so that every message accepted before it is included in `remaining`.
@@ -251,6 +252,7 @@ pub async fn handle_failure_query(
     leader: NodeId,
 ) -> Result<Response, RequestError> {
     match context.departures.wait_until_failed(leader, detection_timeout(context)).await {
+        true if reports_full(context) => Ok(Response::GoneAndFull { last: last_log_id(context) }),
         true => Ok(Response::Gone { last: last_log_id(context) }),
         false => Err(leader_not_failed()),
     }

@@ -266,6 +266,14 @@ impl Admin {
         deadline: Instant,
     ) -> Result<(), RequestError> {
         let raft = self.context.raft()?;
+        if !self.context.is_full() && self.context.full_members().contains(&to.node_id) {
+            let name = &to.name;
+            let detail = format!(
+                "the disk of {name} is full, so leadership was not transferred; free space on {name}, or \
+                 choose another node"
+            );
+            return Err(RequestError::Refused { detail });
+        }
         transfer_leadership(&self.context, &raft, to, deadline).await
     }
 

@@ -34,7 +34,7 @@ use crate::storage::log::LogState;
 use crate::types::{Level, LogId, NodeId};
 
 /// The protocol level that introduced the term query.
-const TERM_QUERY_LEVEL: Level = 7;
+pub(crate) const TERM_QUERY_LEVEL: Level = 7;
 
 /// The protocol level from which a follower sends its term with a request for the read index.
 const TERM_REPORT_LEVEL: Level = 8;
@@ -170,7 +170,7 @@ pub fn handle_term_query(context: &Context) -> Result<Response, RequestError> {
 pub use self::handle_term_query as tell_term;
 
 /// Returns the term to send with a request for the read index, if the cluster's protocol level allows it.
-pub(super) fn term_to_report(context: &Context) -> Option<u64> {
+pub(crate) fn term_to_report(context: &Context) -> Option<u64> {
     stored_term(context).filter(|_| context.level() >= TERM_REPORT_LEVEL)
 }
 

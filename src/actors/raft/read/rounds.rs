@@ -242,7 +242,7 @@ impl Schedule {
 
 /// Runs one round: a leader confirms with a quorum, and a follower queries the leader. It is limited to an election
 /// timeout, after which leadership is in doubt anyway.
-async fn run_round(context: &Context) -> Round {
+pub(crate) async fn run_round(context: &Context) -> Round {
     let raft = context.raft()?;
     let limit = context.timing.election_timeout_max;
     match context.leader(&raft) {

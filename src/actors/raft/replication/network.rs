@@ -34,6 +34,7 @@ use super::voter_logs::VoterLogs;
 use crate::actors::peer::link::LinkError;
 use crate::actors::raft::leadership::failure_tracker::FailureTracker;
 use crate::actors::raft::purge::CatchUps;
+use crate::actors::raft::read::lease::{PROMISE_LEVEL, Promise};
 use crate::actors::raft::rpc::{Request, Response};
 use crate::actors::raft::state_machine::SnapshotData;
 use crate::actors::raft::types::{PeerNode, TypeConfig, Vote};
@@ -172,11 +173,7 @@ impl PeerClient {
         let last = rpc.entries.last().map(|entry| entry.log_id.index).or(prev_index);
         // Read this before sending. An acknowledgement recorded later may be newer than this request's response.
         let acknowledged_index = self.acknowledged.get(self.target, &vote);
-        let response =
-            match self.send_rpc(Request::Append(rpc), limit, RPCTypes::AppendEntries).await? {
-                Response::Append(response) => response,
-                _ => return mismatch(),
-            };
+        let response = self.send_append(rpc, limit).await?;
         let matched = match &response {
             AppendEntriesResponse::Success => last,
             AppendEntriesResponse::PartialSuccess(upto) => upto.map(|id| id.index),
@@ -193,6 +190,31 @@ impl PeerClient {
             self.acknowledged.note(self.target, vote, index);
         }
         Ok(response)
+    }
+
+    /// Sends an append. If it is a heartbeat that the peer accepts, records the peer's promise.
+    async fn send_append(
+        &self,
+        rpc: AppendEntriesRequest<TypeConfig>,
+        limit: Duration,
+    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let (term, since) = (rpc.vote.leader_id.term, Instant::now());
+        let level = self.peers.dialer().versions.level();
+        let request = match self.lane {
+            Lane::Heartbeat if level >= PROMISE_LEVEL => Request::Heartbeat(rpc),
+            _ => Request::Append(rpc),
+        };
+        match self.send_rpc(request, limit, RPCTypes::AppendEntries).await? {
+            Response::Append(response) => Ok(response),
+            Response::Heartbeat { response, promise_ms } => {
+                if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+                    let duration = Duration::from_millis(promise_ms);
+                    self.peers.promises().insert(self.target, Promise { term, since, duration });
+                }
+                Ok(response)
+            }
+            _ => mismatch(),
+        }
     }
 
     /// Notifies a peer that its log has regressed. Returns `Unreachable` to openraft, because the peer could not accept

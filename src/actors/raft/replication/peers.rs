@@ -19,6 +19,7 @@ use crate::actors::messages::RequestError;
 use crate::actors::peer::dial::Dialer;
 use crate::actors::peer::handshake::{PeerInfo, Purpose};
 use crate::actors::peer::link::{Link, LinkError};
+use crate::actors::raft::read::lease::Promises;
 use crate::actors::raft::rpc::{Request, Response};
 use crate::actors::raft::types::PeerNode;
 use crate::codec;
@@ -52,6 +53,7 @@ pub struct Peers {
     links: Arc<Mutex<BTreeMap<(NodeId, Lane), Link>>>,
     addresses: Arc<Mutex<Addresses>>,
     round_trips: Arc<Mutex<RoundTrips>>,
+    promises: Arc<Mutex<Promises>>,
 }
 
 /// The error of a peer request.
@@ -83,6 +85,7 @@ impl Peers {
             links: Arc::default(),
             addresses: Arc::default(),
             round_trips: Arc::default(),
+            promises: Arc::default(),
         }
     }
 
@@ -129,6 +132,7 @@ impl Peers {
         let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
         links.retain(|(node_id, _), _| members.contains_key(node_id));
         self.round_trips().retain(|node_id| members.contains_key(node_id));
+        self.promises().retain(|node_id, _| members.contains_key(node_id));
         self.addresses().remember(members);
     }
 
@@ -153,6 +157,10 @@ impl Peers {
 
     fn round_trips(&self) -> MutexGuard<'_, RoundTrips> {
         self.round_trips.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn promises(&self) -> MutexGuard<'_, Promises> {
+        self.promises.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Discards all links and addresses, for a new incarnation.

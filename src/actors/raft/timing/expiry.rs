@@ -5,9 +5,13 @@
 //! repeated proposal cannot remove anything early, because the state machine decides by the log clock
 //! ([`super::clock`]).
 //!
-//! A new leader waits for [`GRACE`] before it expires anything, so that clients can reconnect and renew first. The wait
-//! is skipped once a lease is overdue by that much on the lease clock; otherwise frequent elections would keep the
-//! lease alive indefinitely.
+//! A leader that was just elected, or has just regained its quorum, waits for [`GRACE`] before it expires anything, so
+//! that clients can reconnect and renew first. It spares no lease that is overdue by that much on the lease clock;
+//! otherwise frequent elections would keep the lease alive indefinitely.
+//!
+//! A leader notices the loss of its quorum only after a while, and what it proposes until then may commit when the
+//! quorum returns. It therefore expires a lease only once a quorum has acknowledged it after the lease's deadline, and
+//! after an outage it rewinds the lease clock to the last acknowledgement.
 //!
 //! A burst of expirations is processed in entries of bounded size, one at a time, so that other writes are not held up.
 
@@ -24,7 +28,10 @@ use crate::actors::raft::monitor::is_running;
 use crate::actors::raft::write::{Attempt, propose};
 use crate::storage::error::StorageError;
 use crate::storage::kv::KvSnapshot;
-use crate::types::{LEASE_CLOCK_LEVEL, LEASE_TICK_MS, Operation, Outcome};
+use crate::types::{LEASE_CLOCK_LEVEL, LEASE_TICK_MS, Level, Operation, Outcome};
+
+/// The protocol level that introduced `ExpireWithGrace` and `RewindLeaseClock`.
+const OUTAGE_LEVEL: Level = 9;
 
 /// The deadline polling interval. On an idle cluster a record expires at most this late, plus the time of a write.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -44,33 +51,92 @@ pub use self::run as follow;
 
 /// Expires what is due, until this Raft instance stops.
 pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
-    let mut leader_since = None;
-    let (mut applied, mut is_idle) = (context.applied.clone(), false);
-    loop {
-        next_poll(&context, &mut applied, std::mem::take(&mut is_idle)).await;
-        if !is_running(&context, &raft) {
-            return;
-        }
-        if !context.leads(&raft) {
-            leader_since = None;
+    // The term, and the time of the lease clock at the last acknowledgement by a quorum in that term.
+    let mut acknowledged: Option<(u64, u64)> = None;
+    while is_running(&context, &raft) {
+        context.next_tick(POLL_INTERVAL).await;
+        if quorum_ack_age(&context, &raft).is_none() {
             continue;
         }
-        let is_new_leader = leader_since.get_or_insert_with(Instant::now).elapsed() < GRACE;
+        let term = raft.term();
+        if let Some((_, lease_ms)) = acknowledged.filter(|(of_term, _)| *of_term == term) {
+            let rewind = Operation::RewindLeaseClock { lease_ms };
+            let attempt = submit(&context, &raft, rewind, context.timing.leader_lease()).await;
+            if !matches!(attempt, Attempt::Done(_)) {
+                continue;
+            }
+        }
+        acknowledged = tokio::select! {
+            biased;
+            lease_ms = wait_for_outage(&context, &raft, term) => lease_ms.map(|ms| (term, ms)),
+            () = expire_as_leader(&context, &raft) => None,
+        };
+    }
+}
+
+/// Returns the time since a quorum acknowledged this leader. `None` if this node is not the leader, or that time is so
+/// long that it counts as an outage.
+fn quorum_ack_age(context: &Context, raft: &RaftHandle) -> Option<Duration> {
+    let is_recent = |age: &Duration| *age <= context.timing.election_timeout_min;
+    context.silence().filter(|age| is_recent(age) && context.leads(raft))
+}
+
+/// Waits until this node no longer leads `term` with a quorum. Returns the time to which the lease clock must be rewound
+/// if the quorum returns, or `None` if there is nothing to rewind.
+async fn wait_for_outage(context: &Context, raft: &RaftHandle, term: u64) -> Option<u64> {
+    if context.is_eventual() {
+        return std::future::pending().await;
+    }
+    let mut acknowledged_ms = None;
+    while let Some(age) = quorum_ack_age(context, raft).filter(|_| raft.term() == term) {
+        let state = context.reader.snapshot().observed_at(context.log_ms());
+        // Without leases there are no ticks, so the lease clock says nothing about the present.
+        let is_ticking = state.level() >= OUTAGE_LEVEL && state.lease_count() > 0;
+        acknowledged_ms = match state.lease_clock_ms() {
+            Ok(now_ms) if is_ticking => {
+                acknowledged_ms.max(Some(now_ms.saturating_sub(age.as_millis() as u64)))
+            }
+            _ => None,
+        };
+        drop(state);
+        context.next_tick(POLL_INTERVAL).await;
+    }
+    acknowledged_ms
+}
+
+/// Expires what is due and advances the lease clock, beginning with the grace period, until this node no longer leads.
+async fn expire_as_leader(context: &Context, raft: &Arc<RaftHandle>) {
+    let started = Instant::now();
+    let mut applied = context.applied.clone();
+    while is_running(context, raft) && context.leads(raft) {
+        let is_new_leader = started.elapsed() < GRACE;
         applied.borrow_and_update();
-        let has_work =
-            || if is_new_leader { has_overdue_lease(&context) } else { is_due(&context, 0) };
-        while context.leads(&raft) && has_work() {
-            let attempt = submit(&context, &raft, Operation::Expire, EXPIRE_TIMEOUT).await;
+        while let Some(expire) = due_expiry(context, raft, is_new_leader) {
+            let attempt = submit(context, raft, expire, EXPIRE_TIMEOUT).await;
             let Attempt::Done(Outcome::Expired { keys, leases, .. }) = attempt else { break };
             context.metrics.expired_keys.inc_by(keys);
             context.metrics.expired_leases.inc_by(leases);
         }
-        if needs_tick(&context, is_new_leader) {
-            // Wait no longer than the leader lease, or this loop could miss a temporary loss of the quorum.
-            submit(&context, &raft, Operation::Tick, context.timing.leader_lease()).await;
+        if needs_tick(context, is_new_leader) {
+            submit(context, raft, Operation::Tick, context.timing.leader_lease()).await;
         }
-        is_idle = context.is_eventual() && !is_due(&context, IDLE_POLL_INTERVAL.as_millis() as u64);
+        let is_idle =
+            context.is_eventual() && !is_due(context, IDLE_POLL_INTERVAL.as_millis() as u64);
+        next_poll(context, &mut applied, is_idle).await;
     }
+}
+
+/// Returns the operation that removes what may expire now, if anything may.
+fn due_expiry(context: &Context, raft: &RaftHandle, is_new_leader: bool) -> Option<Operation> {
+    let ack_age = quorum_ack_age(context, raft)?;
+    if is_new_leader && !has_overdue_lease(context) {
+        return None;
+    }
+    let grace = if is_new_leader { GRACE } else { ack_age };
+    let grace_ms = if context.level() >= OUTAGE_LEVEL { grace.as_millis() as u64 } else { 0 };
+    let expire =
+        if grace_ms == 0 { Operation::Expire } else { Operation::ExpireWithGrace { grace_ms } };
+    has_passed(context, |state| state.next_deadline_with_grace_ms(grace_ms)).then_some(expire)
 }
 
 async fn next_poll(context: &Context, applied: &mut watch::Receiver<u64>, is_idle: bool) {

@@ -137,6 +137,12 @@ impl fmt::Display for Command {
             Operation::LeaseKeepAlive { id } => write!(f, "renew lease {id}"),
             Operation::LeaseRevoke { id } => write!(f, "revoke lease {id}"),
             Operation::LeaseKeepAliveBatch { ids } => write!(f, "renew {} leases", ids.len()),
+            Operation::ExpireWithGrace { grace_ms } => {
+                write!(f, "expire, with a grace period of {grace_ms} ms for leases")
+            }
+            Operation::RewindLeaseClock { lease_ms } => {
+                write!(f, "rewind the lease clock to {lease_ms} ms")
+            }
             Operation::Tick => write!(f, "advance the lease clock"),
             Operation::Raise { level } => write!(f, "raise the protocol level to {level}"),
             Operation::ClockAhead { ms } => write!(f, "record that the log clock is {ms} ms ahead"),
@@ -255,6 +261,14 @@ pub enum Operation {
     /// Sets how far recent history may exceed the soft limits of its retention. Proposed by the leader, from protocol
     /// level 8 on.
     BoundHistory(HistoryBounds),
+    /// Like `Expire`, but spares the leases that are overdue by less than `grace_ms`. From protocol level 9 on.
+    ExpireWithGrace {
+        grace_ms: u64,
+    },
+    /// Sets the lease clock back to `lease_ms`, its time when the leader lost its quorum. From protocol level 9 on.
+    RewindLeaseClock {
+        lease_ms: u64,
+    },
 }
 
 impl Operation {
@@ -278,6 +292,8 @@ impl Operation {
             | Operation::SetAlarm { .. } => true,
             Operation::Expire
             | Operation::Tick
+            | Operation::ExpireWithGrace { .. }
+            | Operation::RewindLeaseClock { .. }
             | Operation::Retain(_)
             | Operation::BoundHistory(_)
             | Operation::Raise { .. }
@@ -330,6 +346,8 @@ impl Operation {
             Operation::Txn(txn) => txn.payload_bytes(),
             Operation::Expire
             | Operation::Tick
+            | Operation::ExpireWithGrace { .. }
+            | Operation::RewindLeaseClock { .. }
             | Operation::Retain(_)
             | Operation::BoundHistory(_)
             | Operation::LeaseGrant { .. }

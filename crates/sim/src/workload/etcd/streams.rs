@@ -151,6 +151,8 @@ impl Workload {
             }
             match self.below(100) {
                 0..15 => stream.request_progress(),
+                // The final catch-up has a deadline, which must measure the server and not this client's delays.
+                _ if self.is_stopped() => {}
                 15 | 16 => stream.cancel(self.below(stream.watches.len())),
                 17..20 => {
                     // Stop reading, so that the progress request arrives while events are held back by the full
@@ -158,7 +160,7 @@ impl Workload {
                     sleep(self.duration_below(600)).await;
                     stream.request_progress();
                 }
-                20..60 if !self.is_stopped() => sleep(self.duration_below(20)).await,
+                20..60 => sleep(self.duration_below(20)).await,
                 _ => {}
             }
         }

@@ -60,6 +60,8 @@ impl State {
             | Operation::LeaseRevoke { .. }
             | Operation::ClockAhead { .. }
             | Operation::Tick
+            | Operation::ExpireWithGrace { .. }
+            | Operation::RewindLeaseClock { .. }
             | Operation::Replica(_)
             | Operation::Access(_)
             | Operation::Judged(_)

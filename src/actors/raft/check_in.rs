@@ -1,0 +1,88 @@
+//! The check-in: a follower's periodic request to its leader, once per heartbeat interval.
+//!
+//! The response contains a read index, which bounds the age of the follower's state ([`super::freshness`]). From
+//! [`CHECK_IN_LEVEL`] on, the exchange also tells every node which disks are full (`full_disks`). Heartbeats cannot
+//! carry that, because a follower that cannot write its log does not respond to them.
+
+use std::sync::Arc;
+
+use tokio::time::{Instant, timeout};
+
+use super::batching::propose::RaftHandle;
+use super::context::Context;
+use super::leadership::unless_replaced;
+use super::monitor::is_running;
+use super::read::quorum::{TermReport, term_to_report};
+use super::read::rounds::run_round;
+use super::replication::peers::Lane;
+use super::rpc::{Request, Response};
+use super::types::PeerNode;
+use crate::actors::messages::RequestError;
+use crate::types::{Level, NodeId};
+
+/// The protocol level that introduced [`Request::CheckIn`]. Below it, a follower sends an ordinary read index request.
+pub(super) const CHECK_IN_LEVEL: Level = 9;
+
+/// Checks in while this node is a follower, until this Raft instance stops.
+pub(super) async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
+    if context.is_eventual() {
+        return;
+    }
+    while is_running(&context, &raft) {
+        let Some((leader, node)) = context.leader(&raft) else {
+            // A node is ready only after its first check-in, so do not keep it waiting once a leader is known.
+            context.next_tick(context.timing.retry_pause()).await;
+            continue;
+        };
+        let sent = Instant::now();
+        if leader != context.own_id()
+            && let Some(index) = request_read_index(&context, &raft, leader, &node).await
+            && is_running(&context, &raft)
+        {
+            let applied = *context.applied.borrow();
+            context.freshness.note_committed(sent, index + 1, applied);
+        }
+        context.next_tick(context.timing.heartbeat_interval).await;
+    }
+}
+
+async fn request_read_index(
+    context: &Context,
+    raft: &RaftHandle,
+    leader: NodeId,
+    node: &PeerNode,
+) -> Option<u64> {
+    if context.level() < CHECK_IN_LEVEL {
+        return run_round(context).await.ok();
+    }
+    let request = Request::CheckIn { term: term_to_report(context)?, is_full: context.is_full() };
+    // This outlasts the leader's wait for a quorum, because a request that times out closes a connection that forwarded
+    // writes use too.
+    let limit = context.timing.contact_timeout();
+    let response = context.peers.ask(leader, node, Lane::Forward, &request, limit);
+    match unless_replaced(context, raft, leader, true, response).await {
+        Ok(Response::CheckIn { index, full_members }) => {
+            context.set_full_members(raft, full_members);
+            Some(index)
+        }
+        _ => None,
+    }
+}
+
+/// Handles [`Request::CheckIn`].
+pub(super) async fn serve(
+    context: &Context,
+    report: TermReport,
+    is_full: bool,
+) -> Result<Response, RequestError> {
+    let raft = context.raft()?;
+    let no_leader = |reason: &str| RequestError::NoLeader { reason: reason.into() };
+    if !context.leads(&raft) {
+        return Err(no_leader("the contacted node is not the leader"));
+    }
+    context.note_disk_state(&raft, report.node_id, is_full);
+    let round = context.rounds.for_follower(context, &raft, Some(report));
+    let round = timeout(context.timing.election_timeout_max, round).await;
+    let index = round.map_err(|_| no_leader("the leader timed out waiting for a quorum"))??;
+    Ok(Response::CheckIn { index, full_members: Vec::from_iter(context.full_members()) })
+}

@@ -1,0 +1,69 @@
+//! Lease reads (Raft dissertation, section 6.4.1), which skip the confirmation round.
+//!
+//! With each response to a heartbeat, a voter promises to neither vote nor campaign for a stated time. While the
+//! promises of a quorum last, counted from when the leader sent the heartbeats, no other leader can be elected. That
+//! period is the lease. It is shortened by the configured clock drift, because voters and leader measure it on different
+//! clocks. A leader that is transferring leadership has no lease.
+//!
+//! Voters of earlier releases promise nothing, so below [`PROMISE_LEVEL`] a lease read takes a confirmation round.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use openraft::async_runtime::WatchReceiver;
+use tokio::time::Instant;
+
+use super::read_log_id_if_acknowledged;
+use crate::actors::raft::context::{Context, MAX_VOTE_PROMISE};
+use crate::planted_bugs::{PlantedBug, planted};
+use crate::types::{Level, NodeId};
+
+/// The protocol level from which the response to a heartbeat contains a promise.
+pub(crate) const PROMISE_LEVEL: Level = 9;
+
+/// A voter's promise to the leader of `term`.
+#[derive(Clone, Copy)]
+pub(crate) struct Promise {
+    pub term: u64,
+    /// The time at which the leader sent the heartbeat.
+    pub since: Instant,
+    pub duration: Duration,
+}
+
+/// The last promise of each member.
+pub(crate) type Promises = BTreeMap<NodeId, Promise>;
+
+impl Context {
+    /// Returns how much longer this node must neither vote nor campaign, because it may have made a promise just before
+    /// it restarted. The minimum election timeout covers the leaders of earlier releases, which assume it.
+    pub(crate) fn remaining_restart_promise(&self) -> Duration {
+        let longest = self.timing.election_timeout_min.max(MAX_VOTE_PROMISE);
+        longest.saturating_sub(self.started.elapsed())
+    }
+}
+
+/// Returns the read index for a lease read, or `None` if this node holds no lease.
+pub(super) async fn read_index(context: &Context) -> Option<u64> {
+    let longest_lease = context.timing.lease_of_reads()?;
+    let raft = context.raft().ok()?;
+    if planted(PlantedBug::LeaseTooLong) {
+        let metrics = raft.metrics().borrow_watched().clone();
+        let leads = metrics.current_leader == Some(metrics.id);
+        return leads.then(|| metrics.local_committed.map_or(0, |id| id.index));
+    }
+    let read = read_log_id_if_acknowledged(&raft, longest_lease).await?;
+    let metrics = raft.metrics();
+    let metrics = metrics.borrow_watched();
+    let promises = context.peers.promises();
+    let holds = |promise: &Promise| {
+        let lease = context.timing.lease_from(promise.duration).unwrap_or_default();
+        promise.term == read.term && promise.since.elapsed() < lease
+    };
+    let has_promised = |id: &&NodeId| **id == metrics.id || promises.get(id).is_some_and(holds);
+    let is_majority =
+        |voters: &BTreeSet<NodeId>| voters.iter().filter(has_promised).count() > voters.len() / 2;
+    // openraft's metrics lag behind its core. Trust their membership only if they have reached the read index.
+    let has_lease = metrics.last_log_index >= Some(read.index)
+        && metrics.membership_config.get_joint_config().iter().all(is_majority);
+    has_lease.then_some(read.index)
+}
