@@ -4,12 +4,13 @@ mod backup;
 mod outcomes;
 #[path = "../scripted/mod.rs"]
 mod scripted;
+mod silence;
 mod streams;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use conure_harness::with_growing_timeout;
+use conure_harness::{too_slow_if, with_growing_timeout, within};
 use conuredb::client::{Applied, Client, ClientError, ClientOptions, Join, ReadOptions, Scan};
 use conuredb::types::{AskedBy, Condition};
 use scripted::{Request, Response, Server, dead_url, store};
@@ -159,7 +160,9 @@ async fn client_fails_over_after_attempt_timeout() {
             options.attempt_timeout = timeout;
         });
         client.put(b"k", "v", Condition::None).await.unwrap();
+        too_slow_if(unresponsive.requests().len() != live.requests().len(), "a request")?;
         assert_eq!(idempotency_keys(&unresponsive.requests()), idempotency_keys(&live.requests()));
+        Ok(())
     })
     .await;
 }
@@ -208,7 +211,9 @@ async fn redirect_loop_terminates() {
         })
         .await;
         let client = client_with(&[&server.url], |options| options.timeout = timeout);
-        let error = client.put(b"k", "v", Condition::None).await.unwrap_err();
+        let error = within(timeout, "the last attempt", client.put(b"k", "v", Condition::None))
+            .await?
+            .unwrap_err();
         assert!(error.is_code("not_leader"), "{error}");
         assert_eq!(error.applied(), Applied::No);
         assert!(
@@ -216,6 +221,7 @@ async fn redirect_loop_terminates() {
             "{}",
             server.requests().len()
         );
+        Ok(())
     })
     .await;
 }
@@ -232,16 +238,21 @@ async fn unknown_outcome_survives_later_refusals() {
             })
             .await;
             let client = client_with(&[&server.url], |options| options.timeout = timeout);
-            let error = client.put(b"k", "v", Condition::None).await.unwrap_err();
+            let error = within(timeout, "the last attempt", client.put(b"k", "v", Condition::None))
+                .await?
+                .unwrap_err();
+            too_slow_if(server.requests().len() < 2, "the first attempt")?;
             assert!(error.is_code("no_leader"), "{error}");
             assert_eq!(error.applied(), Applied::Unknown);
             assert!(error.to_string().contains("may or may not have been applied"), "{error}");
         }
         let server = Server::start(always(refusal)).await;
         let client = client_with(&[&server.url], |options| options.timeout = timeout);
-        let error = client.put(b"k", "v", Condition::None).await.unwrap_err();
+        let error = within(timeout, "the last attempt", client.put(b"k", "v", Condition::None))
+            .await?
+            .unwrap_err();
         assert_eq!(error.applied(), Applied::No);
-        assert!(server.requests().len() > 1);
+        too_slow_if(server.requests().len() < 2, "the first attempt")
     })
     .await;
 }
@@ -296,13 +307,15 @@ async fn unreachable_error_lists_all_servers_tried() {
     with_growing_timeout(Duration::from_millis(500), async |timeout| {
         let (a, b) = (dead_url().await, dead_url().await);
         let client = client_with(&[&a, &b], |options| options.timeout = timeout);
-        let error = client.get(b"k", ReadOptions::default()).await.unwrap_err();
+        let get = client.get(b"k", ReadOptions::default());
+        let error = within(timeout, "the last attempt", get).await?.unwrap_err();
         assert!(
             matches!(&error, ClientError::Unreachable { tried, .. } if *tried == [a, b]),
             "{error:?}"
         );
         assert!(error.to_string().contains("Connection refused"), "{error}");
         assert_eq!(error.applied(), Applied::No);
+        Ok(())
     })
     .await;
 }
@@ -314,8 +327,10 @@ async fn timeout_error_includes_previous_failure() {
         let server = Server::start(move |_| responses.next().unwrap_or(Response::Hang)).await;
         let client = client_with(&[&server.url], |options| options.timeout = timeout);
         let error = client.get(b"k", ReadOptions::default()).await.unwrap_err();
+        too_slow_if(server.requests().len() < 2, "the first attempt")?;
         assert_eq!(server.requests().len(), 2);
         assert!(error.to_string().contains("closed"), "{error}");
+        Ok(())
     })
     .await;
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use conure_harness::with_growing_timeout;
+use conure_harness::{with_growing_timeout, within};
 use conuredb::client::Applied;
 use conuredb::types::Condition;
 
@@ -25,8 +25,10 @@ async fn slowly_refused_write_reports_not_applied() {
         let client = client_with(&[&dead, &server.url], |options| {
             options.timeout = refusal_time * 11 / 4;
         });
-        let error = client.put(b"k", "v", Condition::None).await.unwrap_err();
+        let put = client.put(b"k", "v", Condition::None);
+        let error = within(client.timeout(), "the last refusal", put).await?.unwrap_err();
         assert!(error.is_code("no_leader") && error.applied() == Applied::No, "{error}");
+        Ok(())
     })
     .await;
 }

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Tests ConureDB with etcd's Go client, Kubernetes' storage tests and a real API server. See docs/TESTING.md.
 #
-#   run.sh short BINDIR [FLAG...]       the scenarios, the storage tests and a fault run, in small sizes
-#   run.sh full BINDIR [FLAG...]        the same in full size
+#   run.sh short BINDIR [FLAG...]       the scenarios, the storage tests and a fault run, small and with a fixed seed
+#   run.sh full BINDIR [FLAG...]        the same in full size, with a random seed, and against etcd as a reference
 #   run.sh apiserver BINDIR [FLAG...]   restarts kube-apiserver with 300 Secrets of 1 MB; use a release build
 #   run.sh lint                         gofmt and go vet
 #
@@ -61,7 +61,12 @@ if [[ $mode == lint ]]; then
     exit
 fi
 
-CONFORMANCE_ETCD=$(./etcd.sh)/etcd
+if [[ $mode == short ]]; then
+    export CONFORMANCE_SYSTEM=${CONFORMANCE_SYSTEM:-conuredb} CONFORMANCE_SEED=${CONFORMANCE_SEED:-1}
+fi
+if [[ ${CONFORMANCE_SYSTEM:-} != conuredb ]]; then
+    CONFORMANCE_ETCD=$(./etcd.sh)/etcd
+fi
 export CONFORMANCE_CONURE_DB CONFORMANCE_ETCD
 
 # The tests mostly wait for servers, so more of them run at once than there are cores.

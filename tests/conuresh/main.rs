@@ -10,7 +10,7 @@ use std::io::Write;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use conure_harness::with_growing_timeout_blocking;
+use conure_harness::{TooSlow, too_slow_if, with_growing_timeout_blocking};
 use scripted::{Request, Response, Server, dead_url, store};
 
 struct Shell {
@@ -61,10 +61,15 @@ fn run_with_input(mut command: Command, input: &[u8]) -> Output {
 }
 
 /// Runs a test that waits for the shell's `--timeout` to elapse, and passes it the value for that flag.
-fn with_short_timeout(test: impl Fn(&str)) {
+fn with_short_timeout(test: impl Fn(&str) -> Result<(), TooSlow>) {
     with_growing_timeout_blocking(Duration::from_millis(400), |timeout| {
         test(&format!("{}ms", timeout.as_millis()))
     });
+}
+
+/// Returns [`TooSlow`] if the shell reports that a server did not respond in time.
+fn check_in_time(output: &Output) -> Result<(), TooSlow> {
+    too_slow_if(text(&output.stderr).contains("no response"), "a request")
 }
 
 fn text(bytes: &[u8]) -> &str {
@@ -129,8 +134,10 @@ fn failures_have_exit_codes_and_remedies() {
     let dead = shell.runtime.block_on(dead_url());
     with_short_timeout(|timeout| {
         let output = run_with_input(command(&dead, &["--timeout", timeout, "get", "k"]), b"");
+        check_in_time(&output)?;
         assert!(text(&output.stderr).contains("no server can be reached"), "{output:?}");
         assert_eq!(output.status.code(), Some(3));
+        Ok(())
     });
     let output = run_with_input(command(&dead, &["help", "get"]), b"");
     assert!(text(&output.stdout).contains("get greeting --meta"));
@@ -141,8 +148,10 @@ fn unknown_outcome_has_distinct_exit_code() {
     with_short_timeout(|timeout| {
         let shell = Shell::with_script(|_: &Request| Response::problem(504, "timeout", "unknown"));
         let output = shell.run(&["--timeout", timeout, "put", "k", "v"]);
+        too_slow_if(shell.server.requests().is_empty(), "the first attempt")?;
         assert!(text(&output.stderr).contains("read before writing again"), "{output:?}");
         assert_eq!(output.status.code(), Some(6));
+        Ok(())
     });
 }
 
@@ -158,11 +167,13 @@ fn timeout_reports_last_server_error() {
             }
         });
         let output = shell.run(&["--timeout", timeout, "get", "k"]);
+        too_slow_if(shell.server.requests().len() < 2, "the first attempt")?;
         assert!(text(&output.stderr).contains("scripted no_leader (503"), "{output:?}");
         assert!(
             text(&output.stderr).contains("a majority of the voters must be running"),
             "{output:?}"
         );
+        Ok(())
     });
 }
 

@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::scripted::{Request, Response};
-use super::{Shell, text, with_short_timeout};
+use super::{Shell, check_in_time, text, with_short_timeout};
 
 /// Returns a shell whose scripted server plays three voters, `db-0` to `db-2`. `db-0` is unreachable if `is_down`.
 fn cluster(is_down: bool) -> Shell {
@@ -46,12 +46,15 @@ fn restart_order_that_loses_quorum_is_refused() {
     with_short_timeout(|timeout| {
         let order = ["--timeout", timeout, "spare", "--order", "db-2,db-1,db-0"];
         let output = cluster(false).run(&order);
+        check_in_time(&output)?;
         assert_eq!(output.status.code(), Some(0), "{output:?}");
 
         let output = cluster(true).run(&order);
+        check_in_time(&output)?;
         assert_eq!(output.status.code(), Some(1), "{output:?}");
         let expected = "restarting db-2 would lose the quorum: db-0 is not ready";
         assert!(text(&output.stderr).contains(expected), "{output:?}");
+        Ok(())
     });
 
     let output = cluster(true).run(&["spare", "--order", "db-0,db-2,db-1,db-3"]);

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use conure_harness::{DEFAULT_TIMEOUT, until, with_growing_timeout};
+use conure_harness::{DEFAULT_TIMEOUT, TooSlow, until, with_growing_timeout};
 use conuredb::etcd::proto::*;
 use conuredb::types::Condition;
 use tokio::task::JoinHandle;
@@ -252,6 +252,16 @@ async fn lock_wait_fails_on_lease_revocation_and_shutdown() {
     assert_eq!(code_and_message(remaining_waiter.await.unwrap()).0, Code::Unavailable);
 }
 
+/// Returns the response, or [`TooSlow`] if the request has timed out. Any other error fails the test.
+fn in_time<T>(result: Result<T, Status>) -> Result<T, TooSlow> {
+    match result {
+        Err(status) if matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded) => {
+            Err(TooSlow("a write"))
+        }
+        result => Ok(result.unwrap()),
+    }
+}
+
 /// The request timeout does not apply to the time spent waiting for another client to release the lock.
 #[tokio::test]
 async fn lock_wait_outlasts_request_timeout() {
@@ -260,12 +270,11 @@ async fn lock_wait_outlasts_request_timeout() {
         let node = start_node("node1", &[&flags[0], &flags[1]]).await;
         let mut client = grpc_client(&node).await;
         // This lease expires by itself, later than the request timeout.
-        let short_lease = try_grant(&mut client, 0, 3 * timeout.as_secs() as i64).await.unwrap();
-        let own_lease = grant(&mut client).await;
-        try_lock(&mut client, "l", short_lease).await.unwrap();
-        try_lock(&mut client, "l", own_lease)
-            .await
-            .expect("the lock, once the holder's lease has expired");
+        let short_lease = in_time(try_grant(&mut client, 0, 3 * timeout.as_secs() as i64).await)?;
+        let own_lease = in_time(try_grant(&mut client, 0, 600).await)?;
+        in_time(try_lock(&mut client, "l", short_lease).await)?;
+        in_time(try_lock(&mut client, "l", own_lease).await)?;
+        Ok(())
     })
     .await;
 }

@@ -1,8 +1,10 @@
 //! Logins and tokens in both APIs: many logins, expiry, and revocation while a request is in flight.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use conure_harness::{DEFAULT_TIMEOUT, NodeProcess, until, with_growing_timeout};
+use conure_harness::{
+    DEFAULT_TIMEOUT, NodeProcess, TooSlow, too_slow_if, until, with_growing_timeout,
+};
 use conuredb::api::access::Change;
 use conuredb::client::{Client as HttpClient, Credentials};
 use conuredb::etcd::proto::*;
@@ -16,7 +18,7 @@ use crate::client::{BidiStream, Client, code_and_message, get, put};
 use crate::lease::grant;
 use crate::node::{grpc_client, http_client, start_node};
 use crate::test_users::Admin;
-use crate::watch::{key_watch, watch};
+use crate::watch::{create, key_watch, try_watch, watch};
 
 const PASSWORD: &str = "correct horse";
 const SECRET: &str = "--cluster-secret=open sesame";
@@ -147,24 +149,41 @@ async fn streams_survive_token_expiry_but_not_a_later_password_change() {
     with_growing_timeout(Duration::from_secs(2), assert_streams_survive_token_expiry).await;
 }
 
-async fn assert_streams_survive_token_expiry(token_ttl: Duration) {
+async fn assert_streams_survive_token_expiry(token_ttl: Duration) -> Result<(), TooSlow> {
     let (node, ada) = node_with_users().await;
     let mut writer = grpc_with_token(&node, &ada.login(None, None).await.unwrap().token).await;
     let (lease, waiter_lease) = (grant(&mut writer).await, grant(&mut writer).await);
     let lock = |lease| LockRequest { name: "lock".into(), lease };
     let held: LockResponse = writer.unary("/v3lockpb.Lock/Lock", lock(lease)).await.unwrap();
 
+    let started = Instant::now();
+    let check_token_is_valid =
+        || too_slow_if(started.elapsed() >= token_ttl / 2, "opening the streams");
     let token = ada.login(Some("bob"), Some(token_ttl)).await.unwrap().token;
     let mut bob = grpc_with_token(&node, &token).await;
-    let mut watch_stream = watch(&mut bob, key_watch("k")).await;
+    let watch_stream = try_watch(&mut bob, create(key_watch("k"))).await;
+    check_token_is_valid()?;
+    let mut watch_stream = watch_stream.unwrap();
+    let created = watch_stream.try_next().await;
+    check_token_is_valid()?;
+    assert!(created.is_ok(), "{created:?}");
     let renew = LeaseKeepAliveRequest { id: lease };
     let keep_alives = bob.open_stream("/etcdserverpb.Lease/LeaseKeepAlive", renew.clone()).await;
+    check_token_is_valid()?;
     let mut keep_alives: BidiStream<_, LeaseKeepAliveResponse> = keep_alives.unwrap();
-    keep_alives.next().await;
+    let renewed = keep_alives.try_next().await;
+    check_token_is_valid()?;
+    assert!(renewed.is_ok(), "{renewed:?}");
     let mut lock_client = bob.clone();
     let lock_task = tokio::spawn(async move {
         lock_client.unary::<_, LockResponse>("/v3lockpb.Lock/Lock", lock(waiter_lease)).await
     });
+    let queue = RangeRequest { range_end: "lock0".into(), ..get("lock/") };
+    let is_queued = async || {
+        (lock_task.is_finished() || writer.range(queue.clone()).await.count == 2).then_some(())
+    };
+    until("the lock request to be queued", DEFAULT_TIMEOUT, is_queued).await.unwrap();
+    check_token_is_valid()?;
     let expired =
         until("expiry", DEFAULT_TIMEOUT, async || bob.try_range(get("k")).await.err()).await;
     assert_eq!(expired.unwrap().message(), "etcdserver: invalid auth token");
@@ -181,6 +200,7 @@ async fn assert_streams_survive_token_expiry(token_ttl: Duration) {
     change_password(&ada, "bob").await;
     assert!(watch_stream.next().await.canceled);
     assert_eq!(code_and_message(keep_alives.try_next().await).0, Code::PermissionDenied);
+    Ok(())
 }
 
 #[tokio::test]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use conure_harness::with_growing_timeout;
+use conure_harness::{with_growing_timeout, within};
 use conuredb::config::{Limits, Timeouts};
 use conuredb::http::HttpOptions;
 use serde_json::json;
@@ -77,13 +77,20 @@ async fn stalled_request_gets_408() {
             ..HttpOptions::default()
         };
         let server = Server::with_options(options);
-        let mut client = server.connect().await;
-        client.send(b"PUT /kv/k HTTP/1.1\r\nHost: t\r\nContent-Length: 10\r\n\r\nhalf").await;
-        client.reply().await.assert_problem(408, "request_timeout");
-        let mut client = server.connect().await;
-        client.send(b"GET /kv/k HTTP/1.1\r\nHo").await;
+        let send = async |bytes: &[u8]| {
+            within(timeout / 2, "sending", async {
+                let mut client = server.connect().await;
+                client.send(bytes).await;
+                client
+            })
+            .await
+        };
+        let half_body = b"PUT /kv/k HTTP/1.1\r\nHost: t\r\nContent-Length: 10\r\n\r\nhalf";
+        send(half_body).await?.reply().await.assert_problem(408, "request_timeout");
+        let mut client = send(b"GET /kv/k HTTP/1.1\r\nHo").await?;
         assert_eq!(client.reply().await.status, 408);
         assert!(client.is_closed().await);
+        Ok(())
     })
     .await;
 }

@@ -46,6 +46,8 @@ pub enum Response {
     Disconnect,
     /// Keeps the connection open and never responds.
     Hang,
+    /// Sends the start of a body without a declared length, and nothing more.
+    Stall(&'static str),
     /// Sends an endless body without a declared length.
     Endless,
 }
@@ -109,10 +111,15 @@ impl Server {
         Server { url, requests: recorded, task }
     }
 
-    /// Returns the recorded requests, except those for the member list, which clients may send at any time.
+    /// Returns the recorded requests, except those for the member list and liveness probes, which clients may send at
+    /// any time.
     pub fn requests(&self) -> Vec<Request> {
         let recorded = self.requests.lock().unwrap();
-        recorded.iter().filter(|request| request.target != "/raft/config").cloned().collect()
+        recorded
+            .iter()
+            .filter(|request| !["/raft/config", "/livez"].contains(&&*request.target))
+            .cloned()
+            .collect()
     }
 
     /// Closes the port and every connection.
@@ -188,6 +195,12 @@ async fn serve(
             Response::Truncated(..) => unreachable!("a response cannot be truncated twice"),
             Response::Disconnect => return Ok(()),
             Response::Hang => std::future::pending().await,
+            Response::Stall(start) => {
+                stream
+                    .write_all(format!("HTTP/1.1 200 Scripted\r\n\r\n{start}").as_bytes())
+                    .await?;
+                std::future::pending().await
+            }
             Response::Endless => {
                 stream.write_all(b"HTTP/1.1 200 Scripted\r\n\r\n").await?;
                 loop {

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use conure_harness::{free_port, with_growing_timeout_blocking};
+use conure_harness::{free_port, too_slow_if, with_growing_timeout_blocking};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
@@ -279,10 +279,12 @@ fn objects_are_updated_watched_and_listed_as_kubernetes_does() {
         let last = text(&output.stdout).lines().last().unwrap();
         let report: Value = serde_json::from_str(last).unwrap();
         for field in ["throughput_per_s", "cpu_us_per_op", "page_p50_us"] {
-            let row = &report["results"][0];
-            assert!(row[field].as_f64().is_some_and(|value| value > 0.0), "{field}: {row}");
+            // A figure is missing if no such request completed within the duration.
+            let figure = report["results"][0][field].as_f64();
+            too_slow_if(!figure.is_some_and(|value| value > 0.0), field)?;
         }
         assert_eq!(dir.path().read_dir().unwrap().count(), 0, "files are left behind");
+        Ok(())
     });
 }
 

@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use reqwest::Method;
 use reqwest::header::CONTENT_TYPE;
+use serde::Deserialize;
 use serde_json::json;
 
 use super::Client;
@@ -39,6 +40,20 @@ impl Client {
     /// Fails with the [common errors](ClientError#common-errors).
     pub async fn status(&self) -> Result<Status, ClientError> {
         self.call(&Call::get("/status")).await?.json()
+    }
+
+    /// Returns the names of the members whose disk is full, as the current server knows them.
+    ///
+    /// # Errors
+    ///
+    /// Fails with the [common errors](ClientError#common-errors).
+    pub async fn full_members(&self) -> Result<Vec<String>, ClientError> {
+        #[derive(Deserialize)]
+        struct Disks {
+            #[serde(default)]
+            full_members: Vec<String>,
+        }
+        Ok(self.call(&Call::get("/status")).await?.json::<Disks>()?.full_members)
     }
 
     /// Lists the members of the cluster, and immediately adds their HTTP addresses to this client's failover list.

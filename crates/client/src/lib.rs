@@ -34,6 +34,8 @@
 //!
 //! # Failover and retries
 //!
+//! A server that goes silent is left within a few seconds, if the client knows another.
+//!
 //! Any node can serve any request, so the client needs a live node, not the leader. It uses one server until that
 //! server fails and then moves to the next. In the background it discovers the other members through `/raft/config`, so
 //! it keeps working after the initial servers have been replaced.
@@ -62,6 +64,7 @@
 //!      │
 //!   transport.rs     the retry loop: failover, backoff, redirects
 //!      ├── servers.rs    configured and discovered servers
+//!      ├── liveness.rs   detection of a silent server
 //!      ├── tls.rs        trusted CAs and the client certificate
 //!      └── sessions.rs   idempotency keys
 //!   watch.rs         resumable watches; events.rs parses the event stream
@@ -94,6 +97,7 @@ mod keeper;
 mod kv;
 mod leases;
 mod lines;
+mod liveness;
 mod lock;
 mod observe;
 mod queue;
@@ -218,6 +222,7 @@ pub struct Client {
 struct Shared {
     http: reqwest::Client,
     servers: servers::Servers,
+    probes: liveness::Probes,
     sessions: sessions::SessionPool,
     backoff: transport::Backoff,
     options: ClientOptions,
@@ -266,6 +271,7 @@ impl Client {
             shared: Arc::new(Shared {
                 http,
                 servers,
+                probes: liveness::Probes::default(),
                 sessions: sessions::SessionPool::new(options.seed),
                 backoff: transport::Backoff::new(options.seed),
                 options,

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures_util::Stream;
 use reqwest::header::ACCEPT;
 use serde::Deserialize;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use super::Client;
 use super::call::Call;
@@ -197,18 +197,22 @@ impl Records {
                 // Parsing the last line advances `scan` past its key and drops the line, so that the reader can reuse
                 // its buffer.
                 Ok(None) if self.last_line.is_some() => drop(self.parse_last_line()?),
-                Ok(None) => match timeout(IDLE_TIMEOUT, connection.response.chunk()).await {
-                    Ok(Ok(Some(chunk))) => {
+                Ok(None) => match self
+                    .client
+                    .next_chunk(&connection.server, &mut connection.response, IDLE_TIMEOUT)
+                    .await
+                {
+                    Ok(Some(chunk)) => {
                         connection.last_received = Instant::now();
                         connection.lines.push(&chunk);
                     }
-                    Ok(Ok(None)) if !connection.lines.has_partial_line() => return Ok(None),
-                    Ok(Ok(None)) => {
+                    Ok(None) if !connection.lines.has_partial_line() => return Ok(None),
+                    Ok(None) => {
                         return Err(
                             connection.invalid("the range stream ends in the middle of a line")
                         );
                     }
-                    Ok(Err(_)) | Err(_) => self.disconnect()?,
+                    Err(_) => self.disconnect()?,
                 },
                 Err(LineTooLong) => {
                     return Err(

@@ -5,7 +5,7 @@
 //! | 2xx, or any error response not listed below | return it |
 //! | 307 | resend to `Location` immediately, up to [`MAX_REDIRECTS`] times |
 //! | no connection, 408, 429, 503 | not applied: try the next server |
-//! | 502, 504, broken connection, attempt timeout | outcome unknown: try the next server if a retry is safe |
+//! | 502, 504, broken connection, attempt timeout, silent server | outcome unknown: try the next server if a retry is safe |
 //!
 //! A round tries each server once, without delay. Between rounds the client uses exponential backoff with jitter, so
 //! that clients that failed together do not retry together. `Retry-After` can extend the delay.
@@ -17,6 +17,7 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use reqwest::header::{AUTHORIZATION, CONTENT_LENGTH};
@@ -27,6 +28,7 @@ use super::call::{
     Call, Failure, MAX_PROBLEM_BYTES, Reply, Retry, classify_error_response, read_body,
 };
 use super::error::{Applied, ClientError};
+use super::liveness::{REQUEST_PROBE_INTERVAL, STREAM_PROBE_INTERVAL};
 use super::{Client, Members};
 
 const MAX_REDIRECTS: u32 = 5;
@@ -41,6 +43,9 @@ const RETRY_MARGIN: Duration = Duration::from_millis(50);
 
 /// The timeout of a background membership refresh.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The connection of a stream must be replaced.
+pub struct StreamLost;
 
 /// The state of one pass over the server list.
 #[derive(Default)]
@@ -143,7 +148,8 @@ impl Client {
         let mut slowest_refusal: Option<Duration> = None;
         loop {
             let sent = Instant::now();
-            let result = attempt(server.clone(), deadline).await;
+            let result =
+                self.leave_if_silent(&server, call, attempt(server.clone(), deadline)).await;
             if result.as_ref().map_or_else(Failure::is_definitive, |_| true) {
                 servers.set_current(&server);
                 self.refresh_members_in_background();
@@ -198,6 +204,37 @@ impl Client {
             } else if round.number > 0 && would_exceed_deadline(Duration::ZERO) {
                 return Err(round.into_refusal());
             }
+        }
+    }
+
+    /// Waits for an attempt. Abandons it if its server is silent, provided that `call` may be sent again.
+    async fn leave_if_silent<T>(
+        &self,
+        server: &str,
+        call: &Call,
+        attempt: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
+        if call.retry != Retry::Always {
+            return attempt.await;
+        }
+        self.unless_silent(server, REQUEST_PROBE_INTERVAL, attempt).await.unwrap_or_else(|source| {
+            let (server, applied) = (server.to_owned(), call.applied_without_response());
+            Err(Failure::transient(ClientError::Lost { server, source, applied }))
+        })
+    }
+
+    /// Waits for the next chunk of a stream, `Ok(None)` at its end. Fails if the connection breaks, its server is
+    /// silent, or nothing arrives within `idle_timeout`.
+    pub(super) async fn next_chunk(
+        &self,
+        server: &str,
+        response: &mut Response,
+        idle_timeout: Duration,
+    ) -> Result<Option<Bytes>, StreamLost> {
+        let chunk = self.unless_silent(server, STREAM_PROBE_INTERVAL, response.chunk());
+        match timeout(idle_timeout, chunk).await {
+            Ok(Ok(Ok(chunk))) => Ok(chunk),
+            _ => Err(StreamLost),
         }
     }
 

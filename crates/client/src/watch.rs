@@ -13,7 +13,6 @@ use std::error::Error;
 use bytes::Bytes;
 use futures_util::{Stream, stream};
 use reqwest::header::HeaderName;
-use tokio::time::timeout;
 
 use super::call::Call;
 use super::error::{Applied, ClientError, Problem};
@@ -251,8 +250,12 @@ impl Watcher {
                 self.empty_connections = if event.is_some() { 0 } else { self.empty_connections };
                 return Ok(event);
             }
-            Ok(None) => match timeout(STREAM_IDLE_TIMEOUT, connection.response.chunk()).await {
-                Ok(Ok(Some(chunk))) => connection.events.push(&chunk),
+            Ok(None) => match self
+                .client
+                .next_chunk(&server, &mut connection.response, STREAM_IDLE_TIMEOUT)
+                .await
+            {
+                Ok(Some(chunk)) => connection.events.push(&chunk),
                 _ => self.connection = None,
             },
             Err(_) => return Err(invalid("an event exceeds the size limit".to_owned())),

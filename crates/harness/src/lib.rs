@@ -35,5 +35,8 @@ pub use node::NodeProcess;
 pub use ports::free_port;
 pub use signal::send_signal;
 pub use size::test_size;
-pub use timeouts::{RELAXED_TIMEOUTS, with_growing_timeout, with_growing_timeout_blocking};
+pub use timeouts::{
+    RELAXED_TIMEOUTS, TooSlow, too_slow_if, with_growing_timeout, with_growing_timeout_blocking,
+    within,
+};
 pub use wait::{DEFAULT_TIMEOUT, POLL_INTERVAL, until};

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use conure_harness::with_growing_timeout_blocking;
+use conure_harness::{too_slow_if, with_growing_timeout_blocking};
 use serde_json::Value;
 
 fn soak(arguments: &[&str]) -> Output {
@@ -80,13 +80,14 @@ fn elections_are_counted_while_nothing_fails() {
         let seconds = format!("--seconds={}", duration.as_secs());
         let output = soak(&["calm", &seconds, "--busy=1", "--json"]);
         let calm = &last_line(&output)["calm"];
-        assert!(calm["writes"].as_u64().is_some_and(|writes| writes > 0), "{calm}");
+        too_slow_if(calm["writes"].as_u64().expect("a count") == 0, "the first write")?;
         // Other tests share the machine, so an election is possible.
         assert_eq!(
             output.status.success(),
             calm["elections"] == 0 && calm["errors"] == 0,
             "{calm}"
         );
+        Ok(())
     });
 }
 

@@ -60,6 +60,8 @@ impl Store {
             | Operation::Raise { .. }
             | Operation::ClockAhead { .. }
             | Operation::Tick
+            | Operation::ExpireWithGrace { .. }
+            | Operation::RewindLeaseClock { .. }
             | Operation::LeaseKeepAliveBatch { .. }
             | Operation::Replica(_)
             | Operation::Nested(_)

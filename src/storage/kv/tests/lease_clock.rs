@@ -96,3 +96,27 @@ fn without_the_lease_clock_all_time_counts() {
     driver.elect_new_leader();
     assert_eq!(driver.expire_at(6_000), (0, 1));
 }
+
+#[test]
+fn a_grace_period_spares_recently_due_leases_but_no_keys_with_a_ttl() {
+    let mut driver = Driver::with_lease_clock();
+    let (_, spared) = (driver.grant_lease(1_000, 100), driver.grant_lease(1_000, 101));
+    let (value, condition, lifetime) = (Bytes::new(), Condition::None, Lifetime::Ttl { ms: 400 });
+    driver.apply_at(1_000, Operation::Put { key: key("ttl"), value, condition, lifetime });
+    let expired = driver.apply_at(1_400, Operation::ExpireWithGrace { grace_ms: 300 });
+    assert!(matches!(expired, Outcome::Expired { keys: 1, leases: 1, .. }), "{expired:?}");
+    assert!(driver.snapshot().lease(spared).unwrap().is_some());
+    assert_eq!(driver.snapshot().next_deadline_with_grace_ms(300).unwrap(), Some(1_401));
+}
+
+#[test]
+fn a_rewind_takes_back_time_once_and_never_advances_the_lease_clock() {
+    let mut driver = Driver::with_lease_clock();
+    let id = driver.grant_lease(1_000, 5_000);
+    let lease_ms = driver.snapshot().observed_at(1_200).lease_clock_ms().unwrap();
+    driver.apply_at(1_900, Operation::Tick);
+    for lease_ms in [lease_ms, lease_ms, u64::MAX] {
+        driver.apply_at(2_500, Operation::RewindLeaseClock { lease_ms });
+        assert_eq!(driver.remaining_ms_at(2_500, id), 4_800);
+    }
+}

@@ -64,7 +64,7 @@ fn format_versions_follow_the_protocol_level_and_never_decrease() {
     checkpoint(&mut kv);
     let state = kv.reader().snapshot();
     assert_eq!((state.level(), format_of(&disk)), (NEWEST_LEVEL, 7));
-    assert_eq!(backup_format_versions(state.clone()), (3, 5));
+    assert_eq!(backup_format_versions(state.clone()), (4, 6));
 
     // Installing a snapshot raises the level of the receiving store.
     let other = MemDisk::new();

@@ -151,6 +151,8 @@ impl Model {
             | Operation::Raise { .. }
             | Operation::ClockAhead { .. }
             | Operation::Tick
+            | Operation::ExpireWithGrace { .. }
+            | Operation::RewindLeaseClock { .. }
             | Operation::LeaseKeepAliveBatch { .. }
             | Operation::Replica(_)
             | Operation::Access(_)

@@ -1,0 +1,59 @@
+//! The client leaves a server that hangs, long before its timeouts, but not one that is merely slow.
+
+use std::time::Duration;
+
+use conuredb::client::{Client, Keys, Watch};
+use conuredb::types::Condition;
+
+use crate::client_with;
+use crate::scripted::{Request, Response, Server, store};
+
+/// Less than the idle timeout of a stream, so that only a probe can end the wait in time.
+const TEST_TIMEOUT: Duration = Duration::from_secs(30);
+
+fn patient_client(first: &Server, second: &Server) -> Client {
+    client_with(&[&first.url, &second.url], |options| {
+        (options.timeout, options.attempt_timeout) = (2 * TEST_TIMEOUT, 2 * TEST_TIMEOUT);
+    })
+}
+
+#[tokio::test]
+async fn write_moves_on_from_a_silent_server_with_the_same_idempotency_key() {
+    let silent = Server::start(|_: &Request| Response::Hang).await;
+    let live = Server::start(store(100)).await;
+    let client = patient_client(&silent, &live);
+    let put = tokio::time::timeout(TEST_TIMEOUT, client.put(b"k", "v", Condition::None));
+    put.await.expect("the client should not wait for its timeout").unwrap();
+    let [abandoned, repeated] = [silent, live].map(|server| server.requests().remove(0));
+    assert_eq!(abandoned.header("idempotency-key"), repeated.header("idempotency-key"));
+}
+
+#[tokio::test]
+async fn write_waits_for_a_server_that_answers_probes() {
+    let (probed, mut probes) = tokio::sync::mpsc::unbounded_channel();
+    let slow = Server::start(move |request: &Request| match &*request.target {
+        "/livez" => probed.send(()).map_or(Response::Disconnect, |()| Response::ok("OK")),
+        _ => Response::Hang,
+    });
+    let (slow, other) = (slow.await, Server::start(|_: &Request| Response::Hang).await);
+    let client = patient_client(&slow, &other);
+    tokio::select! {
+        result = client.put(b"k", "v", Condition::None) => panic!("{result:?}"),
+        _ = async { (probes.recv().await, probes.recv().await) } => {}
+    }
+}
+
+#[tokio::test]
+async fn watch_resumes_elsewhere_when_its_server_goes_silent() {
+    let silent = Server::start(|request: &Request| match request.target.starts_with("/watch") {
+        true => Response::Stall("id: 7\n\n"),
+        false => Response::Hang,
+    });
+    let event = "event: put\nid: 8\ndata: {\"key\":\"k\",\"value\":\"v\",\"mod_revision\":8,\"create_revision\":8,\"version\":1}\n\n";
+    let (silent, live) =
+        (silent.await, Server::start(move |_: &Request| Response::Stall(event)).await);
+    let mut watcher = patient_client(&silent, &live).watch(Watch::new(Keys::One("k".into())));
+    let event = tokio::time::timeout(TEST_TIMEOUT, watcher.next()).await;
+    assert_eq!(event.expect("the watch should move on").unwrap().unwrap().item.mod_revision, 8);
+    assert_eq!(live.requests()[0].header("last-event-id"), Some("7"));
+}
