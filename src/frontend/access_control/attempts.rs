@@ -45,6 +45,11 @@ pub fn attempt_keys(user: &str, address: Option<IpAddr>) -> Vec<String> {
     [Some(format!("user {user:.MAX_NAME_CHARS$}")), address].into_iter().flatten().collect()
 }
 
+/// Returns those of the [`attempt_keys`] that identify the client's address.
+pub fn address_keys(keys: &[String]) -> &[String] {
+    keys.get(1..).unwrap_or_default()
+}
+
 impl FailedAttempts {
     /// Returns whether another attempt is allowed now.
     pub fn is_allowed(&self, keys: &[String]) -> bool {

@@ -3,8 +3,10 @@
 //! A lookup is cheap and not rate-limited, so it could be used for unlimited guessing. After a client has presented a
 //! wrong password, all its lookups for that user therefore miss, until the correct password has been verified with
 //! Argon2 again.
+//!
+//! Passwords that were found wrong are remembered too, so that a repetition can be told from a new guess.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -20,6 +22,9 @@ const MAX_ENTRIES: usize = MAX_USERS;
 /// An entry is evicted once this many clients have presented a wrong password.
 const MAX_FAILED_CLIENTS: usize = 32;
 
+/// The maximum number of remembered wrong passwords. Beyond it they are forgotten, and each counts as a guess once more.
+const MAX_WRONG_PASSWORDS: usize = 4_096;
+
 struct CachedPassword {
     digest: [u8; 32],
     verified_at: Instant,
@@ -33,11 +38,13 @@ pub struct PasswordCache {
     key: u128,
     /// The entries, keyed by the user's stored password hash.
     entries: Mutex<HashMap<String, CachedPassword>>,
+    /// The digests of wrong passwords.
+    wrong: Mutex<HashSet<[u8; 32]>>,
 }
 
 impl PasswordCache {
     pub fn new(key: u128) -> PasswordCache {
-        PasswordCache { key, entries: Mutex::default() }
+        PasswordCache { key, entries: Mutex::default(), wrong: Mutex::default() }
     }
 
     /// Returns whether `password` is cached as matching `hash`. `client` identifies the client by its `attempt_keys`.
@@ -71,6 +78,22 @@ impl PasswordCache {
             hash.to_owned(),
             CachedPassword { digest, verified_at: Instant::now(), failed_clients: Vec::new() },
         );
+    }
+
+    /// Returns whether `password` was found wrong for `account`.
+    pub fn is_known_wrong(&self, account: &str, password: &str) -> bool {
+        let digest = self.digest(account, password);
+        self.wrong.lock().unwrap_or_else(PoisonError::into_inner).contains(&digest)
+    }
+
+    /// Records that `password` is wrong for `account`, a text that changes whenever the correct password does.
+    pub fn insert_wrong(&self, account: &str, password: &str) {
+        let digest = self.digest(account, password);
+        let mut wrong = self.wrong.lock().unwrap_or_else(PoisonError::into_inner);
+        if wrong.len() >= MAX_WRONG_PASSWORDS {
+            wrong.clear();
+        }
+        wrong.insert(digest);
     }
 
     fn digest(&self, hash: &str, password: &str) -> [u8; 32] {

@@ -4,6 +4,9 @@
 //! logins of one user costs one computation. Wrong passwords are counted (`attempts`) and followed by a backoff, and
 //! refusals that need no hashing are delayed, so guessing has little effect on other clients.
 //!
+//! Repeating a password that was already found wrong is not a guess. It is not hashed, and counts only against the
+//! client's address, so clients that retry an old password do not lock out those that have the new one.
+//!
 //! A request is dropped when its client disconnects. So the hashing task, not the request, holds the lock and counts
 //! the failure; otherwise a client could evade both the backoff and the count by disconnecting.
 
@@ -17,8 +20,8 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::super::refusal::Refusal;
-use super::attempts::FailedAttempts;
 pub use super::attempts::attempt_keys;
+use super::attempts::{FailedAttempts, address_keys};
 use super::password_cache::PasswordCache;
 use crate::knobs;
 
@@ -53,6 +56,23 @@ const DUMMY_HASH: &str =
 /// The guard of the hashing lock. The guarded value is the earliest time at which the next computation may start.
 type HashingGuard = OwnedMutexGuard<Option<Instant>>;
 
+/// The result of a login that needs no hashing.
+enum Verdict {
+    Correct,
+    Wrong,
+    RateLimited,
+}
+
+impl Verdict {
+    async fn into_result(self) -> Result<bool, Refusal> {
+        match self {
+            Verdict::Correct => Ok(true),
+            Verdict::Wrong => Ok(false),
+            Verdict::RateLimited => Err(refuse_after_delay(TOO_MANY_FAILURES).await),
+        }
+    }
+}
+
 /// The rate-limited password verifier and hasher.
 pub struct Passwords {
     verified: PasswordCache,
@@ -80,21 +100,15 @@ impl Passwords {
         password: &str,
         keys: &[String],
     ) -> Result<bool, Refusal> {
-        let is_cached = || hash.is_some_and(|hash| self.verified.contains(hash, password, keys));
-        if is_cached() {
-            return Ok(true);
-        }
-        if !self.failures.is_allowed(keys) {
-            return Err(refuse_after_delay(TOO_MANY_FAILURES).await);
+        let account = hash.or(keys.first().map(String::as_str)).unwrap_or_default();
+        if let Some(result) = self.check_without_hashing(hash, account, password, keys) {
+            return result.into_result().await;
         }
         let mut guard = self.lock_hashing().await?;
-        // Logins ahead in the queue may have verified the same password, or used up the attempts.
-        if is_cached() {
-            return Ok(true);
-        }
-        if !self.failures.is_allowed(keys) {
+        // Logins ahead in the queue may have presented the same password, or used up the attempts.
+        if let Some(result) = self.check_without_hashing(hash, account, password, keys) {
             drop(guard);
-            return Err(refuse_after_delay(TOO_MANY_FAILURES).await);
+            return result.into_result().await;
         }
         let (stored_hash, presented) = (hash.map(str::to_owned), password.to_owned());
         let (failures, keys) = (self.failures.clone(), keys.to_vec());
@@ -112,10 +126,32 @@ impl Passwords {
         };
         // Hold the lock until the password is cached, so that the next login finds it.
         let (is_correct, _guard) = compute(verify).await?;
-        if let Some(hash) = hash.filter(|_| is_correct) {
-            self.verified.insert(hash, password);
+        match hash.filter(|_| is_correct) {
+            Some(hash) => self.verified.insert(hash, password),
+            None => self.verified.insert_wrong(account, password),
         }
         Ok(is_correct)
+    }
+
+    /// Returns the verdict if it needs no hashing. The wrong passwords are consulted only within the rate limit, because
+    /// they would otherwise allow unlimited guesses at a user's previous password.
+    fn check_without_hashing(
+        &self,
+        hash: Option<&str>,
+        account: &str,
+        password: &str,
+        keys: &[String],
+    ) -> Option<Verdict> {
+        if hash.is_some_and(|hash| self.verified.contains(hash, password, keys)) {
+            Some(Verdict::Correct)
+        } else if !self.failures.is_allowed(keys) {
+            Some(Verdict::RateLimited)
+        } else if self.verified.is_known_wrong(account, password) {
+            self.failures.record_failure(address_keys(keys));
+            Some(Verdict::Wrong)
+        } else {
+            None
+        }
     }
 
     /// Hashes a password for storage.
@@ -190,8 +226,9 @@ mod tests {
     async fn concurrent_guesses_are_limited_and_backed_off() {
         let (passwords, keys) = (Passwords::new(7), attempt_keys("ada", None));
         let started = Instant::now();
-        let guess =
-            async |_| (passwords.check(None, "open barley", &keys).await, started.elapsed());
+        let guess = async |number: u32| {
+            (passwords.check(None, &number.to_string(), &keys).await, started.elapsed())
+        };
         let results = join_all((0..500).map(guess)).await;
         let compared = results.iter().filter(|(result, _)| result.is_ok());
         let backoffs = compared.map(|(_, after)| after.as_millis() / MIN_BACKOFF.as_millis());
@@ -206,6 +243,22 @@ mod tests {
         (0..5).for_each(|_| passwords.failures.record_failure(&keys));
         let refused = passwords.check(None, "open barley", &keys).await;
         assert!(refused.is_err() && started.elapsed() >= REFUSAL_DELAY);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn clients_that_repeat_an_old_password_lock_out_only_themselves() {
+        let passwords = Passwords::new(7);
+        let hash = passwords.hash("new".to_owned(), 1).await.unwrap();
+        let check = async |host: u8, password: &str| {
+            let keys = attempt_keys("ada", Some([10, 0, 0, host].into()));
+            passwords.check(Some(&hash), password, &keys).await.ok()
+        };
+        for host in 10..30 {
+            assert_eq!(check(host, "old").await, Some(false));
+        }
+        assert_eq!(check(9, "new").await, Some(true));
+        let repeated = join_all((0..10).map(|_| check(8, "old"))).await;
+        assert_eq!(repeated.iter().flatten().count(), 5, "the address is still limited");
     }
 
     #[tokio::test]
