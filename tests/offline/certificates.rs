@@ -2,7 +2,8 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Output};
+use std::time::{Duration, SystemTime};
 
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, IsCa, KeyPair, KeyUsagePurpose,
@@ -17,10 +18,14 @@ use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
 use conuredb::os::tls::Tls;
 
-fn cert(home: &TempDir, arguments: &[&str]) {
+fn run_cert(home: &TempDir, arguments: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_conure-db"));
     let output = command.arg("cert").args(arguments).current_dir(home.path()).output();
-    let output = output.expect("the binary should start");
+    output.expect("the binary should start")
+}
+
+fn cert(home: &TempDir, arguments: &[&str]) {
+    let output = run_cert(home, arguments);
     assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
@@ -39,8 +44,7 @@ fn algorithms(path: &Path) -> (Oid<'static>, Oid<'static>) {
 }
 
 /// Creates a CA with a P-384 key.
-fn create_p384_ca(home: &TempDir) {
-    let mut params = CertificateParams::default();
+fn create_p384_ca(home: &TempDir, mut params: CertificateParams) {
     params.distinguished_name.push(DnType::CommonName, "ConureDB CA 00000001");
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -67,7 +71,7 @@ fn generated_keys_use_p256() {
 #[test]
 fn p384_ca_renews_and_revokes() {
     let home = tempfile::tempdir().unwrap();
-    create_p384_ca(&home);
+    create_p384_ca(&home, CertificateParams::default());
     let certs = home.path().join("certs");
     assert_eq!(algorithms(&certs.join("ca.crt")).0, OID_NIST_EC_P384);
     for arguments in [&["node", "node1"][..], &["node", "node1", "--force"]] {
@@ -84,4 +88,24 @@ fn p384_ca_renews_and_revokes() {
     fs::copy(certs.join("crl.pem"), certs.join("node1/crl.pem")).unwrap();
     let refused = Tls::open(certs.join("node1"), vec!["localhost".into()], "node1");
     assert!(refused.is_err_and(|why| why.to_string().contains("revoked")));
+}
+
+#[test]
+fn expired_ca_signs_nothing_and_expiring_ca_warns() {
+    let (now, day) = (SystemTime::now(), Duration::from_secs(24 * 3_600));
+    for (expires_at, code, message) in [(now - day, 2, "expired on"), (now + day, 0, "expires on")]
+    {
+        let home = tempfile::tempdir().unwrap();
+        let mut params = CertificateParams::default();
+        params.not_after = expires_at.into();
+        create_p384_ca(&home, params);
+        for kind in ["node", "user"] {
+            let output = run_cert(&home, &[kind, kind]);
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            assert!(output.status.code() == Some(code) && stderr.contains(message), "{stderr}");
+            assert_eq!(home.path().join("certs").join(kind).exists(), code == 0);
+        }
+        cert(&home, &["ca", "--add"]);
+        assert_eq!(run_cert(&home, &["node", "node2"]).stderr, b"");
+    }
 }

@@ -99,6 +99,11 @@ pub enum CertError {
     AuthorityExists(PathBuf),
     #[error("no CA found in {}; create one with `conure-db cert ca --dir {}`", .0.display(), .0.display())]
     NoAuthority(PathBuf),
+    #[error(
+        "the CA in {} expired on {date}, so its certificates would be rejected; create a new one with \
+         `conure-db cert ca --add`, and reissue all certificates", .path.display()
+    )]
+    AuthorityExpired { path: PathBuf, date: String },
     #[error("invalid node or user name {0:?}: expected 1 to 64 characters from A-Z a-z 0-9 . _ -")]
     InvalidName(String),
     #[error(
@@ -204,8 +209,9 @@ fn issue(
     if crt.exists() && !target.force {
         return Err(CertError::Exists(crt));
     }
+    let authority = Authority::open(dir)?;
     let IssuedCertificate { certificate, key, expiry_date, serial } =
-        Authority::open(dir)?.sign(name, subject, hosts)?;
+        authority.sign(name, subject, hosts)?;
     let issued = dir.join("issued");
     let mut list = read_if_exists(&issued)?;
     list.push_str(&format!("{serial} {name}\n"));
@@ -214,6 +220,12 @@ fn issue(
     write(&cert_dir.join("ca.crt"), &read(&dir.join("ca.crt"))?, ReadableBy::All)?;
     write(&cert_dir.join("tls.key"), &key, ReadableBy::Owner)?;
     write(&crt, &certificate, ReadableBy::All)?;
+    if let Some(date) = authority.early_expiry_date() {
+        eprintln!(
+            "conure-db: warning: the CA expires on {date}, before this certificate, which clients may reject from \
+             then on; rotate the CA in time with `conure-db cert ca --add`"
+        );
+    }
     Ok(match subject {
         Subject::Node => format!(
             "Created {} for node {name}, valid until {expiry_date}. Copy it to the machine of {name}, and start the \

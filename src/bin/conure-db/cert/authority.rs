@@ -56,6 +56,7 @@ pub struct IssuedCertificate {
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     path: PathBuf,
+    expires_at: SystemTime,
 }
 
 fn certificate_error(path: &Path) -> impl Fn(rcgen::Error) -> CertError + '_ {
@@ -66,12 +67,16 @@ fn certificate_error(path: &Path) -> impl Fn(rcgen::Error) -> CertError + '_ {
 fn params(validity: Duration) -> (CertificateParams, String) {
     let now = SystemTime::now();
     let expires_at = now + validity;
-    let expiry_rfc3339 = humantime::format_rfc3339_seconds(expires_at).to_string();
     let mut params = CertificateParams::default();
     params.not_before = (now - CLOCK_SKEW).into();
     params.not_after = expires_at.into();
     params.use_authority_key_identifier_extension = true;
-    (params, expiry_rfc3339.split('T').next().unwrap_or_default().to_owned())
+    (params, date_of(expires_at))
+}
+
+fn date_of(time: SystemTime) -> String {
+    let rfc3339 = humantime::format_rfc3339_seconds(time).to_string();
+    rfc3339.split('T').next().unwrap_or_default().to_owned()
 }
 
 impl Authority {
@@ -101,12 +106,22 @@ impl Authority {
         load_all(dir)?.into_iter().next().ok_or_else(|| CertError::NoAuthority(dir.to_owned()))
     }
 
+    /// Returns the expiry date of this CA if a certificate issued now would outlast it.
+    pub fn early_expiry_date(&self) -> Option<String> {
+        (self.expires_at < SystemTime::now() + CERTIFICATE_VALIDITY)
+            .then(|| date_of(self.expires_at))
+    }
+
     pub fn sign(
         &self,
         name: &str,
         subject: Subject,
         hosts: &[String],
     ) -> Result<IssuedCertificate, CertError> {
+        if self.expires_at <= SystemTime::now() {
+            let (path, date) = (self.path.clone(), date_of(self.expires_at));
+            return Err(CertError::AuthorityExpired { path, date });
+        }
         let to_error = certificate_error(&self.path);
         let serial = OsRandom.next_u128() >> 1;
         let (mut params, expiry_date) = params(CERTIFICATE_VALIDITY);
@@ -192,7 +207,9 @@ fn load_all(dir: &Path) -> Result<Vec<Authority>, CertError> {
                 let certificate = CertificateDer::from(certificate.contents.clone());
                 let issuer = Issuer::from_ca_cert_der(&certificate, key)
                     .map_err(certificate_error(&path))?;
-                authorities.push(Authority { issuer, path: path.clone() });
+                let seconds = u64::try_from(parsed.validity().not_after.timestamp()).unwrap_or(0);
+                let expires_at = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
+                authorities.push(Authority { issuer, path: path.clone(), expires_at });
             }
         }
     }
