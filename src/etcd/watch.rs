@@ -50,13 +50,23 @@ pub async fn watch(
                 }
                 continue;
             }
-            response = poll_fn(|cx| watches.poll_next(&auth, cx)) => response?,
+            response = poll_fn(|cx| watches.poll_next(&auth, cx)) => response,
             () = auth_changes.changed() => {
                 watches.authorize(&auth);
                 continue;
             }
         };
-        slot.send(Ok(response));
+        match response {
+            Ok(response) => slot.send(Ok(response)),
+            Err(error) => {
+                drop(slot);
+                for progress in watches.final_progress(&auth) {
+                    let Ok(slot) = responses.reserve().await else { break };
+                    slot.send(Ok(progress));
+                }
+                return Err(error);
+            }
+        }
     }
     Ok(())
 }

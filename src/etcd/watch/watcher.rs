@@ -89,6 +89,8 @@ pub struct Watcher {
     compacted_revision: Revision,
     /// The feed has delivered all events up to this revision.
     received_through: Revision,
+    /// The revision after which the client would resume, not counting progress notifications.
+    resumes_after: Revision,
     /// The revision of the last event from the feed, and how many events of that revision it delivered.
     last_event: (Revision, usize),
     /// The number of events to skip, because the feed that replaced a failed one delivers them a second time.
@@ -124,6 +126,7 @@ impl Watcher {
             created_revision: None,
             compacted_revision: 0,
             received_through: from.map_or(0, |from| from - 1),
+            resumes_after: 0,
             last_event: (0, 0),
             duplicates: 0,
             buffer: VecDeque::new(),
@@ -161,6 +164,12 @@ impl Watcher {
             feed.through(&mut Context::from_waker(&self.waker));
         }
         self.position()
+    }
+
+    /// Returns whether the client would fail to resume because history before `oldest` is trimmed, although it has missed
+    /// nothing.
+    pub fn needs_progress_to_resume(&self, oldest: Revision) -> bool {
+        self.resumes_after < oldest && oldest <= self.position()
     }
 
     /// Returns whether some fragments of a response have been sent, but not the last one.
@@ -251,6 +260,7 @@ impl Watcher {
                 if self.created_revision.is_none() {
                     (self.created_revision, self.compacted_revision) =
                         (Some(revision), feed.oldest_revision());
+                    self.resumes_after = next - 1;
                 }
                 self.received_through = next - 1;
                 self.source = Source::Feed(feed);
@@ -337,6 +347,7 @@ impl Watcher {
             self.buffer_bytes -= events.iter().map(framed_len).sum::<usize>();
         }
         self.fragmenting_through = fragment.then_some(through);
+        self.resumes_after = events.last().map_or(self.resumes_after, revision_of);
         let message = WatchResponse { events, fragment, ..WatchResponse::default() };
         Some(Response { revision: through, message })
     }

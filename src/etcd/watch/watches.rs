@@ -169,6 +169,30 @@ impl Watches {
         Poll::Ready(Ok(WatchResponse { header: self.call.header(revision), watch_id, ..message }))
     }
 
+    /// Returns the progress notifications to send before the stream ends with an error. Only watches that could not
+    /// resume without one get it, because their clients have not asked for it.
+    pub fn final_progress(&self, auth: &StreamAuth) -> Vec<WatchResponse> {
+        if self.current.is_some_and(|id| self.is_fragmenting(id)) {
+            return Vec::new();
+        }
+        let oldest = self.call.frontend().metrics.oldest_revision.get();
+        let allowed = self.highest_sent..=self.call.state().revision;
+        let confirmed = self.watchers.iter().filter(|(id, _)| !self.unconfirmed.contains(id));
+        let due = confirmed.filter(|(_, watcher)| {
+            watcher.needs_progress_to_resume(oldest)
+                && allowed.contains(&watcher.position())
+                && auth.check_read(watcher.range()).is_ok()
+        });
+        let mut due: Vec<_> = due.map(|(id, watcher)| (watcher.position(), *id)).collect();
+        due.sort_unstable();
+        let progress = |(revision, watch_id)| WatchResponse {
+            header: self.call.header(revision),
+            watch_id,
+            ..WatchResponse::default()
+        };
+        due.into_iter().map(progress).collect()
+    }
+
     fn poll_response(&mut self, auth: &StreamAuth) -> Poll<Result<(i64, Response), Status>> {
         if let Some(id) = self.current {
             let polled = self.poll_watcher(id, auth);

@@ -100,6 +100,16 @@ impl EventStream {
         self.batch = Some(batch);
     }
 
+    /// Sends the feed's position if it is ahead of the last event id. An idle watch then resumes from there, and not from
+    /// a revision that may have been trimmed.
+    fn report_progress(&mut self) {
+        let revision = self.feed.position();
+        if revision > self.position.revision {
+            self.position.revision = revision;
+            self.parts.push_back(wire::heartbeat(self.position));
+        }
+    }
+
     fn fail(&mut self, problem: Problem) {
         self.is_finished = true;
         self.parts.push_back(wire::error(problem, self.position));
@@ -140,7 +150,10 @@ impl MessageBody for EventStream {
             }
             match ready!(stream.feed.as_mut().poll_next(cx)) {
                 Some(Ok(batch)) => stream.enqueue(batch),
-                Some(Err(error)) => stream.fail(Problem::without_request(error)),
+                Some(Err(error)) => {
+                    stream.report_progress();
+                    stream.fail(Problem::without_request(error));
+                }
                 None => stream.is_finished = true,
             }
         }

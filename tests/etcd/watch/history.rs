@@ -81,3 +81,28 @@ async fn a_put_at_the_compacted_revision_has_no_previous_value() {
         events.into_iter().map(|event| event.prev_kv.map(|kv| kv.value)).collect();
     assert_eq!(previous, [None, Some("2".into())]);
 }
+
+/// Its client would otherwise resume from the start of the watch, which has been compacted.
+#[tokio::test]
+async fn idle_watch_learns_its_position_before_a_shutdown() {
+    let mut node = start_node("node1", &[]).await;
+    let mut client = grpc_client(&node).await;
+    let mut quiet = watch(&mut client, key_watch("quiet")).await;
+    let mut busy = watch(&mut client, key_watch("busy")).await;
+    let over_http = conure_harness::http().build().unwrap();
+    let over_http = over_http.get(format!("{}/watch?key=quiet", node.url())).send().await.unwrap();
+    let mut newest = 0;
+    for _ in 0..4 {
+        newest = revision(&client.put(put("busy", "v")).await.header);
+        // The event shows that the watches have been served up to this revision.
+        busy.next().await;
+    }
+    let request = CompactionRequest { revision: newest - 1, physical: false };
+    let _: CompactionResponse = client.unary("/etcdserverpb.KV/Compact", request).await.unwrap();
+    let (_, progress, events) = tokio::join!(node.terminate(), quiet.next(), over_http.text());
+    assert!(progress.events.is_empty() && revision(&progress.header) >= newest - 1, "{progress:?}");
+    assert!(busy.try_next().await.is_err(), "a watch that can resume gets no notification");
+    let events = events.unwrap();
+    let last_id = events.lines().filter_map(|line| line.strip_prefix("id: ")).next_back();
+    assert!(last_id.unwrap().parse::<i64>().unwrap() >= newest - 1, "{events}");
+}
