@@ -12,7 +12,7 @@ mod rejections;
 
 use std::fmt;
 use std::io::{self, Write};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use arc_swap::ArcSwap;
@@ -33,6 +33,8 @@ pub const MAX_DIRECTIVES: usize = 64;
 /// interrupts; its callers receive that error and report it if it matters.
 const DEFAULT_DIRECTIVES: &str =
     "warn,openraft=error,openraft::raft::raft_inner=off,tracing=warn,actix_server=warn";
+
+static DROPPED_LINES: AtomicU64 = AtomicU64::new(0);
 
 /// A function that configures the log's destination and format.
 type Setup = Box<dyn Fn(&mut env_logger::Builder) + Send + Sync>;
@@ -176,12 +178,7 @@ impl ActiveFilter {
 impl LogSwitch {
     /// Creates a logger that writes to standard error. It is not yet installed as the global logger.
     pub fn new(filter: &str, format: LogFormat) -> Result<LogSwitch, FilterError> {
-        LogSwitch::to(filter, move |builder| {
-            match format {
-                LogFormat::Text => builder.format_timestamp_millis(),
-                LogFormat::Json => builder.format(json),
-            };
-        })
+        LogSwitch::to(filter, move |builder| set_format(builder, format, None))
     }
 
     /// Creates a logger with a custom destination or format. `setup` runs again for every new filter.
@@ -242,8 +239,34 @@ impl Log for LogSwitch {
     fn flush(&self) {}
 }
 
+/// Sets the format of log lines. Each JSON line names `node`, if one is given.
+pub(crate) fn set_format(
+    builder: &mut env_logger::Builder,
+    format: LogFormat,
+    node: Option<String>,
+) {
+    match format {
+        LogFormat::Text => builder.format_timestamp_millis(),
+        LogFormat::Json => builder.format(move |out, record| json(out, record, node.as_deref())),
+    };
+}
+
+/// Counts a line that was dropped because the log was not being read.
+pub(crate) fn count_dropped_line() {
+    DROPPED_LINES.fetch_add(1, Ordering::Relaxed);
+}
+
+/// Returns the number of lines that this process has dropped.
+pub(crate) fn dropped_lines() -> u64 {
+    DROPPED_LINES.load(Ordering::Relaxed)
+}
+
 /// Formats a record as one JSON object.
-fn json(out: &mut env_logger::fmt::Formatter, record: &Record<'_>) -> io::Result<()> {
+fn json(
+    out: &mut env_logger::fmt::Formatter,
+    record: &Record<'_>,
+    node: Option<&str>,
+) -> io::Result<()> {
     let mut line = Map::new();
     let message = record.args().to_string();
     let (text, fields) = split_fields(&message);
@@ -251,6 +274,7 @@ fn json(out: &mut env_logger::fmt::Formatter, record: &Record<'_>) -> io::Result
         let number = value.parse::<u64>().map(Value::from);
         line.insert(name.to_owned(), number.unwrap_or_else(|_| value.into()));
     }
+    line.extend(node.map(|node| ("node".to_owned(), node.into())));
     line.insert("time".to_owned(), out.timestamp_millis().to_string().into());
     line.insert("level".to_owned(), record.level().as_str().into());
     line.insert("target".to_owned(), record.target().into());

@@ -91,6 +91,7 @@ fn registered_metrics() -> BTreeSet<String> {
     metrics.observe_request("kv", "GET", 200, Duration::ZERO);
     metrics.peers.observe_round_trip("node2", Duration::ZERO);
     metrics.peers.set_lag("node2", 0);
+    metrics.peers.set_full_peers([(2, "node2".to_owned())].into());
     metrics.peers.set_replica_lag("node2", Duration::ZERO);
     let text = metrics.encode().expect("writing to a string cannot fail");
     let metadata = |kind: &str| -> BTreeMap<String, String> {

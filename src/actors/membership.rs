@@ -126,7 +126,7 @@ struct Shared {
     /// The earliest time at which to retry a failed address announcement.
     next_announcement_at: Arc<std::sync::Mutex<Option<Instant>>>,
     /// The last logged result for each seed, used to suppress repeated log lines.
-    last_seed_results: Arc<std::sync::Mutex<BTreeMap<String, String>>>,
+    last_seed_results: Arc<std::sync::Mutex<BTreeMap<String, (log::Level, String)>>>,
 }
 
 impl MembershipActor {

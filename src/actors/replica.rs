@@ -22,6 +22,7 @@
 //! | `stream` | Streaming local writes to the members |
 //! | `anti_entropy` | Anti-entropy scans and full resync |
 //! | `chunk_size` | The adaptive chunk size of those scans |
+//! | `full_disk` | Taking only deletes while the disk is full |
 //! | `gc` | Tombstone garbage collection |
 //! | `verify` | Comparing range checksums, and reissuing orphaned versions |
 //! | `observe` | Metrics for replication lag and clock skew |
@@ -31,6 +32,7 @@
 mod address;
 mod anti_entropy;
 mod chunk_size;
+mod full_disk;
 mod gc;
 mod heartbeat;
 mod identity;

@@ -22,19 +22,17 @@
 //! hands over to a voter that has space. A follower with a full disk does not stop the cluster; it just does not
 //! acknowledge entries that it could not log.
 //!
-//! A snapshot that this node receives from the leader may also use the space of the reserve.
+//! A snapshot that this node receives from the leader may also use the space of the reserve. If one did not fit, the
+//! disk counts as full until it does or is no longer needed.
 //!
 //! # Limitations
 //!
 //! * The leader does not refuse puts because of its followers. If a majority of them is exhausted, no write commits.
-//! * If the store that a snapshot will replace has much free space inside its file, the reserve may
-//!   be reallocated during a transfer that outlasts the check interval. The transfer then fails and
-//!   is retried until there is space for both the snapshot and the reserve.
 
 mod history;
 
 use std::io;
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use super::messages::RequestError;
@@ -73,6 +71,8 @@ pub struct Space {
     free_bytes: AtomicU64,
     /// The number of bytes by which the next checkpoint extends the tree's file.
     growth_bytes: AtomicU64,
+    /// Whether a snapshot from the leader needs more space than was free.
+    is_snapshot_too_large: AtomicBool,
     /// The history limits that the operator set explicitly.
     history_bounds: Mutex<HistoryBounds>,
     metrics: Arc<Metrics>,
@@ -101,6 +101,7 @@ impl Space {
             state: AtomicU8::new(SpaceState::Enough as u8),
             free_bytes: AtomicU64::new(u64::MAX),
             growth_bytes: AtomicU64::new(0),
+            is_snapshot_too_large: AtomicBool::new(false),
             history_bounds: Mutex::default(),
             metrics,
         };
@@ -133,6 +134,16 @@ impl Space {
             SpaceState::Enough => self.free_bytes.load(Ordering::Relaxed),
             SpaceState::Reserve | SpaceState::Exhausted => 0,
         }
+    }
+
+    /// Returns the free space that the file system reports now, or 0 if it reports none.
+    pub(crate) fn disk_free_bytes(&self) -> u64 {
+        self.disk.free_bytes().unwrap_or(0)
+    }
+
+    /// Records whether a snapshot has not fitted. The reserve is not allocated again while that holds.
+    pub(crate) fn set_snapshot_too_large(&self, is_too_large: bool) {
+        self.is_snapshot_too_large.store(is_too_large, Ordering::Release);
     }
 
     fn set_state(&self, state: SpaceState) {
@@ -250,7 +261,9 @@ impl Space {
             }
             return;
         }
-        if spare_bytes < self.bytes_to_resume(&reserve) {
+        if spare_bytes < self.bytes_to_resume(&reserve)
+            || self.is_snapshot_too_large.load(Ordering::Acquire)
+        {
             return;
         }
         match reserve.take() {
@@ -279,8 +292,8 @@ impl Space {
     fn refuse_puts(&self, reserve: &Reserve, reason: &dyn std::fmt::Display) {
         self.set_state(SpaceState::Reserve);
         log::error!(
-            "the disk is full: {reason}. While this node is the leader, puts are refused with storage_full; \
-             reads still work, and deletes use {} bytes of reserved space. Delete keys or free disk space; \
+            "the disk is full: {reason}. While this node is the leader, puts are refused with storage_full, \
+             and deletes use {} bytes of reserved space. Delete keys or free disk space; \
              puts then resume automatically",
             reserve.len_bytes()
         );

@@ -49,7 +49,7 @@ pub use self::ClockOffset as Ahead;
 #[doc(hidden)]
 pub use self::hiding::HidingView;
 pub use self::published::Published;
-use self::receive::Receiving;
+use self::receive::{Receiving, Shortage};
 pub use self::view::PinnedView;
 pub use self::wall_clock::ClockOffset;
 use super::OnFatal;
@@ -103,6 +103,7 @@ pub struct StorageActor {
     published: Published,
     checkpoint_waiters: Vec<CheckpointReply>,
     receiving: Option<Receiving>,
+    shortage: Option<Shortage>,
     /// Completely received snapshots, by transfer number.
     received: BTreeMap<u64, Import>,
     last_transfer: u64,
@@ -149,6 +150,7 @@ impl StorageActor {
             published,
             checkpoint_waiters: Vec::new(),
             receiving: None,
+            shortage: None,
             received: BTreeMap::new(),
             last_transfer: 0,
             generation: 0,

@@ -4,9 +4,11 @@
 //! comment, because a placeholder such as `***` would be read back as the secret.
 
 use std::fmt::{self, Write};
+use std::path::PathBuf;
 
 use super::Config;
 use super::settings::SETTINGS;
+use super::value::Yaml;
 
 impl Config {
     /// Formats every effective setting together with its source.
@@ -25,7 +27,7 @@ impl Config {
                 section = parent;
             }
             let indent = if parent.is_empty() { "" } else { "  " };
-            let line = match (setting.show)(self) {
+            let line = match (setting.show)(self).or_else(|| self.loaded_secret_file(setting.key)) {
                 Some(value) => format!("{indent}{name}: {value}"),
                 None => format!("{indent}# {name}: {}", self.placeholder(setting.key)),
             };
@@ -35,6 +37,13 @@ impl Config {
             }
         }
         Ok(())
+    }
+
+    /// Returns the value of `key` if it is a secret file that [`Config::load`] has read. That leaves the path only in the
+    /// origin of the secret.
+    fn loaded_secret_file(&self, key: &str) -> Option<String> {
+        let origin = self.origins.get(key.strip_suffix("_file")?)?;
+        Some(PathBuf::from(origin.strip_prefix(key)?.strip_prefix(' ')?).yaml())
     }
 
     fn placeholder(&self, key: &str) -> &'static str {

@@ -94,7 +94,8 @@ impl Peers {
         self.full_peers.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub(crate) fn set_full_peers(&self, peers: BTreeMap<NodeId, String>) {
+    #[doc(hidden)]
+    pub fn set_full_peers(&self, peers: BTreeMap<NodeId, String>) {
         let mut current = self.full_peers.lock().unwrap_or_else(PoisonError::into_inner);
         if *current != peers {
             self.storage_full.clear();

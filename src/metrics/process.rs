@@ -9,6 +9,7 @@ use prometheus_client::metrics::gauge;
 use prometheus_client::registry::{Registry, Unit};
 
 use super::kinds::{self, Gauge, gauge_bytes};
+use crate::logs;
 
 /// A sample of the statistics. A field that is `None` leaves its metric unchanged.
 #[derive(Clone, Copy, Debug, Default)]
@@ -35,6 +36,7 @@ pub struct ProcessMetrics {
     threads: Gauge,
     start_time_seconds: gauge::Gauge<f64, AtomicU64>,
     disk_free_bytes: Gauge,
+    dropped_log_lines: Counter,
 }
 
 impl ProcessMetrics {
@@ -50,7 +52,11 @@ impl ProcessMetrics {
         let help = "Start time of the process since the Unix epoch";
         let started = start_time_seconds.clone();
         process_registry.register_with_unit("process_start_time", help, Unit::Seconds, started);
+        let dropped_log_lines = Counter::default();
+        let help = "Log lines dropped because standard error was not being read";
+        registry.register("log_lines_dropped", help, dropped_log_lines.clone());
         ProcessMetrics {
+            dropped_log_lines,
             cpu_seconds,
             start_time_seconds,
             resident_bytes: gauge_bytes(
@@ -79,6 +85,7 @@ impl ProcessMetrics {
     }
 
     pub fn update(&self, sample: &Sample) {
+        self.dropped_log_lines.inner().store(logs::dropped_lines(), Ordering::Relaxed);
         if let Some(seconds) = sample.cpu_seconds {
             // The library's counter only supports increments, but the sample is a total.
             self.cpu_seconds.inner().store(seconds.to_bits(), Ordering::Relaxed);

@@ -30,6 +30,14 @@ pub fn log_level(level: &LogLevel) -> Value {
     json!({ "node_id": level.node, "filter": level.filter })
 }
 
+/// Adds the names of the members whose disk is full to a document, if there are any.
+pub(super) fn with_full_members(mut document: Value, full_members: &[String]) -> Value {
+    if !full_members.is_empty() {
+        document["full_members"] = json!(full_members);
+    }
+    document
+}
+
 pub fn members(members: &Members, probe_errors: &[Option<String>]) -> Value {
     let servers: Vec<Value> = members
         .servers

@@ -160,6 +160,17 @@ pub fn status(status: &Status) -> String {
     rows.iter().map(|(name, value)| format!("{name:<13}  {}\n", escape(value.as_bytes()))).collect()
 }
 
+/// The note on a member whose disk is full.
+pub(super) const DISK_FULL: &str = "disk full";
+
+/// Formats the line of `status` that names the members whose disk is full, if there are any.
+pub(super) fn full_disks(members: &[String]) -> String {
+    if members.is_empty() {
+        return String::new();
+    }
+    format!("{DISK_FULL:<13}  {}\n", escape(members.join(", ").as_bytes()))
+}
+
 /// Formats the members as a table, with the reason for each that does not respond.
 pub fn members(members: &Members, probe_errors: &[Option<String>]) -> String {
     let text = |text: &str| escape(text.as_bytes());

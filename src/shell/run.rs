@@ -230,19 +230,9 @@ impl Session {
             Command::Lock { name, ttl, program } => self.lock(&name, ttl, &program).await,
             Command::Campaign { name, value, ttl } => self.campaign(&name, value, ttl).await,
             Command::Observe { name } => self.observe(&name).await,
-            Command::Status => {
-                let status = self.client.status().await?;
-                self.print_result(|| print::status(&status), || json!(status))
-            }
+            Command::Status => self.status().await,
             Command::Health { live } => self.health(live).await,
-            Command::Members => {
-                let members = self.client.members().await?;
-                let probe_errors = self.probe_members(&members).await;
-                self.print_result(
-                    || print::members(&members, &probe_errors),
-                    || json::members(&members, &probe_errors),
-                )
-            }
+            Command::Members => self.members().await,
             Command::Join(join) => {
                 self.client.join(&join).await?;
                 self.print_message("OK")

@@ -31,7 +31,7 @@ use super::exit::Failure;
 use super::output::Output;
 use super::run::Session;
 use sample::{ClusterSample, Row};
-pub use sample::{reason_for_listing, short_reason};
+pub use sample::{reason_for_listing, serves_only_keys, short_reason};
 
 /// Timeout for a member's response: longer than a stall of a busy machine, but short enough for a user to wait.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -47,7 +47,7 @@ const HEADINGS: [&str; 12] = [
 impl Session {
     pub(super) async fn top(&self, once: bool, interval: Duration) -> Result<(), Failure> {
         if once {
-            let timeout = self.client.timeout();
+            let timeout = self.client.timeout().min(RESPONSE_TIMEOUT);
             let first = ClusterSample::collect(&self.client, timeout).await?;
             tokio::time::sleep(interval).await;
             let rows = ClusterSample::collect(&self.client, timeout).await?.rows_since(&first);

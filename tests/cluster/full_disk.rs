@@ -11,7 +11,7 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use crate::cluster::RELAXED_TIMEOUTS;
-use crate::harness::{Node, until};
+use crate::harness::{Node, conuresh, run, until};
 
 /// Enough space for the log segments and a few checkpoints.
 const SMALL_SIZE: &str = "size=72m";
@@ -125,4 +125,31 @@ async fn full_disk_refuses_puts_allows_reads_and_deletes_and_recovers() {
     assert_all_readable(&node, 5..acknowledged).await;
     assert_eq!(node.get("/kv/fill-0").await.status, 404);
     assert_eq!(node.get("/kv/after").await.text(), "v");
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn full_leader_hands_over_and_is_reported_by_another_member() {
+    let disk = SmallDisk::mount();
+    let flags = [RELAXED_TIMEOUTS, &["--set=storage.log_segment_bytes=12MiB"]].concat();
+    let small = Node::start_at("node1", &flags, &disk.path().join("data")).await;
+    let seeds = format!("--seeds={}", small.url());
+    let flags = [RELAXED_TIMEOUTS, &["--bootstrap=false", &seeds]].concat();
+    let others = [Node::start("node2", &flags).await, Node::start("node3", &flags).await];
+    others[0].wait_for_voters(3).await;
+    for number in 0..1_000 {
+        if full_gauge_equals(&small, 1.0).await {
+            break;
+        }
+        small.put(&format!("/kv/fill-{number}"), value(number)).await;
+    }
+    others[0].put_with_retries("/kv/after", "v").await;
+    for arguments in [&["status"][..], &["members"], &["top", "--once"]] {
+        until(&format!("{arguments:?} to show the full disk"), async || {
+            let output = run(conuresh(&others[1], arguments)).await;
+            let text = String::from_utf8_lossy(&output.stdout);
+            text.lines().any(|line| line.contains("node1") && line.contains("full")).then_some(())
+        })
+        .await;
+    }
 }

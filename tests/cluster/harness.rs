@@ -61,8 +61,7 @@ impl Node {
         Node::start_process(new_process(name, flags).with_data_dir(data_dir)).await
     }
 
-    /// Starts a node from another binary than the one under test.
-    #[allow(dead_code, reason = "only the upgrade suite uses it")]
+    /// Starts a node from the given binary, with that binary's default timeouts.
     pub async fn start_program(program: &Path, name: &str, flags: &[&str]) -> Node {
         Node::start_process(or_panic(NodeProcess::new(program, name, flags))).await
     }

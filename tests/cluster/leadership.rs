@@ -1,9 +1,11 @@
-//! Leadership transfer, and a node that is partitioned from its leader.
+//! Leadership transfer, a hung leader, lease reads, and a node that is partitioned from its leader.
+
+use std::path::Path;
 
 use rustix::process::Signal;
 
 use crate::cluster::{Cluster, RELAXED_TIMEOUTS};
-use crate::harness::until;
+use crate::harness::{Node, until};
 use crate::load::Load;
 
 #[tokio::test]
@@ -92,4 +94,58 @@ async fn frozen_leader_is_replaced_and_rejoins() {
     cluster.wait_until_ready().await;
     load.wait_for_writes(100).await;
     load.stop().await.verify(&cluster).await;
+}
+
+/// Starts three voters with the default timeouts.
+async fn start_with_default_timeouts(flags: &[&str]) -> Cluster {
+    let program = Path::new(env!("CARGO_BIN_EXE_conure-db"));
+    let mut nodes = vec![Node::start_program(program, "node1", flags).await];
+    let seeds = format!("--seeds={}", nodes[0].url());
+    for name in ["node2", "node3"] {
+        let flags = [flags, &["--bootstrap=false", &seeds]].concat();
+        nodes.push(Node::start_program(program, name, &flags).await);
+    }
+    for node in &nodes {
+        node.wait_for_voters(3).await;
+    }
+    Cluster { nodes }
+}
+
+/// Suspends the leader until another node has accepted a write of `value`. Returns the old leader.
+async fn write_while_leader_hangs<'a>(cluster: &'a Cluster, value: &'static str) -> &'a Node {
+    cluster.wait_until_ready().await;
+    let leader = cluster.leader().await;
+    cluster.nodes[leader].signal(Signal::STOP);
+    cluster.nodes[(leader + 1) % 3].put_with_retries("/kv/k", value).await;
+    cluster.nodes[leader].signal(Signal::CONT);
+    &cluster.nodes[leader]
+}
+
+#[tokio::test]
+async fn hung_leader_is_replaced_by_a_takeover_with_the_default_settings() {
+    let cluster = start_with_default_timeouts(&[]).await;
+    // If the machine stalls too, a normal election comes first.
+    until("a takeover", async || {
+        write_while_leader_hangs(&cluster, "v").await;
+        let has_logged = |text| cluster.nodes.iter().any(|node| node.log().contains(text));
+        (has_logged("has failed: it hangs") && has_logged("replace the failed leader"))
+            .then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn lease_read_takes_no_round_and_is_not_stale_after_a_failover() {
+    const ROUNDS: &str = "conuredb_raft_read_index_duration_seconds_count";
+    let cluster = start_with_default_timeouts(&["--set=raft.lease_clock_drift=50ms"]).await;
+    cluster.nodes[0].put_with_retries("/kv/k", "old").await;
+    until("a read without a confirmation round", async || {
+        let leader = &cluster.nodes[cluster.leader().await];
+        let rounds = leader.metric(ROUNDS).await.expect("the metric exists");
+        let read = leader.get("/kv/k?consistency=lease").await;
+        (read.text() == "old" && leader.metric(ROUNDS).await == Some(rounds)).then_some(())
+    })
+    .await;
+    let old_leader = write_while_leader_hangs(&cluster, "new").await;
+    assert_eq!(old_leader.get_until(200, "/kv/k?consistency=lease").await.text(), "new");
 }

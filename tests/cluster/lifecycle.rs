@@ -228,6 +228,23 @@ async fn check_config_prints_effective_settings_and_sources() {
 }
 
 #[tokio::test]
+async fn check_config_keeps_the_paths_of_secret_files() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let secret = temp_dir.path().join("secret");
+    fs::write(&secret, "a secret of sufficient length").unwrap();
+    for key in ["cluster_secret_file", "former_cluster_secret_file", "admin_token_file"] {
+        let mut command = conure_db();
+        command.args(["--check-config", "--set", &format!("{key}={}", secret.display())]);
+        if key.starts_with("former") {
+            command.arg("--cluster-secret=the current secret");
+        }
+        let (_, text) = exit_code_and_output(&run(command).await);
+        assert!(text.contains(&format!("\n{key}: {secret:?}")), "{text}");
+        assert!(!text.contains("sufficient length"), "{text}");
+    }
+}
+
+#[tokio::test]
 async fn invalid_settings_exit_2_with_key_and_source() {
     let temp_dir = tempfile::tempdir().unwrap();
     let file = temp_dir.path().join("conure.yml");

@@ -1,14 +1,16 @@
-//! Logging in real nodes: request IDs on every node involved, slow requests, and log level changes.
+//! Logging in real nodes: request IDs on every node involved, slow requests, log level changes, and a reader that
+//! stalls.
 
+use std::process::Stdio;
 use std::time::Duration;
 
 use reqwest::Method;
 use serde_json::Value;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
 use crate::cluster::Cluster;
-use crate::harness::{Node, conuresh, run, until};
+use crate::harness::{DEFAULT_TIMEOUT, Node, conuresh, run, until};
 
 /// Waits for a line in the node's log that contains all of `texts`.
 async fn wait_for_log_line(node: &Node, texts: &[&str]) -> String {
@@ -83,6 +85,7 @@ async fn slow_request_is_logged_as_json_with_timings() {
     for line in node.log().lines() {
         let line: Value = serde_json::from_str(line).expect("every line is JSON");
         assert!(line["time"].is_string() && line["target"].is_string(), "{line}");
+        assert_eq!(line["node"], "node1", "{line}");
     }
 }
 
@@ -111,4 +114,32 @@ async fn log_level_changes_at_run_time() {
     node.request(Method::GET, "/livez", &unseen, "").await.unwrap();
     assert_eq!(shell(&["log-level"]).await.1, "node1 logs off\n");
     assert!(!node.log().contains("unseen"), "{}", node.log());
+}
+
+#[tokio::test]
+async fn unread_log_drops_lines_instead_of_blocking_the_node() {
+    const DROPPED: &str = "conuredb_log_lines_dropped_total";
+    let mut node = Node::start("node1", &[]).await;
+    node.terminate().await;
+    let mut command = tokio::process::Command::from(node.command());
+    let mut process = command.stderr(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
+    node.wait_until_ready().await;
+    // Each change of the filter is logged with the old and the new filter.
+    let long_filter = format!("info,{}=off", "x".repeat(4_000));
+    for _ in 0..600 {
+        assert_eq!(node.put("/log-level", long_filter.clone()).await.status, 200);
+    }
+    assert!(node.metric(DROPPED).await > Some(0.0));
+    node.put("/kv/k", "v").await.assert_ok();
+
+    let mut lines = BufReader::new(process.stderr.take().unwrap()).lines();
+    let report =
+        async { while !lines.next_line().await.unwrap().unwrap().contains("log lines because") {} };
+    tokio::time::timeout(DEFAULT_TIMEOUT, report).await.expect("a report of the dropped lines");
+}
+
+#[tokio::test]
+async fn joining_node_logs_its_leader() {
+    let cluster = Cluster::start(2, &[]).await;
+    wait_for_log_line(&cluster.nodes[1], &["node1 is the leader"]).await;
 }

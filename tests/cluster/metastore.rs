@@ -10,7 +10,7 @@ use conure_harness::free_port;
 use reqwest::Method;
 use tempfile::TempDir;
 
-use crate::harness::until;
+use crate::harness::{conuresh_at, run, until};
 
 /// Several nodes that share a working directory, as if started from one shell.
 struct MetaStores {
@@ -194,6 +194,11 @@ async fn cluster_survives_node_loss_and_changes_members() {
     }
     stores.put(1, "my-key", "foo").await;
     stores.wait_for_three_voters(&http_addr).await;
+    for arguments in [&["members"][..], &["top", "--once"]] {
+        let listing = run(conuresh_at(&http_addr, arguments)).await;
+        let text = String::from_utf8_lossy(&listing.stdout);
+        assert!(listing.status.success() && !text.contains("unexpected response"), "{listing:?}");
+    }
     stores.kill(2);
     stores.put(1, "my-key", "bar").await;
     stores.wait_for(3, "my-key", "bar").await;

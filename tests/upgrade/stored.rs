@@ -225,6 +225,8 @@ async fn backup_of_0_2_is_restored() {
 
 #[tokio::test]
 async fn killed_cluster_of_0_3_opens_at_new_addresses() {
+    // In a cluster with users, the secret lets the nodes announce their addresses.
+    const SECRET: &str = "--cluster-secret=a secret of sufficient length";
     let dir = extract(RELEASE_0_3, "cluster-killed.tar.gz").await;
     let expected = expected_records(RELEASE_0_3, "cluster.ndjson.gz", 145).await;
     let mut nodes = Vec::new();
@@ -236,7 +238,7 @@ async fn killed_cluster_of_0_3_opens_at_new_addresses() {
     let cluster = format!("--cluster={}", addresses.join(","));
     for node in &mut nodes {
         node.kill();
-        node.set_flags(&[RELAXED_TIMEOUTS, &[&cluster]].concat());
+        node.set_flags(&[RELAXED_TIMEOUTS, &[&cluster, SECRET]].concat());
         node.restart().await;
     }
     let apis: Vec<Api> =

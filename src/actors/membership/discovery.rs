@@ -93,9 +93,8 @@ impl Shared {
             }
             Step::Wait(reason) if !has_cluster => {
                 self.admin.set_join_failure(None);
-                if self.admin.refuse_requests(ClusterId::NONE, reason.clone()) {
-                    log::warn!("{reason}");
-                }
+                self.admin.refuse_requests(ClusterId::NONE, reason.clone());
+                self.log_seed_result("discovery", self.level_of_join_failure(), reason);
                 Vec::new()
             }
             Step::Bootstrap | Step::Wait(_) => Vec::new(),

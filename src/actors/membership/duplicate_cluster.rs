@@ -51,10 +51,11 @@ impl Shared {
                 }
                 Err(reason) => {
                     let PeerInfo { name, cluster_id, http_addr, .. } = &caller;
-                    log::warn!(
+                    let text = format!(
                         "{name} of cluster {cluster_id} treats this node as a member, but cannot be queried \
                          at {http_addr}: {reason}"
                     );
+                    self.log_seed_result(http_addr, log::Level::Warn, text);
                     break;
                 }
             }
@@ -139,11 +140,13 @@ impl Shared {
             Ok(()) => {
                 log::info!("joined cluster {} through {}", caller.cluster_id, caller.http_addr)
             }
-            Err(reason) => log::warn!(
-                "failed to join cluster {} through {}, will retry: {reason}",
-                caller.cluster_id,
-                caller.http_addr
-            ),
+            Err(reason) => {
+                let PeerInfo { cluster_id, http_addr, .. } = caller;
+                let text = format!(
+                    "failed to join cluster {cluster_id} through {http_addr}, will retry: {reason}"
+                );
+                self.log_seed_result(http_addr, log::Level::Warn, text);
+            }
         }
     }
 }

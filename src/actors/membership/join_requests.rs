@@ -1,6 +1,7 @@
 //! Requests from a node that no leader will contact: to join a cluster, or to announce a new address.
 
 use std::sync::{Arc, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use actix::Recipient;
 use tokio::time::{Instant, sleep};
@@ -14,6 +15,9 @@ use crate::types::AskedBy;
 
 /// The maximum number of addresses whose last result is remembered. A host name may keep resolving to new addresses.
 const MAX_LOGGED_SEEDS: usize = 1_024;
+
+/// The time after startup in which it is normal that other nodes are not running yet or have no leader.
+const STARTUP_PERIOD: Duration = Duration::from_secs(5);
 
 /// Sends a join request to each seed in turn until one succeeds. Returns whether another round is needed.
 ///
@@ -74,7 +78,7 @@ pub(super) async fn contact_seeds(
                 let refusal =
                     format!("failed to {action_text} through {seed}, will retry: {reason}");
                 shared.admin.set_join_failure(Some(refusal.clone()));
-                shared.log_seed_result(&seed, log::Level::Warn, refusal);
+                shared.log_seed_result(&seed, shared.level_of_join_failure(), refusal);
             }
         }
     }
@@ -88,16 +92,22 @@ pub(super) async fn contact_seeds(
 }
 
 impl Shared {
-    /// Logs the result of a request to a seed, unless it is the same as the previous result.
-    fn log_seed_result(&self, seed: &str, level: log::Level, message: String) {
+    /// Returns the level at which to log that this node cannot join yet: a warning, except just after startup.
+    pub(super) fn level_of_join_failure(&self) -> log::Level {
+        if self.admin.uptime() < STARTUP_PERIOD { log::Level::Info } else { log::Level::Warn }
+    }
+
+    /// Logs the result of a request to a seed, unless it is the same as the previous result and at the same level.
+    pub(super) fn log_seed_result(&self, seed: &str, level: log::Level, message: String) {
+        let result = (level, message);
         let mut last_results =
             self.last_seed_results.lock().unwrap_or_else(PoisonError::into_inner);
-        if last_results.get(seed) != Some(&message) {
-            log::log!(level, "{message}");
+        if last_results.get(seed) != Some(&result) {
+            log::log!(level, "{}", result.1);
             if last_results.len() >= MAX_LOGGED_SEEDS {
                 last_results.clear();
             }
-            last_results.insert(seed.to_owned(), message);
+            last_results.insert(seed.to_owned(), result);
         }
     }
 
@@ -173,7 +183,7 @@ impl Shared {
             Err(error) => {
                 let text =
                     format!("failed to announce this node's new address, will retry: {error}");
-                self.log_seed_result("leader", log::Level::Warn, text);
+                self.log_seed_result("leader", self.level_of_join_failure(), text);
                 *self.next_announcement_at() = Some(Instant::now() + ANNOUNCE_RETRY_DELAY);
             }
         }

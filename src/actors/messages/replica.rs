@@ -3,7 +3,7 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::time::Duration;
 
 use actix::prelude::*;
@@ -38,9 +38,12 @@ pub struct ReplicaAdmin {
     pub follow: Recipient<FollowCluster>,
 }
 
-/// A flag that shows whether the node is ready to accept writes.
+/// Flags that show whether the node is ready to accept writes, and whether it is up to date.
 #[derive(Debug, Default)]
-pub struct Mode(AtomicU8);
+pub struct Mode {
+    state: AtomicU8,
+    is_behind: AtomicBool,
+}
 
 impl Mode {
     const NORMAL: u8 = 1;
@@ -48,11 +51,21 @@ impl Mode {
     /// Returns whether the node is in its initial sync: it is new, and accepts no writes until it has fetched the data
     /// of its peers.
     pub fn is_syncing(&self) -> bool {
-        self.0.load(Ordering::Acquire) != Mode::NORMAL
+        self.state.load(Ordering::Acquire) != Mode::NORMAL
     }
 
     pub fn set_normal(&self) {
-        self.0.store(Mode::NORMAL, Ordering::Release);
+        self.state.store(Mode::NORMAL, Ordering::Release);
+    }
+
+    /// Returns whether the node has skipped writes of its peers because its disk was full, and has not caught up yet.
+    pub(crate) fn is_behind(&self) -> bool {
+        self.is_behind.load(Ordering::Acquire)
+    }
+
+    /// Returns whether the flag has changed.
+    pub(crate) fn set_behind(&self, is_behind: bool) -> bool {
+        self.is_behind.swap(is_behind, Ordering::AcqRel) != is_behind
     }
 }
 

@@ -50,6 +50,9 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(50);
 /// The interval between checks for those responses.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The time after which an unreachable peer is worth a warning. A peer that restarts is back sooner.
+const WARN_AFTER: Duration = Duration::from_secs(5);
+
 /// The error of a request that got no response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LinkError {
@@ -157,7 +160,7 @@ impl Link {
             queue,
             stalled: stalled.clone(),
             version: version.clone(),
-            reachable: true,
+            outage: None,
         };
         dialer.spawner.spawn(task.run());
         Link { address, calls, stalled, version, metrics }
@@ -234,8 +237,13 @@ struct LinkTask {
     queue: mpsc::Receiver<Call>,
     stalled: Arc<Notify>,
     version: Arc<AtomicU16>,
-    /// Whether the last connection attempt succeeded, so that only changes are logged.
-    reachable: bool,
+    /// Set while connection attempts fail, so that only changes are logged.
+    outage: Option<Outage>,
+}
+
+struct Outage {
+    since: Instant,
+    has_warned: bool,
 }
 
 impl LinkTask {
@@ -272,14 +280,24 @@ impl LinkTask {
     }
 
     fn log_connect_result(&mut self, failure: Option<String>) {
-        match (&failure, self.reachable) {
-            (Some(reason), true) => {
-                log::warn!("failed to connect to peer {}: {reason}", self.address)
+        let address = &self.address;
+        let Some(reason) = failure else {
+            if self.outage.take().is_some() {
+                log::info!("reconnected to peer {address}");
             }
-            (None, false) => log::info!("reconnected to peer {}", self.address),
-            _ => {}
+            return;
+        };
+        match &mut self.outage {
+            None => {
+                log::info!("failed to connect to peer {address}: {reason}");
+                self.outage = Some(Outage { since: Instant::now(), has_warned: false });
+            }
+            Some(outage) if !outage.has_warned && outage.since.elapsed() >= WARN_AFTER => {
+                log::warn!("failed to connect to peer {address} for {WARN_AFTER:?}: {reason}");
+                outage.has_warned = true;
+            }
+            Some(_) => {}
         }
-        self.reachable = failure.is_none();
     }
 
     /// Runs one connection until it breaks, stalls or is no longer wanted.

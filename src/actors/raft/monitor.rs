@@ -39,6 +39,7 @@ pub use self::run as follow;
 pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
     let mut changes = raft.metrics();
     let mut leader: Option<NodeId> = None;
+    let mut is_leader_logged = true;
     let mut elected_term = None;
     let mut membership = None;
     // Keep the timer across iterations: each entry causes several metrics changes.
@@ -82,16 +83,18 @@ pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
                 metrics.leader_changes.inc();
                 let spawner = &context.peers.dialer().spawner;
                 spawner.spawn(takeover::query_voter_leases(context.clone(), raft_metrics.clone()));
-                let leader_node =
-                    leader.and_then(|id| raft_metrics.membership_config.get_node(&id));
-                match leader_node {
-                    Some(node) => log::info!(
-                        "{} is the leader in term {}",
-                        node.name,
-                        raft_metrics.current_term
-                    ),
-                    None => log::info!("no leader is known in term {}", raft_metrics.current_term),
+                is_leader_logged = leader.is_none();
+                if leader.is_none() {
+                    log::info!("no leader is known in term {}", raft_metrics.current_term);
                 }
+            }
+            // A node that is joining learns the leader's name only later, with the membership.
+            if !is_leader_logged
+                && let Some(node) =
+                    leader.and_then(|id| raft_metrics.membership_config.get_node(&id))
+            {
+                is_leader_logged = true;
+                log::info!("{} is the leader in term {}", node.name, raft_metrics.current_term);
             }
         }
         // Wake up periodically too: losing contact with the leader causes no metrics change.

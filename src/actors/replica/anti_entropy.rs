@@ -47,6 +47,8 @@ struct Scan {
     /// Set if the peer omitted a value that it assumed this node had, but this node lacks it. The retry of that chunk
     /// requests all values.
     needs_all_values: bool,
+    /// Set if values were skipped because the disk was full. The scan then does not advance the version vector.
+    has_skipped_values: bool,
     count: usize,
 }
 
@@ -60,7 +62,7 @@ impl Core {
         let mut target = None;
         let mut peer_found_at = Instant::now();
         let mut next_scan_at = Instant::now();
-        let mut was_resyncing = false;
+        let (mut was_resyncing, mut was_full) = (false, false);
         let (mut next, mut peers_changed) = (Instant::now(), self.peers_changed.subscribe());
         loop {
             self.next_tick(next, &mut peers_changed).await;
@@ -70,6 +72,9 @@ impl Core {
             let is_resyncing = replica.before.is_some();
             if is_resyncing != was_resyncing {
                 (scan, was_resyncing) = (None, is_resyncing);
+            }
+            if std::mem::replace(&mut was_full, self.is_disk_full()) && !was_full {
+                next_scan_at = Instant::now();
             }
             self.finish_sync_if_done(&replica, &mut target);
             let to = match is_resyncing {
@@ -96,7 +101,13 @@ impl Core {
             let current_scan = scan.get_or_insert_default();
             self.env.metrics.replica_walks.inc();
             match self.continue_scan(&to, current_scan, is_resyncing).await {
+                Ok(()) if current_scan.has_skipped_values => {
+                    let delay = (20 * started.elapsed()).max(STREAM_GRACE_PERIOD);
+                    next_scan_at = Instant::now() + delay.min(self.options.walk_pause);
+                    (scan, was_full) = (None, true);
+                }
                 Ok(()) => {
+                    self.note_caught_up();
                     let (count, elapsed) = (current_scan.count, started.elapsed());
                     log::info!(
                         "anti-entropy scan of {} finished: fetched {count} versions",
@@ -135,9 +146,13 @@ impl Core {
         let vector = &replica.standing.vector;
         if missing.as_ref().is_some_and(|(wanted, _)| vector.covers_all(wanted)) {
             *missing = None;
+            self.note_caught_up();
         }
         let ahead =
             self.peers.borrow().ahead_of(vector).next().map(|(_, it)| it.sync_state.vector.clone());
+        if ahead.is_none() {
+            self.note_caught_up();
+        }
         let (wanted, since) = match missing {
             Some(missing) => missing,
             None => missing.insert((ahead?, Instant::now())),
@@ -188,7 +203,7 @@ impl Core {
                 most_bytes: max_bytes,
             };
             let reply = self.send_request(to, body).await?;
-            let SyncReplyBody::Piece { records, to: end } = reply.told else {
+            let SyncReplyBody::Piece { mut records, to: end } = reply.told else {
                 return Err("the peer cannot serve a scan now".into());
             };
             let peer_state = reply.head.standing;
@@ -201,14 +216,16 @@ impl Core {
             if is_resyncing {
                 self.apply_resync_chunk(peer_state, scan, &min_vector, records, &end).await?;
             } else {
-                let coverage = match end.is_none() || planted(PlantedBug::WalkEndsEarly) {
+                scan.has_skipped_values |= self.skip_values_if_full(&mut records);
+                let is_complete = end.is_none() && !scan.has_skipped_values;
+                let coverage = match is_complete || planted(PlantedBug::WalkEndsEarly) {
                     true => Coverage::Walk(min_vector.clone()),
                     false => Coverage::Same,
                 };
-                let step_result =
-                    self.commit_step(self.merge_step(peer_state, records, coverage)).await?;
+                let is_needed = !records.is_empty() || !scan.has_skipped_values;
+                let step = self.merge_step(peer_state, records, coverage);
                 // The merge takes effect (`is_done`) only if both nodes have the same GC horizon.
-                if !step_result.is_done {
+                if is_needed && !self.commit_step(step).await?.is_done {
                     return Err("the GC horizons of the two nodes differ".into());
                 }
             }

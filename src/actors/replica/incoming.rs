@@ -180,13 +180,13 @@ impl Core {
             self.try_commit_step(self.merge_step(peer_state, records, coverage))
         };
         match body {
-            SyncRequestBody::Stream { origin, after, through, records } if is_member => {
-                merge(
-                    header.standing.clone(),
-                    records,
-                    Coverage::Stream { origin, after, through },
-                )
-                .await;
+            SyncRequestBody::Stream { origin, after, through, mut records } if is_member => {
+                if !self.skip_values_if_full(&mut records) {
+                    let coverage = Coverage::Stream { origin, after, through };
+                    merge(header.standing.clone(), records, coverage).await;
+                } else if !records.is_empty() {
+                    merge(header.standing.clone(), records, Coverage::Same).await;
+                }
             }
             SyncRequestBody::Mend { after, to, records } if is_member => {
                 if !records.is_empty() {

@@ -1,9 +1,13 @@
 //! Snapshot reception. Chunks are written to a separate store, which then replaces the current one.
 //!
 //! There is one transfer at a time, and a new one supersedes it. A complete snapshot is kept under its transfer number
-//! until Raft installs or discards it.
+//! until Raft installs or discards it. A transfer whose sender has gone silent is deleted.
+//!
+//! After a transfer has filled the disk, further ones are refused until there is more space. The snapshot may also have
+//! shrunk, so one is accepted from time to time, with exponential backoff.
 
 use std::io;
+use std::time::Duration;
 
 use actix::prelude::*;
 use bytes::Bytes;
@@ -18,12 +22,38 @@ use crate::metrics::Metrics;
 use crate::storage::backup::{Import, ImportError};
 use crate::storage::kv::AppliedState;
 
+/// The time without a chunk after which a transfer is abandoned. It exceeds the time for which a sender reconnects.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(12);
+
+/// The limits of the backoff between transfers to a disk whose free space has not grown.
+const MIN_SHORTAGE_BACKOFF: Duration = Duration::from_secs(60);
+const MAX_SHORTAGE_BACKOFF: Duration = Duration::from_secs(3_600);
+
+/// The record of a transfer that filled the disk.
+pub struct Shortage {
+    /// The free space that was not enough.
+    free_bytes: u64,
+    failed_at: Instant,
+    backoff: Duration,
+    /// The time of the last request to begin a transfer.
+    requested_at: Instant,
+}
+
+impl Shortage {
+    /// Returns whether a transfer may succeed with `free_bytes`. A small gain, as from a purged log, does not count.
+    fn may_be_over(&self, free_bytes: u64) -> bool {
+        free_bytes > self.free_bytes + self.free_bytes / 16
+            || self.failed_at.elapsed() >= self.backoff
+    }
+}
+
 /// A snapshot transfer in progress.
 pub struct Receiving {
     transfer: u64,
     import: Import,
     reorder: ReorderBuffer,
     started: Instant,
+    last_chunk_at: Instant,
 }
 
 impl Receiving {
@@ -34,6 +64,7 @@ impl Receiving {
         chunk: Bytes,
         metrics: &Metrics,
     ) -> Result<(), ImportError> {
+        self.last_chunk_at = Instant::now();
         self.reorder.insert(sequence, chunk)?;
         while let Some((sequence, chunk)) = self.reorder.pop() {
             let chunk_bytes = chunk.len() as u64;
@@ -52,11 +83,37 @@ impl StorageActor {
         }
     }
 
-    /// Converts a snapshot import error to an I/O error. If the disk is full, releases the reserve so that the retry
-    /// can use its space.
-    fn receive_error(&self, error: ImportError) -> io::Error {
+    /// Deletes a transfer that its sender has abandoned, and forgets a shortage once no snapshot is offered any more.
+    pub(super) fn expire_transfers(&mut self) {
+        if self.receiving.as_ref().is_some_and(|it| it.last_chunk_at.elapsed() >= IDLE_TIMEOUT) {
+            log::info!("deleting an incomplete snapshot: no data has arrived for {IDLE_TIMEOUT:?}");
+            self.abort_receiving();
+        }
+        let is_stale = |shortage: &Shortage| shortage.requested_at.elapsed() >= IDLE_TIMEOUT;
+        if self.receiving.is_none() && self.shortage.as_ref().is_some_and(is_stale) {
+            self.set_shortage(None);
+        }
+    }
+
+    fn set_shortage(&mut self, shortage: Option<Shortage>) {
+        self.space.set_snapshot_too_large(shortage.is_some());
+        self.shortage = shortage;
+    }
+
+    /// Converts the error of a transfer, whose file must have been deleted, to an I/O error. If the disk is full,
+    /// releases the reserve so that the retry can use its space.
+    fn receive_error(&mut self, error: ImportError) -> io::Error {
         if error.is_disk_full() {
+            let previous = self.shortage.as_ref().map_or(Duration::ZERO, |it| it.backoff);
+            let backoff = (2 * previous).clamp(MIN_SHORTAGE_BACKOFF, MAX_SHORTAGE_BACKOFF);
+            let (free_bytes, now) = (self.space.disk_free_bytes(), Instant::now());
+            let shortage = Shortage { free_bytes, failed_at: now, backoff, requested_at: now };
+            self.set_shortage(Some(shortage));
             self.space.note_full(&error);
+            return io::Error::other(format!(
+                "the disk is full: the snapshot needs more than the {free_bytes} bytes that are free ({error}); \
+                 free disk space, and the transfer starts again"
+            ));
         }
         io::Error::other(error)
     }
@@ -68,12 +125,24 @@ impl Handler<BeginReceive> for StorageActor {
     fn handle(&mut self, _: BeginReceive, _: &mut Self::Context) -> Self::Result {
         // Drop the previous transfer first, to free its disk space.
         self.abort_receiving();
+        if let Some(shortage) = &mut self.shortage {
+            shortage.requested_at = Instant::now();
+            if !shortage.may_be_over(self.space.disk_free_bytes()) {
+                let message = "the receiver's disk is too small for the snapshot";
+                return Err(io::Error::new(io::ErrorKind::StorageFull, message));
+            }
+        }
         self.last_transfer += 1;
         let created = Import::begin(&self.kv, self.last_transfer);
         let import = created.map_err(|error| self.receive_error(error.into()))?;
         let (transfer, started) = (self.last_transfer, Instant::now());
-        self.receiving =
-            Some(Receiving { transfer, import, reorder: ReorderBuffer::default(), started });
+        self.receiving = Some(Receiving {
+            transfer,
+            import,
+            reorder: ReorderBuffer::default(),
+            started,
+            last_chunk_at: started,
+        });
         Ok(self.last_transfer)
     }
 }
@@ -109,10 +178,12 @@ impl Handler<FinishReceive> for StorageActor {
             Ok(state) => {
                 self.metrics.snapshot_receive.observe(finished.started.elapsed());
                 self.received.insert(finished.transfer, finished.import);
+                self.set_shortage(None);
                 Ok(state)
             }
             Err(error) => {
                 self.metrics.snapshot_receive_failures.inc();
+                drop(finished);
                 Err(self.receive_error(error))
             }
         }

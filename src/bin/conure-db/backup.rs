@@ -272,16 +272,24 @@ pub fn shell_quote(path: &Path) -> String {
 fn describe_restore(args: &RestoreArgs, node: &NewNode, outcome: &Restored) -> String {
     let (directory, header) = (args.data_dir.display(), &outcome.about);
     format!(
-        "restored  revision {} of cluster {}, taken {}\n          into {directory}, as {} of the new cluster {}\n\
+        "restored  revision {} of cluster {}, taken {}\n          into {directory}, as {} of {}\n\
          {}{}\n",
         header.revision,
         header.cluster_id,
         taken_at(header),
         node.name,
-        node.cluster_id,
+        describe_cluster(node, outcome),
         next_revision_line(outcome),
         start_instructions(node, &args.data_dir, outcome),
     )
+}
+
+/// Names what a restored node belongs to. An eventually consistent store keeps its ID.
+pub fn describe_cluster(node: &NewNode, outcome: &Restored) -> String {
+    match outcome.is_eventual {
+        true => "the same store".to_owned(),
+        false => format!("the new cluster {}", node.cluster_id),
+    }
 }
 
 /// Returns instructions for starting the node in a newly restored directory.

@@ -11,7 +11,7 @@ use conuredb::storage::backup::restore::{NewNode, Restored, restore};
 use conuredb::storage::disk::{Disk, OverlayDisk};
 use conuredb::storage::store::StoreOptions;
 
-use crate::backup::{new_node, next_revision_line, start_instructions};
+use crate::backup::{describe_cluster, new_node, next_revision_line, start_instructions};
 use crate::offline::{
     Failure, Verdict, data_dir, display_or, format_count, open_stopped, open_target, run_tool,
 };
@@ -101,10 +101,10 @@ fn describe_recovery(args: &Args, node: &NewNode, outcome: &Restored) -> String 
         }
     };
     format!(
-        "recovered revision {} into {directory}, as {} of the new cluster {}\n{}          {}\n{join_hint}",
+        "recovered revision {} into {directory}, as {} of {}\n{}          {}\n{join_hint}",
         outcome.about.revision,
         node.name,
-        node.cluster_id,
+        describe_cluster(node, outcome),
         next_revision_line(outcome),
         start_instructions(node, &args.into, outcome),
     )

@@ -28,7 +28,7 @@ use conuredb::metrics::Metrics;
 use conuredb::os::net::TcpNetwork;
 use conuredb::os::seeds::HttpSeeds;
 use conuredb::os::tls::{Tls, TlsNetwork};
-use conuredb::os::{OsClock, OsRandom, files, heap, process};
+use conuredb::os::{OsClock, OsRandom, files, heap, log_output, process};
 use conuredb::storage::disk::{self, Disk};
 use conuredb::storage::log::LogOptions;
 use conuredb::storage::store::StoreOptions;
@@ -71,7 +71,7 @@ pub fn run_with_mode(cli: &Cli, eventual: Option<EventualSettings>) -> ExitCode 
         print!("{}", config.to_yaml());
         return ExitCode::SUCCESS;
     }
-    let log = match LogSwitch::new(&config.log_level, config.log_format) {
+    let log = match log_output::logger(&config.log_level, config.log_format, &config.node_id) {
         Ok(log) => log,
         Err(error) => {
             eprintln!("conure-db: log_level: {error}");
@@ -82,13 +82,15 @@ pub fn run_with_mode(cli: &Cli, eventual: Option<EventualSettings>) -> ExitCode 
         eprintln!("conure-db: {error}");
         return ExitCode::FAILURE;
     }
-    match System::new().block_on(serve(config, log, eventual)) {
+    let code = match System::new().block_on(serve(config, log, eventual)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(reason) => {
             log::error!("{reason}");
             ExitCode::FAILURE
         }
-    }
+    };
+    log_output::flush();
+    code
 }
 
 /// Names an arbiter's thread `consensus`, and returns its runtime.
@@ -144,6 +146,7 @@ async fn serve(
         },
         on_fatal: Arc::new(|reason| {
             log::error!("fatal error, stopping the node: {reason}");
+            log_output::flush();
             std::process::exit(1);
         }),
     };

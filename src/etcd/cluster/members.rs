@@ -73,7 +73,7 @@ pub async fn list_members(call: &Call) -> Result<Vec<Member>, Status> {
 pub async fn status(_: StatusRequest, call: Arc<Call>) -> Result<StatusResponse, Status> {
     let status = node::status(call.frontend()).await.map_err(error::from_node_error)?;
     let no_leader = status.leader.is_none().then(|| "etcdserver: no leader".to_owned());
-    let alarms = alarms(&call);
+    let alarms = cluster_alarms(&call);
     let alarms = alarms
         .iter()
         .map(|alarm| format!("memberID:{} alarm:{} ", alarm.node_id, alarm_name(alarm)));
@@ -101,6 +101,13 @@ pub fn alarms(call: &Call) -> BTreeSet<Alarm> {
     alarms
 }
 
+/// Returns [`alarms`], plus `NOSPACE` for each other member whose disk is full. Those do not affect this node's health.
+fn cluster_alarms(call: &Call) -> BTreeSet<Alarm> {
+    let full_peers = call.frontend().metrics.peers.full_peers().into_keys();
+    let of_peers = full_peers.map(|node_id| Alarm { kind: AlarmKind::NoSpace, node_id });
+    alarms(call).into_iter().chain(of_peers).collect()
+}
+
 fn alarm_name(alarm: &Alarm) -> &'static str {
     match alarm.kind {
         AlarmKind::NoSpace => "NOSPACE",
@@ -119,7 +126,7 @@ pub async fn alarm(request: AlarmRequest, call: Arc<Call>) -> Result<AlarmRespon
     let affected = match (request.action, alarm) {
         (GET, _) => {
             let is_requested = |alarm: &Alarm| kind.is_none_or(|kind| kind == alarm.kind);
-            alarms(&call).into_iter().filter(is_requested).collect()
+            cluster_alarms(&call).into_iter().filter(is_requested).collect()
         }
         (ACTIVATE, Some(alarm)) => match set_alarm(alarm, true, &call).await? {
             true => vec![alarm],

@@ -9,6 +9,7 @@ use actix::prelude::{Message, Recipient};
 use actix_web::HttpRequest;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
+use serde_json::json;
 
 use crate::actors::messages::replica::GetStoreId;
 use crate::actors::messages::{Join, Member, PeerProgress, Remove, RequestError, Role, Transfer};
@@ -39,7 +40,10 @@ pub async fn status(request: &HttpRequest, state: &State) -> HandlerResult {
     // An eventually consistent store opens no Raft port.
     let leader =
         leader_field(|leader| &leader.raft_addr).filter(|_| state.gateway.replica.is_none());
-    Ok(Reply::sorted_json(&api::Status {
+    let mut full_members = Vec::from_iter(state.metrics.peers.full_peers().into_values());
+    full_members.extend((state.metrics.storage_full.get() != 0).then(|| status.node_name.clone()));
+    full_members.sort();
+    let mut document = json!(api::Status {
         is_leader: status.role == Role::Leader,
         leader: leader.unwrap_or_default(),
         leader_id: Some(leader_field(|leader| &leader.name).unwrap_or_default()),
@@ -59,7 +63,11 @@ pub async fn status(request: &HttpRequest, state: &State) -> HandlerResult {
         oldest_revision: status.oldest_revision,
         protocol_level: status.level,
         open: state.options.is_reachable && access_control::is_auth_disabled(state),
-    }))
+    });
+    if !full_members.is_empty() {
+        document["full_members"] = json!(full_members);
+    }
+    Ok(Reply::sorted_json(&document))
 }
 
 /// `GET /raft/config`

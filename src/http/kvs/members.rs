@@ -64,6 +64,8 @@ struct Health<'a> {
     mode: &'a str,
     member_count: usize,
     node_id: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reason: Option<&'a str>,
 }
 
 #[derive(Serialize)]
@@ -141,7 +143,11 @@ pub async fn health(replicas: &Replicas, state: &State) -> HandlerResult {
     };
     let member_count = members(replicas).await?.len().max(1);
     let node_id = &state.options.node_name;
-    Ok(Reply::json(&Health { status: "ok", mode, member_count, node_id }))
+    let reason = replicas.mode.is_behind().then_some(
+        "this node is missing writes of other members because its disk was full; it catches up once it has space",
+    );
+    let status = if reason.is_some() { "behind" } else { "ok" };
+    Ok(Reply::json(&Health { status, mode, member_count, node_id, reason }))
 }
 
 async fn add(

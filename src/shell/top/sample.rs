@@ -6,11 +6,18 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 
-use crate::client::{Client, ClientError, Member, Observation, Samples};
+use crate::client::{Client, ClientError, Member, Observation, Problem, Samples};
 use crate::shell::output::for_terminal_or_script;
+use crate::shell::print::DISK_FULL;
 
 const REQUESTS: &str = "conuredb_http_requests_total";
 const LATENCY: &str = "conuredb_http_request_duration_seconds_bucket";
+
+const STORAGE_FULL: &str = "conuredb_storage_full";
+const PEER_STORAGE_FULL: &str = "conuredb_peer_storage_full";
+
+/// The note on a metaStore node without `--http-addr`, which has no status to show.
+const KEY_API_ONLY: &str = "key API only";
 
 /// The routes that serve data, as opposed to status requests about the node.
 const DATA_ROUTES: [&str; 2] = ["route=\"kv\"", "route=\"txn\""];
@@ -39,6 +46,8 @@ pub struct Row {
     pub p99: Option<Duration>,
     /// Combined size of the database file and the log.
     pub disk_bytes: u64,
+    /// Whether its disk is full, according to itself or the leader.
+    pub is_full: bool,
 }
 
 impl ClusterSample {
@@ -69,6 +78,11 @@ impl ClusterSample {
             .filter(|observation| observation.status.is_leader)
             .max_by_key(|observation| observation.status.term);
         let lag_of = |name: &str| leader.and_then(|leader| leader.stats.peers.get(name)?.lag);
+        let is_full_for_leader = |name: &str| {
+            let label = format!("peer=\"{name}\"");
+            let mut full = leader.iter().flat_map(|it| it.metrics.series(PEER_STORAGE_FULL));
+            full.any(|(labels, _)| labels == [&label])
+        };
         let earlier: BTreeMap<&str, &Observation> = before
             .members
             .iter()
@@ -79,6 +93,7 @@ impl ClusterSample {
                 node: member.id.clone(),
                 http: member.http_address.clone(),
                 lag: lag_of(&member.id),
+                is_full: is_full_for_leader(&member.id),
                 ..Row::default()
             };
             match response {
@@ -99,6 +114,7 @@ impl ClusterSample {
                         p50: latency(0.5),
                         p99: latency(0.99),
                         disk_bytes: now.status.db_bytes + now.stats.log_bytes,
+                        is_full: now.metrics.series(STORAGE_FULL).any(|(_, value)| value > 0.0),
                         ..base_row
                     }
                 }
@@ -201,11 +217,18 @@ pub fn reason_for_listing(error: &ClientError) -> String {
     }
 }
 
+/// Returns whether `error` comes from the bare-key API, which took the path of a status request for a key.
+pub fn serves_only_keys(error: &ClientError) -> bool {
+    let is_missing_key = |problem: &Problem| problem.title.contains("Failed to GET");
+    error.problem().is_some_and(|problem| problem.status == 404 && is_missing_key(problem))
+}
+
 /// Returns a short reason why a member did not respond.
 pub fn short_reason(error: &ClientError) -> String {
     match error {
         ClientError::Unreachable { .. } => "not reachable".to_owned(),
         ClientError::Lost { .. } | ClientError::Silent { .. } => "no response".to_owned(),
+        other if serves_only_keys(other) => KEY_API_ONLY.to_owned(),
         other if other.is_code("forbidden") => "permission denied".to_owned(),
         other if other.is_code("unauthorized") => "login required".to_owned(),
         other => other.to_string(),
@@ -229,7 +252,7 @@ impl Row {
                 nothing(),
                 nothing(),
                 nothing(),
-                nothing(),
+                if self.is_full { DISK_FULL.to_owned() } else { nothing() },
                 self.http.clone(),
             ];
         }
@@ -246,7 +269,7 @@ impl Row {
             rate(self.writes_per_second),
             time(self.p50),
             time(self.p99),
-            format_size(self.disk_bytes),
+            format_size(self.disk_bytes) + if self.is_full { ", full" } else { "" },
             self.http.clone(),
         ]
     }
@@ -256,14 +279,14 @@ impl Row {
         let seconds = |time: Option<Duration>| time.map(|time| time.as_secs_f64());
         match error {
             Some(why) => {
-                json!({ "id": node, "http_address": http, "reachable": false, "error": why, "lag": lag })
+                json!({ "id": node, "http_address": http, "reachable": why == KEY_API_ONLY, "error": why, "lag": lag })
             }
             None => json!({
                 "id": node, "http_address": http, "reachable": true, "role": role, "term": term, "lag": lag,
                 "applied_index": applied_index, "revision": revision,
                 "reads_per_second": self.reads_per_second, "writes_per_second": self.writes_per_second,
                 "p50_seconds": seconds(self.p50), "p99_seconds": seconds(self.p99),
-                "disk_bytes": self.disk_bytes,
+                "disk_bytes": self.disk_bytes, "disk_full": self.is_full,
             }),
         }
     }

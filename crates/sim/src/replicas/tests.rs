@@ -187,3 +187,31 @@ fn writes_of_a_previous_origin_are_fetched_promptly() {
         assert!(has_key(&world, "n2", "k"));
     });
 }
+
+/// The values that the node cannot store come before the deletes, both in the stream and in key order.
+#[test]
+fn full_node_takes_deletes_and_then_catches_up() {
+    World::run(7, |world| async move {
+        start_both(&world, LONG_EVICTION_TIMEOUT).await;
+        world.set_free_space("n2", Some(1 << 20));
+        let key = |number: usize| Key::new(format!("z{number:03}")).expect("invalid key");
+        let (condition, count) = (Condition::None, 300);
+        for number in 0..count {
+            let (value, lifetime) = (Bytes::from(vec![0; 8_000]), Lifetime::Unbounded);
+            write(&world, "n1", Operation::Put { key: key(number), value, condition, lifetime })
+                .await;
+            sleep(Duration::from_millis(30)).await;
+        }
+        for number in 0..20 {
+            put(&world, "n1", &format!("a{number}")).await;
+        }
+        sleep(CONVERGENCE_TIMEOUT).await;
+        assert!(!has_key(&world, "n2", "a19"), "the disk should still be full");
+        for number in 0..count {
+            write(&world, "n1", Operation::Delete { key: key(number), condition }).await;
+        }
+        sleep(MINUTE).await;
+        assert!(!has_key(&world, "n2", "z000") && has_key(&world, "n2", "a19"));
+        put(&world, "n2", "own").await;
+    });
+}

@@ -23,6 +23,7 @@ mod rival_clusters;
 mod rollback;
 mod slow_disk;
 mod slow_links;
+mod snapshot_space;
 mod snapshot_transfer;
 mod stale_reads;
 mod stall;

@@ -95,7 +95,7 @@ fn warn_about_slow_links(
 ) {
     warned_at.retain(|_, at| at.elapsed() < WARNING_INTERVAL);
     for (id, node) in standby_peers(metrics) {
-        let round_trip = context.peers.round_trip(id);
+        let round_trip = context.peers.lasting_round_trip(id);
         let Some(needed) = context.timing.election_timeout_needed_for(round_trip) else { continue };
         warned_at.entry(id).or_insert_with(|| {
             log::warn!(

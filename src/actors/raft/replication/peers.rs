@@ -155,6 +155,11 @@ impl Peers {
         self.round_trips().estimate(node_id).unwrap_or_default()
     }
 
+    /// Returns a round-trip time that the last several requests to a member all took, or zero if there were too few.
+    pub(crate) fn lasting_round_trip(&self, node_id: NodeId) -> Duration {
+        self.round_trips().lasting(node_id).unwrap_or_default()
+    }
+
     fn round_trips(&self) -> MutexGuard<'_, RoundTrips> {
         self.round_trips.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -210,7 +215,7 @@ impl Peers {
             Err(PeerError::Link(LinkError::TakenBack { .. })) => {}
             Err(PeerError::Link(_)) => peer_metrics.count_failure(lane.name()),
             Ok(_) if is_immediate && was_connected => {
-                self.round_trips().record(node_id, started.elapsed());
+                self.round_trips().record(node_id, started);
             }
             Ok(_) if lane == Lane::Heartbeat && !is_immediate => {
                 peer_metrics.observe_round_trip(&node.name, started.elapsed());

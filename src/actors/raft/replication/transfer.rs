@@ -51,6 +51,10 @@ pub enum SendError {
 /// and every pause of the receiver would lower the average rate.
 const MAX_BURST: Duration = Duration::from_millis(100);
 
+/// The longest pause between two chunks, however low the rate limit. The receiver deletes a transfer that is silent for
+/// longer.
+const MAX_CHUNK_INTERVAL: Duration = Duration::from_secs(8);
+
 /// The timeout and rate limit of a snapshot transfer.
 #[derive(Debug, Clone, Copy)]
 pub struct Pace {
@@ -65,7 +69,9 @@ impl Pace {
     fn time_for(&self, chunk_bytes: usize) -> Duration {
         match self.bytes_per_second {
             0 => Duration::ZERO,
-            rate => Duration::from_secs_f64(chunk_bytes as f64 / rate as f64),
+            rate => {
+                Duration::from_secs_f64(chunk_bytes as f64 / rate as f64).min(MAX_CHUNK_INTERVAL)
+            }
         }
     }
 }
@@ -153,8 +159,13 @@ fn map_storage_error<T>(result: Result<T, io::Error>) -> Result<T, RequestError>
 
 /// Starts receiving a snapshot.
 pub async fn begin(storage: &Addr<StorageActor>) -> Result<Response, RequestError> {
-    let transfer = map_storage_error(storage.send(BeginReceive).await.map_err(unavailable)?)?;
-    Ok(Response::SnapshotBegun { transfer })
+    match storage.send(BeginReceive).await.map_err(unavailable)? {
+        // The cause was logged when the disk filled up, so do not have the caller log each refusal.
+        Err(error) if error.kind() == io::ErrorKind::StorageFull => {
+            Ok(Response::Failed(RequestError::Storage { detail: error.to_string() }))
+        }
+        result => map_storage_error(result).map(|transfer| Response::SnapshotBegun { transfer }),
+    }
 }
 
 /// Stores a received chunk.

@@ -14,7 +14,7 @@ pub fn add_to(schemas: &mut Map<String, Value>) {
         role: role(), term: number(), commit_index: number(), applied_index: number(), revision: number(),
         cluster_id: text(), version: text(), db_bytes: number(), db_bytes_live: number(),
         compacting: flag(), compactions: number(), oldest_revision: number(), protocol_level: number(),
-        open: flag(),
+        open: flag(), full_members?: list(text()),
     };
     add("Status", status);
     let server =

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{Admin, peer_node};
 use crate::actors::messages::{Join, Member, RequestError};
@@ -90,7 +90,16 @@ impl Admin {
         }
         let request = Request::Standing { node_id: own };
         let response = context.peers.ask(leader, &node, Lane::Forward, &request, RPC_TIMEOUT);
-        let failure = match response.await {
+        let response = response.await;
+        let failed_at = Instant::now();
+        if response.as_ref().is_err_and(PeerError::surely_unsent) {
+            // Blame the leader's address only if its heartbeats continue. Otherwise the leader has failed.
+            sleep(2 * context.timing.heartbeat_interval).await;
+            if context.freshness.time_since_contact().is_none_or(|it| it >= failed_at.elapsed()) {
+                return;
+            }
+        }
+        let failure = match response {
             Err(error) if error.surely_unsent() => Some(format!(
                 "this node receives heartbeats from its leader but cannot connect to it: {error}. Set \
                  raft_advertise_addr on {} to an address that the other nodes can reach",

@@ -56,6 +56,10 @@ impl Admin {
         !self.context.reader.snapshot().is_unwritten()
     }
 
+    pub(crate) fn uptime(&self) -> Duration {
+        self.context.started.elapsed()
+    }
+
     /// Returns the time since the last leader contact, or since startup if there has been none.
     pub(crate) fn time_since_leader_contact(&self) -> Duration {
         self.context.silence().unwrap_or_else(|| self.context.started.elapsed())
