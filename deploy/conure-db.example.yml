@@ -172,7 +172,7 @@ raft:
   #heartbeat_interval: 100ms
 
   # The range of the randomized election timeout. A leader whose machine is unreachable is replaced after the minimum;
-  # one that hangs, after the maximum plus one randomized timeout. The minimum must cover three round trips between
+  # one that hangs, after 4/3 of the minimum. The minimum must cover three round trips between
   # nodes. If only one is set, the other follows from it.
   #election_timeout_min: 1s
   #election_timeout_max: 2s
