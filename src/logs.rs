@@ -9,6 +9,7 @@
 //! not parse the message.
 
 mod rejections;
+mod repeats;
 
 use std::fmt;
 use std::io::{self, Write};
@@ -20,6 +21,7 @@ use log::{LevelFilter, Log, Metadata, Record};
 use serde_json::{Map, Value};
 
 pub(crate) use self::rejections::RejectionLog;
+use self::repeats::Repeats;
 
 /// The limits on a filter's length and number of directives. The filter is evaluated for every record.
 pub const MAX_FILTER_BYTES: usize = 4 * 1024;
@@ -154,6 +156,7 @@ struct Shared {
     /// Held while the filter is changed, so that the global maximum level stays consistent with it.
     changing: Mutex<()>,
     is_installed: AtomicBool,
+    repeats: Repeats,
 }
 
 struct ActiveFilter {
@@ -192,6 +195,7 @@ impl LogSwitch {
             setup,
             changing: Mutex::default(),
             is_installed: AtomicBool::new(false),
+            repeats: Repeats::default(),
         })))
     }
 
@@ -233,7 +237,20 @@ impl Log for LogSwitch {
     }
 
     fn log(&self, record: &Record<'_>) {
-        self.0.current.load().logger.log(record);
+        let logger = &self.0.current.load().logger;
+        if record.level() > log::Level::Warn || !logger.enabled(record.metadata()) {
+            return logger.log(record);
+        }
+        let text = record.args().to_string();
+        match self.0.repeats.admit(&text) {
+            None => {}
+            Some(0) => logger.log(record),
+            Some(count) => {
+                let args = format_args!("{text} repeated={count}");
+                logger
+                    .log(&Record::builder().metadata(record.metadata().clone()).args(args).build());
+            }
+        }
     }
 
     fn flush(&self) {}

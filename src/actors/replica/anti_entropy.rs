@@ -216,7 +216,12 @@ impl Core {
             if is_resyncing {
                 self.apply_resync_chunk(peer_state, scan, &min_vector, records, &end).await?;
             } else {
-                scan.has_skipped_values |= self.skip_values_if_full(&mut records);
+                // Such a scan will be repeated, and should not log the same tombstones each time.
+                if scan.has_skipped_values && self.is_disk_full() {
+                    self.keep_only_deletes(&mut records);
+                } else {
+                    scan.has_skipped_values |= self.skip_values_if_full(&mut records);
+                }
                 let is_complete = end.is_none() && !scan.has_skipped_values;
                 let coverage = match is_complete || planted(PlantedBug::WalkEndsEarly) {
                     true => Coverage::Walk(min_vector.clone()),

@@ -17,12 +17,10 @@ impl Core {
     /// Removes all records but the deletes that free space, if the disk is full and some record has a value. Returns
     /// whether it did so. The merge must then not advance the version vector.
     pub(super) fn skip_values_if_full(&self, records: &mut Vec<ReplicatedRecord>) -> bool {
-        let has_value = |record: &ReplicatedRecord| matches!(record.content, Content::Value(_));
         if !self.is_disk_full() || !records.iter().any(has_value) {
             return false;
         }
-        let state = self.env.reader.snapshot();
-        records.retain(|record| !has_value(record) && !matches!(state.get(&record.key), Ok(None)));
+        self.keep_only_deletes(records);
         if self.env.mode.set_behind(true) {
             log::warn!(
                 "this node is behind the other members: its disk is full, so it takes only their deletes. Delete keys \
@@ -32,9 +30,19 @@ impl Core {
         true
     }
 
+    /// Removes all records but the tombstones of keys that this node still holds.
+    pub(super) fn keep_only_deletes(&self, records: &mut Vec<ReplicatedRecord>) {
+        let state = self.env.reader.snapshot();
+        records.retain(|record| !has_value(record) && !matches!(state.get(&record.key), Ok(None)));
+    }
+
     pub(super) fn note_caught_up(&self) {
         if self.env.mode.set_behind(false) {
             log::info!("this node has caught up with the other members");
         }
     }
+}
+
+fn has_value(record: &ReplicatedRecord) -> bool {
+    matches!(record.content, Content::Value(_))
 }

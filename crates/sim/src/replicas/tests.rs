@@ -193,25 +193,26 @@ fn writes_of_a_previous_origin_are_fetched_promptly() {
 fn full_node_takes_deletes_and_then_catches_up() {
     World::run(7, |world| async move {
         start_both(&world, LONG_EVICTION_TIMEOUT).await;
-        world.set_free_space("n2", Some(1 << 20));
-        let key = |number: usize| Key::new(format!("z{number:03}")).expect("invalid key");
-        let (condition, count) = (Condition::None, 300);
-        for number in 0..count {
-            let (value, lifetime) = (Bytes::from(vec![0; 8_000]), Lifetime::Unbounded);
-            write(&world, "n1", Operation::Put { key: key(number), value, condition, lifetime })
+        world.set_free_space("n2", Some(3 << 20));
+        let key = |name: &String| Key::new(name.clone()).expect("invalid key");
+        let [deleted, kept] = [("z", 300), ("a", 20)].map(|(prefix, count)| {
+            Vec::from_iter((0..count).map(|number| format!("{prefix}{number}")))
+        });
+        let (condition, lifetime) = (Condition::None, Lifetime::Unbounded);
+        for name in deleted.iter().chain(&kept) {
+            let value = Bytes::from(vec![0; 16_000]);
+            write(&world, "n1", Operation::Put { key: key(name), value, condition, lifetime })
                 .await;
             sleep(Duration::from_millis(30)).await;
         }
-        for number in 0..20 {
-            put(&world, "n1", &format!("a{number}")).await;
-        }
         sleep(CONVERGENCE_TIMEOUT).await;
-        assert!(!has_key(&world, "n2", "a19"), "the disk should still be full");
-        for number in 0..count {
-            write(&world, "n1", Operation::Delete { key: key(number), condition }).await;
+        let is_held = |name: &String| has_key(&world, "n2", name);
+        assert!(!kept.iter().all(is_held), "the disk should be full");
+        for name in &deleted {
+            write(&world, "n1", Operation::Delete { key: key(name), condition }).await;
         }
         sleep(MINUTE).await;
-        assert!(!has_key(&world, "n2", "z000") && has_key(&world, "n2", "a19"));
+        assert!(!deleted.iter().any(is_held) && kept.iter().all(is_held));
         put(&world, "n2", "own").await;
     });
 }
