@@ -212,9 +212,8 @@ async fn upgrade_under_load(release: &Release) {
     node.spawn().expect("the node should start");
     assert!(!node.wait_for_exit().await.success());
     let readable_format = release.store_format;
-    let refused = node.log_lines(&format!(
-        "conure.db: format version 7, this release reads version {readable_format}"
-    ));
+    let refused =
+        node.log_lines(&format!("format version 7, this release reads version {readable_format}"));
     assert_eq!(refused.len(), 1, "{}", node.log_tail());
     // With an empty directory, the released program requests to join, and both sides log the version mismatch.
     node.wipe();
@@ -222,10 +221,10 @@ async fn upgrade_under_load(release: &Release) {
     let leader = cluster.leader().await;
     let leader_text = format!("uses protocol version {}, but this cluster", release.level);
     // Release 0.1 logs the leader's refusal. Later ones log why they refuse the cluster's connections.
-    let released_text = if release.level >= 7 {
-        format!("it speaks protocol version {NEWEST_LEVEL}, we speak {}", release.level)
-    } else {
-        leader_text.clone()
+    let released_text = match release.level {
+        ..=6 => leader_text.clone(),
+        7 => format!("it speaks protocol version {NEWEST_LEVEL}, we speak 7"),
+        level => format!("the peer uses version {NEWEST_LEVEL} and this node version {level}"),
     };
     until("both nodes to log the version mismatch", async || {
         let has_logged = |node: usize, text: &str| !cluster.nodes[node].log_lines(text).is_empty();
