@@ -212,12 +212,17 @@ async fn converge(operator: &Operator, timeout: Duration) -> bool {
     }
 }
 
-/// Adds removed nodes to the cluster again.
+/// Adds removed nodes to the cluster again. Also repeats an interrupted join of the bootstrap node, which has no seeds
+/// until it is restarted.
 async fn readmit(operator: &Operator) {
     let world = &operator.world;
     for name in operator.names() {
         let Some(status) = status(world, &name).await else { continue };
-        if !status.not_ready.iter().any(|reason| reason.contains("removed")) {
+        let reports = |text| status.not_ready.iter().any(|reason| reason.contains(text));
+        let has_no_seeds = name == operator.names()[0] && world.start_count(&name) == 1;
+        let is_half_joined =
+            status.cluster_id.is_some() && reports("not yet received a membership");
+        if !(reports("removed") || has_no_seeds && is_half_joined) {
             continue;
         }
         let others = operator.names();
