@@ -242,7 +242,12 @@ impl Log for LogSwitch {
             return logger.log(record);
         }
         let text = record.args().to_string();
-        match self.0.repeats.admit(&text) {
+        #[allow(
+            clippy::disallowed_methods,
+            reason = "the log uses real time, as its timestamps do"
+        )]
+        let now = std::time::Instant::now();
+        match self.0.repeats.admit(now, &text) {
             None => {}
             Some(0) => logger.log(record),
             Some(count) => {

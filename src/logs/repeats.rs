@@ -2,9 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
-use std::time::Duration;
-
-use tokio::time::Instant;
+use std::time::{Duration, Instant};
 
 /// A line that recurs after a longer gap reports a new event, and is logged.
 const MAX_GAP: Duration = Duration::from_secs(6);
@@ -27,8 +25,7 @@ struct Line {
 
 impl Repeats {
     /// Returns how often `text` was suppressed since it was last logged, or `None` if it is suppressed now.
-    pub(super) fn admit(&self, text: &str) -> Option<u64> {
-        let now = Instant::now();
+    pub(super) fn admit(&self, now: Instant, text: &str) -> Option<u64> {
         let mut lines = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(line) = lines.get_mut(text)
             && now - line.seen_at <= MAX_GAP
@@ -48,20 +45,16 @@ impl Repeats {
 
 #[cfg(test)]
 mod tests {
-    use tokio::time::advance;
-
     use super::*;
 
-    #[tokio::test(start_paused = true)]
-    async fn line_that_repeats_every_second_is_logged_once_a_minute() {
-        let (repeats, mut logged) = (Repeats::default(), Vec::new());
-        for second in 0..=120 {
-            logged.extend(repeats.admit("failed").map(|suppressed| (second, suppressed)));
-            advance(Duration::from_secs(1)).await;
-        }
-        assert_eq!(logged, [(0, 0), (60, 59), (120, 59)]);
-        assert_eq!(repeats.admit("another"), Some(0));
-        advance(MAX_GAP).await;
-        assert_eq!(repeats.admit("failed"), Some(0), "a new event");
+    #[test]
+    #[allow(clippy::disallowed_methods, reason = "any instant serves as the origin")]
+    fn line_that_repeats_every_second_is_logged_once_a_minute() {
+        let (repeats, origin) = (Repeats::default(), Instant::now());
+        let admit = |second, text| repeats.admit(origin + Duration::from_secs(second), text);
+        let logged = (0..=120).filter_map(|second| Some((second, admit(second, "failed")?)));
+        assert_eq!(Vec::from_iter(logged), [(0, 0), (60, 59), (120, 59)]);
+        assert_eq!(admit(121, "another"), Some(0));
+        assert_eq!(admit(121 + MAX_GAP.as_secs(), "failed"), Some(0), "a new event");
     }
 }
