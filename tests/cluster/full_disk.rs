@@ -143,7 +143,10 @@ async fn full_leader_hands_over_and_is_reported_by_another_member() {
         }
         small.put(&format!("/kv/fill-{number}"), value(number)).await;
     }
-    others[0].put_with_retries("/kv/after", "v").await;
+    until("a leader with space to accept puts", async || {
+        (others[0].put("/kv/after", "v").await.status == 200).then_some(())
+    })
+    .await;
     for arguments in [&["status"][..], &["members"], &["top", "--once"]] {
         until(&format!("{arguments:?} to show the full disk"), async || {
             let output = run(conuresh(&others[1], arguments)).await;

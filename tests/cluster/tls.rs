@@ -167,7 +167,7 @@ async fn renewed_certificates_are_reloaded_and_revoked_ones_refused() {
     client.put(b"k", "v", Condition::None).await.unwrap();
     let wait_for_reloads = async |count: usize| {
         until("new certificates to be in use", async || {
-            (node.log_lines("reloaded TLS certificates from").len() == count).then_some(())
+            (node.log_lines("reloaded TLS certificates from").len() >= count).then_some(())
         })
         .await;
     };
@@ -204,6 +204,8 @@ async fn renewed_certificates_are_reloaded_and_revoked_ones_refused() {
     certificates.generate(&["ca", "--add"]).await;
     certificates.generate(&["revoke", "ada"]).await;
     std::fs::copy(certificates.path("crl.pem"), certificates.path("node1/crl.pem")).unwrap();
+    // Send nothing meanwhile: a request during which the revocation takes effect succeeds, and closes the connection.
+    wait_for_reloads(2).await;
     let refused = until("requests on the open connection to be refused", async || {
         let response = get("/status").await.unwrap();
         (response.status() != OK).then_some(response)
