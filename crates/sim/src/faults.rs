@@ -212,7 +212,10 @@ impl<'a> Faults<'a> {
             }
             Kind::Pause | Kind::LongPause => {
                 let min_ms = if kind == Kind::Pause { 50 } else { 3_000 };
-                self.world().network.set_paused(&target, true);
+                match kind {
+                    Kind::Pause => self.world().network.set_paused(&target, true),
+                    _ => self.world().network.hang(&target),
+                }
                 self.world().set_paused(&target, true);
                 self.schedule_repair(self.random_duration(min_ms, 2_000), Repair::Pause(target));
             }

@@ -57,6 +57,8 @@ struct State {
     is_exact: bool,
     /// Paused hosts, which neither send nor receive.
     paused: BTreeSet<String>,
+    /// The paused hosts whose kernel still accepts connections.
+    hung: BTreeSet<String>,
     quality: BTreeMap<Link, LinkQuality>,
     /// The one-way latency between distant hosts. It is no fault, so it never heals.
     latencies: BTreeMap<Link, Duration>,
@@ -110,6 +112,13 @@ impl State {
             && !self.paused.contains(&link.0)
             && !self.paused.contains(&link.1)
     }
+
+    /// Returns whether `link` is closed only because the process at its far end hangs.
+    fn leads_to_hung_host(&self, link: &Link) -> bool {
+        let is_cut =
+            self.cuts.contains(link) || self.cuts.contains(&(link.1.clone(), link.0.clone()));
+        self.hung.contains(&link.1) && !self.paused.contains(&link.0) && !is_cut
+    }
 }
 
 impl SimNetwork {
@@ -132,6 +141,7 @@ impl SimNetwork {
         self.change(|state| {
             *state.deaths.entry(host.into()).or_default() += 1;
             state.paused.remove(host);
+            state.hung.remove(host);
             state.listeners.retain(|address, _| host_of(address) != host);
         });
     }
@@ -180,11 +190,18 @@ impl SimNetwork {
     /// Pauses or resumes a host. Data in flight waits.
     pub fn set_paused(&self, host: &str, is_paused: bool) {
         self.change(|state| {
+            state.hung.remove(host);
             match is_paused {
                 true => state.paused.insert(host.into()),
                 false => state.paused.remove(host),
             };
         });
+    }
+
+    /// Pauses only the process of a host, which therefore still accepts connections, until [`Self::set_paused`].
+    pub fn hang(&self, host: &str) {
+        self.set_paused(host, true);
+        self.lock().hung.insert(host.into());
     }
 
     /// Heals all links that are cut or degraded, or that refuse connections.
@@ -323,7 +340,10 @@ impl SimNetwork {
         let inbound = self.direction(host_of(address), &from);
         let latency = self.latency(&outbound.link);
         sleep(self.delay(&outbound.link) + latency).await;
-        if !self.wait_until_open(&outbound).await || !self.wait_until_open(&inbound).await {
+        let is_hung = self.lock().leads_to_hung_host(&outbound.link);
+        if !(is_hung
+            || self.wait_until_open(&outbound).await && self.wait_until_open(&inbound).await)
+        {
             return Err(io::ErrorKind::ConnectionReset.into());
         }
         if self.lock().refused.contains(&outbound.link) {

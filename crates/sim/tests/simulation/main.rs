@@ -67,7 +67,10 @@ async fn start_with_default_timeouts(world: &World, names: &[&str]) {
 
 /// Suspends or resumes a node's process. Its machine still accepts connections.
 fn set_hung(world: &World, name: &str, is_hung: bool) {
-    world.network.set_paused(name, is_hung);
+    match is_hung {
+        true => world.network.hang(name),
+        false => world.network.set_paused(name, false),
+    }
     world.set_paused(name, is_hung);
 }
 

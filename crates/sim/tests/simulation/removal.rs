@@ -259,23 +259,28 @@ fn node_removed_while_down_rejoins_if_configured() {
     });
 }
 
-/// The node queries `n1` about its membership in vain, and the leader `n2` three seconds later. A join in between makes it
-/// a new incarnation, to which the leader's "not a member" does not apply.
+/// Three seconds after its start, the node queries one member about its membership in vain, and then the other. A join in
+/// between makes it a new incarnation, to which the second member's "not a member" does not apply.
 #[test]
 fn reply_about_the_previous_incarnation_does_not_remove_the_new_one() {
-    World::run(1, |world| async move {
-        start_three_nodes(&world).await;
-        transfer(&world, "n1", "n2").await.expect("leadership transfer failed");
-        world.kill("n3");
-        remove(&world, "n2", "n3").await.expect("removal failed");
-        sleep(Duration::from_secs(5)).await;
-        isolate(&world, "n3", &["n1"]);
-        world.start("n3", &["n2"]).await;
-        sleep(Duration::from_secs(1)).await;
-        let joined = join(&world, "n2", "n3").await;
-        sleep(Duration::from_secs(5)).await;
-        world.network.heal();
-        assert_eq!(joined, Ok(()));
-        wait_for_voters(&world, &NAMES, 3).await;
-    });
+    for (unreachable, leader) in [("n1", "n2"), ("n2", "n1")] {
+        World::run(1, |world| async move {
+            start_three_nodes(&world).await;
+            if leader != "n1" {
+                transfer(&world, "n1", leader).await.expect("leadership transfer failed");
+            }
+            world.kill("n3");
+            remove(&world, leader, "n3").await.expect("removal failed");
+            sleep(Duration::from_secs(5)).await;
+            isolate(&world, "n3", &[unreachable]);
+            world.start("n3", &[leader]).await;
+            sleep(Duration::from_millis(3_500)).await;
+            let joined = join(&world, leader, "n3").await;
+            sleep(Duration::from_secs(5)).await;
+            world.network.heal();
+            assert_eq!(joined, Ok(()));
+            wait_for_voters(&world, &NAMES, 3).await;
+            put(&world, "n3", "k", b"v", None).await.expect("the new incarnation must serve");
+        });
+    }
 }
