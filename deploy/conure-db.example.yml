@@ -39,6 +39,9 @@
 # Whether every client port requires a certificate signed by the CA, loopback included.
 #client_cert_auth: false
 
+# Whether the web console is served at /ui/.
+#console: true
+
 # The URL advertised to clients and used in redirects. Default: derived from the other addresses.
 #http_advertise_addr: http://127.0.0.1:8081
 

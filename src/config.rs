@@ -80,6 +80,8 @@ pub struct Config {
     pub tls_mixed: bool,
     /// Whether every client port requires a certificate signed by the CA.
     pub client_cert_auth: bool,
+    /// Whether the web console is served at `/ui/`.
+    pub console: bool,
     /// The HTTP address advertised to clients; see [`Config::http_advertise`].
     pub http_advertise_addr: Option<HttpAddr>,
     /// The listen address of the bare-key API, where every path is a key; see [`Config::serves_only_bare`].
@@ -279,6 +281,7 @@ impl Default for Config {
             tls_dir: None,
             tls_mixed: false,
             client_cert_auth: false,
+            console: true,
             http_advertise_addr: None,
             bare_http_addr: None,
             etcd_addr: Some(local("127.0.0.1", 2379)),

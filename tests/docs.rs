@@ -93,6 +93,7 @@ fn registered_metrics() -> BTreeSet<String> {
     metrics.peers.set_lag("node2", 0);
     metrics.peers.set_full_peers([(2, "node2".to_owned())].into());
     metrics.peers.set_replica_lag("node2", Duration::ZERO);
+    metrics.peers.set_replica_clock_offset("node2", 0);
     let text = metrics.encode().expect("writing to a string cannot fail");
     let metadata = |kind: &str| -> BTreeMap<String, String> {
         let lines = text.lines().filter_map(|line| line.strip_prefix(kind));

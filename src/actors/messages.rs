@@ -11,6 +11,8 @@ pub mod entry;
 #[doc(hidden)]
 pub mod internal;
 #[doc(hidden)]
+pub mod relay;
+#[doc(hidden)]
 pub mod replica;
 mod security;
 mod service;

@@ -30,6 +30,7 @@ pub use self::environment::Environment;
 use super::log::LogActor;
 use super::membership::MembershipActor;
 use super::messages::Gateway;
+use super::messages::relay::Relay;
 use super::peer::TaskOwner;
 use super::raft::actor::RaftActor;
 use super::raft::members::recover::describe_gap;
@@ -132,6 +133,7 @@ impl NodeError {
 /// A running node.
 pub struct Node {
     gateway: Gateway,
+    relay: Relay,
     reader: KvReader,
     identity: watch::Receiver<Identity>,
     raft_addr: String,
@@ -155,6 +157,11 @@ impl Node {
     /// Returns the entry point for requests.
     pub fn gateway(&self) -> Gateway {
         self.gateway.clone()
+    }
+
+    /// Returns the relay to the other members, for `http::State::with_relay`.
+    pub fn relay(&self) -> Relay {
+        self.relay.clone()
     }
 
     /// Returns a reader of all trees of this node's store, for comparing the data of different nodes.

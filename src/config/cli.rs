@@ -57,6 +57,10 @@ pub struct Cli {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub client_cert_auth: Option<String>,
 
+    /// Serve the web console at /ui/ [default: true]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub console: Option<String>,
+
     /// HTTP URL advertised to clients [default: derived from --http-addr]
     #[arg(long, value_name = "URL")]
     pub http_advertise_addr: Option<String>,
@@ -183,6 +187,7 @@ impl Cli {
             ("tls_dir", &self.tls_dir),
             ("tls_mixed", &self.tls_mixed),
             ("client_cert_auth", &self.client_cert_auth),
+            ("console", &self.console),
             ("http_advertise_addr", &self.http_advertise_addr),
             ("bare_http_addr", &self.bare_http_addr),
             ("etcd_addr", &self.etcd_addr),

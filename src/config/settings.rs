@@ -135,6 +135,7 @@ pub static SETTINGS: &[Setting] = &[
     ),
     setting!("tls_mixed", tls_mixed, value::boolean, "true or false"),
     setting!("client_cert_auth", client_cert_auth, value::boolean, "true or false"),
+    setting!("console", console, value::boolean, "true or false"),
     optional!(
         "http_advertise_addr",
         http_advertise_addr,

@@ -42,6 +42,8 @@ pub struct Options {
     pub admin_token: Option<TokenHash>,
     /// Whether every request except health probes needs a client certificate.
     pub client_cert_auth: bool,
+    /// Whether the web console is served at `/ui/`.
+    pub console: bool,
     /// The secrets with which nodes authenticate over HTTP.
     pub node_secrets: Vec<Bytes>,
     /// The handle through which requests reconfigure the logging of this process.
@@ -104,6 +106,7 @@ impl Default for Options {
             is_reachable: false,
             admin_token: None,
             client_cert_auth: false,
+            console: true,
             node_secrets: Vec::new(),
             log: LogSwitch::new("info", LogFormat::Text).expect("`info` is a valid filter"),
             audit: Audit::default(),

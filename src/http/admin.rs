@@ -5,4 +5,6 @@ pub(crate) mod cluster;
 pub(crate) mod compact;
 pub(crate) mod health;
 pub(crate) mod log_level;
+pub(crate) mod permissions;
+pub(crate) mod relay;
 pub(crate) mod users;

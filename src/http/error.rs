@@ -46,6 +46,9 @@ pub enum Code {
     UnknownHost,
     KeyNotFound,
     UnknownNode,
+    /// A relayed request got no answer. The status is not 502, which load balancers and alerts would count against the
+    /// healthy node that relayed it.
+    NodeUnreachable,
     NotFound,
     MethodNotAllowed,
     RequestTimeout,
@@ -90,6 +93,7 @@ impl Code {
             Code::UnknownHost => (421, "unknown_host", "Unknown host name"),
             Code::KeyNotFound => (404, "key_not_found", "Key not found"),
             Code::UnknownNode => (404, "unknown_node", "Cluster member not found"),
+            Code::NodeUnreachable => (424, "node_unreachable", "Cluster member unreachable"),
             Code::NotFound => (404, "not_found", "Resource not found"),
             Code::MethodNotAllowed => (405, "method_not_allowed", "Method not allowed"),
             Code::RequestTimeout => (408, "request_timeout", "Timed out reading the request"),
@@ -148,6 +152,7 @@ impl Code {
             Code::RequestTimeout
                 | Code::Overloaded
                 | Code::SlowWatcher
+                | Code::NodeUnreachable
                 | Code::NotLeader
                 | Code::NoLeader
                 | Code::NotReady

@@ -18,6 +18,7 @@
 //! | `admin` | cluster, users, health, backup, compaction and the log filter |
 //! | `metastore` | the metaStore API, on a listener where every path is a key |
 //! | `kvs` | the KVS API, which takes precedence on an eventually consistent store |
+//! | `console` | the files of the web console |
 //! | `error` | problem documents |
 //! | `wrong_port` | a log line for gRPC clients that connect here |
 //!
@@ -37,6 +38,7 @@
 //! (`max_connections` bounds such connections), and HTTP/2 is not offered.
 
 mod admin;
+mod console;
 mod contract;
 mod error;
 mod kv;
@@ -68,6 +70,7 @@ use bytes::Bytes;
 
 use super::frontend::access_control::ClientCertificate;
 use crate::actors::messages::Gateway;
+use crate::actors::messages::relay::Relay;
 use crate::actors::messages::replica::ReplicaAdmin;
 use crate::frontend::tls::{self, ClientTls, ClientVerifier};
 use crate::frontend::{Frontend, access_control, access_log, admission, host, options, trace};
@@ -92,6 +95,7 @@ pub struct State {
     /// The state of the eventually consistent store that runs alongside the cluster, served under `/eventual`.
     eventual: Option<Box<State>>,
     replica_admin: Option<ReplicaAdmin>,
+    relay: Option<Relay>,
 }
 
 impl Deref for State {
@@ -116,6 +120,7 @@ impl State {
             served_by: node_name_header(&options.node_name),
             eventual: None,
             replica_admin: None,
+            relay: None,
             frontend,
         }
     }
@@ -144,6 +149,16 @@ impl State {
             state.replica_admin = eventual;
         }
         self
+    }
+
+    /// Enables the parameter `node`: this server relays such requests to other members, and answers theirs.
+    ///
+    /// # Panics
+    ///
+    /// Panics outside of an actix system.
+    pub fn with_relay(self, relay: Relay) -> State {
+        admin::relay::start_handler(&relay, &self.frontend);
+        State { relay: Some(relay), ..self }
     }
 
     /// Returns the store that serves `path`, and the path relative to that store.

@@ -25,7 +25,7 @@ use super::protocol::headers::{REQUEST_ID, SERVED_BY};
 use super::protocol::target::{self, Params};
 use super::trace::RequestContext;
 use super::{
-    State, client_certificate, host, kv, kvs, leases, metastore, replay, scan, txn, watch,
+    State, client_certificate, console, host, kv, kvs, leases, metastore, replay, scan, txn, watch,
 };
 use crate::frontend::refusal::Refusal;
 
@@ -44,6 +44,7 @@ pub async fn serve(
     let context = RequestContext::new(client_request_id, &state.request_ids);
     let is_metastore = state.options.bare_addr == Some(request.app_config().local_addr());
     let matched = if is_metastore { None } else { contract::find(path) };
+    let is_console = !is_metastore && matched.is_none() && console::is_requested(path, &request);
     let mut body = RequestBody::new(&request, payload);
     let allowed_origin = cors::allowed(&request, &state.options.origins);
     let required = required_permission(&request, path, matched, is_metastore, state);
@@ -51,6 +52,7 @@ pub async fn serve(
         Some((resource, path_param)) => (resource.label, resource.path.key_field(), path_param),
         // `bare` is the route label of the metaStore listener.
         None if is_metastore => ("bare", "key", Some(metastore::raw_target(&request))),
+        None if is_console => ("console", "key", None),
         None if state.gateway.replica.is_some() => (kvs::label(path), "key", None),
         None => ("none", "key", None),
     };
@@ -98,6 +100,9 @@ pub async fn serve(
                 operation.map(|operation| operation.endpoint),
                 &request,
             )?;
+        }
+        if is_console {
+            return console::serve(path, &request, state);
         }
         match is_metastore {
             // Boxed, so that it does not enlarge the future of every other request.

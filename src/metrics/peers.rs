@@ -9,7 +9,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::{Registry, Unit};
 
-use super::kinds::{Counter, Gauge, buckets};
+use super::kinds::{Balance, Counter, Gauge, buckets};
 use crate::types::NodeId;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -30,6 +30,7 @@ pub struct Peers {
     round_trip: Family<PeerLabels, Histogram, fn() -> Histogram>,
     lag: Family<PeerLabels, Gauge>,
     replica_lag: Family<PeerLabels, Gauge>,
+    replica_clock: Family<PeerLabels, Balance>,
     failures: Family<LaneLabels, Counter>,
     storage_full: Family<PeerLabels, Gauge>,
     /// The ids and names of the peers in `storage_full`.
@@ -42,6 +43,7 @@ impl Peers {
             round_trip: Family::new_with_constructor(buckets),
             lag: Family::default(),
             replica_lag: Family::default(),
+            replica_clock: Family::default(),
             failures: Family::default(),
             storage_full: Family::default(),
             full_peers: Mutex::default(),
@@ -56,6 +58,8 @@ impl Peers {
         registry.register("peer_lag_entries", help, peers.lag.clone());
         let help = "Age of the oldest change that a member is missing, by peer";
         registry.register_with_unit("replica_lag", help, Unit::Seconds, peers.replica_lag.clone());
+        let help = "Milliseconds by which a member's clock is ahead of this node's, by peer";
+        registry.register("replica_peer_clock_offset_ms", help, peers.replica_clock.clone());
         let help = "Requests to peers that got no response, by connection purpose (lane)";
         registry.register("peer_request_failures", help, peers.failures.clone());
         let help = "1 for each other member whose disk is full";
@@ -84,9 +88,15 @@ impl Peers {
         self.replica_lag.get_or_create(&PeerLabels { peer: peer.to_owned() }).set(lag.as_secs());
     }
 
-    /// Clears the replica lag after the members of an eventually consistent store have changed.
+    #[doc(hidden)]
+    pub fn set_replica_clock_offset(&self, peer: &str, offset_ms: i64) {
+        self.replica_clock.get_or_create(&PeerLabels { peer: peer.to_owned() }).set(offset_ms);
+    }
+
+    /// Clears the replica lag and clock offsets after the members of an eventually consistent store have changed.
     pub fn forget_replica_lag(&self) {
         self.replica_lag.clear();
+        self.replica_clock.clear();
     }
 
     /// Returns the ids and names of the other members whose disk is full.

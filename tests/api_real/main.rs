@@ -123,6 +123,8 @@ const COVERED_ELSEWHERE: &[(&str, &str)] = &[
         "crates/sim/tests/simulation/corruption.rs; `internal` means a bug and has no test",
     ),
     ("| `POST /login`, also with", "tests/http_contract/authorization.rs, tests/cluster/users.rs"),
+    ("| `GET /permissions` |", "tests/http_contract/permissions.rs"),
+    ("| 424 |", "tests/http_contract/relay.rs, console/tests/pages/cluster.test.js"),
     ("| `GET /whoami` |", "tests/http_contract/authorization.rs, tests/cluster/users.rs"),
     ("| `GET /access` |", "tests/http_contract/authorization.rs"),
     ("| `POST /access` with one change |", "tests/cluster/users.rs"),

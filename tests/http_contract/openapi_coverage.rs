@@ -206,6 +206,12 @@ async fn every_documented_error_can_be_provoked() {
 
 /// Makes the server respond with the error `code`. Returns `None` for `internal`, which only a bug can cause.
 async fn provoke(id: &str, valid: &TestRequest, code: &str) -> Option<Reply> {
+    let is_relayed = crate::relay::PATHS.contains(&&*valid.target);
+    if is_relayed && ["unknown_node", "node_unreachable", "not_ready"].contains(&code) {
+        return Some(
+            valid.clone().with_query(&format!("node={code}")).send(&Server::start()).await,
+        );
+    }
     if let Some(error) = node_error_for(code, id) {
         let server = populated_server().await;
         server.fake.fail_with(error);
@@ -259,6 +265,8 @@ async fn provoke(id: &str, valid: &TestRequest, code: &str) -> Option<Reply> {
                 let id = LeaseId::new(0xa0).unwrap();
                 server.fake.respond_with(Outcome::NotOwner(NotOwner(id)));
             }
+            let valid =
+                if id == "permissions" { &valid.clone().with_query("user=bob") } else { valid };
             return Some(valid.clone().header("Authorization: Bearer bob").send(&server).await);
         }
         "cross_origin" => valid.clone().header("Sec-Fetch-Site: cross-site"),
@@ -316,7 +324,7 @@ fn node_error_for(code: &str, id: &str) -> Option<RequestError> {
             leader_http: "http://10.0.0.2:8081".to_owned(),
         },
         "no_leader" => RequestError::NoLeader { reason: reason() },
-        "not_ready" if !matches!(id, "status" | "members" | "raftStats" | "readyz" | "health") => {
+        "not_ready" if !matches!(id, "members" | "readyz") => {
             RequestError::NotReady { reason: reason() }
         }
         "forbidden" => return None,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::time::Instant;
 
 use super::Client;
@@ -72,10 +73,36 @@ impl Client {
         server: &str,
         timeout: Duration,
     ) -> Result<Observation, ClientError> {
-        let status = async { self.get_once(server, "/status", timeout).await?.json() };
-        let stats = async { self.get_once(server, "/raft/stats", timeout).await?.json() };
+        self.observe_with_query(server, "", timeout).await
+    }
+
+    /// Like [`Client::observe_node`], for the member `name`, which need not be reachable from here: the current server
+    /// relays the requests.
+    ///
+    /// # Errors
+    ///
+    /// Refused with `unknown_node` or `node_unreachable`, and with `bad_parameter` by releases before 0.4. Also fails with
+    /// the [common errors](ClientError#common-errors).
+    pub async fn observe_member(
+        &self,
+        name: &str,
+        timeout: Duration,
+    ) -> Result<Observation, ClientError> {
+        let query = format!("?node={}", utf8_percent_encode(name, NON_ALPHANUMERIC));
+        self.observe_with_query(&self.current_server(), &query, timeout).await
+    }
+
+    async fn observe_with_query(
+        &self,
+        server: &str,
+        query: &str,
+        timeout: Duration,
+    ) -> Result<Observation, ClientError> {
+        let get = |path: &str| self.get_once(server, format!("{path}{query}"), timeout);
+        let status = async { get("/status").await?.json() };
+        let stats = async { get("/raft/stats").await?.json() };
         let metrics = async {
-            let reply = self.get_once(server, "/metrics", timeout).await?;
+            let reply = get("/metrics").await?;
             Ok(Samples::read(&String::from_utf8_lossy(&reply.body)))
         };
         let (status, stats, metrics) = tokio::try_join!(status, stats, metrics)?;
@@ -125,10 +152,10 @@ impl Client {
     async fn get_once(
         &self,
         server: &str,
-        path: &'static str,
+        target: impl Into<String>,
         timeout: Duration,
     ) -> Result<Reply, ClientError> {
-        let (server, call) = (base_url(server)?, Call::get(path));
+        let (server, call) = (base_url(server)?, Call::get(target));
         let result = self.attempt(server.clone(), &call, Instant::now() + timeout).await;
         result.map_err(|Failure { error, .. }| match error {
             ClientError::Unreachable { source, applied, .. } => {

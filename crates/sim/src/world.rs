@@ -31,6 +31,7 @@ use super::net::SimNetwork;
 use super::replicas::addresses::Addresses;
 use super::replicas::transport::SimTransport;
 use conuredb::actors::messages::Gateway;
+use conuredb::actors::messages::relay::Relay;
 use conuredb::actors::node::{Environment, Node, NodeError, NodeOptions};
 use conuredb::actors::peer::net::NoNetwork;
 use conuredb::actors::replica::ReplicaOptions;
@@ -62,6 +63,7 @@ impl Machine {
 struct RunningNode {
     actors: LocalSet,
     gateway: Gateway,
+    relay: Relay,
     reader: KvReader,
     log: CurrentLog,
     metrics: Arc<Metrics>,
@@ -263,6 +265,7 @@ impl World {
             actors.run_until(async { node.start_replica(replica, transport, clock, random) }).await;
         }
         let (gateway, reader, log) = (node.gateway(), node.reader(), node.log_in_use());
+        let relay = node.relay();
         // The node lives as long as its actors: only a crash stops it.
         actors.spawn_local(async move {
             let _node = node;
@@ -274,6 +277,7 @@ impl World {
         machine.running = Some(RunningNode {
             actors,
             gateway,
+            relay,
             reader,
             log,
             metrics,
@@ -281,6 +285,11 @@ impl World {
             is_paused: false,
         });
         Ok(())
+    }
+
+    /// Returns the relay of a running node.
+    pub fn relay(&self, name: &str) -> Option<Relay> {
+        Some(self.machines.borrow().get(name)?.running.as_ref()?.relay.clone())
     }
 
     /// Cuts a machine's power. Unsynced writes are randomly kept, lost or torn.

@@ -32,8 +32,8 @@ use crate::actors::raft::read::rounds::Rounds;
 use crate::actors::raft::replication::peers::Peers;
 use crate::actors::raft::replication::reachability::Reachability;
 use crate::actors::raft::serve::PeerService;
-use crate::actors::raft::services;
 use crate::actors::raft::timing::clock::LogClock;
+use crate::actors::raft::{relay, services};
 use crate::actors::space::Space;
 use crate::actors::storage::{CheckpointActor, Published, StorageActor};
 use crate::actors::watch::WatchActor;
@@ -339,6 +339,7 @@ impl Startup {
         let raft_addr = self.info.borrow().raft_addr.clone();
         Node {
             gateway,
+            relay: relay::new(&context),
             reader: self.reader,
             identity: self.identity,
             raft_addr,

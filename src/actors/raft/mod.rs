@@ -14,6 +14,7 @@
 //! * `pinned`: pinned states for reads and backups;
 //! * [`rpc`] and [`serve`]: the RPCs between peers, and their handlers;
 //! * [`replication`]: the links that carry those RPCs;
+//! * `relay`: requests about one node that another member passes on;
 //! * [`monitor`]: metrics and checkpoint scheduling;
 //! * [`timing`]: the log clock, expiry and history retention;
 //! * `leadership`: leadership transfer and failover;
@@ -39,6 +40,7 @@ mod pinned;
 mod planted;
 mod purge;
 pub mod read;
+pub(super) mod relay;
 pub mod replication;
 pub mod rpc;
 pub mod serve;

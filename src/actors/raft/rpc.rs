@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::types::{ENVELOPE_BYTES, SnapshotMeta, TypeConfig, Vote, expected_bytes};
 use crate::actors::messages::entry::ProposalId;
+use crate::actors::messages::relay::NodeRequest;
 use crate::actors::messages::{Join, Remove, RequestError, Trace, Transfer};
 use crate::types::{ClusterId, LogId, NodeId, Operation, Outcome, RequestId};
 
@@ -110,6 +111,8 @@ pub enum Request {
         term: u64,
         is_full: bool,
     },
+    /// A client's request about the receiving node. From protocol level 9 on.
+    Relayed(NodeRequest),
 }
 
 /// The response to the corresponding [`Request`].
@@ -164,6 +167,8 @@ pub enum Response {
     GoneAndFull {
         last: Option<LogId>,
     },
+    /// The document that answers a [`NodeRequest`].
+    Relayed(String),
 }
 
 /// The result of a membership query.
@@ -199,6 +204,7 @@ impl Request {
                 | Request::ReadIndex { .. }
                 | Request::ReadIndexInTerm { .. }
                 | Request::CheckIn { .. }
+                | Request::Relayed(_)
                 | Request::Join(_)
                 | Request::Remove(_)
                 | Request::Transfer(_)

@@ -17,6 +17,7 @@ use super::members::callers;
 use super::members::removal::{NoteLogRegression, NoteRemoval};
 use super::read::quorum::{self, TermReport};
 use super::read::rounds::{Round, confirm};
+use super::relay;
 use super::replication::peers::Lane;
 use super::replication::transfer;
 use super::rpc::{MemberStanding, Request, Response};
@@ -155,6 +156,7 @@ impl PeerService {
                 let report = TermReport { node_id: info.node_id, term };
                 check_in::serve(&self.context, report, is_full).await
             }
+            Request::Relayed(request) => relay::serve(&self.context, request).await,
             Request::Join(join) => {
                 let timeout = join.timeout.min(MAX_REQUEST_TIMEOUT);
                 send_to_actor(&self.join, Join { timeout, ..join }).await

@@ -107,6 +107,9 @@ impl Core {
         let peers = self.peers.borrow();
         let offset_ms = offset_ms(peers.ready().map(|(_, peer)| peer.clock_ahead_ms()));
         self.env.metrics.replica_clock_offset_ms.set(offset_ms);
+        for (name, peer) in peers.ready() {
+            self.env.metrics.peers.set_replica_clock_offset(name, peer.clock_ahead_ms());
+        }
         if offset_ms.unsigned_abs() <= MAX_OFFSET_MS {
             observer.skewed_since = None;
             if std::mem::take(&mut observer.has_warned) {

@@ -4,6 +4,7 @@
 //! cluster    the nodes, each on its own thread with its own actix system; kill and start
 //! links      the network between them, which can be partitioned pair by pair
 //! commands   additional shell commands: nodes, kill, start, partition, heal
+//! forwarder  the port of the web console, which outlives any node
 //! journal    the log file of all nodes
 //! ```
 //!
@@ -13,6 +14,7 @@
 
 mod cluster;
 mod commands;
+mod forwarder;
 mod journal;
 mod links;
 
@@ -101,6 +103,9 @@ fn demo(args: &Args) -> Result<ExitCode, String> {
     runtime.spawn(exit_on_signal(cleanup.clone(), is_interactive.clone()));
 
     let result = runtime.block_on(start_all(&cluster)).and_then(|()| {
+        let console = runtime.block_on(forwarder::start(cluster.clone()));
+        // Not on standard output, where scripts take each URL for a node's.
+        eprintln!("console  {}", console.map_err(failed("no free port"))?);
         let summary = describe(&cluster, &log_path.display().to_string());
         match args.no_shell {
             true => {

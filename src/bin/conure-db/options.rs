@@ -31,6 +31,7 @@ pub fn http_options(config: &Config, log: LogSwitch) -> http::HttpOptions {
             .as_ref()
             .map(|token| hash_of(&String::from_utf8_lossy(token.expose()))),
         client_cert_auth: config.client_cert_auth,
+        console: config.console,
         node_secrets: [&config.cluster_secret, &config.former_cluster_secret]
             .into_iter()
             .flatten()

@@ -288,6 +288,9 @@ impl RunningNode {
         });
         let etcd = etcd.transpose()?;
         let mut state = http::State::from_frontend(frontend);
+        if node.replica_admin().is_none() {
+            state = state.with_relay(node.relay());
+        }
         if let Some(companion) = &companion {
             let options = http::HttpOptions { takes_any_bytes: true, bare_addr: None, ..options };
             let (gateway, metrics) = (companion.node.gateway(), companion.metrics.clone());

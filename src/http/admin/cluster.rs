@@ -9,11 +9,12 @@ use actix::prelude::{Message, Recipient};
 use actix_web::HttpRequest;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
-use serde_json::json;
+use serde_json::{Value, json};
 
-use crate::actors::messages::replica::GetStoreId;
+use crate::actors::messages::replica::{GetStoreId, ReplicaAdmin};
 use crate::actors::messages::{Join, Member, PeerProgress, Remove, RequestError, Role, Transfer};
 use crate::api::cluster as api;
+use crate::frontend::Frontend;
 use crate::http::error::{Code, HandlerResult, Problem};
 use crate::http::node::{self, outcome_unknown};
 use crate::http::protocol::body::{RequestBody, SizeLimit};
@@ -27,11 +28,14 @@ pub const MAX_BODY_BYTES: usize = 64 * 1024;
 /// The maximum length of a name or address, in bytes. A DNS name has at most 253.
 const MAX_NAME_BYTES: usize = 256;
 
-/// `GET /status`
-pub async fn status(request: &HttpRequest, state: &State) -> HandlerResult {
-    let status = node::status(state).await.map_err(|error| Problem::from_node(error, request))?;
+/// Returns the document of `GET /status`.
+pub async fn status(
+    state: &Frontend,
+    replica_admin: Option<&ReplicaAdmin>,
+) -> Result<Value, RequestError> {
+    let status = node::status(state).await?;
     let leader_field = |field: fn(&Member) -> &String| status.leader.as_ref().map(field).cloned();
-    let cluster_id = match &state.replica_admin {
+    let cluster_id = match replica_admin {
         Some(admin) => {
             admin.store_id.send(GetStoreId).await.ok().flatten().map(|id| id.to_string())
         }
@@ -67,7 +71,7 @@ pub async fn status(request: &HttpRequest, state: &State) -> HandlerResult {
     if !full_members.is_empty() {
         document["full_members"] = json!(full_members);
     }
-    Ok(Reply::sorted_json(&document))
+    Ok(document)
 }
 
 /// `GET /raft/config`
@@ -93,14 +97,14 @@ pub async fn config(request: &HttpRequest, state: &State) -> HandlerResult {
     }))
 }
 
-/// `GET /raft/stats`
-pub async fn stats(request: &HttpRequest, state: &State) -> HandlerResult {
-    let status = node::status(state).await.map_err(|error| Problem::from_node(error, request))?;
+/// Returns the document of `GET /raft/stats`.
+pub async fn stats(state: &Frontend) -> Result<Value, RequestError> {
+    let status = node::status(state).await?;
     let peer = |(name, peer): (String, PeerProgress)| {
         (name, api::Peer { match_index: Some(peer.match_index), lag: Some(peer.lag) })
     };
     let last_contact = status.last_contact.map(|age| format!("{}ms", age.as_millis()));
-    Ok(Reply::sorted_json(&api::RaftStats {
+    Ok(json!(api::RaftStats {
         state: status.role.name().to_owned(),
         term: status.term,
         last_log_term: status.last_log_term,

@@ -1,38 +1,36 @@
-//! `POST /compact`: shrinks the database file of the node that receives the request.
+//! `POST /compact`: shrinks the database file of one node.
 //!
-//! Each node compacts its own file, with no effect that other nodes can observe, so the request is not forwarded. The
+//! Each node compacts its own file, with no effect that other nodes can observe, so the leader is not involved. The
 //! response is sent once the compaction has started. `GET /status` on the same node reports when it has finished, and
 //! the new file size.
 
-use actix_web::HttpRequest;
+use serde_json::{Value, json};
 
-use crate::actors::messages::{Compact, Compacting};
+use super::relay;
+use crate::actors::messages::relay::NodeRequest;
+use crate::actors::messages::{Compact, Compacting, RequestError};
 use crate::api::cluster as api;
-use crate::http::error::{HandlerResult, Problem};
+use crate::frontend::Frontend;
+use crate::http::error::HandlerResult;
 use crate::http::node::{self, outcome_unknown};
-use crate::http::protocol::reply::Reply;
+use crate::http::protocol::target::Params;
 use crate::http::{State, trace};
 
-pub async fn post(request: &HttpRequest, state: &State) -> HandlerResult {
-    let permit = state.admission.admin()?;
-    let timeout = state.options.timeouts.write;
-    let response = node::call(
-        &state.gateway.compact,
-        Compact { trace: trace::id() },
-        timeout,
-        permit,
-        // If the node does not respond, the outcome is reported as unknown.
-        outcome_unknown,
-    )
-    .await;
-    let (compacting, _) = response.map_err(|error| Problem::from_node(error, request))?;
-    let Compacting { begun, file_bytes, live_bytes, free_bytes } = compacting;
-    Ok(Reply::sorted_json(&api::Compacting {
+pub async fn post(params: Params, state: &State) -> HandlerResult {
+    let _permit = state.admission.admin()?;
+    Ok(relay::json(NodeRequest::Compact, params, state).await?.accepted())
+}
+
+/// Starts a compaction on this node, and returns the response document.
+pub async fn start(state: &Frontend) -> Result<Value, RequestError> {
+    let (message, timeout) = (Compact { trace: trace::id() }, state.options.timeouts.write);
+    let (Compacting { begun, file_bytes, live_bytes, free_bytes }, ()) =
+        node::call(&state.gateway.compact, message, timeout, (), outcome_unknown).await?;
+    Ok(json!(api::Compacting {
         begun,
         node_id: state.options.node_name.clone(),
         db_bytes: file_bytes,
         db_bytes_live: live_bytes,
         db_bytes_free: free_bytes,
-    })
-    .accepted())
+    }))
 }

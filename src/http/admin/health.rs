@@ -5,9 +5,13 @@
 
 use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
-use serde_json::json;
+use serde_json::{Value, json};
 
+use super::relay;
+use crate::actors::messages::RequestError;
+use crate::actors::messages::relay::NodeRequest;
 use crate::api::cluster::Health;
+use crate::frontend::Frontend;
 use crate::http::State;
 use crate::http::contract::openapi;
 use crate::http::error::{Code, HandlerResult, Problem};
@@ -44,8 +48,8 @@ pub async fn readyz(params: Params, request: &HttpRequest, state: &State) -> Han
 
 /// `GET /health`: reports the node's name, mode and member count, even if the node is not ready. In that case
 /// `not_ready` lists the reasons.
-pub async fn health(request: &HttpRequest, state: &State) -> HandlerResult {
-    let status = node::status(state).await.map_err(|error| Problem::from_node(error, request))?;
+pub async fn health(state: &Frontend) -> Result<Value, RequestError> {
+    let status = node::status(state).await?;
     let mut health = json!(Health {
         status: "ok".to_owned(),
         mode: state.options.mode.clone(),
@@ -55,15 +59,13 @@ pub async fn health(request: &HttpRequest, state: &State) -> HandlerResult {
     if !status.not_ready.is_empty() {
         health["not_ready"] = json!(status.not_ready);
     }
-    Ok(Reply::sorted_json(&health))
+    Ok(health)
 }
 
 /// `GET /metrics`
-pub fn metrics(state: &State) -> HandlerResult {
-    match state.metrics.encode() {
-        Ok(text) => Ok(Reply::new(StatusCode::OK, CONTENT_TYPE, text)),
-        Err(error) => Err(Problem::new(Code::Internal, error.to_string())),
-    }
+pub async fn metrics(params: Params, state: &State) -> HandlerResult {
+    let text = relay::execute(NodeRequest::Metrics, &params, state).await?;
+    Ok(Reply::new(StatusCode::OK, CONTENT_TYPE, text))
 }
 
 /// `GET /openapi.json`

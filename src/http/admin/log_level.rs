@@ -1,17 +1,23 @@
 //! `/log-level`: reads and changes the log filter at runtime.
 //!
-//! A change affects only this node and lasts until its process exits. The initial filter is the setting `log_level`.
+//! A change affects only one node and lasts until its process exits. The initial filter is the setting `log_level`.
 
 use actix_web::HttpRequest;
 use serde::{Deserialize, Serialize};
 
+use super::relay;
+use crate::actors::messages::RequestError;
+use crate::actors::messages::relay::NodeRequest;
+use crate::frontend::Frontend;
 use crate::http::State;
 use crate::http::access_control::{self, RequiredPermission};
+use crate::http::contract::parameters::NODE;
 use crate::http::error::{Code, HandlerResult, Problem};
 use crate::http::protocol::body::{RequestBody, SizeLimit};
 use crate::http::protocol::headers;
 use crate::http::protocol::reply::Reply;
-use crate::logs::MAX_FILTER_BYTES;
+use crate::http::protocol::target::Params;
+use crate::logs::{LogFormat, LogSwitch, MAX_FILTER_BYTES};
 
 /// The maximum body size: a filter as JSON, with every character escaped.
 const MAX_BODY_BYTES: usize = 6 * MAX_FILTER_BYTES + 64;
@@ -24,16 +30,13 @@ struct LogLevel {
 }
 
 /// `GET`: returns the current filter.
-pub fn get(request: &HttpRequest, state: &State) -> Reply {
-    let filter = state.options.log.filter();
-    match headers::wants_json(request) {
-        true => Reply::json(&LogLevel { filter }),
-        false => Reply::text(format!("{filter}\n")),
-    }
+pub async fn get(params: Params, request: &HttpRequest, state: &State) -> HandlerResult {
+    Ok(reply(relay::execute(NodeRequest::LogFilter, &params, state).await?, request))
 }
 
 /// `PUT`: replaces the filter.
 pub async fn put(request: &HttpRequest, body: &mut RequestBody, state: &State) -> HandlerResult {
+    let params = Params::parse(request.uri().query(), &[NODE])?;
     let mut hold = state.admission.hold();
     let bytes = body
         .read(SizeLimit::fixed(MAX_BODY_BYTES), state.options.timeouts.request, &mut hold)
@@ -41,16 +44,33 @@ pub async fn put(request: &HttpRequest, body: &mut RequestBody, state: &State) -
     access_control::reauthorize(state, RequiredPermission::Operate)
         .map_err(Problem::without_request)?;
     let filter = parse_filter(&bytes).map_err(|detail| Problem::new(Code::BadBody, detail))?;
-    let previous = state.options.log.filter();
-    state.options.log.set_filter(&filter).map_err(|error| {
+    LogSwitch::new(&filter, LogFormat::Text).map_err(|error| {
         let detail = format!(
             "invalid log filter {filter:?}: {error}; expected a comma-separated list of levels (off, error, \
              warn, info, debug, trace) or target=level pairs, such as info,conuredb::http=debug"
         );
         Problem::new(Code::BadBody, detail)
     })?;
+    Ok(reply(relay::execute(NodeRequest::SetLogFilter(filter), &params, state).await?, request))
+}
+
+/// Replaces the filter of this node, and returns the new one.
+pub fn set(filter: &str, state: &Frontend) -> Result<String, RequestError> {
+    let switch = &state.options.log;
+    let previous = switch.filter();
+    switch
+        .set_filter(filter)
+        .map_err(|error| RequestError::Refused { detail: error.to_string() })?;
     log::info!("log filter changed from {previous} to {filter}");
-    Ok(get(request, state))
+    Ok(switch.filter())
+}
+
+fn reply(filter: String, request: &HttpRequest) -> Reply {
+    if headers::wants_json(request) {
+        Reply::json(&LogLevel { filter })
+    } else {
+        Reply::text(format!("{filter}\n"))
+    }
 }
 
 fn parse_filter(bytes: &[u8]) -> Result<String, String> {

@@ -17,8 +17,8 @@ use crate::http::protocol::reply::Reply;
 use crate::http::{State, client_certificate, kv, node, trace};
 use crate::text;
 use crate::types::{
-    ADMIN, AccessChange, AccessRefusal, MAX_PERMANENT_TOKENS, MAX_PREFIX_BYTES, MAX_PREFIXES,
-    Operation, Outcome, hash_of, is_node_name, token_id,
+    ADMIN, Access, AccessChange, AccessRefusal, MAX_PERMANENT_TOKENS, MAX_PREFIX_BYTES,
+    MAX_PREFIXES, Operation, Outcome, hash_of, is_node_name, token_id,
 };
 
 /// The maximum body size. It fits a role with the maximum number of prefixes of maximum length.
@@ -47,7 +47,10 @@ pub async fn login(request: &HttpRequest, body: &mut RequestBody, state: &State)
     let ttl_ms = u64::try_from(ttl.unwrap_or(tokens::DEFAULT_TTL).as_millis()).unwrap_or(u64::MAX);
     trace::record_subject(&user);
     let IssuedToken { token, expires_at_ms } = issue_token(&user, ttl_ms, request, state).await?;
-    Ok(Reply::sorted_json(&api::LoggedIn { user, token, expires_at_ms }))
+    let id = token_id(&hash_of(&token));
+    let mut document = serde_json::json!(api::LoggedIn { user, token, expires_at_ms });
+    document["token_id"] = id.into();
+    Ok(Reply::json(&document))
 }
 
 /// Issues a stored token, which is listed and can be revoked individually, or a signed token if the user's quota of
@@ -134,7 +137,17 @@ pub fn list(state: &State) -> Reply {
         user: token.user.clone(),
         expires_at_ms: token.expires_at_ms,
     });
-    let ranges = access.ranges.iter().flat_map(|(role, permissions)| {
+    Reply::sorted_json(&api::Access {
+        users: users.collect(),
+        roles: access.roles.clone(),
+        ranges: range_permissions(&access).collect(),
+        tokens: tokens.collect(),
+    })
+}
+
+/// Returns the permissions of all roles on ranges that are not prefixes.
+pub fn range_permissions(access: &Access) -> impl Iterator<Item = api::RangePermission> {
+    access.ranges.iter().flat_map(|(role, permissions)| {
         permissions.iter().map(|permission| {
             let (start, start_base64) = text_or_base64(&permission.range.start);
             let (end, end_base64) =
@@ -149,12 +162,6 @@ pub fn list(state: &State) -> Reply {
                 write: permission.write,
             }
         })
-    });
-    Reply::sorted_json(&api::Access {
-        users: users.collect(),
-        roles: access.roles.clone(),
-        ranges: ranges.collect(),
-        tokens: tokens.collect(),
     })
 }
 

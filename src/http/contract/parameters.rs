@@ -181,6 +181,15 @@ pub const READ_LEASES: &[Parameter] = &[LIMIT, CURSOR, CONSISTENCY, STALE, MAX_S
 
 pub const BACKUP: &[Parameter] = &[CONSISTENCY, STALE, MAX_STALE, REDIRECT];
 
+pub const NODE: &[Parameter] = &[parameter(
+    "node",
+    Kind::Bytes,
+    "The member that the request is about. This node relays it over the peer connection. Default: this node.",
+)];
+
+pub const PERMISSIONS: &[Parameter] =
+    &[parameter("user", Kind::Bytes, "Another user, if the caller is an admin.")];
+
 pub const READYZ: &[Parameter] = &[parameter("verbose", Kind::Flag, "Returns details as JSON.")];
 
 /// A request or response header.

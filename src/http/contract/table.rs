@@ -7,7 +7,7 @@ mod leases;
 mod maintenance;
 mod node;
 
-use super::{Body, Content, Endpoint, Operation, Resource, Success, Verb};
+use super::{Body, Content, Endpoint, Operation, Resource, Success, Verb, parameters};
 use crate::http::error::Code;
 
 /// Returns all resources. The router searches them in order, so the most frequently requested come first.
@@ -104,5 +104,21 @@ pub const fn get_operation(
         body: None,
         responses,
         problems,
+    }
+}
+
+/// The errors of a request that takes the parameter `node`.
+pub const RELAY_ERRORS: &[Code] = &[Code::UnknownNode, Code::NodeUnreachable, Code::NotReady];
+
+/// Describes a GET about one node, which the parameter `node` selects.
+pub const fn relayed_operation(
+    endpoint: Endpoint,
+    id: &'static str,
+    summary: &'static str,
+    responses: &'static [Success],
+) -> Operation {
+    Operation {
+        parameters: &[parameters::NODE],
+        ..get_operation(endpoint, id, summary, responses, &[COMMON_ERRORS, RELAY_ERRORS])
     }
 }

@@ -33,7 +33,7 @@ use crate::types::Revision;
 /// The size of one write to the socket, equal to the protocol layer's write buffer.
 const SLICE_BYTES: usize = 32 * 1024;
 
-/// The headers of every response.
+/// The headers of every response that does not set its own.
 ///
 /// * Without `no-cache`, a cache could treat a response as fresh, and reads through it would not be linearizable. A
 ///   browser's cache may keep a response and revalidate it with its entity tag.
@@ -177,7 +177,7 @@ impl Reply {
         unread: Payload,
     ) -> HttpResponse {
         let mut response = HttpResponseBuilder::new(self.status);
-        for header in self.headers.into_iter().chain(id_headers).chain(COMMON_HEADERS) {
+        for header in COMMON_HEADERS.into_iter().chain(self.headers).chain(id_headers) {
             response.insert_header(header);
         }
         if self.closes_connection {

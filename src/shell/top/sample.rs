@@ -51,10 +51,14 @@ pub struct Row {
 }
 
 impl ClusterSample {
-    /// Fetches the member list from any server, then queries all members concurrently, each with the timeout `timeout`.
+    /// Fetches the member list from any server, then queries all members concurrently through that server. A
+    /// member for which that fails is queried directly, with the timeout `timeout`.
     pub async fn collect(client: &Client, timeout: Duration) -> Result<ClusterSample, ClientError> {
         let members = client.members().await?;
         let requests = members.servers.into_iter().map(async |member| {
+            if let Ok(relayed) = client.observe_member(&member.id, timeout / 2).await {
+                return (member, Ok(relayed));
+            }
             let response = match member.http_address.as_str() {
                 "" => Err(for_terminal_or_script(
                     "no HTTP address advertised",

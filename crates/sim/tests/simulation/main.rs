@@ -18,6 +18,7 @@ mod lease_reads;
 mod membership;
 mod protocol_levels;
 mod read_rounds;
+mod relay;
 mod removal;
 mod rival_clusters;
 mod rollback;

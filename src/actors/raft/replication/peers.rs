@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use super::addresses::Addresses;
 use super::round_trips::RoundTrips;
 use crate::actors::messages::RequestError;
+use crate::actors::messages::relay::HandlerSlot;
 use crate::actors::peer::dial::Dialer;
 use crate::actors::peer::handshake::{PeerInfo, Purpose};
 use crate::actors::peer::link::{Link, LinkError};
@@ -54,6 +55,7 @@ pub struct Peers {
     addresses: Arc<Mutex<Addresses>>,
     round_trips: Arc<Mutex<RoundTrips>>,
     promises: Arc<Mutex<Promises>>,
+    pub(crate) relay_handler: HandlerSlot,
 }
 
 /// The error of a peer request.
@@ -86,6 +88,7 @@ impl Peers {
             addresses: Arc::default(),
             round_trips: Arc::default(),
             promises: Arc::default(),
+            relay_handler: Arc::default(),
         }
     }
 

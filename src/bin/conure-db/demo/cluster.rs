@@ -149,6 +149,10 @@ impl Cluster {
         self.nodes[number].config.http_advertise().to_string()
     }
 
+    pub fn http_addr(&self, number: usize) -> String {
+        self.nodes[number].config.http_addr.to_string()
+    }
+
     pub fn urls(&self) -> Vec<String> {
         (0..self.count()).map(|number| self.url(number)).collect()
     }

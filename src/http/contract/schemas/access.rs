@@ -21,6 +21,11 @@ pub fn add_to(schemas: &mut Map<String, Value>) {
         role: text(), start?: text(), start_base64?: base64(), end?: text(), end_base64?: base64(),
         read: flag(), write: flag(),
     });
+    let permissions = fields! {
+        read: list(text()), write: list(text()), ranges: list(range.clone()),
+        monitor: flag(), operate: flag(), backup: flag(), admin: flag(),
+    };
+    add("Permissions", object(permissions));
     let access =
         fields! { users: list(user), roles: roles, ranges: list(range), tokens: list(token) };
     add("Access", object(access));
@@ -35,6 +40,9 @@ pub fn add_to(schemas: &mut Map<String, Value>) {
     ];
     add("AccessChange", json!({ "oneOf": changes }));
     add("Login", object(fields! { user?: text(), ttl?: duration() }));
-    add("LoggedIn", object(fields! { user: text(), token: text(), expires_at_ms: number() }));
+    add(
+        "LoggedIn",
+        object(fields! { user: text(), token: text(), token_id: text(), expires_at_ms: number() }),
+    );
     add("WhoAmI", object(fields! { user: or_null(text()), roles: list(text()) }));
 }

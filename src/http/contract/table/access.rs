@@ -4,7 +4,8 @@ use std::future::ready;
 
 use super::{BODY_ERRORS, COMMON_ERRORS, JSON, OK, content, document, get_operation, json_body};
 use crate::http::access_control::RequiredPermission;
-use crate::http::admin::users;
+use crate::http::admin::{permissions, users};
+use crate::http::contract::parameters as p;
 use crate::http::contract::{Body, Endpoint, Operation, Path, Resource, Verb};
 use crate::http::error::Code;
 
@@ -63,6 +64,23 @@ pub static RESOURCES: &[Resource] = &[
                     &[content(JSON, "WhoAmI")],
                 )],
                 &[COMMON_ERRORS],
+            )
+        }],
+    },
+    Resource {
+        path: Path::Exact("/permissions"),
+        label: "permissions",
+        operations: &[Operation {
+            tag: "access",
+            parameters: &[p::PERMISSIONS],
+            ..get_operation(
+                Endpoint::Plain(RequiredPermission::Login, |params, _, state| {
+                    Box::pin(ready(permissions::get(&params, state)))
+                }),
+                "permissions",
+                "Get the effective permissions of the caller or of another user",
+                &[document("The union of the user's roles.", &[content(JSON, "Permissions")])],
+                &[COMMON_ERRORS, &[Code::Forbidden]],
             )
         }],
     },

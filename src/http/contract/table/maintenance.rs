@@ -1,6 +1,6 @@
 //! The maintenance routes: backup and compaction.
 
-use super::{BYTES, COMMON_ERRORS, JSON, READ_ERRORS, content, get_operation};
+use super::{BYTES, COMMON_ERRORS, JSON, READ_ERRORS, RELAY_ERRORS, content, get_operation};
 use crate::http::access_control::RequiredPermission;
 use crate::http::admin::{backup, compact};
 use crate::http::contract::parameters::{
@@ -39,9 +39,10 @@ pub static RESOURCES: &[Resource] = &[
         operations: &[Operation {
             tag: "upkeep",
             verb: Verb::Post,
+            parameters: &[p::NODE],
             ..get_operation(
-                Endpoint::Plain(RequiredPermission::Operate, |_, request, state| {
-                    Box::pin(compact::post(request, state))
+                Endpoint::Plain(RequiredPermission::Operate, |params, _, state| {
+                    Box::pin(compact::post(params, state))
                 }),
                 "compact",
                 "Compact this node's database file to release free space",
@@ -51,7 +52,7 @@ pub static RESOURCES: &[Resource] = &[
                     headers: &[],
                     content: &[content(JSON, "Compacting")],
                 }],
-                &[COMMON_ERRORS, &[Code::Overloaded, Code::NotReady, Code::Refused, Code::Timeout]],
+                &[COMMON_ERRORS, RELAY_ERRORS, &[Code::Overloaded, Code::Refused, Code::Timeout]],
             )
         }],
     },

@@ -3,13 +3,14 @@
 use std::future::ready;
 
 use super::{
-    BODY_ERRORS, COMMON_ERRORS, JSON, OK, STATUS_ERRORS, TEXT, content, document, get_operation,
+    BODY_ERRORS, COMMON_ERRORS, JSON, OK, RELAY_ERRORS, STATUS_ERRORS, TEXT, content, document,
+    get_operation, relayed_operation,
 };
+use crate::actors::messages::relay::NodeRequest;
 use crate::http::access_control::RequiredPermission;
-use crate::http::admin::{cluster, health, log_level};
+use crate::http::admin::{health, log_level, relay};
 use crate::http::contract::parameters as p;
 use crate::http::contract::{Body, Endpoint, Operation, Path, Resource, Success, Verb};
-use crate::http::error::Code;
 use crate::metrics;
 
 const LOG_LEVEL_RESPONSES: &[Success] = &[document(
@@ -21,22 +22,21 @@ pub static RESOURCES: &[Resource] = &[
     Resource {
         path: Path::Exact("/status"),
         label: "status",
-        operations: &[get_operation(
-            Endpoint::Plain(RequiredPermission::Monitor, |_, request, state| {
-                Box::pin(cluster::status(request, state))
+        operations: &[relayed_operation(
+            Endpoint::Plain(RequiredPermission::Monitor, |params, _, state| {
+                Box::pin(relay::json(NodeRequest::Status, params, state))
             }),
             "status",
             "Get the status of this node and its leader",
             &[document("The status, from this node's local state.", &[content(JSON, "Status")])],
-            &[COMMON_ERRORS, STATUS_ERRORS],
         )],
     },
     Resource {
         path: Path::Exact("/raft/stats"),
         label: "raft_stats",
-        operations: &[get_operation(
-            Endpoint::Plain(RequiredPermission::Monitor, |_, request, state| {
-                Box::pin(cluster::stats(request, state))
+        operations: &[relayed_operation(
+            Endpoint::Plain(RequiredPermission::Monitor, |params, _, state| {
+                Box::pin(relay::json(NodeRequest::Stats, params, state))
             }),
             "raftStats",
             "Get the state of the Raft log and, on the leader, each peer's replication progress",
@@ -44,7 +44,6 @@ pub static RESOURCES: &[Resource] = &[
                 "The statistics, from this node's local state.",
                 &[content(JSON, "RaftStats")],
             )],
-            &[COMMON_ERRORS, STATUS_ERRORS],
         )],
     },
     Resource {
@@ -79,9 +78,9 @@ pub static RESOURCES: &[Resource] = &[
     Resource {
         path: Path::Exact("/health"),
         label: "health",
-        operations: &[get_operation(
-            Endpoint::Plain(RequiredPermission::Monitor, |_, request, state| {
-                Box::pin(health::health(request, state))
+        operations: &[relayed_operation(
+            Endpoint::Plain(RequiredPermission::Monitor, |params, _, state| {
+                Box::pin(relay::json(NodeRequest::Health, params, state))
             }),
             "health",
             "Get the node name and cluster size; returns 200 even without a quorum",
@@ -89,20 +88,18 @@ pub static RESOURCES: &[Resource] = &[
                 "The health report, from this node's local state.",
                 &[content(JSON, "Health")],
             )],
-            &[COMMON_ERRORS, STATUS_ERRORS],
         )],
     },
     Resource {
         path: Path::Exact("/metrics"),
         label: "metrics",
-        operations: &[get_operation(
-            Endpoint::Plain(RequiredPermission::Monitor, |_, _, state| {
-                Box::pin(ready(health::metrics(state)))
+        operations: &[relayed_operation(
+            Endpoint::Plain(RequiredPermission::Monitor, |params, _, state| {
+                Box::pin(health::metrics(params, state))
             }),
             "metrics",
             "Get this node's Prometheus metrics",
             &[document("OpenMetrics text.", &[content(metrics::CONTENT_TYPE, "Metrics")])],
-            &[COMMON_ERRORS, &[Code::Internal]],
         )],
     },
     Resource {
@@ -122,28 +119,27 @@ pub static RESOURCES: &[Resource] = &[
         path: Path::Exact("/log-level"),
         label: "log_level",
         operations: &[
-            get_operation(
-                Endpoint::Plain(RequiredPermission::Monitor, |_, request, state| {
-                    Box::pin(ready(Ok(log_level::get(request, state))))
+            relayed_operation(
+                Endpoint::Plain(RequiredPermission::Monitor, |params, request, state| {
+                    Box::pin(log_level::get(params, request, state))
                 }),
                 "logLevel",
                 "Get this node's log filter",
                 LOG_LEVEL_RESPONSES,
-                &[COMMON_ERRORS],
             ),
             Operation {
                 verb: Verb::Put,
+                problems: &[COMMON_ERRORS, BODY_ERRORS, RELAY_ERRORS],
                 body: Some(Body {
                     description: "A comma-separated list of levels or target=level pairs, as plain text or JSON.",
                     is_required: true,
                     content: &[("text/plain", "LogFilter"), (JSON, "LogLevel")],
                 }),
-                ..get_operation(
+                ..relayed_operation(
                     Endpoint::SetLogLevel,
                     "setLogLevel",
                     "Change this node's log filter until its process exits",
                     LOG_LEVEL_RESPONSES,
-                    &[COMMON_ERRORS, BODY_ERRORS],
                 )
             },
         ],

@@ -1,0 +1,169 @@
+// Polls all members through the connected node, and keeps ten minutes of samples for the charts.
+
+import { isUpgrading, leaderOf } from "../lib/health.js";
+import { gauge, histogram, parseMetrics, quantile, requestCounts } from "../lib/metrics.js";
+import { connection, hasCode, messageOf, request, requestJson } from "./http.js";
+import { every } from "./schedule.js";
+import { session } from "./session.js";
+
+/**
+ * @import {Cluster, Member} from "../lib/health.js"
+ * @import {Histogram, Metrics} from "../lib/metrics.js"
+ * @typedef {{at: number, started?: number, reads: number, writes: number, commit: Histogram, fsync: Histogram}} Counters
+ * @typedef {{from: number, at: number, reads: number, writes: number, commit?: number, leaderChanges: number}} Point
+ */
+
+export const WINDOW_MS = 600_000;
+const STATUS_INTERVAL_MS = 1000;
+
+/** Metrics cost a node more than its status does. */
+const METRICS_INTERVAL_MS = 5000;
+
+/** KVS members exchange heartbeats at least every 6 s. */
+const KVS_SILENCE_MS = 10_000;
+
+/** @type {Cluster & {points: Point[]}} */
+export const cluster = { isKvs: false, self: "", members: [], leaderChanges: [], points: [] };
+
+/** @type {WeakMap<Member, Counters[]>} */
+const samples = new WeakMap();
+let leaderTerm = 0;
+
+/** @param {AbortSignal} signal @param {(error?: unknown) => void} onUpdate */
+export function monitor(signal, onUpdate) {
+  cluster.isKvs = session.isKvs;
+  const [busy, seen] = [new WeakSet(), new WeakSet()];
+  let [sampledAt, isComplete] = [0, false];
+  const report = (/** @type {unknown} */ error) => signal.aborted || onUpdate(error);
+
+  /** A hung member must not delay the others, so each is polled on its own. @param {Member} member @param {boolean} isDue */
+  async function poll(member, isDue) {
+    if (busy.has(member)) return;
+    busy.add(member);
+    await pollMember(member, isDue, signal).finally(() => busy.delete(member));
+    seen.add(member);
+    noteLeader();
+    isComplete ||= cluster.members.every((it) => seen.has(it));
+    if (isComplete) report(undefined);
+  }
+
+  every(STATUS_INTERVAL_MS, signal, async () => {
+    try {
+      await (cluster.isKvs ? listReplicas : listMembers)(signal);
+    } catch (error) {
+      return report(error);
+    }
+    const now = Date.now();
+    const isDue = cluster.points.length < 2 || now - sampledAt >= METRICS_INTERVAL_MS;
+    if (isDue) sampledAt = now;
+    Promise.all(cluster.members.map((it) => poll(it, isDue))).then(() => isDue && addPoint(now), report);
+  });
+}
+
+/** @param {Member[]} members */
+function setMembers(members) {
+  cluster.self = connection.node;
+  cluster.members = members
+    .map((member) => Object.assign(cluster.members.find((it) => it.name === member.name) ?? {}, member))
+    .sort((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }));
+}
+
+/** @param {AbortSignal} signal */
+async function listMembers(signal) {
+  /** @type {{servers: Record<string, string>[]}} */
+  const { servers } = await requestJson({ path: "raft/config" }, signal);
+  if (!servers.length) throw new Error("This node is not in a cluster yet. Add it in the console of a member.");
+  setMembers(
+    servers.map((it) => ({ name: it.id, address: it.address, url: it.http_address, isVoter: it.suffrage === "voter" })),
+  );
+}
+
+/** @param {AbortSignal} signal */
+async function listReplicas(signal) {
+  /** @type {{id: string, address: string, last_seen: number}[]} */
+  const listed = await requestJson({ path: "members/" }, signal);
+  const metrics = cluster.members.find((it) => it.name === connection.node)?.metrics;
+  // The list omits members that have been silent for ten minutes, but their lag is still measured.
+  for (const { labels } of metrics?.get("replica_lag_seconds") ?? []) {
+    if (!listed.some((it) => it.id === labels.peer))
+      listed.push({ id: labels.peer, address: labels.peer, last_seen: 0 });
+  }
+  const now = Math.max(...listed.map((it) => it.last_seen));
+  const ownOffsetMs = gauge(metrics, "replica_clock_offset_ms");
+  setMembers(
+    listed.map(({ id, address, last_seen }) => ({
+      name: id,
+      address,
+      isVoter: false,
+      error: now - last_seen > KVS_SILENCE_MS ? "No recent contact." : undefined,
+      lag: gauge(metrics, "replica_lag_seconds", id),
+      clockOffsetMs:
+        ownOffsetMs === undefined ? undefined : ownOffsetMs + (gauge(metrics, "replica_peer_clock_offset_ms", id) ?? 0),
+    })),
+  );
+}
+
+/** @param {Member} member @param {boolean} isDue whether to sample its metrics @param {AbortSignal} signal */
+async function pollMember(member, isDue, signal) {
+  if (cluster.isKvs && member.name !== cluster.self) return;
+  const get = (/** @type {string} */ path, node = member.name) =>
+    request({ path, query: { node: node || undefined } }, signal);
+  try {
+    member.status = (await get("status")).json();
+    member.error = undefined;
+    if (isDue || member.notReady?.length || !member.status?.leader_id) {
+      const { not_ready, reason, mode } = (await get("health", cluster.isKvs ? "" : member.name)).json();
+      member.notReady = not_ready ?? (reason ? [reason] : mode === "syncing" ? ["it is syncing with its peers"] : []);
+    }
+    if (member === leaderOf(cluster)) {
+      const { peers } = (await get("raft/stats")).json();
+      for (const it of cluster.members) it.lag = it === member ? undefined : peers[it.name]?.lag;
+    }
+    if (isDue || !member.metrics) sample(member, parseMetrics((await get("metrics")).text()));
+  } catch (error) {
+    if (!hasCode(error, "node_unreachable", "unknown_node")) throw error;
+    member.status = member.metrics = member.fsyncSeconds = member.notReady = undefined;
+    member.error = isUpgrading(cluster) ? undefined : messageOf(error);
+  }
+}
+
+/** @param {Member} member @param {Metrics} metrics */
+function sample(member, metrics) {
+  const [at, started] = [Date.now(), gauge(metrics, "process_start_time_seconds")];
+  const now = {
+    at,
+    started,
+    ...requestCounts(metrics),
+    commit: histogram(metrics, "commit"),
+    fsync: histogram(metrics, "log_fsync"),
+  };
+  // A restart resets the counters.
+  const earlier = (samples.get(member) ?? []).filter((it) => it.started === started && at - it.at < WINDOW_MS);
+  samples.set(member, [...earlier, now]);
+  member.metrics = metrics;
+  member.fsyncSeconds = quantile(0.99, now.fsync, earlier[0]?.fsync) ?? quantile(0.99, now.fsync);
+}
+
+function noteLeader() {
+  const term = leaderOf(cluster)?.status?.term ?? 0;
+  if (leaderTerm && term > leaderTerm) cluster.leaderChanges.push(Date.now());
+  leaderTerm = Math.max(leaderTerm, term);
+  cluster.leaderChanges = cluster.leaderChanges.filter((at) => Date.now() - at < WINDOW_MS);
+}
+
+/** Adds the rates of the members that were sampled since `at`. @param {number} at */
+function addPoint(at) {
+  const previous = cluster.points.at(-1)?.at ?? 0;
+  const leaderChanges = cluster.leaderChanges.filter((it) => it > previous && it <= at).length;
+  /** @type {Point} */
+  const point = { from: at, at, reads: 0, writes: 0, leaderChanges };
+  for (const member of cluster.members) {
+    const [before, now] = samples.get(member)?.slice(-2) ?? [];
+    if (!now || now.at < at || now.at === before.at) continue;
+    point.from = Math.max(previous, Math.min(point.from, before.at));
+    point.reads += (1000 * (now.reads - before.reads)) / (now.at - before.at);
+    point.writes += (1000 * (now.writes - before.writes)) / (now.at - before.at);
+    point.commit = Math.max(quantile(0.99, now.commit, before.commit) ?? 0, point.commit ?? 0) || undefined;
+  }
+  if (point.from < at) cluster.points = [...cluster.points.filter((it) => at - it.at < WINDOW_MS), point];
+}

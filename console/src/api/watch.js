@@ -1,0 +1,77 @@
+// A watch that resumes where it stopped: after a lost connection, a new login, or a time in a hidden tab.
+
+import { bytesField } from "../lib/bytes.js";
+import { EventParser } from "../lib/events.js";
+import { ApiError, connection, hasCode, isRetryable, open } from "./http.js";
+import { every } from "./schedule.js";
+
+/**
+ * @typedef {{kind: string, key: string, mod_revision: number, value?: string, value_base64?: string}} Change
+ * @typedef {object} Listener
+ * @property {(change: Change) => void} onChange
+ * @property {() => void} onGap called once the watch runs again after changes that are no longer in the history
+ * @property {(error: unknown) => void} onError called if the watch cannot continue
+ * @property {(isLive: boolean) => void} [onState]
+ */
+
+const RETRY_MS = 1000;
+
+/** The server sends a heartbeat every 15 s. */
+const SILENCE_TIMEOUT_MS = 40_000;
+
+/**
+ * @param {{key?: string, prefix?: string, from_revision?: number}} query
+ * @param {AbortSignal} signal @param {Listener} listener
+ */
+export function watch(query, signal, listener) {
+  const failed = new AbortController();
+  let [position, hasGap] = ["", false];
+  // A watch resumes at the start of a revision, so the part of it that was delivered arrives again.
+  let last = { mod_revision: 0, key: "" };
+
+  /** @param {import("../lib/events.js").Block} block */
+  function deliver({ event, data, id }) {
+    // After an `error` event the stream ends, and the next request reports any lasting cause.
+    if (event && event !== "error" && data) {
+      const record = JSON.parse(data);
+      /** @type {Change} */
+      const change = { ...record, kind: event, key: bytesField(record, "key") };
+      if (change.mod_revision !== last.mod_revision || change.key > last.key) listener.onChange((last = change));
+    }
+    position = id ?? position;
+  }
+
+  /** @param {AbortController} stream */
+  async function follow(stream) {
+    const call = { path: "watch", query, headers: position ? { "Last-Event-ID": position } : undefined };
+    const reader = (await open(call, AbortSignal.any([signal, stream.signal]))).body?.getReader();
+    listener.onState?.(true);
+    if (hasGap) listener.onGap();
+    hasGap = false;
+    for (const parser = new EventParser(); reader;) {
+      const timer = setTimeout(() => stream.abort(), SILENCE_TIMEOUT_MS);
+      const { value } = await reader.read().finally(() => clearTimeout(timer));
+      if (!value) return;
+      parser.push(value).forEach(deliver);
+    }
+  }
+
+  every(RETRY_MS, AbortSignal.any([signal, failed.signal]), async () => {
+    const stream = new AbortController();
+    document.addEventListener("visibilitychange", () => stream.abort(), { signal: stream.signal });
+    connection.addEventListener("change", () => connection.lostAt && stream.abort(), { signal: stream.signal });
+    try {
+      await follow(stream);
+    } catch (error) {
+      if (hasCode(error, "revision_trimmed")) {
+        [position, hasGap, query] = ["", true, { ...query, from_revision: undefined }];
+      } else if (error instanceof ApiError && !isRetryable(error)) {
+        failed.abort();
+        return listener.onError(error);
+      }
+    } finally {
+      stream.abort();
+    }
+    if (!signal.aborted) listener.onState?.(false);
+  });
+}

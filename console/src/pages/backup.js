@@ -1,0 +1,88 @@
+// The Backup page. A link cannot carry the token, so the file is fetched into memory, which limits its size.
+
+import { BASE, connection, open, requestJson } from "../api/http.js";
+import { session } from "../api/session.js";
+import { conuresh } from "../lib/commands.js";
+import { size } from "../lib/format.js";
+import { fill, h } from "../ui/dom.js";
+import { offer } from "../ui/last-action.js";
+import { button, card, download, facts, failure, load, notice, pageHeader, prose, toast } from "../ui/widgets.js";
+
+const MAX_BYTES = 512_000_000;
+const TOO_LARGE = "The store is larger than 512 MB. Use the command below.";
+const ACTION = { title: "Download a backup", path: "backup", words: ["backup", "conuredb.backup"] };
+
+/** @param {HTMLElement} root @param {AbortSignal} signal */
+export function backupPage(root, signal) {
+  const [summary, result] = [h("div"), h("div")];
+  const start = button(
+    "Download backup",
+    async () => {
+      if (start.ariaBusy) return;
+      start.ariaBusy = "true";
+      await fetchBackup(result, signal).catch((error) =>
+        signal.aborted ? toast("The download was canceled") : fill(result, failure(error)),
+      );
+      start.ariaBusy = null;
+    },
+    { class: "primary" },
+  );
+  const command = (/** @type {string} */ text) => h("pre", "value", text);
+  fill(
+    root,
+    pageHeader("Backup"),
+    card(
+      "Snapshot",
+      start,
+      prose("One file with all keys, leases and users at one revision. Writes continue while it is taken."),
+      summary,
+      result,
+    ),
+    card(
+      "From the command line",
+      null,
+      prose("This works at any size, and on a schedule."),
+      command(conuresh(ACTION.words, BASE)),
+    ),
+    card(
+      "Verify and restore",
+      null,
+      prose("A restore creates a new node in an empty directory."),
+      command(
+        "conure-db verify-backup conuredb.backup\nconure-db restore --from conuredb.backup --node-id node1 --data-dir restored",
+      ),
+    ),
+  );
+  offer(ACTION);
+  if (!session.permissions.monitor) return;
+  load(summary, signal, async () => {
+    /** @type {import("../lib/health.js").Status} */
+    const { db_bytes_live, revision, node_id } = await requestJson({ path: "status" }, signal);
+    fill(summary, facts({ "Size of the store": size(db_bytes_live), Revision: `${revision}`, Source: node_id }));
+    start.hidden = db_bytes_live > MAX_BYTES;
+    if (start.hidden) fill(result, notice("info", TOO_LARGE));
+  });
+}
+
+/** @param {HTMLElement} result @param {AbortSignal} signal */
+async function fetchBackup(result, signal) {
+  const stale = Boolean(connection.notReady) || undefined;
+  const { body, headers } = await open({ ...ACTION, query: { stale } }, signal);
+  const parts = [];
+  let bytes = 0;
+  for (const reader = body?.getReader(); reader;) {
+    const { value } = await reader
+      .read()
+      .catch(() => Promise.reject(new Error("The transfer was interrupted, so no file was saved. Try again.")));
+    if (!value) break;
+    parts.push(value);
+    fill(result, `${size((bytes += value.length))} received…`);
+    if (bytes <= MAX_BYTES) continue;
+    await reader.cancel();
+    throw new Error(TOO_LARGE);
+  }
+  const revision = headers.get("X-Conure-Revision");
+  download(parts, `conuredb-${revision}.backup`);
+  const caveat = stale && " It is this node's local state, and may lack the latest writes.";
+  fill(result, notice(stale ? "warning" : "good", `Downloaded revision ${revision} (${size(bytes)}).`, caveat));
+}

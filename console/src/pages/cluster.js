@@ -1,0 +1,89 @@
+// The Cluster page: the verdict, problems, a diagram, charts and the members.
+
+import { messageOf } from "../api/http.js";
+import { cluster, monitor } from "../api/monitor.js";
+import { session } from "../api/session.js";
+import { count, duration, latency, number, size } from "../lib/format.js";
+import { leaderOf, problems, roleOf, verdict } from "../lib/health.js";
+import { gauge } from "../lib/metrics.js";
+import { fill, h, patch } from "../ui/dom.js";
+import { offer } from "../ui/last-action.js";
+import { badge, button, card, facts, icon, pageHeader, prose, rowButton, table } from "../ui/widgets.js";
+import { addMember, manage } from "./cluster/actions.js";
+import { charts } from "./cluster/charts.js";
+import { diagram } from "./cluster/diagram.js";
+
+/** @import {Member} from "../lib/health.js" */
+
+/** @param {HTMLElement} root @param {AbortSignal} signal */
+export function clusterPage(root, signal) {
+  const [summary, body] = [
+    h("div", { role: "status", "aria-label": "Health" }, h("p", "verdict", "Contacting the members…")),
+    h("div", "stack"),
+  ];
+  fill(root, pageHeader("Cluster", session.permissions.operate && button("Add member", addMember)), summary, body);
+  offer({
+    title: "List the members",
+    ...(session.isKvs ? { path: "members/" } : { path: "raft/config", words: ["members"] }),
+  });
+  monitor(signal, (error) => {
+    const [tone, word, explanation] = error ? ["warning", "State unknown", messageOf(error)] : verdict(cluster);
+    patch(summary, h("p", `verdict ${tone}`, icon(tone), h("span", {}, h("strong", {}, `${word}: `), explanation)));
+    body.classList.toggle("outdated", Boolean(error));
+    if (error) return;
+    const items = problems(cluster).map(([level, title, remedy]) =>
+      h("li", level, icon(level), h("div", {}, h("strong", {}, title), prose(remedy))),
+    );
+    patch(
+      body,
+      h("div", {}, items.length > 0 && h("ul", { class: "card problems", "aria-label": "Problems" }, items)),
+      h("div", "overview", card("Replication", null, diagram(cluster), totals()), charts()),
+      card("Members", null, members()),
+    );
+  });
+}
+
+/** @template T @param {T | undefined} value @param {(value: T) => string} format */
+const known = (value, format) => (value === undefined ? "–" : format(value));
+
+function totals() {
+  const { status, metrics } = [leaderOf(cluster), ...cluster.members].find((it) => it?.status) ?? {};
+  return facts({
+    Keys: known(gauge(metrics, "keys"), number),
+    Data: known(status?.db_bytes_live, size),
+    Revision: known(status?.revision, String),
+    Term: !cluster.isKvs && known(status?.term, String),
+  });
+}
+
+function members() {
+  /** @type {Record<string, false | ((member: Member) => import("../ui/dom.js").Child)>} */
+  const columns = {
+    Member: (it) => [h("strong", {}, it.name), h("small", "mono block", it.address)],
+    Role: (it) =>
+      h(
+        "span",
+        { title: it.error },
+        badge(roleOf(cluster, it), it.error ? "bad" : it === leaderOf(cluster) ? "good" : ""),
+      ),
+    Lag: (it) => known(it.lag, (lag) => (cluster.isKvs ? duration(lag * 1000) : count(lag, "entry", "entries"))),
+    "Clock offset":
+      cluster.isKvs &&
+      ((it) => known(it.error ? undefined : it.clockOffsetMs, (ms) => `${ms > 0 ? "+" : ""}${number(ms)} ms`)),
+    Version: (it) => known(it.status?.version, String),
+    File: (it) => (it.status?.compacting ? "Compacting…" : known(it.status?.db_bytes, size)),
+    "Free disk": (it) => known(gauge(it.metrics, "disk_free_bytes"), size),
+    "Fsync p99": (it) => known(it.fsyncSeconds, latency),
+    Certificate: (it) =>
+      known(gauge(it.metrics, "tls_expires_seconds"), (at) =>
+        at ? `${duration(at * 1000 - Date.now())} left` : "No TLS",
+      ),
+    "": session.permissions.operate && ((it) => rowButton("Manage", it.name, () => manage(it))),
+  };
+  const shown = Object.entries(columns).filter(([, cell]) => cell);
+  return table(
+    "Members",
+    shown.map(([name]) => name),
+    cluster.members.map((member) => shown.map(([, cell]) => cell && cell(member))),
+  );
+}

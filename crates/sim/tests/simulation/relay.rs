@@ -1,0 +1,70 @@
+//! Requests about one node that another member relays.
+
+use std::time::Duration;
+
+use conure_simulation::client::wait_for_voters;
+use conure_simulation::environment::options;
+use conure_simulation::world::World;
+use conuredb::actors::messages::relay::{NodeRequest, RelayError};
+use conuredb::actors::messages::{RequestError, Service};
+use conuredb::actors::node::NodeOptions;
+use tokio::time::{Instant, sleep};
+
+use super::{FIVE_NAMES, NAMES, set_hung, start_with_default_timeouts};
+
+fn start_handler(world: &World, name: &'static str) {
+    let echo = Service::new(move |request: NodeRequest| {
+        Box::pin(async move { Ok(Ok(format!("{request:?} of {name}"))) })
+    });
+    world.relay(name).unwrap().set_handler(echo);
+}
+
+async fn status(world: &World, through: &str, of: &str) -> Result<String, RelayError> {
+    world.relay(through).unwrap().send(of, NodeRequest::Status).await
+}
+
+#[test]
+fn followers_query_each_other_without_a_quorum() {
+    World::run(1, |world| async move {
+        start_with_default_timeouts(&world, &FIVE_NAMES).await;
+        start_handler(&world, "n5");
+        for name in NAMES {
+            world.kill(name);
+        }
+        sleep(Duration::from_secs(10)).await;
+        assert_eq!(status(&world, "n4", "n5").await.unwrap(), "Status of n5");
+        let dead = status(&world, "n4", "n1").await;
+        assert!(matches!(dead, Err(RelayError::Unreachable { was_sent: false, .. })), "{dead:?}");
+        let unknown = status(&world, "n4", "n6").await;
+        assert!(matches!(unknown, Err(RelayError::Failed(RequestError::UnknownNode { .. }))));
+    });
+}
+
+#[test]
+fn hung_member_times_out_and_responds_again() {
+    World::run(2, |world| async move {
+        start_with_default_timeouts(&world, &NAMES).await;
+        start_handler(&world, "n3");
+        status(&world, "n2", "n3").await.unwrap();
+        set_hung(&world, "n3", true);
+        let started = Instant::now();
+        let hung = status(&world, "n2", "n3").await;
+        assert!(matches!(hung, Err(RelayError::Unreachable { was_sent: true, .. })), "{hung:?}");
+        assert!(started.elapsed() < Duration::from_millis(2_100));
+        set_hung(&world, "n3", false);
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(status(&world, "n2", "n3").await.unwrap(), "Status of n3");
+    });
+}
+
+#[test]
+fn nothing_is_relayed_below_level_nine() {
+    World::run(3, |world| async move {
+        world.try_start("n1", NodeOptions { newest_level: 8, ..options("n1", &[]) }).await.unwrap();
+        world.start("n2", &["n1"]).await;
+        wait_for_voters(&world, &["n1", "n2"], 2).await;
+        start_handler(&world, "n1");
+        let error = status(&world, "n2", "n1").await.unwrap_err();
+        assert!(error.to_string().contains("release 0.4"), "{error}");
+    });
+}

@@ -1,0 +1,92 @@
+//! The relay of [`NodeRequest`]s between members, which lets a client that reaches one node observe all of them.
+//!
+//! It needs neither a leader nor a quorum. It has its own connections, because a request that times out closes its
+//! connection, and monitoring a slow member must not fail the writes or the snapshot on their way there.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use openraft::async_runtime::WatchReceiver;
+
+use super::context::Context;
+use super::replication::peers::{PeerError, ask};
+use super::rpc::{Request, Response};
+use super::types::members;
+use crate::actors::messages::relay::{NodeRequest, Relay, RelayError, RelayRequest};
+use crate::actors::messages::{RequestError, Service};
+use crate::actors::peer::handshake::Purpose;
+use crate::actors::peer::link::Link;
+use crate::types::{Level, NodeId};
+
+/// The protocol level that introduced [`Request::Relayed`].
+const RELAY_LEVEL: Level = 9;
+
+/// Enough for a new TLS connection and one request at a round-trip time of 300 ms.
+const RELAY_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(crate) fn new(context: &Arc<Context>) -> Relay {
+    let sender = Arc::new(Sender { context: context.clone(), links: Mutex::default() });
+    let outgoing = Service::new(move |request| {
+        let sender = sender.clone();
+        Box::pin(async move { Ok(sender.send(request).await) })
+    });
+    Relay::new(outgoing, context.peers.relay_handler.clone())
+}
+
+/// Handles [`Request::Relayed`].
+pub(super) async fn serve(
+    context: &Context,
+    request: NodeRequest,
+) -> Result<Response, RequestError> {
+    // The caller's membership has been checked only if Raft is running.
+    context.raft()?;
+    let starting = || RequestError::NotReady { reason: "it does not serve clients yet".into() };
+    let handler = context.peers.relay_handler.get().ok_or_else(starting)?;
+    handler.send(request).await.map_err(|_| RequestError::closing())?.map(Response::Relayed)
+}
+
+struct Sender {
+    context: Arc<Context>,
+    links: Mutex<BTreeMap<NodeId, Link>>,
+}
+
+impl Sender {
+    async fn send(&self, message: RelayRequest) -> Result<String, RelayError> {
+        let link = self.link(&message.node)?;
+        let unreachable = |reason, was_sent| Err(RelayError::Unreachable { reason, was_sent });
+        if self.context.level() < RELAY_LEVEL {
+            let reason = "requests are relayed only once all members run release 0.4 or later";
+            return unreachable(reason.to_owned(), false);
+        }
+        match ask(&link, &Request::Relayed(message.request), RELAY_TIMEOUT).await {
+            Ok(Response::Relayed(document)) => Ok(document),
+            Ok(_) => unreachable(PeerError::Mismatch.to_string(), true),
+            // To a client, these errors would mean that it should leave this node.
+            Err(PeerError::Failed(
+                RequestError::NotReady { reason } | RequestError::NoLeader { reason },
+            )) => unreachable(reason, false),
+            Err(PeerError::Failed(error)) => Err(error.into()),
+            Err(error) => unreachable(error.to_string(), !error.surely_unsent()),
+        }
+    }
+
+    /// Returns the link to a member, and drops the links to nodes that have left or moved.
+    fn link(&self, name: &str) -> Result<Link, RequestError> {
+        let raft = self.context.raft();
+        let raft = raft.map_err(|error| RequestError::NotReady { reason: error.to_string() })?;
+        let membership = raft.metrics().borrow_watched().membership_config.clone();
+        let Some((&id, node)) = membership.nodes().find(|(_, node)| node.name == name) else {
+            let names = Vec::from_iter(members(&membership).into_iter().map(|member| member.name));
+            return Err(RequestError::UnknownNode { name: name.into(), members: names.join(", ") });
+        };
+        let peers = &self.context.peers;
+        let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
+        links.retain(|id, link| {
+            membership.get_node(id).is_some_and(|node| peers.address(*id, node) == link.address())
+        });
+        let purpose = Purpose::Member { expect: id };
+        let open = || Link::open(peers.dialer().clone(), &peers.address(id, node), purpose);
+        Ok(links.entry(id).or_insert_with(open).clone())
+    }
+}

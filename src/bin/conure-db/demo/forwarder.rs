@@ -1,0 +1,54 @@
+//! The console's port. Like a load balancer, it forwards each connection to a running node, so the page keeps working
+//! whichever node is killed.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+
+use super::cluster::Cluster;
+
+/// A browser opens six connections. The nodes share this process's limit on open files.
+const MAX_CONNECTIONS: usize = 64;
+
+const ACCEPT_RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// Starts forwarding from a free port, and returns the URL of the console.
+pub async fn start(cluster: Arc<Cluster>) -> io::Result<String> {
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let scheme = if cluster.ca().is_some() { "https" } else { "http" };
+    let url = format!("{scheme}://{}/ui/", listener.local_addr()?);
+    let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+    tokio::spawn(async move {
+        while let Ok(permit) = permits.clone().acquire_owned().await {
+            let Ok((client, _)) = listener.accept().await else {
+                tokio::time::sleep(ACCEPT_RETRY_PAUSE).await;
+                continue;
+            };
+            let cluster = cluster.clone();
+            tokio::spawn(async move {
+                // The browser sees the closed connection, and opens another.
+                let _ = forward(client, &cluster).await;
+                drop(permit);
+            });
+        }
+    });
+    Ok(url)
+}
+
+async fn forward(mut client: TcpStream, cluster: &Cluster) -> io::Result<()> {
+    // Experiments usually begin with the first node, which is the leader.
+    for number in (0..cluster.count()).rev() {
+        if cluster.is_running(number).await
+            && let Ok(mut node) = TcpStream::connect(cluster.http_addr(number)).await
+        {
+            client.set_nodelay(true)?;
+            node.set_nodelay(true)?;
+            return copy_bidirectional(&mut client, &mut node).await.map(drop);
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,89 @@
+//! The parameter `node`, which sends a request about one node to another member over the peer connection.
+//!
+//! The node that received the request authorizes and logs it. The other member renders the same document as for its own
+//! clients.
+
+use std::sync::{Arc, Weak};
+
+use actix::{Actor, Context, Handler, ResponseFuture};
+
+use super::{cluster, compact, health, log_level};
+use crate::actors::messages::RequestError;
+use crate::actors::messages::relay::{NodeRequest, Relay, RelayError};
+use crate::actors::messages::replica::ReplicaAdmin;
+use crate::frontend::Frontend;
+use crate::http::error::{Code, HandlerResult, Problem};
+use crate::http::protocol::reply::Reply;
+use crate::http::protocol::target::Params;
+use crate::http::{State, trace};
+
+/// Executes `request` on the node that `params` name, by default this one, and returns its document.
+pub async fn execute(
+    request: NodeRequest,
+    params: &Params,
+    state: &State,
+) -> Result<String, Problem> {
+    let Some(name) = params.bytes("node").filter(|name| *name != state.options.node_name) else {
+        let document = execute_here(request, state, state.replica_admin.as_ref()).await;
+        return document.map_err(Problem::without_request);
+    };
+    let name = String::from_utf8_lossy(&name);
+    let Some(relay) = &state.relay else {
+        let detail = "only the members of a Raft cluster relay requests; ask that node directly";
+        return Err(Problem::parameter("node", detail));
+    };
+    trace::record_subject(&name);
+    let is_change = matches!(request, NodeRequest::Compact | NodeRequest::SetLogFilter(_));
+    relay.send(&name, request).await.map_err(|error| match error {
+        RelayError::Failed(error) => Problem::without_request(error),
+        RelayError::Unreachable { reason, was_sent } => {
+            let detail = format!("{} cannot query {name}: {reason}", state.options.node_name);
+            let problem = Problem::new(Code::NodeUnreachable, detail);
+            if was_sent && is_change { problem.outcome_unknown() } else { problem }
+        }
+    })
+}
+
+/// Responds with the JSON document of `request`.
+pub async fn json(request: NodeRequest, params: Params, state: &State) -> HandlerResult {
+    Ok(Reply::encoded_json(execute(request, &params, state).await?.into_bytes()))
+}
+
+/// Starts the actor that answers other members, in the current actix system.
+pub fn start_handler(relay: &Relay, frontend: &Arc<Frontend>) {
+    relay.set_handler(RelayActor(Arc::downgrade(frontend)).start().recipient().into());
+}
+
+async fn execute_here(
+    request: NodeRequest,
+    state: &Frontend,
+    replica_admin: Option<&ReplicaAdmin>,
+) -> Result<String, RequestError> {
+    Ok(match request {
+        NodeRequest::Status => cluster::status(state, replica_admin).await?.to_string(),
+        NodeRequest::Stats => cluster::stats(state).await?.to_string(),
+        NodeRequest::Health => health::health(state).await?.to_string(),
+        // Writing to a string cannot fail.
+        NodeRequest::Metrics => state.metrics.encode().unwrap_or_default(),
+        NodeRequest::Compact => compact::start(state).await?.to_string(),
+        NodeRequest::LogFilter => state.options.log.filter(),
+        NodeRequest::SetLogFilter(filter) => log_level::set(&filter, state)?,
+    })
+}
+
+/// Keeps the rendering of documents off the consensus thread. The reference is weak because the front end owns the node,
+/// which owns this actor's address.
+struct RelayActor(Weak<Frontend>);
+
+impl Actor for RelayActor {
+    type Context = Context<Self>;
+}
+
+impl Handler<NodeRequest> for RelayActor {
+    type Result = ResponseFuture<Result<String, RequestError>>;
+
+    fn handle(&mut self, request: NodeRequest, _: &mut Self::Context) -> Self::Result {
+        let frontend = self.0.upgrade().ok_or_else(RequestError::closing);
+        Box::pin(async move { execute_here(request, &*frontend?, None).await })
+    }
+}
