@@ -22,6 +22,13 @@ checking_simulator() {
     "$program" "$@"
 }
 
+# Changes to the directory of an npm package, and installs its dependencies.
+enter_npm_package() {
+    needs node npm
+    cd "$1" || exit
+    npm ci --no-audit --no-fund --ignore-scripts --prefer-offline --loglevel=error
+}
+
 # ---- Ignored tests
 #
 # The reason of an ignored test selects the step that runs it: `needs PROGRAM…`, `needs root` or `long: …`.
@@ -69,6 +76,11 @@ step_python_lints() {
     ruff check --quiet --no-cache --config pyproject.toml "${sources[@]}"
     ruff format --quiet --no-cache --config pyproject.toml --check "${sources[@]}"
     mypy --no-error-summary --cache-dir="$WORK/mypy" "${sources[@]}"
+}
+
+step_console_lints() {
+    enter_npm_package console
+    npm run --silent lint
 }
 
 step_docs() { RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --locked --quiet; }
@@ -208,6 +220,19 @@ step_conformance() {
     build_release
     tests/conformance/run.sh full "$RELEASE"
 }
+
+# Runs the console's unit tests, and the browser tests whose names match PATTERN.
+test_console() {
+    needs chromium
+    build_debug
+    enter_npm_package console
+    npm test --silent
+    CONURE_BIN=$DEBUG node --test --test-reporter=spec --test-concurrency=1 --test-name-pattern="$1" tests/pages/*.test.js
+}
+
+step_short_console() { test_console '^short:'; }
+
+step_console() { test_console .; }
 
 step_compare() {
     needs go etcdctl

@@ -56,7 +56,8 @@ export function monitor(signal, onUpdate) {
     const now = Date.now();
     const isDue = cluster.points.length < 2 || now - sampledAt >= METRICS_INTERVAL_MS;
     if (isDue) sampledAt = now;
-    Promise.all(cluster.members.map((it) => poll(it, isDue))).then(() => isDue && addPoint(now), report);
+    const polls = Promise.all(cluster.members.map((it) => poll(it, isDue)));
+    polls.then(() => isDue && addPoint(), report);
   });
 }
 
@@ -117,7 +118,9 @@ async function pollMember(member, isDue, signal) {
     }
     if (member === leaderOf(cluster)) {
       const { peers } = (await get("raft/stats")).json();
-      for (const it of cluster.members) it.lag = it === member ? undefined : peers[it.name]?.lag;
+      // A new leader knows nothing about the log of a member that has not responded to it.
+      for (const it of cluster.members)
+        it.lag = it !== member && peers[it.name]?.match_index ? peers[it.name].lag : undefined;
     }
     if (isDue || !member.metrics) sample(member, parseMetrics((await get("metrics")).text()));
   } catch (error) {
@@ -146,20 +149,23 @@ function sample(member, metrics) {
 
 function noteLeader() {
   const term = leaderOf(cluster)?.status?.term ?? 0;
+  if (!term && !cluster.isKvs) for (const member of cluster.members) member.lag = undefined;
   if (leaderTerm && term > leaderTerm) cluster.leaderChanges.push(Date.now());
   leaderTerm = Math.max(leaderTerm, term);
   cluster.leaderChanges = cluster.leaderChanges.filter((at) => Date.now() - at < WINDOW_MS);
 }
 
-/** Adds the rates of the members that were sampled since `at`. @param {number} at */
-function addPoint(at) {
+/** Adds the rates since the previous point. */
+function addPoint() {
+  const at = Date.now();
   const previous = cluster.points.at(-1)?.at ?? 0;
   const leaderChanges = cluster.leaderChanges.filter((it) => it > previous && it <= at).length;
   /** @type {Point} */
   const point = { from: at, at, reads: 0, writes: 0, leaderChanges };
   for (const member of cluster.members) {
-    const [before, now] = samples.get(member)?.slice(-2) ?? [];
-    if (!now || now.at < at || now.at === before.at) continue;
+    const all = samples.get(member) ?? [];
+    const [before, now] = [all.findLast((it) => it.at <= previous) ?? all[0], all.at(-1)];
+    if (!now || now.at === before.at) continue;
     point.from = Math.max(previous, Math.min(point.from, before.at));
     point.reads += (1000 * (now.reads - before.reads)) / (now.at - before.at);
     point.writes += (1000 * (now.writes - before.writes)) / (now.at - before.at);

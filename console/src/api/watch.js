@@ -20,25 +20,24 @@ const RETRY_MS = 1000;
 const SILENCE_TIMEOUT_MS = 40_000;
 
 /**
- * @param {{key?: string, prefix?: string, from_revision?: number}} query
+ * @param {{key?: string, prefix?: string}} query
  * @param {AbortSignal} signal @param {Listener} listener
  */
 export function watch(query, signal, listener) {
   const failed = new AbortController();
   let [position, hasGap] = ["", false];
   // A watch resumes at the start of a revision, so the part of it that was delivered arrives again.
-  let last = { mod_revision: 0, key: "" };
+  let [delivered, received] = [0, 0];
 
   /** @param {import("../lib/events.js").Block} block */
   function deliver({ event, data, id }) {
     // After an `error` event the stream ends, and the next request reports any lasting cause.
-    if (event && event !== "error" && data) {
+    if (event && event !== "error" && data && ++received > delivered) {
       const record = JSON.parse(data);
-      /** @type {Change} */
-      const change = { ...record, kind: event, key: bytesField(record, "key") };
-      if (change.mod_revision !== last.mod_revision || change.key > last.key) listener.onChange((last = change));
+      listener.onChange({ ...record, kind: event, key: bytesField(record, "key") });
+      delivered++;
     }
-    position = id ?? position;
+    if (id && id !== position) [position, delivered, received] = [id, 0, 0];
   }
 
   /** @param {AbortController} stream */
@@ -47,7 +46,7 @@ export function watch(query, signal, listener) {
     const reader = (await open(call, AbortSignal.any([signal, stream.signal]))).body?.getReader();
     listener.onState?.(true);
     if (hasGap) listener.onGap();
-    hasGap = false;
+    [hasGap, received] = [false, 0];
     for (const parser = new EventParser(); reader;) {
       const timer = setTimeout(() => stream.abort(), SILENCE_TIMEOUT_MS);
       const { value } = await reader.read().finally(() => clearTimeout(timer));
@@ -64,7 +63,7 @@ export function watch(query, signal, listener) {
       await follow(stream);
     } catch (error) {
       if (hasCode(error, "revision_trimmed")) {
-        [position, hasGap, query] = ["", true, { ...query, from_revision: undefined }];
+        [position, hasGap] = ["", true];
       } else if (error instanceof ApiError && !isRetryable(error)) {
         failed.abort();
         return listener.onError(error);

@@ -18,7 +18,7 @@ const RENDER_INTERVAL_MS = 200;
 
 /** @param {HTMLElement} root @param {AbortSignal} signal */
 export function watchPage(root, signal) {
-  const prefix = input({ class: "mono", placeholder: "Prefix (all keys)", "aria-label": "Prefix" });
+  const prefix = input({ class: "mono", placeholder: "Prefix", "aria-label": "Prefix" });
   const filter = input({
     type: "search",
     placeholder: "Filter",

@@ -71,15 +71,15 @@ function textsOf(values) {
 
 /** @param {"del" | "ins"} kind @param {string | undefined} line @param {string | undefined} other */
 function cell(kind, line, other) {
-  if (line === undefined || line === other) return h("td", {}, line);
-  const characters = [...line];
-  const [head, tail] = commonEnds(characters, [...(other ?? "")]);
-  const end = characters.length - tail;
+  if (line === undefined || line === other) return h("td", line === undefined ? "absent" : "same", line);
+  const [words, others] = [line, other ?? ""].map((text) => text.match(/\w+|./gsu) ?? []);
+  const [head, tail] = commonEnds(words, others);
+  const end = words.length - tail;
   return h(
     "td",
     kind,
-    characters.slice(0, head).join(""),
-    h(kind, {}, characters.slice(head, end).join("")),
-    characters.slice(end).join(""),
+    words.slice(0, head).join(""),
+    h(kind, {}, words.slice(head, end).join("")),
+    words.slice(end).join(""),
   );
 }

@@ -7,7 +7,7 @@ import { h, svg } from "../../ui/dom.js";
 const [WIDTH, HEIGHT, MIN_WINDOW_MS] = [300, 60, 60_000];
 
 export function charts() {
-  const rate = (/** @type {number} */ value) => `${approximate(value)}/s`;
+  const rate = (/** @type {number} */ value) => `${approximate(Math.round(10 * value) / 10)}/s`;
   const where = cluster.isKvs ? " on this node" : "";
   return h(
     "div",

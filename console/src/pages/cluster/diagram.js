@@ -25,7 +25,7 @@ export function diagram(cluster) {
   });
   const source = places.find(({ member }) => (isKvs ? member.name === cluster.self : member === leaderOf(cluster)));
   const links = places.map(({ member, role, x, y }) => {
-    if (!source || source.member === member) return null;
+    if (!source || source.member.error || source.member === member) return null;
     const lag = member.lag ? `${number(member.lag)}${isKvs ? " s" : ""} behind` : member.lag === 0 && "in sync";
     const label = svg("text", { x: (x + source.x) / 2, y: (y + source.y) / 2 + 4 }, member.error ? "no contact" : lag);
     return svg(

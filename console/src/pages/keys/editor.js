@@ -98,7 +98,7 @@ export function editor({ pane, tree, signal }, key, base, prefix = "") {
     }
     drafts.delete(key);
     toast("Saved");
-    if (!replaced) tree.reload();
+    tree.add(target);
     if (!signal.aborted) go("keys", target);
   }
 

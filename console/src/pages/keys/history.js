@@ -111,7 +111,7 @@ export function historyView({ pane, tree, signal }, key) {
     )
       return;
     toast("Restored");
-    if (!base) tree.reload();
+    tree.add(key);
     go("keys", key);
   }
 

@@ -131,8 +131,13 @@ function actions({ tree }, key, stored, edit) {
   return h(
     "div",
     "actions",
-    mayWrite(key) && [button("Edit", edit, { "aria-keyshortcuts": "e" }), button("Set TTL", setTtl)],
-    button("Download", () => download([stored.value], escape(key.slice(tree.parentOf(key).length)) || "value")),
-    mayWrite(key) && button("Delete", remove, { class: "risky" }),
+    mayWrite(key) && [
+      button("Edit", edit, { class: "small", "aria-keyshortcuts": "e" }),
+      button("Set TTL", setTtl, { class: "small" }),
+    ],
+    button("Download", () => download([stored.value], escape(key.slice(tree.parentOf(key).length)) || "value"), {
+      class: "small",
+    }),
+    mayWrite(key) && button("Delete", remove, { class: "small risky" }),
   );
 }

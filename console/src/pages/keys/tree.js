@@ -66,6 +66,11 @@ export class Tree {
     this.#render();
   }
 
+  /** Makes a key appear that has been written. @param {string} key */
+  add(key) {
+    if (!this.#rows.some((row) => row.kind === "key" && row.key === key)) this.reload();
+  }
+
   /** Drops a deleted key or folder, and the folders that this empties. @param {string} key @param {boolean} isFolder */
   remove(key, isFolder) {
     const rows = this.#rows.filter((row) => {

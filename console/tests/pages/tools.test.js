@@ -1,0 +1,82 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { openConsole } from "../support/browser.js";
+import { run, startCluster, until } from "../support/cluster.js";
+
+test("a watch resumes after a hidden tab and a restart, and keeps the last 1,000 changes", async (t) => {
+  const [node] = await startCluster(t, { secure: true });
+  const tab = await openConsole(t, node, "#/watch/w");
+  await tab.see("Live");
+  await node.put("w1", "v");
+  await tab.see("1 change");
+  await tab.setHidden(true);
+  await until(async () => /^conuredb_watchers 0$/m.test(await node.call("GET", "/metrics")));
+  await node.put("w2", "v");
+  await tab.setHidden(false);
+  await tab.press("Pause");
+  await node.kill();
+  await node.start();
+  await until(() => node.get("w1"));
+  await node.put("w3", "v");
+  await tab.see("3 changes");
+  assert.equal(await tab.role("link", "w3").count(), 0);
+  await tab.press("Resume");
+  await tab.seeAll(".events a", ["w3", "w2", "w1"]);
+  await node.putMany(1000, (index) => `w/${index}`);
+  await tab.see("1,003 changes");
+  await tab.type("Filter", "w3");
+  await tab.see("No change matches");
+  await tab.type("Filter", "w/777");
+  await tab.press("w/777", "link");
+  await tab.seeValue("v");
+});
+
+test("a hidden tab sends no requests", async (t) => {
+  const [node] = await startCluster(t);
+  const tab = await openConsole(t, node);
+  await tab.page.clock.install();
+  await tab.page.addInitScript(() => {
+    const send = fetch;
+    window.sentHidden = 0;
+    window.fetch = (...args) => ((window.sentHidden += document.hidden), send(...args));
+  });
+  await tab.page.reload();
+  for (const [hash, text] of Object.entries({
+    "#/cluster": "Healthy",
+    "#/keys/k": "does not exist",
+    "#/leases": "No leases",
+  })) {
+    await tab.go(hash);
+    await tab.see(text);
+    await tab.setHidden(true);
+    await tab.page.clock.runFor(30_000);
+    await Promise.all([tab.page.waitForRequest("**/readyz"), tab.setHidden(false)]);
+  }
+  assert.equal(await tab.page.evaluate(() => window.sentHidden), 0);
+});
+
+test("revoking the holder's lease passes a lock to its waiter", async (t) => {
+  const [node] = await startCluster(t);
+  const ids = [];
+  for (const name of ["lock/deploy", "lock/deploy", "of-etcd"]) {
+    const { id } = await node.json("POST", "/leases?ttl=1h");
+    await node.put(`${name}/${id}`, "", `&lease=${id}`);
+    ids.push(id);
+  }
+  const tab = await openConsole(t, node, "#/leases");
+  await tab.seeAll("[aria-label=Locks] a", ["lock/deploy", ids[0], ids[1], "of-etcd", ids[2]]);
+  await tab.go(`#/leases/${ids[0]}`);
+  await tab.press(`Revoke ${ids[0]}`);
+  await tab.see("This deletes 1 key.");
+  await tab.submit("Revoke", { [`Type ${ids[0]} to confirm`]: ids[0] });
+  await tab.seeAll("[data-label=Holder]", ids.slice(1));
+});
+
+test("a downloaded backup restores with the commands on the page", async (t) => {
+  const [node] = await startCluster(t, { secure: true });
+  await node.put("k", "v");
+  const tab = await openConsole(t, node, "#/backup");
+  await run("cp", [await tab.downloaded("Download backup"), `${node.dir}/conuredb.backup`]);
+  const commands = await tab.page.locator("pre").last().textContent();
+  assert.match(await run("sh", ["-ec", commands], { cwd: node.dir }), /sound and complete/);
+});
