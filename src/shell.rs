@@ -10,7 +10,7 @@
 //!                       run.rs                     calls the client, prints (print.rs, json.rs, files.rs)
 //!                       reads.rs                   get, ttl, scan, watch
 //!                       history.rs                 history and diff, which need several requests
-//!                       bulk.rs, import.rs         backup, export, compact; import (export_format.rs, progress.rs)
+//!                       bulk.rs, import.rs         backup, export, compact; import (export_format.rs, formats.rs, progress.rs)
 //!                       txn.rs                     transactions
 //!                       health.rs                  health checks
 //!                       top.rs                     live view of all members
@@ -53,6 +53,7 @@ pub mod exit;
 mod export_format;
 mod extra;
 mod files;
+mod formats;
 mod health;
 mod help;
 mod highlight;

@@ -1,6 +1,6 @@
 //! Long-running commands: `backup` and `export`, which write bulk data to a file or pipe, and `compact`.
 //!
-//! An export consists of the lines that a scan (`GET /kv?…`) returns as `application/x-ndjson`, without the revisions,
+//! By default an export has the lines that a scan (`GET /kv?…`) returns as `application/x-ndjson`, without the revisions,
 //! which mean nothing in another store. Scan output saved with `curl` can therefore be imported too. All lines are read
 //! at one revision. Keys attached to a lease are omitted: imported without its lease, a lock would be held
 //! indefinitely.
@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use super::exit::Failure;
 use super::export_format;
 use super::files::{FileArg, OutFile};
+use super::formats::writer::Writer;
 use super::output::for_terminal_or_script;
 use super::print;
 use super::progress::Progress;
@@ -45,12 +46,17 @@ impl Session {
         )
     }
 
-    pub(super) async fn export(&self, prefix: Vec<u8>, file: FileArg) -> Result<(), Failure> {
+    pub(super) async fn export(
+        &self,
+        prefix: Vec<u8>,
+        file: FileArg,
+        writer: Writer,
+    ) -> Result<(), Failure> {
         let mut items =
             self.client.stream(Scan { prefix: prefix.clone().into(), ..Scan::default() });
         let (file, mut out) = open_output(file).await?;
         let (progress, mut keys, mut len_bytes) = (Progress::new("export", None), 0_u64, 0);
-        let (mut lines, mut leased_keys) = (Vec::new(), 0_u64);
+        let (mut lines, mut leased_keys, mut lost_ttls) = (writer.start(), 0_u64, 0_u64);
         let mut write = |lines: &mut Vec<u8>| -> Result<(), Failure> {
             out.write_all(lines).map_err(|why| out.to_failure(why))?;
             len_bytes += lines.len() as u64;
@@ -59,22 +65,30 @@ impl Session {
             Ok(())
         };
         while let Some(api_line) = items.next_line().await? {
-            if !export_format::copy(&api_line, &mut lines) {
+            if writer != Writer::JsonLines || !export_format::copy(&api_line, &mut lines) {
                 let Some(item) = items.parse_last_line()? else { continue };
                 if item.lease.is_some() {
                     leased_keys += 1;
                     continue;
                 }
-                export_format::write(&item, &mut lines);
+                writer.write(&item, keys == 0, &mut lines).map_err(Failure::Extra)?;
+                lost_ttls += u64::from(writer == Writer::Object && item.expires_at_ms.is_some());
             }
             keys += 1;
             if lines.len() >= WRITE_BUFFER_BYTES {
                 write(&mut lines)?;
             }
         }
+        lines.extend(writer.end());
         write(&mut lines)?;
         out.finish()?;
         drop(progress);
+        if lost_ttls > 0 {
+            let keys = print::count(lost_ttls, "key");
+            print::note(&format!(
+                "omitted the TTL of {keys}; use --format jsonl or csv to keep it"
+            ));
+        }
         if leased_keys > 0 {
             print::note(&format!(
                 "omitted {} attached to a lease; use `backup` to save leases and their keys",

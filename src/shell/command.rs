@@ -16,6 +16,8 @@ use glob::Pattern;
 use self::args::CommandArgs;
 pub use self::leases::Lease;
 use super::files::FileArg;
+use super::formats::writer::Writer;
+use super::import::ImportOptions;
 use super::lexer::{Word, escape};
 use super::spec::{self, Parser};
 use crate::client::{Join, ReadOptions, Scan, Watch};
@@ -127,12 +129,9 @@ pub enum Command {
     Export {
         prefix: Vec<u8>,
         file: FileArg,
+        writer: Writer,
     },
-    /// Stores keys from JSON lines.
-    Import {
-        file: FileArg,
-        from_line: u64,
-    },
+    Import(ImportOptions),
     /// Makes the server shrink its file, and optionally waits for it to finish.
     Compact {
         wait: bool,

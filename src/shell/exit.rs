@@ -63,7 +63,7 @@ pub enum Failure {
     LineTooLong { limit_bytes: u64 },
     /// A multi-line JSON document in an import is too large.
     #[error(
-        "the document exceeds the limit of {limit_bytes} bytes; split it into lines (for an array, use `jq -c '.[]'`)"
+        "the document exceeds the limit of {limit_bytes} bytes; split the file, or use JSON Lines (for an array, `jq -c '.[]'`)"
     )]
     LongArray { limit_bytes: u64 },
     /// The command named in `by` needs standard input, but the shell reads its commands from there. `instead` tells the
@@ -248,7 +248,9 @@ impl Failure {
             Failure::File { .. } => {
                 "check the path and its permissions; to store a literal value, use `put KEY VALUE`"
             }
-            Failure::BadLine { number: 1, .. } => "no keys were imported; fix line 1 and retry",
+            Failure::BadLine { number: 1, .. } => {
+                "no keys were imported; fix line 1 and retry, or use --format json for an object of keys and values"
+            }
             Failure::BadLine { .. } => {
                 "the earlier lines were imported; fix this line and resume with --from-line"
             }

@@ -29,16 +29,16 @@ use crate::types::{Key, MAX_TTL_MS};
 /// One line of an export. Bytes that are not text are base64-encoded.
 #[derive(Debug, Default)]
 pub struct Line {
-    key: Option<String>,
-    key_base64: Option<String>,
-    value: Option<String>,
-    value_base64: Option<String>,
+    pub key: Option<String>,
+    pub key_base64: Option<String>,
+    pub value: Option<String>,
+    pub value_base64: Option<String>,
     /// The TTL, counted from the time of the import.
-    ttl: Option<String>,
+    pub ttl: Option<String>,
     /// The absolute expiry time.
-    expires_at_ms: Option<u64>,
+    pub expires_at_ms: Option<u64>,
     /// Whether the key is attached to a lease, which exists only in the source store.
-    has_lease: bool,
+    pub has_lease: bool,
 }
 
 const FIELDS: &[&str] = &["key", "key_base64", "value", "value_base64", "ttl", "expires_at_ms"];
@@ -183,11 +183,17 @@ impl Document {
 }
 
 impl Line {
+    pub fn text(key: String, value: String) -> Line {
+        Line { key: Some(key), value: Some(value), ..Line::default() }
+    }
+
     /// Converts the line to a put, with its remaining TTL as of `now_ms`. Returns `None` if the key has expired, or if
     /// it is attached to a lease of the source store: without that lease, an imported lock key would never be released.
-    pub fn into_put(self, now_ms: u64) -> Result<Option<Put>, String> {
+    pub fn into_put(self, prefix: &[u8], now_ms: u64) -> Result<Option<Put>, String> {
         let key = decode_field("key", self.key, self.key_base64)?;
         let value = decode_field("value", self.value, self.value_base64)?;
+        let key =
+            if prefix.is_empty() || key.is_empty() { key } else { [prefix, &key].concat().into() };
         let key = Key::new(key).map_err(|error| error.to_string())?;
         if self.has_lease {
             return Ok(None);
@@ -233,7 +239,7 @@ mod tests {
     fn put(line: &str) -> Result<Option<Put>, String> {
         let mut lines = Document::decode(line.as_bytes())?.lines;
         assert_eq!(lines.len(), 1, "{line}");
-        lines.remove(0).into_put(1_000)
+        lines.remove(0).into_put(b"", 1_000)
     }
 
     proptest! {
@@ -288,7 +294,7 @@ mod tests {
     fn puts(document: &str) -> Vec<(String, String)> {
         let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
         let lines = Document::decode(document.as_bytes()).unwrap().lines.into_iter();
-        let puts = lines.map(|line| line.into_put(1_000).unwrap().unwrap());
+        let puts = lines.map(|line| line.into_put(b"", 1_000).unwrap().unwrap());
         puts.map(|(key, value, _)| (text(key.as_bytes()), text(&value))).collect()
     }
 

@@ -140,6 +140,13 @@ impl InFile {
 }
 
 impl InFile {
+    /// Puts `bytes` back before the rest of the input.
+    pub fn unread(&mut self, bytes: Vec<u8>) {
+        self.read_bytes = self.read_bytes.saturating_sub(bytes.len() as u64);
+        let rest = std::mem::replace(&mut self.reader, Box::new(io::empty()));
+        self.reader = Box::new(io::Cursor::new(bytes).chain(rest));
+    }
+
     /// Appends the rest of the input to `line`.
     pub fn read_rest(&mut self, line: &mut Vec<u8>) -> Result<(), Failure> {
         while let Some(next) = self.read_line()? {

@@ -1,9 +1,11 @@
-//! `import`: stores keys and values from JSON lines, or from the export of another store.
+//! `import`: stores keys and values from a file in one of the [formats](super::formats).
 //!
 //! Lines are sent in transactions, each with an idempotency key. Batches are stored atomically and in order, so an
 //! interrupted import reports the line to resume from, and repeating an import from the start stores the same data
 //! again. A batch that the server rejects as too large is halved, down to single puts. For a server without
 //! transactions, the puts of a batch are sent concurrently, which is safe because their keys differ.
+
+mod source;
 
 use std::collections::HashSet;
 use std::sync::atomic::Ordering;
@@ -12,15 +14,20 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use futures_util::{TryStreamExt, stream};
 use serde_json::json;
 
+use self::source::Source;
 use super::exit::Failure;
-use super::export_format::{Document, Line};
+use super::export_format::{Document, Put};
 use super::files::{FileArg, InFile};
+use super::formats::table::Layout;
+use super::formats::{Format, Parsed};
+use super::lexer::escape;
 use super::output::for_terminal_or_script;
 use super::print;
 use super::progress::Progress;
 use super::run::{Mode, Session};
+use crate::api::item::Entry;
 use crate::client::ClientError;
-use crate::text::{self, NotText};
+use crate::text;
 use crate::types::{Condition, Key, Lifetime, Txn, TxnOp};
 
 /// Maximum number of puts per transaction: a server's default limit.
@@ -40,19 +47,51 @@ const TOO_MANY_OPS_CODES: [&str; 2] = ["too_many_ops", "not_found"];
 /// The error code for a transaction with too many bytes.
 const TOO_LARGE_CODE: &str = "value_too_large";
 
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ImportOptions {
+    pub file: FileArg,
+    pub from_line: u64,
+    pub prefix: Vec<u8>,
+    pub format: Option<Format>,
+    pub layout: Layout,
+    pub is_dry_run: bool,
+}
+
+impl ImportOptions {
+    /// Returns the failure of an import that has written nothing.
+    fn refusal(&self, problem: &str) -> Failure {
+        let name = if self.file == FileArg::Stdio {
+            "standard input".to_owned()
+        } else {
+            self.file.to_string()
+        };
+        Failure::Extra(format!("nothing was imported from {name}: {problem}"))
+    }
+}
+
 impl Session {
-    pub(super) async fn import(&self, input: &FileArg, from_line: u64) -> Result<(), Failure> {
-        let mut import = Import::new(self, from_line);
-        if self.mode == Mode::OneShot {
+    pub(super) async fn import(&self, options: &ImportOptions) -> Result<(), Failure> {
+        let mut import = Import::new(self, options);
+        if self.mode == Mode::OneShot && !options.is_dry_run {
             self.exit_import_on_ctrl_c();
         }
-        if let Err(failure) = import.read(input, from_line).await {
-            // Try to store the lines that were read before the error.
-            import.flush().await?;
-            return Err(failure);
-        }
+        let (unit, result) = match source::open(options)? {
+            Source::JsonLines(file) => ("line", import.read(file).await),
+            Source::Parsed(parsed) => ("key", import.add_all(parsed).await),
+        };
+        // After an invalid line, this stores the lines before it.
         import.flush().await?;
         let Import { stored, skipped, .. } = import;
+        match result {
+            Err(invalid @ Failure::BadLine { .. }) if options.is_dry_run => {
+                return Err(options.refusal(&invalid.to_string()));
+            }
+            result => result?,
+        }
+        if options.is_dry_run {
+            print::note(&format!("dry run: {} would be stored", print::count(stored, "key")));
+            return Ok(());
+        }
         let skipped_note = match skipped {
             0 => String::new(),
             _ => for_terminal_or_script(
@@ -61,7 +100,7 @@ impl Session {
             ),
         };
         self.print_result(
-            || format!("OK {} stored{skipped_note}\n", print::count(stored, "line")),
+            || format!("OK {} stored{skipped_note}\n", print::count(stored, unit)),
             || json!({ "stored": stored, "left_out": skipped }),
         )
     }
@@ -91,6 +130,7 @@ impl Session {
 /// An import in progress, with its current batch.
 struct Import<'s> {
     session: &'s Session,
+    options: &'s ImportOptions,
     batch: Vec<TxnOp>,
     /// The keys in the batch. A transaction may put each key only once.
     keys: HashSet<Key>,
@@ -104,10 +144,11 @@ struct Import<'s> {
 }
 
 impl<'s> Import<'s> {
-    fn new(session: &'s Session, from_line: u64) -> Import<'s> {
-        session.import_resume_line.store(from_line.max(1), Ordering::Relaxed);
+    fn new(session: &'s Session, options: &'s ImportOptions) -> Import<'s> {
+        session.import_resume_line.store(options.from_line.max(1), Ordering::Relaxed);
         Import {
             session,
+            options,
             batch: Vec::new(),
             keys: HashSet::new(),
             batch_bytes: 0,
@@ -118,18 +159,25 @@ impl<'s> Import<'s> {
         }
     }
 
+    async fn add_all(&mut self, mut parsed: Parsed) -> Result<(), Failure> {
+        let (options, notes) = (self.options, std::mem::take(&mut parsed.notes));
+        let puts = parsed
+            .into_puts(&options.prefix, self.now_ms)
+            .map_err(|problem| options.refusal(&problem))?;
+        notes.iter().for_each(|note| print::note(note));
+        for (number, put) in puts.into_iter().filter(|(number, _)| *number >= options.from_line) {
+            self.add_line(number, put).await?;
+        }
+        Ok(())
+    }
+
     /// Imports the lines of a file, starting at `from_line`. Each element of a JSON array counts as one line, as does
     /// each key in the output of `etcdctl`.
-    async fn read(&mut self, input: &FileArg, from_line: u64) -> Result<(), Failure> {
-        let mut file = InFile::open(input)?;
+    async fn read(&mut self, mut file: InFile) -> Result<(), Failure> {
+        let from_line = self.options.from_line;
         let progress = Progress::new("import", file.len_bytes());
         let (mut line_number, mut is_incomplete) = (0, false);
         while let Some(mut text) = file.read_line()? {
-            if line_number == 0
-                && let Err(why @ (NotText::Utf16 | NotText::Gzip)) = text::decode(&text)
-            {
-                return Err(Failure::NotText { what: input.to_string(), why });
-            }
             let start = text::strip_bom(&text).trim_ascii();
             // An array, or an object that is indented as `jq` prints it.
             let is_multiline = start.starts_with(b"[") || (line_number == 0 && start == b"{");
@@ -150,7 +198,10 @@ impl<'s> Import<'s> {
             let last = line_number + (lines.len() as u64).saturating_sub(1);
             for (line_number, line) in (line_number..).zip(lines) {
                 if line_number >= from_line {
-                    self.add_line(line_number, line).await?;
+                    let put = line.into_put(&self.options.prefix, self.now_ms);
+                    let put =
+                        put.map_err(|problem| Failure::BadLine { number: line_number, problem })?;
+                    self.add_line(line_number, put).await?;
                 }
             }
             (line_number, is_incomplete) = (last, has_more);
@@ -165,13 +216,18 @@ impl<'s> Import<'s> {
     }
 
     /// Adds a line to the batch, first storing the batch if it is full.
-    async fn add_line(&mut self, line_number: u64, line: Line) -> Result<(), Failure> {
-        let put = line.into_put(self.now_ms);
-        let put = put.map_err(|problem| Failure::BadLine { number: line_number, problem })?;
+    async fn add_line(&mut self, line_number: u64, put: Option<Put>) -> Result<(), Failure> {
         let Some((key, value, ttl_ms)) = put else {
             self.skipped += 1;
             return Ok(());
         };
+        if self.options.is_dry_run {
+            self.stored += 1;
+            return self.session.print_result(
+                || format!("{}\t{}\n", escape(key.as_bytes()), escape(&value)),
+                || json!(Entry::of_key(key.as_bytes()).with_value(&value)),
+            );
+        }
         let len_bytes = key.as_bytes().len() + value.len();
         let max_puts = if self.max_puts == 1 { MAX_BATCH_PUTS } else { self.max_puts };
         let is_full = self.batch.len() >= max_puts

@@ -101,7 +101,7 @@ impl Session {
             invocation.action,
             Action::BuiltIn(Command::Watch(_) | Command::Observe { .. } | Command::Top { .. })
         );
-        let is_import = matches!(invocation.action, Action::BuiltIn(Command::Import { .. }));
+        let is_import = matches!(&invocation.action, Action::BuiltIn(Command::Import(options)) if !options.is_dry_run);
         let may_write = match &invocation.action {
             Action::BuiltIn(command) => !matches!(
                 command,
@@ -250,11 +250,13 @@ impl Session {
                 self.print_message("OK")
             }
             Command::Backup { file, read } => self.backup(file, read).await,
-            Command::Export { prefix, file } => self.export(prefix, file).await,
-            Command::Import { file: FileArg::Stdio, .. } if self.mode != Mode::OneShot => {
+            Command::Export { prefix, file, writer } => self.export(prefix, file, writer).await,
+            Command::Import(options)
+                if options.file == FileArg::Stdio && self.mode != Mode::OneShot =>
+            {
                 Err(Failure::StdinTaken { by: "import -", instead: "give a file name" })
             }
-            Command::Import { file, from_line } => self.import(&file, from_line).await,
+            Command::Import(options) => self.import(&options).await,
             Command::Compact { wait } => self.compact(wait).await,
             Command::LogLevel(filter) => {
                 let level = match filter {

@@ -15,11 +15,11 @@ const KEYS: usize = 700;
 /// Longer than the shell's default timeout, so that an election on a busy machine does not fail the test.
 const TIMEOUT: [&str; 2] = ["--timeout", "60s"];
 
-async fn shell(node: &Node, arguments: &[&str]) -> Output {
+pub async fn shell(node: &Node, arguments: &[&str]) -> Output {
     run(conuresh(node, &[&TIMEOUT[..], arguments].concat())).await
 }
 
-fn combined_output(output: &Output) -> String {
+pub fn combined_output(output: &Output) -> String {
     let bytes = [&output.stdout[..], &output.stderr[..]].concat();
     String::from_utf8_lossy(&bytes).into_owned()
 }
@@ -173,7 +173,7 @@ async fn etcd_and_consul_exports_are_imported() {
         "OK 1 line stored\n"
     );
     for (bytes, reason) in [
-        (&b"\xff\xfe{\0"[..], "the input is UTF-16 text"),
+        (&b"{\0}\0"[..], "the input is UTF-16 text"),
         (b"\x1f\x8b\x08", "the input is compressed with gzip"),
     ] {
         fs::write(path, bytes).unwrap();

@@ -63,6 +63,7 @@ mod corruption;
 mod edge_cases;
 mod examples;
 mod expiry;
+mod formats;
 mod full_disk;
 mod history;
 mod kills;

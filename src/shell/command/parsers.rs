@@ -8,6 +8,10 @@ use glob::Pattern;
 use super::args::{CommandArgs, path_from_bytes};
 use super::{Command, GetOutput, Limit, UsageError};
 use crate::client::{Join, Keys, Scan, Watch};
+use crate::shell::formats::Format;
+use crate::shell::formats::table::Layout;
+use crate::shell::formats::writer::Writer;
+use crate::shell::import::ImportOptions;
 use crate::shell::lexer::{Word, escape};
 use crate::shell::spec;
 use crate::types::{AskedBy, Revision};
@@ -188,12 +192,53 @@ pub fn backup(args: &mut CommandArgs) -> ParseResult {
 
 pub fn export(args: &mut CommandArgs) -> ParseResult {
     let prefix = args.value("--prefix").unwrap_or_default();
-    Ok(Command::Export { prefix, file: args.pop_file_arg() })
+    let (chosen, file) = (file_format(args)?, args.pop_file_arg());
+    let writer = match chosen.or(Format::of_file(&file)) {
+        Some(Format::Csv) => Writer::Table { separator: "," },
+        Some(Format::Tsv) => Writer::Table { separator: "\t" },
+        // Scripts rely on JSON Lines in `all.json`.
+        _ if chosen.is_none_or(|format| format == Format::JsonLines) => Writer::JsonLines,
+        Some(Format::Json) => Writer::Object,
+        _ => return Err(args.usage_error("export writes jsonl, json, csv or tsv".to_owned())),
+    };
+    Ok(Command::Export { prefix, file, writer })
 }
 
 pub fn import(args: &mut CommandArgs) -> ParseResult {
-    let from_line = args.number("--from-line")?.unwrap_or(1);
-    Ok(Command::Import { from_line, file: args.pop_file_arg() })
+    let separator = match args.value("--separator").as_deref() {
+        None => None,
+        Some(b"tab" | b"\\t" | b"\t") => Some('\t'),
+        Some(&[byte]) if byte.is_ascii_punctuation() && byte != b'"' => Some(char::from(byte)),
+        Some(_) => {
+            return Err(
+                args.usage_error("--separator must be one punctuation mark, or tab".to_owned())
+            );
+        }
+    };
+    let has_header = match (args.flag("--header"), args.flag("--no-header")) {
+        (true, true) => {
+            return Err(
+                args.usage_error("--header and --no-header are mutually exclusive".to_owned())
+            );
+        }
+        (with, without) => (with || without).then_some(with),
+    };
+    Ok(Command::Import(ImportOptions {
+        from_line: args.number("--from-line")?.unwrap_or(1),
+        prefix: args.value("--prefix").unwrap_or_default(),
+        format: file_format(args)?,
+        layout: Layout { separator, has_header },
+        is_dry_run: args.flag("--dry-run"),
+        file: args.pop_file_arg(),
+    }))
+}
+
+fn file_format(args: &CommandArgs) -> Result<Option<Format>, UsageError> {
+    let Some(name) = args.value("--format").map(|name| escape(&name)) else { return Ok(None) };
+    let unknown = || {
+        args.usage_error(format!("unknown format {name}; use jsonl, json, csv, tsv, env or yaml"))
+    };
+    Format::from_name(&name).map(Some).ok_or_else(unknown)
 }
 
 pub fn compact(args: &mut CommandArgs) -> ParseResult {

@@ -18,20 +18,44 @@ pub const EXPORT: Spec = Spec {
     name: "export",
     aliases: &[],
     usage: "export FILE",
-    about: "export keys and values as JSON Lines; all are read at one revision. `-` is standard output",
-    options: &[option("--prefix", "PREFIX", "export only the keys with this prefix")],
+    about: "export keys and values as JSON Lines, CSV or a JSON object; all are read at one revision. `-` is standard output",
+    options: &[
+        option("--prefix", "PREFIX", "export only the keys with this prefix"),
+        option(
+            "--format",
+            "TYPE",
+            "jsonl, json, csv or tsv (default: jsonl, unless FILE ends in .csv or .tsv)",
+        ),
+    ],
     arguments: 1..=1,
-    examples: &["export all.ndjson", "export --prefix user/ -"],
+    examples: &[
+        "export all.ndjson",
+        "export settings.csv",
+        "export --prefix user/ --format json -",
+    ],
 };
 
 pub const IMPORT: Spec = Spec {
     name: "import",
     aliases: &[],
     usage: "import FILE",
-    about: "import keys and values from JSON Lines; `-` reads standard input (not at the prompt or in piped commands)",
-    options: &[option("--from-line", "N", "resume an interrupted import at line N")],
+    about: "import keys and values from JSON Lines, CSV, TSV, .env, JSON or YAML; `-` \
+        reads standard input (not at the prompt or in piped commands)",
+    options: &[
+        option("--prefix", "PREFIX", "put this before each key"),
+        flag("--dry-run", "print the keys and values, and write nothing"),
+        option("--format", "TYPE", "jsonl, json, csv, tsv, env or yaml (default: detected)"),
+        option("--separator", "CHAR", "the separator of a table (default: detected)"),
+        flag("--header", "the first row of a table names its columns"),
+        flag("--no-header", "the first row of a table is data"),
+        option("--from-line", "N", "resume an interrupted import at line N"),
+    ],
     arguments: 1..=1,
-    examples: &["import all.ndjson", "import all.ndjson --from-line 4097"],
+    examples: &[
+        "import settings.csv --dry-run",
+        "import .env --prefix app/",
+        "import all.ndjson --from-line 4097",
+    ],
 };
 
 pub const COMPACT: Spec = Spec {

@@ -1,0 +1,242 @@
+//! The Rust driver of the clients' conformance suite. `clients/conformance/driver.py` describes the protocol.
+#![allow(clippy::disallowed_methods, reason = "a test program with real files and randomness")]
+
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use conure_client::types::{
+    Compare, Condition, Key, KeyRange, Lifetime, Operand, Relation, Txn, TxnOp,
+};
+use conure_client::{
+    Client, ClientError, ClientOptions, Credentials, Item, Keys, Leadership, LeaseKeeper, Lock,
+    ReadOptions, RecipeError, Scan, TxnOpResult, Watch,
+};
+use futures_util::future::try_join_all;
+use futures_util::stream::{self, LocalBoxStream, StreamExt, TryStreamExt};
+use serde_json::{Value, json};
+
+#[tokio::main]
+async fn main() {
+    let mut lines = std::io::stdin().lines().map(|line| Request(line.unwrap().parse().unwrap()));
+    let db = connect(&lines.next().unwrap());
+    let mut driver = Driver {
+        db,
+        items: stream::empty().boxed_local(),
+        lease: None,
+        lock: None,
+        leadership: None,
+    };
+    for request in lines {
+        let response = match driver.execute(&request).await {
+            Ok(result) => json!({ "result": result }),
+            Err(RecipeError::Client(error)) => {
+                let code = error.problem().map_or("unreachable", |problem| &problem.code);
+                json!({ "error": code, "applied": error.applied(), "message": error.to_string() })
+            }
+            Err(_) => json!({ "error": "lease_lost", "applied": "no" }),
+        };
+        println!("{response}");
+    }
+}
+
+fn connect(config: &Request) -> Client {
+    let timeout = config.seconds("timeout").unwrap();
+    let mut options =
+        ClientOptions { timeout, patience: timeout, ..ClientOptions::new(rand::random()) };
+    options.tls.ca = config.parsed::<String>("ca").map(|path| std::fs::read(path).unwrap());
+    let db =
+        Client::new(serde_json::from_value(config.0["servers"].clone()).unwrap(), options).unwrap();
+    match (config.parsed("user"), config.parsed("password"), config.parsed("token")) {
+        (Some(user), Some(password), _) => {
+            db.with_credentials(&Credentials::Password { user, password })
+        }
+        (.., Some(token)) => db.with_credentials(&Credentials::Token(token)),
+        _ => db,
+    }
+}
+
+struct Request(Value);
+
+impl Request {
+    fn bytes(&self, name: &str) -> Vec<u8> {
+        STANDARD.decode(self.0[name].as_str().unwrap_or_default()).unwrap()
+    }
+
+    fn parsed<T: std::str::FromStr>(&self, name: &str) -> Option<T> {
+        self.0[name].as_str()?.parse().ok()
+    }
+
+    fn seconds(&self, name: &str) -> Option<Duration> {
+        self.0[name].as_f64().map(Duration::from_secs_f64)
+    }
+}
+
+struct Driver {
+    db: Client,
+    items: LocalBoxStream<'static, Result<Value, ClientError>>,
+    lease: Option<LeaseKeeper>,
+    lock: Option<Lock>,
+    leadership: Option<Leadership>,
+}
+
+impl Driver {
+    async fn execute(&mut self, request: &Request) -> Result<Value, RecipeError> {
+        let (db, key, value) = (&self.db, request.bytes("key"), request.bytes("value"));
+        let (revision, ttl) = (request.parsed("revision"), request.seconds("ttl"));
+        let read = ReadOptions { stale: request.0["stale"] == true, revision, max_stale: None };
+        let unless_revision =
+            if request.0["absent"] == true { Condition::Absent } else { Condition::None };
+        let condition = revision.map_or(unless_revision, Condition::ModRevision);
+        let count = request.0["count"].as_u64().unwrap_or_default() as usize;
+        Ok(match request.0["op"].as_str().unwrap() {
+            "get" => json!(db.get_item(&key, read).await?.as_ref().map(item)),
+            "put" => {
+                let written = match (ttl, request.parsed("lease")) {
+                    (Some(ttl), _) => db.put_with_ttl(&key, value, ttl, condition).await?,
+                    (_, Some(lease)) => db.put_with_lease(&key, value, lease, condition).await?,
+                    _ => db.put(&key, value, condition).await?,
+                };
+                json!(written.revision.to_string())
+            }
+            "delete" => json!(db.delete(&key, condition).await?.existed),
+            "delete_prefix" => json!(db.delete_prefix(&key).await?.deleted),
+            "increment" => {
+                json!(try_join_all((0..count).map(|_| increment(db, &key))).await?.len())
+            }
+            "txn" => self.txn(key, value, revision).await?,
+            "take" => Value::Array(self.items.by_ref().take(count).try_collect().await?),
+            "lease" => {
+                json!(self.lease.insert(db.keep_lease(ttl.unwrap()).await?).id().to_string())
+            }
+            "lock" => {
+                let wait = tokio::time::sleep(request.seconds("wait").unwrap_or(Duration::MAX));
+                self.lock = db.lock_with_cancel(&key, ttl.unwrap(), wait).await?;
+                json!(self.lock.as_ref().map(|lock| lock.fencing_token().to_string()))
+            }
+            "campaign" => {
+                let leadership = db.campaign(&key, value, ttl.unwrap()).await?;
+                json!(self.leadership.insert(leadership).fencing_token().to_string())
+            }
+            "proclaim" => json!(self.leadership.as_ref().unwrap().proclaim(value).await?),
+            "wait_lost" => json!(self.lock.as_ref().unwrap().lost().await.to_string()),
+            "release" => match (self.lease.take(), self.lock.take(), self.leadership.take()) {
+                (Some(lease), ..) => json!(lease.revoke().await?),
+                (_, Some(lock), _) => json!(lock.release().await?),
+                (.., leadership) => json!(leadership.unwrap().resign().await?),
+            },
+            op => json!(self.open(op, key, read, request.0["reverse"] == true).await?),
+        })
+    }
+
+    async fn open(
+        &mut self,
+        op: &str,
+        key: Vec<u8>,
+        read: ReadOptions,
+        reverse: bool,
+    ) -> Result<(), ClientError> {
+        self.items = match op {
+            "scan" => {
+                let items = self.db.items(Scan {
+                    prefix: key.into(),
+                    limit: Some(3),
+                    reverse,
+                    read,
+                    ..Scan::default()
+                });
+                stream::try_unfold(items, async |mut items| {
+                    Ok(items.next().await?.map(|next| (item(&next), items)))
+                })
+                .boxed_local()
+            }
+            "watch" => {
+                let events = self
+                    .db
+                    .watch(Watch { from: read.revision, ..Watch::new(Keys::Prefix(key.into())) })
+                    .into_stream();
+                events
+                    .map_ok(|it| {
+                        record(
+                            &it.item.key,
+                            it.item.value.as_deref(),
+                            it.item.mod_revision,
+                            it.kind.name(),
+                        )
+                    })
+                    .boxed_local()
+            }
+            "history" => stream::iter(self.db.history(&key, read, 1_000).await?.items)
+                .map(move |it| Ok(record(&key, it.value.as_deref(), it.revision, it.kind.name())))
+                .boxed_local(),
+            "observe" => stream::try_unfold(self.db.observe(&key), async |mut observer| {
+                let leader =
+                    observer.next().await?.map(|it| record(&it.key, Some(&it.value), 0, "put"));
+                Ok(Some((json!(leader), observer)))
+            })
+            .boxed_local(),
+            _ => panic!("unknown operation {op}"),
+        };
+        Ok(())
+    }
+
+    async fn txn(
+        &self,
+        name: Vec<u8>,
+        value: Vec<u8>,
+        revision: Option<u64>,
+    ) -> Result<Value, ClientError> {
+        let key = Key::new(name.clone()).unwrap();
+        let compare = match revision {
+            Some(revision) => Compare {
+                key: key.clone(),
+                is: Relation::Equal,
+                to: Operand::ModRevision(revision),
+            },
+            None => self.lock.as_ref().unwrap().guard(),
+        };
+        let then = vec![
+            TxnOp::Put { key: key.clone(), value: value.into(), lifetime: Lifetime::Unbounded },
+            TxnOp::Delete { range: KeyRange::prefix([&name[..], b"/"].concat()) },
+            TxnOp::Range {
+                range: KeyRange::prefix(name),
+                limit: 1_000,
+                reverse: false,
+                keys_only: false,
+            },
+        ];
+        let done =
+            self.db.txn(&Txn::new(vec![compare], then, vec![TxnOp::Get { key }]).unwrap()).await?;
+        let items = match done.results.last() {
+            Some(TxnOpResult::Range { items, .. }) => items,
+            Some(TxnOpResult::Get { item, .. }) => item.as_slice(),
+            other => panic!("unexpected result {other:?}"),
+        };
+        Ok(json!([done.succeeded, Vec::from_iter(items.iter().map(item))]))
+    }
+}
+
+async fn increment(db: &Client, key: &[u8]) -> Result<(), ClientError> {
+    loop {
+        let old = db.get(key, ReadOptions::default()).await?;
+        let condition =
+            old.as_ref().map_or(Condition::Absent, |old| Condition::ModRevision(old.mod_revision));
+        let count = old.map_or(0, |old| serde_json::from_slice::<u64>(&old.bytes).unwrap());
+        match db.put(key, (count + 1).to_string(), condition).await {
+            Err(error) if error.is_code("condition_failed") => {}
+            result => return result.map(drop),
+        }
+        tokio::time::sleep(Duration::from_millis(rand::random_range(0..100))).await;
+    }
+}
+
+fn item(item: &Item) -> Value {
+    let mut record = record(&item.key, item.value.as_deref(), item.mod_revision, "put");
+    record["lease"] = json!(item.lease.map(|id| id.to_string()));
+    record
+}
+
+fn record(key: &[u8], value: Option<&[u8]>, revision: u64, kind: &str) -> Value {
+    let [key, value] = [key, value.unwrap_or_default()].map(|bytes| STANDARD.encode(bytes));
+    json!({ "key": key, "value": value, "revision": revision.to_string(), "kind": kind })
+}

@@ -1,0 +1,129 @@
+//! Tests of the formats: what they read, what they refuse, and the round trip of an export.
+
+use bytes::Bytes;
+use proptest::prelude::*;
+
+use super::table::Layout;
+use super::writer::Writer;
+use super::*;
+use crate::client::Item;
+
+/// Returns the pairs as `key=value`, separated by `&`.
+fn read_with(text: &str, format: &str, layout: Layout) -> Result<String, String> {
+    let puts = parse(text, Format::from_name(format), layout)?.into_puts(b"", 0)?;
+    let pair =
+        |(key, value, _): Put| String::from_utf8([key.as_bytes(), b"=", &value].concat()).unwrap();
+    Ok(Vec::from_iter(puts.into_iter().filter_map(|(_, put)| put.map(pair))).join("&"))
+}
+
+fn read(text: &str, format: &str) -> Result<String, String> {
+    read_with(text, format, Layout::default())
+}
+
+#[test]
+fn tables_are_read_as_spreadsheets_save_them() {
+    for text in [
+        "a/b,\"1,5\"\nc,\"x\n\"\"y\"\"\"",
+        "Settings 2026;;\r\n;;\r\nKey;Value;\r\na/b;1,5;\r\nc;\"x\n\"\"y\"\"\";\r\n;;\r\n",
+        "sep=;\na/b;1,5\nc;\"x\n\"\"y\"\"\"\n",
+        "note\tvalue\tname\rfirst\t1,5\ta/b\r\t\"x\n\"\"y\"\"\"\tc\r",
+        "key, value\na/b , \"1,5\"\nkey, value\nc, \"x\n\"\"y\"\"\"\n",
+    ] {
+        for format in ["csv", ""] {
+            assert_eq!(read(text, format).as_deref(), Ok("a/b=1,5&c=x\n\"y\""), "{text:?}");
+        }
+    }
+}
+
+#[test]
+fn dotenv_values_are_unquoted_but_not_expanded() {
+    let text = "# note\r\nexport A = one # note\r\nB='$HOME\\n'\nC=\"x\\n\\\"\r\ny\"\nD=\nE=a#b=c\nF=\"C:\\new\"";
+    assert_eq!(read(text, "").unwrap(), "A=one&B=$HOME\\n&C=x\n\"\ny&D=&E=a#b=c&F=C:\\new");
+}
+
+#[test]
+fn objects_become_paths_and_scalars_keep_their_spelling() {
+    let expected = r#"db/v=1.10&db/id=18446744073709551616&list=[1,"no",{"a":null}]&none="#;
+    let json = r#"{"db": {"v": 1.10, "id": 18446744073709551616}, "list": [1, "no", {"a": null}], "none": null}"#;
+    let yaml = "---\ndb:\n  v: 1.10\n  id: 18446744073709551616\nlist:\n- 1\n- no\n- a: ~\nnone:\n";
+    assert_eq!([read(json, "").unwrap(), read(yaml, "").unwrap()], [expected; 2]);
+    assert_eq!(
+        read("a: &a {x: 1, y: 007}\nb: {<<: *a, x: 2}", "yaml").unwrap(),
+        "a/x=1&a/y=007&b/x=2&b/y=007"
+    );
+}
+
+#[test]
+fn mistakes_and_ambiguities_are_refused_with_their_cause() {
+    let level = |n: u32| format!("a{n}: &a{n} [*a{0}, *a{0}]\n", n - 1);
+    let exponential = "a0: &a0 x\n".to_owned() + &String::from_iter((1..40).map(level));
+    for (text, format, cause) in [
+        ("A=1,2", "", "as csv or as env"),
+        ("hello", "", "fits no format"),
+        ("a;1,5\nb;2,5", "csv", "--separator"),
+        ("Schlüssel;Wert\na;1", "csv", "--header"),
+        ("My settings,\na,1", "csv", "--header"),
+        ("a,1\nname,value", "csv", "looks like the header"),
+        ("key,value,Value\na,1,2", "csv", "two columns"),
+        ("key,value\na,\"1\n2\"\nb,\"3\nc,4", "csv", "line 4: a quote is never closed"),
+        ("key,value\na,1,5", "csv", "line 2: more than 2 columns"),
+        ("key,value\na", "csv", "line 2: a column is missing"),
+        ("key,value,ttl\na,1,soon", "csv", "line 2: invalid duration"),
+        ("A=1\nB", "env", "line 2: expected NAME=VALUE"),
+        ("A='1\nB=2", "env", "line 1: a quote is never closed"),
+        (r#"{"a/b":1,"a":{"b":2}}"#, "", "a/b has two different values"),
+        (r#"{"a":1,"a":2}"#, "", "two different values"),
+        ("a: 1\n---\nb: 2", "yaml", "second document"),
+        ("a: !vault x", "yaml", "tag"),
+        (&exponential, "yaml", "aliases expand"),
+        (&("[".repeat(200) + &"]".repeat(200)), "json", "nesting"),
+    ] {
+        let problem = read(text, format).expect_err(text);
+        assert!(problem.contains(cause), "{text:?}: {problem}");
+    }
+}
+
+#[test]
+fn layout_resolves_an_ambiguity() {
+    let read = |has_header| {
+        read_with("A;B\nc;1,5", "csv", Layout { separator: Some(';'), has_header }).unwrap()
+    };
+    assert_eq!([read(Some(true)), read(Some(false))], ["c=1,5", "A=B&c=1,5"]);
+}
+
+const AWKWARD: &str = "(key|value|=1|007|[-'\",;|\t\r\n \0é\u{feff}]){1,4}";
+
+proptest! {
+    #[test]
+    fn export_round_trips_and_holds_no_formula(pairs in prop::collection::btree_map(AWKWARD, AWKWARD, 0..4)) {
+        for (writer, format) in [
+            (Writer::Table { separator: "," }, Format::Csv),
+            (Writer::Table { separator: "\t" }, Format::Tsv),
+            (Writer::Object, Format::Json),
+        ] {
+            let (mut file, mut expected) = (writer.start(), Vec::new());
+            for (key, value) in pairs.clone() {
+                let expires_at_ms = (format == Format::Tsv).then_some(1_790_000_000_123);
+                let (key, value) = (Bytes::from(key), Some(Bytes::from(value)));
+                let item = Item { key, value, create_revision: 1, mod_revision: 1, version: 1, expires_at_ms, lease: None };
+                writer.write(&item, expected.is_empty(), &mut file).unwrap();
+                expected.push((item.key, item.value.unwrap(), expires_at_ms));
+            }
+            file.extend(writer.end());
+            let text = text::decode(&file).unwrap();
+            let puts = parse(text, Some(format), Layout::default()).unwrap().into_puts(b"", 0).unwrap();
+            let puts = puts.into_iter().filter_map(|(_, put)| put).map(|(key, value, ttl)| (key.into_bytes(), value, ttl));
+            prop_assert_eq!(Vec::from_iter(puts), expected);
+            if format == Format::Csv {
+                let mut rows = Vec::new();
+                rows::split(text, ',', &mut rows).unwrap();
+                prop_assert!(!rows.iter().flat_map(|row| &row.cells).any(|cell| cell.text.trim().starts_with(['=', '-'])));
+            }
+        }
+    }
+
+    #[test]
+    fn no_input_panics(text in "(key|value|sep=|<<|[-a\"',;:=#&*{}\\[\\]\\\\\r\n é]){0,24}") {
+        let _ = read(&text, "");
+    }
+}

@@ -1,0 +1,153 @@
+//! YAML, read from the parser's events because its document model would turn `1.10` into `1.1`.
+
+use std::collections::{HashMap, HashSet};
+use std::rc::Rc;
+use std::str::Chars;
+
+use yaml_rust2::parser::{Event, Parser};
+use yaml_rust2::scanner::TScalarStyle;
+
+use super::object::{MAX_DEPTH, Node};
+
+/// The limit on what aliases add, which can be exponential in the size of the file. A node counts as `NODE_BYTES`.
+const MAX_ALIAS_BYTES: usize = 64 << 20;
+const NODE_BYTES: usize = 64;
+
+/// The tags that do not change what a value means as text.
+const PLAIN_TAGS: [&str; 7] = ["str", "int", "float", "bool", "null", "map", "seq"];
+
+pub fn parse(text: &str) -> Result<Rc<Node>, String> {
+    let mut reader = Reader {
+        parser: Parser::new_from_str(text),
+        anchors: HashMap::new(),
+        alias_bytes: 0,
+        line: 1,
+    };
+    reader.document().map_err(|why| format!("line {}: {why}", reader.line))
+}
+
+struct Reader<'a> {
+    parser: Parser<Chars<'a>>,
+    anchors: HashMap<usize, Rc<Node>>,
+    alias_bytes: usize,
+    line: usize,
+}
+
+impl Reader<'_> {
+    fn document(&mut self) -> Result<Rc<Node>, String> {
+        let mut root = None;
+        while let Some(node) = self.node(0)? {
+            if !matches!(*node, Node::Null) && root.replace(node).is_some() {
+                return Err("a second document ends here; import each from its own file".to_owned());
+            }
+        }
+        Ok(root.unwrap_or_else(|| Rc::new(Node::Map(Vec::new()))))
+    }
+
+    /// Reads the next node, or `None` at the end of the enclosing one.
+    fn node(&mut self, depth: usize) -> Result<Option<Rc<Node>>, String> {
+        check_depth(depth)?;
+        let (node, anchor) = match self.event()? {
+            Event::Scalar(text, TScalarStyle::Plain, anchor, None) => (plain_scalar(text), anchor),
+            Event::Scalar(text, _, anchor, _) => (Node::Text(text), anchor),
+            Event::MappingStart(anchor, _) => (self.mapping(depth + 1)?, anchor),
+            Event::SequenceStart(anchor, _) => {
+                let items = std::iter::from_fn(|| self.node(depth + 1).transpose());
+                (Node::List(items.collect::<Result<_, _>>()?), anchor)
+            }
+            Event::Alias(anchor) => {
+                let node = self.anchors.get(&anchor).cloned().ok_or("an alias refers to itself")?;
+                return self.count_alias(&node, depth).map(|()| Some(node));
+            }
+            _ => return Ok(None),
+        };
+        let node = Rc::new(node);
+        self.anchors.insert(anchor, node.clone());
+        Ok(Some(node))
+    }
+
+    fn event(&mut self) -> Result<Event, String> {
+        loop {
+            let next = self.parser.next_token();
+            self.line = next
+                .as_ref()
+                .map_or_else(|error| error.marker().line(), |(_, marker)| marker.line());
+            match next.map_err(|error| format!("invalid YAML: {}", error.info()))?.0 {
+                Event::StreamStart | Event::DocumentStart | Event::DocumentEnd => {}
+                Event::Scalar(.., Some(tag))
+                | Event::MappingStart(_, Some(tag))
+                | Event::SequenceStart(_, Some(tag))
+                    if !PLAIN_TAGS.contains(&&*tag.suffix) =>
+                {
+                    return Err(format!(
+                        "the tag {:?} is not supported; quote the value",
+                        tag.suffix
+                    ));
+                }
+                event => return Ok(event),
+            }
+        }
+    }
+
+    fn mapping(&mut self, depth: usize) -> Result<Node, String> {
+        let (mut fields, mut merged) = (Vec::new(), Vec::new());
+        loop {
+            let (name, style) = match self.event()? {
+                Event::Scalar(name, style, ..) => (name, style),
+                Event::MappingEnd => break,
+                _ => return Err("a key must be text; quote it".to_owned()),
+            };
+            let value = self.node(depth)?.ok_or("a key has no value")?;
+            match &*value {
+                _ if name != "<<" || style != TScalarStyle::Plain => fields.push((name, value)),
+                Node::List(sources) => merged.extend(sources.iter().cloned()),
+                _ => merged.push(value),
+            }
+        }
+        let mut names: HashSet<String> = fields.iter().map(|(name, _)| name.clone()).collect();
+        for source in merged {
+            let Node::Map(defaults) = &*source else {
+                return Err("<< must refer to a mapping".to_owned());
+            };
+            fields.extend(defaults.iter().filter(|(name, _)| names.insert(name.clone())).cloned());
+        }
+        Ok(Node::Map(fields))
+    }
+
+    fn count_alias(&mut self, node: &Node, depth: usize) -> Result<(), String> {
+        check_depth(depth)?;
+        self.alias_bytes += NODE_BYTES;
+        match node {
+            Node::Null => {}
+            Node::Text(text) | Node::Literal(text) => self.alias_bytes += text.len(),
+            Node::List(items) => {
+                items.iter().try_for_each(|item| self.count_alias(item, depth + 1))?
+            }
+            Node::Map(fields) => {
+                for (name, value) in fields {
+                    self.alias_bytes += name.len();
+                    self.count_alias(value, depth + 1)?;
+                }
+            }
+        }
+        if self.alias_bytes > MAX_ALIAS_BYTES {
+            return Err(format!(
+                "aliases expand to more than {} MiB; split the file",
+                MAX_ALIAS_BYTES >> 20
+            ));
+        }
+        Ok(())
+    }
+}
+
+fn check_depth(depth: usize) -> Result<(), String> {
+    if depth > MAX_DEPTH { Err(format!("more than {MAX_DEPTH} levels of nesting")) } else { Ok(()) }
+}
+
+fn plain_scalar(text: String) -> Node {
+    match &*text {
+        "" | "~" | "null" | "Null" | "NULL" => Node::Null,
+        _ if serde_json::from_str::<serde::de::IgnoredAny>(&text).is_ok() => Node::Literal(text),
+        _ => Node::Text(text),
+    }
+}
