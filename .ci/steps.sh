@@ -254,11 +254,15 @@ step_apiserver() {
     tests/conformance/run.sh apiserver "$RELEASE"
 }
 
-step_clients() {
-    needs python3 node npm
-    build_release
-    tests/clients.sh "$RELEASE"
+test_clients() {
+    needs python3 node npm go etcdctl chromium
+    build_debug
+    tests/clients.sh "$DEBUG" "$@"
 }
+
+step_short_clients() { test_clients -m 'not long'; }
+
+step_clients() { test_clients; }
 
 step_containers() {
     [[ $(id -u) == 0 ]] || skip 'building the base image needs root'

@@ -1,48 +1,46 @@
 #!/usr/bin/env bash
-# Runs the example programs of docs/CLIENTS.md, unmodified, against a node, and type-checks and lints them.
+# Lints the client libraries, installs their packages in an empty directory, and runs clients/conformance against them.
 #
-#   tests/clients.sh [DIR]     DIR contains a prebuilt conure-db (default target/release)
+#   tests/clients.sh DIR [ARGUMENT]...   the suite; the arguments go to pytest
+#   tests/clients.sh DIR speed           each library against its bare HTTP library
 #
-# Needs Python and Node.js, and installs the checkers from PyPI and npm.
+# DIR contains conure-db, conuresh and, for the suite, examples/client_driver; `cargo test --workspace --no-run` builds them in
+# target/debug. Needs Python, Node.js, Go, etcdctl and Chromium.
 set -euo pipefail
 
+CONURE_BIN=$(realpath "${1:?pass the directory of the binaries}")
+shift
 cd "$(dirname "$0")/.."
-BINARIES=$(cd "${1:-${CARGO_TARGET_DIR:-target}/release}" && pwd)
-readonly BINARIES PAGE=$PWD/docs/CLIENTS.md
-# shellcheck source=tests/node.sh
-. tests/node.sh
-cd "$WORK"
+# shellcheck source=tests/conformance/env.sh
+. tests/conformance/env.sh
+readonly CLIENTS=$PWD/clients
+CONURE_INSTALLED=$(mktemp -d "${TMPDIR:-/tmp}/conuredb-clients.XXXXXX")
+trap 'rm -rf "$CONURE_INSTALLED"' EXIT
+export CONURE_BIN CONURE_INSTALLED PYTHONDONTWRITEBYTECODE=1 PIP_DISABLE_PIP_VERSION_CHECK=1 RUFF_NO_CACHE=true
+export npm_config_audit=false npm_config_fund=false npm_config_loglevel=error npm_config_prefer_offline=true
+cd "$CONURE_INSTALLED"
 
-# extract_example LANGUAGE FILE: writes the page's code block in LANGUAGE to FILE.
-extract_example() {
-    sed -n "/^\`\`\`$1\$/,/^\`\`\`\$/p" "$PAGE" | sed '1d;$d' >"$2"
-    [[ -s $2 ]]
-}
-extract_example python client.py
-extract_example javascript client.mjs
+python3 -m venv python
+PATH=$PWD/python/bin:$PATH
+pip wheel --quiet --no-deps "$CLIENTS/python"
+pip install --quiet conuredb-*.whl --requirement "$CLIENTS/conformance/requirements.txt"
+ruff check --quiet "$CLIENTS"/{python,conformance}
+ruff format --quiet --check "$CLIENTS"/{python,conformance}
+mypy --strict --no-error-summary "$CLIENTS/python/src"
 
-python3 -m venv tools
-tools/bin/pip install --quiet --disable-pip-version-check mypy ruff
-tools/bin/mypy --strict --no-error-summary client.py
-tools/bin/ruff check --quiet --line-length 120 --select E,F,W,I,B,UP client.py
-npm install --silent --no-audit --no-fund typescript @types/node@20 >/dev/null
-node_modules/.bin/tsc --noEmit --allowJs --checkJs --strict --target es2022 --module nodenext --types node \
-    client.mjs
+(cd "$CLIENTS/typescript" && npm ci --ignore-scripts && npm run --silent lint)
+echo '{}' >package.json
+npm install "./$(npm pack --silent "$CLIENTS/typescript")"
+cp "$CLIENTS/conformance/drivers/typescript.mjs" .
 
-start_node "$BINARIES/conure-db"
+diff /dev/null <(gofmt -l "$CLIENTS"/{go,conformance})
+go vet -C "$CLIENTS/conformance/drivers/go" . conuredb
+go build -C "$CLIENTS/conformance/drivers/go" -o "$PWD/go-driver"
+go mod init example 2>/dev/null
+go mod edit -require conuredb@v0.4.0 -replace conuredb="$CLIENTS/go"
 
-# expect COUNT COMMAND…: runs an example. It must increment the counter to COUNT, see the first watch event, and get a
-# greater fencing token than the previous run.
-token=0
-expect() {
-    local count=$1 output
-    shift
-    output=$("$@" "$SERVER")
-    printf '%s\n' "$output"
-    [[ $output == "visits: $count"$'\n'"watched: put visits"$'\n'"locked: "* ]]
-    ((${output##* } > token))
-    token=${output##* }
-}
-expect 1 python3 client.py
-expect 2 node client.mjs
-expect 3 python3 client.py
+if [[ ${1:-} == speed ]]; then
+    python "$CLIENTS/conformance/speed.py"
+else
+    pytest --quiet --basetemp "$PWD/nodes" "$CLIENTS/conformance" "$@"
+fi

@@ -1,0 +1,81 @@
+"""The remote control of a client library.
+
+A driver is a small program on top of one library. It reads its configuration and then requests, as lines of JSON, and
+answers each request with `result`, or with `error`, `applied` and `type`. Keys and values are base64, and revisions
+are decimal strings. Most operations are those of the library. The others are:
+
+* `scan` (in pages of three), `watch`, `history` and `observe` open an iterator, and `take` reads `count` items of it.
+* `increment` runs `count` updates of a counter concurrently.
+* `txn` compares the key's `revision`, or else the guard of the lock. It then puts the key, deletes those below it and
+  scans it as a prefix; otherwise it gets the key.
+* `proclaim`, `wait_lost` and `release` apply to the last lease, lock or campaign.
+"""
+
+import json
+import os
+import subprocess
+import sys
+from base64 import b64decode, b64encode
+from collections import namedtuple
+from functools import partial
+from pathlib import Path
+
+from nodes import BIN
+
+INSTALLED = Path(os.environ["CONURE_INSTALLED"])
+PYTHON = [sys.executable, Path(__file__).parent / "drivers/python.py"]
+COMMANDS = {
+    "python": PYTHON,
+    "asyncio": [*PYTHON, "asyncio"],
+    "typescript": ["node", INSTALLED / "typescript.mjs"],
+    "go": [INSTALLED / "go-driver"],
+    "rust": [BIN / "examples/client_driver"],
+}
+
+Item = namedtuple("Item", "key value revision kind lease", defaults=["put", None])
+
+
+class Failure(Exception):
+    pass
+
+
+def decode(it):
+    if "key" not in it:
+        return it
+    return Item(b64decode(it["key"]), b64decode(it["value"]), it["revision"], it["kind"], it.get("lease") or None)
+
+
+class Driver:
+    def __init__(self, library, servers, timeout=60, **config):
+        self.library = library
+        env = {"PATH": os.environ["PATH"], "NODE_EXTRA_CA_CERTS": config.get("ca", "")}
+        self.process = subprocess.Popen(
+            COMMANDS[library], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, env=env
+        )
+        print(json.dumps({"servers": servers, "timeout": timeout, **config}), file=self.process.stdin)
+
+    def send(self, op, key=b"", value=b"", **fields):
+        request = {"op": op, "key": b64encode(key).decode(), "value": b64encode(value).decode(), **fields}
+        print(json.dumps(request), file=self.process.stdin, flush=True)
+
+    def receive(self):
+        response = json.loads(self.process.stdout.readline(), object_hook=decode)
+        if "error" in response:
+            raise Failure(response)
+        return response.get("result")
+
+    def call(self, *args, **fields):
+        self.send(*args, **fields)
+        return self.receive()
+
+    def read(self, *args, count=1000, **fields):
+        """Opens an iterator, and returns its first items."""
+        self.call(*args, **fields)
+        return self.take(count=count)
+
+    def __getattr__(self, op):
+        return partial(self.call, op)
+
+    def close(self):
+        self.process.kill()
+        self.process.communicate()

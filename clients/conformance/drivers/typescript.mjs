@@ -1,0 +1,76 @@
+// ../driver.py describes the protocol.
+
+import { createInterface } from "node:readline";
+import { Client, ConureError, txn } from "conuredb";
+
+let config, db, items, held;
+
+const base64 = (bytes) => Buffer.from(bytes).toString("base64");
+
+function encode(_, it) {
+  if (typeof it === "bigint") return `${it}`;
+  return it?.key instanceof Uint8Array ? { kind: "put", ...it, key: base64(it.key), value: base64(it.value) } : it;
+}
+
+const operations = {
+  get: ({ key, revision, stale }) => db.get(key, { revision, stale }),
+  put: ({ key, value, ttl, lease, revision, absent }) =>
+    db.put(key, value, { ttl, lease, ifRevision: revision, ifAbsent: absent }),
+  delete: ({ key, revision }) => db.delete(key, { ifRevision: revision }),
+  delete_prefix: ({ key }) => db.deletePrefix(key),
+  increment: ({ key, count }) =>
+    Promise.all(Array.from({ length: count }, () => db.update(key, (old) => `${(old?.json() ?? 0) + 1}`))),
+  async txn({ key, value, revision }) {
+    const then = [txn.put(key, value), txn.deletePrefix(Buffer.concat([key, Buffer.from("/")])), txn.scan(key)];
+    const { succeeded, results } = await db.txn(
+      [revision === undefined ? held.guard : txn.revision(key, "=", revision)],
+      then,
+      [txn.get(key)],
+    );
+    return [succeeded, results.at(-1).items];
+  },
+  scan: ({ key, revision, reverse }) => void (items = db.scan({ prefix: key, pageSize: 3, revision, reverse })),
+  watch: ({ key, revision }) => void (items = db.watch({ prefix: key, fromRevision: revision })),
+  history: ({ key }) => void (items = db.history(key)),
+  observe: ({ key }) => void (items = db.observe(key)),
+  async take({ count }) {
+    const taken = [];
+    for (let next; taken.length < count && !(next = await items.next()).done;) taken.push(next.value);
+    return taken;
+  },
+  lease: async ({ ttl }) => (held = await db.lease(ttl)).id,
+  lock: ({ key, ttl, wait }) =>
+    db.lock(key, { ttl, signal: wait && AbortSignal.timeout(1000 * wait) }).then(
+      (lock) => (held = lock).fencingToken,
+      (error) => (error.name === "AbortError" ? null : Promise.reject(error)),
+    ),
+  campaign: async ({ key, value, ttl }) => (held = await db.campaign(key, value, { ttl })).fencingToken,
+  proclaim: ({ value }) => held.proclaim(value),
+  wait_lost: () => held.held && new Promise((resolve) => (held.signal.onabort = () => resolve())),
+  release: () => held.release(),
+  async time_puts({ value, count, bare }) {
+    const started = performance.now();
+    while (count--)
+      await (bare
+        ? (await fetch(`${config.servers[0]}/kv?key=k`, { method: "PUT", body: value })).text()
+        : db.put("k", value));
+    return (performance.now() - started) / 1000;
+  },
+};
+
+for await (const line of createInterface({ input: process.stdin })) {
+  const request = JSON.parse(line, (name, it) =>
+    name === "revision" ? BigInt(it) : ["key", "value"].includes(name) ? Buffer.from(it, "base64") : it,
+  );
+  if (!db) [config, db] = [request, new Client(request.servers, request)];
+  else {
+    try {
+      console.log(JSON.stringify({ result: await operations[request.op](request) }, encode));
+    } catch (error) {
+      if (!(error instanceof ConureError)) throw error;
+      console.log(
+        JSON.stringify({ error: error.code, applied: error.applied, message: error.message, type: error.name }),
+      );
+    }
+  }
+}

@@ -1,0 +1,138 @@
+"""Real nodes, and a proxy that breaks connections."""
+
+import contextlib
+import os
+import socket
+import subprocess
+import threading
+import time
+from pathlib import Path
+
+import httpx
+
+BIN = Path(os.environ["CONURE_BIN"])
+ADMIN_TOKEN = "an-admin-token-for-tests"
+HTTP = httpx.Client(
+    headers={"Authorization": f"Bearer {ADMIN_TOKEN}"},
+    timeout=60,
+    trust_env=False,
+    limits=httpx.Limits(max_keepalive_connections=0),
+)
+
+# Outgoing connections use 127.0.0.1, so on an address of its own a port stays free while its node is down.
+HOST = socket.inet_ntoa((0x7F010000 + os.getpid()).to_bytes(4, "big"))
+used_ports = set()
+
+
+def free_address():
+    with socket.create_server((HOST, 0)) as listener:
+        port = listener.getsockname()[1]
+    if port in used_ports:
+        return free_address()
+    used_ports.add(port)
+    return f"{HOST}:{port}"
+
+
+def until(check):
+    """Waits for a true result. The test's timeout ends the wait."""
+    while True:
+        with contextlib.suppress(httpx.HTTPError):
+            if result := check():
+                return result
+        time.sleep(0.02)
+
+
+class Node:
+    def __init__(self, directory, name):
+        self.directory, self.name = directory, name
+        self.http, self.https, self.raft, self.etcd = (free_address() for _ in range(4))
+        self.url = f"http://{self.http}"
+        self.args = f"--node-id {name} --data-dir {name} --http-addr {self.http} --raft-addr {self.raft}".split()
+
+    def start(self):
+        with open(self.directory / f"{self.name}.log", "a") as log:
+            self.process = subprocess.Popen([BIN / "conure-db", *self.args], cwd=self.directory, env={}, stderr=log)
+
+    def kill(self):
+        self.process.kill()
+        self.process.wait()
+
+    def call(self, method, target, **options):
+        return HTTP.request(method, self.url + target, **options).raise_for_status()
+
+    def get(self, target):
+        return until(lambda: self.call("GET", target)).json()
+
+
+class Cluster(list):
+    @property
+    def urls(self):
+        return [node.url for node in self]
+
+    def leader(self):
+        return until(lambda: next((node for node in self if node.get("/status")["is_leader"]), None))
+
+    def wait_until_ready(self):
+        until(lambda: all(node.call("GET", "/readyz") for node in self))
+
+    def crash_leader(self):
+        leader = self.leader()
+        leader.kill()
+        Cluster(node for node in self if node is not leader).leader()
+        leader.start()
+        self.wait_until_ready()
+
+
+@contextlib.contextmanager
+def running(directory, size=3, secure=False, kvs=False):
+    nodes = Cluster(Node(directory, f"node{number + 1}") for number in range(size))
+    if secure:
+        for name in "secret", "token":
+            (directory / name).write_text(ADMIN_TOKEN)
+        for args in ["ca"], *(["node", node.name, HOST] for node in nodes):
+            subprocess.run([BIN / "conure-db", "cert", *args], cwd=directory, check=True, capture_output=True)
+    with contextlib.ExitStack() as stack:
+        for node in nodes:
+            node.args += ["--etcd-addr", node.etcd, "--cluster", ",".join(it.raft for it in nodes)]
+            if secure:
+                node.args += [
+                    f"--tls-dir=certs/{node.name}",
+                    f"--https-addr={node.https}",
+                    "--cluster-secret-file=secret",
+                    "--admin-token-file=token",
+                ]
+            if kvs:
+                (directory / "kvs.yaml").write_text(f"bind_address: {HOST}\nport: {node.http.split(':')[1]}\n")
+                node.args = ["kvs", "kvs.yaml"]
+            node.start()
+            stack.callback(node.kill)
+        nodes.wait_until_ready()
+        until(lambda: kvs or all(node.call("GET", "/raft/config").text.count('"voter"') == size for node in nodes))
+        yield nodes
+
+
+class Proxy:
+    """Forwards to a node, but closes the next `cuts` connections at the point where the node sends `marker`."""
+
+    def __init__(self, node, marker, cuts=1):
+        self.node, self.marker, self.cuts = node, marker, cuts
+        self.listener = socket.create_server(("127.0.0.1", 0))
+        self.url = f"http://127.0.0.1:{self.listener.getsockname()[1]}"
+        threading.Thread(target=self.accept, daemon=True).start()
+
+    def accept(self):
+        with contextlib.suppress(OSError):
+            while True:
+                client, server = self.listener.accept()[0], socket.create_connection(self.node.http.split(":"))
+                for args in (client, server, False), (server, client, True):
+                    threading.Thread(target=self.copy, args=args, daemon=True).start()
+
+    def copy(self, source, sink, is_response):
+        with contextlib.suppress(OSError):
+            while data := source.recv(1 << 16):
+                if is_response and self.cuts and self.marker in data:
+                    self.cuts -= 1
+                    sink.sendall(data[: data.index(self.marker)])
+                    break
+                sink.sendall(data)
+            sink.shutdown(socket.SHUT_RDWR)

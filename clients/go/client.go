@@ -1,0 +1,86 @@
+// Package conuredb is the Go client of ConureDB.
+//
+// A [Client] fails over between its servers, and applies each write once however often it is retried. Keys are strings,
+// which may hold any bytes.
+package conuredb
+
+import (
+	"cmp"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"net/url"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+const (
+	defaultTimeout = 15 * time.Second
+	connectTimeout = 2 * time.Second
+)
+
+// Config holds the settings of a client. Only Servers is required.
+type Config struct {
+	// Servers are URLs such as http://node1:8081.
+	Servers []string
+	// With User and Password, the client logs in, and again when its token expires.
+	User, Password string
+	Token          string
+	// TLS holds the CA and any client certificate.
+	TLS *tls.Config
+	// Timeout is the time for which a call is retried. The default is 15 s.
+	Timeout time.Duration
+}
+
+// Client is a client of one cluster. It is safe for concurrent use.
+type Client struct {
+	config  Config
+	http    *http.Transport
+	servers int
+	current atomic.Pointer[server]
+	token   atomic.Pointer[string]
+	login   chan struct{} // held during a login
+
+	mu       sync.Mutex
+	sessions []session // idle ones
+}
+
+// New creates a client. It connects with the first call.
+func New(config Config) (*Client, error) {
+	if len(config.Servers) == 0 {
+		return nil, errors.New("conuredb: no servers; give at least one URL, such as http://127.0.0.1:8081")
+	}
+	servers := make([]server, len(config.Servers))
+	for i, address := range config.Servers {
+		if address = strings.TrimSpace(address); !strings.Contains(address, "://") {
+			address = "http://" + address
+		}
+		u, err := url.Parse(address)
+		if err != nil || u.Host == "" || u.User != nil || u.RawQuery != "" || (u.Scheme != "http" && u.Scheme != "https") {
+			return nil, fmt.Errorf("conuredb: Servers[%d] is invalid; give a URL such as http://node1:8081", i)
+		}
+		servers[i].url, servers[i].next = strings.TrimRight(address, "/"), &servers[(i+1)%len(servers)]
+	}
+	config.Timeout = cmp.Or(config.Timeout, defaultTimeout)
+	c := &Client{config: config, servers: len(servers), login: make(chan struct{}, 1)}
+	c.http = &http.Transport{
+		DialContext:         (&net.Dialer{Timeout: connectTimeout}).DialContext,
+		TLSClientConfig:     config.TLS,
+		TLSHandshakeTimeout: attemptTimeout,
+		MaxIdleConnsPerHost: 256,
+		IdleConnTimeout:     30 * time.Second,
+		DisableCompression:  true,
+	}
+	c.current.Store(&servers[0])
+	if token := strings.TrimSpace(config.Token); token != "" {
+		c.token.Store(&token)
+	}
+	return c, nil
+}
+
+// Close closes the idle connections. Watches end with their contexts, and leases with [Lease.Release].
+func (c *Client) Close() { c.http.CloseIdleConnections() }

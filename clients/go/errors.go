@@ -1,0 +1,84 @@
+package conuredb
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+)
+
+// The kinds of [Error], for [errors.Is].
+var (
+	ErrNotFound        = errors.New("conuredb: key not found")
+	ErrUnavailable     = errors.New("conuredb: no server could serve the call in time")
+	ErrConditionFailed = errors.New("conuredb: condition failed")
+	ErrHistoryTrimmed  = errors.New("conuredb: the revision is no longer retained")
+	ErrAccessDenied    = errors.New("conuredb: access denied")
+	ErrLeaseLost       = errors.New("conuredb: the lease has ended, or may have")
+)
+
+// Applied tells whether any attempt of a failed write took effect.
+type Applied string
+
+// The values of [Applied], in ascending order.
+const (
+	AppliedNo      Applied = "no"
+	AppliedUnknown Applied = "unknown"
+	AppliedYes     Applied = "yes"
+)
+
+// Error is a failed call. It wraps the error of the network or of the context, if there is one.
+type Error struct {
+	// Code is the server's error code, or "unreachable", "aborted", "bad_response" or "lease_lost".
+	Code    string
+	Detail  string
+	Applied Applied
+
+	kind, cause error
+}
+
+func (e *Error) Error() string {
+	notes := map[Applied]string{AppliedUnknown: "; the write may have been applied", AppliedYes: "; the write was applied"}
+	return "conuredb: " + e.Detail + notes[e.Applied]
+}
+
+// Is reports whether target is the kind of this error.
+func (e *Error) Is(target error) bool { return target == e.kind }
+
+func (e *Error) Unwrap() error { return e.cause }
+
+var kinds = map[string]error{
+	"key_not_found":    ErrNotFound,
+	"condition_failed": ErrConditionFailed,
+	"revision_trimmed": ErrHistoryTrimmed,
+	"unauthorized":     ErrAccessDenied,
+	"forbidden":        ErrAccessDenied,
+	"lease_not_found":  ErrLeaseLost,
+}
+
+// responseError converts a problem document, or the response of a proxy or of another program.
+func responseError(server string, status int, body []byte) *Error {
+	var problem struct {
+		Error
+		Status int
+	}
+	e := &problem.Error
+	if json.Unmarshal(body, &problem) == nil && e.Code != "" && e.Applied != "" {
+		status = problem.Status
+	} else {
+		e.Code, e.Applied = "bad_response", AppliedUnknown
+		e.Detail = fmt.Sprintf("status %d is not from ConureDB's HTTP API: %.200q", status, body)
+		if status >= 300 && status < 500 {
+			e.Applied = AppliedNo
+		}
+	}
+	e.Detail, e.kind = server+": "+e.Detail, kinds[e.Code]
+	if slices.Contains([]int{307, 408, 429, 502, 503, 504}, status) {
+		e.kind = ErrUnavailable
+	}
+	return e
+}
+
+func aborted(cause error) *Error {
+	return &Error{Code: "aborted", Detail: cause.Error(), Applied: AppliedNo, cause: cause}
+}

@@ -1,0 +1,3 @@
+module conuredb
+
+go 1.23

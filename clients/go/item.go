@@ -1,0 +1,62 @@
+package conuredb
+
+import (
+	"cmp"
+	"encoding/json"
+	"time"
+)
+
+// Item is a key and its value.
+type Item struct {
+	Key   string
+	Value []byte
+	// Revision is that of the key's last write.
+	Revision, CreateRevision, Version uint64
+	Lease                             string
+	// TTL is the time until the key expires, or 0. Only [Client.Get] reports it.
+	TTL time.Duration
+}
+
+// Text returns the value as a string.
+func (i Item) Text() string { return string(i.Value) }
+
+// JSON decodes the value into v.
+func (i Item) JSON(v any) error { return json.Unmarshal(i.Value, v) }
+
+// Event is a change of a key. Unless it is a put, only Key and Revision are set.
+type Event struct {
+	Item
+	Kind EventKind
+}
+
+// EventKind tells how a key has changed.
+type EventKind string
+
+// The values of [EventKind].
+const (
+	EventPut    EventKind = "put"
+	EventDelete EventKind = "delete"
+	EventExpire EventKind = "expire"
+)
+
+// record is an item or a version in the HTTP API.
+type record struct {
+	Key, Value, Lease string
+	Kind              EventKind
+	Revision, Version uint64
+	KeyBytes          []byte `json:"key_base64"`
+	ValueBytes        []byte `json:"value_base64"`
+	ModRevision       uint64 `json:"mod_revision"`
+	CreateRevision    uint64 `json:"create_revision"`
+}
+
+func (r record) item() Item {
+	return Item{
+		Key:            r.Key + string(r.KeyBytes),
+		Value:          append([]byte(r.Value), r.ValueBytes...),
+		Revision:       cmp.Or(r.ModRevision, r.Revision),
+		CreateRevision: r.CreateRevision,
+		Version:        r.Version,
+		Lease:          r.Lease,
+	}
+}

@@ -1,0 +1,149 @@
+package conuredb
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"iter"
+	"net/http"
+	"net/url"
+	"slices"
+	"strconv"
+	"time"
+)
+
+// Get returns a key, or [ErrNotFound].
+func (c *Client) Get(ctx context.Context, key string, options ...Option) (Item, error) {
+	var found record
+	r := newCall(http.MethodGet, "/kv", url.Values{"key": {key}}, &found, options...)
+	if err := c.send(ctx, r); err != nil {
+		return Item{}, err
+	}
+	item := found.item()
+	if ttl, err := time.ParseDuration(r.response.Header.Get("X-Conure-Ttl")); err == nil {
+		item.TTL = max(ttl, time.Millisecond)
+	}
+	return item, nil
+}
+
+// Put stores a value, and returns the revision. Without [WithTTL] or [WithLease] the key becomes permanent.
+func (c *Client) Put(ctx context.Context, key string, value []byte, options ...Option) (uint64, error) {
+	r := newCall(http.MethodPut, "/kv", url.Values{"key": {key}}, nil, options...)
+	r.body = value
+	if err := c.write(ctx, r); err != nil {
+		return 0, err
+	}
+	return strconv.ParseUint(r.response.Header.Get("X-Conure-Revision"), 10, 64)
+}
+
+// PutJSON stores a value as JSON.
+func (c *Client) PutJSON(ctx context.Context, key string, value any, options ...Option) (uint64, error) {
+	encoded, err := json.Marshal(value)
+	if err != nil {
+		return 0, err
+	}
+	return c.Put(ctx, key, encoded, options...)
+}
+
+// Delete deletes a key, and reports whether it existed.
+func (c *Client) Delete(ctx context.Context, key string, options ...Option) (bool, error) {
+	r := newCall(http.MethodDelete, "/kv", url.Values{"key": {key}}, nil, options...)
+	err := c.write(ctx, r)
+	return err == nil && r.response.Header.Get("X-Conure-Deleted") != "0", err
+}
+
+// DeletePrefix deletes the keys with a prefix in one write, and returns their number.
+func (c *Client) DeletePrefix(ctx context.Context, prefix string) (int, error) {
+	var result struct{ Deleted int }
+	err := c.write(ctx, newCall(http.MethodDelete, "/kv", url.Values{"prefix": {prefix}}, &result))
+	return result.Deleted, err
+}
+
+// Update replaces a value with the result of change atomically, keeping its lease or TTL. The old value is nil if the
+// key does not exist. A conflict calls change again.
+func (c *Client) Update(ctx context.Context, key string, change func(old []byte) ([]byte, error)) ([]byte, error) {
+	for conflicts := 0; ; conflicts++ {
+		old, err := c.Get(ctx, key)
+		options := []Option{IfRevision(old.Revision)}
+		switch {
+		case errors.Is(err, ErrNotFound):
+			options[0] = IfAbsent()
+		case err != nil:
+			return nil, err
+		case old.Lease != "":
+			options = append(options, WithLease(old.Lease))
+		case old.TTL > 0:
+			options = append(options, WithTTL(old.TTL))
+		}
+		value, err := change(old.Value)
+		if err != nil {
+			return nil, err
+		}
+		if _, err = c.Put(ctx, key, value, options...); err == nil {
+			return value, nil
+		}
+		var e *Error
+		if !errors.As(err, &e) || e.Applied != AppliedNo || (e.kind != ErrConditionFailed && e.kind != ErrLeaseLost) {
+			return nil, err
+		}
+		sleep(ctx, backoff(conflicts, 5*time.Millisecond))
+	}
+}
+
+// Revision returns the revision of the store. The prefix is any that the user may read.
+func (c *Client) Revision(ctx context.Context, prefix string) (uint64, error) {
+	var page struct{ Revision uint64 }
+	err := c.send(ctx, newCall(http.MethodGet, "/kv", url.Values{"prefix": {prefix}}, &page, KeysOnly(), PageSize(1)))
+	return page.Revision, err
+}
+
+// Scan yields the keys with a prefix in order, all as of one revision. An error ends the sequence.
+func (c *Client) Scan(ctx context.Context, prefix string, options ...Option) iter.Seq2[Item, error] {
+	return func(yield func(Item, error) bool) {
+		for cursor := []Option(nil); ; {
+			var page struct {
+				Items []record
+				Next  string
+			}
+			query := url.Values{"prefix": {prefix}, "limit": {"1000"}}
+			if err := c.send(ctx, newCall(http.MethodGet, "/kv", query, &page, slices.Concat(options, cursor)...)); err != nil {
+				yield(Item{}, err)
+				return
+			}
+			for _, found := range page.Items {
+				if !yield(found.item(), nil) {
+					return
+				}
+			}
+			if page.Next == "" {
+				return
+			}
+			cursor = []Option{parameter("cursor", page.Next)}
+		}
+	}
+}
+
+// History yields the retained versions of a key, newest first. An error ends the sequence.
+func (c *Client) History(ctx context.Context, key string) iter.Seq2[Event, error] {
+	return func(yield func(Event, error) bool) {
+		for query := (url.Values{"key": {key}, "history": {"true"}}); ; {
+			var page struct {
+				Items []record
+				Next  json.Number
+			}
+			if err := c.send(ctx, newCall(http.MethodGet, "/kv", query, &page)); err != nil {
+				yield(Event{}, err)
+				return
+			}
+			for _, version := range page.Items {
+				if version.Key = key; !yield(Event{version.item(), version.Kind}, nil) {
+					return
+				}
+			}
+			if page.Next == "" {
+				return
+			}
+			query.Set("revision", page.Next.String())
+		}
+	}
+}

@@ -1,0 +1,61 @@
+package conuredb
+
+import (
+	"fmt"
+	"time"
+)
+
+// Option modifies a call.
+type Option func(*call)
+
+// WithTTL makes the key of a put expire.
+func WithTTL(ttl time.Duration) Option { return parameter("ttl", milliseconds(ttl)) }
+
+// WithLease attaches the key of a put to a lease.
+func WithLease(id string) Option { return parameter("lease", id) }
+
+// IfRevision makes a put or delete fail with [ErrConditionFailed] unless the key was last written at this revision.
+func IfRevision(revision uint64) Option {
+	return func(r *call) { r.header.Set("If-Match", fmt.Sprintf(`"%d"`, revision)) }
+}
+
+// IfAbsent makes a put fail with [ErrConditionFailed] if the key exists.
+func IfAbsent() Option { return func(r *call) { r.header.Set("If-None-Match", "*") } }
+
+// AtRevision reads an earlier state.
+func AtRevision(revision uint64) Option { return parameter("revision", revision) }
+
+// Stale reads a node's local state, which needs no leader.
+func Stale() Option { return parameter("stale", true) }
+
+// MaxStale is like [Stale], if that state is at most this old.
+func MaxStale(age time.Duration) Option {
+	return func(r *call) {
+		Stale()(r)
+		r.query.Set("max_stale", milliseconds(age))
+	}
+}
+
+// Start sets the first key of a scan.
+func Start(key string) Option { return parameter("start", key) }
+
+// End sets the exclusive end of a scan.
+func End(key string) Option { return parameter("end", key) }
+
+// Reverse scans in descending order.
+func Reverse() Option { return parameter("reverse", true) }
+
+// KeysOnly omits the values of a scan.
+func KeysOnly() Option { return parameter("keys_only", true) }
+
+// PageSize sets the number of keys that a scan fetches at a time.
+func PageSize(keys int) Option { return parameter("limit", keys) }
+
+// FromRevision sets the first revision that a watch delivers.
+func FromRevision(revision uint64) Option { return parameter("from_revision", revision) }
+
+func parameter(name string, value any) Option {
+	return func(r *call) { r.query.Set(name, fmt.Sprint(value)) }
+}
+
+func milliseconds(d time.Duration) string { return fmt.Sprintf("%dms", d.Milliseconds()) }

@@ -1,0 +1,32 @@
+"""The client of ConureDB: `Client` blocks, and `AsyncClient` is for asyncio.
+
+    db = Client(["http://node1:8081", "http://node2:8081"])
+    db.put("app/color", "blue", ttl=30)
+
+Keys and values are bytes; text is encoded as UTF-8. Durations are seconds.
+"""
+
+from . import txn
+from ._async import AsyncClient
+from ._errors import AccessDenied, ConditionFailed, Error, HistoryTrimmed, LeaseLost, Unavailable
+from ._lease import AsyncLease, AsyncLock
+from ._model import Event, Item
+from ._sync import Client, Lease, Lock
+
+__all__ = [
+    "AccessDenied",
+    "AsyncClient",
+    "AsyncLease",
+    "AsyncLock",
+    "Client",
+    "ConditionFailed",
+    "Error",
+    "Event",
+    "HistoryTrimmed",
+    "Item",
+    "Lease",
+    "LeaseLost",
+    "Lock",
+    "Unavailable",
+    "txn",
+]

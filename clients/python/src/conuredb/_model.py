@@ -1,0 +1,74 @@
+"""Records, and their representation in the HTTP API."""
+
+import json
+import math
+from base64 import b64decode
+from dataclasses import dataclass
+from typing import Any, Literal
+from urllib.parse import quote_from_bytes
+
+Data = bytes | str
+Document = dict[str, Any]
+
+
+@dataclass(frozen=True, slots=True)
+class Item:
+    """A key and its value. `revision` is that of its last write. Only `get` reports `ttl`, the time left."""
+
+    key: bytes
+    value: bytes
+    revision: int
+    create_revision: int
+    version: int
+    lease: str | None = None
+    ttl: float | None = None
+
+    @property
+    def text(self) -> str:
+        return self.value.decode()
+
+    def json(self) -> Any:
+        return json.loads(self.value)
+
+
+@dataclass(frozen=True, slots=True)
+class Event(Item):
+    """A change of a key. Unless it is a put, only `key` and `revision` are meaningful."""
+
+    kind: Literal["put", "delete", "expire"] = "put"
+
+
+def item_fields(document: Document) -> Document:
+    def data(name: str) -> bytes:
+        return to_bytes(document[name]) if name in document else b64decode(document.get(f"{name}_base64", ""))
+
+    return {
+        "key": data("key"),
+        "value": data("value"),
+        "revision": document.get("mod_revision") or document["revision"],
+        "create_revision": document.get("create_revision", 0),
+        "version": document.get("version", 0),
+        "lease": document.get("lease"),
+    }
+
+
+def to_bytes(data: Data) -> bytes:
+    if isinstance(data, str):
+        return data.encode()
+    if isinstance(data, bytes | bytearray | memoryview):
+        return bytes(data)
+    raise TypeError(f"expected bytes or str, got {type(data).__name__}; convert it, or use put_json")
+
+
+def duration(seconds: float | None) -> str | None:
+    return None if seconds is None else f"{math.ceil(seconds * 1000)}ms"
+
+
+def target(path: str, **query: Data | int | None) -> str:
+    """Builds a request target. Parameters that are None or False are omitted."""
+    pairs = (
+        f"{name}={int(value) if isinstance(value, int) else quote_from_bytes(to_bytes(value))}"
+        for name, value in query.items()
+        if value is not None and value is not False
+    )
+    return f"{path}?{'&'.join(pairs)}"

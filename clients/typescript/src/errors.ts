@@ -1,0 +1,84 @@
+export type Applied = "no" | "unknown" | "yes";
+
+/** A failed call. */
+export class ConureError extends Error {
+  override name = this.constructor.name;
+
+  constructor(
+    message: string,
+    /** The server's error code, or `unreachable`, `aborted`, `bad_response` or `lease_lost`. */
+    readonly code: string,
+    /** Whether any attempt of a write took effect. */
+    public applied: Applied = "no",
+    options?: { cause: unknown },
+  ) {
+    super(message, options);
+  }
+}
+
+/** No server could serve the call before its timeout. */
+export class Unavailable extends ConureError {}
+
+/** The key is not as `ifRevision` or `ifAbsent` requires. */
+export class ConditionFailed extends ConureError {}
+
+/** The revision is no longer retained. Read the keys again, and continue from there. */
+export class HistoryTrimmed extends ConureError {}
+
+/** The credentials are missing or invalid, or lack a permission. */
+export class AccessDenied extends ConureError {}
+
+/** A lease has ended or may have, and with it any lock that it held. */
+export class LeaseLost extends ConureError {}
+
+const CLASSES: Record<string, typeof ConureError> = {
+  condition_failed: ConditionFailed,
+  revision_trimmed: HistoryTrimmed,
+  unauthorized: AccessDenied,
+  forbidden: AccessDenied,
+  lease_not_found: LeaseLost,
+};
+
+/** A browser reports a redirect as status 0. */
+const TRANSIENT_STATUSES = [0, 307, 408, 429, 502, 503, 504];
+
+export function hasCode(error: unknown, ...codes: string[]): error is ConureError {
+  return error instanceof ConureError && codes.includes(error.code);
+}
+
+export function aborted(signal: AbortSignal): ConureError {
+  return Object.assign(new ConureError("the call was aborted", "aborted", "no", { cause: signal.reason }), {
+    name: "AbortError",
+  });
+}
+
+/** Converts a problem document, or the response of a proxy or of another program. */
+export function fromResponse(server: string, status: number, body: string): ConureError {
+  const applied: Applied = status === 0 || (status >= 300 && status < 500) ? "no" : "unknown";
+  let problem = {
+    status,
+    applied,
+    code: "bad_response",
+    detail: `status ${status} is not from ConureDB's HTTP API: ${body.slice(0, 200)}`,
+  };
+  try {
+    const document = JSON.parse(body);
+    if (document.code && document.applied) problem = document;
+  } catch {
+    // The body is not JSON.
+  }
+  const Class = TRANSIENT_STATUSES.includes(problem.status) ? Unavailable : (CLASSES[problem.code] ?? ConureError);
+  return new Class(`${server}: ${problem.detail}`, problem.code, problem.applied);
+}
+
+/** Converts a failure of `fetch`. Only Node.js tells whether the request was sent. */
+export function fromNetwork(server: string, error: unknown): ConureError {
+  const {
+    message,
+    code = "",
+    syscall,
+  } = ((error as Error)?.cause ?? error ?? {}) as Record<string, string | undefined>;
+  const isUnsent =
+    syscall === "connect" || syscall === "getaddrinfo" || /ECONNREFUSED|CONNECT_TIMEOUT|CERT|SIGNATURE/.test(code);
+  return new Unavailable(`${server}: ${message || code}`, "unreachable", isUnsent ? "no" : "unknown", { cause: error });
+}

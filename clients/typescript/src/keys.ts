@@ -1,0 +1,210 @@
+// The calls on keys.
+
+import { hasCode } from "./errors.js";
+import {
+  type Change,
+  type Data,
+  Item,
+  type Options,
+  type Wire,
+  base64,
+  duration,
+  parse,
+  stringify,
+  target,
+  toBytes,
+  toChange,
+} from "./model.js";
+import { type ClientOptions, Transport } from "./transport.js";
+import type { Compare, Op, Result } from "./txn.js";
+import { backoffMs, sleep } from "./waiting.js";
+import { follow } from "./watch.js";
+
+export interface ReadOptions extends Options {
+  revision?: bigint;
+  /** Reads a node's local state, which needs no leader. */
+  stale?: boolean;
+  /** Like `stale`, if that state is at most this many seconds old. */
+  maxStale?: number;
+}
+
+export interface PutOptions extends Options {
+  /** The seconds after which the key expires. */
+  ttl?: number;
+  lease?: string;
+  ifRevision?: bigint;
+  ifAbsent?: boolean;
+}
+
+export interface ScanOptions extends ReadOptions {
+  prefix?: Data;
+  start?: Data;
+  /** Exclusive. */
+  end?: Data;
+  reverse?: boolean;
+  keysOnly?: boolean;
+  pageSize?: number;
+}
+
+export type WatchOptions = Options & { fromRevision?: bigint } & (
+    { key: Data; prefix?: never } | { prefix: Data; key?: never }
+  );
+
+type Page = { items: Wire[]; next: string | null; revision: string };
+type WireResult = {
+  item?: Wire;
+  items?: Wire[];
+  deleted?: number;
+  more?: boolean;
+  too_large?: boolean;
+  forgotten?: boolean;
+};
+
+export class Keys {
+  /** @internal */
+  readonly transport: Transport;
+
+  constructor(servers: string | readonly string[] = "http://127.0.0.1:8081", options: ClientOptions = {}) {
+    this.transport = new Transport(servers, options);
+  }
+
+  /** Returns the key, or null if it does not exist. */
+  async get(key: Data, options: ReadOptions = {}): Promise<Item | null> {
+    try {
+      const call = {
+        target: target("/kv", { key, ...reading(options) }),
+        headers: { Accept: "application/json" },
+        signal: options.signal,
+      };
+      const { text, response } = await this.transport.send(call);
+      const ttl = response.headers.get("x-conure-ttl");
+      return new Item(parse(text), ttl ? parseInt(ttl) / 1000 : undefined);
+    } catch (error) {
+      if (hasCode(error, "key_not_found")) return null;
+      throw error;
+    }
+  }
+
+  /** Stores a value, and returns the revision. Without `ttl` or `lease` the key becomes permanent. */
+  async put(key: Data, value: Data, options: PutOptions = {}): Promise<bigint> {
+    const { ttl, lease, signal } = options;
+    // The copy keeps a retry identical if the caller reuses its buffer.
+    const body = typeof value === "string" ? value : toBytes(value).slice();
+    const { response } = await this.transport.write({
+      method: "PUT",
+      target: target("/kv", { key, ttl: duration(ttl), lease }),
+      body,
+      headers: condition(options),
+      signal,
+    });
+    return BigInt(response.headers.get("x-conure-revision") ?? 0);
+  }
+
+  async putJson(key: Data, value: unknown, options?: PutOptions): Promise<bigint> {
+    return this.put(key, JSON.stringify(value), options);
+  }
+
+  /** Deletes a key, and returns whether it existed. */
+  async delete(key: Data, options: Pick<PutOptions, "ifRevision" | "signal"> = {}): Promise<boolean> {
+    const { response } = await this.transport.write({
+      method: "DELETE",
+      target: target("/kv", { key }),
+      headers: condition(options),
+      signal: options.signal,
+    });
+    return response.headers.get("x-conure-deleted") !== "0";
+  }
+
+  /** Deletes the keys with a prefix in one write, and returns their number. */
+  async deletePrefix(prefix: Data, { signal }: Options = {}): Promise<number> {
+    return JSON.parse(
+      (await this.transport.write({ method: "DELETE", target: target("/kv", { prefix }), signal })).text,
+    ).deleted;
+  }
+
+  /** Replaces a value with `change(old)` atomically, keeping its lease or TTL. A conflict calls `change` again. */
+  async update<T extends Data>(
+    key: Data,
+    change: (old: Item | null) => T | Promise<T>,
+    { signal }: Options = {},
+  ): Promise<T> {
+    for (let conflicts = 0; ; conflicts++) {
+      const old = await this.get(key, { signal });
+      const value = await change(old);
+      const ttl = old?.ttl === undefined || old.lease ? undefined : Math.max(old.ttl, 0.001);
+      try {
+        await this.put(key, value, { ifRevision: old?.revision, ifAbsent: !old, lease: old?.lease, ttl, signal });
+        return value;
+      } catch (error) {
+        if (!hasCode(error, "condition_failed", "lease_not_found") || error.applied !== "no") throw error;
+      }
+      await sleep(backoffMs(conflicts, 5), signal);
+    }
+  }
+
+  /** Runs `then` if all comparisons hold, and `otherwise` if not, as one atomic write. */
+  async txn(compare: Compare[], then: Op[], otherwise: Op[] = [], { signal }: Options = {}): Promise<Result> {
+    const { text } = await this.transport.write({
+      method: "POST",
+      target: "/txn",
+      body: stringify({ compare, success: then, failure: otherwise }),
+      signal,
+    });
+    const done = parse<{ succeeded: boolean; revision: string; results: WireResult[] }>(text);
+    const results = done.results.map(
+      ({ item, items = item ? [item] : [], deleted = 0, more, too_large, forgotten }) => ({
+        items: items.map((it) => new Item(it)),
+        deleted,
+        incomplete: Boolean(more || too_large || forgotten),
+      }),
+    );
+    return { succeeded: done.succeeded, revision: BigInt(done.revision), results };
+  }
+
+  /** Returns the revision of the store. `prefix` is any that the user may read. */
+  async revision(prefix: Data = "", { signal }: Options = {}): Promise<bigint> {
+    return BigInt((await this.#page({ prefix, keys_only: true, limit: 1 }, signal)).revision);
+  }
+
+  /** Yields keys in order, all as of one revision. */
+  async *scan(options: ScanOptions = {}): AsyncGenerator<Item, void> {
+    if (typeof options !== "object" || ArrayBuffer.isView(options))
+      throw new TypeError('scan takes options, such as { prefix: "app/" }');
+    const { prefix = "", start, end, reverse, keysOnly, pageSize = 1000, signal } = options;
+    for (let query: object = { prefix, start, end, reverse, keys_only: keysOnly }; ;) {
+      const { items, next } = await this.#page({ ...reading(options), ...query, limit: pageSize }, signal);
+      for (const item of items) yield new Item(item);
+      if (!next) return;
+      query = { cursor: next, revision: undefined };
+    }
+  }
+
+  /** Yields the retained versions of a key, newest first. */
+  async *history(key: Data, { signal }: Options = {}): AsyncGenerator<Change, void> {
+    for (let revision: string | null | undefined; revision !== null;) {
+      const page = await this.#page({ key, history: true, revision }, signal);
+      for (const item of page.items) yield toChange({ ...item, key_base64: base64(key) });
+      revision = page.next;
+    }
+  }
+
+  /** Yields each change of a key or prefix once, from `fromRevision` or from the start of the iteration. */
+  watch({ key, prefix, fromRevision, signal }: WatchOptions): AsyncGenerator<Change, void> {
+    return follow(this.transport, target("/watch", { key, prefix, from_revision: fromRevision }), signal);
+  }
+
+  async #page(query: Parameters<typeof target>[1], signal?: AbortSignal): Promise<Page> {
+    return parse((await this.transport.send({ target: target("/kv", query), signal })).text);
+  }
+}
+
+function reading({ revision, stale, maxStale }: ReadOptions): Parameters<typeof target>[1] {
+  return { revision, stale: stale || maxStale !== undefined, max_stale: duration(maxStale) };
+}
+
+function condition({ ifRevision, ifAbsent }: PutOptions): Record<string, string> {
+  return {
+    ...(ifRevision !== undefined && { "If-Match": `"${ifRevision}"` }),
+    ...(ifAbsent && { "If-None-Match": "*" }),
+  };
+}

@@ -1,0 +1,113 @@
+// Records, and their representation in the HTTP API.
+
+/** Bytes, or text that is encoded as UTF-8. */
+export type Data = Uint8Array | string;
+
+export interface Options {
+  signal?: AbortSignal;
+}
+
+export type Wire = Partial<
+  Record<
+    | "key"
+    | "key_base64"
+    | "value"
+    | "value_base64"
+    | "lease"
+    | "kind"
+    | "revision"
+    | "mod_revision"
+    | "create_revision",
+    string
+  >
+> & { version?: number };
+
+const encoder = new TextEncoder();
+const decoder = new TextDecoder("utf-8", { ignoreBOM: true });
+
+/** A key and its value. */
+export class Item {
+  readonly key: Uint8Array;
+  readonly value: Uint8Array;
+  /** The revision of the key's last write. */
+  readonly revision: bigint;
+  readonly createRevision: bigint;
+  readonly version: number;
+  readonly lease?: string;
+  /** The seconds until the key expires. Only `get` reports it. */
+  readonly ttl?: number;
+
+  /** @internal */
+  constructor(wire: Wire, ttl?: number) {
+    this.key = fromField(wire.key, wire.key_base64);
+    this.value = fromField(wire.value, wire.value_base64);
+    this.revision = BigInt(wire.mod_revision ?? wire.revision ?? 0);
+    this.createRevision = BigInt(wire.create_revision ?? 0);
+    this.version = wire.version ?? 0;
+    this.lease = wire.lease;
+    this.ttl = ttl;
+  }
+
+  get keyText(): string {
+    return decoder.decode(this.key);
+  }
+
+  get text(): string {
+    return decoder.decode(this.value);
+  }
+
+  json<T = unknown>(): T {
+    return JSON.parse(this.text.trimStart());
+  }
+}
+
+/** A change of a key. Unless it is a put, only `key` and `revision` are meaningful. */
+export type Change = Item & { readonly kind: "put" | "delete" | "expire" };
+
+export const toChange = (wire: Wire, kind = wire.kind): Change => Object.assign(new Item(wire), { kind }) as Change;
+
+// Revisions pass through JSON as strings, because a number has only 53 bits. The patterns cannot match inside a JSON
+// string, where quotes are escaped.
+export const parse = <T>(json: string): T => JSON.parse(json.replace(/([{,]"(?:\w*revision|next)":)(\d+)/g, '$1"$2"'));
+export const stringify = (document: object): string =>
+  JSON.stringify(document).replace(/([{,]"\w*revision":)"(\d+)"/g, "$1$2");
+
+export const duration = (seconds?: number): string | undefined =>
+  seconds === undefined ? undefined : `${Math.ceil(seconds * 1000)}ms`;
+
+export function toBytes(data: Data): Uint8Array {
+  if (typeof data === "string") return encoder.encode(data);
+  if (ArrayBuffer.isView(data)) return new Uint8Array(data.buffer, data.byteOffset, data.byteLength);
+  throw new TypeError(`expected a string or a Uint8Array, got ${typeof data}; convert it, or use putJson`);
+}
+
+export const concat = (...parts: Data[]): Uint8Array => Uint8Array.from(parts.flatMap((part) => [...toBytes(part)]));
+
+export const base64 = (data: Data): string => btoa(toByteString(data));
+
+/** Builds a request target. Parameters that are undefined or false are omitted. */
+export function target(path: string, query: Record<string, Data | number | bigint | boolean | undefined>): string {
+  const pairs = [];
+  for (const [name, value] of Object.entries(query)) {
+    if (value === undefined || value === false) continue;
+    const text =
+      typeof value === "object"
+        ? toByteString(value).replace(/\W/g, (it) => `%${it.charCodeAt(0).toString(16).padStart(2, "0")}`)
+        : encodeURIComponent(`${value}`);
+    pairs.push(`${name}=${text}`);
+  }
+  return `${path}?${pairs.join("&")}`;
+}
+
+function toByteString(data: Data): string {
+  const bytes = toBytes(data);
+  let string = "";
+  for (let at = 0; at < bytes.length; at += 8192) string += String.fromCharCode(...bytes.subarray(at, at + 8192));
+  return string;
+}
+
+function fromField(text: string | undefined, encoded = ""): Uint8Array {
+  if (text !== undefined) return encoder.encode(text);
+  const string = atob(encoded);
+  return new Uint8Array(string.length).map((_, at) => string.charCodeAt(at));
+}

@@ -1,0 +1,229 @@
+// Failover, exactly-once retries and login.
+
+import {
+  type Applied,
+  ConditionFailed,
+  ConureError,
+  Unavailable,
+  aborted,
+  fromNetwork,
+  fromResponse,
+  hasCode,
+} from "./errors.js";
+import { type Data, type Options, base64 } from "./model.js";
+import { backoffMs, onAbort, sleep } from "./waiting.js";
+
+export interface ClientOptions {
+  /** With a password, the client logs in, and again when its token expires. */
+  user?: string;
+  password?: string;
+  token?: string;
+  /** The seconds for which a call is retried. Default: 15. */
+  timeout?: number;
+  /** Replaces the global `fetch`, for example to present a client certificate. */
+  fetch?: (url: string, init: RequestInit) => Promise<Response>;
+}
+
+export interface Call extends Options {
+  method?: string;
+  target: string;
+  body?: Data;
+  headers?: Record<string, string>;
+  isStream?: boolean;
+  attemptMs?: number;
+  /** The outcome of the attempts so far. */
+  applied?: Applied;
+}
+
+export interface Reply {
+  server: string;
+  response: Response;
+  text: string;
+}
+
+/** Longer than a node takes to refuse a write for lack of a quorum. */
+const ATTEMPT_MS = 7000;
+const PROBE_INTERVAL_MS = 1000;
+const STREAM_PROBE_INTERVAL_MS = 3000;
+const PROBE_TIMEOUT_MS = 1500;
+
+type Health = "ready" | "not ready" | "silent";
+
+export class Transport {
+  readonly #servers: string[];
+  readonly #options: ClientOptions;
+  readonly #fetch: NonNullable<ClientOptions["fetch"]>;
+  readonly #sessions: { id: string; sequence: number }[] = [];
+  readonly #probes = new Map<string, { at: number; health: Promise<Health> }>();
+  #current: string;
+  #token?: string;
+  #login?: Promise<void>;
+
+  constructor(servers: string | readonly string[], options: ClientOptions) {
+    this.#servers = [...new Set((typeof servers === "string" ? servers.split(",") : servers).map(baseUrl))];
+    if (!this.#servers.length) throw new TypeError("no servers; give at least one URL, such as http://127.0.0.1:8081");
+    this.#current = this.#servers[0];
+    this.#options = options;
+    this.#token = options.token?.trim();
+    if (/[^ -~]/.test(this.#token ?? ""))
+      throw new TypeError("the token has characters other than printable ASCII; copy it again");
+    this.#fetch = (url, init) => (options.fetch ?? fetch)(url, init);
+  }
+
+  /** Sends a write under an idempotency key. A session has one write in flight, so each write borrows one. */
+  async write(call: Call): Promise<Reply> {
+    const session = this.#sessions.pop() ?? { id: crypto.getRandomValues(new Uint32Array(4)).join("-"), sequence: 0 };
+    (call.headers ??= {})["Idempotency-Key"] = `${session.id}:${++session.sequence}`;
+    try {
+      return await this.send(call);
+    } finally {
+      this.#sessions.push(session);
+    }
+  }
+
+  async send(call: Call): Promise<Reply> {
+    const deadline = performance.now() + 1000 * (this.#options.timeout ?? 15);
+    const headers = (call.headers ??= {});
+    let token = this.#token;
+    for (let logsIn = Boolean(this.#options.user) && token === undefined; ; logsIn = true) {
+      try {
+        if (logsIn && token === this.#token) await this.#awaitLogin(deadline, call.signal);
+        if ((token = this.#token)) headers.Authorization = `Bearer ${token}`;
+        return await this.#retry(call, deadline);
+      } catch (error) {
+        if (!logsIn && this.#options.user && hasCode(error, "unauthorized")) continue;
+        // A failed condition is certain: had an earlier attempt been applied, the server would have returned that result.
+        if (!(error instanceof ConureError) || error instanceof ConditionFailed) throw error;
+        error.applied = ("Idempotency-Key" in headers && call.applied) || "no";
+        if (error.applied !== "no")
+          error.message += `; the write ${error.applied === "yes" ? "was" : "may have been"} applied`;
+        throw error;
+      }
+    }
+  }
+
+  /** Returns the next server, and makes later calls begin there. */
+  leave(server: string): string {
+    const next = this.#servers[(this.#servers.indexOf(server) + 1) % this.#servers.length];
+    if (this.#current === server) this.#current = next;
+    return next;
+  }
+
+  /**
+   * Calls `giveUp` after `timeoutMs`, or earlier if the server is silent, until the returned function is called. A timeout
+   * alone cannot tell a hung server from one that waits for an election or has no events, so `/readyz` is probed. A
+   * stream also leaves a server that is not ready: cut off from its leader, it would never send another event.
+   */
+  supervise(server: string, wait: "request" | "stream", timeoutMs: number, giveUp: () => void): () => void {
+    const probeIntervalMs = wait === "stream" ? STREAM_PROBE_INTERVAL_MS : PROBE_INTERVAL_MS;
+    const end = performance.now() + timeoutMs;
+    let isActive = true;
+    const check = (): void => {
+      const leftMs = end - performance.now();
+      if (leftMs <= 0) return giveUp();
+      timer = setTimeout(check, Math.min(probeIntervalMs, leftMs));
+      if (this.#servers.length === 1) return;
+      void this.#probe(server).then((health) => {
+        if (isActive && (health === "silent" || (health === "not ready" && wait === "stream"))) giveUp();
+      });
+    };
+    let timer = setTimeout(check, Math.min(probeIntervalMs, timeoutMs));
+    return () => {
+      isActive = false;
+      clearTimeout(timer);
+    };
+  }
+
+  #probe(server: string): Promise<Health> {
+    const last = this.#probes.get(server);
+    if (last && performance.now() - last.at < PROBE_INTERVAL_MS) return last.health;
+    const signal = AbortSignal.timeout(PROBE_TIMEOUT_MS);
+    // A server that refuses connections may be completing its last requests.
+    const health = this.#fetch(`${server}/readyz`, { signal })
+      .then((response) => response.text().then((): Health => (response.status === 503 ? "not ready" : "ready")))
+      .catch((): Health => (signal.aborted ? "silent" : "ready"));
+    this.#probes.set(server, { at: performance.now(), health });
+    return health;
+  }
+
+  /** Waits for the login that all calls share. Each gets its own error, because `applied` differs between them. */
+  #awaitLogin(deadline: number, signal?: AbortSignal): Promise<void> {
+    const login = (this.#login ??= this.#logIn(deadline).finally(() => (this.#login = undefined)));
+    return new Promise((resolve, reject) => {
+      const copy = (error: ConureError) =>
+        reject(new (error.constructor as typeof ConureError)(error.message, error.code));
+      void login.then(resolve, copy).finally(onAbort(signal, resolve));
+    });
+  }
+
+  async #logIn(deadline: number): Promise<void> {
+    const headers = { Authorization: `Basic ${base64(`${this.#options.user}:${this.#options.password ?? ""}`)}` };
+    try {
+      this.#token = JSON.parse((await this.#retry({ method: "POST", target: "/login", headers }, deadline)).text).token;
+    } catch (error) {
+      if (!hasCode(error, "bad_body", "not_found")) throw error;
+      this.#token = ""; // The server has no users.
+    }
+  }
+
+  async #retry(call: Call, deadline: number): Promise<Reply> {
+    let [server, slowestRefusalMs] = [this.#current, 0];
+    let refusal: ConureError | undefined;
+    for (let failures = 1; !call.signal?.aborted; failures++) {
+      const sent = performance.now();
+      const result = await this.#attempt(server, call, Math.max(1, deadline - sent));
+      if (!(result instanceof ConureError)) return result;
+      if (call.applied !== "yes" && result.applied !== "no") call.applied = result.applied;
+      if (!(result instanceof Unavailable)) throw result;
+      // Otherwise, calls with a short timeout would never get past a server that hangs.
+      if (call.signal?.reason?.name === "TimeoutError") this.leave(server);
+      if (call.signal?.aborted) break;
+      if (result.code !== "unreachable")
+        [refusal, slowestRefusalMs] = [result, Math.max(slowestRefusalMs, performance.now() - sent)];
+      server = this.leave(server);
+      const pauseMs = failures % this.#servers.length ? 0 : backoffMs(failures / this.#servers.length - 1);
+      // An attempt that the deadline cuts off would turn "not applied" into "unknown".
+      if (performance.now() + pauseMs + 1.25 * slowestRefusalMs + 50 >= deadline) throw refusal ?? result;
+      await sleep(pauseMs, call.signal);
+    }
+    throw aborted(call.signal);
+  }
+
+  async #attempt(server: string, call: Call, leftMs: number): Promise<Reply | ConureError> {
+    const controller = new AbortController();
+    const giveUp = () => controller.abort(new Error("no response"));
+    // Only a write needs a limit of its own, to try a second server in time. A large body on a slow link gets 100 kB/s.
+    const attemptMs = call.attemptMs ?? (call.method ? ATTEMPT_MS + (call.body?.length ?? 0) / 100 : leftMs);
+    const [stop, unsubscribe] = [
+      this.supervise(server, "request", Math.min(leftMs, attemptMs), giveUp),
+      onAbort(call.signal, giveUp),
+    ];
+    // The store below /eventual has the users of its cluster.
+    const base = call.target === "/login" ? server.replace(/\/eventual$/, "") : server;
+    let isSuccess = false;
+    try {
+      const response = await this.#fetch(base + call.target, {
+        method: call.method,
+        headers: call.headers,
+        body: call.body as BodyInit,
+        redirect: "manual",
+        cache: call.method ? undefined : "no-store",
+        signal: controller.signal,
+      });
+      isSuccess = response.ok && response.headers.has("x-conure-served-by");
+      const text = isSuccess && call.isStream ? "" : await response.text();
+      return isSuccess ? { server, response, text } : fromResponse(server, response.status, text);
+    } catch (error) {
+      return Object.assign(fromNetwork(server, error), isSuccess && { applied: "yes" });
+    } finally {
+      stop();
+      unsubscribe();
+    }
+  }
+}
+
+function baseUrl(address: string): string {
+  const url = (address.includes("://") ? "" : "http://") + address.trim();
+  if (/^https?:\/\/[^@?#]+$/i.test(url) && URL.canParse(url)) return url.replace(/\/+$/, "");
+  throw new TypeError("invalid server address; give a URL such as http://node1:8081");
+}

@@ -1,0 +1,36 @@
+// The comparisons, operations and results of `Client.txn`.
+
+import { type Data, type Item, base64, duration } from "./model.js";
+
+export type Relation = "=" | "!=" | "<" | "<=" | ">" | ">=";
+export type Compare = Readonly<{ is: Relation; [field: string]: unknown }>;
+export type Op = Readonly<{ op: string; [field: string]: unknown }>;
+
+export interface Result {
+  /** Whether all comparisons held. */
+  succeeded: boolean;
+  revision: bigint;
+  /** What each operation read or deleted. If `incomplete`, read the keys again at `revision`. */
+  results: { items: Item[]; deleted: number; incomplete: boolean }[];
+}
+
+const compare = (key: Data, is: Relation, operand: object): Compare => ({ key_base64: base64(key), is, ...operand });
+
+export const exists = (key: Data, expected = true): Compare => compare(key, "=", { exists: expected });
+export const value = (key: Data, is: Relation, operand: Data): Compare =>
+  compare(key, is, { value_base64: base64(operand) });
+export const revision = (key: Data, is: Relation, operand: bigint): Compare =>
+  compare(key, is, { mod_revision: `${operand}` });
+export const createRevision = (key: Data, is: Relation, operand: bigint): Compare =>
+  compare(key, is, { create_revision: `${operand}` });
+export const version = (key: Data, is: Relation, operand: number): Compare => compare(key, is, { version: operand });
+
+export function put(key: Data, data: Data, { ttl, lease }: { ttl?: number; lease?: string } = {}): Op {
+  return { op: "put", key_base64: base64(key), value_base64: base64(data), ttl: duration(ttl), lease };
+}
+
+export const get = (key: Data): Op => ({ op: "get", key_base64: base64(key) });
+export const scan = (prefix: Data, limit = 1000): Op => ({ op: "range", prefix_base64: base64(prefix), limit });
+export const deletePrefix = (prefix: Data): Op => ({ op: "delete", prefix_base64: base64(prefix) });
+const deleteKey = (key: Data): Op => ({ op: "delete", key_base64: base64(key) });
+export { deleteKey as delete };
