@@ -214,8 +214,9 @@ impl Columns {
 }
 
 fn unix_ms(text: &str) -> Result<u64, String> {
-    let since_epoch =
-        humantime::parse_rfc3339(text).ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+    let since_epoch = humantime::parse_rfc3339(text.trim_start_matches('\''))
+        .ok()
+        .and_then(|time| time.duration_since(UNIX_EPOCH).ok());
     let invalid =
         || format!("invalid expires_at {text:?}; write a UTC time such as 2030-01-31T12:00:00Z");
     since_epoch.map(|time| time.as_millis() as u64).ok_or_else(invalid)

@@ -57,11 +57,11 @@ impl Writer {
                     }
                     _ => (bytes.map(|bytes| cell(&STANDARD.encode(bytes))), "base64"),
                 };
-                let time = |ms| {
-                    humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(ms))
-                        .to_string()
-                };
-                let expires_at = item.expires_at_ms.map(time).unwrap_or_default();
+                let time =
+                    |ms| humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(ms));
+                // Marked as text, or a spreadsheet would save it in a local format.
+                let expires_at =
+                    item.expires_at_ms.map(|ms| format!("'{}", time(ms))).unwrap_or_default();
                 to.extend(([&key, &value, encoding, &expires_at].join(separator) + "\r\n").bytes());
             }
         }
