@@ -192,6 +192,8 @@ fn links_and_anchors_resolve() {
     let mut broken = Vec::new();
     for page in pages {
         let text = fs::read_to_string(&page).unwrap();
+        // Code blocks have no links.
+        let text: String = text.split("\n```").step_by(2).collect();
         for link in
             text.split("](").skip(1).filter_map(|rest| rest.split_once(')')).map(|(link, _)| link)
         {

@@ -35,5 +35,8 @@ jobs:
         with:
           go-version-file: tests/conformance/go.mod
           cache-dependency-path: tests/conformance/go.sum
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 20
       - run: rustup component add clippy rustfmt
       - run: .ci/run

@@ -56,7 +56,9 @@ fn repository() -> BTreeMap<Vec<u8>, Vec<u8>> {
         for entry in fs::read_dir(directory).unwrap() {
             let entry = entry.unwrap();
             let (path, kind) = (entry.path(), entry.file_type().unwrap());
-            if kind.is_dir() && entry.file_name() != "target" && entry.file_name() != ".git" {
+            let is_generated =
+                ["target", ".git", "node_modules"].iter().any(|name| entry.file_name() == *name);
+            if kind.is_dir() && !is_generated {
                 walk(&path, root, files);
             } else if kind.is_file() {
                 let name = path.strip_prefix(root).expect("below the root");
