@@ -58,7 +58,7 @@ impl Format {
 pub struct Parsed {
     /// Each key with its line or, in JSON and YAML, its ordinal number.
     lines: Vec<(u64, Line)>,
-    /// What was skipped or interpreted, for the user to check.
+    /// Notices about skipped or reinterpreted input, for the user to check.
     pub notes: Vec<String>,
 }
 

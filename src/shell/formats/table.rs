@@ -17,7 +17,7 @@ const KEY_HEADINGS: &[&str] =
     &["key", "keys", "name", "setting", "variable", "parameter", "property", "path"];
 const VALUE_HEADINGS: &[&str] = &["value", "values", "val"];
 
-/// What the user has said about a table.
+/// The options that override the detection of a table's layout.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Layout {
     pub separator: Option<char>,
