@@ -121,6 +121,9 @@
 # Threads that serve clients, for each of HTTP and the etcd API. At most 256; 0 is one per available CPU, from 2 to 16.
 #workers: 0
 
+# The size of the store from which writes that grow it are refused, at least 1MiB. 0 means no limit.
+#quota_bytes: 0
+
 # ── Limits per node ─────────────────────────────────────────────────────────────────────────────────────────────────
 
 limits:

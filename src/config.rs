@@ -130,6 +130,8 @@ pub struct Config {
     pub log_slow_request: Duration,
     /// The number of threads that serve clients, for each of HTTP and the etcd API; 0 follows the CPU quota.
     pub workers: usize,
+    /// The size of the store from which writes that grow it are refused; 0 for no limit.
+    pub quota_bytes: u64,
     pub limits: Limits,
     pub timeouts: Timeouts,
     pub raft: RaftSettings,
@@ -307,6 +309,7 @@ impl Default for Config {
             audit: Audit::default(),
             log_slow_request: Duration::from_secs(1),
             workers: 0,
+            quota_bytes: 0,
             limits: Limits::default(),
             timeouts: Timeouts::default(),
             raft: RaftSettings {

@@ -15,10 +15,13 @@
 //! counters end in `_total` and durations are in seconds. `docs/METRICS.md` lists all metrics, and a test keeps it in
 //! sync with this module.
 
+mod etcd;
+mod grpc;
 mod http;
 mod kinds;
 mod peers;
 mod process;
+mod traffic;
 
 use std::fmt;
 use std::sync::OnceLock;
@@ -27,11 +30,14 @@ use prometheus_client::encoding::text::{encode_eof, encode_registry};
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 
+pub(crate) use self::grpc::{GrpcCall, GrpcMetrics, MethodKind};
 use self::http::HttpMetrics;
 pub use self::kinds::InFlight;
 pub use self::peers::Peers;
 use self::process::ProcessMetrics;
 pub use self::process::Sample;
+pub(crate) use self::traffic::PeerTraffic;
+use self::traffic::Traffic;
 
 /// The media type of [`Metrics::encode`].
 pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -52,6 +58,9 @@ macro_rules! metrics {
             sampler: OnceLock<Sampler>,
             http: HttpMetrics,
             pub peers: Peers,
+            pub(crate) traffic: Traffic,
+            /// The terms in which a leader became known.
+            pub(crate) leaders_seen: kinds::Counter,
             $(#[doc = $help] pub $field: kinds::type_of!($kind),)*
         }
 
@@ -65,6 +74,8 @@ macro_rules! metrics {
                 Metrics {
                     http: HttpMetrics::new(add),
                     peers: Peers::new(add),
+                    traffic: Traffic::default(),
+                    leaders_seen: kinds::Counter::default(),
                     $($field: kinds::$kind(add, $name, $help),)*
                     process: ProcessMetrics::new(add, &mut process_registry),
                     sampler: OnceLock::new(),
@@ -174,6 +185,7 @@ metrics! {
         "Earliest expiry in this node's certificate chain, in Unix seconds; 0 without TLS"
     ),
     tls_reload_failures: counter("tls_reload_failures", "Failed TLS certificate reloads"),
+    quota_bytes: gauge_bytes("quota", "Limit on conuredb_db_live_bytes; 0 without a quota"),
     storage_full: gauge("storage_full", "1 while the disk is full, otherwise 0"),
 }
 
@@ -204,14 +216,26 @@ impl Metrics {
 
     /// Encodes the response body of `/metrics`.
     pub fn encode(&self) -> Result<String, fmt::Error> {
-        if let Some(sampler) = self.sampler.get() {
-            self.process.update(&sampler());
+        let (mut text, _) = self.encode_own()?;
+        encode_eof(&mut text)?;
+        Ok(text)
+    }
+
+    /// Returns whether the store has reached its quota.
+    pub(crate) fn is_over_quota(&self) -> bool {
+        (1..=self.db_live_bytes.get()).contains(&self.quota_bytes.get())
+    }
+
+    /// Encodes the metrics without the end marker, and returns them with the process statistics.
+    fn encode_own(&self) -> Result<(String, Sample), fmt::Error> {
+        let sample = self.sampler.get().map(|sampler| sampler());
+        if let Some(sample) = &sample {
+            self.process.update(sample);
         }
         let mut text = String::new();
         encode_registry(&mut text, &self.registry)?;
         encode_registry(&mut text, &self.process_registry)?;
-        encode_eof(&mut text)?;
-        Ok(text)
+        Ok((text, sample.unwrap_or_default()))
     }
 }
 

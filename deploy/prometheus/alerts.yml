@@ -114,6 +114,14 @@ groups:
           summary: "The disk of {{ $labels.instance }} is full"
           description: "While this node is the leader, puts fail with 507. Delete keys or free disk space; the condition then clears automatically."
 
+      - alert: ConureQuotaNearlyReached
+        expr: conuredb_db_live_bytes > 0.9 * conuredb_quota_bytes and conuredb_quota_bytes > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The store of {{ $labels.instance }} uses over 90% of its quota"
+          description: "At the quota, puts fail with 507. Delete keys or raise quota_bytes."
+
       - alert: ConureDiskFillsUp
         expr: predict_linear(conuredb_disk_free_bytes[6h], 24 * 3600) < 0 and conuredb_disk_free_bytes < 20 * 1024 * 1024 * 1024
         for: 30m

@@ -94,8 +94,8 @@ pub enum RequestError {
         "this node's data may be up to {age_ms} ms old, which exceeds the requested limit of {max_ms} ms"
     )]
     TooStale { age_ms: u64, max_ms: u64 },
-    /// The disk is full; reads and deletes continue.
-    #[error("the disk is full: {detail}")]
+    /// The disk is full, or the store has reached its quota; reads and deletes continue.
+    #[error("{detail}")]
     StorageFull { detail: String },
     /// The id or address belongs to another node, or the node already has data of its own.
     #[error("{detail}")]

@@ -30,6 +30,7 @@
 //! * The leader does not refuse puts because of its followers. If a majority of them is exhausted, no write commits.
 
 mod history;
+mod quota;
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
@@ -75,6 +76,9 @@ pub struct Space {
     is_snapshot_too_large: AtomicBool,
     /// The history limits that the operator set explicitly.
     history_bounds: Mutex<HistoryBounds>,
+    is_near_quota: AtomicBool,
+    /// Whether the store had reached its quota at the last check.
+    was_over_quota: AtomicBool,
     metrics: Arc<Metrics>,
 }
 
@@ -103,6 +107,8 @@ impl Space {
             growth_bytes: AtomicU64::new(0),
             is_snapshot_too_large: AtomicBool::new(false),
             history_bounds: Mutex::default(),
+            is_near_quota: AtomicBool::new(false),
+            was_over_quota: AtomicBool::new(false),
             metrics,
         };
         match allocated {
@@ -155,16 +161,17 @@ impl Space {
     /// same writes as a full disk.
     pub fn refuses(&self, operation: &Operation, has_alarm: bool) -> Option<RequestError> {
         let detail = match self.state() {
-            SpaceState::Enough if !has_alarm => return None,
+            SpaceState::Enough if !has_alarm => return self.quota_refusal(operation),
             SpaceState::Enough | SpaceState::Reserve if !grows_state(operation) => return None,
             SpaceState::Enough => {
                 "the NOSPACE alarm is active; reads and deletes still work; clear it with `etcdctl alarm disarm`"
             }
             SpaceState::Reserve => {
-                "reads and deletes still work; delete keys, or free space on the leader's disk"
+                "the disk is full: reads and deletes still work; delete keys, or free space on the leader's disk"
             }
             SpaceState::Exhausted => {
-                "the space reserved for deletes is also exhausted; reads still work; free space on the leader's disk"
+                "the disk is full: the space reserved for deletes is also exhausted; reads still work; \
+                 free space on the leader's disk"
             }
         };
         Some(RequestError::StorageFull { detail: detail.into() })
@@ -240,6 +247,7 @@ impl Space {
 
     /// Checks the disk's free space, and updates whether puts are accepted and whether space is scarce.
     pub fn check(&self) {
+        self.log_quota_changes();
         let mut reserve = self.lock();
         let free_bytes = match self.disk.free_bytes() {
             Ok(free_bytes) => free_bytes,

@@ -160,6 +160,10 @@ pub struct Cli {
     #[arg(long, value_name = "COUNT")]
     pub workers: Option<String>,
 
+    /// Size of the store from which writes that grow it are refused [default: 0, no limit]
+    #[arg(long, value_name = "SIZE")]
+    pub quota_bytes: Option<String>,
+
     /// Set any setting by its key, such as limits.max_value_bytes=1MiB; repeatable
     #[arg(long, value_name = "KEY=VALUE", value_parser = key_and_value)]
     pub set: Vec<(String, String)>,
@@ -212,6 +216,7 @@ impl Cli {
             ("audit", &self.audit),
             ("log_slow_request", &self.log_slow_request),
             ("workers", &self.workers),
+            ("quota_bytes", &self.quota_bytes),
         ];
         let top_level = top_level.into_iter().filter_map(|(key, text)| {
             let flag = format!("--{}", key.replace('_', "-"));

@@ -251,6 +251,12 @@ pub static SETTINGS: &[Setting] = &[
         "a number from 1 to 256, such as 8, or 0 to follow the CPU quota"
     ),
     setting!(
+        "quota_bytes",
+        quota_bytes,
+        |raw| value::size_or_zero(raw, MIB..=MIB * GIB),
+        "a size of at least 1MiB, such as 8GiB, or 0 for no limit"
+    ),
+    setting!(
         "limits.max_value_bytes",
         limits.max_value_bytes,
         |raw| value::size(raw, KIB..=64 * MIB),

@@ -52,6 +52,7 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::frontend::Frontend;
 use crate::frontend::tls::{ClientTls, ClientVerifier};
+use crate::metrics::GrpcMetrics;
 use kv::page_counts::PageCounts;
 use rpc::consistency::AcknowledgedRevision;
 
@@ -79,6 +80,7 @@ pub struct Etcd {
     options: EtcdOptions,
     call_permits: Semaphore,
     page_counts: PageCounts,
+    grpc_metrics: GrpcMetrics,
     acknowledged_revision: AcknowledgedRevision,
     /// Whether the server is shutting down.
     closing: sync::watch::Sender<bool>,
@@ -102,6 +104,7 @@ impl Etcd {
             options,
             call_permits,
             page_counts,
+            grpc_metrics: GrpcMetrics::new(rpc::endpoint::grpc_methods()),
             acknowledged_revision: acknowledged,
             closing,
             is_leaderless,

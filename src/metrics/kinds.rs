@@ -3,8 +3,9 @@
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet, EncodeMetric};
 use prometheus_client::metrics::histogram::{self as distribution, exponential_buckets};
-use prometheus_client::metrics::{counter, gauge};
+use prometheus_client::metrics::{TypedMetric, counter, gauge};
 use prometheus_client::registry::{Registry, Unit};
 
 /// A current value, such as a size, an index or a count.
@@ -21,7 +22,7 @@ pub type Counter = counter::Counter;
 /// The buckets double from 50 µs, about one fdatasync on preallocated blocks, up to 26 s. One set of buckets thus
 /// covers both a disk flush and a request that waited for an election.
 #[derive(Clone, Debug)]
-pub struct Histogram(distribution::Histogram);
+pub struct Histogram(pub(super) distribution::Histogram);
 
 impl Histogram {
     pub fn observe(&self, elapsed: Duration) {
@@ -122,6 +123,17 @@ pub fn histogram(registry: &mut Registry, name: &str, help: &str) -> Histogram {
     let histogram = Histogram(buckets());
     registry.register_with_unit(name, help, Unit::Seconds, histogram.0.clone());
     histogram
+}
+
+/// Encodes the series of one metric, each with its labels.
+pub(super) fn encode_family<'a, M: EncodeMetric + TypedMetric + 'a>(
+    encoder: &mut DescriptorEncoder<'_>,
+    name: &str,
+    help: &str,
+    mut series: impl Iterator<Item = (impl EncodeLabelSet, &'a M)>,
+) -> std::fmt::Result {
+    let mut family = encoder.encode_descriptor(name, help, None, M::TYPE)?;
+    series.try_for_each(|(labels, metric)| metric.encode(family.encode_family(&labels)?))
 }
 
 #[cfg(test)]

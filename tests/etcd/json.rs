@@ -245,7 +245,7 @@ async fn status_reports_version_and_is_in_access_log() {
     let node =
         crate::node::start_node("node1", &["--log-level=conuredb::http::access=debug"]).await;
     let gateway = Gateway::new(&node.etcd_addr().unwrap());
-    assert_eq!(gateway.post_json("/v3/maintenance/status", json!({})).await["version"], "3.5.33");
+    assert_eq!(gateway.post_json("/v3/maintenance/status", json!({})).await["version"], "3.7.5");
     let line = "route=/etcdserverpb.Maintenance/Status";
     let logged = conure_harness::until(line, conure_harness::DEFAULT_TIMEOUT, async || {
         node.log_lines(line).pop()

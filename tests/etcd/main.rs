@@ -38,6 +38,8 @@
 //! tls           calls over TLS
 //! certificates  client certificates on all ports
 //! probes        health probes
+//! metrics       the metrics that have etcd's names
+//! quota         the size quota
 //! snapshot      export of the store as an etcd database file
 //! migration     import of an etcd database file
 //! members       membership, leadership and alarms
@@ -66,12 +68,14 @@ mod lease;
 mod limits;
 mod logins;
 mod members;
+mod metrics;
 mod migration;
 mod new_nodes;
 mod node;
 mod outcomes;
 mod pages;
 mod probes;
+mod quota;
 mod range_stream;
 mod ranges;
 mod restart;

@@ -18,6 +18,11 @@ impl Node {
         }
     }
 
+    /// Sets the size of the store from which this node, as leader, refuses writes that grow it. 0 means no limit.
+    pub fn set_quota(&self, quota_bytes: u64) {
+        self.metrics.quota_bytes.set(quota_bytes);
+    }
+
     /// Marks the `changes` and `bytes` limits of [`NodeOptions::retention`](super::NodeOptions) as explicitly set. A
     /// limit that has its default value is otherwise soft, so recent history may exceed it; marking it makes it hard. A
     /// limit with any other value is always hard.

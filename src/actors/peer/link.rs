@@ -27,7 +27,7 @@ pub use super::dial::Dialer;
 use super::frame::{self, Frame, FrameError, Kind, Outgoing};
 use super::handshake::Purpose;
 use super::net::{Stream, renewed};
-use crate::metrics::{InFlight, Metrics};
+use crate::metrics::{InFlight, Metrics, PeerTraffic};
 use crate::types::Level;
 
 /// The maximum number of requests waiting for a connection or for the writer.
@@ -104,11 +104,13 @@ struct PendingRequests {
     /// By request number. A `BTreeMap`, so that a simulation wakes the waiters in a fixed order.
     pending: Mutex<BTreeMap<u64, Reply>>,
     last_received: Mutex<Instant>,
+    traffic: Arc<PeerTraffic>,
 }
 
 impl PendingRequests {
-    fn new() -> PendingRequests {
-        PendingRequests { pending: Mutex::default(), last_received: Mutex::new(Instant::now()) }
+    fn new(traffic: Arc<PeerTraffic>) -> PendingRequests {
+        let last_received = Mutex::new(Instant::now());
+        PendingRequests { pending: Mutex::default(), last_received, traffic }
     }
 
     fn pending(&self) -> MutexGuard<'_, BTreeMap<u64, Reply>> {
@@ -144,6 +146,7 @@ pub struct Link {
     /// The protocol version of the connection; 0 while disconnected.
     version: Arc<AtomicU16>,
     metrics: Arc<Metrics>,
+    pub(crate) traffic: Arc<PeerTraffic>,
 }
 
 impl Link {
@@ -153,6 +156,10 @@ impl Link {
         let stalled = Arc::new(Notify::new());
         let address: Arc<str> = address.into();
         let (version, metrics) = (Arc::<AtomicU16>::default(), dialer.metrics.clone());
+        let traffic = match purpose {
+            Purpose::Member { expect } => metrics.traffic.with_peer(expect),
+            Purpose::Introduction => Arc::default(),
+        };
         let task = LinkTask {
             dialer: dialer.clone(),
             address: address.clone(),
@@ -161,9 +168,10 @@ impl Link {
             stalled: stalled.clone(),
             version: version.clone(),
             outage: None,
+            traffic: traffic.clone(),
         };
         dialer.spawner.spawn(task.run());
-        Link { address, calls, stalled, version, metrics }
+        Link { address, calls, stalled, version, metrics, traffic }
     }
 
     /// Sends `payload` and waits for the response until `deadline`.
@@ -239,6 +247,7 @@ struct LinkTask {
     version: Arc<AtomicU16>,
     /// Set while connection attempts fail, so that only changes are logged.
     outage: Option<Outage>,
+    traffic: Arc<PeerTraffic>,
 }
 
 struct Outage {
@@ -307,7 +316,7 @@ impl LinkTask {
         first: Call,
         mut renewals: watch::Receiver<u64>,
     ) {
-        let requests = Arc::new(PendingRequests::new());
+        let requests = Arc::new(PendingRequests::new(self.traffic.clone()));
         let (reader, mut writer) = tokio::io::split(stream);
         let reader = BufReader::with_capacity(frame::READ_BUFFER_BYTES, reader);
         let mut reading = Box::pin(read_responses(reader, requests.clone()));
@@ -358,6 +367,7 @@ async fn read_responses(
     loop {
         let frame = frame::read(&mut reader, frame::MAX_PAYLOAD_BYTES).await?;
         *requests.last_received() = Instant::now();
+        requests.traffic.received_bytes.inc_by(frame.payload.len() as u64);
         let waiter = requests.pending().remove(&frame.number);
         if let Some(reply) = waiter {
             reply.send(Ok(frame.payload));
@@ -405,6 +415,7 @@ async fn write_requests(
                     purge_threshold = MIN_PURGE_THRESHOLD.max(2 * pending.len());
                 }
                 pending.insert(number, call.reply);
+                requests.traffic.sent_bytes.inc_by(call.payload.len() as u64);
                 outgoing.add(Frame { kind: Kind::Request, number, payload: call.payload })?;
             }
             queued = outgoing.has_room().then(|| queue.try_recv().ok()).flatten();

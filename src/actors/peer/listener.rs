@@ -246,11 +246,16 @@ impl PeerServer {
         let (reader, mut writer) = tokio::io::split(stream);
         let mut reader = BufReader::with_capacity(frame::READ_BUFFER_BYTES, reader);
         let (responses, mut queue) = mpsc::channel::<Frame>(MAX_IN_FLIGHT);
+        let traffic = match purpose {
+            Purpose::Member { .. } => self.metrics.traffic.with_peer(info.node_id),
+            Purpose::Introduction => Arc::default(),
+        };
         let write = async {
             let mut outgoing = Outgoing::default();
             while let Some(first) = queue.recv().await {
                 let mut next = Some(first);
                 while let Some(frame) = next {
+                    traffic.sent_bytes.inc_by(frame.payload.len() as u64);
                     outgoing.add(frame)?;
                     next = outgoing.has_room().then(|| queue.try_recv().ok()).flatten();
                 }
@@ -283,6 +288,7 @@ impl PeerServer {
                     );
                     return Err(FrameError::Closed);
                 }
+                traffic.received_bytes.inc_by(frame.payload.len() as u64);
                 let serving = (self.serve)(info.clone(), purpose, frame.payload);
                 let in_flight = InFlight::new(&self.metrics.peer_serving);
                 let responses = responses.clone();

@@ -41,6 +41,7 @@ pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
     let mut leader: Option<NodeId> = None;
     let mut is_leader_logged = true;
     let mut elected_term = None;
+    let mut last_led_term = None;
     let mut membership = None;
     // Keep the timer across iterations: each entry causes several metrics changes.
     let mut tick = pin!(context.next_tick(CHECK_INTERVAL));
@@ -78,6 +79,10 @@ pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
                     .remember(nodes.map(|(id, node)| (*id, node.raft_addr.clone())).collect());
             }
             let current_leader = context.leader_by(&raft_metrics);
+            let term = raft_metrics.current_term;
+            if current_leader.is_some() && last_led_term.replace(term) != Some(term) {
+                metrics.leaders_seen.inc();
+            }
             if current_leader != leader {
                 leader = current_leader;
                 metrics.leader_changes.inc();

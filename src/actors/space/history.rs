@@ -1,6 +1,7 @@
 //! The disk space that a leader allows history to use.
 
 use std::sync::PoisonError;
+use std::sync::atomic::Ordering;
 
 use super::{HISTORY_RESERVE_DIVISOR, Space};
 use crate::types::{HistoryBounds, Retention};
@@ -10,14 +11,13 @@ use crate::types::{HistoryBounds, Retention};
 const FREE_SPACE_DIVISOR: u64 = 3;
 
 impl Space {
-    /// Returns the retention that a leader enforces now: `configured`, with a lower byte limit while space is scarce.
+    /// Returns the retention that a leader enforces now: `configured`, with a lower byte limit while space is scarce
+    /// or under a quota.
     pub fn retention(&self, configured: Retention) -> Retention {
-        if self.is_scarce() {
-            let bytes = configured.bytes.min(self.reserve_bytes / HISTORY_RESERVE_DIVISOR);
-            Retention { bytes, ..configured }
-        } else {
-            configured
-        }
+        let disk_bytes =
+            if self.is_scarce() { self.reserve_bytes / HISTORY_RESERVE_DIVISOR } else { u64::MAX };
+        let bytes = configured.bytes.min(disk_bytes).min(self.history_quota_bytes());
+        Retention { bytes, ..configured }
     }
 
     /// Records which limits the operator set explicitly.
@@ -56,7 +56,9 @@ impl Space {
         let default = Retention::default();
         HistoryBounds {
             fixed_changes: fixed.fixed_changes && configured.changes == default.changes,
-            fixed_bytes: fixed.fixed_bytes && configured.bytes == default.bytes,
+            // Under a large quota, the share of a nearly full store is above the soft limit, which must then be hard.
+            fixed_bytes: (fixed.fixed_bytes || self.is_near_quota.load(Ordering::Relaxed))
+                && configured.bytes == default.bytes,
             space_bytes,
         }
     }

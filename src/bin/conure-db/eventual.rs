@@ -24,7 +24,7 @@ use conuredb::storage::disk::Disk;
 use conuredb::storage::store::StoreOptions;
 use tokio::time::{sleep, timeout};
 
-use crate::serve::{enforce_explicit_history_limits, node_options, runtime_of};
+use crate::serve::{apply_size_limits, node_options, runtime_of};
 
 /// Size limit for the keys and values in one message to another node.
 const MAX_CHUNK_BYTES: usize = 4 << 20;
@@ -142,7 +142,7 @@ impl CompanionStore {
         };
         let mut node =
             Node::start(options.clone(), env).await.map_err(|error| error.to_string())?;
-        enforce_explicit_history_limits(&node, config);
+        apply_size_limits(&node, config);
         let EventualSettings { replica, .. } =
             EventualSettings::from_config(KvsConfig::for_host(&config.node_id));
         let replica =

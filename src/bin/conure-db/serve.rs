@@ -258,7 +258,7 @@ impl RunningNode {
         let is_read_only = setup.eventual.as_ref().is_some_and(|settings| settings.is_read_only);
         let started = Node::start(options.clone(), env.clone()).await;
         let mut node = started.map_err(|error| to_message(&error))?;
-        enforce_explicit_history_limits(&node, config);
+        apply_size_limits(&node, config);
         node.start_scrub(config.storage.scrub_bytes_per_second);
         if let Some(settings) = setup.eventual {
             let replica = settings.into_replica_options(config);
@@ -427,8 +427,10 @@ pub fn node_options(config: &Config, consensus: ArbiterHandle) -> NodeOptions {
     }
 }
 
-/// Turns the history limits that the operator set explicitly into hard limits, even if they equal the defaults.
-pub fn enforce_explicit_history_limits(node: &Node, config: &Config) {
+/// Sets the quota, and turns the history limits that the operator set explicitly into hard limits, even if they equal the
+/// defaults.
+pub fn apply_size_limits(node: &Node, config: &Config) {
+    node.set_quota(config.quota_bytes);
     let is_set = |key: &str| config.origins.contains_key(key);
     node.fix_history_limits(
         is_set("storage.history_max_changes"),

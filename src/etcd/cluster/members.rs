@@ -8,19 +8,21 @@ use tonic::Status;
 use crate::actors::messages::Members;
 use crate::etcd::error::{self, EtcdError, failed_precondition, from_rejected_write};
 use crate::etcd::maintenance::http_endpoints::has_parameter;
+use crate::etcd::proto::status::{DowngradeInfo, StatusResponse};
 use crate::etcd::proto::{
     AlarmMember, AlarmRequest, AlarmResponse, HealthCheckRequest, HealthCheckResponse, Member,
-    MemberListRequest, MemberListResponse, StatusRequest, StatusResponse,
+    MemberListRequest, MemberListResponse, StatusRequest,
 };
 use crate::etcd::rpc::call::Call;
 use crate::frontend::node;
 use crate::types::{Alarm, AlarmKind, MAX_ALARMS, Operation, Outcome};
 
-/// The etcd version whose API is served. Clients parse it to decide which features to use.
-pub const VERSION: &str = "3.5.33";
+/// The etcd version whose API is served: the one that tests/conformance compares with. Clients parse it to decide which
+/// features to use.
+pub const VERSION: &str = "3.7.5";
 
 /// The reported cluster version.
-pub const CLUSTER_VERSION: &str = "3.5.0";
+pub const CLUSTER_VERSION: &str = "3.7.0";
 
 /// The actions of an alarm request.
 const GET: i32 = 0;
@@ -88,14 +90,17 @@ pub async fn status(_: StatusRequest, call: Arc<Call>) -> Result<StatusResponse,
         errors: no_leader.into_iter().chain(alarms).collect(),
         db_size_in_use: status.db_live_bytes as i64,
         is_learner: call.state().is_learner,
+        storage_version: CLUSTER_VERSION.to_owned(),
+        db_size_quota: call.frontend().metrics.quota_bytes.get() as i64,
+        downgrade_info: Some(DowngradeInfo {}),
     })
 }
 
-/// Returns the alarms that were set, plus `NOSPACE` for this node while its disk is full.
+/// Returns the alarms that were set, plus `NOSPACE` for this node while its disk is full or its quota is reached.
 pub fn alarms(call: &Call) -> BTreeSet<Alarm> {
     let frontend = call.frontend();
     let mut alarms = frontend.gateway.etcd.borrow().alarms.clone();
-    if frontend.metrics.storage_full.get() != 0 {
+    if frontend.metrics.storage_full.get() != 0 || frontend.metrics.is_over_quota() {
         alarms.insert(Alarm { kind: AlarmKind::NoSpace, node_id: call.state().node_id });
     }
     alarms

@@ -55,10 +55,12 @@ pub async fn serve(
             let health = json!({ "health": is_healthy, "reason": reason });
             reply(status, JSON, full_body(health.to_string()))
         }
-        "/metrics" => match call.frontend().metrics.encode() {
-            Ok(metrics) => reply(StatusCode::OK, metrics::CONTENT_TYPE, full_body(metrics)),
-            Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),
-        },
+        "/metrics" => {
+            match call.frontend().metrics.encode_for_etcd(&call.etcd.grpc_metrics, VERSION) {
+                Ok(metrics) => reply(StatusCode::OK, metrics::CONTENT_TYPE, full_body(metrics)),
+                Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),
+            }
+        }
         _ if !checks.is_empty() => match probes::run_all(checks, query, &call).await {
             Ok(lines)
                 if query

@@ -19,6 +19,7 @@ use crate::etcd::proto::ResponseHeader;
 use crate::frontend::admission::{MemoryHold, Permit, UNCOUNTED_BYTES};
 use crate::frontend::responses::Reservation;
 use crate::frontend::{Frontend, node};
+use crate::metrics::GrpcCall;
 use crate::types::{ClusterId, Operation, Outcome, Revision};
 
 /// The largest message that gRPC clients accept.
@@ -54,6 +55,8 @@ pub struct Call {
     shortfall_bytes: AtomicUsize,
     /// The key of the request, for the log.
     pub key: OnceLock<Bytes>,
+    /// The call's entry in the metrics, if it is a gRPC method.
+    pub observation: OnceLock<GrpcCall>,
 }
 
 impl Call {
@@ -80,6 +83,7 @@ impl Call {
             finished_bytes: AtomicUsize::new(0),
             shortfall_bytes: AtomicUsize::new(0),
             key: OnceLock::new(),
+            observation: OnceLock::new(),
             etcd,
         })
     }

@@ -7,6 +7,7 @@ use http::Version;
 use super::gateway;
 use crate::frontend::access_control::{RequiredPermission, passwords};
 use crate::frontend::options::Options;
+use crate::metrics::MethodKind;
 
 /// The timeout of calls that may scan the whole store while the node serves other requests.
 const FULL_SCAN_TIMEOUT: Duration = Duration::from_secs(3_600);
@@ -139,6 +140,16 @@ const CALLS: &[Row] = {
         (HealthWatch, "/grpc.health.v1.Health/Watch", "", Nothing),
     ]
 };
+
+/// Returns the path and the kind of every gRPC method.
+pub fn grpc_methods() -> impl Iterator<Item = (&'static str, MethodKind)> {
+    use Endpoint::*;
+    CALLS.iter().map(|&(endpoint, path, ..)| match endpoint {
+        Watch | LeaseKeepAlive => (path, MethodKind::BidiStream),
+        RangeStream | Observe | Snapshot | HealthWatch => (path, MethodKind::ServerStream),
+        _ => (path, MethodKind::Unary),
+    })
+}
 
 impl Endpoint {
     pub fn from_path(version: Version, path: &str) -> Endpoint {

@@ -62,6 +62,11 @@ pub async fn serve(
     );
     let max_timeout = endpoint.max_timeout(&frontend.options);
     let call = Call::new(etcd, client.clone(), request.headers(), started, max_timeout);
+    let observation = call
+        .etcd
+        .grpc_metrics
+        .start(endpoint.label())
+        .map(|started| call.observation.get_or_init(|| started));
     let tracker = RequestTracker::start(
         &frontend,
         RequestInfo {
@@ -83,6 +88,7 @@ pub async fn serve(
         response = handling => response,
         error = wait_for_abort(endpoint, &call) => Status::from(error).into_http(),
     };
+    let error_code = response.extensions().get::<Status>().map(|status| status.code() as usize);
     if !is_grpc && let Some(status) = response.extensions().get::<Status>().cloned() {
         response = gateway::error_response(status);
     }
@@ -106,6 +112,9 @@ pub async fn serve(
         false => started.elapsed(),
     };
     tracker.finish(status, elapsed);
+    if let Some(observation) = observation {
+        observation.respond(error_code, elapsed);
+    }
     response
 }
 

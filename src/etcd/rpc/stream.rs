@@ -17,8 +17,8 @@ use hyper::body::Frame;
 use prost::Message;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
-use tonic::Status;
 use tonic::body::Body;
+use tonic::{Code, Status};
 
 use super::call::Call;
 use super::gateway;
@@ -148,17 +148,21 @@ where
         let mut is_leaderless = self.call.etcd.is_leaderless.subscribe();
         let requires_leader = self.requires_leader;
         let handling = (self.handler)(requests, sender.clone(), self.call.clone());
+        let call = self.call.clone();
         tokio::spawn(trace::with_current_context(async move {
-            let failure = tokio::select! {
+            let result = tokio::select! {
                 () = sender.closed() => return,
-                _ = closing.wait_for(|is_closing| *is_closing) => EtcdError::Stopped.into(),
-                _ = is_leaderless.wait_for(|value| *value), if requires_leader => EtcdError::NoLeader.into(),
-                result = handling => match result {
-                    Ok(()) => return,
-                    Err(status) => status,
-                },
+                _ = closing.wait_for(|is_closing| *is_closing) => Err(EtcdError::Stopped.into()),
+                _ = is_leaderless.wait_for(|value| *value), if requires_leader => Err(EtcdError::NoLeader.into()),
+                result = handling => result,
             };
-            let _ = sender.send(Err(failure)).await;
+            if let Some(observation) = call.observation.get().filter(|_| !sender.is_closed()) {
+                observation.finish(result.as_ref().err().map_or(Code::Ok, Status::code) as usize);
+            }
+            drop(call);
+            if let Err(failure) = result {
+                let _ = sender.send(Err(failure)).await;
+            }
         }));
         stream::poll_fn(move |cx| receiver.poll_recv(cx)).boxed()
     }

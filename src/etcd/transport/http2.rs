@@ -21,7 +21,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use h2::server::{Builder, SendResponse};
 use h2::{FlowControl, Ping, PingPong, Reason, RecvStream};
-use http::header::CONTENT_LENGTH;
+use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::{Request, Response};
 use http_body_util::BodyExt;
 use hyper::body::Body as _;
@@ -37,6 +37,7 @@ use crate::etcd::Etcd;
 use crate::etcd::coalescing::CoalescingWriter;
 use crate::etcd::rpc::route::{self, Client};
 use crate::frontend::options::Options;
+use crate::metrics::GrpcMetrics;
 
 /// The maximum number of concurrent streams of a connection. A Go client puts all its calls and watches on one
 /// connection.
@@ -83,6 +84,10 @@ pub async fn serve<S>(
         while let Poll::Ready(accepted) = connection.poll_accept(cx) {
             let Some(Ok((request, reply))) = accepted else { return Poll::Ready(()) };
             let (parts, frames) = request.into_parts();
+            let media_type = parts.headers.get(CONTENT_TYPE);
+            let is_grpc =
+                media_type.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"));
+            let metrics = is_grpc.then_some(&etcd.grpc_metrics);
             let (inbox, forwarder) = Inbox::new(frames);
             let request = Request::from_parts(parts, RequestBody::Http2(inbox));
             // Boxed, so that the future is freed when the response begins. A response may last for days.
@@ -90,7 +95,7 @@ pub async fn serve<S>(
                 Box::pin(route::serve(request, Instant::now(), client.clone(), etcd.clone()));
             // `unconstrained` keeps the requests from using up tokio's cooperative budget, which is needed for reading
             // the connection. With many requests, the budget would run out before all of them were polled.
-            in_flight.push(unconstrained(serve_request(handler, forwarder, reply)));
+            in_flight.push(unconstrained(serve_request(handler, forwarder, reply, metrics)));
         }
         // If a request sends data here, h2 wakes this task, and the next poll writes the data.
         while let Poll::Ready(Some(())) = in_flight.poll_next_unpin(cx) {}
@@ -132,6 +137,7 @@ async fn serve_request(
     handler: Pin<Box<impl Future<Output = Response<Body>>>>,
     mut forwarder: FrameForwarder,
     mut reply: SendResponse<Bytes>,
+    metrics: Option<&GrpcMetrics>,
 ) {
     let mut responding = pin!(async move {
         let response = tokio::select! {
@@ -140,16 +146,20 @@ async fn serve_request(
             _ = poll_fn(|cx| reply.poll_reset(cx)) => return,
         };
         // Sending fails only if the stream or the connection is gone.
-        let _ = send(response, reply).await;
+        let _ = send(response, reply, metrics).await;
     });
     poll_fn(|cx| {
-        forwarder.poll(cx);
+        forwarder.poll(cx, metrics);
         responding.as_mut().poll(cx)
     })
     .await;
 }
 
-async fn send(response: Response<Body>, mut reply: SendResponse<Bytes>) -> Result<(), h2::Error> {
+async fn send(
+    response: Response<Body>,
+    mut reply: SendResponse<Bytes>,
+    metrics: Option<&GrpcMetrics>,
+) -> Result<(), h2::Error> {
     let (mut parts, mut body) = response.into_parts();
     let mut is_finished = body.is_end_stream();
     if let Some(len_bytes) = body.size_hint().exact().filter(|_| !is_finished) {
@@ -180,6 +190,9 @@ async fn send(response: Response<Body>, mut reply: SendResponse<Bytes>) -> Resul
             poll_fn(|cx| stream.poll_capacity(cx)).await.ok_or(Reason::CANCEL)??;
         }
         is_finished = body.is_end_stream();
+        if let Some(metrics) = metrics {
+            metrics.sent_bytes.inc_by(data.len() as u64);
+        }
         stream.send_data(data, is_finished)?;
     }
     Ok(())
@@ -243,10 +256,13 @@ impl Drop for Inbox {
 }
 
 impl FrameForwarder {
-    fn poll(&mut self, cx: &mut Context<'_>) {
+    fn poll(&mut self, cx: &mut Context<'_>, metrics: Option<&GrpcMetrics>) {
         while let Some(frames) = &mut self.frames
             && let Poll::Ready(frame) = frames.poll_data(cx)
         {
+            if let (Some(metrics), Some(Ok(chunk))) = (metrics, &frame) {
+                metrics.received_bytes.inc_by(chunk.len() as u64);
+            }
             let mut queue = lock(&self.queue);
             match frame.transpose() {
                 Ok(Some(chunk)) if queue.is_abandoned => {

@@ -163,3 +163,21 @@ async fn retried_conditional_write_reports_unknown_outcome() {
     let retry = send().await;
     assert_eq!([&retry["code"], &retry["applied"]], ["condition_failed", "unknown"], "{retry}");
 }
+
+#[tokio::test]
+async fn quota_refuses_clients_but_not_replication() {
+    let mut nodes = KvsNodes::new(2);
+    (1..=2).for_each(|id| nodes.configure(id, id - 1, ""));
+    nodes.start_with(1, &[("CONURE_QUOTA_BYTES", "1MiB".into())]);
+    nodes.start(2);
+    for key in ["a", "b", "c", "d"] {
+        nodes.put(2, key, &json!("x".repeat(400_000))).await;
+    }
+    nodes.wait_until_equal(&[1, 2]).await;
+    let (status, body) = nodes.request(1, Method::PUT, "/kv/e", "1").await;
+    assert!(status == 507 && body.contains("size quota"), "{status} {body}");
+    for path in ["/kv/a", "/kv/b"] {
+        assert!(nodes.request(1, Method::DELETE, path, "").await.0.is_success());
+    }
+    nodes.put(1, "e", &json!(1)).await;
+}

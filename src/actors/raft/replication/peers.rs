@@ -216,12 +216,16 @@ impl Peers {
         let peer_metrics = &self.dialer.metrics.peers;
         match &response {
             Err(PeerError::Link(LinkError::TakenBack { .. })) => {}
-            Err(PeerError::Link(_)) => peer_metrics.count_failure(lane.name()),
+            Err(PeerError::Link(_)) => {
+                peer_metrics.count_failure(lane.name());
+                link.traffic.failures.inc();
+            }
             Ok(_) if is_immediate && was_connected => {
                 self.round_trips().record(node_id, started);
             }
             Ok(_) if lane == Lane::Heartbeat && !is_immediate => {
                 peer_metrics.observe_round_trip(&node.name, started.elapsed());
+                link.traffic.round_trip.observe(started.elapsed());
             }
             _ => {}
         }

@@ -86,7 +86,7 @@ fn next_operation(
     if effective != own && checks.logged != Some(effective) {
         log::info!(
             "history retention differs between the cluster and this node: the cluster uses {}; this node would use {}. \
-             The leader's settings apply, and a leader that is short of disk space lowers them",
+             The leader's settings apply, and a leader that is short of disk space or has a quota lowers them",
             describe(effective),
             describe(own)
         );
