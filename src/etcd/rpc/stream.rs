@@ -21,6 +21,7 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 use super::call::Call;
+use super::endpoint::Endpoint;
 use super::gateway;
 use crate::etcd::Etcd;
 use crate::etcd::encoding::decode::{Decoder, Reader};
@@ -42,6 +43,9 @@ const MAX_MISSED_ELECTIONS: u32 = 3;
 
 /// The polling interval of a call that waits for a leader.
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The time that a watch stream has to end by itself when the server stops, after its final progress notifications.
+const WATCH_SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
 
 /// The request stream. The client may half-close it and keep receiving responses.
 pub type RequestStream<Q> = Pin<Box<dyn Stream<Item = Result<Q, Status>> + Send>>;
@@ -69,10 +73,13 @@ where
             return status.into_http();
         }
         let requires_leader = requires_leader(request.headers());
+        let is_watch =
+            Endpoint::from_path(request.version(), request.uri().path()) == Endpoint::Watch;
         let hold = call.frontend().admission.hold();
         let decoder = Decoder::for_stream(&request, MAX_REQUEST_BYTES, hold);
         let requests = Reader::new(request.into_body(), decoder).into_stream();
-        let streaming_call = StreamingCall { call: call.clone(), requires_leader, handler };
+        let streaming_call =
+            StreamingCall { call: call.clone(), requires_leader, is_watch, handler };
         let responses = streaming_call.spawn(requests);
         if is_json {
             let lines = encode::messages(responses, Format::JsonLine, call);
@@ -134,6 +141,7 @@ pub async fn monitor_leader(etcd: &Etcd) {
 struct StreamingCall<Q, A, F> {
     call: Arc<Call>,
     requires_leader: bool,
+    is_watch: bool,
     handler: fn(RequestStream<Q>, ResponseSender<A>, Arc<Call>) -> F,
 }
 
@@ -146,13 +154,19 @@ where
         let (sender, mut receiver) = mpsc::channel(RESPONSE_QUEUE_CAPACITY);
         let mut closing = self.call.etcd.closing.subscribe();
         let mut is_leaderless = self.call.etcd.is_leaderless.subscribe();
-        let requires_leader = self.requires_leader;
+        let (requires_leader, is_watch) = (self.requires_leader, self.is_watch);
+        let stopped = async move {
+            drop(closing.wait_for(|is_closing| *is_closing).await);
+            if is_watch {
+                sleep(WATCH_SHUTDOWN_GRACE).await;
+            }
+        };
         let handling = (self.handler)(requests, sender.clone(), self.call.clone());
         let call = self.call.clone();
         tokio::spawn(trace::with_current_context(async move {
             let result = tokio::select! {
                 () = sender.closed() => return,
-                _ = closing.wait_for(|is_closing| *is_closing) => Err(EtcdError::Stopped.into()),
+                () = stopped => Err(EtcdError::Stopped.into()),
                 _ = is_leaderless.wait_for(|value| *value), if requires_leader => Err(EtcdError::NoLeader.into()),
                 result = handling => result,
             };
