@@ -7,6 +7,7 @@
 //!   may receive nothing. It then sends the announcement to its seeds and the other members, which forward it. If too
 //!   many members have moved for a leader to be elected, the recipients remember the new address and dial it directly.
 //! * A member that has had no contact with a leader for a while checks whether it has been removed.
+//! * The leader admits members that were added before they started (`reservations.rs`).
 //! * A node refuses requests if others in its `cluster` list serve another cluster (`rival_cluster.rs`).
 //!
 //! The leader handles a join as follows:
@@ -27,8 +28,11 @@ mod commit_rate;
 pub mod discovery;
 mod duplicate_cluster;
 mod join_requests;
+mod peer_seeds;
 mod rejoin;
+mod removal;
 mod replacement;
+mod reservations;
 mod rival_cluster;
 pub mod seeds;
 
@@ -47,6 +51,7 @@ use tokio::time::Instant;
 use self::autopilot::Rules;
 use self::discovery::DiscoveryTargets;
 use self::join_requests::contact_seeds;
+use self::peer_seeds::PeerSeeds;
 use self::rejoin::Rejoin;
 #[doc(hidden)] // Its path in release 0.1.
 pub use self::seeds::Seeds;
@@ -100,6 +105,7 @@ pub struct MembershipActor {
     bootstrap: Recipient<BootstrapCluster>,
     is_ticking: bool,
     is_contacting_seeds: bool,
+    is_probing_reservations: bool,
     /// Whether a connection from another cluster is being investigated (`duplicate_cluster.rs`).
     is_checking_foreign_peer: bool,
     seed_backoff: Duration,
@@ -159,6 +165,12 @@ impl MembershipActor {
             last_seed_results: Arc::default(),
         };
         shared.hold_until_checked_for_rival(&options.others.cluster);
+        let (admin, is_initial) = (shared.admin.clone(), !options.others.cluster.is_empty());
+        let seeds = if shared.uses_peer_seeds() {
+            Arc::new(PeerSeeds { admin, is_initial })
+        } else {
+            seeds
+        };
         MembershipActor {
             shared,
             options,
@@ -167,6 +179,7 @@ impl MembershipActor {
             bootstrap,
             is_ticking: false,
             is_contacting_seeds: false,
+            is_probing_reservations: false,
             is_checking_foreign_peer: false,
             seed_backoff: MIN_SEED_BACKOFF,
             next_seed_round: Instant::now(),
@@ -203,6 +216,11 @@ impl MembershipActor {
                     actor.seed_backoff = MIN_SEED_BACKOFF;
                 }
             }));
+        }
+        let awaits_members = self.shared.admin.leads() && self.shared.reservations().count() > 0;
+        if awaits_members && !std::mem::replace(&mut self.is_probing_reservations, true) {
+            let probes = self.shared.clone().probe_reservations().into_actor(self);
+            ctx.spawn(probes.map(|(), actor, _| actor.is_probing_reservations = false));
         }
         let checks = self.shared.clone().run_periodic_checks().into_actor(self);
         ctx.spawn(checks.map(|(), actor, _| actor.is_ticking = false));

@@ -14,6 +14,7 @@ pub mod internal;
 pub mod relay;
 #[doc(hidden)]
 pub mod replica;
+mod reservation;
 mod security;
 mod service;
 mod state;
@@ -36,6 +37,7 @@ use tokio::time::Instant;
 #[doc(hidden)]
 pub use self::WatchStream as Tell;
 pub use self::backup::{Backup, Chunks, EtcdFile, TakeBackup, TakeEtcdFile};
+pub(crate) use self::reservation::Reservation;
 pub use self::security::Security;
 pub use self::service::Service;
 pub use self::state::NodeState;
@@ -308,7 +310,8 @@ pub struct Members {
 #[derive(Debug, Clone, Message, Serialize, Deserialize)]
 #[rtype(result = "Result<(), RequestError>")]
 pub struct Join {
-    /// If empty, the name is fetched from the joining node before the request goes to the leader.
+    /// If empty, the name is fetched from the joining node before the request goes to the leader. If no node responds,
+    /// an id is reserved for the one that starts at `raft_addr` later.
     pub name: String,
     pub raft_addr: String,
     /// If empty, the address is fetched from the joining node.

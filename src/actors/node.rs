@@ -62,6 +62,7 @@ pub struct NodeOptions {
     pub raft_addr: String,
     /// The address advertised to peers; `None` for the bound address.
     pub raft_advertise_addr: Option<String>,
+    /// If empty, this node finds and joins its cluster over the peer port, and `seeds` are Raft addresses.
     pub http_advertise_addr: String,
     /// The advertised URL of etcd's API, if it is served.
     pub etcd_url: Option<String>,

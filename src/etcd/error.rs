@@ -55,6 +55,7 @@ pub enum EtcdError {
     TooFewMembers,
     /// The member to promote is already a voter.
     NotLearner,
+    LearnerNotReady,
     NotLeader,
     BadTransferee,
     Canceled,
@@ -123,6 +124,10 @@ impl EtcdError {
             EtcdError::TooFewMembers => (
                 Code::FailedPrecondition,
                 "re-configuration failed due to not enough started members",
+            ),
+            EtcdError::LearnerNotReady => (
+                Code::FailedPrecondition,
+                "can only promote a learner member which is in sync with leader",
             ),
             EtcdError::NotLearner => {
                 (Code::FailedPrecondition, "can only promote a learner member")

@@ -13,7 +13,7 @@ use crate::test_users::Admin;
 
 const NO_SPACE: i32 = 1;
 
-async fn members(client: &mut Client) -> Result<Vec<Member>, Status> {
+pub async fn members(client: &mut Client) -> Result<Vec<Member>, Status> {
     let request = MemberListRequest { linearizable: true };
     let response: MemberListResponse =
         client.unary("/etcdserverpb.Cluster/MemberList", request).await?;
@@ -39,6 +39,27 @@ async fn wait_for_members(nodes: &[NodeProcess]) -> Vec<Member> {
         .unwrap_or_else(|error| panic!("{error}: {expected:?}"));
     }
     last
+}
+
+pub async fn wait_until_started(client: &mut Client, id: u64) -> Member {
+    let has_started = |member: &Member| member.id == id && !member.name.is_empty();
+    let find = async || members(client).await.ok()?.into_iter().find(has_started);
+    until("the member to start", DEFAULT_TIMEOUT, find).await.unwrap()
+}
+
+pub async fn add_member(client: &mut Client, url: String, is_learner: bool) -> Member {
+    let request = MemberAddRequest { peer_urls: vec![url], is_learner };
+    let added: MemberAddResponse =
+        client.unary("/etcdserverpb.Cluster/MemberAdd", request).await.unwrap();
+    added.member.unwrap()
+}
+
+pub async fn promote(client: &mut Client, id: u64) -> Result<MembersResponse, Status> {
+    client.unary("/etcdserverpb.Cluster/MemberPromote", MemberPromoteRequest { id }).await
+}
+
+pub async fn remove(client: &mut Client, id: u64) -> MembersResponse {
+    client.unary("/etcdserverpb.Cluster/MemberRemove", MemberRemoveRequest { id }).await.unwrap()
 }
 
 fn url_of(node: &NodeProcess) -> String {
@@ -127,17 +148,12 @@ async fn running_node_is_added_as_learner_and_promoted() {
         peer_urls: vec![format!("http://{}", node.raft_addr())],
         is_learner: true,
     };
-    let not_running: Result<MemberAddResponse, _> =
-        client.unary("/etcdserverpb.Cluster/MemberAdd", add(&second)).await;
-    let (code, reason) = code_and_message(not_running);
-    assert_eq!(code, Code::FailedPrecondition);
-    assert!(reason.contains("--bootstrap=false"), "{reason}");
-
     second.start().await.unwrap_or_else(|error| panic!("{error}"));
     let added: MemberAddResponse =
         client.unary("/etcdserverpb.Cluster/MemberAdd", add(&second)).await.unwrap();
     let learner = added.member.unwrap();
-    assert_eq!((&*learner.name, learner.is_learner, added.members.len()), ("node2", true, 2));
+    assert_eq!((learner.is_learner, added.members.len()), (true, 2));
+    wait_until_started(&mut client, learner.id).await;
     let again: Result<MemberAddResponse, _> =
         client.unary("/etcdserverpb.Cluster/MemberAdd", add(&second)).await;
     let already_exists = "etcdserver: Peer URLs already exists".to_owned();
@@ -284,4 +300,26 @@ async fn monitor_permission_allows_no_changes() {
     let reply = metrics().bearer_auth(&token).send().await.unwrap();
     assert_eq!(reply.status(), 200);
     assert!(reply.text().await.expect("read failed").contains("conuredb_raft_has_leader 1"));
+}
+
+#[tokio::test]
+async fn member_added_before_it_starts_keeps_its_id() {
+    let first = start_node("node1", &[]).await;
+    let mut client = grpc_client(&first).await;
+    let [mut second, absent] = ["node2", "node3"].map(|name| server::node(name, &["--join"]));
+    let peer_url = |node: &NodeProcess| format!("http://{}", node.raft_addr());
+    let learner = add_member(&mut client, peer_url(&second), true).await;
+    let voter = add_member(&mut client, peer_url(&absent), false).await;
+    assert_eq!((&*learner.name, learner.client_urls.len()), ("", 0));
+    client.put(put("quorum", "kept")).await;
+    let not_ready = "etcdserver: can only promote a learner member which is in sync with leader";
+    assert_eq!(promote(&mut client, learner.id).await.unwrap_err().message(), not_ready);
+    assert_eq!(remove(&mut client, voter.id).await.members.len(), 2);
+
+    second.start().await.unwrap_or_else(|error| panic!("{error}"));
+    assert!(wait_until_started(&mut client, learner.id).await.is_learner);
+    promote(&mut client, learner.id).await.unwrap();
+    let header = grpc_client(&second).await.range(get("quorum")).await.header;
+    assert_eq!(header.unwrap().member_id, learner.id);
+    wait_for_members(&[first, second]).await;
 }

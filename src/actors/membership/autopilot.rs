@@ -165,6 +165,7 @@ fn is_ready(peer: &Peer, response_timeout: Duration) -> bool {
     let has_caught_up = peer.lag.is_some_and(|lag| lag <= MAX_PROMOTION_LAG);
     !peer.member.voter
         && peer.wants_vote
+        && peer.member.reservation().is_none()
         && (planted(PlantedBug::LearnerStageSkipped)
             || (has_caught_up && peer.calls && peer.silent_for <= response_timeout))
 }

@@ -1,4 +1,4 @@
-//! Handlers for requested changes: join, removal and leadership transfer.
+//! Handlers for requested changes: join and leadership transfer.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -8,7 +8,9 @@ use tokio::sync::MutexGuard;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{CHANGE_TIMEOUT, Shared};
-use crate::actors::messages::{Join, Member, Remove, RequestError, Transfer, request_id_for_log};
+use crate::actors::messages::{
+    Join, Member, RequestError, Reservation, Transfer, request_id_for_log,
+};
 use crate::actors::raft::members::admin::{Admin, MemberChange, Peer};
 use crate::actors::raft::rpc::Request;
 use crate::types::{AskedBy, NodeId, is_node_name};
@@ -37,7 +39,10 @@ impl Shared {
     }
 
     /// Acquires the lock that serializes membership changes.
-    async fn begin_change(&self, deadline: Instant) -> Result<MutexGuard<'_, ()>, RequestError> {
+    pub(super) async fn begin_change(
+        &self,
+        deadline: Instant,
+    ) -> Result<MutexGuard<'_, ()>, RequestError> {
         timeout_at(deadline, self.change_lock.lock()).await.map_err(|_| RequestError::TimedOut {
             waiting_for: "another membership change to finish".into(),
         })
@@ -48,7 +53,7 @@ impl Shared {
         check_address(&join.raft_addr)?;
         let deadline = Instant::now() + join.timeout;
         if join.name.is_empty() {
-            join.name = self.admin.fetch_peer_info(&join.raft_addr).await?.name;
+            join.name = self.name_for_address(&join.raft_addr).await?;
         }
         check_name(&join.name)?;
         if !self.admin.leads() {
@@ -69,9 +74,12 @@ impl Shared {
         );
         let guard = self.begin_change(deadline).await?;
         self.admin.confirm_leadership().await?;
+        if let Some(Reservation { node_id, .. }) = Reservation::from_name(&join.name) {
+            return self.reserve(node_id, &join, deadline).await;
+        }
         let added = self.add(&join, deadline).await?;
         drop(guard);
-        if join.voter {
+        if join.voter && self.awaits_promotion(added.node_id) {
             self.wait_for_promotion(&added, deadline).await;
         }
         Ok(())
@@ -114,6 +122,10 @@ impl Shared {
                 ),
             });
         }
+        let is_for_it = |it: &Member| it.raft_addr == join.raft_addr || it.node_id == info.node_id;
+        if let Some(reserved) = self.reservations().find(is_for_it) {
+            return self.admit_reserved(reserved, info, deadline).await;
+        }
         let http_addr = match join.http_addr.is_empty() {
             true => info.http_addr.clone(),
             false => join.http_addr.clone(),
@@ -140,7 +152,9 @@ impl Shared {
             if join.name == own.name {
                 refuse_if_address_is_in_use(&members, &member)?;
             }
-            return self.update_member(existing, member, join.voter, deadline).await;
+            // A node's own request may be older than the operator's choice to add it as a learner.
+            let wants_vote = join.voter && join.asked_by == AskedBy::Operator;
+            return self.update_member(existing, member, wants_vote, deadline).await;
         }
         refuse_if_address_is_in_use(&members, &member)?;
         if self.admin.was_removed(member.node_id, deadline).await? {
@@ -167,16 +181,7 @@ impl Shared {
     ) -> Result<Member, RequestError> {
         let cluster_id = (self.info)().cluster_id;
         member.node_id = self.admin.invite(&member.raft_addr, cluster_id, replaces).await?;
-        for previous in self.members().iter().filter(|current| current.name == member.name) {
-            if previous.node_id == member.node_id {
-                continue;
-            }
-            log::info!(
-                "removing the previous incarnation of {}, which has rejoined as a new one",
-                member.name
-            );
-            self.admin.change(MemberChange::Remove(previous.node_id), deadline).await?;
-        }
+        self.remove_previous_incarnations(&member, deadline).await?;
         let change = MemberChange::AddLearner { member: member.clone(), wants_vote };
         self.admin.change(change, deadline).await?;
         log::info!("{} joined as a learner", member.name);
@@ -191,8 +196,27 @@ impl Shared {
         Ok(member)
     }
 
+    /// Removes the other members that have the name of `member`.
+    pub(super) async fn remove_previous_incarnations(
+        &self,
+        member: &Member,
+        deadline: Instant,
+    ) -> Result<(), RequestError> {
+        for previous in self.members().iter().filter(|current| current.name == member.name) {
+            if previous.node_id == member.node_id {
+                continue;
+            }
+            log::info!(
+                "removing the previous incarnation of {}, which has rejoined as a new one",
+                member.name
+            );
+            self.admin.change(MemberChange::Remove(previous.node_id), deadline).await?;
+        }
+        Ok(())
+    }
+
     /// Refuses the join if a member with the same name is still running. The two would evict each other indefinitely.
-    async fn refuse_if_name_is_in_use(
+    pub(super) async fn refuse_if_name_is_in_use(
         &self,
         members: &[Member],
         requested: &Member,
@@ -264,7 +288,7 @@ impl Shared {
     }
 
     /// Returns whether a member is a learner that awaits promotion.
-    fn awaits_promotion(&self, node_id: NodeId) -> bool {
+    pub(super) fn awaits_promotion(&self, node_id: NodeId) -> bool {
         let is_target = |peer: &Peer| peer.member.node_id == node_id;
         self.admin.peers().iter().any(|peer| is_target(peer) && peer.wants_vote)
     }
@@ -284,45 +308,6 @@ impl Shared {
                 return;
             }
         }
-    }
-
-    /// Handles `POST /remove`.
-    pub(super) async fn remove(self, remove: Remove) -> Result<(), RequestError> {
-        let deadline = Instant::now() + remove.timeout;
-        if !self.admin.leads() {
-            let timeout = Admin::inner_timeout(remove.timeout);
-            let request = Request::Remove(Remove { timeout, ..remove.clone() });
-            return self.admin.forward_to_leader(request, remove.timeout).await;
-        }
-        let guard = self.begin_change(deadline).await?;
-        self.admin.confirm_leadership().await?;
-        let members = self.members();
-        let member = find_member(&members, &remove.name)?;
-        if member.voter && members.iter().filter(|member| member.voter).count() == 1 {
-            return Err(RequestError::Refused {
-                detail: format!(
-                    "cannot remove {}: it is the last voter of the cluster",
-                    member.name
-                ),
-            });
-        }
-        if member.node_id == self.admin.own_id() {
-            drop(guard);
-            self.admin.transfer_to_best_voter(deadline).await?;
-            let timeout = deadline.saturating_duration_since(Instant::now());
-            return self
-                .admin
-                .forward_to_leader(Request::Remove(Remove { timeout, ..remove }), timeout)
-                .await;
-        }
-        self.admin.change(MemberChange::Remove(member.node_id), deadline).await?;
-        log::info!(
-            "removed member {} request_id={}",
-            member.name,
-            request_id_for_log(&remove.trace)
-        );
-        self.admin.notify_removed(&member).await;
-        Ok(())
     }
 
     /// Handles `POST /transfer`.
@@ -365,7 +350,7 @@ fn removed_node_error(removed: &Member) -> RequestError {
     }
 }
 
-fn find_member(members: &[Member], name: &str) -> Result<Member, RequestError> {
+pub(super) fn find_member(members: &[Member], name: &str) -> Result<Member, RequestError> {
     members.iter().find(|member| member.name == name).cloned().ok_or_else(|| {
         let names: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();
         RequestError::UnknownNode { name: name.into(), members: names.join(", ") }
@@ -402,7 +387,10 @@ fn check_address(address: &str) -> Result<(), RequestError> {
     }
 }
 
-fn refuse_if_address_is_in_use(members: &[Member], requested: &Member) -> Result<(), RequestError> {
+pub(super) fn refuse_if_address_is_in_use(
+    members: &[Member],
+    requested: &Member,
+) -> Result<(), RequestError> {
     match members
         .iter()
         .find(|member| member.raft_addr == requested.raft_addr && member.name != requested.name)

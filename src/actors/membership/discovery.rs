@@ -114,7 +114,9 @@ impl Shared {
             }
             let result = match self.admin.fetch_peer_info(address).await {
                 Ok(info) if info.node_id == own.node_id => ProbeResult::Own,
-                Ok(info) if info.cluster_id.is_some() => ProbeResult::Member(info.http_addr),
+                Ok(info) if info.cluster_id.is_some() => {
+                    ProbeResult::Member(self.seed_address(&info).clone())
+                }
                 Ok(_) => ProbeResult::NoCluster,
                 Err(error) => ProbeResult::Unreachable(error.to_string()),
             };

@@ -40,7 +40,7 @@ impl Shared {
     /// until this node has joined that cluster, the conflict is gone, or the caller is unreachable.
     pub(super) async fn check_foreign_peer(self, caller: PeerInfo, seeds: Arc<dyn Seeds>) {
         while self.is_sole_bootstrap_node() {
-            match seeds.cluster(&caller.http_addr).await {
+            match seeds.cluster(self.seed_address(&caller)).await {
                 Ok(other) => {
                     if !self
                         .yield_to_other_cluster(&caller, &other.unwrap_or_default(), &*seeds)
@@ -50,12 +50,13 @@ impl Shared {
                     }
                 }
                 Err(reason) => {
-                    let PeerInfo { name, cluster_id, http_addr, .. } = &caller;
+                    let PeerInfo { name, cluster_id, .. } = &caller;
+                    let address = self.seed_address(&caller);
                     let text = format!(
                         "{name} of cluster {cluster_id} treats this node as a member, but cannot be queried \
-                         at {http_addr}: {reason}"
+                         at {address}: {reason}"
                     );
-                    self.log_seed_result(http_addr, log::Level::Warn, text);
+                    self.log_seed_result(address, log::Level::Warn, text);
                     break;
                 }
             }
@@ -111,7 +112,13 @@ impl Shared {
     /// Makes this node refuse all requests, and logs the reason and the remedy.
     fn stop_serving(&self, caller: &PeerInfo, holds_data: bool) {
         let own = (self.info)();
-        let PeerInfo { name, cluster_id, http_addr, .. } = caller;
+        let PeerInfo { name, cluster_id, .. } = caller;
+        let address = self.seed_address(caller);
+        let removal = if self.uses_peer_seeds() {
+            "etcdctl member remove".to_owned()
+        } else {
+            format!("conuresh --server {address} remove {}", own.name)
+        };
         let remedy = match holds_data {
             false => "its own cluster is empty, so this node is joining the other one. If the other cluster is \
                 obsolete, stop its nodes and restart this one"
@@ -119,12 +126,11 @@ impl Shared {
             true => format!(
                 "this node has data of its own, so an operator must choose. To join the other cluster, stop \
                  this node, move its data directory away and restart it. To keep this node's cluster, remove \
-                 its entry from the other one: `conuresh --server {http_addr} remove {}`",
-                own.name
+                 its entry from the other one: `{removal}`"
             ),
         };
         let reason = format!(
-            "this node bootstrapped cluster {}, but {name} at {http_addr} belongs to cluster {cluster_id}, \
+            "this node bootstrapped cluster {}, but {name} at {address} belongs to cluster {cluster_id}, \
              which lists {} at {} as a member: {remedy}",
             own.cluster_id, own.name, own.raft_addr
         );
@@ -136,16 +142,21 @@ impl Shared {
     /// Joins the caller's cluster.
     async fn join_other_cluster(&self, caller: &PeerInfo, voter: bool, seeds: &dyn Seeds) {
         let own = (self.info)();
-        match seeds.join(&caller.http_addr, &own, voter, AskedBy::Node).await {
+        match seeds.join(self.seed_address(caller), &own, voter, AskedBy::Node).await {
             Ok(()) => {
-                log::info!("joined cluster {} through {}", caller.cluster_id, caller.http_addr)
+                log::info!(
+                    "joined cluster {} through {}",
+                    caller.cluster_id,
+                    self.seed_address(caller)
+                )
             }
             Err(reason) => {
-                let PeerInfo { cluster_id, http_addr, .. } = caller;
+                let PeerInfo { cluster_id, .. } = caller;
+                let address = self.seed_address(caller);
                 let text = format!(
-                    "failed to join cluster {cluster_id} through {http_addr}, will retry: {reason}"
+                    "failed to join cluster {cluster_id} through {address}, will retry: {reason}"
                 );
-                self.log_seed_result(http_addr, log::Level::Warn, text);
+                self.log_seed_result(address, log::Level::Warn, text);
             }
         }
     }

@@ -44,7 +44,7 @@ pub(super) async fn contact_seeds(
     };
     let has_moved = !shared.needs_to_join();
     for seed in addresses.into_iter().chain(shared.member_addresses_if_moved()) {
-        if has_moved && seed == info.http_addr {
+        if has_moved && seed == *shared.seed_address(&info) {
             continue; // all members may share one seed list
         }
         // Choose the initiator only now: this node may have become a new incarnation while it waited for other nodes.
@@ -134,13 +134,17 @@ impl Shared {
         own.raft_addr != info.raft_addr || own.http_addr != info.http_addr
     }
 
-    /// Returns the HTTP addresses of the other members if this node has moved, and nothing otherwise.
+    /// Returns the seed addresses of the other members if this node has moved, and nothing otherwise.
     fn member_addresses_if_moved(&self) -> impl Iterator<Item = String> + use<> {
         let own = self.own_member().filter(|own| self.has_moved(own));
         let others = own.map(|own| {
             self.members().into_iter().filter(move |member| member.node_id != own.node_id)
         });
-        others.into_iter().flatten().map(|member| member.http_addr)
+        let by_raft = self.uses_peer_seeds();
+        others
+            .into_iter()
+            .flatten()
+            .map(move |it| if by_raft { it.raft_addr } else { it.http_addr })
     }
 
     /// Returns whether this node must initiate contact: it is not a member, or it has moved and knows of no leader.

@@ -78,7 +78,7 @@ impl Shared {
             |info: &PeerInfo| info.cluster_id.is_some() && info.cluster_id != own.cluster_id;
         let foreign: Vec<PeerInfo> = responses.into_iter().flatten().filter(is_foreign).collect();
         for node in &foreign {
-            let is_rival = match seeds.cluster(&node.http_addr).await {
+            let is_rival = match seeds.cluster(self.seed_address(node)).await {
                 Ok(cluster) => has_quorum(&cluster.unwrap_or_default(), node, &foreign),
                 // It is running, and nothing shows that it cannot serve.
                 Err(_) => true,

@@ -31,7 +31,7 @@ use crate::actors::raft::members::not_ready::NotReadyReason;
 use crate::actors::raft::read::rounds::Rounds;
 use crate::actors::raft::replication::peers::Peers;
 use crate::actors::raft::replication::reachability::Reachability;
-use crate::actors::raft::serve::PeerService;
+use crate::actors::raft::serve::{JoinRecipients, PeerService};
 use crate::actors::raft::timing::clock::LogClock;
 use crate::actors::raft::{relay, services};
 use crate::actors::space::Space;
@@ -316,6 +316,10 @@ impl Startup {
             remove: membership.clone().recipient(),
             transfer: membership.clone().recipient(),
         };
+        let joins = JoinRecipients {
+            assign_id: raft.clone().recipient(),
+            self_join: membership.clone().recipient(),
+        };
         let (context, membership) = (context.clone(), membership.clone());
         let failure_tracker = context.departures.clone();
         let server = PeerServer {
@@ -325,7 +329,7 @@ impl Startup {
             renewals: self.env.network.renewals(),
             random: self.env.random.clone(),
             info: self.info.clone(),
-            serve: service.into_serve(),
+            serve: service.into_serve_with(Some(joins)),
             met: Arc::new(move |info| context.note_connection(info)),
             parted: Arc::new(move |node_id| failure_tracker.note_disconnected(node_id)),
             astray: Arc::new(move |caller| membership.do_send(ForeignPeer { caller })),

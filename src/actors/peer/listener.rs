@@ -157,6 +157,7 @@ impl PeerServer {
         let own = self.info.borrow_and_update().clone();
         // Read the incarnation before the handshake, so that a reset during it closes the connection.
         let incarnation = own.node_id;
+        let has_cluster = own.cluster_id.is_some();
         self.renewals.mark_unchanged();
         let nonce = self.random.next_u128();
         let authenticating = async {
@@ -178,6 +179,10 @@ impl PeerServer {
             Ok(authenticated) => authenticated,
             Err(error) => {
                 let level = match error {
+                    // A member that was added before it started is dialed under an id that it does not have yet.
+                    HandshakeError::Astray { .. } if !has_cluster => {
+                        last_refusal.level(error.to_string()).max(log::Level::Info)
+                    }
                     HandshakeError::Astray { .. } => last_refusal.level(error.to_string()),
                     // Closed without data: a port probe by a follower or a monitoring system.
                     HandshakeError::Frame(FrameError::Closed) => log::Level::Debug,

@@ -337,10 +337,17 @@ impl Shared {
         })
     }
 
-    /// Wipes the log and the store and joins `cluster_id` as a new incarnation. After a crash, the next start repeats
-    /// the steps: see [`Standing::Resetting`].
     async fn start_new_incarnation(&self, cluster_id: ClusterId) -> Result<NodeId, RequestError> {
-        let node_id = self.context.random.next_u64();
+        self.start_incarnation(cluster_id, self.context.random.next_u64()).await
+    }
+
+    /// Wipes the log and the store and joins `cluster_id` as `node_id`. After a crash, the next start repeats
+    /// the steps: see [`Standing::Resetting`].
+    pub(super) async fn start_incarnation(
+        &self,
+        cluster_id: ClusterId,
+        node_id: NodeId,
+    ) -> Result<NodeId, RequestError> {
         log::info!(
             "discarding the local log and store to join cluster {cluster_id} as new incarnation {node_id:016x}"
         );

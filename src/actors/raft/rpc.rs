@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 use super::types::{ENVELOPE_BYTES, SnapshotMeta, TypeConfig, Vote, expected_bytes};
 use crate::actors::messages::entry::ProposalId;
 use crate::actors::messages::relay::NodeRequest;
-use crate::actors::messages::{Join, Remove, RequestError, Trace, Transfer};
-use crate::types::{ClusterId, LogId, NodeId, Operation, Outcome, RequestId};
+use crate::actors::messages::{Join, Members, Remove, RequestError, Trace, Transfer};
+use crate::types::{AskedBy, ClusterId, LogId, NodeId, Operation, Outcome, RequestId};
 
 /// A request to a peer.
 #[derive(Serialize, Deserialize)]
@@ -113,6 +113,21 @@ pub enum Request {
     },
     /// A client's request about the receiving node. From protocol level 9 on.
     Relayed(NodeRequest),
+    /// Tells the invited incarnation `claimant` to continue as `node_id`, which was reserved for it. From protocol level
+    /// 9 on.
+    AssignId {
+        claimant: NodeId,
+        node_id: NodeId,
+    },
+    /// A join request for the sender, which advertises no HTTP address. `is_initial` is whether it has a `cluster` list.
+    /// From protocol level 9 on.
+    SelfJoin {
+        voter: bool,
+        asked_by: AskedBy,
+        is_initial: bool,
+    },
+    /// Requests the node's member list. From protocol level 9 on.
+    Members,
 }
 
 /// The response to the corresponding [`Request`].
@@ -169,6 +184,8 @@ pub enum Response {
     },
     /// The document that answers a [`NodeRequest`].
     Relayed(String),
+    /// The member list, or `None` if the responder has no cluster.
+    Members(Option<Members>),
 }
 
 /// The result of a membership query.
@@ -218,7 +235,13 @@ impl Request {
 
     /// Returns whether a node outside the cluster may send this request on an introduction connection.
     pub fn is_allowed_from_non_members(&self) -> bool {
-        matches!(self, Request::Invite { .. })
+        matches!(
+            self,
+            Request::Invite { .. }
+                | Request::AssignId { .. }
+                | Request::SelfJoin { .. }
+                | Request::Members
+        )
     }
 
     #[doc(hidden)]

@@ -13,6 +13,7 @@ use tokio::time::timeout;
 use super::check_in;
 use super::context::Context;
 use super::leadership::takeover;
+use super::members::assigned_id::AssignId;
 use super::members::callers;
 use super::members::removal::{NoteLogRegression, NoteRemoval};
 use super::read::quorum::{self, TermReport};
@@ -28,7 +29,7 @@ use crate::actors::messages::{Join, Remove, RequestError, Transfer, Write};
 use crate::actors::peer::handshake::{PeerInfo, Purpose};
 use crate::actors::peer::listener::Serve;
 use crate::codec;
-use crate::types::{ClusterId, NodeId};
+use crate::types::{AskedBy, ClusterId, NodeId};
 
 /// The upper limit on the timeout that a peer may specify for a request.
 const MAX_REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -40,6 +41,22 @@ pub struct AcceptInvitation {
     pub cluster_id: ClusterId,
     /// See [`Request::Invite`].
     pub replaces: Option<NodeId>,
+}
+
+/// A [`Request::SelfJoin`] with its sender.
+#[derive(Message)]
+#[rtype(result = "Result<(), RequestError>")]
+pub(crate) struct SelfJoin {
+    pub caller: PeerInfo,
+    pub voter: bool,
+    pub asked_by: AskedBy,
+    pub is_initial: bool,
+}
+
+/// The actors for the join requests of protocol level 9. The fields of [`PeerService`] are released and cannot change.
+pub(crate) struct JoinRecipients {
+    pub assign_id: Recipient<AssignId>,
+    pub self_join: Recipient<SelfJoin>,
 }
 
 /// The handler of peer requests, with the actors that it dispatches to.
@@ -57,13 +74,18 @@ pub struct PeerService {
 impl PeerService {
     /// Returns the function that the peer listener calls for every request.
     pub fn into_serve(self) -> Serve {
-        let service = Arc::new(self);
+        self.into_serve_with(None)
+    }
+
+    pub(crate) fn into_serve_with(self, joins: Option<JoinRecipients>) -> Serve {
+        let shared = Arc::new((self, joins));
         Arc::new(
             move |info: PeerInfo, purpose: Purpose, payload: Bytes| -> BoxFuture<'static, Bytes> {
-                let service = service.clone();
+                let shared = shared.clone();
                 Box::pin(async move {
+                    let (service, joins) = &*shared;
                     let response = match codec::decode_shared::<Request>(&payload) {
-                        Ok(request) => service.dispatch(&info, purpose, request).await,
+                        Ok(request) => service.dispatch(&info, purpose, request, joins).await,
                         Err(error) => {
                             log::warn!(
                                 "failed to decode a request from peer {}: {error}",
@@ -84,7 +106,9 @@ impl PeerService {
         info: &PeerInfo,
         purpose: Purpose,
         request: Request,
+        joins: &Option<JoinRecipients>,
     ) -> Result<Response, RequestError> {
+        let joins = || joins.as_ref().ok_or_else(RequestError::closing);
         if purpose == Purpose::Introduction && !request.is_allowed_from_non_members() {
             let detail = "only cluster members may send this request".into();
             return Err(RequestError::Refused { detail });
@@ -172,6 +196,17 @@ impl PeerService {
             Request::Invite { cluster_id, replaces } => {
                 let result = self.invitation.send(AcceptInvitation { cluster_id, replaces }).await;
                 Ok(Response::Invited { node_id: result.map_err(|_| RequestError::closing())?? })
+            }
+            Request::AssignId { claimant, node_id } => {
+                send_to_actor(&joins()?.assign_id, AssignId { claimant, node_id }).await
+            }
+            Request::SelfJoin { voter, asked_by, is_initial } => {
+                let join = SelfJoin { caller: info.clone(), voter, asked_by, is_initial };
+                send_to_actor(&joins()?.self_join, join).await
+            }
+            Request::Members => {
+                let has_cluster = self.context.identity.borrow().cluster_id.is_some();
+                Ok(Response::Members(has_cluster.then(|| self.context.members())))
             }
             Request::Standing { node_id } => {
                 let is_self_query = info.node_id == node_id;

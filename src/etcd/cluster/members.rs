@@ -60,7 +60,8 @@ pub async fn list_members(call: &Call) -> Result<Vec<Member>, Status> {
     let etcd_state = call.frontend().gateway.etcd.borrow().clone();
     let converted = members.into_iter().map(|member| Member {
         id: member.node_id,
-        name: member.name,
+        // etcd's clients recognize a member that has not started by its empty name.
+        name: if member.reservation().is_some() { String::new() } else { member.name },
         peer_urls: vec![format!("{scheme}://{}", member.raft_addr)],
         // This node knows its own URL before it has published it to the cluster.
         client_urls: match member.node_id == own_id {

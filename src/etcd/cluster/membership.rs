@@ -1,8 +1,7 @@
 //! Membership changes and leadership transfer: `POST /join`, `/remove` and `/transfer` of the HTTP API, addressed by
 //! member id and URL.
 //!
-//! etcd adds a member before it is started. In ConureDB a node determines its own name and id, and the cluster fetches
-//! them from the node, so the node must be running before it is added.
+//! A member may be added before its node starts. It is then a learner without a name, whatever role was requested.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -79,8 +78,15 @@ fn parse_peer_address(urls: &[String]) -> Result<String, Status> {
     Ok(address.to_owned())
 }
 
+/// Returns the members, including one that was added or started a moment ago. Without a leader the list may be outdated,
+/// but then no change succeeds.
+async fn current_members(call: &Call) -> Result<Vec<messages::Member>, Status> {
+    drop(call.read(false).await);
+    Ok(local_membership(call).await?.members)
+}
+
 async fn find_member(id: NodeId, call: &Call) -> Result<messages::Member, Status> {
-    let members = local_membership(call).await?.members;
+    let members = current_members(call).await?;
     let found = members.into_iter().find(|member| member.node_id == id);
     found.ok_or_else(|| EtcdError::MemberNotFound.into())
 }
@@ -95,20 +101,21 @@ async fn members_after_change(call: &Call) -> Result<Vec<Member>, Status> {
 pub async fn add(request: MemberAddRequest, call: Arc<Call>) -> Result<MemberAddResponse, Status> {
     let address = parse_peer_address(&request.peer_urls)?;
     let has_same_address = |member: &messages::Member| member.raft_addr == address;
-    if local_membership(&call).await?.members.iter().any(has_same_address) {
+    if current_members(&call).await?.iter().any(has_same_address) {
         return Err(EtcdError::PeerUrlExists.into());
     }
     let joined =
-        join(String::new(), address, !request.is_learner, admit_change(&call)?, &call).await;
+        join(String::new(), address.clone(), !request.is_learner, admit_change(&call)?, &call)
+            .await;
     joined.map_err(|error| match error {
-        RequestError::NotReady { reason } => failed_precondition(format_args!(
-            "{reason} (start the new node with --bootstrap=false before you add it)"
+        RequestError::NotReady { reason } if call.state().has_leader => failed_precondition(format_args!(
+            "{reason} (until all members run release 0.4, start a node with --bootstrap=false before you add it)"
         )),
         error => error::from_node_error(error),
     })?;
     let members = members_after_change(&call).await?;
-    let url = &request.peer_urls[0];
-    let member = members.iter().find(|member| member.peer_urls.contains(url)).cloned();
+    let is_new = |it: &&Member| parse_peer_address(&it.peer_urls).is_ok_and(|it| it == address);
+    let member = members.iter().find(is_new).cloned();
     // The response must contain the new member, because clients dereference that field. The member is missing from the
     // list if this node lost contact with the leader before it received the change.
     let member = Some(member.ok_or(EtcdError::LeaderFailed)?);
@@ -146,8 +153,16 @@ pub async fn promote(
     if learner.voter {
         return Err(EtcdError::NotLearner.into());
     }
+    if learner.reservation().is_some() {
+        return Err(EtcdError::LearnerNotReady.into());
+    }
     let promoted = join(learner.name, learner.raft_addr, true, admit_change(&call)?, &call).await;
-    promoted.map_err(error::from_node_error)?;
+    promoted.map_err(|error| match error {
+        RequestError::NotReady { .. } if call.state().has_leader => {
+            EtcdError::LearnerNotReady.into()
+        }
+        error => error::from_node_error(error),
+    })?;
     let members = members_after_change(&call).await?;
     if members.iter().any(|member| member.id == request.id && member.is_learner) {
         // The promotion is recorded in the membership and will happen later. etcd's error for a lagging learner would
@@ -169,10 +184,10 @@ pub async fn update(
     let address = parse_peer_address(&request.peer_urls)?;
     let member = find_member(request.id, &call).await?;
     if member.raft_addr != address {
-        return Err(failed_precondition(format_args!(
-            "member {} advertises its own peer address; to change it, restart that node with --raft-advertise-addr={address}",
-            member.name
-        )));
+        return Err(failed_precondition(
+            "a member announces its own peer address; to change it, restart that node with the new \
+             --raft-advertise-addr or --initial-advertise-peer-urls. Remove a member that has not started, and add it again",
+        ));
     }
     Ok(MembersResponse { header: call.header(0), members: list_members(&call).await? })
 }

@@ -10,6 +10,7 @@
 //! * [`recover`]: recovery from one survivor after a permanent loss of quorum.
 
 pub mod admin;
+pub(crate) mod assigned_id;
 pub mod bootstrap;
 pub mod callers;
 pub mod etcd;

@@ -126,15 +126,34 @@ impl Admin {
         cluster_id: ClusterId,
         replaces: Option<NodeId>,
     ) -> Result<NodeId, RequestError> {
+        match self.send_as_non_member(address, &Request::Invite { cluster_id, replaces }).await? {
+            Response::Invited { node_id } => Ok(node_id),
+            _ => Err(RequestError::Refused { detail: PeerError::Mismatch.to_string() }),
+        }
+    }
+
+    /// Tells the invited node at `address` to exchange its incarnation `claimant` for `node_id`.
+    pub(crate) async fn assign_id(
+        &self,
+        address: &str,
+        claimant: NodeId,
+        node_id: NodeId,
+    ) -> Result<(), RequestError> {
+        self.send_as_non_member(address, &Request::AssignId { claimant, node_id }).await.map(drop)
+    }
+
+    /// Sends a request on an introduction connection, whose ends need not share a cluster.
+    pub(crate) async fn send_as_non_member(
+        &self,
+        address: &str,
+        request: &Request,
+    ) -> Result<Response, RequestError> {
         let link = Link::open(self.context.peers.dialer().clone(), address, Purpose::Introduction);
         // Allow extra time: a new incarnation has to wipe its files.
-        let limit = RPC_TIMEOUT * 3;
-        match ask(&link, &Request::Invite { cluster_id, replaces }, limit).await {
-            Ok(Response::Invited { node_id }) => Ok(node_id),
-            Ok(_) => Err(RequestError::Refused { detail: PeerError::Mismatch.to_string() }),
-            Err(PeerError::Failed(error)) => Err(error),
-            Err(error) => Err(RequestError::NotReady { reason: error.to_string() }),
-        }
+        ask(&link, request, RPC_TIMEOUT * 3).await.map_err(|error| match error {
+            PeerError::Failed(error) => error,
+            error => RequestError::NotReady { reason: error.to_string() },
+        })
     }
 
     /// Forwards a request to the leader.
