@@ -40,6 +40,9 @@ RUN groupadd --gid 10001 conure \
 
 COPY --from=binaries /out/conure-db /out/conuresh /usr/local/bin/
 
+# Under this name the binary takes etcd's flags, for manifests that run `etcd`.
+RUN ln -s conure-db /usr/local/bin/etcd
+
 # Peers are in other containers, so Raft listens on every interface. A single node needs nothing more. A node of a
 # cluster also needs CONURE_RAFT_ADVERTISE_ADDR, the name at which the others reach it.
 #

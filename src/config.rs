@@ -59,6 +59,8 @@ pub use error::{ConfigError, ConfigErrors};
 pub use files::{data_dir, node_id};
 pub use host::HostName;
 pub use origin::WebOrigin;
+#[doc(hidden)]
+pub use yaml::parse as parse_yaml;
 
 /// The settings of one node. [`Config::default`] applies when there is no file, variable or flag.
 #[derive(Clone, Debug, PartialEq)]

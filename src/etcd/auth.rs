@@ -53,7 +53,7 @@ async fn log_in(request: AuthenticateRequest, call: &Call) -> Result<String, Sta
         .map_err(login_error)?;
     trace::record_subject(&user);
     let token = tokens::generate(frontend);
-    let ttl_ms = tokens::DEFAULT_TTL.as_millis() as u64;
+    let ttl_ms = call.etcd.policy.token_ttl.as_millis() as u64;
     let add_token = AccessChange::AddToken { hash: hash_of(&token), user: user.clone(), ttl_ms };
     access_control::check_change(frontend, &add_token).map_err(login_error)?;
     match tokens::sign(frontend, &user, ttl_ms).await.map_err(login_error)? {

@@ -18,6 +18,7 @@
 //! | `auth` | authentication, users and roles |
 //! | `cluster` | member list, status and alarms; membership and leadership changes |
 //! | `maintenance` | snapshots, hashes and defragmentation; health, version and metrics over plain HTTP |
+//! | `policy` | the behaviour that etcd's flags control |
 //! | `error` | etcd's error codes and texts, which clients compare byte for byte |
 //! | `coalescing` | coalescing of small writes to a connection |
 //! | `fuzzing` | entry points for the fuzz targets |
@@ -34,6 +35,7 @@ pub mod fuzzing;
 mod kv;
 mod lease;
 mod maintenance;
+mod policy;
 #[doc(hidden)]
 pub mod proto;
 mod rpc;
@@ -56,6 +58,10 @@ use crate::metrics::GrpcMetrics;
 use kv::page_counts::PageCounts;
 use rpc::consistency::AcknowledgedRevision;
 
+#[doc(hidden)]
+pub use cluster::members::VERSION;
+#[doc(hidden)]
+pub use policy::{Policy, PortPolicy};
 pub use transport::server::Server;
 
 /// The maximum number of concurrent calls, including queued ones. Clients open a thousand at once and expect them to be
@@ -65,7 +71,7 @@ const MAX_CALLS: usize = 8_192;
 /// The options of the etcd API, in addition to those shared with the other protocols.
 #[derive(Debug, Clone)]
 pub struct EtcdOptions {
-    /// The client URL that this node advertises.
+    /// The client URLs that this node advertises, separated by commas.
     pub url: String,
     pub max_connections: usize,
     /// Whether nodes use TLS with each other.
@@ -78,6 +84,7 @@ pub struct EtcdOptions {
 pub struct Etcd {
     frontend: Arc<Frontend>,
     options: EtcdOptions,
+    policy: Policy,
     call_permits: Semaphore,
     page_counts: PageCounts,
     grpc_metrics: GrpcMetrics,
@@ -102,6 +109,7 @@ impl Etcd {
         Etcd {
             frontend,
             options,
+            policy: Policy::default(),
             call_permits,
             page_counts,
             grpc_metrics: GrpcMetrics::new(rpc::endpoint::grpc_methods()),
@@ -110,5 +118,10 @@ impl Etcd {
             is_leaderless,
             tls,
         }
+    }
+
+    #[doc(hidden)]
+    pub fn with_policy(self, policy: Policy) -> Etcd {
+        Etcd { policy, ..self }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | `files` | loading and validation of a node's certificate directory |
+//! | `source`, `files` | the paths of a node's certificate files; their loading and validation |
 //! | `trust` | verification of certificate chains, by role |
 //! | `configs` | rustls client and server configurations that always use the current files |
 //! | `net` | the encrypted network between nodes |
@@ -15,6 +15,7 @@ mod configs;
 mod files;
 mod net;
 mod socket;
+mod source;
 mod trust;
 mod user;
 
@@ -23,6 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use futures_util::future::join_all;
 use rustls::NamedGroup;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
@@ -34,6 +36,8 @@ pub use self::files::TlsError;
 use self::files::{Files, Names};
 pub use self::net::TlsNetwork;
 pub use self::socket::Socket;
+#[doc(hidden)]
+pub use self::source::TlsSource;
 pub use self::trust::NODE_URN;
 use self::trust::{CertRole, is_server_only};
 pub use self::user::{read_ca, read_identity};
@@ -64,8 +68,8 @@ pub enum NodeCertificates {
 
 /// A node's reloadable certificates and trust store.
 pub struct Tls {
-    dir: PathBuf,
-    names: Names,
+    source: TlsSource,
+    names: Option<Names>,
     files: ArcSwap<Files>,
     /// The number of times that changed files were loaded.
     renewals: watch::Sender<u64>,
@@ -87,29 +91,55 @@ impl Tls {
         node_certificates: NodeCertificates,
     ) -> Result<Arc<Tls>, TlsError> {
         let names = Names { hosts, node: node.to_owned() };
-        let files = Files::read(&dir)?.validate(&names)?;
+        Tls::load(TlsSource::in_directory(&dir), Some(names), node_certificates)
+    }
+
+    /// Loads separate files. With `peer_host`, the certificate is for the peer port, and must be trusted for that host.
+    #[doc(hidden)]
+    pub fn open_files(source: TlsSource, peer_host: Option<&str>) -> Result<Arc<Tls>, TlsError> {
+        let names = peer_host.map(|host| Names { hosts: vec![host.into()], node: String::new() });
+        Tls::load(source, names, NodeCertificates::Rejected)
+    }
+
+    fn load(
+        source: TlsSource,
+        names: Option<Names>,
+        node_certificates: NodeCertificates,
+    ) -> Result<Arc<Tls>, TlsError> {
+        let files = Files::read(&source)?.validate(names.as_ref())?;
         let renewals = watch::Sender::new(0);
         let (files, rejections) = (ArcSwap::from_pointee(files), RejectionLog::default());
-        Ok(Arc::new(Tls { dir, names, files, renewals, node_certificates, rejections }))
+        Ok(Arc::new(Tls { source, names, files, renewals, node_certificates, rejections }))
     }
 
     /// Polls the certificate directory forever, and reloads the files when they change. The previous files stay in use
     /// until the new ones are valid.
     pub async fn follow(self: Arc<Tls>, metrics: Arc<Metrics>) {
+        Tls::follow_all(vec![self], metrics).await;
+    }
+
+    /// Like [`Tls::follow`], for a node with several certificates. The metrics show the one that expires first.
+    #[doc(hidden)]
+    pub async fn follow_all(all: Vec<Arc<Tls>>, metrics: Arc<Metrics>) {
+        join_all(all.iter().map(|tls| tls.follow_among(&all, &metrics))).await;
+    }
+
+    async fn follow_among(&self, all: &[Arc<Tls>], metrics: &Metrics) {
         // Files are replaced one at a time, so they may be inconsistent for a moment. A single failed check is not
         // reported.
         let mut failures = 0;
         let mut warned_days = None;
         loop {
             let expires_at = self.files.load().expires_at;
-            metrics.tls_expires_seconds.set(expires_at);
+            let expiries = all.iter().map(|tls| tls.files.load().expires_at);
+            metrics.tls_expires_seconds.set(expiries.fold(expires_at, u64::min));
             let days_left = (expires_at * 1_000).saturating_sub(OsClock.unix_ms()) / DAY_MS;
             if days_left < EXPIRY_WARNING_DAYS && warned_days != Some(days_left) {
                 warned_days = Some(days_left);
                 log::warn!(
                     "the certificate chain in {} expires in {days_left} days: renew the certificate of {}, or clients and \
                      nodes will reject this node",
-                    self.dir.display(),
+                    self.source.display(),
                     self.files.load().first_to_expire
                 );
             }
@@ -118,7 +148,7 @@ impl Tls {
                 Ok(is_new) => {
                     failures = 0;
                     if is_new {
-                        log::info!("reloaded TLS certificates from {}", self.dir.display());
+                        log::info!("reloaded TLS certificates from {}", self.source.display());
                     }
                 }
                 Err(error) => {
@@ -140,9 +170,9 @@ impl Tls {
     /// another file is invalid.
     fn reload(&self) -> Result<bool, TlsError> {
         let current = self.files.load_full();
-        let found = Files::read(&self.dir).and_then(|files| match files.is_same(&current) {
+        let found = Files::read(&self.source).and_then(|files| match files.is_same(&current) {
             true => Ok(None),
-            false => files.validate(&self.names).map(Some),
+            false => files.validate(self.names.as_ref()).map(Some),
         });
         let (new, problem) = match found {
             Ok(new) => (new, None),

@@ -10,6 +10,7 @@
 //! * An element holds the offset of its key relative to the element itself. The value follows the key.
 //! * Numbers are little-endian, as on the machines that etcd runs on.
 
+pub(crate) mod auth;
 #[cfg(test)]
 pub mod fixtures;
 mod message;

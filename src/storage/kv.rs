@@ -73,6 +73,7 @@ use bytes::Bytes;
 
 #[doc(hidden)]
 pub use self::HistoryError as PastError;
+pub(in crate::storage) use self::access::store_access;
 pub use self::change::{ChangeId, ChangeKind};
 pub use self::changes::{Change, ChangeStep, Changes};
 pub(in crate::storage) use self::clock_offset::pause_log_clock;

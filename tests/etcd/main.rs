@@ -42,6 +42,7 @@
 //! quota         the size quota
 //! snapshot      export of the store as an etcd database file
 //! migration     import of an etcd database file
+//! mode          etcd's flags, variables and ports
 //! members       membership, leadership and alarms
 //! new_nodes     nodes that have just joined a cluster
 //! outcomes      whether a member reports the outcome of a write correctly
@@ -70,6 +71,7 @@ mod logins;
 mod members;
 mod metrics;
 mod migration;
+mod mode;
 mod new_nodes;
 mod node;
 mod outcomes;

@@ -29,10 +29,10 @@ fn snapshot_bytes() -> Vec<u8> {
     fs::read(path).unwrap()
 }
 
-/// Imports the etcd file or directory `name` in `temp_dir` into `temp_dir/data`. Returns the exit status and all
-/// output.
+/// Imports the etcd file or directory `name` in `temp_dir` into `temp_dir/data`, without users. Returns the exit
+/// status and all output.
 async fn restore(temp_dir: &TempDir, name: &str) -> (i32, String) {
-    run(temp_dir, &["restore", "--data-dir=data", "--from-etcd", name]).await
+    run(temp_dir, &["restore", "--data-dir=data", "--no-users", "--from-etcd", name]).await
 }
 
 async fn run(temp_dir: &TempDir, arguments: &[&str]) -> (i32, String) {
@@ -188,4 +188,26 @@ async fn wrong_file_type_error_names_the_right_flag() {
         let (status, output) = run(&temp_dir, arguments).await;
         assert!(status == 1 && output.contains(expected), "{arguments:?}: {output}");
     }
+}
+
+#[tokio::test]
+async fn imported_user_logs_in_with_the_old_password() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    write_file(&temp_dir, "saved.db", &snapshot_bytes());
+    let (_, output) = run(&temp_dir, &["restore", "--data-dir=data", "--from-etcd=saved.db"]).await;
+    assert!(output.contains("1 user and 1 role; authentication is enabled"), "{output}");
+    let mut node = server::node("node1", &[]).with_data_dir(&temp_dir.path().join("data"));
+    node.start().await.unwrap_or_else(|error| panic!("{error}"));
+    let mut client = grpc_client(&node).await;
+    assert_eq!(
+        code_and_message(client.try_range(get("k/10")).await).1,
+        "etcdserver: user name is empty"
+    );
+    let mut log_in = async |password: &str| -> Result<AuthenticateResponse, _> {
+        let request = AuthenticateRequest { name: "root".into(), password: password.into() };
+        client.unary("/etcdserverpb.Auth/Authenticate", request).await
+    };
+    assert_eq!(code_and_message(log_in("wrong").await).0, Code::InvalidArgument);
+    client.metadata = vec![("token", log_in("test").await.unwrap().token)];
+    client.put(put("k/10", "new")).await;
 }

@@ -55,8 +55,8 @@ pub struct VerifyArgs {
 /// refuses to start on a directory whose restore was interrupted by a crash.
 ///
 /// With --from-etcd, the source is an etcd snapshot. Keys keep their revisions, and leases restart with their full TTL
-/// when the node starts. Revisions continue from etcd's last one, and earlier revisions count as compacted. Users,
-/// roles and members are not imported.
+/// when the node starts. Revisions continue from etcd's last one, and earlier revisions count as compacted. Users
+/// keep their roles and passwords. Members are not imported.
 ///
 /// Exit codes: 0 on success, 1 if the file is corrupt, incomplete or in another format, 2 for any other error.
 #[derive(clap::Args)]
@@ -69,6 +69,9 @@ pub struct RestoreArgs {
     /// Name of the node that will use the directory
     #[arg(long, value_name = "NAME", env = "CONURE_NODE_ID", default_value = "node1", value_parser = node_name)]
     pub node_id: String,
+    /// With --from-etcd, leave out users and roles, so that authentication is off
+    #[arg(long, conflicts_with = "from")]
+    pub no_users: bool,
 }
 
 #[derive(clap::Args)]

@@ -4,15 +4,18 @@
 //! open, it would fail their writes and serve increasingly stale reads. A removed node therefore closes the port and
 //! its connections, and reopens the port when it rejoins.
 
-use std::net::{SocketAddr, TcpListener};
+use std::io;
+use std::net::SocketAddr;
 use std::time::Duration;
 
-use conuredb::etcd::Server;
+use conuredb::etcd::{PortPolicy, Server};
 use conuredb::os::net;
 use conuredb::storage::identity::{Identity, Standing};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
+
+use crate::listen::EtcdSockets;
 
 /// Delay before the next attempt to reopen the port.
 const REOPEN_BACKOFF: Duration = Duration::from_secs(5);
@@ -24,20 +27,22 @@ pub struct EtcdPort {
 }
 
 impl EtcdPort {
-    /// Serves `socket` with the server that `serve` starts, but only while `identity` shows that the node is a member.
+    /// Serves `sockets` with the server that `serve` starts, but only while `identity` shows that the node is a member.
     pub fn open(
-        socket: TcpListener,
+        sockets: EtcdSockets,
         mut identity: watch::Receiver<Identity>,
-        serve: impl Fn(TcpListener) -> Result<Server, String> + 'static,
+        serve: impl Fn(EtcdSockets) -> Result<Server, String> + 'static,
     ) -> Result<EtcdPort, String> {
-        let address = socket.local_addr().map_err(|error| format!("etcd_addr: {error}"))?;
+        let ports = sockets.iter().map(|(socket, policy)| Ok((socket.local_addr()?, *policy)));
+        let ports: io::Result<Vec<_>> = ports.collect();
+        let ports = ports.map_err(|error| format!("etcd_addr: {error}"))?;
         let is_member = !is_excluded(&identity.borrow());
-        let mut server = is_member.then(|| serve(socket)).transpose()?;
+        let mut server = is_member.then(|| serve(sockets)).transpose()?;
         let (stop, stopped) = oneshot::channel();
         let task = actix::spawn(async move {
             tokio::select! {
                 _ = stopped => {}
-                () = follow_membership(&mut server, address, &mut identity, &serve) => {}
+                () = follow_membership(&mut server, &ports, &mut identity, &serve) => {}
             }
             if let Some(server) = server {
                 server.stop().await;
@@ -62,10 +67,11 @@ impl Drop for EtcdPort {
 /// Stops and starts the server as the node leaves and rejoins its cluster, until the node is gone.
 async fn follow_membership(
     server: &mut Option<Server>,
-    address: SocketAddr,
+    ports: &[(SocketAddr, PortPolicy)],
     identity: &mut watch::Receiver<Identity>,
-    serve: &impl Fn(TcpListener) -> Result<Server, String>,
+    serve: &impl Fn(EtcdSockets) -> Result<Server, String>,
 ) {
+    let (address, _) = ports[0];
     loop {
         let is_open = server.is_some();
         if identity.wait_for(|identity| is_excluded(identity) == is_open).await.is_err() {
@@ -80,7 +86,9 @@ async fn follow_membership(
             let _ = actix::spawn(running.stop()).await;
             continue;
         }
-        match net::bind(&address.to_string()).map_err(|error| error.to_string()).and_then(serve) {
+        let sockets = ports.iter().map(|(at, policy)| Ok((net::bind(&at.to_string())?, *policy)));
+        match sockets.collect::<io::Result<_>>().map_err(|error| error.to_string()).and_then(serve)
+        {
             Ok(started) => *server = Some(started),
             Err(error) => {
                 log::error!("cannot reopen the etcd API on {address}: {error}; retrying");

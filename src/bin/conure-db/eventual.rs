@@ -24,7 +24,8 @@ use conuredb::storage::disk::Disk;
 use conuredb::storage::store::StoreOptions;
 use tokio::time::{sleep, timeout};
 
-use crate::serve::{apply_size_limits, node_options, runtime_of};
+use crate::options::{apply_size_limits, node_options};
+use crate::running::runtime_of;
 
 /// Size limit for the keys and values in one message to another node.
 const MAX_CHUNK_BYTES: usize = 4 << 20;

@@ -4,7 +4,7 @@ use std::fs::{File, TryLockError};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use conuredb::storage::backup::etcd::{EtcdError, FromEtcd, restore_etcd};
+use conuredb::storage::backup::etcd::{Accounts, EtcdError, FromEtcd, import_etcd};
 use conuredb::storage::backup::restore::{NewNode, RestoreError};
 use conuredb::storage::bolt::read::BoltError;
 use conuredb::storage::store::StoreOptions;
@@ -27,7 +27,7 @@ pub fn run(args: &RestoreArgs, source: &Path, out: &mut dyn Write) -> Result<Ver
     let file = open(&path).map_err(Failure::CannotOpen)?;
     let disk = open_target(&args.data_dir)?;
     let node = new_node(&args.node_id)?;
-    match restore_etcd(&disk, StoreOptions::default(), &node, file) {
+    match import_etcd(&disk, StoreOptions::default(), &node, file, !args.no_users) {
         Ok(outcome) => {
             out.write_all(describe_restore(args, &path, &node, &outcome).as_bytes())?;
             Ok(Verdict::Intact)
@@ -60,7 +60,7 @@ pub fn reject_etcd_directory(directory: &Path) -> io::Result<()> {
     }
     Err(io::Error::other(format!(
         "{} is an etcd data directory, which ConureDB cannot use in place. Stop etcd, import its data with \
-         `conure-db restore --from-etcd {} --data-dir NEW_DIR`, and use NEW_DIR",
+         `conure-db restore --from-etcd {} --data-dir NEW_DIR` and this node's name as --node-id, and use NEW_DIR",
         directory.display(),
         shell_quote(directory)
     )))
@@ -102,7 +102,12 @@ fn open(path: &Path) -> Result<File, String> {
     }
 }
 
-fn describe_restore(args: &RestoreArgs, from: &Path, node: &NewNode, outcome: &FromEtcd) -> String {
+fn describe_restore(
+    args: &RestoreArgs,
+    from: &Path,
+    node: &NewNode,
+    (outcome, accounts): &(FromEtcd, Accounts),
+) -> String {
     let FromEtcd { revision, keys, leases, had_users, has_sum } = outcome;
     let no_checksum_note = "          \
         the file has no checksum, so corrupt values are not detected. This is normal for a data directory;\n          \
@@ -121,8 +126,24 @@ fn describe_restore(args: &RestoreArgs, from: &Path, node: &NewNode, outcome: &F
         node.name,
         node.cluster_id,
         if *has_sum { "" } else { no_checksum_note },
-        if *had_users { users_warning } else { "" },
+        if *had_users && args.no_users {
+            users_warning.into()
+        } else {
+            describe_accounts(accounts)
+        },
         node.name,
         shell_quote(&args.data_dir),
     )
+}
+
+fn describe_accounts(Accounts { access, notes, .. }: &Accounts) -> String {
+    let summary = format!(
+        "with {} and {}; authentication is {}",
+        format_count(access.users.len(), "user"),
+        format_count(access.roles.len(), "role"),
+        if access.is_open() { "disabled" } else { "enabled" }
+    );
+    let summary = Some(summary).filter(|_| access.users.len() + access.roles.len() > 0);
+    let warnings = notes.iter().map(|note| format!("WARNING: {note}"));
+    summary.into_iter().chain(warnings).map(|line| format!("          {line}\n")).collect()
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use conuredb::config::{Config, HostPort};
-use conuredb::etcd::{Etcd, EtcdOptions, Server};
+use conuredb::etcd::{Etcd, EtcdOptions, Policy, PortPolicy, Server};
 use conuredb::frontend::Frontend;
 use conuredb::frontend::tls::ClientTls;
 use conuredb::http::Socket;
@@ -20,8 +20,20 @@ pub struct Listeners {
     pub http: Vec<Socket>,
     /// The address of the bare-key API.
     pub bare_addr: Option<SocketAddr>,
-    /// The socket of etcd's API.
-    pub etcd: Option<TcpListener>,
+    /// Whether other nodes learn an HTTP address of this one. If not, it joins its cluster over the peer port.
+    pub advertises_http: bool,
+    pub etcd: Option<(EtcdSockets, EtcdApi)>,
+}
+
+pub type EtcdSockets = Vec<(TcpListener, PortPolicy)>;
+
+/// The options with which etcd's API is served.
+pub struct EtcdApi {
+    /// The advertised client URLs, separated by commas.
+    pub urls: String,
+    pub tls: Option<ClientTls>,
+    pub peers_have_tls: bool,
+    pub policy: Policy,
 }
 
 impl Listeners {
@@ -30,6 +42,7 @@ impl Listeners {
         Listeners {
             http: vec![Socket { listener, tls: tls.map(client_tls) }],
             bare_addr: None,
+            advertises_http: true,
             etcd: None,
         }
     }
@@ -136,7 +149,7 @@ fn warn_about_open_http(config: &Config, is_eventual: bool, has_users: bool) {
     }
 }
 
-fn client_tls(tls: &Arc<Tls>) -> ClientTls {
+pub fn client_tls(tls: &Arc<Tls>) -> ClientTls {
     let verifier = tls.clone();
     ClientTls {
         config: tls.https(),
@@ -169,7 +182,14 @@ pub fn listen(
         bare_addr = Some(listener.local_addr().map_err(|error| error.to_string())?);
         http.push(Socket { listener, tls: tls_if_required() });
     }
-    Ok(Listeners { http, bare_addr, etcd: listen_for_etcd(config)? })
+    let api = EtcdApi {
+        urls: config.etcd_advertise().map(|url| url.to_string()).unwrap_or_default(),
+        tls: tls.map(client_tls),
+        peers_have_tls: tls.is_some(),
+        policy: Policy::default(),
+    };
+    let etcd = listen_for_etcd(config)?.map(|socket| (vec![(socket, PortPolicy::default())], api));
+    Ok(Listeners { http, bare_addr, advertises_http: true, etcd })
 }
 
 /// Binds the socket for etcd's API. If that fails and the API was not explicitly requested, the node continues without
@@ -201,32 +221,35 @@ pub fn etcd_connections(config: &Config) -> usize {
     config.etcd_addr.as_ref().map_or(0, |_| config.limits.max_connections.min(descriptor_share))
 }
 
-/// Serves etcd's API on this socket.
-pub fn serve_etcd(
-    config: &Config,
-    socket: TcpListener,
-    tls: Option<&Arc<Tls>>,
-    frontend: Arc<Frontend>,
-    threads: usize,
-) -> Result<Server, String> {
-    let url = config.etcd_advertise().map(|url| url.to_string()).unwrap_or_default();
-    let addr = socket.local_addr().map_err(|error| error.to_string())?;
-    let options = EtcdOptions {
-        url: url.clone(),
-        max_connections: etcd_connections(config),
-        peers_have_tls: config.tls_dir.is_some(),
-        // Clients expect the waits that follow from etcd's default of one second.
-        election_timeout: Duration::from_secs(1)
-            .clamp(config.raft.election_timeout_min, config.raft.election_timeout_max),
-    };
-    let server = Server::start(Etcd::new(frontend, options, tls.map(client_tls)), socket, threads);
-    let server = server.map_err(|error| format!("etcd_addr: {error}"))?;
-    log::info!("{} serves the etcd API on {addr}, advertised as {url}", config.node_id);
-    Ok(server)
+impl EtcdApi {
+    pub fn serve(
+        &self,
+        config: &Config,
+        sockets: EtcdSockets,
+        frontend: Arc<Frontend>,
+    ) -> Result<Server, String> {
+        let for_clients = sockets.iter().filter(|(_, policy)| !policy.is_for_monitoring);
+        let addrs =
+            for_clients.filter_map(|(socket, _)| Some(socket.local_addr().ok()?.to_string()));
+        let (addr, url) = (addrs.collect::<Vec<_>>().join(", "), &self.urls);
+        let options = EtcdOptions {
+            url: url.clone(),
+            max_connections: etcd_connections(config),
+            peers_have_tls: self.peers_have_tls,
+            // Clients expect the waits that follow from etcd's default of one second.
+            election_timeout: Duration::from_secs(1)
+                .clamp(config.raft.election_timeout_min, config.raft.election_timeout_max),
+        };
+        let etcd = Etcd::new(frontend, options, self.tls.clone()).with_policy(self.policy.clone());
+        let server = Server::start_on_all(etcd, sockets, config.workers);
+        let server = server.map_err(|error| format!("etcd_addr: {error}"))?;
+        log::info!("{} serves the etcd API on {addr}, advertised as {url}", config.node_id);
+        Ok(server)
+    }
 }
 
 /// Binds the first usable address that a setting expands to.
-fn bind(key: &str, addr: &HostPort) -> Result<TcpListener, String> {
+pub fn bind(key: &str, addr: &HostPort) -> Result<TcpListener, String> {
     let mut last_error = None;
     for address in addr.listen_on() {
         match net::bind(&address) {

@@ -2,10 +2,11 @@
 //!
 //! ```text
 //! serve             reads the settings and runs a node (the default without a subcommand)
+//! running           starts and stops a node and its servers
 //! listen            binds the client ports of a node
 //! etcd_port         keeps the etcd port open only while the node is a cluster member
 //! directory_checks  refuses to start a node on the wrong kind of data directory
-//! options           derives the node options that depend on the machine's memory
+//! options           derives the node's options from the settings and the machine's memory
 //! check             verifies a data directory and reports corruption
 //! inspect           dumps the pages and log records of a data directory
 //! offline           opens a data directory read-only for the offline tools
@@ -15,6 +16,7 @@
 //! recover           builds a single-node cluster from a survivor after a permanent loss of quorum
 //! metastore         runs a node with the flags, files and API of metaStore, another key-value store
 //! kvs               runs a node with the configuration file and API of KVS, an eventually consistent store
+//! etcd              runs a node with etcd's flags, variables and configuration file
 //! eventual          starts an eventually consistent store, standalone or alongside a Raft node
 //! workers           chooses the number of threads that serve clients
 //! demo              runs several nodes in this process, with a shell that kills and partitions them
@@ -31,6 +33,7 @@ mod cert;
 mod check;
 mod demo;
 mod directory_checks;
+mod etcd;
 mod etcd_port;
 mod eventual;
 mod from_etcd;
@@ -41,6 +44,7 @@ mod metastore;
 mod offline;
 mod options;
 mod recover;
+mod running;
 mod serve;
 mod workers;
 
@@ -79,6 +83,7 @@ enum Command {
     Recover(recover::Args),
     Metastore(metastore::Args),
     Kvs(kvs::Args),
+    Etcd(etcd::Args),
     Demo(demo::Args),
     Completions(Completions),
     Man(Man),
@@ -100,6 +105,7 @@ fn main() -> ExitCode {
 /// Parses the arguments of this process, and exits if they are invalid.
 fn parse() -> Program {
     let arguments = kvs::insert_subcommand(metastore::arguments(std::env::args_os()));
+    let arguments = etcd::insert_subcommand(arguments);
     let command = metastore::with_usage(ignore_empty_variables(Program::command()), &arguments);
     Program::from_arg_matches(&command.get_matches_from(arguments))
         .unwrap_or_else(|error| error.exit())
@@ -122,6 +128,7 @@ fn run(program: Program) -> ExitCode {
         Some(Command::Recover(args)) => recover::run(&args),
         Some(Command::Metastore(args)) => metastore::run(&args),
         Some(Command::Kvs(args)) => kvs::run(&args),
+        Some(Command::Etcd(args)) => etcd::run(&args),
         Some(Command::Demo(args)) => demo::run(&args),
         Some(Command::Completions(args)) => args.run(Program::command()),
         Some(Command::Man(args)) => args.run(Program::command()),

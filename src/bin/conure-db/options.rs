@@ -1,11 +1,17 @@
-//! Options that depend on both the settings and the machine's memory.
+//! The options of a node and of its servers, derived from the settings and the machine's memory.
 
-use conuredb::config::Config;
+use actix::ArbiterHandle;
+use conuredb::actors::node::{
+    LogOptions, Node, NodeOptions, RaftTiming, Rules, Secret, StoreOptions, Threads,
+    USUAL_CHECKPOINT_ENTRIES,
+};
+use conuredb::codec::MAX_ENCODED_BYTES;
+use conuredb::config::{self, Config};
 use conuredb::env::Random;
 use conuredb::http;
 use conuredb::logs::LogSwitch;
 use conuredb::os::{OsRandom, process};
-use conuredb::types::hash_of;
+use conuredb::types::{NEWEST_LEVEL, Retention, hash_of};
 
 /// Returns the size of the page cache: `configured`, or a quarter of the memory if that is 0. Unused cache takes no memory.
 pub fn cache_bytes(configured: usize) -> usize {
@@ -45,4 +51,74 @@ pub fn http_options(config: &Config, log: LogSwitch) -> http::HttpOptions {
         ..http::HttpOptions::default()
     }
     .fitted_to_memory(process::memory_bytes())
+}
+
+pub fn node_options(config: &Config, consensus: ArbiterHandle) -> NodeOptions {
+    NodeOptions {
+        name: config.node_id.clone(),
+        raft_addr: config.raft_addr.to_string(),
+        raft_advertise_addr: Some(config.raft_advertise().to_string()),
+        http_advertise_addr: config.http_advertise().to_string(),
+        // Set later, once the port is bound.
+        etcd_url: None,
+        founds: config.bootstrap.unwrap_or(!config.join && config.seeds.is_empty()),
+        seeds: config.seeds.iter().map(ToString::to_string).collect(),
+        is_eventual: false,
+        cluster: config.cluster.iter().map(ToString::to_string).collect(),
+        secret: match &config.former_cluster_secret {
+            Some(previous) => secret(config.cluster_secret.as_ref()).after(secret(Some(previous))),
+            None => secret(config.cluster_secret.as_ref()),
+        },
+        newest_level: NEWEST_LEVEL,
+        timing: RaftTiming {
+            heartbeat_interval: config.raft.heartbeat_interval,
+            election_timeout_min: config.raft.election_timeout_min,
+            election_timeout_max: config.raft.election_timeout_max,
+            checkpoint_entries: USUAL_CHECKPOINT_ENTRIES,
+            checkpoint_bytes: config.raft.checkpoint_log_bytes,
+            keep_entries: config.raft.keep_log_entries,
+            snapshot_bytes_per_second: config.raft.snapshot_bytes_per_second,
+            lease_clock_drift: Some(config.raft.lease_clock_drift).filter(|drift| !drift.is_zero()),
+        },
+        retention: Retention {
+            changes: config.storage.history_max_changes,
+            bytes: config.storage.history_max_bytes,
+            age_ms: config.storage.history_age_ms(),
+        },
+        store: StoreOptions { cache_bytes: cache_bytes(config.storage.cache_bytes) },
+        log: LogOptions {
+            segment_bytes: config.storage.log_segment_bytes,
+            // This is not `limits.max_value_bytes`, because the log also holds entries from peers, which may be
+            // configured to accept larger values.
+            max_payload_bytes: MAX_ENCODED_BYTES,
+            nonce: rand::random(),
+            ..LogOptions::default()
+        },
+        rules: Rules {
+            remove_dead_after: Some(config.membership.remove_dead_after)
+                .filter(|after| !after.is_zero()),
+            odd_voters: config.membership.odd_voters,
+            replace_damaged: config.membership.replace_damaged,
+            rejoins: config.membership.rejoin,
+        },
+        threads: Threads::Dedicated { consensus },
+    }
+}
+
+/// Sets the quota, and turns the history limits that the operator set explicitly into hard limits, even if they equal the
+/// defaults.
+pub fn apply_size_limits(node: &Node, config: &Config) {
+    node.set_quota(config.quota_bytes);
+    let is_set = |key: &str| config.origins.contains_key(key);
+    node.fix_history_limits(
+        is_set("storage.history_max_changes"),
+        is_set("storage.history_max_bytes"),
+    );
+}
+
+fn secret(configured_secret: Option<&config::Secret>) -> Secret {
+    configured_secret.map_or_else(Secret::default, |configured_secret| {
+        Secret::new(configured_secret.expose().to_vec())
+            .as_given(configured_secret.expose_literal().to_vec())
+    })
 }

@@ -58,16 +58,20 @@ pub async fn list_members(call: &Call) -> Result<Vec<Member>, Status> {
     let (options, own_id) = (&call.etcd.options, call.state().node_id);
     let scheme = if options.peers_have_tls { "https" } else { "http" };
     let etcd_state = call.frontend().gateway.etcd.borrow().clone();
+    let split = |urls: Option<&String>| {
+        urls.iter().flat_map(|it| it.split(',')).map(String::from).collect()
+    };
     let converted = members.into_iter().map(|member| Member {
         id: member.node_id,
         // etcd's clients recognize a member that has not started by its empty name.
         name: if member.reservation().is_some() { String::new() } else { member.name },
         peer_urls: vec![format!("{scheme}://{}", member.raft_addr)],
         // This node knows its own URL before it has published it to the cluster.
-        client_urls: match member.node_id == own_id {
-            true => vec![options.url.clone()],
-            false => Vec::from_iter(etcd_state.urls.get(&member.node_id).cloned()),
-        },
+        client_urls: split(if member.node_id == own_id {
+            Some(&options.url)
+        } else {
+            etcd_state.urls.get(&member.node_id)
+        }),
         is_learner: !member.voter,
     });
     Ok(converted.collect())

@@ -13,7 +13,7 @@ use crate::types::{
     Key, KeyError, LeaseId, Lifetime, NestedTxn, RangeCompare, RangeOperand, Relation, TxnPart,
 };
 
-/// The maximum number of items in each list of a transaction, as in etcd. A nested transaction has the limit of its
+/// The default limit of items in each list of a transaction, as in etcd. A nested transaction has the limit of its
 /// parent minus the length of the parent's longest list.
 pub const MAX_ITEMS: usize = 128;
 
@@ -71,7 +71,7 @@ fn from_range(request: &RangeRequest) -> Result<TxnPart, Status> {
 }
 
 pub fn from_txn(request: &TxnRequest, call: &Call) -> Result<TxnPart, Status> {
-    let txn = TxnPart::Txn(to_nested_txn(request, MAX_ITEMS, call)?);
+    let txn = TxnPart::Txn(to_nested_txn(request, call.etcd.policy.max_txn_ops, call)?);
     if total_items(request) > MAX_TOTAL_ITEMS {
         return Err(too_many_in_total());
     }

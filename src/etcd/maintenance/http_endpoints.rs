@@ -72,6 +72,12 @@ pub async fn serve(
             Ok(_) => text(StatusCode::OK, "ok"),
             Err(lines) => text(StatusCode::SERVICE_UNAVAILABLE, lines.trim_end()),
         },
+        _ if call.client.is_for_monitoring => {
+            text(StatusCode::NOT_FOUND, "not found: this port serves only /metrics and the probes")
+        }
+        _ if !call.etcd.policy.has_json_gateway => {
+            text(StatusCode::NOT_FOUND, "not found: the JSON gateway is disabled; use gRPC")
+        }
         _ => text(
             StatusCode::NOT_FOUND,
             "not found: this port serves etcd's API over gRPC, and as JSON under /v3/; see docs/ETCD.md for \

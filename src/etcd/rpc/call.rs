@@ -274,6 +274,11 @@ impl Call {
     }
 
     pub async fn write(&self, operation: Operation) -> Result<Outcome, Status> {
+        // Renewals are batched by this server, not by a client.
+        let is_renewal = matches!(operation, Operation::LeaseKeepAliveBatch { .. });
+        if operation.payload_bytes() > self.etcd.policy.max_write_bytes && !is_renewal {
+            return Err(EtcdError::TooLarge.into());
+        }
         let frontend = self.frontend();
         let request = lock(&self.request_hold).take();
         let mut hold = request.unwrap_or_else(|| frontend.admission.hold());

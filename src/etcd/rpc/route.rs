@@ -41,6 +41,8 @@ pub struct Client {
     pub certificate: Option<Arc<ClientCertificate>>,
     /// Whether the client is required to use TLS and does not.
     pub lacks_required_tls: bool,
+    /// Whether the client's port serves only metrics, probes and the version.
+    pub is_for_monitoring: bool,
     /// A signal that closes the connection.
     pub disconnect: Notify,
 }
@@ -53,7 +55,7 @@ pub async fn serve(
     etcd: Arc<Etcd>,
 ) -> Response<Body> {
     let frontend = etcd.frontend.clone();
-    let endpoint = Endpoint::from_path(request.version(), request.uri().path());
+    let endpoint = select_endpoint(&request, &client, &etcd);
     let is_grpc = is_grpc(&request, endpoint);
     let client_request_id = request.headers().get(&REQUEST_ID).and_then(|id| id.to_str().ok());
     let (context, has_client_request_id) = (
@@ -116,6 +118,17 @@ pub async fn serve(
         observation.respond(error_code, elapsed);
     }
     response
+}
+
+/// Returns the endpoint of a request. A call that this port does not serve is treated like any unknown path.
+fn select_endpoint(request: &Request<RequestBody>, client: &Client, etcd: &Etcd) -> Endpoint {
+    let is_disabled = client.is_for_monitoring
+        || !etcd.policy.has_json_gateway && gateway::is_gateway_request(request);
+    match Endpoint::from_path(request.version(), request.uri().path()) {
+        Endpoint::Metrics => Endpoint::Metrics,
+        _ if is_disabled => Endpoint::Plain,
+        endpoint => endpoint,
+    }
 }
 
 /// Resolves with an error when a call must be aborted. A call that waits for other clients has no deadline, and is
@@ -258,6 +271,9 @@ async fn admit(
             CertificateRefusal::Expired(_) => Status::unavailable(refusal.to_string()),
             _ => Status::unauthenticated(refusal.to_string()),
         })?;
+    }
+    if endpoint == Endpoint::Metrics && call.etcd.policy.has_open_metrics {
+        return Ok(());
     }
     let credential = authorization(headers);
     let credentials = || Credentials {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use futures_util::future::select_all;
 use futures_util::stream::FuturesUnordered;
 use http::Request;
 use hyper::body::Incoming;
@@ -20,17 +21,17 @@ use hyper_util::server::graceful::{GracefulShutdown, Watcher};
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Notify, Semaphore, oneshot};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::body::RequestBody;
 use super::http2;
 use super::socket::Socket;
 use super::workers::{Dispatcher, Workers};
-use crate::etcd::Etcd;
 use crate::etcd::coalescing::CoalescingWriter;
 use crate::etcd::rpc::route::{self, Client};
 use crate::etcd::rpc::stream::monitor_leader;
+use crate::etcd::{Etcd, PortPolicy};
 use crate::frontend::tls::{HANDSHAKE_TIMEOUT, certificate_of};
 use crate::metrics::InFlight;
 
@@ -39,6 +40,9 @@ const TLS_HANDSHAKE: u8 = 0x16;
 
 /// The backoff after a failed `accept`, typically because the process is out of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
+
+/// The connections that monitoring ports allow in addition, so that probes pass when clients have used up theirs.
+const MAX_MONITORING_CONNECTIONS: usize = 64;
 
 /// A running server. Dropping it stops the server at once.
 pub struct Server {
@@ -50,20 +54,36 @@ pub struct Server {
 impl Server {
     /// Starts serving an already bound socket with `threads` workers.
     pub fn start(etcd: Etcd, socket: std::net::TcpListener, threads: usize) -> io::Result<Server> {
-        // Accepted connections inherit this option. It disconnects clients that vanish without closing.
-        let stall_timeout = etcd.frontend.options.stall_timeout;
-        SockRef::from(&socket).set_tcp_user_timeout(Some(stall_timeout))?;
-        socket.set_nonblocking(true)?;
+        Server::start_on_all(etcd, vec![(socket, PortPolicy::default())], threads)
+    }
+
+    /// Like `start`, for one or more sockets.
+    #[doc(hidden)]
+    pub fn start_on_all(
+        etcd: Etcd,
+        sockets: Vec<(std::net::TcpListener, PortPolicy)>,
+        threads: usize,
+    ) -> io::Result<Server> {
         let workers = Workers::start(threads)?;
-        let listener = {
+        let max_connections = etcd.options.max_connections.clamp(1, Semaphore::MAX_PERMITS);
+        let [for_clients, for_monitoring] = [max_connections, MAX_MONITORING_CONNECTIONS]
+            .map(|count| Arc::new(Semaphore::new(count)));
+        let mut ports = Vec::new();
+        for (socket, policy) in sockets {
+            // Accepted connections inherit this option. It disconnects clients that vanish without closing.
+            let stall_timeout = etcd.frontend.options.stall_timeout;
+            SockRef::from(&socket).set_tcp_user_timeout(Some(stall_timeout))?;
+            socket.set_nonblocking(true)?;
             let _runtime_guard = workers.first().enter();
-            TcpListener::from_std(socket)?
-        };
+            let permits =
+                if policy.is_for_monitoring { &for_monitoring } else { &for_clients }.clone();
+            ports.push(Port { listener: TcpListener::from_std(socket)?, policy, permits });
+        }
         let (stop, stopped) = oneshot::channel();
         let (finished_sender, finished) = oneshot::channel();
         let dispatcher = workers.dispatcher();
         workers.first().spawn(async move {
-            run(Arc::new(etcd), listener, dispatcher, stopped).await;
+            run(Arc::new(etcd), ports, dispatcher, stopped).await;
             let _ = finished_sender.send(());
         });
         Ok(Server { _workers: workers, stop: Some(stop), finished })
@@ -88,6 +108,7 @@ impl Etcd {
             address,
             certificate: None,
             lacks_required_tls: false,
+            is_for_monitoring: false,
             disconnect: Notify::new(),
         };
         let shutdown = GracefulShutdown::new();
@@ -95,37 +116,55 @@ impl Etcd {
     }
 }
 
+/// A listening socket, and the connection limit that it shares with others.
+struct Port {
+    listener: TcpListener,
+    policy: PortPolicy,
+    permits: Arc<Semaphore>,
+}
+
+impl Port {
+    async fn accept(&self) -> io::Result<(TcpStream, SocketAddr, OwnedSemaphorePermit)> {
+        // An idle port must not keep a permit from the others. Only one task takes permits, and it starts over after each
+        // connection, so the permit is still free afterwards.
+        drop(self.permits.acquire().await);
+        let (stream, from) = self.listener.accept().await?;
+        Ok((stream, from, self.permits.clone().acquire_owned().await.map_err(io::Error::other)?))
+    }
+}
+
 async fn run(
     etcd: Arc<Etcd>,
-    listener: TcpListener,
+    mut ports: Vec<Port>,
     dispatcher: Dispatcher,
     mut stopped: oneshot::Receiver<()>,
 ) {
     let timeouts = &etcd.frontend.options.timeouts;
-    let max_connections = etcd.options.max_connections.clamp(1, Semaphore::MAX_PERMITS);
-    let permits = Arc::new(Semaphore::new(max_connections));
     let connections = GracefulShutdown::new();
     // Connections that have not sent anything yet.
     let mut awaiting_first_byte = FuturesUnordered::new();
     let mut leader_monitor = pin!(monitor_leader(&etcd));
     loop {
+        // The ports take turns at being polled first.
+        ports.rotate_left(1);
         let accepted = async {
-            let permit = permits.clone().acquire_owned().await;
-            (listener.accept().await, permit)
+            let (accepted, index, _) =
+                select_all(ports.iter().map(|it| Box::pin(it.accept()))).await;
+            (accepted, ports[index].policy)
         };
         tokio::select! {
             _ = &mut stopped => break,
             () = &mut leader_monitor => {}
-            (accepted, permit) = accepted => match accepted {
-                Ok((stream, from)) => awaiting_first_byte.push(timeout(timeouts.request, async move {
+            (accepted, policy) = accepted => match accepted {
+                Ok((stream, from, permit)) => awaiting_first_byte.push(timeout(timeouts.request, async move {
                     stream.readable().await?;
                     // Deregister the socket, so that the worker's own runtime polls it.
-                    stream.into_std().map(|stream| (stream, from, permit))
+                    stream.into_std().map(|stream| (stream, from, policy, permit))
                 })),
                 Err(_) => sleep(ACCEPT_BACKOFF).await,
             },
-            Some(readable) = awaiting_first_byte.next() => if let Ok(Ok((stream, from, permit))) = readable {
-                let serving = serve(etcd.clone(), stream, from, connections.watcher());
+            Some(readable) = awaiting_first_byte.next() => if let Ok(Ok((stream, from, policy, permit))) = readable {
+                let serving = serve(etcd.clone(), stream, from, policy, connections.watcher());
                 dispatcher.spawn(async move {
                     serving.await;
                     drop(permit);
@@ -133,7 +172,7 @@ async fn run(
             },
         }
     }
-    drop((listener, awaiting_first_byte));
+    drop((ports, awaiting_first_byte));
     etcd.closing.send_replace(true);
     let _ = timeout(timeouts.shutdown, connections.shutdown()).await;
 }
@@ -142,6 +181,7 @@ async fn serve(
     etcd: Arc<Etcd>,
     stream: std::net::TcpStream,
     address: SocketAddr,
+    policy: PortPolicy,
     shutdown_watcher: Watcher,
 ) {
     let Ok(stream) = TcpStream::from_std(stream) else { return };
@@ -153,17 +193,19 @@ async fn serve(
             address,
             certificate,
             lacks_required_tls: is_remote_plaintext,
+            is_for_monitoring: policy.is_for_monitoring,
             disconnect: Notify::new(),
         })
     };
-    let Some((acceptor, verifier)) = &etcd.tls else {
+    let Some((acceptor, verifier)) = etcd.tls.as_ref().filter(|_| policy.is_tls != Some(false))
+    else {
         return serve_requests(stream, client(None, false), shutdown_watcher, &etcd).await;
     };
     let mut first = [0];
     if !matches!(stream.peek(&mut first).await, Ok(1)) {
         return;
     }
-    if first[0] != TLS_HANDSHAKE {
+    if first[0] != TLS_HANDSHAKE && policy.is_tls.is_none() {
         let is_remote_plaintext = !address.ip().to_canonical().is_loopback();
         return serve_requests(stream, client(None, is_remote_plaintext), shutdown_watcher, &etcd)
             .await;
@@ -171,6 +213,7 @@ async fn serve(
     match timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
         Ok(Ok(stream)) => {
             let certificate = certificate_of(stream.get_ref().1.peer_certificates(), verifier);
+            let certificate = certificate.filter(|_| etcd.policy.certificates_name_users);
             serve_requests(stream, client(certificate, false), shutdown_watcher, &etcd).await;
         }
         // An error of the TLS protocol, as opposed to a client that has left.

@@ -9,7 +9,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Waker, ready};
 
 use prost::Message;
-use tokio::time::{Duration, Instant};
+use tokio::time::Instant;
 use tonic::Status;
 
 use crate::actors::messages::{Batch, ChangeKind, Event, Feed, RequestError, Watch, Watching};
@@ -19,9 +19,6 @@ use crate::etcd::rpc::call::Call;
 use crate::frontend::admission::{MemoryHold, Permit};
 use crate::knobs;
 use crate::types::{KeyRange, Revision};
-
-/// Idle time after which a watch with `progress_notify` receives a progress notification.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Maximum bytes of events in a fragment. Clients that enable fragments accept messages below 2 MiB.
 const FRAGMENT_BYTES: usize = 2 * 1024 * 1024 - 1024;
@@ -114,7 +111,7 @@ impl Watcher {
         permit: Permit,
         waker: Waker,
     ) -> Watcher {
-        let progress_every = create.progress_notify.then_some(PROGRESS_INTERVAL);
+        let progress_every = create.progress_notify.then_some(call.etcd.policy.progress_interval);
         let request = Watch { range, from, previous: create.prev_kv, progress_every };
         Watcher {
             waker,

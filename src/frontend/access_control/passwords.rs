@@ -115,9 +115,7 @@ impl Passwords {
         let verify = move || {
             let started = Instant::now();
             let expected_hash = stored_hash.as_deref().unwrap_or(DUMMY_HASH);
-            let is_match =
-                Argon2::default().verify_password(presented.as_bytes(), expected_hash).is_ok();
-            let is_correct = is_match && stored_hash.is_some();
+            let is_correct = is_match(&presented, expected_hash) && stored_hash.is_some();
             if !is_correct {
                 failures.record_failure(&keys);
                 *guard = Some(Instant::now() + backoff_after(started.elapsed()));
@@ -177,6 +175,14 @@ impl Passwords {
         }
         Ok(guard)
     }
+}
+
+/// Verifies a password. Only users that were imported from etcd have a bcrypt hash.
+fn is_match(password: &str, hash: &str) -> bool {
+    if hash.starts_with("$2") {
+        return bcrypt::verify(password, hash).unwrap_or(false);
+    }
+    Argon2::default().verify_password(password.as_bytes(), hash).is_ok()
 }
 
 fn backoff_after(compute_time: Duration) -> Duration {

@@ -6,7 +6,9 @@ use std::sync::{Arc, OnceLock};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{ResolvesClientCert, Resumption};
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::crypto::{
+    CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
+};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert};
@@ -34,7 +36,7 @@ pub fn no_tls() -> ClientConfig {
 impl Tls {
     /// Returns the client configuration for connections to other nodes.
     pub fn peer_client_config(self: &Arc<Tls>) -> ClientConfig {
-        let mut config = ClientConfig::builder_with_provider(provider())
+        let mut config = ClientConfig::builder_with_provider(self.provider())
             .with_safe_default_protocol_versions()
             .expect("the provider supports TLS 1.2 and 1.3")
             .dangerous()
@@ -77,8 +79,21 @@ impl Tls {
         self.server(Verifier { is_optional: true, ..Verifier::new(self, CertRole::Client) })
     }
 
+    /// Returns the server configuration for client ports as in etcd: with a CA, the handshake requires a certificate.
+    #[doc(hidden)]
+    pub fn strict_https(self: &Arc<Tls>) -> ServerConfig {
+        self.server(Verifier::new(self, CertRole::Client))
+    }
+
+    fn provider(&self) -> Arc<CryptoProvider> {
+        let (mut provider, allowed) =
+            (Arc::unwrap_or_clone(provider()), &self.source.cipher_suites);
+        provider.cipher_suites.retain(|it| allowed.is_empty() || allowed.contains(&it.suite()));
+        Arc::new(provider)
+    }
+
     fn server(self: &Arc<Tls>, verifier: Verifier) -> ServerConfig {
-        let mut config = ServerConfig::builder_with_provider(provider())
+        let mut config = ServerConfig::builder_with_provider(self.provider())
             .with_safe_default_protocol_versions()
             .expect("the provider supports TLS 1.2 and 1.3")
             .with_client_cert_verifier(Arc::new(verifier))
@@ -100,7 +115,7 @@ impl CertResolver {
 
 impl fmt::Debug for CertResolver {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the certificate in {}", self.0.dir.display())
+        write!(f, "the certificate in {}", self.0.source.display())
     }
 }
 
@@ -185,7 +200,7 @@ fn printable(name: Option<String>) -> String {
 
 impl fmt::Debug for Verifier {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the verifier of {} for the role {:?}", self.tls.dir.display(), self.role)
+        write!(f, "the verifier of {} for the role {:?}", self.tls.source.display(), self.role)
     }
 }
 
@@ -232,8 +247,12 @@ impl ServerCertVerifier for Verifier {
 }
 
 impl ClientCertVerifier for Verifier {
+    fn offer_client_auth(&self) -> bool {
+        self.tls.source.ca.is_some()
+    }
+
     fn client_auth_mandatory(&self) -> bool {
-        !self.is_optional
+        self.offer_client_auth() && !self.is_optional
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {

@@ -1,5 +1,4 @@
-//! A node's certificate directory: `ca.crt`, `tls.crt`, `tls.key` and, optionally, `crl.pem`. These are the names in a
-//! Kubernetes TLS secret.
+//! Loading of a node's certificate, key, CAs and revocation lists.
 //!
 //! Parsing is lenient. It accepts Windows line endings, a byte-order mark, indented lines, a chain in any order, and a
 //! key in PKCS#8, PKCS#1 or SEC1.
@@ -15,14 +14,10 @@ use x509_parser::extensions::GeneralName;
 use x509_parser::parse_x509_certificate;
 
 use super::provider;
+use super::source::TlsSource;
 use super::trust::{CertRole, Refusal, Trust};
 use super::user::identity_pem;
 use crate::text::{self, NotText};
-
-const CA: &str = "ca.crt";
-const CERTIFICATE: &str = "tls.crt";
-const KEY: &str = "tls.key";
-const CRL: &str = "crl.pem";
 
 /// The reason why certificate files cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -56,7 +51,7 @@ pub struct Names {
 
 /// The parsed contents of a certificate directory.
 pub struct Files {
-    dir: PathBuf,
+    source: TlsSource,
     /// The contents of the four files, kept to detect changes.
     texts: [String; 4],
     pub certified_key: Arc<CertifiedKey>,
@@ -68,37 +63,42 @@ pub struct Files {
 }
 
 impl Files {
-    pub fn read(dir: &Path) -> Result<Files, TlsError> {
-        Files::parse(
-            dir,
-            [read(dir, CA)?, read(dir, CERTIFICATE)?, read(dir, KEY)?, read_crl(dir)?],
-        )
+    pub fn read(source: &TlsSource) -> Result<Files, TlsError> {
+        let ca = source.ca.as_deref().map(|path| read(source, path)).transpose()?;
+        let (chain, key) = (read(source, &source.certificate)?, read(source, &source.key)?);
+        Files::parse(source, [ca.unwrap_or_default(), chain, key, read_crl(source)?])
     }
 
     /// Returns these files with the directory's current revocation list, if that has changed. Revocations thus take
     /// effect even while another file in the directory is invalid.
     pub fn with_current_crl(&self) -> Result<Option<Files>, TlsError> {
-        let ([ca, certificate, key, previous], list) = (&self.texts, read_crl(&self.dir)?);
+        let ([ca, certificate, key, previous], list) = (&self.texts, read_crl(&self.source)?);
         if list.is_empty() || list == *previous {
             return Ok(None);
         }
-        Files::parse(&self.dir, [ca.clone(), certificate.clone(), key.clone(), list]).map(Some)
+        Files::parse(&self.source, [ca.clone(), certificate.clone(), key.clone(), list]).map(Some)
     }
 
-    fn parse(dir: &Path, texts: [String; 4]) -> Result<Files, TlsError> {
-        let bad = |file: &str, problem: String| TlsError::Bad { path: dir.join(file), problem };
+    fn parse(source: &TlsSource, texts: [String; 4]) -> Result<Files, TlsError> {
+        let bad = |path: &Option<PathBuf>, problem: String| TlsError::Bad {
+            path: path.clone().unwrap_or_default(),
+            problem,
+        };
         let [ca, chain, key, crl] = &texts;
-        let trusted = certificates(ca).map_err(|problem| bad(CA, problem))?;
+        let trusted = if source.ca.is_some() { certificates(ca) } else { Ok(Vec::new()) };
+        let trusted = trusted.map_err(|problem| bad(&source.ca, problem))?;
         let crls = CertificateRevocationListDer::pem_slice_iter(crl.as_bytes());
-        let crls = crls.collect::<Result<Vec<_>, _>>().map_err(|why| bad(CRL, corrupt(&why)))?;
-        let trust = Trust::with_anchors(&trusted).map_err(|why| bad(CA, why.to_string()))?;
-        let trust = trust.with_revocation_lists(&crls).map_err(|why| bad(CRL, why.to_string()))?;
-        let (_, certified_key) =
-            parse_key_pair((&dir.join(CERTIFICATE), chain), (&dir.join(KEY), key))?;
+        let crls =
+            crls.collect::<Result<Vec<_>, _>>().map_err(|why| bad(&source.crl, corrupt(&why)))?;
+        let trust =
+            Trust::with_anchors(&trusted).map_err(|why| bad(&source.ca, why.to_string()))?;
+        let trust =
+            trust.with_revocation_lists(&crls).map_err(|why| bad(&source.crl, why.to_string()))?;
+        let (_, certified_key) = parse_key_pair((&source.certificate, chain), (&source.key, key))?;
         let (expires_at, first_to_expire) =
             first_expiry(&certified_key.cert, &trusted).unwrap_or_default();
         Ok(Files {
-            dir: dir.to_owned(),
+            source: source.clone(),
             texts,
             certified_key: Arc::new(certified_key),
             trust,
@@ -107,9 +107,11 @@ impl Files {
         })
     }
 
-    /// Checks that the certificate is a trusted server certificate for all of the node's hosts.
-    pub fn validate(self, names: &Names) -> Result<Files, TlsError> {
-        let path = || self.dir.join(CERTIFICATE);
+    /// Checks that the certificate is a trusted server certificate for all of the node's hosts. Without `names` it is only
+    /// for clients, which may trust another CA and use any name.
+    pub fn validate(self, names: Option<&Names>) -> Result<Files, TlsError> {
+        let Some(names) = names else { return Ok(self) };
+        let path = || self.source.certificate.clone();
         let refused = |refusal| TlsError::Refused { path: path(), refusal };
         self.trust.check(&self.certified_key.cert, CertRole::Node).map_err(refused)?;
         for host in &names.hosts {
@@ -118,6 +120,12 @@ impl Files {
                     let problem = format!(
                         "is not valid for {host}: the wildcard {wildcard} is too short; use a name with at least two labels \
                          after `*.`, such as {wildcard}.default.svc, or list each host"
+                    );
+                    return Err(TlsError::Bad { path: path(), problem });
+                }
+                if self.source.dir.is_none() {
+                    let problem = format!(
+                        "is not valid for {host}, which this node advertises; issue one that is"
                     );
                     return Err(TlsError::Bad { path: path(), problem });
                 }
@@ -207,11 +215,15 @@ fn short_wildcard(certificate: &CertificateDer<'_>, host: &str) -> Option<String
     is_listed.then_some(wildcard)
 }
 
-fn read(dir: &Path, name: &str) -> Result<String, TlsError> {
-    let path = dir.join(name);
+fn read(files: &TlsSource, path: &Path) -> Result<String, TlsError> {
+    let path = path.to_owned();
     match std::fs::read(&path) {
         Ok(bytes) => decode_text(&bytes, &path),
-        Err(source) => Err(TlsError::Unreadable { path, source }),
+        Err(source) if files.dir.is_some() => Err(TlsError::Unreadable { path, source }),
+        Err(error) => {
+            let problem = format!("cannot be read: {error}; check the path and its permissions");
+            Err(TlsError::Bad { path, problem })
+        }
     }
 }
 
@@ -224,12 +236,13 @@ pub(super) fn decode_text(bytes: &[u8], path: &Path) -> Result<String, TlsError>
 
 /// Reads the revocation lists, or returns an empty string if the file is missing. A file without any list is an error,
 /// since it would silently revoke nothing.
-fn read_crl(dir: &Path) -> Result<String, TlsError> {
-    match read(dir, CRL) {
+fn read_crl(files: &TlsSource) -> Result<String, TlsError> {
+    let Some(path) = &files.crl else { return Ok(String::new()) };
+    match read(files, path) {
         Ok(text) if !text.contains("BEGIN X509 CRL") => {
             let problem =
                 "contains no certificate revocation list: expected -----BEGIN X509 CRL-----";
-            Err(TlsError::Bad { path: dir.join(CRL), problem: problem.to_owned() })
+            Err(TlsError::Bad { path: path.clone(), problem: problem.to_owned() })
         }
         Err(TlsError::Unreadable { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
             Ok(String::new())

@@ -227,9 +227,11 @@ async fn accept_from(root: &Ca, presented: &Leaf, ca: &Ca) -> Result<Opened, Str
     let caller_home = directory(&root.pem, &certificate, &key);
     let names = Names { hosts: Vec::new(), node: String::new() };
     let caller = Arc::new(Tls {
-        dir: caller_home.path().to_owned(),
-        names,
-        files: ArcSwap::from_pointee(Files::read(caller_home.path()).unwrap()),
+        source: TlsSource::in_directory(caller_home.path()),
+        names: Some(names),
+        files: ArcSwap::from_pointee(
+            Files::read(&TlsSource::in_directory(caller_home.path())).unwrap(),
+        ),
         renewals: watch::Sender::new(0),
         node_certificates: NodeCertificates::Rejected,
         rejections: RejectionLog::default(),

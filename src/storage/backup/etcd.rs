@@ -5,15 +5,16 @@
 //! key     all changes since the last compaction    the last change of each key becomes its record
 //! meta    the compacted revision                   with the last change, gives the store's revision
 //! lease   leases and their granted TTLs            leases restart with their full TTL
-//! auth    whether authentication was enabled       reported, so that the operator creates users
+//! auth…   users, roles, and whether they apply     see `accounts`
 //! ```
 //!
-//! Members, alarms, users and roles are not imported. etcd orders changes by revision and the store is filled in key
+//! Members and alarms are not imported. etcd orders changes by revision and the store is filled in key
 //! order, so `external_sort` sorts the keys first, and each value is read when its record is written.
 //!
 //! Revisions continue from etcd's, so that watches can resume. Earlier revisions count as compacted. Lease TTLs start
 //! when the node starts, however much time has passed since the restore (`pause_log_clock`).
 
+mod accounts;
 mod limits;
 
 use std::collections::BTreeMap;
@@ -22,6 +23,7 @@ use std::sync::Arc;
 
 #[doc(hidden)]
 pub use self::LimitViolations as Misfits;
+pub use self::accounts::Accounts;
 pub use self::limits::LimitViolations;
 use self::limits::{LongKeys, describe_large_value};
 use super::external_sort::{ExternalSorter, SortedEntries, ValueLocation};
@@ -57,7 +59,7 @@ pub struct FromEtcd {
     pub revision: Revision,
     pub keys: u64,
     pub leases: u64,
-    /// Whether etcd had authentication enabled. The new store does not.
+    /// Whether etcd had authentication enabled.
     pub had_users: bool,
     /// Whether the file ends with a checksum. Without one, a corrupt value is not detected.
     pub has_sum: bool,
@@ -85,13 +87,24 @@ impl From<BoltError> for RestoreError {
     }
 }
 
-/// Imports an etcd snapshot into an empty data directory. After an error the directory is empty again.
+/// Imports the keys and leases of an etcd snapshot into an empty data directory. After an error the directory is empty again.
 pub fn restore_etcd(
     disk: &Arc<dyn Disk>,
     options: StoreOptions,
     node: &NewNode,
-    mut snapshot: impl Read + Seek,
+    snapshot: impl Read + Seek,
 ) -> Result<FromEtcd, RestoreError> {
+    import_etcd(disk, options, node, snapshot, false).map(|(summary, _)| summary)
+}
+
+/// Like [`restore_etcd`], and also imports users and roles if `with_accounts`.
+pub fn import_etcd(
+    disk: &Arc<dyn Disk>,
+    options: StoreOptions,
+    node: &NewNode,
+    mut snapshot: impl Read + Seek,
+    with_accounts: bool,
+) -> Result<(FromEtcd, Accounts), RestoreError> {
     prepare_directory(disk)?;
     let read_error = |source| BoltError::Read { offset: 0, source };
     if file::is_backup(&mut snapshot).map_err(read_error)? {
@@ -102,6 +115,8 @@ pub fn restore_etcd(
     initialize_directory(disk, node, || {
         let sorted = sort_keys(disk, &mut file)?;
         let had_users = is_auth_enabled(&mut file)?;
+        let accounts =
+            if with_accounts { Accounts::read(&mut file, had_users)? } else { Accounts::default() };
         let mut importer = Importer {
             leases: read_leases(&mut file)?,
             staging: StagingStore::begin(disk, options, 0)?,
@@ -112,20 +127,13 @@ pub fn restore_etcd(
         };
         importer.import_keys(sorted.keys)?;
         importer.import_leases(node.now_ms)?;
-        importer.finish(node)?;
+        importer.finish(node, &accounts)?;
         let Importer { staging, leases, revision, keys, .. } = importer;
         staging.move_into_place()?;
         let is_eventual = false;
-        Ok((
-            FromEtcd {
-                revision,
-                keys,
-                leases: leases.len() as u64,
-                had_users,
-                has_sum: has_checksum,
-            },
-            is_eventual,
-        ))
+        let leases = leases.len() as u64;
+        let summary = FromEtcd { revision, keys, leases, had_users, has_sum: has_checksum };
+        Ok(((summary, accounts), is_eventual))
     })
 }
 
@@ -323,7 +331,7 @@ impl<F: Read + Seek> Importer<F> {
     }
 
     /// Writes the metadata and makes the store durable.
-    fn finish(&mut self, node: &NewNode) -> Result<(), StorageError> {
+    fn finish(&mut self, node: &NewNode, accounts: &Accounts) -> Result<(), StorageError> {
         let mut metadata = KvMetadata {
             applied: Some(BOOTSTRAP_LOG_ID),
             raised: NEWEST_LEVEL - FIRST_LEVEL,
@@ -335,6 +343,7 @@ impl<F: Read + Seek> Importer<F> {
         let mut txn = self.staging.store.begin();
         let membership = [&layout::encode_log_id(BOOTSTRAP_LOG_ID)[..], &node.membership].concat();
         txn.put(kv::SYSTEM, kv::MEMBERSHIP, &membership)?;
+        kv::store_access(&mut txn, &accounts.access)?;
         pause_log_clock(&mut txn, node.now_ms)?;
         metadata.put(&mut txn);
         txn.commit()?;

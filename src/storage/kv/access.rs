@@ -9,7 +9,7 @@ use super::batch::Batch;
 use super::layout::{self, BadBytes};
 use super::{Kv, LEASE_KEYS, SYSTEM, bad_value, leases};
 use crate::codec;
-use crate::storage::engine::Snapshot;
+use crate::storage::engine::{Snapshot, WriteTxn};
 use crate::storage::error::StorageError;
 use crate::types::{Access, AccessChange, KeyRange, LEASE_CLOCK_LEVEL, LeaseId, NotOwner, Outcome};
 
@@ -24,6 +24,15 @@ pub(super) fn load(state: &Snapshot) -> Result<Arc<Access>, StorageError> {
     decoded
         .map(Arc::new)
         .map_err(|_| bad_value(BadBytes("the access table (users and roles) cannot be decoded")))
+}
+
+pub(in crate::storage) fn store_access(
+    txn: &mut WriteTxn<'_>,
+    access: &Access,
+) -> Result<(), StorageError> {
+    let encoded = codec::encode(access)
+        .map_err(|_| bad_value(BadBytes("the access table (users and roles) cannot be encoded")))?;
+    txn.put(SYSTEM, ACCESS_KEY, &encoded).map(drop)
 }
 
 fn owner_key(id: LeaseId) -> Vec<u8> {
@@ -44,11 +53,7 @@ impl Batch<'_> {
         if let Err(refusal) = Arc::make_mut(&mut self.access).change_at(change, now_ms, level) {
             return Ok(Outcome::AccessRefused(refusal));
         }
-        let encoded = codec::encode(&*self.access);
-        let encoded = encoded.map_err(|_| {
-            bad_value(BadBytes("the access table (users and roles) cannot be encoded"))
-        })?;
-        self.txn.put(SYSTEM, ACCESS_KEY, &encoded)?;
+        store_access(&mut self.txn, &self.access)?;
         if let Some(removed) =
             before.users.keys().find(|name| !self.access.users.contains_key(*name))
         {

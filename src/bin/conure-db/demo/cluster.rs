@@ -24,7 +24,7 @@ use super::journal;
 use super::links::Links;
 use crate::cert;
 use crate::listen::{Listeners, open_tls};
-use crate::serve::{NodeSetup, RunningNode};
+use crate::running::{NodeSetup, RunningNode};
 
 /// Timeout for the cluster to form, and for a killed node to release its directory.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);

@@ -68,7 +68,7 @@ pub fn token_id(hash: &TokenHash) -> String {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct User {
     pub roles: Vec<String>,
-    /// The Argon2 hash, including salt and cost parameters.
+    /// The Argon2 hash, or a bcrypt hash that was imported from etcd, including salt and cost parameters.
     pub password: Option<String>,
     /// The rate limit in requests per second on each node, if any.
     pub rate: Option<NonZeroU32>,

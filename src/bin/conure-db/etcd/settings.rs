@@ -1,0 +1,183 @@
+//! The translation of etcd's flags into a node's settings, and etcd's defaults for them.
+
+use std::time::Duration;
+
+use conuredb::config::{Cli, Config, ConfigError};
+use conuredb::etcd::Policy;
+use conuredb::storage::engine::IS_ROCKSDB;
+use conuredb::types::MAX_TTL_MS;
+
+use super::flags::Treatment;
+use super::values::{Value, Values};
+
+const DEFAULTS: [(&str, &str); 6] = [
+    ("quota_bytes", if IS_ROCKSDB { "0" } else { "2GiB" }),
+    ("limits.max_value_bytes", "1536KiB"),
+    // etcd keeps history until it is compacted. These are the highest values, so only the quota and the disk limit it.
+    ("storage.history_max_changes", "1073741824"),
+    ("storage.history_max_bytes", "1024GiB"),
+    ("exit_when_removed", "true"),
+    ("log_format", "json"),
+];
+
+/// The listen addresses that etcd's URLs replace. Their variables are ignored, because the container image sets them.
+const REPLACED: &str = "raft_addr http_addr etcd_addr";
+
+/// The settings that would contradict etcd's flags, or need an advertised HTTP address.
+const UNAVAILABLE: &str = "raft_advertise_addr http_advertise_addr etcd_advertise_url https_addr bare_http_addr tls_dir \
+    cluster seeds bootstrap join eventual follower_mode";
+
+const MIB: u64 = 1 << 20;
+
+/// The range of `limits.max_value_bytes`.
+const MIN_REQUEST_BYTES: u64 = 1 << 10;
+const MAX_REQUEST_BYTES: u64 = 64 * MIB;
+
+/// etcd raises a shorter interval to this one.
+const MIN_PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Returns the node's settings, except for its addresses.
+pub fn config(values: &Values) -> Result<Config, String> {
+    let mut cli =
+        Cli { set: values.settings.clone(), defaults: defaults(values)?, ..Cli::default() };
+    for value in values.iter() {
+        if let Treatment::Setting(key) = value.flag.treatment {
+            cli.set.extend(convert(value, values)?.map(|text| (key.to_owned(), text)));
+        }
+    }
+    let mut config = Config::load(&cli).map_err(|mut errors| {
+        errors.0.iter_mut().for_each(|error| name_etcd_flags(error, values));
+        errors.to_string()
+    })?;
+    let replaced = REPLACED.split(' ').filter(|key| cli.set.iter().any(|(set, _)| set == key));
+    let mut conflicts = UNAVAILABLE.split(' ').chain(replaced);
+    if let Some((key, origin)) = conflicts.find_map(|key| config.origins.get_key_value(key)) {
+        return Err(format!("{origin}: {key} cannot be set in etcd mode; use etcd's flags"));
+    }
+    config.warnings.extend(values.warnings.clone());
+    if values
+        .get("max-request-bytes")
+        .is_some_and(|it| it.number().is_ok_and(|it| it > MAX_REQUEST_BYTES))
+    {
+        config.warnings.push("--max-request-bytes is lowered to the maximum of 64 MiB".into());
+    }
+    Ok(config)
+}
+
+/// Returns the options of the etcd API.
+pub fn policy(values: &Values, config: &Config) -> Result<Policy, String> {
+    let mut policy = Policy::default();
+    policy.max_write_bytes = config.limits.max_value_bytes;
+    policy.has_open_metrics = true;
+    policy.has_json_gateway = values.text("enable-grpc-gateway") != Some("false");
+    policy.certificates_name_users = values.is_on("client-cert-auth");
+    if let Some(value) = values.get("max-txn-ops") {
+        policy.max_txn_ops = value.number()? as usize;
+    }
+    let longest = Duration::from_millis(MAX_TTL_MS);
+    if let Some(seconds @ 1..) = values.get("auth-token-ttl").map(Value::number).transpose()? {
+        policy.token_ttl = Duration::from_secs(seconds).min(longest);
+    }
+    let interval = values.get("watch-progress-notify-interval").map(Value::duration).transpose()?;
+    if let Some(interval) = interval.filter(|interval| !interval.is_zero()) {
+        policy.progress_interval = interval.clamp(MIN_PROGRESS_INTERVAL, longest);
+    }
+    Ok(policy)
+}
+
+/// Returns the number of revisions that automatic compaction keeps, if it is by revision.
+pub fn kept_revisions(values: &Values) -> Result<Option<u64>, String> {
+    let is_by_revision = compacts_by_revision(values)?;
+    let retention = values.get("auto-compaction-retention").filter(|_| is_by_revision);
+    Ok(retention.map(Value::number).transpose()?.filter(|count| *count > 0))
+}
+
+fn compacts_by_revision(values: &Values) -> Result<bool, String> {
+    match values.get("auto-compaction-mode") {
+        Some(mode) if mode.text == "revision" => Ok(true),
+        Some(mode) if mode.text != "periodic" => Err(mode.invalid("periodic or revision")),
+        _ => Ok(false),
+    }
+}
+
+fn defaults(values: &Values) -> Result<Vec<(String, String)>, String> {
+    let name = values.text("name").unwrap_or("default");
+    let mut defaults = DEFAULTS.map(|(key, text)| (key, text.to_owned())).to_vec();
+    defaults.extend([("node_id", "default".into()), ("data_dir", format!("{name}.etcd"))]);
+    defaults.extend(values.is_on("debug").then(|| ("log_level", "debug".into())));
+    defaults.extend(values.text("host-whitelist").map(|any| ("http_hosts", any.into())));
+    if let Some(value) = values.get("max-request-bytes") {
+        // A log segment must hold the largest entry.
+        let needed_bytes = (request_bytes(value)? + MIB).next_multiple_of(MIB);
+        let bytes = needed_bytes.max(Config::default().storage.log_segment_bytes);
+        defaults.push(("storage.log_segment_bytes", bytes.to_string()));
+    }
+    Ok(defaults.into_iter().map(|(key, text)| (key.to_owned(), text)).collect())
+}
+
+fn request_bytes(value: &Value) -> Result<u64, String> {
+    Ok(value.number()?.clamp(MIN_REQUEST_BYTES, MAX_REQUEST_BYTES))
+}
+
+/// Returns a flag's value in the syntax of its setting, or `None` if the default applies.
+fn convert(value: &Value, values: &Values) -> Result<Option<String>, String> {
+    let text = &*value.text;
+    Ok(Some(match (value.flag.name, text) {
+        ("heartbeat-interval" | "election-timeout", _) => format!("{}ms", value.number()?),
+        ("quota-backend-bytes" | "max-request-bytes", "0") => return Ok(None),
+        ("quota-backend-bytes", _) if text.parse::<i64>().is_ok_and(i64::is_negative) => "0".into(),
+        ("max-request-bytes", _) => request_bytes(value)?.to_string(),
+        ("auto-compaction-retention", _) if compacts_by_revision(values)? => return Ok(None),
+        ("auto-compaction-retention", _) if value.number().is_ok() => format!("{text}h"),
+        ("auto-compaction-retention" | "warning-unary-request-duration", _) => {
+            format!("{}ms", value.duration()?.as_millis())
+        }
+        ("log-level", "dpanic" | "panic" | "fatal") => "error".into(),
+        ("log-format", "console") => "text".into(),
+        _ => text.into(),
+    }))
+}
+
+/// Makes an error name the flags of etcd that its settings came from.
+fn name_etcd_flags(error: &mut ConfigError, values: &Values) {
+    let rename = |key: &'static str, origin: &mut String| {
+        if let Some(value) = values.iter().find(|it| it.flag.treatment == Treatment::Setting(key)) {
+            origin.clone_from(&value.origin);
+        }
+    };
+    match error {
+        ConfigError::BadValue { key, origin, .. } | ConfigError::Duplicate { key, origin } => {
+            rename(key, origin)
+        }
+        ConfigError::Conflict { keys, .. } => {
+            keys.iter_mut().for_each(|(key, origin)| rename(key, origin))
+        }
+        _ => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::values::tests::read;
+    use super::*;
+
+    fn configured(line: &str) -> Config {
+        config(&read(line).unwrap()).unwrap()
+    }
+
+    #[test]
+    fn values_have_etcd_units() {
+        let age = |line| configured(line).storage.history_max_age.as_secs();
+        assert_eq!(age("--auto-compaction-retention=2"), 7_200);
+        assert_eq!(age("--auto-compaction-retention=1h30m"), 5_400);
+        assert_eq!(age("--auto-compaction-retention=0"), 0);
+        let by_revision = "--auto-compaction-retention=9 --auto-compaction-mode=revision";
+        assert_eq!(age(by_revision), 0);
+        assert_eq!(kept_revisions(&read(by_revision).unwrap()), Ok(Some(9)));
+        assert_eq!(configured("--quota-backend-bytes=0").quota_bytes, configured("").quota_bytes);
+        assert_eq!(configured("--quota-backend-bytes -1").quota_bytes, 0);
+        assert_eq!(configured("--election-timeout=5000").raft.election_timeout_max.as_secs(), 10);
+        assert_eq!(configured("--max-request-bytes=104857600").limits.max_value_bytes, 64 << 20);
+        assert!(configured("--name=a").data_dir.ends_with("a.etcd"));
+    }
+}

@@ -1,0 +1,213 @@
+//! A node that is connected to the real disk, network and clock, with its servers.
+//!
+//! Threads: the main thread runs the actix system (the membership and HTTP actors), HTTP workers serve requests, one
+//! thread runs Raft and the peer connections, and the log, storage, checkpoint, watch and scrub actors have a thread
+//! each (docs/design/consensus.md, "Threading model").
+
+use std::io;
+use std::sync::Arc;
+
+use actix::{Actor, Addr, Arbiter};
+use actix_web::dev::{Server, ServerHandle};
+use conuredb::actors::OnFatal;
+use conuredb::actors::http::HttpActor;
+use conuredb::actors::messages::internal::Close;
+use conuredb::actors::node::{Environment, Node};
+use conuredb::actors::peer::net::Network;
+use conuredb::config::Config;
+use conuredb::frontend::Frontend;
+use conuredb::logs::LogSwitch;
+use conuredb::metrics::Metrics;
+use conuredb::os::seeds::HttpSeeds;
+use conuredb::os::tls::Tls;
+use conuredb::os::{OsClock, OsRandom, process};
+use conuredb::storage::disk::Disk;
+use conuredb::{http, threads};
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+
+use crate::etcd_port::EtcdPort;
+use crate::eventual::{CompanionStore, EventualSettings, single_node_options, start_replication};
+use crate::listen::Listeners;
+use crate::options::{apply_size_limits, http_options, node_options};
+
+/// The resources of a node on this machine, and its handler for fatal errors.
+pub struct NodeSetup {
+    pub disk: Arc<dyn Disk>,
+    pub listeners: Listeners,
+    /// The process-wide logger.
+    pub log: LogSwitch,
+    pub network: Arc<dyn Network>,
+    pub tls: Option<Arc<Tls>>,
+    pub eventual: Option<EventualSettings>,
+    /// The disk of the eventually consistent store that runs alongside the node's own.
+    pub companion_disk: Option<Arc<dyn Disk>>,
+    pub on_fatal: OnFatal,
+}
+
+/// A running node with its servers and threads.
+pub struct RunningNode {
+    pub node: Node,
+    pub metrics: Arc<Metrics>,
+    http: Option<HttpServer>,
+    etcd: Option<EtcdPort>,
+    consensus: Arbiter,
+    companion: Option<CompanionStore>,
+}
+
+impl RunningNode {
+    /// Starts a node in the actix system of this thread. The caller must have chosen `config.workers`.
+    pub async fn start(config: &Config, setup: NodeSetup) -> Result<RunningNode, String> {
+        let to_message = |error: &dyn std::fmt::Display| error.to_string();
+        let disk = setup.disk;
+        let metrics = Arc::new(Metrics::new(env!("CARGO_PKG_VERSION")));
+        metrics.sample_by(process::sampler(disk.clone()));
+        let consensus = Arbiter::new();
+        let env = Environment {
+            disk,
+            network: setup.network,
+            clock: Arc::new(OsClock),
+            random: Arc::new(OsRandom),
+            seeds: Arc::new(HttpSeeds {
+                tls: setup.tls.clone(),
+                secret: config
+                    .cluster_secret
+                    .as_ref()
+                    .map_or_else(Vec::new, |it| it.expose().to_vec()),
+            }),
+            runtime: runtime_of(&consensus).await?,
+            metrics: metrics.clone(),
+            on_fatal: setup.on_fatal,
+        };
+        let options = node_options(config, consensus.handle());
+        let mut options =
+            if setup.eventual.is_some() { single_node_options(options) } else { options };
+        options.etcd_url = setup.listeners.etcd.as_ref().map(|(_, api)| api.urls.clone());
+        if !setup.listeners.advertises_http {
+            options.http_advertise_addr.clear();
+            options.seeds = config.seeds.iter().map(|seed| seed.at.to_string()).collect();
+        }
+        let is_read_only = setup.eventual.as_ref().is_some_and(|settings| settings.is_read_only);
+        let started = Node::start(options.clone(), env.clone()).await;
+        let mut node = started.map_err(|error| to_message(&error))?;
+        apply_size_limits(&node, config);
+        node.start_scrub(config.storage.scrub_bytes_per_second);
+        if let Some(settings) = setup.eventual {
+            let replica = settings.into_replica_options(config);
+            start_replication(&mut node, &options, replica, "/members/sync", setup.tls.as_ref())
+                .await?;
+        }
+        let companion = match setup.companion_disk {
+            Some(disk) => Some(
+                CompanionStore::start(config, disk, &env, node.gateway(), setup.tls.as_ref())
+                    .await?,
+            ),
+            None => None,
+        };
+
+        if let Some(tls) = &setup.tls {
+            actix::spawn(tls.clone().follow(metrics.clone()));
+        }
+        let bare_addr = setup.listeners.bare_addr;
+        let options =
+            http::HttpOptions { bare_addr, is_read_only, ..http_options(config, setup.log) };
+        let frontend = Arc::new(Frontend::new(node.gateway(), metrics.clone(), options.clone()));
+        let etcd = setup.listeners.etcd.map(|(sockets, api)| {
+            let (config, frontend) = (config.clone(), frontend.clone());
+            EtcdPort::open(sockets, node.identity(), move |sockets| {
+                api.serve(&config, sockets, frontend.clone())
+            })
+        });
+        let etcd = etcd.transpose()?;
+        let mut state = http::State::from_frontend(frontend);
+        if node.replica_admin().is_none() {
+            state = state.with_relay(node.relay());
+        }
+        if let Some(companion) = &companion {
+            let options = http::HttpOptions { takes_any_bytes: true, bare_addr: None, ..options };
+            let (gateway, metrics) = (companion.node.gateway(), companion.metrics.clone());
+            state = state.with_eventual(Frontend::new(gateway, metrics, options));
+        }
+        let companion_admin =
+            companion.as_ref().and_then(|companion| companion.node.replica_admin());
+        let state = state.with_replica_admins(node.replica_admin(), companion_admin);
+        let sockets = Some(setup.listeners.http).filter(|sockets| !sockets.is_empty());
+        let server = sockets.map(|sockets| http::server(state, sockets, config.workers));
+        let http = server.transpose().map_err(|error| to_message(&error))?.map(HttpServer::spawn);
+        Ok(RunningNode { node, metrics, http, etcd, consensus, companion })
+    }
+
+    pub fn has_users(&self) -> bool {
+        !self.node.gateway().security.access().is_open()
+    }
+
+    /// Shuts down gracefully: completes the requests in flight, transfers leadership, and persists the state.
+    pub async fn close(self) {
+        self.node.end_watches().await;
+        if let Some(companion) = &self.companion {
+            companion.node.end_watches().await;
+        }
+        let etcd = async {
+            if let Some(etcd) = self.etcd {
+                etcd.stop().await;
+            }
+        };
+        let http = async {
+            if let Some(http) = self.http {
+                let _ = http.actor.send(Close).await;
+                let _ = http.task.await;
+            }
+        };
+        tokio::join!(http, etcd);
+        if let Some(companion) = self.companion {
+            companion.close().await;
+        }
+        self.node.close().await;
+        self.consensus.stop();
+    }
+
+    /// Stops the node as if its process had died: its ports close and its threads stop abruptly. The caller must then
+    /// stop this thread's actix system, which stops the rest: the HTTP workers and the membership actor.
+    pub async fn kill(self) {
+        self.consensus.stop();
+        drop(self.etcd);
+        let threads = self.node.kill();
+        if let Some(http) = self.http {
+            http.handle.stop(false).await;
+            let _ = http.task.await;
+        }
+        for thread in threads.into_iter().chain([self.consensus]) {
+            // The join fails if the thread panicked, in which case it has also exited.
+            let _ = thread.join();
+        }
+    }
+}
+
+struct HttpServer {
+    actor: Addr<HttpActor>,
+    handle: ServerHandle,
+    /// Resolves when the server has stopped.
+    task: JoinHandle<io::Result<()>>,
+}
+
+impl HttpServer {
+    fn spawn(server: Server) -> HttpServer {
+        let handle = server.handle();
+        HttpServer {
+            actor: HttpActor::new(handle.clone()).start(),
+            handle,
+            task: actix::spawn(server),
+        }
+    }
+}
+
+/// Names an arbiter's thread `consensus`, and returns its runtime.
+pub async fn runtime_of(arbiter: &Arbiter) -> Result<Handle, String> {
+    let (sender, runtime) = oneshot::channel();
+    arbiter.spawn_fn(move || {
+        threads::name(c"consensus");
+        drop(sender.send(Handle::current()));
+    });
+    runtime.await.map_err(|_| "cannot start the consensus thread".to_owned())
+}

@@ -1,0 +1,48 @@
+//! The behaviour that etcd's flags control, for `conure-db etcd`. The defaults are those of an ordinary node.
+
+use std::time::Duration;
+
+use super::kv::convert::MAX_ITEMS;
+use crate::frontend::access_control::tokens;
+
+/// The options of a server.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Policy {
+    /// The maximum number of items in each list of a transaction.
+    pub max_txn_ops: usize,
+    /// The maximum size of the keys and values of a write.
+    pub max_write_bytes: usize,
+    /// The interval of progress notifications on an idle watch. The default is the one that Kubernetes' installers set.
+    pub progress_interval: Duration,
+    pub token_ttl: Duration,
+    /// Whether `/metrics` needs no login.
+    pub has_open_metrics: bool,
+    pub has_json_gateway: bool,
+    /// Whether the common name of a client certificate authenticates a user.
+    pub certificates_name_users: bool,
+}
+
+impl Default for Policy {
+    fn default() -> Policy {
+        Policy {
+            max_txn_ops: MAX_ITEMS,
+            max_write_bytes: usize::MAX,
+            progress_interval: Duration::from_secs(5),
+            token_ttl: tokens::DEFAULT_TTL,
+            has_open_metrics: false,
+            has_json_gateway: true,
+            certificates_name_users: true,
+        }
+    }
+}
+
+/// The options of one listening socket.
+#[derive(Debug, Clone, Copy, Default)]
+#[non_exhaustive]
+pub struct PortPolicy {
+    /// Whether the port speaks TLS. If `None`, a server with a certificate accepts both, but plaintext only from loopback.
+    pub is_tls: Option<bool>,
+    /// Whether the port serves only metrics, probes and the version.
+    pub is_for_monitoring: bool,
+}

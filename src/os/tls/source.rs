@@ -1,0 +1,37 @@
+//! The locations of a certificate's files: fixed names in one directory, or separate paths as in etcd's flags.
+
+use std::path::{Path, PathBuf};
+
+/// The files of one certificate, and the cipher suites that it is used with.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct TlsSource {
+    pub certificate: PathBuf,
+    pub key: PathBuf,
+    /// Without a CA, no certificate is trusted.
+    pub ca: Option<PathBuf>,
+    pub crl: Option<PathBuf>,
+    /// The allowed cipher suites, or all if empty. A protocol version without any is disabled.
+    pub cipher_suites: Vec<rustls::CipherSuite>,
+    /// The `tls_dir`, if the files are in one. Only then may the revocation list be missing.
+    pub(super) dir: Option<PathBuf>,
+}
+
+impl TlsSource {
+    /// Returns the files of a `tls_dir`, which have the names of a Kubernetes TLS secret.
+    pub(super) fn in_directory(dir: &Path) -> TlsSource {
+        TlsSource {
+            certificate: dir.join("tls.crt"),
+            key: dir.join("tls.key"),
+            ca: Some(dir.join("ca.crt")),
+            crl: Some(dir.join("crl.pem")),
+            cipher_suites: Vec::new(),
+            dir: Some(dir.to_owned()),
+        }
+    }
+
+    /// Returns the path that messages name.
+    pub(super) fn display(&self) -> std::path::Display<'_> {
+        self.dir.as_ref().unwrap_or(&self.certificate).display()
+    }
+}
