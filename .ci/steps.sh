@@ -73,8 +73,8 @@ step_python_lints() {
     cd tests/charts || exit
     pip install --quiet --disable-pip-version-check --requirement requirements.txt
     local sources=(. ../patroni.py ../api)
-    ruff check --quiet --no-cache --config pyproject.toml "${sources[@]}"
-    ruff format --quiet --no-cache --config pyproject.toml --check "${sources[@]}"
+    ruff check --quiet --no-cache --config pyproject.toml "${sources[@]}" ../installers
+    ruff format --quiet --no-cache --config pyproject.toml --check "${sources[@]}" ../installers
     mypy --no-error-summary --cache-dir="$WORK/mypy" "${sources[@]}"
 }
 
@@ -271,8 +271,20 @@ step_containers() {
     tests/compose.sh "$RELEASE"
 }
 
-step_charts() {
+needs_namespaces() {
     unshare --mount --net --pid --fork true 2>/dev/null || skip 'namespaces cannot be created (they need root)'
+}
+
+step_installers() {
+    needs go ip etcdctl
+    needs_namespaces
+    needs_kubernetes
+    build_debug
+    tests/installers.sh "$DEBUG"
+}
+
+step_charts() {
+    needs_namespaces
     needs_kubernetes
     build_release
     tests/charts.sh "$RELEASE" rehearsal.py

@@ -80,7 +80,7 @@ fn next_operation(
     leads: bool,
     checks: &mut CheckState,
 ) -> Result<Option<Operation>, StorageError> {
-    let own = if leads { context.space.retention(context.retention) } else { context.retention };
+    let own = context.space.retention(context.retention);
     let state = context.reader.snapshot();
     let effective = state.retention()?;
     if effective != own && checks.logged != Some(effective) {
