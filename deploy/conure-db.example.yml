@@ -124,6 +124,10 @@
 # The size of the store from which writes that grow it are refused, at least 1MiB. 0 means no limit.
 #quota_bytes: 0
 
+# The keys that encrypt data files and backups, one per line: from a file outside data_dir, or from a program.
+#encryption_key_file: /etc/conuredb/key
+#encryption_key_command: vault kv get -field=key secret/conuredb
+
 # ── Limits per node ─────────────────────────────────────────────────────────────────────────────────────────────────
 
 limits:

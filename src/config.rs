@@ -134,6 +134,10 @@ pub struct Config {
     pub workers: usize,
     /// The size of the store from which writes that grow it are refused; 0 for no limit.
     pub quota_bytes: u64,
+    /// The file with the keys that encrypt data files and backups.
+    pub encryption_key_file: Option<PathBuf>,
+    /// The program that prints those keys, with its arguments.
+    pub encryption_key_command: Option<String>,
     pub limits: Limits,
     pub timeouts: Timeouts,
     pub raft: RaftSettings,
@@ -312,6 +316,8 @@ impl Default for Config {
             log_slow_request: Duration::from_secs(1),
             workers: 0,
             quota_bytes: 0,
+            encryption_key_file: None,
+            encryption_key_command: None,
             limits: Limits::default(),
             timeouts: Timeouts::default(),
             raft: RaftSettings {
@@ -358,7 +364,7 @@ impl Config {
 
     /// Returns the keys of all settings, in display order.
     pub fn keys() -> impl Iterator<Item = &'static str> {
-        settings::SETTINGS.iter().map(|setting| setting.key)
+        settings::all().map(|setting| setting.key)
     }
 
     /// Returns the source of `key`'s value, for messages.

@@ -61,6 +61,8 @@ macro_rules! metrics {
             pub(crate) traffic: Traffic,
             /// The terms in which a leader became known.
             pub(crate) leaders_seen: kinds::Counter,
+            /// The id of the key that encrypts this node's files, for `/status`.
+            pub(crate) encryption_key_id: OnceLock<String>,
             $(#[doc = $help] pub $field: kinds::type_of!($kind),)*
         }
 
@@ -76,6 +78,7 @@ macro_rules! metrics {
                     peers: Peers::new(add),
                     traffic: Traffic::default(),
                     leaders_seen: kinds::Counter::default(),
+                    encryption_key_id: OnceLock::new(),
                     $($field: kinds::$kind(add, $name, $help),)*
                     process: ProcessMetrics::new(add, &mut process_registry),
                     sampler: OnceLock::new(),

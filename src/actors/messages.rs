@@ -36,6 +36,8 @@ use tokio::time::Instant;
 
 #[doc(hidden)]
 pub use self::WatchStream as Tell;
+#[doc(hidden)]
+pub use self::backup::Backups;
 pub use self::backup::{Backup, Chunks, EtcdFile, TakeBackup, TakeEtcdFile};
 pub(crate) use self::reservation::Reservation;
 pub use self::security::Security;

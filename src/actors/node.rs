@@ -29,8 +29,8 @@ pub use self::arbiters::Threads;
 pub use self::environment::Environment;
 use super::log::LogActor;
 use super::membership::MembershipActor;
-use super::messages::Gateway;
 use super::messages::relay::Relay;
+use super::messages::{Backups, Gateway};
 use super::peer::TaskOwner;
 use super::raft::actor::RaftActor;
 use super::raft::members::recover::describe_gap;
@@ -40,6 +40,7 @@ use super::space::Space;
 use super::storage::StorageActor;
 use super::watch::WatchActor;
 use crate::metrics::Metrics;
+use crate::storage::encryption::Keyring;
 use crate::storage::error::StorageError;
 use crate::storage::identity::{Identity, IdentityError, Standing};
 use crate::storage::kv::KvReader;
@@ -85,6 +86,14 @@ pub struct NodeOptions {
     /// The membership changes that this node may make or request automatically.
     pub rules: Rules,
     pub threads: Threads,
+}
+
+/// The means by which a node protects its data outside the cluster.
+#[doc(hidden)]
+#[derive(Clone, Default)]
+pub struct Protection {
+    /// The keys of backups. [`Environment::disk`] must use the same.
+    pub keys: Keyring,
 }
 
 /// The reason why a node failed to start.
@@ -135,6 +144,7 @@ impl NodeError {
 pub struct Node {
     gateway: Gateway,
     relay: Relay,
+    backups: Backups,
     reader: KvReader,
     identity: watch::Receiver<Identity>,
     raft_addr: String,
@@ -163,6 +173,12 @@ impl Node {
     /// Returns the relay to the other members, for `http::State::with_relay`.
     pub fn relay(&self) -> Relay {
         self.relay.clone()
+    }
+
+    /// Returns the handle for `http::State::with_backups`.
+    #[doc(hidden)]
+    pub fn backups(&self) -> Backups {
+        self.backups.clone()
     }
 
     /// Returns a reader of all trees of this node's store, for comparing the data of different nodes.

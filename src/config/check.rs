@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::error::{ConfigError, ConfigErrors};
-use super::{Config, HostPort};
+use super::{Config, HostPort, paths};
 
 /// The space that a log record may need in addition to its value: the key, the entry's other fields, and headers.
 const RECORD_OVERHEAD_BYTES: u64 = 1024 * 1024;
@@ -155,6 +155,10 @@ pub fn check(config: &Config, errors: &mut Vec<ConfigError>) {
     }
     let given_twice = [
         (
+            ["encryption_key_file", "encryption_key_command"],
+            config.encryption_key_file.is_some() && config.encryption_key_command.is_some(),
+        ),
+        (
             ["cluster_secret", "cluster_secret_file"],
             config.cluster_secret.is_some() && config.cluster_secret_file.is_some(),
         ),
@@ -165,6 +169,19 @@ pub fn check(config: &Config, errors: &mut Vec<ConfigError>) {
     ];
     for (keys, _) in given_twice.iter().filter(|(_, is_twice)| *is_twice) {
         conflict(keys, "the secret is given twice".to_owned(), "remove one of them");
+    }
+
+    if config
+        .encryption_key_file
+        .as_ref()
+        .is_some_and(|file| paths::is_inside(file, &config.data_dir))
+    {
+        conflict(
+            &["encryption_key_file", "data_dir"],
+            "the key is inside the data directory, so every copy of the data would contain it"
+                .to_owned(),
+            "keep the key elsewhere, preferably on another device",
+        );
     }
 
     let segment_bytes = config.storage.log_segment_bytes;

@@ -164,6 +164,14 @@ pub struct Cli {
     #[arg(long, value_name = "SIZE")]
     pub quota_bytes: Option<String>,
 
+    /// File with the keys that encrypt data files and backups, one per line; the first is in use [default: none]
+    #[arg(long, value_name = "PATH")]
+    pub encryption_key_file: Option<String>,
+
+    /// Program that prints the encryption keys, with its arguments; run once at startup, without a shell
+    #[arg(long, value_name = "COMMAND")]
+    pub encryption_key_command: Option<String>,
+
     /// Set any setting by its key, such as limits.max_value_bytes=1MiB; repeatable
     #[arg(long, value_name = "KEY=VALUE", value_parser = key_and_value)]
     pub set: Vec<(String, String)>,
@@ -217,6 +225,8 @@ impl Cli {
             ("log_slow_request", &self.log_slow_request),
             ("workers", &self.workers),
             ("quota_bytes", &self.quota_bytes),
+            ("encryption_key_file", &self.encryption_key_file),
+            ("encryption_key_command", &self.encryption_key_command),
         ];
         let top_level = top_level.into_iter().filter_map(|(key, text)| {
             let flag = format!("--{}", key.replace('_', "-"));

@@ -7,7 +7,7 @@
 use config::{Map, Source, Value, ValueKind};
 
 use super::error::{ConfigError, ConfigErrors};
-use super::settings::{SETTINGS, find};
+use super::settings::{self, find};
 use super::{Config, HostPort, check, elections, paths, variables, yaml};
 use crate::text;
 
@@ -74,7 +74,7 @@ fn add_table(
     entries.sort_by(|(a, _), (b, _)| a.cmp(b));
     for (name, value) in entries {
         let key = format!("{section}{name}");
-        let is_section = || SETTINGS.iter().any(|s| s.key.starts_with(&format!("{key}.")));
+        let is_section = || settings::all().any(|s| s.key.starts_with(&format!("{key}.")));
         match value.kind {
             ValueKind::Table(inner) if find(&key).is_none() => {
                 add_table(layer, &format!("{key}."), inner, origin, errors);
@@ -134,7 +134,7 @@ pub fn merge(layers: Vec<Layer>, mut errors: Vec<ConfigError>) -> Result<Config,
     let merged =
         merged.unwrap_or_else(|why| unreachable!("merging in-memory layers cannot fail: {why}"));
     let mut config = Config::default();
-    for setting in SETTINGS {
+    for setting in settings::all() {
         let Some(value) = lookup(&merged, setting.key) else { continue };
         let origin = value.origin().unwrap_or("default").to_owned();
         let warning_count = config.warnings.len();
@@ -200,7 +200,7 @@ fn nearest(key: &str) -> Option<&'static str> {
     if let Some((_, key)) = SYNONYMS.iter().find(|(word, _)| *word == wanted) {
         return Some(key);
     }
-    let mut keys = SETTINGS.iter().map(|setting| setting.key);
+    let mut keys = settings::all().map(|setting| setting.key);
     keys.clone().find(|known| letters(known) == wanted || letters(last(known)) == wanted).or_else(
         || keys.find(|known| known.len() > 4 && strsim::levenshtein(&letters(known), &wanted) <= 2),
     )

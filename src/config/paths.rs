@@ -54,6 +54,18 @@ pub fn holds_node(literal: &str) -> bool {
     !literal.is_empty() && Path::new(literal).join(IDENTITY_FILE).is_file()
 }
 
+/// Returns whether `path` is `directory` or lies inside it. Links are followed as far as the paths exist.
+pub fn is_inside(path: &Path, directory: &Path) -> bool {
+    let resolve = |path: &Path| {
+        let path = std::path::absolute(path).ok()?;
+        path.ancestors()
+            .find_map(|base| Some(base.canonicalize().ok()?.join(path.strip_prefix(base).ok()?)))
+    };
+    resolve(path)
+        .zip(resolve(directory))
+        .is_some_and(|(path, directory)| path.starts_with(directory))
+}
+
 /// Trims a path, and refuses it if it is probably not meant literally.
 fn path(literal: &str) -> Result<PathBuf, Problem> {
     let path = text::unquoted(literal);

@@ -7,7 +7,7 @@ use std::fmt::{self, Write};
 use std::path::PathBuf;
 
 use super::Config;
-use super::settings::SETTINGS;
+use super::settings;
 use super::value::Yaml;
 
 impl Config {
@@ -20,7 +20,7 @@ impl Config {
 
     fn write_yaml(&self, yaml: &mut String) -> fmt::Result {
         let mut section = "";
-        for setting in SETTINGS {
+        for setting in settings::all() {
             let (parent, name) = setting.key.split_once('.').unwrap_or(("", setting.key));
             if parent != section {
                 writeln!(yaml, "{parent}:")?;

@@ -4,7 +4,7 @@ use std::io::Write;
 
 use clap::Parser;
 
-use super::settings::SETTINGS;
+use super::settings;
 use super::*;
 
 mod encodings;
@@ -316,7 +316,7 @@ fn printed_configuration_round_trips() {
         let printed = config.to_yaml();
         let again = load(&printed, &[], &[]).unwrap();
         let values =
-            |config: &Config| SETTINGS.iter().map(|s| (s.show)(config)).collect::<Vec<_>>();
+            |config: &Config| settings::all().map(|s| (s.show)(config)).collect::<Vec<_>>();
         assert_eq!(values(&again), values(&config), "{printed}");
         assert_eq!(again.bootstrap, config.bootstrap);
     }
@@ -355,7 +355,7 @@ fn secret_file_is_read_and_missing_files_are_reported() {
 fn every_top_level_setting_has_a_flag() {
     use clap::CommandFactory;
     Cli::command().debug_assert();
-    for setting in SETTINGS.iter().filter(|setting| !setting.key.contains('.')) {
+    for setting in settings::all().filter(|setting| !setting.key.contains('.')) {
         let flag = setting.key.replace('_', "-");
         let known = Cli::command().get_arguments().any(|arg| arg.get_long() == Some(&flag));
         assert!(known, "--{flag}");

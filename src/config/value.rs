@@ -202,6 +202,16 @@ pub fn log_filter(raw: &ValueKind, warnings: &mut Vec<Problem>) -> Result<String
     }
 }
 
+/// Parses a program and its arguments, quoted as for a shell.
+pub fn command(raw: &ValueKind) -> Result<String, Problem> {
+    let command = literal(raw)?;
+    match shlex::split(command).as_deref() {
+        None => Err("has an unclosed quote".to_owned()),
+        Some([]) => Err("is empty".to_owned()),
+        Some(_) => Ok(command.to_owned()),
+    }
+}
+
 pub fn follower_mode(raw: &ValueKind) -> Result<FollowerMode, Problem> {
     match text(raw)?.to_ascii_lowercase().as_str() {
         "forward" => Ok(FollowerMode::Forward),

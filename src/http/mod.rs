@@ -69,9 +69,9 @@ use actix_web::{App, HttpRequest, HttpServer, web};
 use bytes::Bytes;
 
 use super::frontend::access_control::ClientCertificate;
-use crate::actors::messages::Gateway;
 use crate::actors::messages::relay::Relay;
 use crate::actors::messages::replica::ReplicaAdmin;
+use crate::actors::messages::{Backups, Gateway};
 use crate::frontend::tls::{self, ClientTls, ClientVerifier};
 use crate::frontend::{Frontend, access_control, access_log, admission, host, options, trace};
 use crate::metrics::{InFlight, Metrics};
@@ -96,6 +96,7 @@ pub struct State {
     eventual: Option<Box<State>>,
     replica_admin: Option<ReplicaAdmin>,
     relay: Option<Relay>,
+    backups: Backups,
 }
 
 impl Deref for State {
@@ -121,6 +122,7 @@ impl State {
             eventual: None,
             replica_admin: None,
             relay: None,
+            backups: Backups::default(),
             frontend,
         }
     }
@@ -149,6 +151,15 @@ impl State {
             state.replica_admin = eventual;
         }
         self
+    }
+
+    /// Connects the backups of this node's main store, and of the store that [`State::with_eventual`] has added.
+    #[doc(hidden)]
+    pub fn with_backups(mut self, own: Backups, eventual: Option<Backups>) -> State {
+        if let Some((state, backups)) = self.eventual.as_mut().zip(eventual) {
+            state.backups = backups;
+        }
+        State { backups: own, ..self }
     }
 
     /// Enables the parameter `node`: this server relays such requests to other members, and answers theirs.

@@ -95,7 +95,11 @@ fn client(
     resolved_host: Option<(&str, SocketAddr)>,
 ) -> Result<Client, String> {
     // Connect to nodes directly, ignoring proxy settings in the environment.
-    let mut http = Client::builder().connect_timeout(CONNECT_TIMEOUT).tcp_nodelay(true).no_proxy();
+    let mut http = Client::builder()
+        .http1_only()
+        .connect_timeout(CONNECT_TIMEOUT)
+        .tcp_nodelay(true)
+        .no_proxy();
     if let Some((host, via)) = resolved_host {
         http = http.resolve(&host.to_ascii_lowercase(), via);
     }

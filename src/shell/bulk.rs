@@ -27,8 +27,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const WRITE_BUFFER_BYTES: usize = 64 * 1024;
 
 impl Session {
-    pub(super) async fn backup(&self, file: FileArg, read: ReadOptions) -> Result<(), Failure> {
-        let mut backup = self.client.backup(read).await?;
+    pub(super) async fn backup(
+        &self,
+        file: FileArg,
+        read: ReadOptions,
+        is_plain: bool,
+    ) -> Result<(), Failure> {
+        let mut backup = match is_plain {
+            true => self.client.plain_backup(read).await?,
+            false => self.client.backup(read).await?,
+        };
         let (file, mut out) = open_output(file).await?;
         let (progress, mut len_bytes) = (Progress::new("backup", None), 0);
         while let Some(chunk) = backup.chunk().await? {

@@ -122,6 +122,7 @@ pub enum Command {
     },
     /// Saves a backup of the whole store.
     Backup {
+        is_plain: bool,
         file: FileArg,
         read: ReadOptions,
     },

@@ -249,7 +249,7 @@ impl Session {
                 self.client.transfer(&id).await?;
                 self.print_message("OK")
             }
-            Command::Backup { file, read } => self.backup(file, read).await,
+            Command::Backup { file, read, is_plain } => self.backup(file, read, is_plain).await,
             Command::Export { prefix, file, writer } => self.export(prefix, file, writer).await,
             Command::Import(options)
                 if options.file == FileArg::Stdio && self.mode != Mode::OneShot =>

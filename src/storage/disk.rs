@@ -57,6 +57,11 @@ pub trait Disk: Send + Sync + 'static {
 
     /// Returns the location of `name` (the full path on a real disk), for messages only.
     fn locate(&self, name: &str) -> String;
+
+    /// Returns whether this disk encrypts files, in which case a flipped bit garbles 16 bytes.
+    fn is_encrypted(&self) -> bool {
+        false
+    }
 }
 
 /// An open file. All I/O is positional, so readers need no lock.

@@ -22,7 +22,10 @@ pub(super) const NEW_FILE: &str = "identity.new";
 const MAGIC: [u8; 8] = *b"CONUREID";
 pub(super) const VERSION: u8 = 1;
 /// The format version for an eventually consistent store.
-pub(super) const EVENTUAL_VERSION: u8 = 2;
+const EVENTUAL_VERSION: u8 = 2;
+/// Added to either version while the directory may contain encrypted files.
+const ENCRYPTED_INCREMENT: u8 = 2;
+pub(super) const NEWEST_VERSION: u8 = EVENTUAL_VERSION + ENCRYPTED_INCREMENT;
 /// The size of all fields except the name: magic, version, status, name length, cluster id, node id and checksum.
 const FIXED_BYTES: usize = 8 + 1 + 1 + 2 + 16 + 8 + 4;
 /// Maximum size of the file.
@@ -78,7 +81,7 @@ pub enum IdentityError {
     )]
     Damaged { file: String, what: &'static str },
     #[error(
-        "{file} has format version {found}, but this release reads only up to version {EVENTUAL_VERSION}; run \
+        "{file} has format version {found}, but this release reads only up to version {NEWEST_VERSION}; run \
          the newer release"
     )]
     Version { file: String, found: u8 },
@@ -115,7 +118,12 @@ impl Identity {
         }
         let mut bytes = vec![0; len as usize];
         handle.read_at(0, &mut bytes).map_err(io)?;
-        decode(&bytes, &file).map(Some)
+        let identity = decode(&bytes, &file)?;
+        if bytes[MAGIC.len()] > EVENTUAL_VERSION && !disk.is_encrypted() {
+            let message = "the data directory is encrypted; pass --encryption-key-file or --encryption-key-command";
+            return Err(io(io::Error::other(message)));
+        }
+        Ok(Some(identity))
     }
 
     /// Decodes the contents of an identity file. Returns `None` if they are invalid.
@@ -131,7 +139,7 @@ impl Identity {
     /// Replaces the identity, durably.
     pub fn store(&self, disk: &Arc<dyn Disk>) -> Result<(), IdentityError> {
         let write = || -> io::Result<()> {
-            let bytes = encode(self);
+            let bytes = encode(self, disk.is_encrypted());
             let file = disk.open(NEW_FILE)?;
             file.set_len(0)?;
             file.write_at(0, &bytes)?;
@@ -143,10 +151,19 @@ impl Identity {
     }
 }
 
-fn encode(identity: &Identity) -> Vec<u8> {
+/// Returns whether the identity file has the version of an encrypted directory. [`Identity::load`] reports any errors.
+pub(super) fn says_encrypted(disk: &dyn Disk) -> bool {
+    let mut version = [0];
+    disk.list().is_ok_and(|names| names.iter().any(|name| name == FILE))
+        && disk.open(FILE).and_then(|file| file.read_at(MAGIC.len() as u64, &mut version)).is_ok()
+        && version[0] > EVENTUAL_VERSION
+}
+
+fn encode(identity: &Identity, is_encrypted: bool) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(FIXED_BYTES + identity.name.len());
     bytes.extend(MAGIC);
-    bytes.push(if identity.is_eventual { EVENTUAL_VERSION } else { VERSION });
+    let version = if identity.is_eventual { EVENTUAL_VERSION } else { VERSION };
+    bytes.push(if is_encrypted { version + ENCRYPTED_INCREMENT } else { version });
     bytes.push(identity.standing as u8);
     bytes.extend((identity.name.len() as u16).to_le_bytes());
     bytes.extend(identity.cluster_id.0.to_le_bytes());
@@ -163,7 +180,7 @@ fn decode(bytes: &[u8], file: &str) -> Result<Identity, IdentityError> {
         return Err(corrupt("not an identity file"));
     }
     let version = field(8..9)?[0];
-    if ![VERSION, EVENTUAL_VERSION].contains(&version) {
+    if !(VERSION..=NEWEST_VERSION).contains(&version) {
         return Err(IdentityError::Version { file: file.into(), found: version });
     }
     let (content, checksum) =
@@ -192,7 +209,7 @@ fn decode(bytes: &[u8], file: &str) -> Result<Identity, IdentityError> {
         node_id: u64::from_le_bytes(array(field(28..36)?)),
         cluster_id: ClusterId(u128::from_le_bytes(array(field(12..28)?))),
         standing: status,
-        is_eventual: version == EVENTUAL_VERSION,
+        is_eventual: [EVENTUAL_VERSION, NEWEST_VERSION].contains(&version),
     })
 }
 
@@ -219,13 +236,15 @@ mod tests {
     fn identity_round_trips() {
         let eventual = Identity { is_eventual: true, ..identity() };
         for identity in [identity(), eventual] {
-            assert_eq!(decode(&encode(&identity), "f").unwrap(), identity);
+            for is_encrypted in [false, true] {
+                assert_eq!(decode(&encode(&identity, is_encrypted), "f").unwrap(), identity);
+            }
         }
     }
 
     #[test]
     fn every_flipped_bit_and_truncation_is_detected() {
-        let bytes = encode(&identity());
+        let bytes = encode(&identity(), false);
         for bit in 0..bytes.len() * 8 {
             let mut corrupt = bytes.clone();
             corrupt[bit / 8] ^= 1 << (bit % 8);

@@ -49,6 +49,7 @@
 //! kv              the replicated state machine: keys, history, leases and users
 //! engine          selects the engine under `kv`: `store`, or `rocks` with the feature `rocksdb`
 //! backup          snapshot streams and backup files
+//! encryption      encryption of data files and backups
 //! bolt            etcd's database file format
 //! identity        the file that names the node and its cluster
 //! reserve         disk space set aside for when the disk is full
@@ -62,6 +63,8 @@ pub mod backup;
 pub mod bolt;
 mod btree;
 pub mod disk;
+#[doc(hidden)]
+pub mod encryption;
 #[doc(hidden)]
 pub mod engine;
 pub mod error;

@@ -30,7 +30,7 @@ pub fn all() -> [Versions; 5] {
     [
         versions(
             "identity",
-            widen(identity::VERSION)..=widen(identity::EVENTUAL_VERSION),
+            widen(identity::VERSION)..=widen(identity::NEWEST_VERSION),
             [identity::VERSION; 2].map(widen),
         ),
         single("log-….seg", LOG_VERSION),

@@ -61,6 +61,8 @@ mod catch_up;
 mod clocks;
 mod corruption;
 mod edge_cases;
+#[cfg(not(feature = "rocksdb"))]
+mod encryption;
 mod examples;
 mod expiry;
 mod formats;
@@ -85,6 +87,7 @@ mod recover;
 mod retention;
 mod stream;
 mod tls;
+mod tools;
 mod txn;
 mod users;
 mod watch;

@@ -1,19 +1,13 @@
 //! Recovery from permanent quorum loss: the data of a surviving node becomes a new cluster.
 
-use std::collections::BTreeMap;
-use std::path::PathBuf;
-use std::process::Output;
-
 use conuredb::types::Condition;
 
 use crate::cluster::Cluster;
-use crate::harness::{Node, conure_db, run, until};
+use crate::harness::{Node, until};
+use crate::tools::{files_in, tool};
 
 async fn recover(arguments: &[&str]) -> (Option<i32>, String) {
-    let mut command = conure_db();
-    command.arg("recover").args(arguments);
-    let Output { status, stdout, stderr } = run(command).await;
-    (status.code(), String::from_utf8([stdout, stderr].concat()).expect("valid UTF-8"))
+    tool(&[&["recover"], arguments].concat()).await
 }
 
 #[tokio::test]
@@ -42,19 +36,7 @@ async fn survivor_becomes_new_cluster_with_all_received_writes() {
     for node in &mut cluster.nodes {
         node.kill();
     }
-    let files = || -> BTreeMap<_, _> {
-        let (mut files, mut folders) = (BTreeMap::new(), vec![PathBuf::from(from)]);
-        while let Some(folder) = folders.pop() {
-            for entry in std::fs::read_dir(folder).unwrap() {
-                let path = entry.unwrap().path();
-                match path.is_dir() {
-                    true => folders.push(path),
-                    false => drop(files.insert(path.clone(), std::fs::read(path).unwrap())),
-                }
-            }
-        }
-        files
-    };
+    let files = || files_in(from.as_ref());
     let before = files();
     let (code, output) = recover(&["--data-dir", from, "--into", into]).await;
     assert_eq!(code, Some(1), "{output}");

@@ -1,13 +1,15 @@
 //! Data shared by the tests of the documentation and of the example configuration file.
 
 /// Settings that have no default value. They are documented in words or by an example.
-pub const WITHOUT_DEFAULT: [&str; 17] = [
+pub const WITHOUT_DEFAULT: [&str; 19] = [
     "admin_token_file",
     "bare_http_addr",
     "bootstrap",
     "cluster",
     "cluster_secret",
     "cluster_secret_file",
+    "encryption_key_command",
+    "encryption_key_file",
     "etcd_advertise_url",
     "former_cluster_secret",
     "former_cluster_secret_file",

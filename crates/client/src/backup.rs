@@ -65,7 +65,20 @@ impl Client {
     /// # }
     /// ```
     pub async fn backup(&self, read: ReadOptions) -> Result<Backup, ClientError> {
-        let call = &Call::get(Target::at("/backup").read_params(read));
+        self.download(&Call::get(Target::at("/backup").read_params(read))).await
+    }
+
+    /// Like [`Client::backup`], but the backup is unencrypted even if the server has an encryption key.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Client::backup`].
+    pub async fn plain_backup(&self, read: ReadOptions) -> Result<Backup, ClientError> {
+        self.download(&Call::get(Target::at("/backup").read_params(read).param("plain", b"true")))
+            .await
+    }
+
+    async fn download(&self, call: &Call) -> Result<Backup, ClientError> {
         let attempt = |server: String, _| async move {
             let response = self.open_response(&server, call).await?;
             Backup::from_response(server, response).map_err(Failure::permanent)

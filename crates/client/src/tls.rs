@@ -75,7 +75,8 @@ pub fn crypto() -> rustls::crypto::CryptoProvider {
 pub fn builder(tls: &Tls, servers: &Servers) -> Result<ClientBuilder, ClientError> {
     // reqwest uses the process-wide default provider. If the application has installed one, it is kept.
     let _ = crypto().install_default();
-    let mut builder = reqwest::Client::builder();
+    // Another crate may enable HTTP/2 in reqwest, which would put all requests on one connection.
+    let mut builder = reqwest::Client::builder().http1_only();
     let trusted = tls.ca.as_deref().map(reqwest::Certificate::from_pem_bundle).transpose();
     match trusted.map_err(ClientError::Setup)? {
         Some(trusted) => builder = builder.tls_certs_only(trusted),

@@ -4,6 +4,7 @@ use actix::prelude::*;
 use bytes::Bytes;
 
 use super::{Read, RequestError, Trace};
+use crate::storage::encryption::{Keyring, stream};
 use crate::types::{ClusterId, LogId, Revision};
 
 /// Requests a snapshot of the whole store in the backup format (docs/FORMAT.md).
@@ -40,3 +41,16 @@ pub struct TakeEtcdFile {
 /// The response to [`TakeEtcdFile`]: a function that scans the store to compute the file's length, and returns it with
 /// the chunks. The state stays pinned until both the function and the chunks are dropped.
 pub type EtcdFile = Box<dyn FnOnce() -> Result<(u64, Chunks), RequestError> + Send>;
+
+/// The HTTP layer's handle on a node's backups.
+#[derive(Clone, Default)]
+pub struct Backups {
+    pub(crate) keys: Keyring,
+}
+
+impl Backups {
+    /// Encrypts a backup file if the node has a key.
+    pub(crate) fn encrypt(&self, chunks: Chunks) -> Chunks {
+        stream::encrypt(chunks, self.keys.clone())
+    }
+}

@@ -10,13 +10,13 @@ use tokio::time::Instant;
 
 use super::arbiters::start_actor;
 use super::open::{self, Opened};
-use super::{Environment, Node, NodeError, NodeOptions, Threads};
+use super::{Environment, Node, NodeError, NodeOptions, Protection, Threads};
 use crate::actors::OnFatal;
 use crate::actors::identity_store::IdentityStore;
 use crate::actors::log::LogActor;
 use crate::actors::membership::discovery::DiscoveryTargets;
 use crate::actors::membership::{ForeignPeer, MembershipActor, MembershipOptions};
-use crate::actors::messages::{Gateway, Security};
+use crate::actors::messages::{Backups, Gateway, Security};
 use crate::actors::peer::dial::Dialer;
 use crate::actors::peer::handshake::PeerInfo;
 use crate::actors::peer::listener::PeerServer;
@@ -49,6 +49,19 @@ const RESERVE_SEGMENTS: u64 = 2;
 impl Node {
     /// Starts a node. On return it responds to peers and requests; its status shows whether it is ready to serve them.
     pub async fn start(options: NodeOptions, env: Environment) -> Result<Node, NodeError> {
+        Node::start_protected(options, env, Protection::default()).await
+    }
+
+    #[doc(hidden)]
+    pub async fn start_protected(
+        options: NodeOptions,
+        env: Environment,
+        protection: Protection,
+    ) -> Result<Node, NodeError> {
+        if let Some(id) = protection.keys.current_id() {
+            log::info!("data files and backups are encrypted with key {id}");
+            let _ = env.metrics.encryption_key_id.set(id.to_string());
+        }
         let Opened { identity, log, log_writer, kv } =
             open::open_releasing_reserve(&options, &env)?;
         let reserve_bytes = RESERVE_SEGMENTS * options.log.segment_bytes;
@@ -66,7 +79,7 @@ impl Node {
         let actors = Actors { log, storage, watch, raft, membership };
         startup.start_peer_server(listener, &context, &actors);
         let gateway = gateway(&context, &actors, subscriptions);
-        Ok(startup.into_node(context, actors, gateway))
+        Ok(startup.into_node(context, actors, gateway, Backups { keys: protection.keys }))
     }
 }
 
@@ -338,12 +351,19 @@ impl Startup {
         self.spawner.spawn(server.run(listener));
     }
 
-    fn into_node(self, context: Arc<Context>, actors: Actors, gateway: Gateway) -> Node {
+    fn into_node(
+        self,
+        context: Arc<Context>,
+        actors: Actors,
+        gateway: Gateway,
+        backups: Backups,
+    ) -> Node {
         let Actors { log, storage, watch, raft, membership } = actors;
         let raft_addr = self.info.borrow().raft_addr.clone();
         Node {
             gateway,
             relay: relay::new(&context),
+            backups,
             reader: self.reader,
             identity: self.identity,
             raft_addr,

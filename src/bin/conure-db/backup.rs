@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read};
+use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, UNIX_EPOCH};
@@ -14,12 +14,15 @@ use conuredb::os::{OsClock, OsRandom};
 use conuredb::storage::TreeId;
 use conuredb::storage::backup::file::{BackupError, BackupHeader, Contents, verify};
 use conuredb::storage::backup::restore::{NewNode, RestoreError, Restored, restore};
+use conuredb::storage::encryption::Keyring;
+use conuredb::storage::encryption::stream::{self, Decryptor};
 use conuredb::storage::store::StoreOptions;
 use conuredb::text::{self, NotText};
 use conuredb::types::{ClusterId, MAX_NODE_NAME_BYTES};
 use serde_json::{Value, json};
 
 use crate::from_etcd;
+use crate::keys::KeySource;
 use crate::offline::{
     Failure, Verdict, data_dir, format_count, format_size, open_target, run_tool, tree_name,
 };
@@ -41,6 +44,8 @@ pub struct VerifyArgs {
     /// Print the result as one JSON object
     #[arg(long)]
     json: bool,
+    #[command(flatten)]
+    keys: KeySource,
 }
 
 /// Restore a backup into the data directory of a new single-node cluster
@@ -72,6 +77,8 @@ pub struct RestoreArgs {
     /// With --from-etcd, leave out users and roles, so that authentication is off
     #[arg(long, conflicts_with = "from")]
     pub no_users: bool,
+    #[command(flatten)]
+    pub keys: KeySource,
 }
 
 #[derive(clap::Args)]
@@ -94,8 +101,9 @@ fn node_name(text: &str) -> Result<String, String> {
 
 pub fn run_verify(args: &VerifyArgs) -> ExitCode {
     run_tool(|out| {
-        let opened = open(&args.file).map_err(|error| read_error(&args.file, error));
-        let verified = opened.and_then(|reader| match verify(reader) {
+        let keys = args.keys.load()?;
+        let opened = open(&args.file, &keys).map_err(|error| read_error(&args.file, error));
+        let verified = opened.and_then(|input| match verify_input(&args.file, input, &keys) {
             Err(BackupError::Read { offset, source }) => {
                 Err(format!("{} at byte {offset}", read_error(&args.file, source)))
             }
@@ -107,10 +115,7 @@ pub fn run_verify(args: &VerifyArgs) -> ExitCode {
                 return Err(Failure::CannotOpen(reason));
             }
             Err(reason) => return Err(Failure::CannotOpen(reason)),
-            Ok(Ok(contents)) => {
-                let text = describe(&args.file, &contents);
-                (Verdict::Intact, to_json(&contents), text)
-            }
+            Ok(Ok((document, text))) => (Verdict::Intact, document, text),
             Ok(Err(error)) => {
                 let document = json!({ "status": "damaged", "error": error.to_string(), "offset": offset(&error) });
                 let text = format_finding(&args.file, &error, is_other_format(&error));
@@ -125,16 +130,38 @@ pub fn run_verify(args: &VerifyArgs) -> ExitCode {
     })
 }
 
+/// Verifies a backup as far as the keys allow, and returns the report as JSON and as text.
+fn verify_input(file: &Path, input: Input, keys: &Keyring) -> Result<(Value, String), BackupError> {
+    match input {
+        Input::Encrypted(decryptor) if !keys.is_configured() => {
+            let (key_id, bytes) = decryptor.verify_checksums()?;
+            let text = format!(
+                "backup    of {}, encrypted with key {key_id}; without the key, only checksums were verified\n\
+                 {} is sound and complete\n",
+                format_size(bytes),
+                file.display()
+            );
+            Ok((
+                json!({ "status": "sound", "key_id": key_id.to_string(), "bytes": bytes, "decrypted": false }),
+                text,
+            ))
+        }
+        input => verify(input.into_plain()).map(|it| (to_json(&it), describe(file, &it))),
+    }
+}
+
 pub fn run_restore(args: &RestoreArgs) -> ExitCode {
     run_tool(|out| {
         let path = match &args.source {
             Source { from_etcd: Some(path), .. } => return from_etcd::run(args, path, out),
             Source { from, .. } => from.as_deref().unwrap_or(Path::new(STDIN)),
         };
-        let reader = open(path).map_err(|error| Failure::CannotOpen(read_error(path, error)))?;
-        let disk = open_target(&args.data_dir)?;
+        let keys = args.keys.load()?;
+        let input =
+            open(path, &keys).map_err(|error| Failure::CannotOpen(read_error(path, error)))?;
+        let disk = open_target(&args.data_dir, &keys)?;
         let node = new_node(&args.node_id)?;
-        match restore(&disk, StoreOptions::default(), &node, reader) {
+        match restore(&disk, StoreOptions::default(), &node, input.into_plain()) {
             Ok(outcome) => {
                 out.write_all(describe_restore(args, &node, &outcome).as_bytes())?;
                 Ok(Verdict::Intact)
@@ -180,16 +207,38 @@ pub fn new_node(name: &str) -> Result<NewNode, Failure> {
     })
 }
 
+enum Input {
+    Plain(Box<dyn Read>),
+    Encrypted(Decryptor<Box<dyn Read>>),
+}
+
+impl Input {
+    fn into_plain(self) -> Box<dyn Read> {
+        match self {
+            Input::Plain(reader) => reader,
+            Input::Encrypted(decryptor) => Box::new(decryptor),
+        }
+    }
+}
+
 /// Opens a backup file or standard input. Rejects gzip-compressed input.
-fn open(path: &Path) -> io::Result<Box<dyn Read>> {
-    let mut reader: Box<dyn BufRead> = match path.as_os_str() == STDIN {
+fn open(path: &Path, keys: &Keyring) -> io::Result<Input> {
+    let mut reader: Box<dyn Read> = match path.as_os_str() == STDIN {
         true => Box::new(io::stdin().lock()),
         false => Box::new(BufReader::with_capacity(READ_BUFFER_BYTES, File::open(path)?)),
     };
-    let first_bytes = reader.fill_buf()?;
+    let mut first_bytes = Vec::new();
+    let read = reader.by_ref().take(stream::MAGIC.len() as u64).read_to_end(&mut first_bytes);
+    read.map_err(|error| match first_bytes.len() {
+        0 => error,
+        offset => io::Error::other(format!("{error} at byte {offset}")),
+    })?;
     match text::decode(&first_bytes[..first_bytes.len().min(2)]) {
         Err(why @ NotText::Gzip) => Err(io::Error::other(why)),
-        _ => Ok(Box::new(reader)),
+        _ if first_bytes == stream::MAGIC => {
+            Ok(Input::Encrypted(Decryptor::new(reader, keys.clone())))
+        }
+        _ => Ok(Input::Plain(Box::new(io::Cursor::new(first_bytes).chain(reader)))),
     }
 }
 
@@ -283,7 +332,7 @@ fn describe_restore(args: &RestoreArgs, node: &NewNode, outcome: &Restored) -> S
         node.name,
         describe_cluster(node, outcome),
         next_revision_line(outcome),
-        start_instructions(node, &args.data_dir, outcome),
+        start_instructions(node, &args.data_dir, &args.keys, outcome),
     )
 }
 
@@ -299,11 +348,13 @@ pub fn describe_cluster(node: &NewNode, outcome: &Restored) -> String {
 pub fn start_instructions(
     NewNode { name, .. }: &NewNode,
     directory: &Path,
+    keys: &KeySource,
     outcome: &Restored,
 ) -> String {
+    let key_flag = keys.flag();
     if !outcome.is_eventual {
         return format!(
-            "start it with: conure-db --node-id {name} --data-dir {}",
+            "start it with: conure-db --node-id {name} --data-dir {}{key_flag}",
             shell_quote(directory)
         );
     }
@@ -313,7 +364,7 @@ pub fn start_instructions(
     let expected = data_dir.join(name);
     if directory != expected && directory.ends_with(crate::serve::EVENTUAL_DIR) {
         return format!(
-            "start it with: conure-db --node-id {name} --data-dir {} --eventual",
+            "start it with: conure-db --node-id {name} --data-dir {} --eventual{key_flag}",
             shell_quote(data_dir)
         );
     }

@@ -27,6 +27,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 
+use conuredb::actors::node::Protection;
 use conuredb::config::Config;
 use conuredb::etcd::{Policy, VERSION};
 use conuredb::logs::LogSwitch;
@@ -71,9 +72,9 @@ pub fn run(args: &Args) -> ExitCode {
         return service::print(&format!("etcd Version: {VERSION}\nConureDB Version: {own}\n"));
     }
     match Member::configure(&args.words) {
-        Ok((config, member)) => {
-            serve::run_with_logger(config, async |config, log| member.serve(config, log).await)
-        }
+        Ok((config, member)) => serve::run_with_logger(config, async |config, log, protection| {
+            member.serve(config, log, protection).await
+        }),
         Err(reason) => {
             eprintln!("{NAME}: {reason}");
             ExitCode::from(2)
@@ -112,7 +113,12 @@ impl Member {
         Ok((config, member))
     }
 
-    async fn serve(self, config: Config, log: LogSwitch) -> Result<(), String> {
+    async fn serve(
+        self,
+        config: Config,
+        log: LogSwitch,
+        protection: Protection,
+    ) -> Result<(), String> {
         if !self.ineffective_flags.is_empty() {
             log::info!(
                 "these flags have no effect in ConureDB: {}",
@@ -124,6 +130,7 @@ impl Member {
             network: ports::for_peers(&self.topology, &self.certificates).await?,
             disk: self.directories.open()?,
             log,
+            protection,
             tls: None,
             eventual: None,
             companion_disk: None,

@@ -10,7 +10,7 @@ use conuredb::actors::messages::replica::{
     FollowCluster, GetLives, GetReplicas, Leave, ReplicaAdmin, Replicas,
 };
 use conuredb::actors::messages::{Gateway, Members};
-use conuredb::actors::node::{Environment, Node, NodeOptions, Threads};
+use conuredb::actors::node::{Environment, Node, NodeOptions, Protection, Threads};
 use conuredb::actors::peer::handshake::Secret;
 use conuredb::actors::peer::net::NoNetwork;
 use conuredb::actors::replica::ReplicaOptions;
@@ -120,6 +120,7 @@ impl CompanionStore {
         config: &Config,
         disk: Arc<dyn Disk>,
         env: &Environment,
+        protection: Protection,
         cluster: Gateway,
         tls: Option<&Arc<Tls>>,
     ) -> Result<CompanionStore, String> {
@@ -141,8 +142,9 @@ impl CompanionStore {
             threads: Threads::Dedicated { consensus: consensus.handle() },
             ..single_node_options(node_options(config, consensus.handle()))
         };
-        let mut node =
-            Node::start(options.clone(), env).await.map_err(|error| error.to_string())?;
+        let mut node = Node::start_protected(options.clone(), env, protection)
+            .await
+            .map_err(|error| error.to_string())?;
         apply_size_limits(&node, config);
         let EventualSettings { replica, .. } =
             EventualSettings::from_config(KvsConfig::for_host(&config.node_id));

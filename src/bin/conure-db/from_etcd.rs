@@ -25,7 +25,7 @@ const MARKERS: [&str; 3] = ["member/snap", "member/wal", "snap/db"];
 pub fn run(args: &RestoreArgs, source: &Path, out: &mut dyn Write) -> Result<Verdict, Failure> {
     let path = find_database(source).map_err(Failure::CannotOpen)?;
     let file = open(&path).map_err(Failure::CannotOpen)?;
-    let disk = open_target(&args.data_dir)?;
+    let disk = open_target(&args.data_dir, &args.keys.load()?)?;
     let node = new_node(&args.node_id)?;
     match import_etcd(&disk, StoreOptions::default(), &node, file, !args.no_users) {
         Ok(outcome) => {
@@ -118,7 +118,7 @@ fn describe_restore(
     format!(
         "restored  {} and {} of {}\n          into {}, as {} of the new cluster {}\n          at revision {revision}; \
          earlier revisions are compacted\n{}{}          stop etcd before you start the node: later writes to etcd \
-         are not imported\nstart it with: conure-db --node-id {} --data-dir {}\n",
+         are not imported\nstart it with: conure-db --node-id {} --data-dir {}{}\n",
         format_count(keys, "key"),
         format_count(leases, "lease"),
         from.display(),
@@ -133,6 +133,7 @@ fn describe_restore(
         },
         node.name,
         shell_quote(&args.data_dir),
+        args.keys.flag(),
     )
 }
 

@@ -3,6 +3,8 @@
 //! ```text
 //! serve             reads the settings and runs a node (the default without a subcommand)
 //! running           starts and stops a node and its servers
+//! keys              loads the encryption keys
+//! preparation       answers probes during long work before a node starts
 //! listen            binds the client ports of a node
 //! etcd_port         keeps the etcd port open only while the node is a cluster member
 //! directory_checks  refuses to start a node on the wrong kind of data directory
@@ -38,11 +40,13 @@ mod etcd_port;
 mod eventual;
 mod from_etcd;
 mod inspect;
+mod keys;
 mod kvs;
 mod listen;
 mod metastore;
 mod offline;
 mod options;
+mod preparation;
 mod recover;
 mod running;
 mod serve;

@@ -12,10 +12,12 @@ use conuredb::actors::raft::types::Vote;
 use conuredb::codec;
 use conuredb::storage::TreeId;
 use conuredb::storage::disk::{self, Disk, FileDisk};
+use conuredb::storage::encryption::{EncryptedDisk, Keyring, Rekey};
 use conuredb::storage::inspect::KeySpan;
 use conuredb::storage::kv;
 
 use crate::from_etcd;
+use crate::keys::KeySource;
 
 /// The data directory argument of `check` and `inspect`.
 #[derive(Args)]
@@ -23,18 +25,20 @@ pub struct DataDir {
     /// Data directory of a stopped node
     #[arg(long, value_name = "DIR", env = "CONURE_DATA_DIR", default_value = "./data", value_parser = data_dir())]
     pub data_dir: PathBuf,
+    #[command(flatten)]
+    keys: KeySource,
 }
 
 impl DataDir {
     pub fn open(&self) -> io::Result<Arc<dyn Disk>> {
-        open_stopped(&self.data_dir)
+        open_stopped(&self.data_dir, &self.keys.load().map_err(io::Error::other)?)
     }
 }
 
 /// Opens a data directory for reading. Fails if it does not exist, or a node is running on it.
-pub fn open_stopped(directory: &Path) -> io::Result<Arc<dyn Disk>> {
+pub fn open_stopped(directory: &Path, keys: &Keyring) -> io::Result<Arc<dyn Disk>> {
     from_etcd::reject_etcd_directory(directory)?;
-    disk::open_node_read_only(directory).map_err(|error| match error.kind() {
+    let disk = disk::open_node_read_only(directory).map_err(|error| match error.kind() {
         // The original error is meant for a starting node, and advises it to use another directory.
         io::ErrorKind::ResourceBusy => {
             let message =
@@ -42,18 +46,22 @@ pub fn open_stopped(directory: &Path) -> io::Result<Arc<dyn Disk>> {
             io::Error::new(io::ErrorKind::ResourceBusy, message)
         }
         _ => error,
-    })
+    })?;
+    Ok(Rekey::plan(disk, keys)?.reader())
 }
 
 /// Creates and locks the data directory that a restore or a recovery fills.
-pub fn open_target(directory: &Path) -> Result<Arc<dyn Disk>, Failure> {
+pub fn open_target(directory: &Path, keys: &Keyring) -> Result<Arc<dyn Disk>, Failure> {
     if from_etcd::is_etcd_directory(directory) {
         let shown_path = directory.display();
         let message =
             format!("{shown_path} is an etcd data directory; restore into a new directory");
         return Err(Failure::CannotOpen(message));
     }
-    Ok(Arc::new(FileDisk::open(directory).map_err(Failure::cannot_open)?))
+    Ok(EncryptedDisk::wrap(
+        Arc::new(FileDisk::open(directory).map_err(Failure::cannot_open)?),
+        keys,
+    ))
 }
 
 /// Parses a data directory as a node parses the setting, so that both resolve to the same path.

@@ -12,6 +12,7 @@ use conuredb::storage::disk::{Disk, OverlayDisk};
 use conuredb::storage::store::StoreOptions;
 
 use crate::backup::{describe_cluster, new_node, next_revision_line, start_instructions};
+use crate::keys::KeySource;
 use crate::offline::{
     Failure, Verdict, data_dir, display_or, format_count, open_stopped, open_target, run_tool,
 };
@@ -37,11 +38,14 @@ pub struct Args {
     /// Confirm that a majority of the voters is permanently lost; without this flag, nothing is written
     #[arg(long)]
     quorum_is_lost: bool,
+    #[command(flatten)]
+    keys: KeySource,
 }
 
 pub fn run(args: &Args) -> ExitCode {
     run_tool(|out| {
-        let source = open_stopped(&args.data_dir).map_err(Failure::cannot_open)?;
+        let keys = args.keys.load()?;
+        let source = open_stopped(&args.data_dir, &keys).map_err(Failure::cannot_open)?;
         // Run crash recovery on an in-memory overlay, so that the directory is not modified: it may hold the only
         // remaining copy of the cluster's data.
         let disk = OverlayDisk::new(source).map_err(Failure::cannot_open)?;
@@ -57,7 +61,7 @@ pub fn run(args: &Args) -> ExitCode {
             return Ok(Verdict::Corrupt);
         }
         let node = new_node(&survivor.identity.name)?;
-        let into = open_target(&args.into)?;
+        let into = open_target(&args.into, &keys)?;
         let last = survivor.last;
         let backup = survivor.into_backup(OsClock.unix_ms());
         let outcome =
@@ -106,6 +110,6 @@ fn describe_recovery(args: &Args, node: &NewNode, outcome: &Restored) -> String 
         node.name,
         describe_cluster(node, outcome),
         next_revision_line(outcome),
-        start_instructions(node, &args.into, outcome),
+        start_instructions(node, &args.into, &args.keys, outcome),
     )
 }

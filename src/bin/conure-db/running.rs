@@ -12,7 +12,7 @@ use actix_web::dev::{Server, ServerHandle};
 use conuredb::actors::OnFatal;
 use conuredb::actors::http::HttpActor;
 use conuredb::actors::messages::internal::Close;
-use conuredb::actors::node::{Environment, Node};
+use conuredb::actors::node::{Environment, Node, Protection};
 use conuredb::actors::peer::net::Network;
 use conuredb::config::Config;
 use conuredb::frontend::Frontend;
@@ -22,6 +22,7 @@ use conuredb::os::seeds::HttpSeeds;
 use conuredb::os::tls::Tls;
 use conuredb::os::{OsClock, OsRandom, process};
 use conuredb::storage::disk::Disk;
+use conuredb::storage::encryption::Rekey;
 use conuredb::{http, threads};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -31,6 +32,7 @@ use crate::etcd_port::EtcdPort;
 use crate::eventual::{CompanionStore, EventualSettings, single_node_options, start_replication};
 use crate::listen::Listeners;
 use crate::options::{apply_size_limits, http_options, node_options};
+use crate::preparation;
 
 /// The resources of a node on this machine, and its handler for fatal errors.
 pub struct NodeSetup {
@@ -44,6 +46,20 @@ pub struct NodeSetup {
     /// The disk of the eventually consistent store that runs alongside the node's own.
     pub companion_disk: Option<Arc<dyn Disk>>,
     pub on_fatal: OnFatal,
+    pub protection: Protection,
+}
+
+impl NodeSetup {
+    /// Brings both disks under the current key. Neither changes unless the keys open both.
+    async fn rekey(&mut self) -> io::Result<()> {
+        let keys = &self.protection.keys;
+        let disks = [&mut self.disk].into_iter().chain(&mut self.companion_disk);
+        let plans = disks.map(|disk| Ok((Rekey::plan(disk.clone(), keys)?, disk)));
+        for (plan, disk) in plans.collect::<io::Result<Vec<_>>>()? {
+            *disk = preparation::rekey(plan, keys, &self.listeners.http).await?;
+        }
+        Ok(())
+    }
 }
 
 /// A running node with its servers and threads.
@@ -58,8 +74,9 @@ pub struct RunningNode {
 
 impl RunningNode {
     /// Starts a node in the actix system of this thread. The caller must have chosen `config.workers`.
-    pub async fn start(config: &Config, setup: NodeSetup) -> Result<RunningNode, String> {
+    pub async fn start(config: &Config, mut setup: NodeSetup) -> Result<RunningNode, String> {
         let to_message = |error: &dyn std::fmt::Display| error.to_string();
+        setup.rekey().await.map_err(|error| to_message(&error))?;
         let disk = setup.disk;
         let metrics = Arc::new(Metrics::new(env!("CARGO_PKG_VERSION")));
         metrics.sample_by(process::sampler(disk.clone()));
@@ -89,7 +106,8 @@ impl RunningNode {
             options.seeds = config.seeds.iter().map(|seed| seed.at.to_string()).collect();
         }
         let is_read_only = setup.eventual.as_ref().is_some_and(|settings| settings.is_read_only);
-        let started = Node::start(options.clone(), env.clone()).await;
+        let started =
+            Node::start_protected(options.clone(), env.clone(), setup.protection.clone()).await;
         let mut node = started.map_err(|error| to_message(&error))?;
         apply_size_limits(&node, config);
         node.start_scrub(config.storage.scrub_bytes_per_second);
@@ -100,8 +118,15 @@ impl RunningNode {
         }
         let companion = match setup.companion_disk {
             Some(disk) => Some(
-                CompanionStore::start(config, disk, &env, node.gateway(), setup.tls.as_ref())
-                    .await?,
+                CompanionStore::start(
+                    config,
+                    disk,
+                    &env,
+                    setup.protection,
+                    node.gateway(),
+                    setup.tls.as_ref(),
+                )
+                .await?,
             ),
             None => None,
         };
@@ -132,6 +157,8 @@ impl RunningNode {
         let companion_admin =
             companion.as_ref().and_then(|companion| companion.node.replica_admin());
         let state = state.with_replica_admins(node.replica_admin(), companion_admin);
+        let state =
+            state.with_backups(node.backups(), companion.as_ref().map(|it| it.node.backups()));
         let sockets = Some(setup.listeners.http).filter(|sockets| !sockets.is_empty());
         let server = sockets.map(|sockets| http::server(state, sockets, config.workers));
         let http = server.transpose().map_err(|error| to_message(&error))?.map(HttpServer::spawn);

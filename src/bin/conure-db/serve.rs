@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use actix::System;
+use conuredb::actors::node::Protection;
 use conuredb::actors::peer::net::NoNetwork;
 use conuredb::config::{Cli, Config};
 use conuredb::logs::LogSwitch;
@@ -18,6 +19,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::directory_checks::{check_not_etcd, check_not_other_kind};
 use crate::eventual::EventualSettings;
+use crate::keys::{KeyError, KeySource};
 use crate::listen::{etcd_connections, listen, open_tls, warn_about_exposure};
 use crate::running::{NodeSetup, RunningNode};
 use crate::workers;
@@ -43,16 +45,21 @@ pub fn run_with_mode(cli: &Cli, eventual: Option<EventualSettings>) -> ExitCode 
         for warning in &config.warnings {
             eprintln!("conure-db: warning: {warning}");
         }
+        if let Err(code) = load_protection(&config) {
+            return code;
+        }
         print!("{}", config.to_yaml());
         return ExitCode::SUCCESS;
     }
-    run_with_logger(config, async |config, log| serve(config, log, eventual).await)
+    run_with_logger(config, async |config, log, protection| {
+        serve(config, log, protection, eventual).await
+    })
 }
 
 /// Installs the logger, adapts the settings to the process's limits, and runs `serve` in an actix system.
 pub fn run_with_logger(
     mut config: Config,
-    serve: impl AsyncFnOnce(Config, LogSwitch) -> Result<(), String>,
+    serve: impl AsyncFnOnce(Config, LogSwitch, Protection) -> Result<(), String>,
 ) -> ExitCode {
     if IS_ROCKSDB && config.quota_bytes > 0 {
         eprintln!(
@@ -60,6 +67,10 @@ pub fn run_with_logger(
         );
         return ExitCode::from(2);
     }
+    let protection = match load_protection(&config) {
+        Ok(protection) => protection,
+        Err(code) => return code,
+    };
     let log = match log_output::logger(&config.log_level, config.log_format, &config.node_id) {
         Ok(log) => log,
         Err(error) => {
@@ -76,7 +87,7 @@ pub fn run_with_logger(
     }
     fit_to_file_limit(&mut config, files::raise());
     heap::extend_small_pages(workers::thread_count(config.workers));
-    let code = match System::new().block_on(serve(config, log)) {
+    let code = match System::new().block_on(serve(config, log, protection)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(reason) => {
             log::error!("{reason}");
@@ -85,6 +96,15 @@ pub fn run_with_logger(
     };
     log_output::flush();
     code
+}
+
+/// Loads the keys, or prints the error and returns the exit status.
+fn load_protection(config: &Config) -> Result<Protection, ExitCode> {
+    let keys = KeySource::of_node(config).load().map_err(|error| {
+        eprintln!("conure-db: {error}");
+        ExitCode::from(if matches!(error, KeyError::Invalid(_)) { 2 } else { 1 })
+    })?;
+    Ok(Protection { keys })
 }
 
 /// The absolute paths of a node's directories. The meaning of a relative one depends on where the node was started.
@@ -112,6 +132,7 @@ impl Directories {
 async fn serve(
     config: Config,
     log: LogSwitch,
+    protection: Protection,
     eventual: Option<EventualSettings>,
 ) -> Result<(), String> {
     for warning in eventual.iter().flat_map(|it| &it.warnings) {
@@ -125,6 +146,7 @@ async fn serve(
         disk: directories.open()?,
         listeners: listen(&config, tls.as_ref(), is_eventual)?,
         log,
+        protection,
         network: match (&eventual, &tls) {
             (Some(_), _) => Arc::new(NoNetwork),
             (None, Some(tls)) => Arc::new(TlsNetwork::new(tls, config.tls_mixed)),

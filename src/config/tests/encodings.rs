@@ -178,7 +178,7 @@ fn misleading_values_produce_warnings() {
         ),
     ] {
         let config = load(line, &[], &[]).unwrap();
-        let setting = SETTINGS.iter().find(|setting| setting.key == key).unwrap();
+        let setting = settings::all().find(|setting| setting.key == key).unwrap();
         assert_eq!((setting.show)(&config).as_deref(), Some(value), "{line}");
         let [reported] = &config.warnings[..] else { panic!("{:?}", config.warnings) };
         assert!(reported.starts_with(&format!("file conure.yml: {key} is ")), "{reported}");

@@ -38,11 +38,13 @@ const SLICE_BYTES: usize = 32 * 1024;
 
 pub async fn get(params: Params, request: &HttpRequest, state: &State) -> HandlerResult {
     let read = node::read_request(&params, state)?;
+    let is_plain = params.flag("plain")?;
     let permit = state.admission.backup()?;
     let (backup, permit) = node::take_backup(read, permit, state)
         .await
         .map_err(|error| Problem::from_node(error, request))?;
     let Backup { cluster_id, revision, applied, chunks } = backup;
+    let chunks = if is_plain { chunks } else { state.backups.encrypt(chunks) };
     let reply = match *request.method() {
         Method::HEAD => Reply::new(StatusCode::OK, MEDIA_TYPE, Bytes::new()),
         _ => Reply::stream(MEDIA_TYPE, {

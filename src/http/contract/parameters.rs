@@ -179,7 +179,13 @@ pub const CHANGE_LEASE: &[Parameter] = &[REDIRECT];
 
 pub const READ_LEASES: &[Parameter] = &[LIMIT, CURSOR, CONSISTENCY, STALE, MAX_STALE, REDIRECT];
 
-pub const BACKUP: &[Parameter] = &[CONSISTENCY, STALE, MAX_STALE, REDIRECT];
+pub const BACKUP: &[Parameter] = &[
+    CONSISTENCY,
+    STALE,
+    MAX_STALE,
+    REDIRECT,
+    parameter("plain", Kind::Flag, "Sends an unencrypted backup even if the node has a key."),
+];
 
 pub const NODE: &[Parameter] = &[parameter(
     "node",

@@ -187,7 +187,11 @@ pub fn transfer(args: &mut CommandArgs) -> ParseResult {
 }
 
 pub fn backup(args: &mut CommandArgs) -> ParseResult {
-    Ok(Command::Backup { read: args.read_options()?, file: args.pop_file_arg() })
+    Ok(Command::Backup {
+        is_plain: args.flag("--plain"),
+        read: args.read_options()?,
+        file: args.pop_file_arg(),
+    })
 }
 
 pub fn export(args: &mut CommandArgs) -> ParseResult {

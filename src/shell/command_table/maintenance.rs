@@ -9,7 +9,7 @@ pub const BACKUP: Spec = Spec {
     usage: "backup FILE",
     about: "save a backup of the whole store to a file; writes continue meanwhile. `-` is standard \
         output. Restore it with `conure-db restore`",
-    options: &[STALE],
+    options: &[STALE, flag("--plain", "do not encrypt the backup, even if the node has a key")],
     arguments: 1..=1,
     examples: &["backup conuredb.backup", "backup - --stale"],
 };

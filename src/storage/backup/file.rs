@@ -13,7 +13,7 @@
 //! backup from a complete one: the trailer holds the record count and a checksum of all chunks. Nothing is read
 //! twice and only one chunk is in memory, so a backup can be read from a pipe.
 //!
-//! Compression and encryption are left to other programs, which can process the stream.
+//! A node with a key encrypts this stream (`encryption::stream`).
 
 use std::io::{self, Read};
 
@@ -23,6 +23,7 @@ use super::{Export, ImportError, StreamValidator, TRAILER, levels_above_first};
 use crate::codec::MAX_ENCODED_BYTES;
 use crate::storage::TreeId;
 use crate::storage::bolt;
+use crate::storage::encryption::stream;
 use crate::storage::error::StorageError;
 use crate::storage::kv::KvSnapshot;
 use crate::storage::kv::layout::KvMetadata;
@@ -128,7 +129,7 @@ impl BackupHeader {
 pub(super) fn is_backup(input: impl Read) -> io::Result<bool> {
     let mut magic = Vec::new();
     input.take(MAGIC.len() as u64).read_to_end(&mut magic)?;
-    Ok(magic == MAGIC)
+    Ok(magic == MAGIC || magic == stream::MAGIC)
 }
 
 fn wrong_format_error(bytes: &[u8]) -> BackupError {
@@ -331,7 +332,11 @@ fn read_up_to(
     offset: u64,
 ) -> Result<u64, BackupError> {
     let read = input.by_ref().take(len as u64).read_to_end(buffer);
-    let read_error = |source| BackupError::Read { offset: offset + buffer.len() as u64, source };
+    let offset = offset + buffer.len() as u64;
+    // A decrypting reader reports its own findings.
+    let read_error = |error: io::Error| {
+        error.downcast().unwrap_or_else(|source| BackupError::Read { offset, source })
+    };
     read.map(|len| len as u64).map_err(read_error)
 }
 

@@ -64,6 +64,8 @@ struct State {
     is_deleted: bool,
     capacity_bytes: Option<u64>,
     copies_on_write: bool,
+    /// An interrupted write stops at a multiple of this many bytes.
+    write_unit: usize,
     /// Calls since the power came on.
     calls: u64,
     /// The number of the first call that fails because the power is off.
@@ -96,6 +98,7 @@ impl MemDisk {
             is_deleted: false,
             capacity_bytes: None,
             copies_on_write: false,
+            write_unit: 1,
             calls: 0,
             power_off_at: None,
             faults: Faults::default(),
@@ -117,6 +120,12 @@ impl MemDisk {
         MemDisk { state: Arc::new(Mutex::new(copy)), power_cycle: self.power_cycle }
     }
 
+    /// Makes interrupted writes stop only at multiples of `bytes`, instead of at any byte.
+    #[doc(hidden)]
+    pub fn set_write_unit(&self, bytes: usize) {
+        self.lock().write_unit = bytes;
+    }
+
     /// Returns the contents of all files as reads currently see them.
     pub fn contents(&self) -> BTreeMap<String, Vec<u8>> {
         let state = self.lock();
@@ -135,7 +144,7 @@ impl MemDisk {
         let mut state = self.lock();
         state.names.crash(&mut cut);
         for inode in state.names.live().values() {
-            image(inode).crash(&mut cut);
+            image(inode).crash(&mut cut, state.write_unit);
         }
         state.restart();
         MemDisk { state: self.state.clone(), power_cycle: state.power_cycle }

@@ -96,6 +96,10 @@ impl Disk for OverlayDisk {
         self.base.free_bytes()
     }
 
+    fn is_encrypted(&self) -> bool {
+        self.base.is_encrypted()
+    }
+
     #[cfg(feature = "rocksdb")]
     fn directory(&self) -> io::Result<std::path::PathBuf> {
         Ok(self.links.path().to_owned())

@@ -92,6 +92,8 @@ pub(super) fn open(
     });
     spares.recycle(&leftover.collect::<Result<Vec<_>, LogError>>()?)?;
     let (log, mut writer) = parts.assemble(options, spares);
+    // The second mark may be missing, after a crash or if the log was in plaintext before.
+    writer.is_marked &= writer.marks_needed() == 1;
     match writer.maintain() {
         // A full disk is not fatal here: the existing log is intact, and later writes will report the lack of space.
         Err(error) if !error.is_disk_full() => Err(error),

@@ -97,6 +97,10 @@ impl Spares {
         Ok(spares)
     }
 
+    pub fn is_encrypted(&self) -> bool {
+        self.disk.is_encrypted()
+    }
+
     /// Returns the chunk size for zero-filling. Small segments are also filled in several chunks.
     pub fn chunk_bytes(&self) -> u64 {
         (self.segment_bytes / 64).clamp(4096, CHUNK_BYTES as u64)

@@ -28,6 +28,7 @@ use super::spares::Spares;
 use super::view::EntryLocation;
 use super::{LogError, LogState, Lsn, Shared};
 use crate::planted_bugs::{PlantedBug, planted};
+use crate::storage::encryption;
 
 /// Maximum buffer capacity kept between flushes. Most group commits are far smaller.
 const MAX_RETAINED_BUFFER_BYTES: usize = 1 << 20;
@@ -133,11 +134,21 @@ impl LogWriter {
     /// Flushes and writes the mark without preparing a spare, for use when the disk has no space for one.
     pub fn mark(&mut self) -> Result<(), LogError> {
         self.flush()?;
-        if !self.is_marked && self.remaining_bytes() >= HEADER_BYTES as u64 {
+        if self.is_marked {
+            return Ok(());
+        }
+        for _ in 0..self.marks_needed().min(self.remaining_bytes() / HEADER_BYTES as u64) {
             self.shared.lock_for_staging()?.stage(&Record::Mark);
             self.flush()?;
         }
         Ok(())
+    }
+
+    /// A mark that shares a cipher block with the last record is lost together with it, and the corruption would pass
+    /// for a torn tail. A second mark follows it.
+    pub(super) fn marks_needed(&self) -> u64 {
+        let shares_block = !self.position.is_multiple_of(encryption::BLOCK_BYTES as u64);
+        1 + u64::from(self.spares.is_encrypted() && shares_block)
     }
 
     /// Prepares the next spare under load, so that no flush has to wait while a whole segment is zero-filled. Call it

@@ -9,6 +9,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use actix::System;
+use conuredb::actors::node::Protection;
 use conuredb::client::{Client, ClientOptions, Credentials};
 use conuredb::config::{Config, HostPort, Secret};
 use conuredb::env::Clock;
@@ -198,6 +199,7 @@ impl Cluster {
             network: self.links.network_for(number, raft, tls.as_ref()),
             tls,
             eventual: None,
+            protection: Protection::default(),
             companion_disk: None,
             on_fatal: Arc::new(move |reason| {
                 journal::report_error(&format!("{name} stopped after a fatal error: {reason}"));

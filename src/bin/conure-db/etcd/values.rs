@@ -161,6 +161,9 @@ impl Values {
         let bytes = std::fs::read(path).map_err(|error| unreadable(&error))?;
         let text = text::decode_saved(&bytes).map_err(|error| unreadable(&error))?;
         let table = parse_yaml(&text).map_err(|error| unreadable(&error))?;
+        if table.is_empty() {
+            self.warnings.push(format!("configuration file {path} is empty"));
+        }
         let mut replaced = std::mem::take(&mut self.by_name);
         self.by_name.extend(replaced.remove_entry("http-addr"));
         self.read_section("", table, path)?;

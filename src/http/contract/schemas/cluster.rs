@@ -15,6 +15,7 @@ pub fn add_to(schemas: &mut Map<String, Value>) {
         cluster_id: text(), version: text(), db_bytes: number(), db_bytes_live: number(),
         compacting: flag(), compactions: number(), oldest_revision: number(), protocol_level: number(),
         open: flag(), full_members?: list(text()),
+        encryption?: object(fields! { key_id: text() }),
     };
     add("Status", status);
     let server =

@@ -44,8 +44,9 @@ impl DiskFile for MemFile {
         let (state, fault) = self.disk.begin_call_or_fault(Calls::Write, &self.name)?;
         let free_bytes = state.free_bytes();
         let mut file = image(&self.inode);
+        let prefix = |len: usize| &data[..len - len % state.write_unit];
         if let Some(fault) = fault {
-            file.write(offset, &data[..data.len() / 2]);
+            file.write(offset, prefix(data.len() / 2));
             return Err(fault.error(&self.name));
         }
         let free_bytes = free_bytes
@@ -56,10 +57,11 @@ impl DiskFile for MemFile {
             false => file.len().saturating_add(free_bytes).saturating_sub(offset),
         };
         let fitting_len = available.min(data.len() as u64) as usize;
-        file.write(offset, &data[..fitting_len]);
         if fitting_len < data.len() {
+            file.write(offset, prefix(fitting_len));
             return Err(storage_full(&self.name));
         }
+        file.write(offset, data);
         Ok(())
     }
 

@@ -127,17 +127,17 @@ impl FileImage {
     }
 
     /// Applies a power cut, which leaves only the contents of the medium.
-    pub fn crash(&mut self, cut: &mut PowerCut<'_>) {
+    pub fn crash(&mut self, cut: &mut PowerCut<'_>, write_unit: usize) {
         match cut {
             PowerCut::KeepNone => self.unsynced.clear(),
             PowerCut::KeepAll => self.sync(),
-            PowerCut::ByChance(rng) => self.crash_randomly(*rng),
+            PowerCut::ByChance(rng) => self.crash_randomly(*rng, write_unit),
         }
         self.live = self.durable.clone();
         self.holes.split_off(&(self.len() / BLOCK_BYTES));
     }
 
-    fn crash_randomly(&mut self, rng: &mut dyn RngCore) {
+    fn crash_randomly(&mut self, rng: &mut dyn RngCore, write_unit: usize) {
         let changes = std::mem::take(&mut self.unsynced);
         let submitted = rng.random_range(0..=changes.len());
         let persisted = rng.random_range(0..=submitted);
@@ -167,7 +167,7 @@ impl FileImage {
                 && rng.random_ratio(1, TORN_ONE_IN)
             {
                 let torn = rng.random_range(0..chunk.len());
-                overwrite(durable, *offset, &chunk[..torn]);
+                overwrite(durable, *offset, &chunk[..torn - torn % write_unit]);
             }
         }
         set_len(durable, len as usize);

@@ -1,0 +1,130 @@
+//! Loads the encryption keys from a file or a command.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+
+use conuredb::config::Config;
+use conuredb::storage::encryption::Keyring;
+use conuredb::storage::engine::IS_ROCKSDB;
+use tokio::io::AsyncReadExt;
+use tokio::process::Command;
+
+use crate::backup::shell_quote;
+use crate::offline::Failure;
+
+/// Enough for a daily rotation over forty years.
+const MAX_BYTES: u64 = 1 << 20;
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
+
+// The ids differ from those of the node's flags, which global flags would overwrite.
+#[derive(clap::Args)]
+pub struct KeySource {
+    /// File with the encryption keys, one per line
+    #[arg(
+        id = "key_file",
+        long = "encryption-key-file",
+        global = true,
+        value_name = "PATH",
+        env = "CONURE_ENCRYPTION_KEY_FILE"
+    )]
+    encryption_key_file: Option<PathBuf>,
+    /// Program that prints the encryption keys, with its arguments
+    #[arg(
+        id = "key_command",
+        long = "encryption-key-command",
+        global = true,
+        value_name = "COMMAND",
+        env = "CONURE_ENCRYPTION_KEY_COMMAND",
+        hide_env_values = true,
+        conflicts_with = "key_file"
+    )]
+    encryption_key_command: Option<String>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum KeyError {
+    /// The setting or the keys are invalid.
+    #[error("{0}")]
+    Invalid(String),
+    /// The source failed, which may be temporary.
+    #[error("{0}")]
+    Unavailable(String),
+}
+
+impl From<KeyError> for Failure {
+    fn from(error: KeyError) -> Failure {
+        Failure::cannot_open(error)
+    }
+}
+
+impl KeySource {
+    pub fn of_node(config: &Config) -> KeySource {
+        KeySource {
+            encryption_key_file: config.encryption_key_file.clone(),
+            encryption_key_command: config.encryption_key_command.clone(),
+        }
+    }
+
+    pub fn load(&self) -> Result<Keyring, KeyError> {
+        let (source, read) = match (&self.encryption_key_file, &self.encryption_key_command) {
+            (None, None) => return Ok(Keyring::default()),
+            _ if IS_ROCKSDB => {
+                let message = "a binary built with RocksDB supports no encryption; remove the key";
+                return Err(KeyError::Invalid(message.into()));
+            }
+            (Some(path), _) => (format!("encryption_key_file {}", path.display()), read_file(path)),
+            (_, Some(command)) => ("encryption_key_command".to_owned(), run_command(command)),
+        };
+        let bytes = read.map_err(|error| KeyError::Unavailable(format!("{source}: {error}")))?;
+        let keys = match bytes.len() as u64 {
+            MAX_BYTES.. => Err("found 1 MiB or more; expected one key per line".to_owned()),
+            _ => Keyring::parse(&bytes, rand::random),
+        };
+        keys.map_err(|problem| KeyError::Invalid(format!("{source}: {problem}")))
+    }
+
+    /// Returns the flag that gives a node the same keys, after a space, or an empty string.
+    pub fn flag(&self) -> String {
+        match (&self.encryption_key_file, &self.encryption_key_command) {
+            (Some(path), _) => format!(" --encryption-key-file {}", shell_quote(path)),
+            (_, Some(command)) => {
+                format!(" --encryption-key-command {}", shell_quote(command.as_ref()))
+            }
+            (None, None) => String::new(),
+        }
+    }
+}
+
+fn read_file(path: &Path) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    File::open(path)?.take(MAX_BYTES).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+/// Runs a command without a shell, and returns its output. It shares this process's standard error.
+#[tokio::main(flavor = "current_thread")]
+async fn run_command(command: &str) -> io::Result<Vec<u8>> {
+    let words = shlex::split(command).unwrap_or_default();
+    let Some((program, arguments)) = words.split_first() else {
+        return Err(io::Error::other(
+            "expected a program and its arguments, with all quotes closed",
+        ));
+    };
+    let run = async {
+        let mut command = Command::new(program);
+        command.args(arguments).stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true);
+        let (mut child, mut bytes) = (command.spawn()?, Vec::new());
+        let output = child.stdout.take().expect("the output is piped");
+        output.take(MAX_BYTES).read_to_end(&mut bytes).await?;
+        let status = child.wait().await?;
+        status.success().then_some(bytes).ok_or_else(|| io::Error::other(status.to_string()))
+    };
+    let result = tokio::time::timeout(COMMAND_TIMEOUT, run).await;
+    let timed_out = |_| Err(io::Error::other(format!("no result within {COMMAND_TIMEOUT:?}")));
+    result
+        .unwrap_or_else(timed_out)
+        .map_err(|error| io::Error::other(format!("{program} failed: {error}")))
+}
