@@ -124,6 +124,9 @@
 # The size of the store from which writes that grow it are refused, at least 1MiB. 0 means no limit.
 #quota_bytes: 0
 
+# The location of the continuous backup: an existing directory, or s3://, gs:// or az://BUCKET/PATH.
+#backup_to: s3://acme/prod
+
 # The keys that encrypt data files and backups, one per line: from a file outside data_dir, or from a program.
 #encryption_key_file: /etc/conuredb/key
 #encryption_key_command: vault kv get -field=key secret/conuredb
@@ -239,3 +242,19 @@ membership:
 
   # Whether a removed node requests to rejoin the next time it starts.
   #rejoin: false
+
+backup:
+  # The shortest time between two uploads.
+  #interval: 500ms
+
+  # How far back every revision can be restored. 0s deletes nothing.
+  #retention: 7d
+
+  # The time between snapshots.
+  #snapshot_interval: 24h
+
+  # The additional log that a node keeps while the location is unreachable.
+  #max_log_bytes: 1GiB
+
+  # Whether a node that would bootstrap a cluster restores the newest state instead.
+  #restore_if_empty: false

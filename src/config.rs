@@ -33,6 +33,7 @@ use crate::text;
 use crate::types::{DEFAULT_MAX_VALUE_BYTES, Retention};
 
 mod addresses;
+mod backup;
 mod check;
 #[doc(hidden)]
 pub mod cli;
@@ -54,6 +55,8 @@ mod yaml;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use backup::Place;
+pub use backup::{BackupLocation, BackupSettings};
 pub use cli::Cli;
 pub use error::{ConfigError, ConfigErrors};
 pub use files::{data_dir, node_id};
@@ -138,6 +141,9 @@ pub struct Config {
     pub encryption_key_file: Option<PathBuf>,
     /// The program that prints those keys, with its arguments.
     pub encryption_key_command: Option<String>,
+    /// The location of the continuous backup.
+    pub backup_to: Option<BackupLocation>,
+    pub backup: BackupSettings,
     pub limits: Limits,
     pub timeouts: Timeouts,
     pub raft: RaftSettings,
@@ -318,6 +324,8 @@ impl Default for Config {
             quota_bytes: 0,
             encryption_key_file: None,
             encryption_key_command: None,
+            backup_to: None,
+            backup: BackupSettings::default(),
             limits: Limits::default(),
             timeouts: Timeouts::default(),
             raft: RaftSettings {

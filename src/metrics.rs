@@ -15,6 +15,7 @@
 //! counters end in `_total` and durations are in seconds. `docs/METRICS.md` lists all metrics, and a test keeps it in
 //! sync with this module.
 
+mod backup;
 mod etcd;
 mod grpc;
 mod http;
@@ -30,6 +31,7 @@ use prometheus_client::encoding::text::{encode_eof, encode_registry};
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 
+pub(crate) use self::backup::{BackupState, BackupStatus};
 pub(crate) use self::grpc::{GrpcCall, GrpcMetrics, MethodKind};
 use self::http::HttpMetrics;
 pub use self::kinds::InFlight;
@@ -63,6 +65,7 @@ macro_rules! metrics {
             pub(crate) leaders_seen: kinds::Counter,
             /// The id of the key that encrypts this node's files, for `/status`.
             pub(crate) encryption_key_id: OnceLock<String>,
+            pub(crate) backup: arc_swap::ArcSwapOption<BackupStatus>,
             $(#[doc = $help] pub $field: kinds::type_of!($kind),)*
         }
 
@@ -79,6 +82,7 @@ macro_rules! metrics {
                     traffic: Traffic::default(),
                     leaders_seen: kinds::Counter::default(),
                     encryption_key_id: OnceLock::new(),
+                    backup: Default::default(),
                     $($field: kinds::$kind(add, $name, $help),)*
                     process: ProcessMetrics::new(add, &mut process_registry),
                     sampler: OnceLock::new(),
@@ -190,6 +194,14 @@ metrics! {
     tls_reload_failures: counter("tls_reload_failures", "Failed TLS certificate reloads"),
     quota_bytes: gauge_bytes("quota", "Limit on conuredb_db_live_bytes; 0 without a quota"),
     storage_full: gauge("storage_full", "1 while the disk is full, otherwise 0"),
+    backup_state: gauge("backup_state", "0 off, 1 standby, 2 ok, 3 starting, 4 behind, 5 refused, 6 shared"),
+    backup_revision: gauge("backup_revision", "Newest restorable revision, on the leader"),
+    backup_lag_ms: gauge("backup_lag_ms", "Age of the oldest write that the location lacks, on the leader"),
+    backup_uploaded_bytes: counter_bytes("backup_uploaded", "Bytes uploaded to the location"),
+    backup_snapshots: counter("backup_snapshots", "Snapshots uploaded to the location"),
+    backup_errors: counter("backup_errors", "Failed attempts to use the location"),
+    backup_failed_deletes: counter("backup_failed_deletes", "Failed deletes of expired or merged objects"),
+    backup_gaps: counter("backup_gaps", "Times that the backup could not be continued or had lost objects"),
 }
 
 /// The threshold for a slow apply, which delays all later batches. etcd warns at the same threshold.

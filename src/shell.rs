@@ -77,6 +77,10 @@ pub mod tokens;
 mod top;
 mod txn;
 mod type_ahead;
+mod undo;
+
+#[doc(hidden)]
+pub use self::progress::Progress;
 
 use command::Command;
 use exit::Failure;

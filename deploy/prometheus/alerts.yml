@@ -122,6 +122,46 @@ groups:
           summary: "The store of {{ $labels.instance }} uses over 90% of its quota"
           description: "At the quota, puts fail with 507. Delete keys or raise quota_bytes."
 
+      - alert: ConureBackupBehind
+        expr: conuredb_backup_state == 4
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} cannot keep its backup current"
+          description: "See backup.error in the node's /status, and check the location and its credentials."
+
+      - alert: ConureBackupLocationConflict
+        expr: conuredb_backup_state > 4
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "The backup location of {{ $labels.instance }} is refused or shared"
+          description: "See backup in the node's /status. Give each cluster its own location, and all of its nodes the key."
+
+      - alert: ConureBackupHasNoSnapshot
+        expr: conuredb_backup_state == 3
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has not finished the snapshot of its backup"
+          description: "Current writes cannot be restored until it has. Check the bandwidth to the location."
+
+      - alert: ConureBackupGap
+        expr: increase(conuredb_backup_gaps_total[1h]) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The backup of {{ $labels.instance }} may have a gap"
+          description: "Run conure-db backups. Check the bucket's lifecycle rules, or raise backup.max_log_bytes."
+
+      - alert: ConureBackupDeletesFail
+        expr: increase(conuredb_backup_failed_deletes_total[2h]) > 0
+        for: 3h
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot delete old backup objects"
+          description: "Allow deletes, or set backup.retention to 0s for a locked bucket."
+
       - alert: ConureDiskFillsUp
         expr: predict_linear(conuredb_disk_free_bytes[6h], 24 * 3600) < 0 and conuredb_disk_free_bytes < 20 * 1024 * 1024 * 1024
         for: 30m

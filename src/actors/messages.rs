@@ -5,6 +5,8 @@
 //! within it. The error of a write that timed out reports whether the write was definitely not applied
 //! ([`RequestError::applied`]).
 
+#[doc(hidden)]
+pub mod archive;
 mod backup;
 #[doc(hidden)]
 pub mod entry;

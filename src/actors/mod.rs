@@ -21,6 +21,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 #[doc(hidden)]
+pub mod backup;
+#[doc(hidden)]
 pub mod http;
 #[doc(hidden)]
 pub mod identity_store;

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! start:  identity ▸ log ▸ store ▸ Raft ▸ membership ▸ peer server ▸ (HTTP, by the binary)
-//! close:  watches ▸ (HTTP drains) ▸ scrub ▸ replica ▸ membership ▸
+//! close:  watches ▸ (HTTP drains) ▸ scrub ▸ replica ▸ backup ▸ membership ▸
 //!         Raft transfers leadership and stops ▸ checkpoint ▸ final log flush
 //! ```
 //!
@@ -13,6 +13,7 @@
 //! `shutdown` closes or kills the node.
 
 mod arbiters;
+mod backup;
 mod environment;
 mod maintenance;
 mod open;
@@ -27,6 +28,7 @@ use tokio::sync::watch;
 
 pub use self::arbiters::Threads;
 pub use self::environment::Environment;
+use super::backup::{BackupOptions, Uploader};
 use super::log::LogActor;
 use super::membership::MembershipActor;
 use super::messages::relay::Relay;
@@ -94,6 +96,7 @@ pub struct NodeOptions {
 pub struct Protection {
     /// The keys of backups. [`Environment::disk`] must use the same.
     pub keys: Keyring,
+    pub backup: Option<BackupOptions>,
 }
 
 /// The reason why a node failed to start.
@@ -145,6 +148,7 @@ pub struct Node {
     gateway: Gateway,
     relay: Relay,
     backups: Backups,
+    uploader: Option<Addr<Uploader>>,
     reader: KvReader,
     identity: watch::Receiver<Identity>,
     raft_addr: String,

@@ -30,6 +30,7 @@
 //! * The leader does not refuse puts because of its followers. If a majority of them is exhausted, no write commits.
 
 mod history;
+mod log_hold;
 mod quota;
 
 use std::io;
@@ -79,6 +80,7 @@ pub struct Space {
     is_near_quota: AtomicBool,
     /// Whether the store had reached its quota at the last check.
     was_over_quota: AtomicBool,
+    pub(crate) log_hold: log_hold::LogHold,
     metrics: Arc<Metrics>,
 }
 
@@ -109,6 +111,7 @@ impl Space {
             history_bounds: Mutex::default(),
             is_near_quota: AtomicBool::new(false),
             was_over_quota: AtomicBool::new(false),
+            log_hold: Default::default(),
             metrics,
         };
         match allocated {

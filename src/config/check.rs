@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::error::{ConfigError, ConfigErrors};
-use super::{Config, HostPort, paths};
+use super::{Config, HostPort, Place, paths};
 
 /// The space that a log record may need in addition to its value: the key, the entry's other fields, and headers.
 const RECORD_OVERHEAD_BYTES: u64 = 1024 * 1024;
@@ -182,6 +182,20 @@ pub fn check(config: &Config, errors: &mut Vec<ConfigError>) {
                 .to_owned(),
             "keep the key elsewhere, preferably on another device",
         );
+    }
+
+    match config.backup_to.as_ref().map(|location| &location.0) {
+        Some(Place::Directory(path)) if paths::is_inside(path, &config.data_dir) => conflict(
+            &["backup_to", "data_dir"],
+            "the backup is inside the data directory, and would be lost with it".to_owned(),
+            "choose a directory on another device, or a bucket",
+        ),
+        None if config.backup.restore_if_empty => conflict(
+            &["backup.restore_if_empty"],
+            "there is no backup to restore".to_owned(),
+            "set backup_to to its location",
+        ),
+        _ => {}
     }
 
     let segment_bytes = config.storage.log_segment_bytes;

@@ -164,6 +164,10 @@ pub struct Cli {
     #[arg(long, value_name = "SIZE")]
     pub quota_bytes: Option<String>,
 
+    /// Back up continuously to an existing directory, or to s3://, gs:// or az://BUCKET/PATH [default: none]
+    #[arg(long, value_name = "LOCATION")]
+    pub backup_to: Option<String>,
+
     /// File with the keys that encrypt data files and backups, one per line; the first is in use [default: none]
     #[arg(long, value_name = "PATH")]
     pub encryption_key_file: Option<String>,
@@ -225,6 +229,7 @@ impl Cli {
             ("log_slow_request", &self.log_slow_request),
             ("workers", &self.workers),
             ("quota_bytes", &self.quota_bytes),
+            ("backup_to", &self.backup_to),
             ("encryption_key_file", &self.encryption_key_file),
             ("encryption_key_command", &self.encryption_key_command),
         ];

@@ -260,6 +260,13 @@ static TOP_LEVEL: &[Setting] = &[
         "a size of at least 1MiB, such as 8GiB, or 0 for no limit"
     ),
     optional!(
+        "backup_to",
+        backup_to,
+        |raw| value::literal(raw)?.parse(),
+        "an existing directory or a bucket, such as s3://acme/prod",
+        |config| config.backup_to.as_ref().map(|location| location.to_string().yaml())
+    ),
+    optional!(
         "encryption_key_file",
         encryption_key_file,
         |raw| paths::file(value::literal(raw)?),

@@ -1,5 +1,6 @@
 //! The endpoints for operators: cluster, users, health, backup, compaction and logging.
 
+pub(crate) mod archive;
 pub(crate) mod backup;
 pub(crate) mod cluster;
 pub(crate) mod compact;

@@ -106,6 +106,13 @@ pub async fn delete(request: &HttpRequest, state: &State) -> HandlerResult {
     let request_id = headers::idempotency_key(request.headers())?;
     let operation = Operation::DeleteRange { range };
     let deleted = execute_delete(operation, request_id, &params, request, state).await?;
+    if deleted.deleted > 0 {
+        log::info!(
+            "a range delete removed {} keys at revision {}",
+            deleted.deleted,
+            deleted.revision
+        );
+    }
     Ok(Reply::sorted_json(&deleted)
         .header(headers::DELETED, deleted.deleted)
         .revision(deleted.revision))

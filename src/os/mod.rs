@@ -13,6 +13,8 @@ pub mod flags;
 #[doc(hidden)]
 pub mod heap;
 #[doc(hidden)]
+pub mod location;
+#[doc(hidden)]
 pub mod log_output;
 #[doc(hidden)]
 pub mod manpages;

@@ -120,6 +120,7 @@ pub enum Command {
     Transfer {
         id: String,
     },
+    Undo(super::undo::UndoOptions),
     /// Saves a backup of the whole store.
     Backup {
         is_plain: bool,

@@ -282,6 +282,7 @@ commands![
     (Parser::Args(parsers::spare), cluster::SPARE),
     (Parser::Args(parsers::transfer), cluster::TRANSFER),
     (Parser::Args(parsers::backup), maintenance::BACKUP),
+    (Parser::Args(parsers::undo), maintenance::UNDO),
     (Parser::Args(parsers::export), maintenance::EXPORT),
     (Parser::Args(parsers::import), maintenance::IMPORT),
     (Parser::Args(parsers::compact), maintenance::COMPACT),

@@ -311,6 +311,6 @@ impl<'s> Import<'s> {
     clippy::disallowed_methods,
     reason = "the shell is an outermost layer, and uses the local clock"
 )]
-fn unix_ms() -> u64 {
+pub(super) fn unix_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
 }

@@ -21,6 +21,11 @@ impl Progress {
         Progress(bar)
     }
 
+    pub fn set_with_total(&self, done_bytes: u64, total_bytes: u64) {
+        self.0.set_length(total_bytes);
+        self.set(done_bytes);
+    }
+
     pub fn set(&self, done_bytes: u64) {
         self.0.set_position(done_bytes);
     }

@@ -211,6 +211,12 @@ impl Session {
                 let result = self.client.delete_prefix(&prefix).await?;
                 if result.deleted == 0 {
                     print::note_wildcard(&prefix);
+                } else if self.is_terminal {
+                    let (prefix, revision) =
+                        (super::lexer::quote(&prefix), result.revision.saturating_sub(1));
+                    print::note(&format!(
+                        "to reverse this: undo --prefix {prefix} --revision {revision}"
+                    ));
                 }
                 self.print_result(
                     || format!("OK deleted {}\n", result.deleted),
@@ -249,6 +255,7 @@ impl Session {
                 self.client.transfer(&id).await?;
                 self.print_message("OK")
             }
+            Command::Undo(options) => self.undo(&options).await,
             Command::Backup { file, read, is_plain } => self.backup(file, read, is_plain).await,
             Command::Export { prefix, file, writer } => self.export(prefix, file, writer).await,
             Command::Import(options)

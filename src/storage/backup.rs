@@ -16,6 +16,7 @@
 //! import         builds a store from chunks
 //! file           the backup file: chunks, each with its length and checksum
 //! restore        builds the data directory of a new cluster from a backup file
+//! replay         applies log entries to an imported snapshot
 //! revisions      chooses the first revision of a restored store
 //! etcd           builds a data directory from an etcd snapshot
 //! external_sort  sorts the keys of an etcd snapshot
@@ -26,6 +27,7 @@ pub mod etcd;
 mod external_sort;
 pub mod file;
 mod import;
+pub mod replay;
 pub mod restore;
 mod revisions;
 mod staging;

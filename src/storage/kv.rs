@@ -38,6 +38,7 @@
 //! * `level`: the protocol level, which gates everything that an older release could not read.
 
 mod access;
+mod ancestors;
 mod batch;
 pub mod by_change;
 mod change;
@@ -74,6 +75,7 @@ use bytes::Bytes;
 #[doc(hidden)]
 pub use self::HistoryError as PastError;
 pub(in crate::storage) use self::access::store_access;
+pub(in crate::storage) use self::ancestors::add_ancestor;
 pub use self::change::{ChangeId, ChangeKind};
 pub use self::changes::{Change, ChangeStep, Changes};
 pub(in crate::storage) use self::clock_offset::pause_log_clock;
@@ -94,6 +96,7 @@ use super::store::compact::{CompactProgress, STEP_PAGES};
 use super::store::{StoreOptions, StoreStats};
 use crate::types::{
     Access, AuthorizedOperation, Caller, Command, EtcdState, LogId, NodeId, Operation, Retention,
+    Revision,
 };
 
 /// The name of the store's file.
@@ -202,6 +205,8 @@ pub struct Kv {
     access: Arc<Access>,
     access_listener: AccessListener,
     etcd: Arc<EtcdState>,
+    /// The revision after which commands are ignored. Only a point-in-time restore lowers it.
+    pub(in crate::storage) last_revision: Revision,
 }
 
 impl Kv {
@@ -225,7 +230,7 @@ impl Kv {
         Self::placeholder(disk, options)
     }
 
-    fn from_store(
+    pub(in crate::storage) fn from_store(
         disk: Arc<dyn Disk>,
         store: Store,
         options: StoreOptions,
@@ -254,6 +259,7 @@ impl Kv {
             access,
             access_listener: Box::new(|_| {}),
             etcd,
+            last_revision: Revision::MAX,
         })
     }
 
@@ -375,6 +381,10 @@ impl Kv {
         self.durable_state = state.applied().map(|_| state);
         self.in_flight_state = None;
         Ok(())
+    }
+
+    pub(in crate::storage) fn into_store(self) -> Store {
+        self.store
     }
 
     pub(crate) fn disk(&self) -> &Arc<dyn Disk> {

@@ -66,7 +66,7 @@ impl Node {
         Node::start_process(or_panic(NodeProcess::new(program, name, flags))).await
     }
 
-    async fn start_process(process: NodeProcess) -> Node {
+    pub async fn start_process(process: NodeProcess) -> Node {
         // Disable pooling: a connection from before a restart would fail the first request after it.
         let http = conure_harness::http().pool_max_idle_per_host(0);
         let http = http.timeout(DEFAULT_TIMEOUT).build().unwrap();
@@ -119,7 +119,7 @@ impl Drop for Node {
     }
 }
 
-fn new_process(name: &str, flags: &[&str]) -> NodeProcess {
+pub fn new_process(name: &str, flags: &[&str]) -> NodeProcess {
     let program = Path::new(env!("CARGO_BIN_EXE_conure-db"));
     or_panic(NodeProcess::new(program, name, flags)).with_stable_timeouts()
 }

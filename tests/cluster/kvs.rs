@@ -4,7 +4,7 @@
 mod directories;
 mod identity;
 mod monitoring;
-mod nodes;
+pub mod nodes;
 mod requests;
 
 use std::fs::{self, File};

@@ -59,6 +59,8 @@ mod bootstrap;
 mod bulk;
 mod catch_up;
 mod clocks;
+#[cfg(not(feature = "rocksdb"))]
+mod continuous;
 mod corruption;
 mod edge_cases;
 #[cfg(not(feature = "rocksdb"))]
@@ -87,6 +89,7 @@ mod recover;
 mod retention;
 mod stream;
 mod tls;
+#[cfg_attr(feature = "rocksdb", expect(dead_code))]
 mod tools;
 mod txn;
 mod users;

@@ -73,6 +73,8 @@ async fn each_permission_allows_only_its_requests() {
         ("POST /transfer", Some(r#"{"ID":"node2"}"#), &["operate"]),
         ("POST /compact", None, &["operate"]),
         ("GET /backup", None, &["backup"]),
+        ("GET /backups", None, &["backup"]),
+        ("GET /backups/keys?revision=1", None, &["backup"]),
         ("GET /access", None, &[]),
         ("POST /access", Some(r#"{"remove_user":{"name":"ada"}}"#), &[]),
         ("POST /login", Some(r#"{"user":"ada"}"#), &[]),

@@ -36,6 +36,7 @@ impl TestRequest {
             "lease" | "revokeLease" => ("/leases/a0", None),
             "keepLeaseAlive" => ("/leases/a0/keepalive", None),
             "watch" => ("/watch?key=k", None),
+            "pastKeys" => ("/backups/keys?revision=2", None),
             "login" => ("/login", Some(r#"{"user":"ada"}"#)),
             "changeAccess" => {
                 (path, Some(r#"{"set_user":{"name":"eve","password":"open sesame"}}"#))
@@ -175,7 +176,7 @@ async fn every_documented_success_is_reachable() {
                 let server = populated_server().await;
                 let valid = match (id, media_type.as_str()) {
                     ("readyz", "application/json") => valid.clone().with_query("verbose"),
-                    (_, "application/x-ndjson") => {
+                    ("read", "application/x-ndjson") => {
                         valid.clone().target("/kv?prefix=").header("Accept: application/x-ndjson")
                     }
                     (_, "application/json") => valid.clone().header("Accept: application/json"),
@@ -206,6 +207,10 @@ async fn every_documented_error_can_be_provoked() {
 
 /// Makes the server respond with the error `code`. Returns `None` for `internal`, which only a bug can cause.
 async fn provoke(id: &str, valid: &TestRequest, code: &str) -> Option<Reply> {
+    if id == "backups" && ["not_ready", "refused"].contains(&code) {
+        // Only a location causes these, and the fake node has none.
+        return None;
+    }
     let is_relayed = crate::relay::PATHS.contains(&&*valid.target);
     if is_relayed && ["unknown_node", "node_unreachable", "not_ready"].contains(&code) {
         return Some(
@@ -300,6 +305,9 @@ async fn provoke(id: &str, valid: &TestRequest, code: &str) -> Option<Reply> {
             let server = populated_server().await;
             return Some(valid.clone().header("If-Match: \"99\"").send(&server).await);
         }
+        "revision_in_future" if id == "pastKeys" => {
+            valid.clone().target("/backups/keys?revision=99")
+        }
         "revision_in_future" => valid.clone().with_query("revision=99"),
         "bad_body" if valid.method == "PUT" => TestRequest { body: None, ..valid.clone() },
         "bad_body" => valid.clone().body("no JSON"),
@@ -356,7 +364,9 @@ async fn overload(valid: &TestRequest) -> Reply {
         ..HttpOptions::default()
     };
     let server = Server::with_options(options);
-    let permits = match valid.target.as_str() {
+    let blocking =
+        if valid.target.starts_with("/backup") { &valid.clone().target("/backup") } else { valid };
+    let permits = match blocking.target.as_str() {
         "/join" | "/remove" | "/transfer" | "/compact" => ADMIN_PERMITS,
         "/backup" => BACKUP_PERMITS,
         _ => 0,
@@ -365,7 +375,7 @@ async fn overload(valid: &TestRequest) -> Reply {
     server.fake.gate.send_replace(false);
     for nth in 1..=permits {
         let mut client = server.connect().await;
-        client.send(&valid.bytes()).await;
+        client.send(&blocking.bytes()).await;
         server.fake.wait_for_requests(nth).await;
         waiting.push(client);
     }

@@ -1,8 +1,9 @@
 //! Data shared by the tests of the documentation and of the example configuration file.
 
 /// Settings that have no default value. They are documented in words or by an example.
-pub const WITHOUT_DEFAULT: [&str; 19] = [
+pub const WITHOUT_DEFAULT: [&str; 20] = [
     "admin_token_file",
+    "backup_to",
     "bare_http_addr",
     "bootstrap",
     "cluster",

@@ -115,12 +115,7 @@ impl Backup {
     /// `Lost` if the connection breaks, `Silent` if no data arrives for 40 s. The download cannot be resumed: discard
     /// the partial data.
     pub async fn chunk(&mut self) -> Result<Option<Bytes>, ClientError> {
-        let server = self.server.clone();
-        match timeout(STREAM_IDLE_TIMEOUT, self.response.chunk()).await {
-            Ok(Ok(chunk)) => Ok(chunk),
-            Ok(Err(source)) => Err(ClientError::Lost { server, source, applied: Applied::No }),
-            Err(_) => Err(ClientError::Silent { server, after: STREAM_IDLE_TIMEOUT }),
-        }
+        next_chunk(&self.server, &mut self.response).await
     }
 
     /// Converts the download into a stream of chunks, which ends after the first error.
@@ -151,5 +146,17 @@ impl Backup {
         }
         out.flush().await.map_err(BackupError::Write)?;
         Ok(len_bytes)
+    }
+}
+
+pub(super) async fn next_chunk(
+    server: &str,
+    response: &mut reqwest::Response,
+) -> Result<Option<Bytes>, ClientError> {
+    let server = server.to_owned();
+    match timeout(STREAM_IDLE_TIMEOUT, response.chunk()).await {
+        Ok(Ok(chunk)) => Ok(chunk),
+        Ok(Err(source)) => Err(ClientError::Lost { server, source, applied: Applied::No }),
+        Err(_) => Err(ClientError::Silent { server, after: STREAM_IDLE_TIMEOUT }),
     }
 }

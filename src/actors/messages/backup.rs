@@ -3,6 +3,7 @@
 use actix::prelude::*;
 use bytes::Bytes;
 
+use super::archive::{GetInventory, RestorePast};
 use super::{Read, RequestError, Trace};
 use crate::storage::encryption::{Keyring, stream};
 use crate::types::{ClusterId, LogId, Revision};
@@ -46,6 +47,9 @@ pub type EtcdFile = Box<dyn FnOnce() -> Result<(u64, Chunks), RequestError> + Se
 #[derive(Clone, Default)]
 pub struct Backups {
     pub(crate) keys: Keyring,
+    /// Both are set if the node has a backup location.
+    pub(crate) inventory: Option<Recipient<GetInventory>>,
+    pub(crate) restore: Option<Recipient<RestorePast>>,
 }
 
 impl Backups {

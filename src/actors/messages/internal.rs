@@ -9,6 +9,7 @@ use actix::prelude::*;
 use bytes::Bytes;
 
 use super::entry::{AppliedEntry, Committed};
+use crate::storage::backup::Import;
 use crate::storage::kv::{AppliedState, Entry, KvReader, KvSnapshot};
 use crate::storage::log::Log;
 use crate::types::Outcome;
@@ -93,6 +94,11 @@ pub struct Install {
     pub life: u64,
     pub transfer: u64,
 }
+
+/// To the storage actor: atomically replace the empty state of a new node with a restored one.
+#[derive(Message)]
+#[rtype(result = "Result<(), io::Error>")]
+pub(crate) struct InstallRestored(pub Import);
 
 /// To the storage actor: discard a received state, if it still exists.
 #[derive(Message)]

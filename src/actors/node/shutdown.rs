@@ -32,6 +32,9 @@ impl Node {
         if let Some(replica) = self.replica {
             let _ = replica.send(Close).await;
         }
+        if let Some(uploader) = self.uploader {
+            let _ = uploader.send(Close).await;
+        }
         let _ = self.membership.send(Close).await;
         let _ = self.raft.send(Close).await;
         let _ = self.storage.send(Close).await;

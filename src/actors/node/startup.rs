@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use actix::{Actor, Addr, Arbiter};
+use actix::{Actor, Addr, Arbiter, Recipient};
 use arc_swap::ArcSwapOption;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -27,6 +27,7 @@ use crate::actors::raft::actor::RaftActor;
 use crate::actors::raft::context::Context;
 use crate::actors::raft::freshness::Freshness;
 use crate::actors::raft::members::admin::Admin;
+use crate::actors::raft::members::bootstrap::BootstrapCluster;
 use crate::actors::raft::members::not_ready::NotReadyReason;
 use crate::actors::raft::read::rounds::Rounds;
 use crate::actors::raft::replication::peers::Peers;
@@ -62,8 +63,12 @@ impl Node {
             log::info!("data files and backups are encrypted with key {id}");
             let _ = env.metrics.encryption_key_id.set(id.to_string());
         }
+        // Such a node does not bootstrap on opening its directory. The membership actor asks the restorer instead.
+        let restores = !options.is_eventual
+            && protection.backup.as_ref().is_some_and(|it| it.settings.restore_if_empty);
+        let founds = options.founds && !restores;
         let Opened { identity, log, log_writer, kv } =
-            open::open_releasing_reserve(&options, &env)?;
+            open::open_releasing_reserve(&NodeOptions { founds, ..options.clone() }, &env)?;
         let reserve_bytes = RESERVE_SEGMENTS * options.log.segment_bytes;
         let space = Space::open(env.disk.clone(), reserve_bytes, env.metrics.clone())
             .map_err(NodeError::Reserve)?;
@@ -75,18 +80,26 @@ impl Node {
         let watch = startup.start_watch(&subscriptions);
         let context = startup.start_raft_context(&storage, &subscriptions);
         let raft = startup.start_raft(&context, &log);
-        let membership = startup.start_membership(&context, &raft);
+        let (uploader, restorer) = startup.start_backup(&protection, &context, &raft).unzip();
+        let bootstrap =
+            restorer.clone().filter(|_| restores).map_or(raft.clone().recipient(), Addr::recipient);
+        let membership = startup.start_membership(&context, &raft, bootstrap);
+        let backups = Backups {
+            keys: protection.keys,
+            inventory: restorer.clone().map(Addr::recipient),
+            restore: restorer.map(Addr::recipient),
+        };
         let actors = Actors { log, storage, watch, raft, membership };
         startup.start_peer_server(listener, &context, &actors);
         let gateway = gateway(&context, &actors, subscriptions);
-        Ok(startup.into_node(context, actors, gateway, Backups { keys: protection.keys }))
+        Ok(Node { uploader, ..startup.into_node(context, actors, gateway, backups) })
     }
 }
 
 /// The resources that the steps share.
-struct Startup {
-    options: NodeOptions,
-    env: Environment,
+pub(super) struct Startup {
+    pub options: NodeOptions,
+    pub env: Environment,
     identity: watch::Receiver<Identity>,
     identity_store: Arc<IdentityStore>,
     info: watch::Receiver<PeerInfo>,
@@ -99,7 +112,7 @@ struct Startup {
     tasks: TaskOwner,
     spawner: Spawner,
     /// The threads that have been started so far.
-    arbiters: Vec<Arbiter>,
+    pub arbiters: Vec<Arbiter>,
 }
 
 /// The actors that every node has.
@@ -292,6 +305,7 @@ impl Startup {
         &self,
         context: &Arc<Context>,
         raft: &Addr<RaftActor>,
+        bootstrap: Recipient<BootstrapCluster>,
     ) -> Addr<MembershipActor> {
         let options = MembershipOptions {
             others: DiscoveryTargets {
@@ -306,7 +320,7 @@ impl Startup {
         MembershipActor::new(
             Admin::new(context.clone()),
             raft.clone().recipient(),
-            raft.clone().recipient(),
+            bootstrap,
             options,
             self.env.seeds.clone(),
             self.env.random.clone(),
@@ -374,6 +388,7 @@ impl Startup {
             watch,
             arbiters: self.arbiters,
             tasks: self.tasks,
+            uploader: None,
             scrub: None,
             replica: None,
             applied: context.applied.clone(),

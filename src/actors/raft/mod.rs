@@ -24,6 +24,7 @@
 //! openraft runs on a runtime supplied by the outermost layer. In a real node that is the `consensus` thread.
 
 pub mod actor;
+pub(super) mod archive;
 pub mod batching;
 mod check_in;
 #[cfg(test)]

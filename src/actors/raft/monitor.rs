@@ -242,7 +242,8 @@ pub async fn checkpoints(context: Arc<Context>, raft: Arc<RaftHandle>) {
             free_bytes: context.space.free_bytes(),
         };
         let upto = purge::purge_index(&raft.metrics().borrow_watched(), &size, raft.catch_ups());
-        if let Some(upto) = upto
+        let upto = upto.and_then(|upto| context.space.log_hold.limit(upto, size.excess_bytes()));
+        if let Some(upto) = upto.filter(|_| upto > log.state().purged.map(|id| id.index))
             && raft.trigger().purge_log(upto).await.is_err()
         {
             return;

@@ -156,6 +156,16 @@ pub struct LogSize {
 }
 
 impl LogSize {
+    /// Returns the size by which the log exceeds its usual maximum, which is unlimited once the disk is getting full.
+    pub fn excess_bytes(&self) -> u64 {
+        let usual = PURGE_FACTOR.saturating_mul(self.checkpoint_bytes);
+        if self.on_disk_bytes > self.free_bytes {
+            u64::MAX
+        } else {
+            self.on_disk_bytes.saturating_sub(usual)
+        }
+    }
+
     /// Returns the maximum log size that is retained for followers catching up from a snapshot.
     fn catch_up_bytes(&self) -> u64 {
         let by_checkpoint = CATCH_UP_FACTOR.saturating_mul(self.checkpoint_bytes);

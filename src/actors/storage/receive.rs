@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use super::StorageActor;
 use super::reorder::ReorderBuffer;
 use crate::actors::messages::internal::{
-    BeginReceive, DropReceived, FinishReceive, Install, Receive,
+    BeginReceive, DropReceived, FinishReceive, Install, InstallRestored, Receive,
 };
 use crate::metrics::Metrics;
 use crate::storage::backup::{Import, ImportError};
@@ -197,6 +197,20 @@ impl Handler<Install> for StorageActor {
         self.check_generation(message.life)?;
         let import =
             self.received.remove(&message.transfer).ok_or_else(|| no_transfer(message.transfer))?;
+        self.install(import, ctx)
+    }
+}
+
+impl Handler<InstallRestored> for StorageActor {
+    type Result = Result<(), io::Error>;
+
+    fn handle(&mut self, message: InstallRestored, ctx: &mut Self::Context) -> Self::Result {
+        self.install(message.0, ctx)
+    }
+}
+
+impl StorageActor {
+    fn install(&mut self, import: Import, ctx: &mut Context<Self>) -> Result<(), io::Error> {
         self.file_generation += 1;
         self.end_compaction();
         let installed = import.install(&mut self.kv).map(|()| self.publish());

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, UNIX_EPOCH};
 
+use conuredb::actors::messages::archive::Target;
 use conuredb::actors::raft::members::bootstrap::membership_of_one;
 use conuredb::config;
 use conuredb::env::{Clock, Random};
@@ -21,11 +22,11 @@ use conuredb::text::{self, NotText};
 use conuredb::types::{ClusterId, MAX_NODE_NAME_BYTES};
 use serde_json::{Value, json};
 
-use crate::from_etcd;
 use crate::keys::KeySource;
 use crate::offline::{
     Failure, Verdict, data_dir, format_count, format_size, open_target, run_tool, tree_name,
 };
+use crate::{from_etcd, location};
 
 /// Buffer size for reading a backup.
 const READ_BUFFER_BYTES: usize = 256 * 1024;
@@ -38,7 +39,7 @@ const STDIN: &str = "-";
 /// Exit codes: 0 if the backup is intact, 1 if it is corrupt, incomplete or in another format, 2 if it cannot be read.
 #[derive(clap::Args)]
 pub struct VerifyArgs {
-    /// Backup file from `conuresh backup` or `GET /backup`; - for standard input
+    /// Backup file from `conuresh backup` or `GET /backup`, - for standard input, or the location of a continuous backup
     #[arg(value_name = "FILE")]
     file: PathBuf,
     /// Print the result as one JSON object
@@ -77,6 +78,15 @@ pub struct RestoreArgs {
     /// With --from-etcd, leave out users and roles, so that authentication is off
     #[arg(long, conflicts_with = "from")]
     pub no_users: bool,
+    /// Restore this revision of a continuous backup, instead of the newest
+    #[arg(long, value_name = "N", conflicts_with_all = ["at", "from_etcd"])]
+    pub revision: Option<u64>,
+    /// Restore the state at this time, such as 2026-12-24T09:30:00Z or '5m ago'
+    #[arg(long, value_name = "TIME", conflicts_with = "from_etcd", value_parser = |text: &str| Target::parse_time(text, OsClock.unix_ms()))]
+    pub at: Option<Target>,
+    /// Timeline to restore if several clusters wrote to the location; `conure-db backups` lists them
+    #[arg(long, value_name = "ID", conflicts_with = "from_etcd")]
+    pub timeline: Option<String>,
     #[command(flatten)]
     pub keys: KeySource,
 }
@@ -84,7 +94,7 @@ pub struct RestoreArgs {
 #[derive(clap::Args)]
 #[group(required = true, multiple = false)]
 struct Source {
-    /// Backup file to restore; - for standard input
+    /// Backup file, - for standard input, or the location of a continuous backup
     #[arg(long, value_name = "FILE")]
     from: Option<PathBuf>,
     /// Snapshot from `etcdctl snapshot save`, or the data directory of a stopped etcd
@@ -102,6 +112,9 @@ fn node_name(text: &str) -> Result<String, String> {
 pub fn run_verify(args: &VerifyArgs) -> ExitCode {
     run_tool(|out| {
         let keys = args.keys.load()?;
+        if let Some(text) = location::as_location(&args.file) {
+            return location::verify(text, keys, args.json, out);
+        }
         let opened = open(&args.file, &keys).map_err(|error| read_error(&args.file, error));
         let verified = opened.and_then(|input| match verify_input(&args.file, input, &keys) {
             Err(BackupError::Read { offset, source }) => {
@@ -157,8 +170,17 @@ pub fn run_restore(args: &RestoreArgs) -> ExitCode {
             Source { from, .. } => from.as_deref().unwrap_or(Path::new(STDIN)),
         };
         let keys = args.keys.load()?;
+        if let Some(text) = location::as_location(path) {
+            return location::restore(args, text, keys, out);
+        }
         let input =
             open(path, &keys).map_err(|error| Failure::CannotOpen(read_error(path, error)))?;
+        if args.revision.is_some() || args.at.is_some() || args.timeline.is_some() {
+            return Err(Failure::cannot_open(
+                "a backup file holds one state; --revision, --at and --timeline need a continuous backup, such as \
+                 --from s3://acme/prod",
+            ));
+        }
         let disk = open_target(&args.data_dir, &keys)?;
         let node = new_node(&args.node_id)?;
         match restore(&disk, StoreOptions::default(), &node, input.into_plain()) {
@@ -321,7 +343,7 @@ pub fn shell_quote(path: &Path) -> String {
     shlex::try_quote(&path).map(Cow::into_owned).unwrap_or(path)
 }
 
-fn describe_restore(args: &RestoreArgs, node: &NewNode, outcome: &Restored) -> String {
+pub fn describe_restore(args: &RestoreArgs, node: &NewNode, outcome: &Restored) -> String {
     let (directory, header) = (args.data_dir.display(), &outcome.about);
     format!(
         "restored  revision {} of cluster {}, taken {}\n          into {directory}, as {} of {}\n\

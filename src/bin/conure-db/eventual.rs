@@ -24,7 +24,7 @@ use conuredb::storage::disk::Disk;
 use conuredb::storage::store::StoreOptions;
 use tokio::time::{sleep, timeout};
 
-use crate::options::{apply_size_limits, node_options};
+use crate::options::{apply_size_limits, backup_options, node_options};
 use crate::running::runtime_of;
 
 /// Size limit for the keys and values in one message to another node.
@@ -120,10 +120,11 @@ impl CompanionStore {
         config: &Config,
         disk: Arc<dyn Disk>,
         env: &Environment,
-        protection: Protection,
+        mut protection: Protection,
         cluster: Gateway,
         tls: Option<&Arc<Tls>>,
     ) -> Result<CompanionStore, String> {
+        protection.backup = backup_options(config, &format!("eventual/{}", config.node_id))?;
         let metrics = Arc::new(Metrics::new(env!("CARGO_PKG_VERSION")));
         metrics.sample_by(process::sampler(disk.clone()));
         let consensus = Arbiter::new();

@@ -13,6 +13,8 @@
 //! inspect           dumps the pages and log records of a data directory
 //! offline           opens a data directory read-only for the offline tools
 //! backup            verifies and restores backups
+//! location          lists, verifies and restores a continuous backup
+//! replica_restore   restores an empty KVS node before it starts
 //! from_etcd         restores from an etcd snapshot
 //! cert              issues certificates for nodes and users
 //! recover           builds a single-node cluster from a survivor after a permanent loss of quorum
@@ -43,11 +45,13 @@ mod inspect;
 mod keys;
 mod kvs;
 mod listen;
+mod location;
 mod metastore;
 mod offline;
 mod options;
 mod preparation;
 mod recover;
+mod replica_restore;
 mod running;
 mod serve;
 mod workers;
@@ -81,6 +85,7 @@ struct Program {
 enum Command {
     Check(check::Args),
     Inspect(inspect::Args),
+    Backups(location::ListArgs),
     VerifyBackup(backup::VerifyArgs),
     Restore(backup::RestoreArgs),
     Cert(cert::Args),
@@ -126,6 +131,7 @@ fn run(program: Program) -> ExitCode {
         }
         Some(Command::Check(args)) => check::run(&args),
         Some(Command::Inspect(args)) => inspect::run(&args),
+        Some(Command::Backups(args)) => location::run_list(&args),
         Some(Command::VerifyBackup(args)) => backup::run_verify(&args),
         Some(Command::Restore(args)) => backup::run_restore(&args),
         Some(Command::Cert(args)) => cert::run(&args),

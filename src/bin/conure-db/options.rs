@@ -1,6 +1,7 @@
 //! The options of a node and of its servers, derived from the settings and the machine's memory.
 
 use actix::ArbiterHandle;
+use conuredb::actors::backup::BackupOptions;
 use conuredb::actors::node::{
     LogOptions, Node, NodeOptions, RaftTiming, Rules, Secret, StoreOptions, Threads,
     USUAL_CHECKPOINT_ENTRIES,
@@ -121,4 +122,13 @@ fn secret(configured_secret: Option<&config::Secret>) -> Secret {
         Secret::new(configured_secret.expose().to_vec())
             .as_given(configured_secret.expose_literal().to_vec())
     })
+}
+
+/// Returns the options for backing up to a folder of the location, if there is one.
+pub fn backup_options(config: &Config, folder: &str) -> Result<Option<BackupOptions>, String> {
+    let location =
+        config.backup_to.as_ref().map(|location| conuredb::os::location::open(location, folder));
+    Ok(location
+        .transpose()?
+        .map(|it| BackupOptions::new(it, config.backup.clone(), config.timeouts.shutdown)))
 }

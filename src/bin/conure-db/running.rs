@@ -32,7 +32,7 @@ use crate::etcd_port::EtcdPort;
 use crate::eventual::{CompanionStore, EventualSettings, single_node_options, start_replication};
 use crate::listen::Listeners;
 use crate::options::{apply_size_limits, http_options, node_options};
-use crate::preparation;
+use crate::{preparation, replica_restore};
 
 /// The resources of a node on this machine, and its handler for fatal errors.
 pub struct NodeSetup {
@@ -77,13 +77,13 @@ impl RunningNode {
     pub async fn start(config: &Config, mut setup: NodeSetup) -> Result<RunningNode, String> {
         let to_message = |error: &dyn std::fmt::Display| error.to_string();
         setup.rekey().await.map_err(|error| to_message(&error))?;
-        let disk = setup.disk;
+        let disk = setup.disk.clone();
         let metrics = Arc::new(Metrics::new(env!("CARGO_PKG_VERSION")));
         metrics.sample_by(process::sampler(disk.clone()));
         let consensus = Arbiter::new();
         let env = Environment {
             disk,
-            network: setup.network,
+            network: setup.network.clone(),
             clock: Arc::new(OsClock),
             random: Arc::new(OsRandom),
             seeds: Arc::new(HttpSeeds {
@@ -95,8 +95,11 @@ impl RunningNode {
             }),
             runtime: runtime_of(&consensus).await?,
             metrics: metrics.clone(),
-            on_fatal: setup.on_fatal,
+            on_fatal: setup.on_fatal.clone(),
         };
+        let restored =
+            replica_restore::restore_if_empty(&config.node_id, &setup, &*env.seeds).await;
+        restored.map_err(|error| to_message(&error))?;
         let options = node_options(config, consensus.handle());
         let mut options =
             if setup.eventual.is_some() { single_node_options(options) } else { options };

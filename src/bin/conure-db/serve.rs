@@ -21,6 +21,7 @@ use crate::directory_checks::{check_not_etcd, check_not_other_kind};
 use crate::eventual::EventualSettings;
 use crate::keys::{KeyError, KeySource};
 use crate::listen::{etcd_connections, listen, open_tls, warn_about_exposure};
+use crate::options::backup_options;
 use crate::running::{NodeSetup, RunningNode};
 use crate::workers;
 
@@ -98,13 +99,17 @@ pub fn run_with_logger(
     code
 }
 
-/// Loads the keys, or prints the error and returns the exit status.
+/// Loads the keys and prepares the backup location, or prints the error and returns the exit status.
 fn load_protection(config: &Config) -> Result<Protection, ExitCode> {
     let keys = KeySource::of_node(config).load().map_err(|error| {
         eprintln!("conure-db: {error}");
         ExitCode::from(if matches!(error, KeyError::Invalid(_)) { 2 } else { 1 })
     })?;
-    Ok(Protection { keys })
+    let backup = backup_options(config, "").map_err(|error| {
+        eprintln!("conure-db: {error}");
+        ExitCode::from(2)
+    })?;
+    Ok(Protection { keys, backup })
 }
 
 /// The absolute paths of a node's directories. The meaning of a relative one depends on where the node was started.
@@ -132,13 +137,16 @@ impl Directories {
 async fn serve(
     config: Config,
     log: LogSwitch,
-    protection: Protection,
+    mut protection: Protection,
     eventual: Option<EventualSettings>,
 ) -> Result<(), String> {
     for warning in eventual.iter().flat_map(|it| &it.warnings) {
         log::warn!("{warning}");
     }
     let is_eventual = eventual.is_some();
+    if is_eventual {
+        protection.backup = backup_options(&config, &config.node_id)?;
+    }
     let directories = Directories::check(&config, is_eventual)?;
     let companion = Directories { data: directories.data.join(EVENTUAL_DIR), log: None };
     let tls = open_tls(&config, is_eventual)?;

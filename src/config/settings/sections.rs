@@ -191,4 +191,30 @@ pub static SETTINGS: &[Setting] = &[
         "true or false"
     ),
     setting!("membership.rejoin", membership.rejoin, value::boolean, "true or false"),
+    setting!(
+        "backup.interval",
+        backup.interval,
+        |raw| value::duration(raw, MILLI..=HOUR),
+        "a duration from 1ms to 1h, such as 500ms"
+    ),
+    setting!(
+        "backup.retention",
+        backup.retention,
+        |raw| value::duration(raw, Duration::ZERO..=Duration::ZERO)
+            .or_else(|_| value::duration(raw, SECOND..=CENTURY)),
+        "a duration of at least 1s, such as 7d, or 0s to delete nothing"
+    ),
+    setting!(
+        "backup.snapshot_interval",
+        backup.snapshot_interval,
+        |raw| value::duration(raw, SECOND..=CENTURY),
+        "a duration of at least 1s, such as 24h"
+    ),
+    setting!(
+        "backup.max_log_bytes",
+        backup.max_log_bytes,
+        |raw| value::size(raw, MIB..=1024 * GIB),
+        "a size of at least 1MiB, such as 1GiB"
+    ),
+    setting!("backup.restore_if_empty", backup.restore_if_empty, value::boolean, "true or false"),
 ];

@@ -71,6 +71,9 @@ pub async fn status(
     if !full_members.is_empty() {
         document["full_members"] = json!(full_members);
     }
+    if let Some(backup) = state.metrics.backup.load_full() {
+        document["backup"] = json!(backup);
+    }
     if let Some(key_id) = state.metrics.encryption_key_id.get() {
         document["encryption"] = json!({ "key_id": key_id });
     }

@@ -187,6 +187,20 @@ pub const BACKUP: &[Parameter] = &[
     parameter("plain", Kind::Flag, "Sends an unencrypted backup even if the node has a key."),
 ];
 
+pub const PAST_KEYS: &[Parameter] = &[
+    PREFIX,
+    parameter(
+        "revision",
+        Kind::Revision,
+        "The revision of the state. Either this or `at` is required.",
+    ),
+    parameter(
+        "at",
+        Kind::Bytes,
+        "The time of the state: RFC 3339 with a zone, or an age such as `5m ago`.",
+    ),
+];
+
 pub const NODE: &[Parameter] = &[parameter(
     "node",
     Kind::Bytes,

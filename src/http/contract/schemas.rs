@@ -177,6 +177,10 @@ pub fn all() -> Map<String, Value> {
     );
     let failed = object(fields! { error: reference("Problem") });
     add("Line", json!({ "oneOf": [reference("Item"), reference("CommonPrefix"), failed] }));
+    let progress =
+        object(fields! { progress: object(fields! { bytes: number(), total_bytes: number() }) });
+    let end = object(fields! { end: object(fields! { revision: number() }) });
+    add("PastLine", json!({ "oneOf": [progress, reference("Item"), end, failed] }));
     let written = fields! { revision: number(), create_revision: number(), version: number() };
     add("Written", object(written));
     add("Deleted", object(fields! { deleted: number(), revision: number() }));

@@ -7,6 +7,7 @@ use glob::Pattern;
 
 use super::args::{CommandArgs, path_from_bytes};
 use super::{Command, GetOutput, Limit, UsageError};
+use crate::client::Moment;
 use crate::client::{Join, Keys, Scan, Watch};
 use crate::shell::formats::Format;
 use crate::shell::formats::table::Layout;
@@ -14,6 +15,7 @@ use crate::shell::formats::writer::Writer;
 use crate::shell::import::ImportOptions;
 use crate::shell::lexer::{Word, escape};
 use crate::shell::spec;
+use crate::shell::undo::UndoOptions;
 use crate::types::{AskedBy, Revision};
 
 /// The default and the minimum refresh interval of `top`.
@@ -192,6 +194,23 @@ pub fn backup(args: &mut CommandArgs) -> ParseResult {
         read: args.read_options()?,
         file: args.pop_file_arg(),
     })
+}
+
+pub fn undo(args: &mut CommandArgs) -> ParseResult {
+    let prefix = args.value("--prefix");
+    let prefix = prefix
+        .ok_or_else(|| args.usage_error("--prefix is required; '' selects all keys".into()))?;
+    let moment = match (args.number("--revision")?, args.value("--at")) {
+        (Some(revision), None) => Moment::Revision(revision),
+        (None, Some(time)) => Moment::At(String::from_utf8_lossy(&time).into()),
+        _ => return Err(args.usage_error("give either --revision or --at".into())),
+    };
+    Ok(Command::Undo(UndoOptions {
+        prefix,
+        moment,
+        is_exact: args.flag("--exact"),
+        is_dry_run: args.flag("--dry-run"),
+    }))
 }
 
 pub fn export(args: &mut CommandArgs) -> ParseResult {

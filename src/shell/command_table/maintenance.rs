@@ -14,6 +14,23 @@ pub const BACKUP: Spec = Spec {
     examples: &["backup conuredb.backup", "backup - --stale"],
 };
 
+pub const UNDO: Spec = Spec {
+    name: "undo",
+    aliases: &[],
+    usage: "undo --prefix PREFIX",
+    about: "restore the keys that existed at a revision or a time and are missing now, from the history or the \
+        continuous backup. Expired keys and keys with a lease are skipped",
+    options: &[
+        option("--prefix", "PREFIX", "restore the keys with this prefix"),
+        option("--revision", "N", "as they were at this revision"),
+        option("--at", "TIME", "as they were at 2026-12-24T09:30:00Z, or '5m ago'"),
+        flag("--exact", "also reset changed keys and delete newer ones"),
+        flag("--dry-run", "count the keys, and write nothing"),
+    ],
+    arguments: 0..=0,
+    examples: &["undo --prefix app/ --at '5m ago'", "undo --prefix app/ --revision 41 --exact"],
+};
+
 pub const EXPORT: Spec = Spec {
     name: "export",
     aliases: &[],

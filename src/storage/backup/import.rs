@@ -17,11 +17,11 @@ use crate::storage::error::StorageError;
 use crate::storage::kv::layout::{KvMetadata, encode_log_id};
 use crate::storage::kv::{self, AppliedState, Kv, KvSnapshot};
 use crate::storage::store::StoreOptions;
-use crate::types::{LogId, Revision};
+use crate::types::{ClusterId, LogId, Revision};
 
 /// A snapshot import in progress. Dropping it aborts the import and removes its file.
 pub struct Import {
-    staging: StagingStore,
+    pub(super) staging: StagingStore,
     validator: StreamValidator,
     /// Whether to skip the history and import only the current state.
     skips_history: bool,
@@ -49,13 +49,16 @@ impl Import {
         Ok(import)
     }
 
-    fn new(
+    pub(super) fn new(
         disk: &Arc<dyn Disk>,
         options: StoreOptions,
         number: u64,
     ) -> Result<Import, StorageError> {
-        let staging = StagingStore::begin(disk, options, number)?;
-        Ok(Import { staging, validator: StreamValidator::default(), skips_history: false })
+        StagingStore::begin(disk, options, number).map(Import::of_store)
+    }
+
+    pub(super) fn of_store(staging: StagingStore) -> Import {
+        Import { staging, validator: StreamValidator::default(), skips_history: false }
     }
 
     /// Returns whether `sequence` is the number of the most recently accepted chunk.
@@ -105,6 +108,7 @@ impl Import {
     /// (`super::revisions`). Returns the new revision.
     pub(super) fn start_new_log(
         &mut self,
+        origin: ClusterId,
         membership: &[u8],
         now_ms: u64,
     ) -> Result<Revision, StorageError> {
@@ -119,6 +123,7 @@ impl Import {
         metadata.change_bytes = 0;
         txn.put(kv::SYSTEM, kv::MEMBERSHIP, &[&encode_log_id(id)[..], membership].concat())?;
         txn.delete(kv::SYSTEM, kv::incarnations::INCARNATIONS)?;
+        kv::add_ancestor(&mut txn, origin)?;
         metadata.put(&mut txn);
         txn.commit()?;
         Ok(metadata.revision)

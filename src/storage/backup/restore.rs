@@ -27,6 +27,7 @@ use bytes::Bytes;
 
 use super::etcd::EtcdError;
 use super::file::{BackupError, BackupHeader, BackupReader};
+use super::replay::Replay;
 use super::{Import, ImportError};
 use crate::storage::disk::Disk;
 use crate::storage::error::StorageError;
@@ -99,25 +100,57 @@ pub(super) fn initialize_directory<T>(
     node: &NewNode,
     build: impl FnOnce() -> Result<(T, bool), RestoreError>,
 ) -> Result<T, RestoreError> {
-    let mut identity = Identity {
-        name: node.name.clone(),
-        node_id: node.node_id,
-        cluster_id: node.cluster_id,
-        standing: Standing::Restoring,
-        is_eventual: false,
-    };
-    let result = identity.store(disk).map_err(RestoreError::Identity).and_then(|()| {
-        let (built, is_eventual) = build()?;
-        identity.is_eventual = is_eventual;
-        identity.standing = Standing::Founder;
-        identity.store(disk)?;
-        Ok(built)
-    });
-    if result.is_err() {
-        // If the cleanup fails too, the identity file remains and tells the next restore what the directory holds.
-        let _ = clear(disk, |_| true);
+    let directory = NewDirectory::begin(disk, node)?;
+    let (built, is_eventual) = build()?;
+    directory.finish(is_eventual).map(|()| built)
+}
+
+/// A data directory whose store is being built. Dropping it empties the directory.
+pub struct NewDirectory<'a> {
+    disk: &'a Arc<dyn Disk>,
+    node: &'a NewNode,
+    is_finished: bool,
+}
+
+impl<'a> NewDirectory<'a> {
+    /// Claims an empty directory.
+    pub fn create(disk: &'a Arc<dyn Disk>, node: &'a NewNode) -> Result<Self, RestoreError> {
+        prepare_directory(disk)?;
+        NewDirectory::begin(disk, node)
     }
-    result
+
+    /// Completes the directory with a state of the cluster `origin` that was replayed in it.
+    pub fn fill(self, replay: Replay, origin: ClusterId) -> Result<Restored, RestoreError> {
+        let (import, restored) = replay.finish(origin, &self.node.membership, self.node.now_ms)?;
+        import.move_into_place()?;
+        self.finish(restored.is_eventual).map(|()| restored)
+    }
+
+    fn begin(disk: &'a Arc<dyn Disk>, node: &'a NewNode) -> Result<Self, RestoreError> {
+        let directory = NewDirectory { disk, node, is_finished: false };
+        directory.store_identity(Standing::Restoring, false)?;
+        Ok(directory)
+    }
+
+    fn finish(mut self, is_eventual: bool) -> Result<(), RestoreError> {
+        self.store_identity(Standing::Founder, is_eventual)?;
+        self.is_finished = true;
+        Ok(())
+    }
+
+    fn store_identity(&self, standing: Standing, is_eventual: bool) -> Result<(), IdentityError> {
+        let NewNode { name, node_id, cluster_id, .. } = self.node.clone();
+        Identity { name, node_id, cluster_id, standing, is_eventual }.store(self.disk)
+    }
+}
+
+impl Drop for NewDirectory<'_> {
+    fn drop(&mut self) {
+        if !self.is_finished {
+            // If the cleanup fails too, the identity file remains and tells the next restore what the directory holds.
+            let _ = clear(self.disk, |_| true);
+        }
+    }
 }
 
 /// Checks that the directory is empty or holds only the leftovers of an unfinished restore, and removes those.
@@ -157,7 +190,8 @@ fn build(
 ) -> Result<(Revision, bool), RestoreError> {
     let mut import = Import::for_restore(disk, options)?;
     reader.for_each_chunk(|number, chunk| import.apply_chunk(number, chunk))?;
-    let revision = import.start_new_log(&node.membership, node.now_ms)?;
+    let revision =
+        import.start_new_log(reader.header().cluster_id, &node.membership, node.now_ms)?;
     import.finish().map_err(|error| match error {
         ImportError::Storage(error) => RestoreError::Storage(error),
         error => {

@@ -2,25 +2,33 @@
 //! either the old state or the new one.
 
 use std::io;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use crate::storage::disk::Disk;
 use crate::storage::engine::Store;
 use crate::storage::error::StorageError;
-use crate::storage::kv;
+use crate::storage::kv::{self, KvSnapshot};
 use crate::storage::store::StoreOptions;
 
 /// Dirty bytes after which a checkpoint is written, so that memory stays bounded.
-const CHECKPOINT_BYTES: u64 = 32 * 1024 * 1024;
+pub const CHECKPOINT_BYTES: u64 = 32 * 1024 * 1024;
+
+/// The number of tombstones that are deleted in one commit.
+const BATCH_KEYS: usize = 1_024;
 
 const TEMP_FILE_PREFIX: &str = "incoming-";
 
 /// A store under construction. Dropping it removes its file.
 pub struct StagingStore {
-    disk: Arc<dyn Disk>,
-    /// The file being built; `None` once it is in place.
-    name: Option<String>,
+    pub file: TempFile,
     pub store: Store,
+}
+
+pub struct TempFile {
+    pub disk: Arc<dyn Disk>,
+    /// `None` once the file is in place.
+    name: Option<String>,
 }
 
 impl StagingStore {
@@ -31,11 +39,39 @@ impl StagingStore {
         number: u64,
     ) -> Result<StagingStore, StorageError> {
         let name = temp_file_name(number);
-        let opened = Store::open(disk, &name, options);
-        if opened.is_err() {
-            let _ = disk.remove(&name);
+        let file = TempFile { disk: disk.clone(), name: Some(name.clone()) };
+        Ok(StagingStore { store: Store::open(disk, &name, options)?, file })
+    }
+
+    /// Deletes the entries that belong to the history only.
+    pub fn drop_history(&mut self) -> Result<(), StorageError> {
+        let mut txn = self.store.begin();
+        txn.clear(kv::CHANGES)?;
+        txn.commit()?;
+        for tree in [kv::SYSTEM, kv::KV] {
+            let mut entries = KvSnapshot::new(self.store.snapshot()).uncached().entries(tree);
+            let mut has_more = true;
+            while has_more {
+                let mut keys = Vec::new();
+                let stopped = entries.visit(|entry| {
+                    match kv::is_history_entry(tree, entry.key, entry.head()) {
+                        Ok(is_history) => keys.extend(is_history.then(|| entry.key.to_vec())),
+                        Err(error) => return ControlFlow::Break(Err(error)),
+                    }
+                    if keys.len() < BATCH_KEYS {
+                        ControlFlow::Continue(())
+                    } else {
+                        ControlFlow::Break(Ok(()))
+                    }
+                });
+                has_more = stopped?.transpose()?.is_some();
+                let mut txn = self.store.begin();
+                keys.iter().try_for_each(|key| txn.delete(tree, key).map(drop))?;
+                txn.commit()?;
+                self.checkpoint_if_needed()?;
+            }
         }
-        Ok(StagingStore { disk: disk.clone(), name: Some(name), store: opened? })
+        Ok(())
     }
 
     /// Writes a checkpoint if too much is dirty. Call it after each commit.
@@ -53,20 +89,20 @@ impl StagingStore {
 
     /// Durably renames the file to the name of the store.
     pub fn move_into_place(mut self) -> Result<(), StorageError> {
-        let Some(name) = self.name.take() else { return Ok(()) };
+        let Some(name) = self.file.name.take() else { return Ok(()) };
         let io = |action, source: io::Error| StorageError::Io {
-            file: self.disk.locate(&name),
+            file: self.file.disk.locate(&name),
             action,
             offset: 0,
             source,
         };
-        let renamed = self.disk.rename(&name, kv::FILE);
+        let renamed = self.file.disk.rename(&name, kv::FILE);
         renamed.map_err(|source| io("rename the snapshot into place", source))?;
-        self.disk.sync_dir().map_err(|source| io("sync its directory", source))
+        self.file.disk.sync_dir().map_err(|source| io("sync its directory", source))
     }
 }
 
-impl Drop for StagingStore {
+impl Drop for TempFile {
     fn drop(&mut self) {
         if let Some(name) = &self.name {
             // If this fails, the file is removed at the next start.

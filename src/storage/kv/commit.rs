@@ -76,7 +76,9 @@ impl Kv {
             // Applying is bound by memory latency, and the keys are known in advance.
             batch.prefetch(window)?;
             for entry in window {
-                if metadata.applied.is_some_and(|last| entry.id.index <= last.index) {
+                if metadata.applied.is_some_and(|last| entry.id.index <= last.index)
+                    || batch.metadata.revision >= self.last_revision
+                {
                     outcomes.push(Outcome::None);
                     continue;
                 }

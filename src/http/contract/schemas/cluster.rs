@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
-use super::{flag, list, number, object, one_of, text};
+use super::{flag, list, number, object, one_of, or_null, text};
 
 pub fn add_to(schemas: &mut Map<String, Value>) {
     let role = || one_of(&["leader", "follower", "candidate", "learner"]);
@@ -16,6 +16,10 @@ pub fn add_to(schemas: &mut Map<String, Value>) {
         compacting: flag(), compactions: number(), oldest_revision: number(), protocol_level: number(),
         open: flag(), full_members?: list(text()),
         encryption?: object(fields! { key_id: text() }),
+        backup?: object(fields! {
+            state: one_of(&["standby", "starting", "ok", "behind", "refused", "shared"]),
+            revision: number(), lag_ms: number(), error: or_null(text()),
+        }),
     };
     add("Status", status);
     let server =
@@ -51,4 +55,13 @@ pub fn add_to(schemas: &mut Map<String, Value>) {
         begun: flag(), node_id: text(), db_bytes: number(), db_bytes_live: number(), db_bytes_free: number(),
     };
     add("Compacting", compacting);
+    let range = fields! {
+        cluster_id: text(), timeline: text(), first_revision: number(), last_revision: number(),
+        first_time_ms: number(), last_time_ms: number(),
+    };
+    let backups = fields! {
+        location: text(), ranges: list(object(range)), shared: flag(), key_ids: list(text()),
+        snapshots: number(), objects: number(), bytes: number(), problems: list(text()),
+    };
+    add("Backups", backups);
 }

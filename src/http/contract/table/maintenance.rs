@@ -2,12 +2,13 @@
 
 use super::{BYTES, COMMON_ERRORS, JSON, READ_ERRORS, RELAY_ERRORS, content, get_operation};
 use crate::http::access_control::RequiredPermission;
-use crate::http::admin::{backup, compact};
+use crate::http::admin::{archive, backup, compact};
 use crate::http::contract::parameters::{
     self as p, APPLIED_INDEX, CLUSTER_ID, CONTENT_DISPOSITION, STORE_REVISION,
 };
-use crate::http::contract::{Endpoint, Operation, Path, Resource, Success, Verb};
+use crate::http::contract::{Content, Endpoint, Operation, Path, Resource, Success, Verb};
 use crate::http::error::Code;
+use crate::http::protocol::headers::NDJSON;
 
 pub static RESOURCES: &[Resource] = &[
     Resource {
@@ -30,6 +31,57 @@ pub static RESOURCES: &[Resource] = &[
                     content: &[content(BYTES, "Bytes")],
                 }],
                 &[COMMON_ERRORS, READ_ERRORS],
+            )
+        }],
+    },
+    Resource {
+        path: Path::Exact("/backups"),
+        label: "backup",
+        operations: &[Operation {
+            tag: "upkeep",
+            ..get_operation(
+                Endpoint::Plain(RequiredPermission::Backup, |_, _, state| {
+                    Box::pin(archive::inventory(state))
+                }),
+                "backups",
+                "List the revisions and times that the continuous backup can restore",
+                &[Success {
+                    status: 200,
+                    description: "`location` is empty if `backup_to` is not set.",
+                    headers: &[],
+                    content: &[content(JSON, "Backups")],
+                }],
+                &[COMMON_ERRORS, &[Code::Overloaded, Code::NotReady, Code::Refused]],
+            )
+        }],
+    },
+    Resource {
+        path: Path::Exact("/backups/keys"),
+        label: "backup",
+        operations: &[Operation {
+            tag: "upkeep",
+            parameters: &[p::PAST_KEYS],
+            ..get_operation(
+                Endpoint::Plain(RequiredPermission::Backup, |params, request, state| {
+                    Box::pin(archive::keys(params, request, state))
+                }),
+                "pastKeys",
+                "Read the keys of an earlier state, from the history or the continuous backup",
+                &[Success {
+                    status: 200,
+                    description: "Any `progress` lines, the keys in order, and `end` or `error`.",
+                    headers: &[STORE_REVISION],
+                    content: &[Content {
+                        media_type: NDJSON,
+                        schema: "Lines",
+                        item: Some("PastLine"),
+                    }],
+                }],
+                &[
+                    COMMON_ERRORS,
+                    READ_ERRORS,
+                    &[Code::RevisionInFuture, Code::Refused, Code::StorageFull],
+                ],
             )
         }],
     },

@@ -1,0 +1,117 @@
+//! The keys of an earlier state, from the history or the continuous backup.
+
+use serde::Deserialize;
+
+use super::Client;
+use super::backup::next_chunk;
+use super::call::Call;
+use super::error::{Applied, ClientError, Problem};
+use super::kv::Target;
+use super::lines::{LineReader, MAX_ESCAPED_BYTES};
+use crate::api::item::Item;
+use crate::types::Revision;
+
+/// The largest value that a server can be configured to accept, with its key.
+const MAX_ITEM_BYTES: usize = 65 << 20;
+
+/// An earlier state of the store.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Moment {
+    /// The state at a revision.
+    Revision(Revision),
+    /// The state at a time: RFC 3339 with a zone, or an age such as `5m ago`.
+    At(String),
+}
+
+/// A step of [`PastKeys`].
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum PastEvent {
+    /// The server is restoring the state.
+    Progress {
+        /// The bytes that it has downloaded.
+        bytes: u64,
+        /// The bytes that it needs.
+        total_bytes: u64,
+    },
+    /// The next key, in ascending order.
+    #[serde(skip)]
+    Item(Item),
+    /// All keys have been returned.
+    End {
+        /// The revision of the state.
+        revision: Revision,
+    },
+}
+
+/// A download in progress, returned by [`Client::past_keys`].
+pub struct PastKeys {
+    server: String,
+    response: reqwest::Response,
+    lines: LineReader,
+}
+
+impl Client {
+    /// Starts reading the keys with a prefix as they were at an earlier moment.
+    ///
+    /// # Errors
+    ///
+    /// Refused with `forbidden` if the user lacks the `backup` permission, and with `refused` if neither the history nor
+    /// the backup has that moment. Also fails with the [common errors](ClientError#common-errors).
+    pub async fn past_keys(&self, prefix: &[u8], moment: &Moment) -> Result<PastKeys, ClientError> {
+        let target = Target::at("/backups/keys").param("prefix", prefix);
+        let call = &Call::get(match moment {
+            Moment::Revision(revision) => target.param("revision", revision.to_string().as_bytes()),
+            Moment::At(time) => target.param("at", time.as_bytes()),
+        });
+        let attempt = |server: String, _| async move {
+            let response = self.open_response(&server, call).await?;
+            Ok(PastKeys {
+                server,
+                response,
+                lines: LineReader::new(MAX_ITEM_BYTES * MAX_ESCAPED_BYTES),
+            })
+        };
+        self.call_with_retries(call, attempt).await
+    }
+}
+
+impl PastKeys {
+    /// Returns the next event. [`PastEvent::End`] is the last.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the restore fails or the connection breaks. The download cannot be resumed.
+    pub async fn next(&mut self) -> Result<PastEvent, ClientError> {
+        #[derive(Deserialize)]
+        struct Failed {
+            error: Problem,
+        }
+        let (server, applied) = (&self.server, Applied::No);
+        let invalid = |what: &str| ClientError::BadReply {
+            server: server.clone(),
+            what: what.into(),
+            applied,
+        };
+        let line = loop {
+            if let Some(line) = self.lines.next_line().map_err(|_| invalid("a line is too long"))? {
+                break line;
+            }
+            let chunk = next_chunk(server, &mut self.response).await?;
+            self.lines.push(&chunk.ok_or_else(|| invalid("the list of keys is incomplete"))?);
+        };
+        let event = if line.starts_with(b"{\"key") {
+            serde_json::from_slice(&line).map(PastEvent::Item)
+        } else if let Ok(Failed { error }) = serde_json::from_slice(&line) {
+            return Err(ClientError::Refused {
+                problem: Box::new(Problem { server: server.clone(), ..error }),
+                applied,
+            });
+        } else {
+            serde_json::from_slice(&line)
+        };
+        event.map_err(|error| invalid(&error.to_string()))
+    }
+}

@@ -1,0 +1,218 @@
+//! The actor that reads the location in a running node. It has its own thread, so that a restore delays no upload.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix::{Actor, Addr, Handler, ResponseFuture};
+use tokio::sync::{Semaphore, oneshot, watch};
+use tokio::time::{Instant, sleep};
+
+use super::archive::{Archive, ArchiveError};
+use super::restore::{Plan, Rebuilt};
+use crate::actors::messages::archive::{GetInventory, Inventory, PastState, RestorePast, Target};
+use crate::actors::messages::{RequestError, View};
+use crate::actors::raft::actor::RaftActor;
+use crate::actors::raft::archive::BootstrapRestored;
+use crate::actors::raft::context::Context;
+use crate::actors::raft::members::bootstrap::{BootstrapCluster, membership_of_one};
+use crate::actors::storage::{ClockOffset, PinnedView};
+use crate::storage::disk::Disk;
+use crate::storage::store::StoreOptions;
+use crate::types::ClusterId;
+
+const SCRATCH: StoreOptions = StoreOptions { cache_bytes: 64 << 20 };
+/// The time for which a request waits until the location has its target.
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The disk space that a scratch store leaves to the node.
+const MIN_FREE_BYTES: u64 = 128 << 20;
+/// After a failed restore, the next waits this many times as long as it took, which limits the cost of downloads.
+const RETRY_FACTOR: u32 = 2;
+
+#[derive(Clone)]
+pub(crate) struct Restorer {
+    context: Arc<Context>,
+    archive: Archive,
+    disk: Arc<dyn Disk>,
+    raft: Addr<RaftActor>,
+    /// There is one scratch store at a time.
+    scratch: Arc<Semaphore>,
+}
+
+impl Actor for Restorer {
+    type Context = actix::Context<Self>;
+}
+
+impl From<ArchiveError> for RequestError {
+    fn from(error: ArchiveError) -> RequestError {
+        match error {
+            ArchiveError::Unavailable(reason) => RequestError::NotReady { reason },
+            ArchiveError::Refused(detail) => RequestError::Refused { detail },
+            ArchiveError::Storage(error) if error.is_disk_full() => no_space(),
+            error => RequestError::Storage { detail: error.to_string() },
+        }
+    }
+}
+
+fn no_space() -> RequestError {
+    let detail = "this node's disk has no room for a copy of the store; use another node, or `conure-db restore`";
+    RequestError::StorageFull { detail: detail.into() }
+}
+
+impl Rebuilt {
+    /// Checks that the state may be used without an operator who reads warnings.
+    pub fn check_unattended(&self) -> Result<(), ArchiveError> {
+        self.warnings.iter().for_each(|warning| log::warn!("{warning}"));
+        let message = "that part of the backup is not encrypted, although this node has a key; if that is expected, \
+            use `conure-db restore`";
+        if self.is_unauthenticated { Err(ArchiveError::Refused(message.into())) } else { Ok(()) }
+    }
+}
+
+impl Restorer {
+    pub fn new(
+        context: Arc<Context>,
+        archive: Archive,
+        disk: Arc<dyn Disk>,
+        raft: Addr<RaftActor>,
+    ) -> Restorer {
+        Restorer { context, archive, disk, raft, scratch: Arc::new(Semaphore::new(1)) }
+    }
+
+    /// Plans the restore of this cluster's own past, once the location has caught up with it.
+    async fn plan(
+        &self,
+        RestorePast { target, current }: RestorePast,
+    ) -> Result<Plan, ArchiveError> {
+        let own = self.context.identity.borrow().cluster_id.0;
+        let (ancestors, started) = (self.context.reader.snapshot().ancestors()?, Instant::now());
+        loop {
+            let catalog = self
+                .archive
+                .catalog_of(|id| id.cluster == own || ancestors.contains(&ClusterId(id.cluster)));
+            let catalog = catalog.await?;
+            if catalog.spans().any(|it| it.end.revision >= current || target.is_reached_by(it.end))
+            {
+                return catalog.plan(target, None);
+            }
+            if started.elapsed() >= UPLOAD_TIMEOUT {
+                let reason = format!(
+                    "the backup has not reached {target} yet; see `backup` in the leader's status"
+                );
+                return Err(ArchiveError::Unavailable(reason));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn restore_past(self, request: RestorePast) -> Result<PastState, RequestError> {
+        let plan = self.plan(request).await?;
+        if !self.has_room_for(plan.snapshot_bytes()) {
+            return Err(no_space());
+        }
+        let ((report, progress), (mut reply, view)) = (watch::channel((0, 0)), oneshot::channel());
+        actix::spawn(async move {
+            let until_disk_fills = async {
+                while self.has_room_for(0) {
+                    sleep(POLL_INTERVAL).await;
+                }
+            };
+            let result = tokio::select! {
+                biased;
+                () = reply.closed() => return,
+                () = until_disk_fills => Err(no_space()),
+                view = self.scratch_view(plan, report) => view.map_err(RequestError::from),
+            };
+            let _ = reply.send(result);
+        });
+        Ok(PastState { progress, view })
+    }
+
+    fn has_room_for(&self, bytes: u64) -> bool {
+        self.disk.free_bytes().is_ok_and(|free| free.saturating_sub(bytes) > MIN_FREE_BYTES)
+    }
+
+    /// The file of the returned view is already unlinked, and disappears with the view.
+    async fn scratch_view(
+        &self,
+        plan: Plan,
+        progress: watch::Sender<(u64, u64)>,
+    ) -> Result<Arc<dyn View>, ArchiveError> {
+        let _permit = self.scratch.acquire().await;
+        let report = |done, total| progress.send_modify(|bytes| *bytes = (done, total));
+        let rebuilt = plan.run(&self.archive, &self.disk, &SCRATCH, &report).await?;
+        rebuilt.check_unattended()?;
+        let state = rebuilt.replay.state();
+        Ok(ClockOffset::of(&state)?.view(Arc::new(PinnedView(state))))
+    }
+
+    async fn bootstrap(&self) -> Result<(), RequestError> {
+        let _permit = self.scratch.acquire().await;
+        let (location, catalog) = (&self.archive.location, self.archive.catalog().await?);
+        if catalog.is_empty() {
+            log::info!("{location} holds no backup; bootstrapping an empty cluster");
+            return self.raft.send(BootstrapCluster).await.map_err(|_| RequestError::closing())?;
+        }
+        let report = |done: u64, total: u64| {
+            let reason =
+                format!("this node is restoring {location}: {}%", done * 100 / total.max(1));
+            self.context.hindrance.set(ClusterId::NONE, reason);
+        };
+        let rebuilt = catalog
+            .plan(Target::Newest, None)?
+            .run(&self.archive, &self.disk, &SCRATCH, &report)
+            .await?;
+        rebuilt.check_unattended()?;
+        let Rebuilt { replay, cluster_id, .. } = rebuilt;
+        let identity = self.context.identity.borrow().clone();
+        let membership = membership_of_one(identity.node_id, &identity.name);
+        let membership =
+            membership.map_err(|error| RequestError::Storage { detail: error.to_string() })?;
+        let finished = replay.finish(cluster_id, &membership, self.context.clock.unix_ms());
+        let (import, restored) = finished.map_err(ArchiveError::Storage)?;
+        if restored.is_eventual {
+            return Err(RequestError::Refused { detail: "it is the backup of a KVS node".into() });
+        }
+        let install = self.raft.send(BootstrapRestored { import, node_id: identity.node_id });
+        install.await.map_err(|_| RequestError::closing())??;
+        log::info!(
+            "restored revision {} of cluster {cluster_id} from {location}",
+            restored.about.revision
+        );
+        Ok(())
+    }
+}
+
+impl Handler<BootstrapCluster> for Restorer {
+    type Result = ResponseFuture<Result<(), RequestError>>;
+
+    fn handle(&mut self, _: BootstrapCluster, _: &mut Self::Context) -> Self::Result {
+        let (this, started) = (self.clone(), Instant::now());
+        Box::pin(async move {
+            let Err(error) = this.bootstrap().await else { return Ok(()) };
+            let reason = format!("this node is empty and cannot restore its backup: {error}");
+            this.context.hindrance.set(ClusterId::NONE, reason.clone());
+            if !matches!(error, RequestError::NotReady { .. }) {
+                sleep(started.elapsed() * RETRY_FACTOR).await;
+            }
+            Err(RequestError::NotReady { reason })
+        })
+    }
+}
+
+impl Handler<RestorePast> for Restorer {
+    type Result = ResponseFuture<Result<PastState, RequestError>>;
+
+    fn handle(&mut self, request: RestorePast, _: &mut Self::Context) -> Self::Result {
+        Box::pin(self.clone().restore_past(request))
+    }
+}
+
+impl Handler<GetInventory> for Restorer {
+    type Result = ResponseFuture<Result<Inventory, RequestError>>;
+
+    fn handle(&mut self, _: GetInventory, _: &mut Self::Context) -> Self::Result {
+        let archive = self.archive.clone();
+        Box::pin(async move { Ok(archive.catalog().await?.inventory(&archive)) })
+    }
+}

@@ -1,0 +1,238 @@
+//! The actor that backs up while this node leads, and reports the status.
+//!
+//! It has its own thread, and nothing in the node waits for it. Its only influence is a bounded hold on the log.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix::{
+    Actor, ActorContext, ActorFutureExt, AsyncContext, Handler, ResponseActFuture, WrapFuture,
+};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::archive::{Archive, ArchiveError};
+use super::names::{LogRange, Name};
+use super::session::Session;
+use super::{BackupOptions, shipping};
+use crate::actors::messages::internal::Close;
+use crate::actors::raft::archive::Leadership;
+use crate::actors::raft::context::Context;
+use crate::metrics::{BackupState, BackupStatus};
+use crate::types::Revision;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The lag beyond `backup.interval` from which the backup is behind.
+const MAX_LAG: Duration = Duration::from_secs(5);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(10);
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+/// The shortest time between a follower's listings.
+const FOLLOW_INTERVAL: Duration = Duration::from_secs(5);
+
+pub(crate) struct Uploader(Rc<Shared>);
+
+pub(super) struct Shared {
+    pub context: Arc<Context>,
+    pub archive: Archive,
+    pub options: BackupOptions,
+    pub progress: RefCell<Progress>,
+    is_closing: watch::Sender<bool>,
+}
+
+/// The activities of a leader, which fail independently.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Activity {
+    Log,
+    Snapshot,
+    RivalCheck,
+}
+
+/// The progress of one leadership.
+#[derive(Default)]
+pub(super) struct Progress {
+    /// The revision of the snapshot from which the uploaded log continues, if there is one.
+    pub base: Option<Revision>,
+    pub log_revision: Revision,
+    /// The index after the last entry that was uploaded or needs no upload.
+    pub handled_end: u64,
+    /// The time of the oldest write that the location lacks.
+    pub pending_since: Option<Instant>,
+    pub is_shared: bool,
+    pub errors: BTreeMap<Activity, ArchiveError>,
+    warned_at: Option<Instant>,
+}
+
+impl Uploader {
+    pub fn new(context: Arc<Context>, archive: Archive, options: BackupOptions) -> Uploader {
+        let (progress, is_closing) = Default::default();
+        Uploader(Rc::new(Shared { context, archive, options, progress, is_closing }))
+    }
+}
+
+impl Actor for Uploader {
+    type Context = actix::Context<Self>;
+
+    fn started(&mut self, ctx: &mut Self::Context) {
+        ctx.spawn(self.0.clone().run().into_actor(self));
+    }
+}
+
+impl Handler<Close> for Uploader {
+    type Result = ResponseActFuture<Self, ()>;
+
+    fn handle(&mut self, _: Close, _: &mut Self::Context) -> Self::Result {
+        Box::pin(self.0.clone().flush().into_actor(self).map(|(), _, ctx| ctx.stop()))
+    }
+}
+
+impl Shared {
+    async fn run(self: Rc<Self>) {
+        loop {
+            let leadership = self.context.leadership();
+            self.progress.take();
+            let until_role_changes = async {
+                while self.context.leadership() == leadership {
+                    self.publish();
+                    self.context.next_tick(POLL_INTERVAL).await;
+                }
+            };
+            tokio::select! {
+                biased;
+                () = until_role_changes => {}
+                () = self.work(leadership) => {}
+            }
+        }
+    }
+
+    async fn work(&self, leadership: Option<Leadership>) {
+        let mut has_rival = false;
+        loop {
+            let Some(leadership) = leadership else {
+                sleep(FOLLOW_INTERVAL).await;
+                if let Err(error) = self.follow().await {
+                    self.warn(&error);
+                }
+                continue;
+            };
+            let begin = async || Session::begin(self, leadership, has_rival).await;
+            has_rival = self.retry(Activity::Log, begin).await.run().await;
+        }
+    }
+
+    /// Lets a follower purge the entries that the location has. It needs the others if it becomes the leader.
+    async fn follow(&self) -> Result<(), ArchiveError> {
+        let (hold, applied_end) = (&self.context.space.log_hold, *self.context.applied.borrow());
+        let Some(log) = self.context.log.load_full().filter(|_| hold.take_blocked()) else {
+            return Ok(());
+        };
+        let kept = hold.first_kept();
+        if shipping::last_command(&log, applied_end) <= Some(kept) {
+            return Ok(());
+        }
+        let cluster = self.context.identity.borrow().cluster_id.0;
+        let Some(newest) =
+            self.archive.timelines().await?.into_iter().rfind(|id| id.cluster == cluster)
+        else {
+            hold.keep_from(applied_end);
+            return Ok(());
+        };
+        let after = newest.path(Name::Log(LogRange { first: kept, last: kept, end: None }));
+        for object in self.archive.list(&format!("{newest}/log"), Some(&after)).await? {
+            if let Some(Name::Log(range)) = Name::of_path(&object.name) {
+                hold.keep_from(range.last.min(applied_end).max(hold.first_kept()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until the location has everything that is applied, unless a request fails.
+    async fn flush(self: Rc<Self>) {
+        let (context, errors) = (&self.context, &self.context.metrics.backup_errors);
+        let (applied_end, errors_before) = (*context.applied.borrow(), errors.get());
+        self.is_closing.send_replace(true);
+        let is_done = || {
+            let progress = self.progress.borrow();
+            context.leadership().is_none()
+                || progress.base.is_some() && progress.handled_end >= applied_end
+        };
+        let waiting = async {
+            while !is_done() && errors.get() == errors_before {
+                sleep(POLL_INTERVAL / 10).await;
+            }
+        };
+        if timeout(self.options.shutdown_timeout, waiting).await.is_err() || !is_done() {
+            log::warn!("stopping although {} may lack the latest writes", self.archive.location);
+        }
+    }
+
+    /// Sleeps, but only briefly during a shutdown.
+    pub async fn pause(&self, duration: Duration) {
+        let closing = async {
+            let _ = self.is_closing.subscribe().wait_for(|is_closing| *is_closing).await;
+            sleep(POLL_INTERVAL / 10).await;
+        };
+        let _ = timeout(duration, closing).await;
+    }
+
+    /// Repeats `attempt` until it succeeds. The status shows its error meanwhile.
+    pub async fn retry<T>(
+        &self,
+        activity: Activity,
+        mut attempt: impl AsyncFnMut() -> Result<T, ArchiveError>,
+    ) -> T {
+        let mut delay = POLL_INTERVAL;
+        loop {
+            match attempt().await {
+                Ok(result) => {
+                    self.progress.borrow_mut().errors.remove(&activity);
+                    return result;
+                }
+                Err(error) => {
+                    self.warn(&error);
+                    self.progress.borrow_mut().errors.insert(activity, error);
+                }
+            }
+            self.pause(delay).await;
+            delay = MAX_RETRY_DELAY.min(delay * 2);
+        }
+    }
+
+    pub fn warn(&self, error: &ArchiveError) {
+        self.context.metrics.backup_errors.inc();
+        let warned_at = &mut self.progress.borrow_mut().warned_at;
+        if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+            *warned_at = Some(Instant::now());
+            log::warn!("backup: {error}");
+        }
+    }
+
+    pub fn publish(&self) {
+        let metrics = &self.context.metrics;
+        if self.context.leadership().is_none() {
+            return metrics.set_backup(BackupStatus::default());
+        }
+        let mut progress = self.progress.borrow_mut();
+        let newest = progress.log_revision.max(progress.base.unwrap_or(0));
+        let since = progress.pending_since.unwrap_or_else(Instant::now);
+        progress.pending_since = (metrics.revision.get() > newest).then_some(since);
+        let lag = progress.pending_since.map_or(Duration::ZERO, |since| since.elapsed());
+        let error = progress.errors.values().next();
+        let state = match error {
+            Some(ArchiveError::Refused(_)) => BackupState::Refused,
+            Some(_) => BackupState::Behind,
+            None if lag > self.options.settings.interval + MAX_LAG => BackupState::Behind,
+            None if progress.is_shared => BackupState::Shared,
+            None if progress.base.is_none() => BackupState::Starting,
+            None => BackupState::Ok,
+        };
+        metrics.set_backup(BackupStatus {
+            state,
+            revision: progress.base.map_or(0, |_| newest),
+            lag_ms: lag.as_millis() as u64,
+            error: error.map(ToString::to_string),
+        });
+    }
+}

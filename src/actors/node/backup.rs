@@ -1,0 +1,31 @@
+//! Starts the actors of the continuous backup.
+
+use std::sync::Arc;
+
+use actix::Addr;
+
+use super::Protection;
+use super::arbiters::start_actor;
+use super::startup::Startup;
+use crate::actors::backup::{Archive, Restorer, Uploader};
+use crate::actors::raft::actor::RaftActor;
+use crate::actors::raft::context::Context;
+
+impl Startup {
+    pub(super) fn start_backup(
+        &mut self,
+        protection: &Protection,
+        context: &Arc<Context>,
+        raft: &Addr<RaftActor>,
+    ) -> Option<(Addr<Uploader>, Addr<Restorer>)> {
+        let (options, context) = (protection.backup.clone()?, context.clone());
+        context.space.log_hold.enable(options.settings.max_log_bytes);
+        let archive = Archive { location: options.location.clone(), keys: protection.keys.clone() };
+        let restorer =
+            Restorer::new(context.clone(), archive.clone(), self.env.disk.clone(), raft.clone());
+        let (threads, arbiters) = (&self.options.threads, &mut self.arbiters);
+        let uploader =
+            start_actor(threads, arbiters, c"backup", |_| Uploader::new(context, archive, options));
+        Some((uploader, start_actor(threads, arbiters, c"restore", |_| restorer)))
+    }
+}

@@ -1,0 +1,64 @@
+//! `backup.restore_if_empty` for a KVS node. It restores before the node starts, and only if no seed answers: a running
+//! member has newer data than any backup.
+
+use std::error::Error;
+use std::time::Duration;
+
+use conuredb::actors::backup::Archive;
+use conuredb::actors::messages::archive::Target;
+use conuredb::actors::node::{Seeds, StoreOptions};
+use conuredb::storage::backup::restore::NewDirectory;
+use conuredb::storage::identity::{Identity, Standing};
+use futures_util::future::join_all;
+use tokio::sync::watch;
+
+use crate::backup::new_node;
+use crate::preparation::answering_probes;
+use crate::running::NodeSetup;
+
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+pub async fn restore_if_empty(
+    name: &str,
+    setup: &NodeSetup,
+    seeds: &dyn Seeds,
+) -> Result<(), Box<dyn Error>> {
+    let backup = setup.protection.backup.as_ref().filter(|it| it.settings.restore_if_empty);
+    let Some((backup, eventual)) = backup.zip(setup.eventual.as_ref()) else { return Ok(()) };
+    if Identity::load(&setup.disk)?.is_some_and(|it| it.standing != Standing::Restoring) {
+        return Ok(());
+    }
+    let archive =
+        Archive { location: backup.location.clone(), keys: setup.protection.keys.clone() };
+    let (report, reason) = watch::channel(format!("restoring {}", archive.location));
+    let attempts = async {
+        while join_all(eventual.replica.seeds.iter().map(|seed| seeds.cluster(seed)))
+            .await
+            .iter()
+            .all(Result::is_err)
+        {
+            let Err(error) = restore(name, setup, &archive).await else { return };
+            let reason = format!("cannot restore its backup: {error}");
+            if report.send_replace(reason.clone()) != reason {
+                log::warn!("this node is empty and {reason}");
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    };
+    Ok(answering_probes(&setup.listeners.http, reason, attempts).await?)
+}
+
+async fn restore(name: &str, setup: &NodeSetup, archive: &Archive) -> Result<(), Box<dyn Error>> {
+    let catalog = archive.catalog().await?;
+    if catalog.is_empty() {
+        return Ok(());
+    }
+    let node = new_node(name).map_err(|_| "cannot encode the membership")?;
+    let (plan, directory) =
+        (catalog.plan(Target::Newest, None)?, NewDirectory::create(&setup.disk, &node)?);
+    let rebuilt = plan.run(archive, &setup.disk, &StoreOptions::default(), &|_, _| {}).await?;
+    rebuilt.check_unattended()?;
+    let restored = directory.fill(rebuilt.replay, rebuilt.cluster_id)?;
+    log::info!("restored revision {} from {}", restored.about.revision, archive.location);
+    Ok(())
+}

@@ -1,0 +1,147 @@
+//! `GET /backups` describes the continuous backup, and `GET /backups/keys` streams the keys of an earlier state.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix_web::body::{BodyStream, BoxBody};
+use actix_web::{HttpRequest, rt};
+use bytes::Bytes;
+use futures_util::FutureExt;
+use serde_json::{Value, json};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+use crate::actors::messages::archive::{GetInventory, Inventory, PastState, RestorePast, Target};
+use crate::actors::messages::{Consistency, NotKept, Read, ReadView, RequestError, View};
+use crate::frontend::node::read_unrestricted;
+use crate::http::error::{Code, HandlerResult, Problem};
+use crate::http::kv::item::write_record;
+use crate::http::protocol::headers::NDJSON;
+use crate::http::protocol::reply::Reply;
+use crate::http::protocol::target::Params;
+use crate::http::{State, access_control};
+use crate::types::KeyRange;
+
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
+const CHUNK_BYTES: usize = 64 * 1024;
+
+pub async fn inventory(state: &State) -> HandlerResult {
+    let _permit = state.admission.backup()?;
+    let inventory = match &state.backups.inventory {
+        Some(restorer) => {
+            restorer.send(GetInventory).await.unwrap_or_else(|_| Err(RequestError::closing()))
+        }
+        None => Ok(Inventory::default()),
+    };
+    Ok(Reply::sorted_json(&inventory.map_err(Problem::without_request)?))
+}
+
+enum Source {
+    History(Arc<dyn View>),
+    Backup(PastState),
+}
+
+pub async fn keys(params: Params, request: &HttpRequest, state: &State) -> HandlerResult {
+    let range = KeyRange::prefix(params.bytes("prefix").unwrap_or_default());
+    let read = Read {
+        consistency: Consistency::Linearizable,
+        timeout: state.options.barrier_timeout,
+        forward: true,
+    };
+    let current = read_unrestricted(read, state.admission.backup()?, state).await;
+    let (current, permit) = current.map_err(|error| Problem::from_node(error, request))?;
+    let source = find_source(&params, &current, state).await?;
+    let (lines, mut receiver) = mpsc::channel(1);
+    let revoked = access_control::backup_revocation(state);
+    rt::spawn(async move {
+        let last_line = tokio::select! {
+            biased;
+            () = lines.closed() => return,
+            error = revoked => Err(error),
+            last_line = send_keys(source, range, &lines) => last_line,
+        };
+        drop(permit);
+        let last_line = last_line
+            .unwrap_or_else(|error| json!({ "error": Problem::without_request(error).document() }));
+        let _ = lines.send(format!("{last_line}\n").into()).await;
+    });
+    let body = futures_util::stream::poll_fn(move |cx| {
+        receiver.poll_recv(cx).map(|it| it.map(Ok::<_, Infallible>))
+    });
+    Ok(Reply::stream(NDJSON, BoxBody::new(BodyStream::new(body))).revision(current.view.revision()))
+}
+
+async fn find_source(
+    params: &Params,
+    current: &ReadView,
+    state: &State,
+) -> Result<Source, Problem> {
+    let target = match (params.revision("revision")?, params.bytes("at")) {
+        (Some(revision), None) => match current.view.at(revision) {
+            Ok(view) => return Ok(Source::History(view)),
+            Err(NotKept::Trimmed { .. }) => Target::Revision(revision),
+            Err(NotKept::Future { revision: newest }) => {
+                let detail = format!(
+                    "revision {revision} is in the future; the current revision is {newest}"
+                );
+                return Err(Problem::new(Code::RevisionInFuture, detail).with("revision", newest));
+            }
+        },
+        (None, Some(at)) => {
+            let now_ms = current.now_ms.max(state.gateway.security.wall.unix_ms());
+            Target::parse_time(&String::from_utf8_lossy(&at), now_ms)
+                .map_err(|why| Problem::parameter("at", why))?
+        }
+        _ => return Err(Problem::parameter("revision, at", "give exactly one of them")),
+    };
+    let Some(restorer) = &state.backups.restore else {
+        let oldest = current.view.oldest_revision();
+        let detail = format!(
+            "{target} needs a continuous backup, but backup_to is not set; give a revision from {oldest} on"
+        );
+        return Err(Problem::new(Code::Refused, detail));
+    };
+    let started = restorer.send(RestorePast { target, current: current.view.revision() }).await;
+    started
+        .unwrap_or_else(|_| Err(RequestError::closing()))
+        .map(Source::Backup)
+        .map_err(Problem::without_request)
+}
+
+/// Sends progress and then the keys, and returns the line that ends the response.
+async fn send_keys(
+    source: Source,
+    range: KeyRange,
+    lines: &mpsc::Sender<Bytes>,
+) -> Result<Value, RequestError> {
+    let send = |bytes: Vec<u8>| lines.send(bytes.into()).map(drop);
+    let view = match source {
+        Source::History(view) => view,
+        Source::Backup(PastState { progress, mut view }) => loop {
+            if let Ok(result) = timeout(PROGRESS_INTERVAL, &mut view).await {
+                break result.map_err(|_| RequestError::closing())??;
+            }
+            let (bytes, total_bytes) = *progress.borrow();
+            send(
+                format!(
+                    "{}\n",
+                    json!({ "progress": { "bytes": bytes, "total_bytes": total_bytes } })
+                )
+                .into(),
+            )
+            .await;
+        },
+    };
+    let (view, mut chunk) = (view.uncached(), Vec::new());
+    for item in view.scan(&range, false, false) {
+        let (key, record) = item?;
+        write_record(&mut chunk, &key, &record, false);
+        chunk.push(b'\n');
+        if chunk.len() >= CHUNK_BYTES {
+            send(std::mem::take(&mut chunk)).await;
+        }
+    }
+    send(chunk).await;
+    Ok(json!({ "end": { "revision": view.revision() } }))
+}

@@ -1,0 +1,38 @@
+//! The status of the continuous backup, for `/status` and as gauges.
+
+use std::sync::Arc;
+
+use serde::Serialize;
+
+use super::Metrics;
+
+/// The numbers are the values of `conuredb_backup_state`.
+#[derive(Clone, Copy, Default, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum BackupState {
+    /// This node is not the leader.
+    #[default]
+    Standby = 1,
+    Ok = 2,
+    Starting = 3,
+    Behind = 4,
+    Refused = 5,
+    Shared = 6,
+}
+
+#[derive(Default, Serialize)]
+pub(crate) struct BackupStatus {
+    pub state: BackupState,
+    pub revision: u64,
+    pub lag_ms: u64,
+    pub error: Option<String>,
+}
+
+impl Metrics {
+    pub(crate) fn set_backup(&self, status: BackupStatus) {
+        self.backup_state.set(status.state as u64);
+        self.backup_revision.set(status.revision);
+        self.backup_lag_ms.set(status.lag_ms);
+        self.backup.store(Some(Arc::new(status)));
+    }
+}

@@ -1,0 +1,36 @@
+//! Real backup locations. Their requests run on a runtime of their own, so they proceed while the caller computes.
+
+mod bucket;
+mod directory;
+
+use std::sync::{Arc, LazyLock};
+
+use tokio::runtime::{Builder, Runtime};
+
+use crate::actors::backup::{Location, Pending};
+use crate::config::{BackupLocation, Place};
+
+static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
+    let runtime =
+        Builder::new_multi_thread().worker_threads(1).thread_name("backup-io").enable_all().build();
+    runtime.expect("failed to start the thread for backup requests")
+});
+
+/// Opens a folder of a location, or all of it if `folder` is empty. Sends no request.
+pub fn open(location: &BackupLocation, folder: &str) -> Result<Arc<dyn Location>, String> {
+    match &location.0 {
+        Place::Directory(root) => Ok(Arc::new(directory::Directory::new(root, folder))),
+        Place::Bucket(url) => match bucket::Bucket::open(url, folder) {
+            Ok(bucket) => Ok(Arc::new(bucket)),
+            Err(error) => Err(format!("cannot use {location}: {}", bucket::describe(&error))),
+        },
+    }
+}
+
+/// Starts a request, which is cancelled when the result is dropped.
+fn spawn<T: Send + 'static>(
+    request: impl Future<Output = Result<T, String>> + Send + 'static,
+) -> Pending<T> {
+    let mut task = scopeguard::guard(RUNTIME.spawn(request), |task| task.abort());
+    Box::pin(async move { (&mut *task).await.map_err(|error| error.to_string())? })
+}

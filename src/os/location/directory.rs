@@ -1,0 +1,143 @@
+//! A location in a directory. The directory itself is never created: a missing one may be a volume that is not mounted.
+
+use std::fmt;
+use std::fs::{self, DirEntry, File};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use tokio::sync::Semaphore;
+
+use crate::actors::backup::{Listed, Location, Pending};
+use crate::storage::encryption::object;
+
+/// Bounds the threads and buffers that a hanging network file system can hold.
+static CALLS: Semaphore = Semaphore::const_new(8);
+
+#[derive(Clone)]
+pub struct Directory {
+    root: PathBuf,
+    /// The root, or a folder in it.
+    base: PathBuf,
+}
+
+impl Directory {
+    pub fn new(root: &Path, folder: &str) -> Directory {
+        Directory { root: root.into(), base: root.join(folder).components().collect() }
+    }
+
+    fn call<T: Send + 'static>(
+        &self,
+        call: impl FnOnce(&Directory) -> io::Result<T> + Send + 'static,
+    ) -> Pending<T> {
+        let this = self.clone();
+        super::spawn(async move {
+            let permit = CALLS.acquire().await;
+            let result = tokio::task::spawn_blocking(move || {
+                let _permit = permit;
+                call(&this)
+            });
+            result
+                .await
+                .unwrap_or_else(|error| Err(error.into()))
+                .map_err(|error| error.to_string())
+        })
+    }
+
+    /// Returns `None` for a missing file, but fails if the whole location is missing.
+    fn if_present<T>(&self, result: io::Result<T>) -> io::Result<Option<T>> {
+        match result {
+            Err(error) if error.kind() == io::ErrorKind::NotFound && self.root.is_dir() => Ok(None),
+            result => result.map(Some),
+        }
+    }
+
+    fn create_folder(&self, path: &Path) -> io::Result<()> {
+        let Some(parent) = path.parent().filter(|_| path != self.root && !path.is_dir()) else {
+            return Ok(());
+        };
+        self.create_folder(parent)?;
+        match fs::DirBuilder::new().mode(0o700).create(path) {
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
+            _ => File::open(parent)?.sync_all(),
+        }
+    }
+
+    fn entries(&self, folder: &str) -> io::Result<Vec<DirEntry>> {
+        self.if_present(fs::read_dir(self.base.join(folder)))?.into_iter().flatten().collect()
+    }
+
+    fn walk(&self, folder: &str) -> io::Result<Vec<Listed>> {
+        let mut objects = Vec::new();
+        for entry in self.entries(folder)? {
+            let name = format!("{folder}/{}", entry.file_name().display());
+            match self.if_present(entry.metadata())? {
+                Some(metadata) if metadata.is_dir() => objects.extend(self.walk(&name)?),
+                // A file that was just merged stays listed, since its replacement may not be. Its reader lists again.
+                metadata => objects.push(Listed { name, bytes: metadata.map_or(0, |it| it.len()) }),
+            }
+        }
+        Ok(objects)
+    }
+}
+
+impl fmt::Display for Directory {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.base.display().fmt(f)
+    }
+}
+
+impl Location for Directory {
+    fn put(&self, name: &str, bytes: Bytes) -> Pending<()> {
+        let path = self.base.join(name);
+        self.call(move |this| {
+            let folder = path.parent().unwrap_or(&this.root);
+            this.create_folder(folder)?;
+            let mut file = tempfile::NamedTempFile::new_in(folder)?;
+            file.write_all(&bytes)?;
+            file.as_file().sync_data()?;
+            file.persist(&path)?;
+            File::open(folder)?.sync_all()
+        })
+    }
+
+    fn get(&self, name: &str) -> Pending<Option<Bytes>> {
+        let path = self.base.join(name);
+        self.call(move |this| {
+            let Some(file) = this.if_present(File::open(path))? else { return Ok(None) };
+            let len = file.metadata()?.len().min(object::MAX_BYTES as u64);
+            let mut bytes = Vec::with_capacity(len as usize);
+            file.take(len).read_to_end(&mut bytes)?;
+            Ok(Some(bytes.into()))
+        })
+    }
+
+    fn folders(&self) -> Pending<Vec<String>> {
+        self.call(|this| {
+            let folders = this.entries("")?.into_iter().filter(|entry| entry.path().is_dir());
+            Ok(folders.filter_map(|entry| entry.file_name().into_string().ok()).collect())
+        })
+    }
+
+    fn list(&self, folder: &str, _: Option<&str>) -> Pending<Vec<Listed>> {
+        let folder = folder.to_owned();
+        self.call(move |this| this.walk(&folder))
+    }
+
+    fn delete(&self, names: &[String]) -> Pending<()> {
+        let paths = Vec::from_iter(names.iter().map(|name| self.base.join(name)));
+        self.call(move |this| {
+            for path in paths {
+                this.if_present(fs::remove_file(&path))?;
+                // This stops at the first folder that is not empty.
+                let _ = path
+                    .ancestors()
+                    .skip(1)
+                    .take_while(|it| *it != this.base)
+                    .try_for_each(fs::remove_dir);
+            }
+            Ok(())
+        })
+    }
+}

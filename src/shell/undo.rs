@@ -1,0 +1,223 @@
+//! `undo`: brings the keys with a prefix back to an earlier state.
+//!
+//! The earlier and the current keys are merged in key order, so memory does not depend on their number. Each write is
+//! conditional, so a concurrent write wins. The command is not atomic, and can be repeated.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use serde_json::json;
+
+use super::exit::Failure;
+use super::import::unix_ms;
+use super::print;
+use super::progress::Progress;
+use super::run::Session;
+use crate::client::{Client, ClientError, Item, Moment, PastEvent, Scan};
+use crate::types::{Condition, Revision};
+
+const MAX_CONCURRENT_WRITES: usize = 64;
+const BATCH_KEYS: usize = 1_000;
+const BATCH_BYTES: usize = 8 << 20;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UndoOptions {
+    pub prefix: Vec<u8>,
+    pub moment: Moment,
+    pub is_exact: bool,
+    pub is_dry_run: bool,
+}
+
+enum Write {
+    Put(Item, Condition),
+    Delete(Item),
+}
+
+#[derive(Clone, Copy)]
+enum Effect {
+    Restored,
+    Deleted,
+    Skipped,
+}
+
+struct Undo<'a> {
+    client: &'a Client,
+    options: &'a UndoOptions,
+    /// The request for the next page of current keys. It has no cursor: the writes may trim a cursor's revision.
+    next_page: Option<Scan>,
+    page: VecDeque<Item>,
+    /// The revision at which the command began. Later writes are kept.
+    began: Option<Revision>,
+    batch: Vec<Write>,
+    batch_bytes: usize,
+    /// The number of keys by [`Effect`].
+    counts: [u64; 3],
+}
+
+impl Session {
+    pub(super) async fn undo(&self, options: &UndoOptions) -> Result<(), Failure> {
+        let (prefix, keys_only) = (options.prefix.clone().into(), !options.is_exact);
+        let next_page = Some(Scan { prefix, keys_only, ..Scan::default() });
+        let (page, began, batch, batch_bytes, counts) = Default::default();
+        let mut undo = Undo {
+            client: &self.client,
+            options,
+            next_page,
+            page,
+            began,
+            batch,
+            batch_bytes,
+            counts,
+        };
+        let result = undo.run().await;
+        let [restored, deleted, skipped] = undo.counts;
+        if result.is_err() && restored + deleted > 0 && !options.is_dry_run {
+            print::note("the undo is incomplete; repeat it to continue");
+        }
+        let revision = result?;
+        if undo.counts == [0; 3] {
+            print::note_wildcard(&options.prefix);
+        }
+        let (keys, deleted_note) =
+            (print::count(restored, "key"), (deleted > 0).then(|| format!(", {deleted} deleted")));
+        let effects = format!("restored{}, {skipped} skipped\n", deleted_note.unwrap_or_default());
+        self.print_result(
+            || match options.is_dry_run {
+                true => format!("dry run at revision {revision}: {keys} would be {effects}"),
+                false => format!("OK {keys} {effects}"),
+            },
+            || json!({ "restored": restored, "deleted": deleted, "skipped": skipped, "revision": revision }),
+        )
+    }
+}
+
+impl Undo<'_> {
+    async fn run(&mut self) -> Result<Revision, ClientError> {
+        self.fill_page().await?;
+        let mut past = self.client.past_keys(&self.options.prefix, &self.options.moment).await?;
+        let progress = Progress::new("reading the backup", Some(0));
+        loop {
+            match past.next().await? {
+                PastEvent::Progress { bytes, total_bytes } => {
+                    progress.set_with_total(bytes, total_bytes)
+                }
+                PastEvent::Item(earlier) => self.restore(earlier).await?,
+                PastEvent::End { revision } => {
+                    if self.options.is_exact {
+                        self.advance_to(None).await?;
+                    }
+                    return self.flush().await.map(|()| revision);
+                }
+                _ => {}
+            }
+        }
+    }
+
+    async fn fill_page(&mut self) -> Result<(), ClientError> {
+        while let Some(scan) = self.next_page.take_if(|_| self.page.is_empty()) {
+            let page = self.client.scan(&scan).await?;
+            self.began.get_or_insert(page.revision);
+            self.next_page = page.next.map(|cursor| match page.items.last() {
+                Some(last) => Scan {
+                    start: Some([&last.key[..], &[0]].concat().into()),
+                    cursor: None,
+                    ..scan
+                },
+                None => Scan { cursor: Some(cursor), ..scan },
+            });
+            self.page = page.items.into();
+        }
+        Ok(())
+    }
+
+    /// Passes the current keys before `key`, which did not exist then, and returns the current record of `key`.
+    async fn advance_to(&mut self, key: Option<&[u8]>) -> Result<Option<Item>, ClientError> {
+        loop {
+            self.fill_page().await?;
+            match self.page.pop_front_if(|item| key.is_none_or(|key| item.key <= key)) {
+                Some(newer) if Some(&newer.key[..]) != key => match self.may_replace(&newer) {
+                    true => self.push(Write::Delete(newer)).await?,
+                    false => {
+                        self.counts[Effect::Skipped as usize] += u64::from(self.options.is_exact)
+                    }
+                },
+                current => return Ok(current),
+            }
+        }
+    }
+
+    /// A key with a lease, such as a lock, belongs to a running client.
+    fn may_replace(&self, current: &Item) -> bool {
+        self.options.is_exact && current.lease.is_none() && Some(current.mod_revision) <= self.began
+    }
+
+    async fn restore(&mut self, earlier: Item) -> Result<(), ClientError> {
+        let differs = |current: &Item| {
+            (&current.value, current.expires_at_ms) != (&earlier.value, earlier.expires_at_ms)
+        };
+        let condition = match self.advance_to(Some(&earlier.key)).await? {
+            None => Condition::Absent,
+            Some(current) if self.may_replace(&current) && differs(&current) => {
+                Condition::ModRevision(current.mod_revision)
+            }
+            Some(_) => {
+                self.counts[Effect::Skipped as usize] += 1;
+                return Ok(());
+            }
+        };
+        self.push(Write::Put(earlier, condition)).await
+    }
+
+    async fn push(&mut self, write: Write) -> Result<(), ClientError> {
+        let (Write::Put(item, _) | Write::Delete(item)) = &write;
+        self.batch_bytes += item.value.as_ref().map_or(0, |value| value.len());
+        self.batch.push(write);
+        if self.batch.len() >= BATCH_KEYS || self.batch_bytes >= BATCH_BYTES {
+            self.flush().await
+        } else {
+            Ok(())
+        }
+    }
+
+    async fn flush(&mut self) -> Result<(), ClientError> {
+        self.batch_bytes = 0;
+        let writes = stream::iter(self.batch.drain(..))
+            .map(|write| write.send(self.client, self.options.is_dry_run));
+        let mut effects = writes.buffer_unordered(MAX_CONCURRENT_WRITES);
+        while let Some(effect) = effects.try_next().await? {
+            self.counts[effect as usize] += 1;
+        }
+        Ok(())
+    }
+}
+
+impl Write {
+    async fn send(self, client: &Client, is_dry_run: bool) -> Result<Effect, ClientError> {
+        let result = match self {
+            Write::Delete(_) if is_dry_run => Ok(Effect::Deleted),
+            Write::Delete(item) => client
+                .delete(&item.key, Condition::ModRevision(item.mod_revision))
+                .await
+                .map(|_| Effect::Deleted),
+            Write::Put(item, condition) => {
+                let ttl = item
+                    .expires_at_ms
+                    .map(|ms| Duration::from_millis(ms.saturating_sub(unix_ms())));
+                let value = item.value.unwrap_or_default();
+                let written = match ttl {
+                    _ if item.lease.is_some() || ttl == Some(Duration::ZERO) => {
+                        return Ok(Effect::Skipped);
+                    }
+                    _ if is_dry_run => return Ok(Effect::Restored),
+                    Some(ttl) => client.put_with_ttl(&item.key, value, ttl, condition).await,
+                    None => client.put(&item.key, value, condition).await,
+                };
+                written.map(|_| Effect::Restored)
+            }
+        };
+        result.or_else(|error| {
+            if error.is_code("condition_failed") { Ok(Effect::Skipped) } else { Err(error) }
+        })
+    }
+}

@@ -1,0 +1,107 @@
+//! Applies log entries to an imported snapshot, up to a revision or a time.
+
+use std::sync::Arc;
+
+use super::Import;
+use super::file::BackupHeader;
+use super::restore::Restored;
+use super::staging::{CHECKPOINT_BYTES, StagingStore, TempFile};
+use crate::storage::disk::Disk;
+use crate::storage::error::StorageError;
+use crate::storage::kv::{Entry, Kv, KvSnapshot, Payload};
+use crate::storage::store::StoreOptions;
+use crate::types::{ClusterId, LogId, Operation, Revision};
+
+/// The number of the temporary file, which no snapshot transfer reaches.
+const FILE_NUMBER: u64 = u64::MAX;
+
+/// A state in a temporary file. Dropping it removes the file.
+pub struct Replay {
+    kv: Kv,
+    file: TempFile,
+    last_time_ms: u64,
+    has_passed_time: bool,
+}
+
+impl Replay {
+    /// Begins the import of the snapshot. It keeps the history, on which the outcomes of transactions depend.
+    pub fn import(disk: &Arc<dyn Disk>, options: StoreOptions) -> Result<Import, StorageError> {
+        Import::new(disk, options, FILE_NUMBER)
+    }
+
+    /// Continues from a finished import.
+    pub fn new(import: Import, options: StoreOptions) -> Result<Replay, StorageError> {
+        let StagingStore { file, store } = import.staging;
+        let kv = Kv::from_store(file.disk.clone(), store, options, false)?;
+        Ok(Replay { kv, file, last_time_ms: u64::MAX, has_passed_time: false })
+    }
+
+    /// Ignores the commands after the one that takes `revision`, even within a log entry.
+    pub fn stop_at_revision(&mut self, revision: Revision) {
+        self.kv.last_revision = revision;
+    }
+
+    /// Ignores everything from the first command after a wall-clock time.
+    pub fn stop_after_time(&mut self, unix_ms: u64) {
+        self.last_time_ms = unix_ms;
+    }
+
+    pub fn has_stopped(&self) -> bool {
+        self.has_passed_time || self.state().revision() >= self.kv.last_revision
+    }
+
+    pub fn state(&self) -> KvSnapshot {
+        self.kv.reader().snapshot()
+    }
+
+    /// Applies the commands of whole log entries.
+    pub fn apply(&mut self, mut entries: Vec<Entry>) -> Result<(), StorageError> {
+        if self.has_stopped() {
+            return Ok(());
+        }
+        let mut ahead_ms = self.state().clock_ahead_ms()?;
+        let first_late = entries.iter().position(|entry| {
+            let (Payload::Command(command) | Payload::Judged { command, .. }) = &entry.payload
+            else {
+                return false;
+            };
+            if let Operation::ClockAhead { ms } = command.operation {
+                ahead_ms = ms;
+            }
+            command.time_ms.saturating_sub_signed(ahead_ms) > self.last_time_ms
+        });
+        self.has_passed_time = first_late.is_some();
+        entries.truncate(first_late.unwrap_or(usize::MAX));
+        self.kv.apply(entries)?;
+        if self.kv.dirty_bytes() >= CHECKPOINT_BYTES
+            && let Some(checkpoint) = self.kv.begin_checkpoint()?
+        {
+            self.kv.finish_checkpoint(checkpoint.write())?;
+        }
+        Ok(())
+    }
+
+    /// Turns the state of the cluster `origin` into the durable first state of a new cluster.
+    pub fn finish(
+        self,
+        origin: ClusterId,
+        membership: &[u8],
+        now_ms: u64,
+    ) -> Result<(Import, Restored), StorageError> {
+        let state = self.state();
+        let about = BackupHeader {
+            cluster_id: origin,
+            revision: state.revision(),
+            applied: state.applied().unwrap_or(LogId { term: 0, index: 0 }),
+            taken_at_ms: state.clock_ms().saturating_sub_signed(state.clock_ahead_ms()?),
+        };
+        drop(state);
+        let mut import =
+            Import::of_store(StagingStore { file: self.file, store: self.kv.into_store() });
+        import.staging.drop_history()?;
+        let revision = import.start_new_log(origin, membership, now_ms)?;
+        import.staging.checkpoint()?;
+        let is_eventual = import.is_eventual()?;
+        Ok((import, Restored { about, revision, is_eventual }))
+    }
+}

@@ -1,0 +1,26 @@
+//! The clusters from which a store was restored or recovered. It may continue their backups.
+
+use super::{KvSnapshot, SYSTEM};
+use crate::storage::engine::WriteTxn;
+use crate::storage::error::StorageError;
+use crate::types::ClusterId;
+
+/// The key in the system tree. The value is a list of little-endian cluster ids, newest first.
+const KEY: &[u8] = b"restored-from";
+const MAX_BYTES: usize = 16 * size_of::<ClusterId>();
+
+impl KvSnapshot {
+    pub fn ancestors(&self) -> Result<Vec<ClusterId>, StorageError> {
+        let stored = self.snapshot.get(SYSTEM, KEY)?.unwrap_or_default();
+        Ok(stored.as_chunks().0.iter().map(|id| ClusterId(u128::from_le_bytes(*id))).collect())
+    }
+}
+
+pub(in crate::storage) fn add_ancestor(
+    txn: &mut WriteTxn<'_>,
+    id: ClusterId,
+) -> Result<(), StorageError> {
+    let mut ids = [&id.0.to_le_bytes(), &txn.get(SYSTEM, KEY)?.unwrap_or_default()[..]].concat();
+    ids.truncate(MAX_BYTES);
+    txn.put(SYSTEM, KEY, &ids).map(drop)
+}
