@@ -28,10 +28,11 @@ RUN set -eu; \
 
 FROM ${RUNTIME_IMAGE} AS production
 
-# For `docker exec … curl` and `kubectl exec … curl`. The node does not need it, so a build without network access continues.
-RUN command -v curl \
-    || (apt-get update && apt-get install --yes --no-install-recommends curl && rm -rf /var/lib/apt/lists/*) \
-    || echo "warning: curl could not be installed; the image is built without it" >&2
+# CA certificates for backups to a bucket, and curl for `docker exec` and `kubectl exec`. The node starts without them, so a
+# build without network access continues.
+RUN (command -v curl && command -v update-ca-certificates) \
+    || (apt-get update && apt-get install --yes --no-install-recommends ca-certificates curl && rm -rf /var/lib/apt/lists/*) \
+    || echo "warning: curl and the CA certificates could not be installed; the image is built without them" >&2
 
 # The UID is fixed, because files on volumes keep it and future images must still own them.
 RUN groupadd --gid 10001 conure \

@@ -97,6 +97,18 @@ prometheusRule:
   enabled: false
   labels: {}
 
+# Continuous backup, such as `location: s3://acme/prod`. Other settings go in `config.backup`.
+continuousBackup:
+  location: ""
+  # A Secret whose keys become environment variables, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+  credentialsSecret: ""
+  # Restore the newest state if all volumes are empty.
+  restoreIfEmpty: false
+
+# Encryption of volumes and backups: a Secret whose key `key` holds the key file.
+encryption:
+  keySecret: ""
+
 # Scheduled backups to a dedicated volume, such as `schedule: "0 3 * * *"`. The latest `keep` backups are retained.
 backup:
   schedule: ""

@@ -33,6 +33,16 @@
 {{- if .Values.auth.adminTokenSecret }}
   {{- $env = append $env (dict "name" "CONURE_ADMIN_TOKEN_FILE" "value" "/etc/conuredb/admin/token") }}
 {{- end }}
+{{- with (.Values.continuousBackup).location }}
+  {{- $env = append $env (dict "name" "CONURE_BACKUP_TO" "value" .) }}
+{{- end }}
+{{- if (.Values.continuousBackup).restoreIfEmpty }}
+  {{- $_ := required "continuousBackup.restoreIfEmpty needs continuousBackup.location" .Values.continuousBackup.location }}
+  {{- $env = append $env (dict "name" "CONURE_BACKUP__RESTORE_IF_EMPTY" "value" "true") }}
+{{- end }}
+{{- if (.Values.encryption).keySecret }}
+  {{- $env = append $env (dict "name" "CONURE_ENCRYPTION_KEY_FILE" "value" "/etc/conuredb/encryption/key") }}
+{{- end }}
 {{- if .Values.joinExisting }}
   {{- $env = append $env (dict "name" "CONURE_SEEDS" "value" (join "," .Values.joinExisting)) }}
 {{- else }}

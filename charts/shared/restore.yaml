@@ -35,16 +35,24 @@ spec:
                   fi
                   file={{ .Values.backup.restore | default "$(ls -r /backups | grep 'backup$' | head -n 1)" }}
                   conure-db restore --from "/backups/$file" --data-dir /data/restored --node-id {{ $name }}-0
+                  {{- if (.Values.encryption).keySecret }} --encryption-key-file /etc/conuredb/encryption/key{{ end }}
                   if [ -e /data/conuredb ]; then mv /data/conuredb "/data/before-$(date -u +%Y%m%dT%H%M%SZ)"; fi
                   mv /data/restored /data/conuredb
               volumeMounts:
                 - { name: backups, mountPath: /backups, readOnly: true }
                 - { name: data, mountPath: /data }
+                {{- if (.Values.encryption).keySecret }}
+                - { name: encryption, mountPath: /etc/conuredb/encryption, readOnly: true }
+                {{- end }}
                 {{- include "conuredb.toolMounts" . | nindent 16 }}
           volumes:
             - name: backups
               persistentVolumeClaim: { claimName: {{ $name }}-backup }
             - name: data
               persistentVolumeClaim: { claimName: data-{{ $name }}-0 }
+            {{- with (.Values.encryption).keySecret }}
+            - name: encryption
+              secret: { secretName: {{ . }}, defaultMode: 0440 }
+            {{- end }}
             {{- include "conuredb.toolVolumes" . | nindent 12 }}
 {{- end }}

@@ -78,6 +78,10 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 5
+          {{- with (.Values.continuousBackup).credentialsSecret }}
+          envFrom:
+            - secretRef: { name: {{ . }} }
+          {{- end }}
           volumeMounts:
             - { name: data, mountPath: /data }
             - { name: cluster-secret, mountPath: /etc/conuredb/cluster, readOnly: true }
@@ -86,6 +90,9 @@ spec:
             {{- end }}
             {{- if .Values.auth.adminTokenSecret }}
             - { name: admin, mountPath: /etc/conuredb/admin, readOnly: true }
+            {{- end }}
+            {{- if (.Values.encryption).keySecret }}
+            - { name: encryption, mountPath: /etc/conuredb/encryption, readOnly: true }
             {{- end }}
       volumes:
         - name: cluster-secret
@@ -96,6 +103,10 @@ spec:
         {{- end }}
         {{- with .Values.auth.adminTokenSecret }}
         - name: admin
+          secret: { secretName: {{ . }}, defaultMode: 0440 }
+        {{- end }}
+        {{- with (.Values.encryption).keySecret }}
+        - name: encryption
           secret: { secretName: {{ . }}, defaultMode: 0440 }
         {{- end }}
   volumeClaimTemplates:

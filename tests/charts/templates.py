@@ -30,6 +30,8 @@ ALL_FEATURES = [
     "--set=tls.issuerRef.name=my-ca",
     "--set=auth.adminTokenSecret=admin",
     "--set=etcd.enabled=true",
+    "--set=continuousBackup.location=s3://acme/prod,continuousBackup.credentialsSecret=aws",
+    "--set=continuousBackup.restoreIfEmpty=true,encryption.keySecret=my-key",
 ]
 # Values files for the original ConureDB's charts, which must keep working.
 PRODUCTION = """
@@ -324,3 +326,14 @@ def test_etcd_api_is_exposed_and_advertised(chart: str, flag: str, scheme: str, 
 def test_etcd_api_may_advertise_another_url() -> None:
     given = environment(render(SINGLE, "--set=etcd.enabled=true,config.etcd_advertise_url=http://db.example:2379"))
     assert given["CONURE_ETCD_ADVERTISE_URL"] == "http://db.example:2379"
+
+
+@pytest.mark.parametrize("chart", [HA, SINGLE])
+def test_only_nodes_and_the_restore_job_get_the_encryption_key(chart: str) -> None:
+    manifests = render(chart, *ALL_FEATURES)
+    settings = environment(manifests)
+    assert settings["CONURE_BACKUP_TO"] == "s3://acme/prod"
+    assert settings["CONURE_BACKUP__RESTORE_IF_EMPTY"] == "true"
+    node, restore = [spec for spec in pods(manifests) if "my-key" in json.dumps(spec.get("volumes"))]
+    assert node["containers"][0]["envFrom"] == [{"secretRef": {"name": "aws"}}]
+    assert f"-0 --encryption-key-file {settings['CONURE_ENCRYPTION_KEY_FILE']}\n" in script(restore)
