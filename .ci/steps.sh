@@ -127,6 +127,8 @@ step_tool_tests() {
             case $program in
                 # The steps `compare` and `upgrade` build etcd and the released versions, and run these tests.
                 etcd | conure-db) continue 2 ;;
+                # The step `s3` runs these.
+                weed | rclone) continue 2 ;;
                 root) may_mount && continue ;;
                 *) is_installed "$program" && continue ;;
             esac
@@ -142,6 +144,15 @@ step_long_tests() {
     local names
     mapfile -t names < <(ignored_tests | awk '$2 == "long:" { print $1 }')
     run_ignored "${names[@]}"
+}
+
+step_s3() {
+    PATH=$PATH:$CACHE/s3/bin
+    if ! command -v weed >/dev/null || ! command -v rclone >/dev/null; then
+        command -v micromamba >/dev/null || skip 'neither SeaweedFS and rclone nor micromamba, which fetches them, are installed'
+        micromamba create --yes --quiet --override-channels --channel conda-forge --prefix "$CACHE/s3" seaweedfs rclone
+    fi
+    cargo test --workspace --locked --test cluster -- --ignored continuous::
 }
 
 step_upgrade() {
@@ -166,11 +177,13 @@ step_short_simulation() {
     build_debug
     "$DEBUG/conure-sim" --from 100 --seeds 30 --json
     "$DEBUG/conure-sim" replicas --seeds 10 --json
+    "$DEBUG/conure-sim" backups --seeds 6 --json
 }
 
 step_simulation() {
     build_release
     "$RELEASE/conure-sim" --seeds 2000 --json
+    "$RELEASE/conure-sim" backups --seeds 2000 --json
 }
 
 step_determinism() { checking_simulator repeat --seeds 60 --json; }

@@ -11,6 +11,7 @@
 //! frame      frames between nodes, handshakes, and the requests in them
 //! command    the commands of log entries, decoded and applied
 //! snapshot   the chunks of a snapshot, received and installed
+//! object     the objects of a backup, encrypted backup files and key files
 //! bolt       an etcd snapshot file, imported
 //! http       an HTTP request: target, headers, body
 //! config     a configuration file, environment variables and flags
@@ -28,6 +29,7 @@ pub mod gateway;
 pub mod grpc;
 pub mod http;
 pub mod log;
+pub mod object;
 pub mod patch;
 pub mod snapshot;
 pub mod store;
@@ -35,12 +37,13 @@ pub mod store;
 /// A decoder and its name, which is also the name of its corpus.
 pub type Decoder = (&'static str, fn(&[u8]));
 
-pub const DECODERS: [Decoder; 11] = [
+pub const DECODERS: [Decoder; 12] = [
     ("store", store::decode),
     ("log", log::decode),
     ("frame", frame::decode),
     ("command", command::decode),
     ("snapshot", snapshot::decode),
+    ("object", object::decode),
     ("bolt", bolt::decode),
     ("http", http::decode),
     ("config", config::decode),

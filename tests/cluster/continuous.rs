@@ -64,7 +64,7 @@ async fn survive_disasters(bucket: Bucket) {
     let key = &*bucket.scratch.key_flag("a");
     let flags = [
         &[key, "--set=storage.history_max_changes=10", "--set=limits.max_scan_results=64"],
-        &RELAXED_TIMEOUTS[..],
+        RELAXED_TIMEOUTS,
     ]
     .concat();
     let mut cluster = three_nodes(&bucket, &flags).await;

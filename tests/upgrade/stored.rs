@@ -307,3 +307,29 @@ async fn assert_metastore_node_opens(release: &str) {
     drop(node);
     check_offline(&data_dir).await;
 }
+
+#[cfg(not(feature = "rocksdb"))]
+#[tokio::test]
+async fn encrypted_node_and_backups_of_0_4_have_the_same_records() {
+    let dir = extract("0.4", "encrypted-killed.tar.gz").await;
+    let key = format!("--encryption-key-command=echo {}", "a".repeat(64));
+    for (from, into) in [("bucket", "replayed"), ("file.backup", "restored")] {
+        let mut restore = conure_db();
+        restore.current_dir(&dir).args(["restore", &key, "--from", from, "--data-dir", into]);
+        output_of(restore).await;
+    }
+    // Deadlines are reported by this machine's clock.
+    let records = |mut page: Value| {
+        for item in page["items"].as_array_mut().unwrap() {
+            item["expires_at_ms"] = item["expires_at_ms"].is_u64().into();
+        }
+        page["items"].take()
+    };
+    let expected = records(
+        serde_json::from_slice(&fs::read(dir.path().join("records.json")).unwrap()).unwrap(),
+    );
+    for name in ["data", "replayed", "restored"] {
+        let node = Node::start_at("node1", &[&key], &dir.path().join(name)).await;
+        assert_eq!(records(node.get_until(200, "/kv?prefix=").await.json()), expected, "{name}");
+    }
+}

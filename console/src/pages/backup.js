@@ -7,6 +7,7 @@ import { size } from "../lib/format.js";
 import { fill, h } from "../ui/dom.js";
 import { offer } from "../ui/last-action.js";
 import { button, card, download, facts, failure, load, notice, pageHeader, prose, toast } from "../ui/widgets.js";
+import { continuousCard } from "./backup/undo.js";
 
 const MAX_BYTES = 512_000_000;
 const TOO_LARGE = "The store is larger than 512 MB. Use the command below.";
@@ -31,6 +32,7 @@ export function backupPage(root, signal) {
   fill(
     root,
     pageHeader("Backup"),
+    continuousCard(signal),
     card(
       "Snapshot",
       start,

@@ -1,4 +1,6 @@
 import assert from "node:assert/strict";
+import fs from "node:fs";
+import os from "node:os";
 import { test } from "node:test";
 import { openConsole } from "../support/browser.js";
 import { run, startCluster, until } from "../support/cluster.js";
@@ -79,4 +81,26 @@ test("a downloaded backup restores with the commands on the page", async (t) => 
   await run("cp", [await tab.downloaded("Download backup"), `${node.dir}/conuredb.backup`]);
   const commands = await tab.page.locator("pre").last().textContent();
   assert.match(await run("sh", ["-ec", commands], { cwd: node.dir }), /sound and complete/);
+});
+
+test("undo restores a deleted prefix from the continuous backup", async (t) => {
+  const bucket = fs.mkdtempSync(`${os.tmpdir()}/conure-bucket-`);
+  const flags = [`--backup-to=${bucket}`, "--set=storage.history_max_changes=1"];
+  const [node] = await startCluster(t, { secure: true, flags });
+  t.after(() => fs.rmSync(bucket, { recursive: true }));
+  await until(async () => (await node.json("GET", "/status")).backup.state === "ok");
+  for (let number = 0; number < 20; number++) await node.put(`app/${number}`, "é");
+  const { revision } = await node.json("DELETE", "/kv?prefix=app/");
+  await node.put("app/0", "newer");
+  const tab = await openConsole(t, node, "#/backup");
+  await tab.see(bucket);
+  await tab.press("Undo a delete");
+  assert.deepEqual(await tab.accessibilityViolations(), []);
+  await tab.submit("Restore keys", { Prefix: "app/", "Revision or time": `${revision - 1}` });
+  await tab.see("19 keys restored, 1 skipped.");
+  const { items } = await node.json("GET", "/kv?prefix=app/");
+  assert.deepEqual(
+    items.map((item) => item.value),
+    ["newer", ...Array(19).fill("é")],
+  );
 });

@@ -31,6 +31,7 @@
 //! checkpoints        postponed checkpoints, and those that are synced in chunks
 //! restores           restores a backup, and checks that earlier revisions are not mistaken for new ones
 //! rules              checks the replication rules of the eventually consistent store (KVS) on model nodes
+//! backups            runs a cluster with a continuous backup under faults, and restores it
 //! replicas           runs real KVS nodes under faults
 //! scenario           one seed, from bootstrap to verdict
 //! report             the results of a seed, and totals
@@ -44,6 +45,7 @@
 //! duplicated or reordered only by resets and by connections with different delays. The HTTP API, TLS, threads and real
 //! disks are tested with real processes in `tests/cluster`.
 
+pub mod backups;
 mod bounds;
 mod checkpoints;
 pub mod client;

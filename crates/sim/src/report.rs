@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 
 use super::world::World;
 use conuredb::knobs;
@@ -115,6 +116,13 @@ pub struct SeedReport {
 }
 
 impl SeedReport {
+    /// Adds the digest of the run's trace.
+    pub fn with_digest(self, trace: &str) -> SeedReport {
+        let digest =
+            Sha256::digest(trace).iter().take(8).map(|byte| format!("{byte:02x}")).collect();
+        SeedReport { digest, ..self }
+    }
+
     /// Creates the report of a run that died without producing one.
     pub fn aborted(seed: u64, reason: String) -> SeedReport {
         let mut report = Findings::default().into_report(seed, 0);

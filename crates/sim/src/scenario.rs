@@ -59,14 +59,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Runs a seed. `listener` receives each line of the trace.
 pub fn run(seed: u64, listener: TraceListener) -> SeedReport {
-    let (mut report, trace) = World::run_with_listener(listener, seed, |world| async move {
+    let (report, trace) = World::run_with_listener(listener, seed, |world| async move {
         let findings = Findings::default();
         scenario(&world, &findings).await;
         findings.into_report(seed, world.now_ms())
     });
-    let digest = Sha256::digest(trace.as_bytes());
-    report.digest = digest.iter().take(8).map(|byte| format!("{byte:02x}")).collect();
-    report
+    report.with_digest(&trace)
 }
 
 async fn scenario(world: &World, findings: &Findings) {

@@ -32,7 +32,7 @@ use super::replicas::addresses::Addresses;
 use super::replicas::transport::SimTransport;
 use conuredb::actors::messages::Gateway;
 use conuredb::actors::messages::relay::Relay;
-use conuredb::actors::node::{Environment, Node, NodeError, NodeOptions};
+use conuredb::actors::node::{Environment, Node, NodeError, NodeOptions, Protection};
 use conuredb::actors::peer::net::NoNetwork;
 use conuredb::actors::replica::ReplicaOptions;
 use conuredb::actors::scrub::CurrentLog;
@@ -40,7 +40,9 @@ use conuredb::env::Random;
 use conuredb::etcd::Etcd;
 use conuredb::knobs::{self, Knobs};
 use conuredb::metrics::Metrics;
-use conuredb::storage::disk::{MemDisk, PowerCut};
+use conuredb::storage::disk::{Disk, MemDisk, PowerCut};
+use conuredb::storage::encryption::{BLOCK_BYTES, Rekey};
+use conuredb::storage::identity::IdentityError;
 use conuredb::storage::kv::KvReader;
 
 pub use self::inspect::ResourceUsage;
@@ -88,6 +90,7 @@ pub type TraceListener = fn(&str);
 pub struct World {
     machines: Rc<RefCell<BTreeMap<String, Machine>>>,
     gateways: Gateways,
+    protections: Rc<RefCell<BTreeMap<String, Protection>>>,
     /// Whether responses to join requests are delivered. If not, the joining nodes retry.
     pub delivers_join_responses: Arc<AtomicBool>,
     pub network: SimNetwork,
@@ -107,6 +110,7 @@ impl World {
         World {
             machines: Rc::default(),
             gateways: Arc::default(),
+            protections: Rc::default(),
             delivers_join_responses: Arc::new(AtomicBool::new(true)),
             network: SimNetwork::new(random.clone()),
             addresses: Addresses::default(),
@@ -199,6 +203,11 @@ impl World {
         self.start_as(name, name, seeds).await;
     }
 
+    /// Sets the keys and the backup location for later starts on a machine.
+    pub fn protect(&self, name: &str, protection: Protection) {
+        self.protections.borrow_mut().insert(name.into(), protection);
+    }
+
     /// Starts a node named `node_name` on a machine.
     pub async fn start_as(&self, name: &str, node_name: &str, seeds: &[&str]) {
         let options = NodeOptions { name: node_name.into(), ..options(name, seeds) };
@@ -237,8 +246,16 @@ impl World {
         let fatal_errors = self.fatal_errors.clone();
         let machine = name.to_string();
         let metrics = Arc::new(Metrics::new("sim"));
+        let protection = self.protections.borrow().get(name).cloned().unwrap_or_default();
+        let disk: Arc<dyn Disk> = if protection.keys.is_configured() {
+            disk.set_write_unit(BLOCK_BYTES);
+            let rekeyed = Rekey::plan(Arc::new(disk), &protection.keys).and_then(Rekey::run);
+            rekeyed.map_err(|source| IdentityError::Io { file: name.into(), source })?
+        } else {
+            Arc::new(disk)
+        };
         let env = Environment {
-            disk: Arc::new(disk),
+            disk,
             network: match &replica {
                 Some(_) => Arc::new(NoNetwork),
                 None => self.network.host(name),
@@ -258,7 +275,7 @@ impl World {
             }),
         };
         let actors = LocalSet::new();
-        let mut node = actors.run_until(Node::start(options, env)).await?;
+        let mut node = actors.run_until(Node::start_protected(options, env, protection)).await?;
         if let Some(replica) = replica {
             let transport = SimTransport::new(name, self, self.gateways.clone());
             let (transport, random) = (Arc::new(transport), self.random.clone());
@@ -285,6 +302,11 @@ impl World {
             is_paused: false,
         });
         Ok(())
+    }
+
+    /// Returns the metrics of a running node.
+    pub fn metrics(&self, name: &str) -> Option<Arc<Metrics>> {
+        Some(self.machines.borrow().get(name)?.running.as_ref()?.metrics.clone())
     }
 
     /// Returns the relay of a running node.

@@ -34,6 +34,7 @@ extern crate anstream;
 
 mod cli;
 mod cpu_load;
+mod disaster;
 mod disks;
 mod failover;
 mod faults;

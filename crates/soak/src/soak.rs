@@ -12,6 +12,7 @@ use rand::{Rng, SeedableRng};
 
 use crate::Failure;
 use crate::cli::{CommonArgs, SoakArgs};
+use crate::disaster;
 use crate::disks::Disk;
 use crate::faults::Faults;
 use crate::findings::Findings;
@@ -92,7 +93,11 @@ pub async fn run(common: &CommonArgs, args: &SoakArgs) -> Result<bool, Failure> 
     }
     let libfaketime =
         tools.libfaketime.as_deref().ok().filter(|_| kinds.contains(&Kind::ClockJump));
-    let mut fleet = Fleet::bootstrap(&common.program()?, count, FLAGS, env, libfaketime).await?;
+    let mut backup_dir = tempfile::tempdir()?;
+    let backup_flags = disaster::flags(backup_dir.path(), seed.is_multiple_of(2))?;
+    let flags =
+        Vec::from_iter(FLAGS.iter().copied().chain(backup_flags.iter().map(String::as_str)));
+    let mut fleet = Fleet::bootstrap(&common.program()?, count, &flags, env, libfaketime).await?;
     findings.log(format_args!("{count} voters, {} kinds of faults", kinds.len()));
 
     let mut rng = StdRng::seed_from_u64(seed);
@@ -128,9 +133,16 @@ pub async fn run(common: &CommonArgs, args: &SoakArgs) -> Result<bool, Failure> 
         }
         round += 1;
     }
+    if !findings.summary().failed()
+        && let Err(error) = disaster::kill_and_restore(&mut fleet, &backup_flags, &findings).await
+    {
+        findings.violation(error);
+    }
     let totals = findings.summary();
     if totals.failed() {
         println!("{}\nlogs and data are kept in {}", fleet.log_tails(), fleet.keep());
+        backup_dir.disable_cleanup(true);
+        println!("the backup and the key are kept in {}", backup_dir.path().display());
     }
     let faults: Vec<String> =
         totals.faults_by_kind.iter().map(|(kind, count)| format!("{kind} {count}")).collect();

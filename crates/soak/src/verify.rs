@@ -17,9 +17,9 @@ use crate::watchers::Watchers;
 use crate::workload::Workload;
 
 /// One node's records of a round, with the revision of the scan.
-struct Scan {
+pub struct Scan {
     revision: u64,
-    items: BTreeMap<Bytes, Item>,
+    pub items: BTreeMap<Bytes, Item>,
 }
 
 /// Checks the cluster against the client histories of a round. All writers must have stopped.
@@ -81,7 +81,7 @@ async fn scan_at_same_revision(
     }
 }
 
-async fn scan(fleet: &Fleet, node: usize, prefix: &str) -> Result<Scan, Failure> {
+pub async fn scan(fleet: &Fleet, node: usize, prefix: &str) -> Result<Scan, Failure> {
     let (name, url) = (fleet.name(node), fleet.nodes[node].url());
     let mut items = BTreeMap::new();
     let mut target = format!("/kv?prefix={prefix}&stale=true&limit=1000");

@@ -34,7 +34,7 @@ impl Catalog {
         }
     }
 
-    /// Returns the restorable ranges, oldest first. Spans that touch are joined, unless they may have diverged.
+    /// Returns the restorable ranges, oldest first. Spans that overlap are joined, unless they may have diverged.
     fn ranges(&self) -> Vec<RestorableRange> {
         let mut ranges: Vec<(TimelineId, Point, Point)> = Vec::new();
         let was_shared = self.timelines.values().any(|it| it.header.shared_at_ms.is_some());
@@ -42,7 +42,7 @@ impl Catalog {
             let touching = ranges.iter_mut().find(|(id, start, end)| {
                 id.cluster == span.timeline.cluster
                     && (!was_shared || *id == span.timeline)
-                    && (start.revision..=end.revision + 1).contains(&(span.end.revision + 1))
+                    && (start.revision..=end.revision).contains(&span.end.revision)
             });
             match touching {
                 Some((_, start, _)) => *start = span.start().min(*start),

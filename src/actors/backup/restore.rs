@@ -76,9 +76,17 @@ impl Catalog {
         let is_open_ended = !matches!(target, Target::Revision(_));
         let has_begun = |span: &Span| target.is_at_or_after(span.start());
         let found = last.clone().ok().filter(|span| is_open_ended && has_begun(span));
-        if let Some(mut span) =
-            found.or_else(|| spans().find(|it| has_begun(it) && target.is_reached_by(it.end)))
-        {
+        // The end of a span also stays current if a later span starts with the same revision.
+        let resumes = |span: &Span| {
+            spans().any(|later| {
+                !has_begun(&later)
+                    && (later.timeline.cluster, later.start().revision)
+                        == (span.timeline.cluster, span.end.revision)
+            })
+        };
+        let found =
+            found.or_else(|| spans().find(|it| has_begun(it) && target.is_reached_by(it.end)));
+        if let Some(mut span) = found.or_else(|| spans().find(has_begun).filter(resumes)) {
             span.snapshots.retain(|snapshot| target.is_at_or_after(snapshot.end.point));
             let encrypted = self.timelines.values().filter(|it| it.header.key_id.is_some());
             return Ok(Plan {

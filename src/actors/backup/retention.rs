@@ -6,6 +6,7 @@ use super::catalog::{Catalog, Snapshot};
 use super::names::{Name, SnapshotId};
 use super::session::Session;
 use crate::knobs;
+use crate::planted_bugs::{PlantedBug, planted};
 
 impl Session<'_> {
     pub fn may_delete(&self) -> bool {
@@ -43,7 +44,9 @@ impl Session<'_> {
             return Ok(());
         }
         let mut parts = self.archive.download(kept.parts);
-        while let Some(part) = parts.next().await? {
+        while !planted(PlantedBug::DeleteBeforeReadBack)
+            && let Some(part) = parts.next().await?
+        {
             if let Err(error) = part.frames(&self.archive.keys) {
                 corrupt.push(kept.end.id);
                 self.note_loss(&error.to_string());

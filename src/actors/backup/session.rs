@@ -17,6 +17,7 @@ use super::shipping::last_command;
 use super::uploader::{Activity, Shared};
 use crate::actors::raft::archive::Leadership;
 use crate::actors::storage::ClockOffset;
+use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::kv::KvSnapshot;
 use crate::storage::log::Log;
 use crate::types::ClusterId;
@@ -60,7 +61,7 @@ impl<'a> Session<'a> {
         let (context, ids) = (&shared.context, shared.archive.timelines().await?);
         let id = TimelineId {
             number: ids.last().map_or(1, |newest| newest.number + 1),
-            term: leadership.term,
+            term: if planted(PlantedBug::TimelineWithoutTerm) { 0 } else { leadership.term },
             cluster: leadership.cluster_id.0,
             random: context.random.next_u64() as u32,
         };
@@ -71,7 +72,10 @@ impl<'a> Session<'a> {
         session.confirm_leadership().await?;
         let newest = session.newest_of(&ids).await?;
         if let Some(newest) = &newest {
-            let has_own = ids.iter().any(|other| other.cluster == id.cluster);
+            let own =
+                Vec::from_iter(ids.iter().copied().filter(|other| other.cluster == id.cluster));
+            let has_own =
+                newest.id.cluster == id.cluster || session.newest_of(&own).await?.is_some();
             session.check_may_write(&ids, newest).inspect_err(|_| {
                 context.space.log_hold.keep_from(*context.applied.borrow());
             })?;
@@ -146,7 +150,9 @@ impl<'a> Session<'a> {
             };
             let frames = self.archive.get(object).await?.frames(&self.archive.keys);
             // Terms are not enough: two copies of a cluster reach the same term and index with different entries.
-            if frames.is_ok_and(|(_, frames)| frames.last() == Some(&own.payload)) {
+            if frames.is_ok_and(|(_, frames)| frames.last() == Some(&own.payload))
+                || planted(PlantedBug::ParentChosenByTerm) && id.term == own.id.term
+            {
                 return Ok(Some((id.to_string(), range.last)));
             }
         }
@@ -205,6 +211,9 @@ impl<'a> Session<'a> {
     }
 
     async fn confirm_leadership(&self) -> Result<(), ArchiveError> {
+        if planted(PlantedBug::BackupLeaderUnconfirmed) {
+            return Ok(());
+        }
         self.context.confirm_leadership(self.leadership).await.then_some(()).ok_or_else(deposed)
     }
 

@@ -15,10 +15,11 @@ use super::uploader::Activity;
 use crate::actors::raft::archive::{has_commands, is_idle_entry};
 use crate::actors::storage::ClockOffset;
 use crate::knobs;
+use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::log::{Log, LogEntry};
 
 /// The time after which the ticks of an idle cluster with leases are uploaded, so that its log can be purged.
-const IDLE_INTERVAL: Duration = Duration::from_secs(600);
+pub(super) const IDLE_INTERVAL: Duration = Duration::from_secs(600);
 /// The number of entries that are searched for the last command.
 const MAX_BLANK_ENTRIES: usize = 1_000;
 /// Objects are merged if a full object holds at least this many.
@@ -71,7 +72,9 @@ impl Session<'_> {
             time_ms: ClockOffset::of(&state)?.wall_ms(state.clock_ms()),
         };
         drop(state);
-        let end = index + 1;
+        let uncommitted =
+            planted(PlantedBug::UncommittedUploaded).then(|| self.log.state().last).flatten();
+        let end = uncommitted.map_or(index, |last| last.index) + 1;
         let can_wait = shipment.uploaded_at.is_some_and(|at| at.elapsed() < IDLE_INTERVAL)
             && self.is_idle(point, end)?;
         let (mut entries, mut next) = (Vec::new(), self.next_index.get());

@@ -108,11 +108,11 @@ impl Shared {
     }
 
     async fn work(&self, leadership: Option<Leadership>) {
-        let mut has_rival = false;
+        let (mut has_rival, mut seen) = (false, None);
         loop {
             let Some(leadership) = leadership else {
                 sleep(FOLLOW_INTERVAL).await;
-                if let Err(error) = self.follow().await {
+                if let Err(error) = self.follow(&mut seen).await {
                     self.warn(&error);
                 }
                 continue;
@@ -122,14 +122,17 @@ impl Shared {
         }
     }
 
-    /// Lets a follower purge the entries that the location has. It needs the others if it becomes the leader.
-    async fn follow(&self) -> Result<(), ArchiveError> {
+    /// Lets a follower purge the entries that the location has. It needs the others if it becomes the leader. `seen`
+    /// is the time of the last listing, and the newest revision in it.
+    async fn follow(&self, seen: &mut Option<(Instant, Revision)>) -> Result<(), ArchiveError> {
         let (hold, applied_end) = (&self.context.space.log_hold, *self.context.applied.borrow());
-        let Some(log) = self.context.log.load_full().filter(|_| hold.take_blocked()) else {
-            return Ok(());
-        };
-        let kept = hold.first_kept();
-        if shipping::last_command(&log, applied_end) <= Some(kept) {
+        let (kept, now) = (hold.first_kept(), Instant::now());
+        // Without writes, the location advances only when the leader uploads its ticks.
+        let is_idle = seen.is_some_and(|(at, revision)| {
+            revision >= self.context.metrics.revision.get() && now < at + shipping::IDLE_INTERVAL
+        });
+        let last_command = || shipping::last_command(&*self.context.log.load_full()?, applied_end);
+        if is_idle || !hold.take_blocked() || last_command() <= Some(kept) {
             return Ok(());
         }
         let cluster = self.context.identity.borrow().cluster_id.0;
@@ -143,6 +146,7 @@ impl Shared {
         for object in self.archive.list(&format!("{newest}/log"), Some(&after)).await? {
             if let Some(Name::Log(range)) = Name::of_path(&object.name) {
                 hold.keep_from(range.last.min(applied_end).max(hold.first_kept()));
+                *seen = range.end.map(|end| (now, end.revision)).max(*seen);
             }
         }
         Ok(())

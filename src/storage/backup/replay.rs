@@ -6,8 +6,10 @@ use super::Import;
 use super::file::BackupHeader;
 use super::restore::Restored;
 use super::staging::{CHECKPOINT_BYTES, StagingStore, TempFile};
+use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::disk::Disk;
 use crate::storage::error::StorageError;
+use crate::storage::kv::layout::KvMetadata;
 use crate::storage::kv::{Entry, Kv, KvSnapshot, Payload};
 use crate::storage::store::StoreOptions;
 use crate::types::{ClusterId, LogId, Operation, Revision};
@@ -31,7 +33,14 @@ impl Replay {
 
     /// Continues from a finished import.
     pub fn new(import: Import, options: StoreOptions) -> Result<Replay, StorageError> {
-        let StagingStore { file, store } = import.staging;
+        let StagingStore { file, mut store } = import.staging;
+        if planted(PlantedBug::HistoryDroppedBeforeReplay) {
+            let mut txn = store.begin();
+            let mut metadata = KvMetadata::decode(txn.metadata());
+            metadata.trim_to(metadata.revision);
+            metadata.put(&mut txn);
+            txn.commit()?;
+        }
         let kv = Kv::from_store(file.disk.clone(), store, options, false)?;
         Ok(Replay { kv, file, last_time_ms: u64::MAX, has_passed_time: false })
     }

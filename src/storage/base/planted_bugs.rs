@@ -98,6 +98,18 @@ pub enum PlantedBug {
     RoundServesLaterRounds,
     /// A leader and the follower that requests a read index count as a quorum of any number of voters.
     FollowerTermIsQuorum,
+    /// A leader does not confirm its leadership after listing the timelines of the backup.
+    BackupLeaderUnconfirmed,
+    /// A timeline continues another whose last entry has the same term, whatever its content.
+    ParentChosenByTerm,
+    /// Timelines with the same number sort at random.
+    TimelineWithoutTerm,
+    /// The backup includes entries that are not committed.
+    UncommittedUploaded,
+    /// The retention relies on a snapshot without reading it back.
+    DeleteBeforeReadBack,
+    /// A restore replays the log on a state without history.
+    HistoryDroppedBeforeReplay,
 }
 
 impl PlantedBug {
@@ -147,6 +159,16 @@ impl PlantedBug {
         PlantedBug::AppliedProposalMissed,
         PlantedBug::RoundServesLaterRounds,
         PlantedBug::FollowerTermIsQuorum,
+    ];
+
+    /// The bugs of the continuous backup, in addition to [`PlantedBug::ALL`].
+    pub const OF_BACKUPS: &[PlantedBug] = &[
+        PlantedBug::BackupLeaderUnconfirmed,
+        PlantedBug::ParentChosenByTerm,
+        PlantedBug::TimelineWithoutTerm,
+        PlantedBug::UncommittedUploaded,
+        PlantedBug::DeleteBeforeReadBack,
+        PlantedBug::HistoryDroppedBeforeReplay,
     ];
 
     /// Returns whether the bug is in the eventually consistent store.
@@ -209,6 +231,12 @@ impl PlantedBug {
             PlantedBug::AppliedProposalMissed => "applied-proposal-missed",
             PlantedBug::RoundServesLaterRounds => "round-serves-later-rounds",
             PlantedBug::FollowerTermIsQuorum => "follower-term-is-quorum",
+            PlantedBug::BackupLeaderUnconfirmed => "backup-leader-unconfirmed",
+            PlantedBug::ParentChosenByTerm => "parent-chosen-by-term",
+            PlantedBug::TimelineWithoutTerm => "timeline-without-term",
+            PlantedBug::UncommittedUploaded => "uncommitted-uploaded",
+            PlantedBug::DeleteBeforeReadBack => "delete-before-read-back",
+            PlantedBug::HistoryDroppedBeforeReplay => "history-dropped-before-replay",
         }
     }
 }

@@ -97,6 +97,8 @@ impl ClusterArgs {
             Peer::Twin => System::Twin,
             Peer::Kvs => System::Kvs,
             Peer::Tls => System::Tls,
+            Peer::Backup => System::Backup,
+            Peer::Encrypted => System::Encrypted,
             Peer::Users => System::TokenAuth,
             Peer::Guessed => System::AuthUnderPasswordGuessing,
             Peer::Floor => System::Floor,
@@ -184,6 +186,10 @@ pub enum Peer {
     Kvs,
     /// ConureDB with TLS for clients and between nodes
     Tls,
+    /// ConureDB with a continuous backup to a directory on the same disk
+    Backup,
+    /// ConureDB with encryption at rest
+    Encrypted,
     /// ConureDB with token authentication
     Users,
     /// ConureDB with token authentication, while 100 other clients guess passwords
@@ -200,6 +206,10 @@ pub enum System {
     Twin,
     Kvs,
     Tls,
+    /// ConureDB with a continuous backup to a directory on the same disk
+    Backup,
+    /// ConureDB with encryption at rest
+    Encrypted,
     TokenAuth,
     AuthUnderPasswordGuessing,
     Floor,
@@ -213,6 +223,8 @@ impl System {
             System::Twin => "twin",
             System::Kvs => "kvs",
             System::Tls => "tls",
+            System::Backup => "backup",
+            System::Encrypted => "encrypted",
             System::TokenAuth => "users",
             System::AuthUnderPasswordGuessing => "guessed",
             System::Floor => "floor",

@@ -42,6 +42,17 @@ impl RunningSystem {
                 };
                 conure::start_program(&program, count, dir, args.via, &[]).await?
             }
+            System::Backup => {
+                let location = dir.join("backup");
+                std::fs::create_dir_all(&location)
+                    .map_err(ClusterError::io("create a directory"))?;
+                conure::start(count, dir, args.via, &[&format!("backup_to={}", location.display())])
+                    .await?
+            }
+            System::Encrypted => {
+                let key = format!("encryption_key_command=echo {}", "a".repeat(64));
+                conure::start(count, dir, args.via, &[&key]).await?
+            }
             System::Tls => conure::start(count, dir, Via::Https, &[]).await?,
             System::TokenAuth | System::AuthUnderPasswordGuessing => {
                 security::enable_auth(conure::start(count, dir, Via::Http, &[]).await?).await?
@@ -62,6 +73,8 @@ impl RunningSystem {
             | System::Etcd
             | System::Twin
             | System::Tls
+            | System::Backup
+            | System::Encrypted
             | System::TokenAuth
             | System::AuthUnderPasswordGuessing
             | System::Floor => Ok(()),

@@ -31,6 +31,8 @@ pub enum Command {
     Flips(FlipsArgs),
     /// Runs nodes of an eventually consistent store under faults
     Replicas(RunArgs),
+    /// Runs a cluster with continuous backup and encryption under faults, and restores it
+    Backups(RunArgs),
     /// Checks the replication rules of the eventually consistent store on map-based model nodes
     Rules(RulesArgs),
     /// Runs seeds and prints a line of JSON for each (used internally by the other commands)
@@ -122,6 +124,9 @@ pub struct WorkerArgs {
     /// Runs nodes of an eventually consistent store
     #[arg(long)]
     pub replicas: bool,
+    /// Runs a cluster with a continuous backup
+    #[arg(long)]
+    pub backups: bool,
 }
 
 #[cfg(test)]

@@ -56,6 +56,7 @@ fn main() -> ExitCode {
         Some(Command::Crash(args)) => return crash::run(&args),
         Some(Command::Flips(args)) => return crash::flip(&args),
         Some(Command::Rules(args)) => rules::run(&args),
+        Some(Command::Backups(args)) => simulate(&args, Scenario::Backups),
         Some(Command::Replicas(args)) => simulate(&args, Scenario::Replicas),
         Some(Command::Worker(args)) => Ok(worker::run(&args)),
         None => simulate(&cli.run, Scenario::Cluster),

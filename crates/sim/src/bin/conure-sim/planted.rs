@@ -30,13 +30,17 @@ mod built {
     use crate::repeat::REPORT_TIMEOUT;
     use crate::worker::Scenario;
 
+    fn all() -> impl Iterator<Item = PlantedBug> {
+        PlantedBug::ALL.into_iter().chain(PlantedBug::OF_BACKUPS.iter().copied())
+    }
+
     /// Searches for each bug, and returns whether all were detected.
     pub fn run(args: &PlantedArgs) -> io::Result<bool> {
         let is_selected =
             |bug: &PlantedBug| args.only.as_ref().is_none_or(|name| bug.name() == name);
-        let bugs: Vec<PlantedBug> = PlantedBug::ALL.into_iter().filter(is_selected).collect();
+        let bugs: Vec<PlantedBug> = all().filter(is_selected).collect();
         if let (Some(name), []) = (&args.only, bugs.as_slice()) {
-            let names = PlantedBug::ALL.map(|bug| bug.name()).join(", ");
+            let names = Vec::from_iter(all().map(PlantedBug::name)).join(", ");
             return Err(io::Error::other(format!("unknown bug {name}; expected one of {names}")));
         }
         let mut found = 0;
@@ -67,6 +71,7 @@ mod built {
     ) -> io::Result<Option<(u64, String)>> {
         let scenario = match bug.is_of_replicas() {
             true => Scenario::Replicas,
+            false if PlantedBug::OF_BACKUPS.contains(&bug) => Scenario::Backups,
             false => Scenario::Cluster,
         };
         let work = PoolOptions {
@@ -89,7 +94,7 @@ mod built {
 
     /// Plants a bug in this thread. Fails if the name is unknown.
     pub fn plant_by_name(name: &str) -> io::Result<()> {
-        let bug = PlantedBug::ALL.into_iter().find(|bug| bug.name() == name);
+        let bug = all().find(|bug| bug.name() == name);
         let bug = bug.ok_or_else(|| io::Error::other(format!("unknown planted bug {name}")))?;
         conuredb::planted_bugs::plant(Some(bug));
         Ok(())

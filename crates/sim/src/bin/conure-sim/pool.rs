@@ -71,6 +71,7 @@ impl Pool {
         command.args(["worker", &format!("--from={from}"), &format!("--end={end}")]);
         command.arg(format!("--step={jobs}"));
         command.args((*scenario == Scenario::Replicas).then_some("--replicas"));
+        command.args((*scenario == Scenario::Backups).then_some("--backups"));
         command.args(plant.iter().map(|name| format!("--plant={name}")));
         let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
         let (pid, out) = (child.id(), child.stdout.take().expect("stdout is piped"));

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use conure_simulation::report::SeedReport;
 use conure_simulation::world::TraceListener;
-use conure_simulation::{replicas, scenario};
+use conure_simulation::{backups, replicas, scenario};
 
 use crate::cli::WorkerArgs;
 use crate::planted::plant_by_name;
@@ -26,12 +26,15 @@ pub enum Scenario {
     Cluster,
     /// Nodes of an eventually consistent store.
     Replicas,
+    /// A Raft cluster with a continuous backup.
+    Backups,
 }
 
 impl Scenario {
     pub fn run(self, seed: u64, listener: TraceListener) -> SeedReport {
         match self {
             Scenario::Cluster => scenario::run(seed, listener),
+            Scenario::Backups => backups::run(seed, listener),
             Scenario::Replicas => replicas::run(seed, listener),
         }
     }
@@ -40,6 +43,7 @@ impl Scenario {
     pub fn command(self) -> &'static str {
         match self {
             Scenario::Cluster => "",
+            Scenario::Backups => "backups ",
             Scenario::Replicas => "replicas ",
         }
     }
@@ -62,7 +66,13 @@ pub fn run(args: &WorkerArgs) -> bool {
         print(&report);
         std::process::exit(PANIC_EXIT_CODE);
     }));
-    let scenario = if args.replicas { Scenario::Replicas } else { Scenario::Cluster };
+    let scenario = if args.replicas {
+        Scenario::Replicas
+    } else if args.backups {
+        Scenario::Backups
+    } else {
+        Scenario::Cluster
+    };
     for seed in (args.from..args.end).step_by(args.step.get() as usize) {
         SEED.store(seed, Ordering::Relaxed);
         print(&scenario.run(seed, |_| {}));

@@ -1,0 +1,358 @@
+//! A cluster that backs up continuously, under faults of its machines, its network and its location.
+//!
+//! Half of the seeds encrypt, and rotate the key under power cuts. Some start a copy of the cluster that writes to the
+//! same location. At the end all disks are dropped, and `verify` restores from the location alone.
+
+mod bucket;
+#[cfg(test)]
+mod tests;
+mod verify;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use conuredb::actors::backup::BackupOptions;
+use conuredb::actors::messages::archive::Target;
+use conuredb::actors::node::{NodeOptions, Protection};
+use conuredb::config::BackupSettings;
+use conuredb::env::Clock;
+use conuredb::storage::encryption::Keyring;
+use conuredb::types::{
+    Condition, KeyRange, Lifetime, NestedTxn, Operation, Outcome, Revision, TxnPart,
+};
+use futures_util::future::{join, join_all};
+use tokio::time::{Duration, sleep, timeout};
+
+use self::bucket::Bucket;
+use crate::client::{self, key_of};
+use crate::environment::options;
+use crate::report::{Findings, SeedReport};
+use crate::world::{TraceListener, World};
+
+/// Part of every key and value.
+const MARKER: &str = "classified";
+/// The machine of the copy of a single-node cluster.
+const COPY: &str = "copy";
+/// Values of `conuredb_backup_state`.
+const OK: u64 = 2;
+const SHARED: u64 = 6;
+
+struct Run {
+    world: World,
+    findings: Findings,
+    names: Vec<&'static str>,
+    bucket: Bucket,
+    options: BackupOptions,
+    /// The number of the current key; 0 without encryption.
+    key: Cell<u64>,
+    is_stopping: Cell<bool>,
+    has_damage: Cell<bool>,
+    /// The wall-clock times at which each successful put was sent and acknowledged.
+    puts: RefCell<BTreeMap<Revision, (u64, u64)>>,
+    /// The revisions that a leader reported as backed up, with the first such time.
+    reported: RefCell<BTreeMap<Revision, u64>>,
+}
+
+/// Runs a seed. `listener` receives each line of the trace.
+pub fn run(seed: u64, listener: TraceListener) -> SeedReport {
+    let scenario = async |world: World| {
+        let mut run = Run::generate(world);
+        let result =
+            if run.below(20) == 0 { run.corrupt_snapshot().await } else { run.scenario().await };
+        if let Err(violation) = result {
+            run.bucket.state().objects.keys().for_each(|name| run.world.trace(name));
+            run.findings.violation(&run.world, violation);
+        }
+        run.findings.into_report(seed, run.world.now_ms())
+    };
+    let (report, trace) = World::run_with_listener(listener, seed, scenario);
+    report.with_digest(&trace)
+}
+
+impl Run {
+    /// Three nodes with the default settings.
+    fn new(world: World) -> Run {
+        let bucket = Bucket::new(world.random.clone());
+        let options =
+            BackupOptions::new(Arc::new(bucket.clone()), BackupSettings::default(), Duration::ZERO);
+        let (findings, key, is_stopping, has_damage, puts, reported) = Default::default();
+        let names = vec!["n1", "n2", "n3"];
+        Run {
+            world,
+            findings,
+            names,
+            bucket,
+            options,
+            key,
+            is_stopping,
+            has_damage,
+            puts,
+            reported,
+        }
+    }
+
+    fn generate(world: World) -> Run {
+        let (random, mut run) = (world.random.clone(), Run::new(world));
+        let pick = |values: [u64; 3]| values[random.below(3) as usize];
+        run.names.truncate(pick([1, 3, 3]) as usize);
+        run.key.set(random.below(2));
+        run.bucket.state().delay_ms = pick([1, 20, 100]);
+        run.options.object_bytes = pick([1_000, 16_000, 4 << 20]) as usize;
+        run.options.merge_count = pick([3, 8, 1_000]) as usize;
+        run.options.rival_interval = Duration::from_secs(2);
+        let settings = &mut run.options.settings;
+        settings.interval = Duration::from_millis(pick([30, 200, 500]));
+        settings.retention = Duration::from_secs(pick([0, 4, 15]));
+        settings.snapshot_interval = Duration::from_secs(pick([2, 7, 3_600]));
+        settings.max_log_bytes = pick([0, 1 << 30, 1 << 30]);
+        run.world.trace(format_args!("{:?}, key {:?}, {settings:?}", run.names, run.key));
+        run
+    }
+
+    fn below(&self, bound: u64) -> u64 {
+        self.world.random.below(bound)
+    }
+
+    fn wall_ms(&self) -> u64 {
+        self.world.clock("n1").map_or(0, |clock| clock.unix_ms())
+    }
+
+    fn keys(&self) -> Keyring {
+        let (random, lines) = (
+            self.world.random.clone(),
+            (1..=self.key.get()).rev().map(|key| format!("{key:064}\n")),
+        );
+        let salts = move || std::array::from_fn(|_| random.next_u64() as u8);
+        Keyring::parse(String::from_iter(lines).as_bytes(), salts).unwrap_or_default()
+    }
+
+    async fn start(&self, machine: &str) -> Result<(), String> {
+        self.world
+            .protect(machine, Protection { keys: self.keys(), backup: Some(self.options.clone()) });
+        let options = match machine {
+            "n1" | COPY => NodeOptions { name: "n1".into(), ..options(machine, &[]) },
+            _ => options(machine, &["n1"]),
+        };
+        self.world
+            .try_start(machine, options)
+            .await
+            .map_err(|error| format!("{machine} failed to start: {error}"))
+    }
+
+    async fn start_all(&self) -> Result<(), String> {
+        for name in &self.names {
+            self.start(name).await?;
+        }
+        client::wait_for_voters(&self.world, &self.names, self.names.len()).await;
+        Ok(())
+    }
+
+    async fn scenario(&self) -> Result<(), String> {
+        self.start_all().await?;
+        self.settle(&self.names, OK).await?;
+        let faults = async {
+            let result = self.inject_faults().await;
+            self.is_stopping.set(true);
+            result
+        };
+        let work = async {
+            join(faults, join_all((0..3).map(|_| self.write()))).await.0?;
+            if self.world.is_running(COPY) {
+                self.settle(&[COPY], SHARED).await?;
+                return self.settle(&self.names, SHARED).await;
+            }
+            self.settle(&self.names, OK).await
+        };
+        tokio::select! {
+            biased;
+            violation = self.observe() => return Err(violation),
+            result = work => result?,
+        }
+        self.verify().await
+    }
+
+    /// The retention must keep the predecessor of a corrupt snapshot.
+    async fn corrupt_snapshot(&mut self) -> Result<(), String> {
+        let settings = &mut self.options.settings;
+        (settings.snapshot_interval, settings.retention) =
+            (Duration::from_secs(15), Duration::from_secs(6));
+        settings.max_log_bytes = u64::MAX;
+        self.start_all().await?;
+        let second_snapshot = || {
+            self.bucket.state().objects.keys().filter(|it| it.ends_with("/0000000")).nth(1).cloned()
+        };
+        let name = loop {
+            self.write_for(1).await;
+            if let Some(name) = second_snapshot() {
+                break name;
+            }
+        };
+        self.bucket.state().objects.insert(name, MARKER.into());
+        self.findings.record_fault("corrupt_snapshot");
+        let revision = self.world.state("n1").map_or(0, |state| state.revision());
+        self.write_for(9).await;
+        self.restores().await?.check(Target::Revision(revision), None).await.map(drop)
+    }
+
+    async fn write_for(&self, seconds: u64) {
+        let _ = timeout(Duration::from_secs(seconds), self.write()).await;
+    }
+
+    async fn write(&self) {
+        let mut last = 1;
+        while !self.is_stopping.get() {
+            // Clients that wake together share log entries.
+            sleep(Duration::from_millis(100 - self.world.now_ms() % 100)).await;
+            let is_copy = self.world.is_running(COPY) && self.below(2) == 0;
+            let node = if is_copy {
+                COPY
+            } else {
+                self.names[self.below(self.names.len() as u64) as usize]
+            };
+            let sent_ms = self.wall_ms();
+            if let Ok(Outcome::Put { revision, .. }) =
+                client::write(&self.world, node, self.operation(last), None).await
+            {
+                self.puts.borrow_mut().insert(revision, (sent_ms, self.wall_ms()));
+                last = revision;
+            }
+        }
+    }
+
+    fn operation(&self, last: Revision) -> Operation {
+        let name = format!("{MARKER}/{}", self.below(40));
+        let (key, range, condition) = (key_of(&name), KeyRange::prefix(name), Condition::None);
+        let copies = if self.below(30) == 0 { 400 } else { 1 };
+        let value = format!("{MARKER}{}", self.below(1_000_000)).repeat(copies).into();
+        match self.below(12) {
+            0 => Operation::DeleteRange { range },
+            1 => Operation::LeaseGrant { ttl_ms: 1_000 },
+            2 => Operation::Put { key, value, condition, lifetime: Lifetime::Ttl { ms: 700 } },
+            // This put takes effect only if the history still has the revision.
+            3 => {
+                let put = TxnPart::Put {
+                    key,
+                    value: Some(value),
+                    lifetime: Some(Lifetime::Unbounded),
+                    with_previous: false,
+                };
+                let success = vec![TxnPart::Read { range, revision: Some(last / 2 + 1) }, put];
+                Operation::Nested(Box::new(TxnPart::Txn(NestedTxn {
+                    success,
+                    ..NestedTxn::default()
+                })))
+            }
+            _ => Operation::Put { key, value, condition, lifetime: Lifetime::Unbounded },
+        }
+    }
+
+    async fn inject_faults(&self) -> Result<(), String> {
+        for _ in 0..3 + self.below(5) {
+            let kind = self.inject_fault().await?;
+            self.world.trace(format_args!("end of {kind}"));
+            self.findings.record_fault(kind);
+            sleep(Duration::from_millis(self.below(2_000))).await;
+        }
+        self.bucket.state().is_flaky = false;
+        if self.names.len() == 1 && !self.has_damage.get() && self.below(2) == 0 {
+            self.findings.record_fault("copied_cluster");
+            self.world.set_up(COPY, self.world.disk("n1").expect("the machine exists").fork());
+            self.start(COPY).await?;
+            sleep(Duration::from_secs(8)).await;
+        }
+        Ok(())
+    }
+
+    async fn inject_fault(&self) -> Result<&'static str, String> {
+        let (world, leader) = (&self.world, &*client::leader(&self.world, &self.names).await);
+        let duration = sleep(Duration::from_millis(self.below(4_000)));
+        Ok(match self.below(9) {
+            0 | 1 => {
+                world.crash(leader);
+                if self.key.get() > 0 && self.below(2) == 0 {
+                    self.findings.record_fault("key_rotation");
+                    self.key.update(|key| key + 1);
+                    world.disk(leader).expect("the machine exists").cut_power_after(self.below(90));
+                    let _ = self.start(leader).await;
+                    world.crash(leader);
+                }
+                duration.await;
+                self.start(leader).await.map(|()| "crash")?
+            }
+            2 | 3 => {
+                for other in self.names.iter().filter(|name| **name != leader) {
+                    world.network.cut(leader, other);
+                    world.network.cut(other, leader);
+                }
+                duration.await;
+                world.network.heal();
+                "isolated_leader"
+            }
+            4 => {
+                world.set_paused(leader, true);
+                duration.await;
+                world.set_paused(leader, false);
+                "paused_leader"
+            }
+            5 => {
+                self.bucket.state().is_down = true;
+                duration.await;
+                self.bucket.state().is_down = false;
+                "location_outage"
+            }
+            6 if self.damage_an_object() => "damaged_object",
+            _ => {
+                self.bucket.state().is_flaky ^= true;
+                "flaky_location"
+            }
+        })
+    }
+
+    /// Deletes any object, if the leader audits the location often enough to notice.
+    fn damage_an_object(&self) -> bool {
+        if self.options.settings.retention.is_zero() || self.has_damage.replace(true) {
+            return false;
+        }
+        let objects = &mut self.bucket.state().objects;
+        let name = objects
+            .keys()
+            .nth(self.below(objects.len() as u64) as usize)
+            .cloned()
+            .unwrap_or_default();
+        self.world.trace(format_args!("delete {name}"));
+        objects.remove(&name).is_some()
+    }
+
+    /// Records what leaders report, until one reports a rival that does not exist.
+    async fn observe(&self) -> String {
+        loop {
+            for metrics in self.names.iter().filter_map(|name| self.world.metrics(name)) {
+                self.reported
+                    .borrow_mut()
+                    .entry(metrics.backup_revision.get())
+                    .or_insert(self.wall_ms());
+                if metrics.backup_state.get() == SHARED && self.world.disk(COPY).is_none() {
+                    return "the location is reported as shared, but has one writer".into();
+                }
+            }
+            sleep(Duration::from_millis(20)).await;
+        }
+    }
+
+    /// Waits until a leader has this state and has backed up everything.
+    async fn settle(&self, names: &[&str], state: u64) -> Result<(), String> {
+        // An audit must run after the damage, and its listing may hang first.
+        sleep(Duration::from_secs(if self.has_damage.get() { 30 } else { 2 })).await;
+        for _ in 0..900 {
+            let mut all = names.iter().filter_map(|name| self.world.metrics(name));
+            if all.any(|it| {
+                it.backup_state.get() == state && it.backup_revision.get() == it.revision.get()
+            }) {
+                return Ok(());
+            }
+            sleep(Duration::from_millis(50)).await;
+        }
+        Err(format!("the backup of {names:?} did not catch up in state {state}"))
+    }
+}

@@ -1,0 +1,204 @@
+//! Restores revisions and times from the location, and compares them with the history of the cluster.
+
+use std::sync::Arc;
+
+use conuredb::actors::backup::{Archive, Catalog};
+use conuredb::actors::messages::View;
+use conuredb::actors::messages::archive::Target;
+use conuredb::actors::storage::PinnedView;
+use conuredb::storage::disk::{Disk, MemDisk};
+use conuredb::storage::kv::KvSnapshot;
+use conuredb::types::{KeyRange, Revision};
+
+use super::bucket::Bucket;
+use super::{COPY, MARKER, Run};
+use crate::environment::options;
+
+const SAMPLES: usize = 5;
+/// The deviation of the log clock from the wall clock that a leader tolerates, and its margin after an outage.
+const CLOCK_TOLERANCE_MS: u64 = 750;
+
+/// The location at one moment.
+pub(super) struct Restores {
+    archive: Archive,
+    catalog: Catalog,
+    /// The final state of each copy of the cluster, with its whole history.
+    truths: Vec<KvSnapshot>,
+}
+
+impl Restores {
+    /// Restores a target, checks its records, and returns its revision.
+    pub async fn check(&self, target: Target, timeline: Option<&str>) -> Result<Revision, String> {
+        let (disk, store): (Arc<dyn Disk>, _) = (Arc::new(MemDisk::new()), options("", &[]).store);
+        let rebuilt = async {
+            self.catalog.plan(target, timeline)?.run(&self.archive, &disk, &store, &|_, _| {}).await
+        };
+        let state = rebuilt
+            .await
+            .map_err(|error| format!("cannot restore {target}: {error}"))?
+            .replay
+            .state();
+        let records = |view: &dyn View| {
+            Vec::from_iter(view.scan(&KeyRange::prefix(""), false, false).map(Result::unwrap))
+        };
+        let (revision, restored) = (state.revision(), records(&PinnedView(state)));
+        let mut expected =
+            self.truths.iter().filter_map(|truth| PinnedView(truth.clone()).at(revision).ok());
+        let is_other = matches!(target, Target::Revision(wanted) if wanted != revision);
+        match expected.any(|view| records(&*view) == restored) && !is_other {
+            true => Ok(revision),
+            false => {
+                Err(format!("{target} was restored as a state that revision {revision} never had"))
+            }
+        }
+    }
+}
+
+impl Run {
+    pub(super) async fn restores(&self) -> Result<Restores, String> {
+        let newest = self
+            .names
+            .iter()
+            .filter_map(|name| self.world.state(name))
+            .max_by_key(KvSnapshot::revision);
+        let truths = newest.into_iter().chain(self.world.state(COPY)).collect();
+        let bucket = Bucket::new(self.world.random.clone());
+        bucket.state().objects = self.bucket.state().objects.clone();
+        let archive = Archive { location: Arc::new(bucket), keys: self.keys() };
+        Ok(Restores {
+            catalog: archive.catalog().await.map_err(|error| error.to_string())?,
+            archive,
+            truths,
+        })
+    }
+
+    pub(super) async fn verify(&self) -> Result<(), String> {
+        self.check_no_plaintext()?;
+        let restores = self.restores().await?;
+        let inventory = restores.catalog.inventory(&restores.archive);
+        self.world.trace(format_args!("{inventory:?}"));
+        if !inventory.problems.is_empty() && !self.has_damage.get() && !inventory.shared {
+            return Err(format!("the location is incomplete: {:?}", inventory.problems));
+        }
+        for range in &inventory.ranges {
+            let (first, last) = (range.first_revision, range.last_revision);
+            let samples = (0..SAMPLES).map(|_| first + self.below(last - first + 1));
+            for revision in samples.chain([first, last]) {
+                restores
+                    .check(Target::Revision(revision), inventory.shared.then_some(&range.timeline))
+                    .await?;
+                self.findings.checked(1);
+            }
+        }
+        if self.world.is_running(COPY) {
+            return restores
+                .catalog
+                .plan(Target::Newest, None)
+                .err()
+                .map(drop)
+                .ok_or("a shared location was restored".into());
+        }
+        if inventory.ranges.len() > 1 {
+            self.findings.record_coverage("backup_gap");
+        }
+        let (restored, newest) =
+            (restores.check(Target::Newest, None).await?, restores.truths[0].revision());
+        if restored != newest {
+            return Err(format!(
+                "the newest state is revision {newest}, but {restored} was restored"
+            ));
+        }
+        self.check_reported(&restores.catalog)?;
+        self.check_times(&restores, inventory.ranges.last().map_or(0, |range| range.first_time_ms))
+            .await?;
+        self.restore_empty_cluster(&restores.truths[0]).await
+    }
+
+    fn check_no_plaintext(&self) -> Result<(), String> {
+        if self.key.get() == 0 {
+            return Ok(());
+        }
+        let objects = self
+            .bucket
+            .state()
+            .objects
+            .clone()
+            .into_iter()
+            .map(|(name, bytes)| (name, bytes.to_vec()));
+        let mut files = self
+            .names
+            .iter()
+            .filter_map(|name| self.world.disk(name))
+            .flat_map(|it| it.contents())
+            .chain(objects);
+        let leak = files.find(|(_, bytes)| String::from_utf8_lossy(bytes).contains(MARKER));
+        leak.map_or(Ok(()), |(name, _)| Err(format!("{name} contains plaintext")))
+    }
+
+    /// A revision that was reported as backed up stays restorable for the retention.
+    fn check_reported(&self, catalog: &Catalog) -> Result<(), String> {
+        let cutoff_ms = match self.options.settings.retention.as_millis() as u64 {
+            _ if self.has_damage.get() => return Ok(()),
+            0 => 0,
+            retention_ms => self.wall_ms() - retention_ms + 2 * CLOCK_TOLERANCE_MS,
+        };
+        let puts = self.puts.borrow();
+        let Some((oldest, _)) = puts.iter().find(|(_, (sent_ms, _))| *sent_ms > cutoff_ms) else {
+            return Ok(());
+        };
+        self.reported.borrow().range(oldest..).try_for_each(|(revision, _)| {
+            let plan = catalog.plan(Target::Revision(*revision), None);
+            plan.map(drop).map_err(|error| {
+                format!("a revision that was reported as backed up is lost: {error}")
+            })
+        })
+    }
+
+    async fn check_times(&self, restores: &Restores, first_ms: u64) -> Result<(), String> {
+        for _ in 0..SAMPLES {
+            let time_ms = first_ms + self.below(self.wall_ms().saturating_sub(first_ms));
+            let restored = restores.check(Target::Time(time_ms), None).await?;
+            for (revision, (sent_ms, acknowledged_ms)) in &*self.puts.borrow() {
+                let is_wrong = match *revision <= restored {
+                    true => *sent_ms > time_ms + CLOCK_TOLERANCE_MS,
+                    false => acknowledged_ms + CLOCK_TOLERANCE_MS < time_ms,
+                };
+                if is_wrong {
+                    return Err(format!(
+                        "time {time_ms} gave revision {restored}, but {revision} was put at {sent_ms}"
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Drops all disks. The first node restores itself, through a power cut, and the others join it.
+    async fn restore_empty_cluster(&self, truth: &KvSnapshot) -> Result<(), String> {
+        let records = |state: &KvSnapshot| {
+            Vec::from_iter(state.records(&KeyRange::prefix(""), false, false).map(Result::unwrap))
+        };
+        let (expected, world) = (records(truth), &self.world);
+        for name in &self.names {
+            world.crash(name);
+            world.lose_disk(name);
+        }
+        let (names, options, key) = (self.names.clone(), self.options.clone(), self.key.clone());
+        let mut run =
+            Run { names, options, key, bucket: self.bucket.clone(), ..Run::new(world.clone()) };
+        run.options.settings.restore_if_empty = true;
+        run.start("n1").await?;
+        world.disk("n1").expect("the machine exists").cut_power_after(self.below(120));
+        tokio::time::sleep(tokio::time::Duration::from_secs(2)).await;
+        world.crash("n1");
+        run.start_all().await?;
+        run.settle(&run.names, super::OK).await?;
+        let differs =
+            |name: &&&str| world.state(name).is_none_or(|state| records(&state) != expected);
+        run.names
+            .iter()
+            .find(differs)
+            .map_or(Ok(()), |name| Err(format!("{name} restored another state")))?;
+        run.check_no_plaintext()
+    }
+}
