@@ -5,6 +5,7 @@ mod directory;
 
 use std::sync::{Arc, LazyLock};
 
+use bytes::Bytes;
 use tokio::runtime::{Builder, Runtime};
 
 use crate::actors::backup::{Location, Pending};
@@ -33,4 +34,10 @@ fn spawn<T: Send + 'static>(
 ) -> Pending<T> {
     let mut task = scopeguard::guard(RUNTIME.spawn(request), |task| task.abort());
     Box::pin(async move { (&mut *task).await.map_err(|error| error.to_string())? })
+}
+
+/// Joins the chunks of a download on the thread that will free the result. The allocator is slow to reuse large blocks
+/// that another thread has freed, which would cost a restore gigabytes.
+fn join(chunks: Pending<Option<Vec<Bytes>>>) -> Pending<Option<Bytes>> {
+    Box::pin(async { Ok(chunks.await?.map(|chunks| chunks.concat().into())) })
 }

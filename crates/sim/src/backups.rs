@@ -259,6 +259,11 @@ impl Run {
             self.findings.record_fault("copied_cluster");
             self.world.set_up(COPY, self.world.disk("n1").expect("the machine exists").fork());
             self.start(COPY).await?;
+            if self.below(2) == 0 {
+                // Both copies then lead in the same term.
+                self.world.kill("n1");
+                self.start("n1").await?;
+            }
             sleep(Duration::from_secs(8)).await;
         }
         Ok(())
@@ -281,10 +286,7 @@ impl Run {
                 self.start(leader).await.map(|()| "crash")?
             }
             2 | 3 => {
-                for other in self.names.iter().filter(|name| **name != leader) {
-                    world.network.cut(leader, other);
-                    world.network.cut(other, leader);
-                }
+                self.isolate(leader);
                 duration.await;
                 world.network.heal();
                 "isolated_leader"
@@ -301,12 +303,35 @@ impl Run {
                 self.bucket.state().is_down = false;
                 "location_outage"
             }
+            // The second leader is deposed before its timeline exists, so the third chooses the same number.
+            7 if self.names.len() > 1 && self.below(3) == 0 => {
+                let usual_ms = std::mem::replace(&mut self.bucket.state().delay_ms, 1_000);
+                self.isolate(leader);
+                let others =
+                    Vec::from_iter(self.names.iter().copied().filter(|name| *name != leader));
+                sleep(Duration::from_secs(2)).await;
+                let second = client::leader(world, &others).await;
+                world.network.heal();
+                sleep(Duration::from_millis(500)).await;
+                self.isolate(&second);
+                sleep(Duration::from_secs(7)).await;
+                world.network.heal();
+                self.bucket.state().delay_ms = usual_ms;
+                "double_failover"
+            }
             6 if self.damage_an_object() => "damaged_object",
             _ => {
                 self.bucket.state().is_flaky ^= true;
                 "flaky_location"
             }
         })
+    }
+
+    fn isolate(&self, name: &str) {
+        for other in self.names.iter().filter(|other| **other != name) {
+            self.world.network.cut(name, other);
+            self.world.network.cut(other, name);
+        }
     }
 
     /// Deletes any object, if the leader audits the location often enough to notice.

@@ -110,7 +110,9 @@ impl Archive {
     ) -> Result<u64, ArchiveError> {
         let object = object::seal(name, label, body, &self.keys);
         let bytes = object.len() as u64;
-        self.wait("write to", transfer_timeout(bytes), self.location.put(name, object)).await?;
+        // The clone makes this thread free the buffer, so that its allocator reuses it at once.
+        self.wait("write to", transfer_timeout(bytes), self.location.put(name, object.clone()))
+            .await?;
         Ok(bytes)
     }
 

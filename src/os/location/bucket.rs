@@ -107,14 +107,14 @@ impl Location for Bucket {
 
     fn get(&self, name: &str) -> Pending<Option<Bytes>> {
         let (store, path) = (self.store.clone(), Path::from(name));
-        spawn(async move {
+        super::join(spawn(async move {
             match store.get(&path).await {
                 Err(Error::NotFound { .. }) => Ok(None),
                 // No writer makes such an object, and an empty one is reported as corrupt too.
-                Ok(found) if found.meta.size > object::MAX_BYTES as u64 => Ok(Some(Bytes::new())),
-                found => found?.bytes().await.map(Some),
+                Ok(found) if found.meta.size > object::MAX_BYTES as u64 => Ok(Some(Vec::new())),
+                found => found?.into_stream().try_collect().await.map(Some),
             }
-        })
+        }))
     }
 
     fn folders(&self) -> Pending<Vec<String>> {

@@ -12,6 +12,8 @@ use tokio::sync::Semaphore;
 use crate::actors::backup::{Listed, Location, Pending};
 use crate::storage::encryption::object;
 
+const CHUNK_BYTES: usize = 32 * 1024;
+
 /// Bounds the threads and buffers that a hanging network file system can hold.
 static CALLS: Semaphore = Semaphore::const_new(8);
 
@@ -104,13 +106,15 @@ impl Location for Directory {
 
     fn get(&self, name: &str) -> Pending<Option<Bytes>> {
         let path = self.base.join(name);
-        self.call(move |this| {
-            let Some(file) = this.if_present(File::open(path))? else { return Ok(None) };
-            let len = file.metadata()?.len().min(object::MAX_BYTES as u64);
-            let mut bytes = Vec::with_capacity(len as usize);
-            file.take(len).read_to_end(&mut bytes)?;
-            Ok(Some(bytes.into()))
-        })
+        super::join(self.call(move |this| {
+            let Some(mut file) = this.if_present(File::open(path))? else { return Ok(None) };
+            let len = file.metadata()?.len().min(object::MAX_BYTES as u64) as usize;
+            let chunks = (0..len).step_by(CHUNK_BYTES).map(|offset| {
+                let mut chunk = vec![0; CHUNK_BYTES.min(len - offset)];
+                file.read_exact(&mut chunk).map(|()| chunk.into())
+            });
+            chunks.collect::<io::Result<_>>().map(Some)
+        }))
     }
 
     fn folders(&self) -> Pending<Vec<String>> {

@@ -8,7 +8,7 @@ use conuredb::actors::messages::archive::Target;
 use conuredb::actors::storage::PinnedView;
 use conuredb::storage::disk::{Disk, MemDisk};
 use conuredb::storage::kv::KvSnapshot;
-use conuredb::types::{KeyRange, Revision};
+use conuredb::types::{Key, KeyRange, Record, Revision};
 
 use super::bucket::Bucket;
 use super::{COPY, MARKER, Run};
@@ -26,6 +26,10 @@ pub(super) struct Restores {
     truths: Vec<KvSnapshot>,
 }
 
+fn records(view: &dyn View) -> Vec<(Key, Record)> {
+    view.scan(&KeyRange::prefix(""), false, false).map(Result::unwrap).collect()
+}
+
 impl Restores {
     /// Restores a target, checks its records, and returns its revision.
     pub async fn check(&self, target: Target, timeline: Option<&str>) -> Result<Revision, String> {
@@ -38,9 +42,6 @@ impl Restores {
             .map_err(|error| format!("cannot restore {target}: {error}"))?
             .replay
             .state();
-        let records = |view: &dyn View| {
-            Vec::from_iter(view.scan(&KeyRange::prefix(""), false, false).map(Result::unwrap))
-        };
         let (revision, restored) = (state.revision(), records(&PinnedView(state)));
         let mut expected =
             self.truths.iter().filter_map(|truth| PinnedView(truth.clone()).at(revision).ok());
@@ -175,10 +176,7 @@ impl Run {
 
     /// Drops all disks. The first node restores itself, through a power cut, and the others join it.
     async fn restore_empty_cluster(&self, truth: &KvSnapshot) -> Result<(), String> {
-        let records = |state: &KvSnapshot| {
-            Vec::from_iter(state.records(&KeyRange::prefix(""), false, false).map(Result::unwrap))
-        };
-        let (expected, world) = (records(truth), &self.world);
+        let (expected, world) = (records(&PinnedView(truth.clone())), &self.world);
         for name in &self.names {
             world.crash(name);
             world.lose_disk(name);
@@ -193,8 +191,12 @@ impl Run {
         world.crash("n1");
         run.start_all().await?;
         run.settle(&run.names, super::OK).await?;
-        let differs =
-            |name: &&&str| world.state(name).is_none_or(|state| records(&state) != expected);
+        // Keys may have expired since the restore.
+        let first_view =
+            |state: KvSnapshot| PinnedView(state.clone()).at(state.oldest_revision()).ok();
+        let differs = |name: &&&str| {
+            world.state(name).and_then(first_view).is_none_or(|view| records(&*view) != expected)
+        };
         run.names
             .iter()
             .find(differs)
