@@ -95,8 +95,7 @@ async fn each_permission_allows_only_its_requests() {
         ("POST /access", Some(r#"{"set_user":{"name":"ada","password":"short"}}"#), &[]),
     ];
     for (request, body, allowed) in cases {
-        let status = server.request("GET", "/livez", &[], None).await.status;
-        assert_eq!(status, 200, "probes need no credentials");
+        assert_eq!(server.get("/livez").await.status, 200, "probes need no credentials");
         let (method, target) = request.split_once(' ').expect("a method and a target");
         let reply = server.request(method, target, &[], body.map(str::as_bytes)).await;
         reply.assert_problem(401, "unauthorized");

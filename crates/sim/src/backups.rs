@@ -4,6 +4,7 @@
 //! same location. At the end all disks are dropped, and `verify` restores from the location alone.
 
 mod bucket;
+mod scripts;
 #[cfg(test)]
 mod tests;
 mod verify;
@@ -13,7 +14,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use conuredb::actors::backup::BackupOptions;
-use conuredb::actors::messages::archive::Target;
 use conuredb::actors::node::{NodeOptions, Protection};
 use conuredb::config::BackupSettings;
 use conuredb::env::Clock;
@@ -58,8 +58,12 @@ struct Run {
 pub fn run(seed: u64, listener: TraceListener) -> SeedReport {
     let scenario = async |world: World| {
         let mut run = Run::generate(world);
-        let result =
-            if run.below(20) == 0 { run.corrupt_snapshot().await } else { run.scenario().await };
+        let result = match run.below(30) {
+            0 => run.corrupt_snapshot().await,
+            1 => run.equal_blank_entries().await,
+            2 => run.wrong_key_and_flipped_bits().await,
+            _ => run.scenario().await,
+        };
         if let Err(violation) = result {
             run.bucket.state().objects.keys().for_each(|name| run.world.trace(name));
             run.findings.violation(&run.world, violation);
@@ -170,29 +174,6 @@ impl Run {
             result = work => result?,
         }
         self.verify().await
-    }
-
-    /// The retention must keep the predecessor of a corrupt snapshot.
-    async fn corrupt_snapshot(&mut self) -> Result<(), String> {
-        let settings = &mut self.options.settings;
-        (settings.snapshot_interval, settings.retention) =
-            (Duration::from_secs(15), Duration::from_secs(6));
-        settings.max_log_bytes = u64::MAX;
-        self.start_all().await?;
-        let second_snapshot = || {
-            self.bucket.state().objects.keys().filter(|it| it.ends_with("/0000000")).nth(1).cloned()
-        };
-        let name = loop {
-            self.write_for(1).await;
-            if let Some(name) = second_snapshot() {
-                break name;
-            }
-        };
-        self.bucket.state().objects.insert(name, MARKER.into());
-        self.findings.record_fault("corrupt_snapshot");
-        let revision = self.world.state("n1").map_or(0, |state| state.revision());
-        self.write_for(9).await;
-        self.restores().await?.check(Target::Revision(revision), None).await.map(drop)
     }
 
     async fn write_for(&self, seconds: u64) {

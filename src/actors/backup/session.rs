@@ -24,6 +24,7 @@ use crate::types::ClusterId;
 
 /// The number of timelines that are tried as the parent before a snapshot is taken instead.
 const MAX_CANDIDATES: usize = 8;
+const COMPARED_OBJECTS: usize = 4;
 /// A location counts as shared until this many checks have found no other writer.
 const SHARED_CHECKS: u32 = 60;
 
@@ -52,11 +53,11 @@ fn deposed() -> ArchiveError {
 }
 
 impl<'a> Session<'a> {
-    /// Chooses the name and the parent of a new timeline.
+    /// Chooses the name and the parent of a new timeline. `overtaken` is this leader's previous one, if a rival ended it.
     pub async fn begin(
         shared: &'a Shared,
         leadership: Leadership,
-        has_rival: bool,
+        overtaken: Option<TimelineId>,
     ) -> Result<Session<'a>, ArchiveError> {
         let (context, ids) = (&shared.context, shared.archive.timelines().await?);
         let id = TimelineId {
@@ -79,14 +80,15 @@ impl<'a> Session<'a> {
             session.check_may_write(&ids, newest).inspect_err(|_| {
                 context.space.log_hold.keep_from(*context.applied.borrow());
             })?;
-            session.begin.shared_at_ms = match has_rival
+            session.begin.shared_at_ms = match overtaken.is_some()
                 || has_own && newest.id.cluster != id.cluster
             {
                 true => Some(session.wall_ms()),
                 false => newest.header.shared_at_ms.filter(|ms| has_own && session.is_recent(*ms)),
             };
         }
-        session.begin.parent = session.find_parent(&ids, newest).await?;
+        let candidates = overtaken.map_or(ids, |own| vec![own]);
+        session.begin.parent = session.find_parent(&candidates, newest).await?;
         // The timeline repeats its last known command, so that a successor can compare it even if nothing follows.
         let applied_end = *context.applied.borrow();
         let fork = session.begin.parent.as_ref().map(|(_, fork)| *fork);
@@ -129,7 +131,7 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Finds the newest timeline of this cluster whose last entry is also in this node's log.
+    /// Finds the newest timeline of this cluster whose last entries are also in this node's log.
     async fn find_parent(
         &self,
         ids: &[TimelineId],
@@ -141,16 +143,14 @@ impl<'a> Session<'a> {
                 Some(newest) => newest,
                 None => self.archive.timeline(*id).await?,
             };
-            let Some((range, object)) = timeline.logs().next_back() else { continue };
+            let Some((range, _)) = timeline.logs().next_back() else { continue };
             has_gap = true;
-            let applied_end = *self.context.applied.borrow();
-            let Some(own) = self.read_log(range.last, applied_end.min(range.last + 1))?.pop()
+            let is_applied = range.last < *self.context.applied.borrow();
+            let Some(own) = self.read_log(range.last, range.last + 1)?.pop().filter(|_| is_applied)
             else {
                 continue;
             };
-            let frames = self.archive.get(object).await?.frames(&self.archive.keys);
-            // Terms are not enough: two copies of a cluster reach the same term and index with different entries.
-            if frames.is_ok_and(|(_, frames)| frames.last() == Some(&own.payload))
+            if self.matches_log(&timeline).await?
                 || planted(PlantedBug::ParentChosenByTerm) && id.term == own.id.term
             {
                 return Ok(Some((id.to_string(), range.last)));
@@ -166,8 +166,31 @@ impl<'a> Session<'a> {
         Ok(None)
     }
 
-    /// Backs up until a new timeline is needed. Returns whether another writer is the reason.
-    pub async fn run(self) -> bool {
+    /// Compares the last objects of a timeline with the entries that this node still has. Terms are not enough, since
+    /// copies of a cluster reach the same term and index. Nor is one entry, which may be a tick of the same millisecond.
+    async fn matches_log(&self, timeline: &Timeline) -> Result<bool, ArchiveError> {
+        let last = || timeline.logs().rev().take(COMPARED_OBJECTS);
+        let mut downloads = self.archive.download(last().map(|(_, object)| object.clone()));
+        for (range, _) in last() {
+            let Some(Ok((_, frames))) =
+                downloads.next().await?.map(|it| it.frames(&self.archive.keys))
+            else {
+                return Ok(false);
+            };
+            for (index, frame) in (range.first..).zip(frames) {
+                let is_skipped = planted(PlantedBug::ObjectEndsWithBlank) && index < range.last;
+                if !is_skipped
+                    && self.read_log(index, index + 1)?.iter().any(|own| own.payload != frame)
+                {
+                    return Ok(false);
+                }
+            }
+        }
+        Ok(true)
+    }
+
+    /// Backs up until a new timeline is needed. Returns this one if another writer is the reason.
+    pub async fn run(self) -> Option<TimelineId> {
         {
             let mut progress = self.progress.borrow_mut();
             (progress.base, progress.log_revision) = (None, 0);
@@ -181,10 +204,10 @@ impl<'a> Session<'a> {
         let (small_objects, to_merge) = mpsc::channel(1);
         tokio::select! {
             biased;
-            () = self.ship(small_objects) => false,
-            () = self.merge(to_merge) => false,
-            () = self.maintain() => false,
-            has_rival = self.watch_for_rivals() => has_rival,
+            () = self.ship(small_objects) => None,
+            () = self.merge(to_merge) => None,
+            () = self.maintain() => None,
+            has_rival = self.watch_for_rivals() => has_rival.then_some(self.id),
         }
     }
 

@@ -108,7 +108,7 @@ impl Shared {
     }
 
     async fn work(&self, leadership: Option<Leadership>) {
-        let (mut has_rival, mut seen) = (false, None);
+        let (mut overtaken, mut seen) = (None, None);
         loop {
             let Some(leadership) = leadership else {
                 sleep(FOLLOW_INTERVAL).await;
@@ -117,8 +117,8 @@ impl Shared {
                 }
                 continue;
             };
-            let begin = async || Session::begin(self, leadership, has_rival).await;
-            has_rival = self.retry(Activity::Log, begin).await.run().await;
+            let begin = async || Session::begin(self, leadership, overtaken).await;
+            overtaken = self.retry(Activity::Log, begin).await.run().await;
         }
     }
 

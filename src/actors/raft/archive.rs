@@ -16,6 +16,7 @@ use super::types::Entry;
 use crate::actors::messages::RequestError;
 use crate::actors::messages::internal::InstallRestored;
 use crate::codec;
+use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::backup::Import;
 use crate::storage::identity::Standing;
 use crate::storage::kv;
@@ -64,8 +65,9 @@ pub(crate) fn decode_entry(
 }
 
 pub(crate) fn has_commands(entry: &LogEntry) -> bool {
-    codec::decode_shared::<Entry>(&entry.payload)
-        .is_ok_and(|it| matches!(it.payload, EntryPayload::Normal(_)))
+    planted(PlantedBug::ObjectEndsWithBlank)
+        || codec::decode_shared::<Entry>(&entry.payload)
+            .is_ok_and(|it| matches!(it.payload, EntryPayload::Normal(_)))
 }
 
 /// Returns whether an entry has no command other than ticks.

@@ -110,6 +110,12 @@ pub enum PlantedBug {
     DeleteBeforeReadBack,
     /// A restore replays the log on a state without history.
     HistoryDroppedBeforeReplay,
+    /// A log object may end with a blank entry, and a successor compares only that entry.
+    ObjectEndsWithBlank,
+    /// An encrypted log has one mark, which may share a cipher block with the last record.
+    SingleMark,
+    /// A file under an unknown key is discarded like a corrupt one.
+    WrongKeyIsCorruption,
 }
 
 impl PlantedBug {
@@ -161,7 +167,7 @@ impl PlantedBug {
         PlantedBug::FollowerTermIsQuorum,
     ];
 
-    /// The bugs of the continuous backup, in addition to [`PlantedBug::ALL`].
+    /// The bugs of the continuous backup and of encryption, in addition to [`PlantedBug::ALL`].
     pub const OF_BACKUPS: &[PlantedBug] = &[
         PlantedBug::BackupLeaderUnconfirmed,
         PlantedBug::ParentChosenByTerm,
@@ -169,6 +175,9 @@ impl PlantedBug {
         PlantedBug::UncommittedUploaded,
         PlantedBug::DeleteBeforeReadBack,
         PlantedBug::HistoryDroppedBeforeReplay,
+        PlantedBug::ObjectEndsWithBlank,
+        PlantedBug::SingleMark,
+        PlantedBug::WrongKeyIsCorruption,
     ];
 
     /// Returns whether the bug is in the eventually consistent store.
@@ -237,6 +246,9 @@ impl PlantedBug {
             PlantedBug::UncommittedUploaded => "uncommitted-uploaded",
             PlantedBug::DeleteBeforeReadBack => "delete-before-read-back",
             PlantedBug::HistoryDroppedBeforeReplay => "history-dropped-before-replay",
+            PlantedBug::ObjectEndsWithBlank => "object-ends-with-blank",
+            PlantedBug::SingleMark => "single-mark",
+            PlantedBug::WrongKeyIsCorruption => "wrong-key-is-corruption",
         }
     }
 }

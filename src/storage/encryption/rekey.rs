@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use super::disk::{EncryptedDisk, Header, holds_data};
 use super::keys::Keyring;
+use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::disk::Disk;
 use crate::storage::identity::{self, Identity};
 use crate::storage::kv;
@@ -44,6 +45,10 @@ impl Rekey {
             let path = disk.locate(&name);
             let key_id = key_id.map_err(|error| io::Error::other(format!("{path}: {error}")))?;
             if let Some(Err(missing)) = key_id.map(|id| keys.find(id)) {
+                if planted(PlantedBug::WrongKeyIsCorruption) {
+                    leftovers.push(name);
+                    continue;
+                }
                 return Err(io::Error::other(format!("{path} is {missing}")));
             }
             if key_id != keys.current_id() {

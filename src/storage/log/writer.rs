@@ -148,7 +148,9 @@ impl LogWriter {
     /// for a torn tail. A second mark follows it.
     pub(super) fn marks_needed(&self) -> u64 {
         let shares_block = !self.position.is_multiple_of(encryption::BLOCK_BYTES as u64);
-        1 + u64::from(self.spares.is_encrypted() && shares_block)
+        1 + u64::from(
+            self.spares.is_encrypted() && shares_block && !planted(PlantedBug::SingleMark),
+        )
     }
 
     /// Prepares the next spare under load, so that no flush has to wait while a whole segment is zero-filled. Call it
