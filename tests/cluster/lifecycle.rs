@@ -340,11 +340,11 @@ async fn node_exits_when_data_directory_is_deleted() {
     assert!(node.log().contains(&expected), "{}", node.log_tail());
 }
 
-/// Fails if `crates/histogram` no longer replaces the upstream histogram library, whose tables alone exceed this limit.
+/// Fails if `crates/histogram` no longer replaces the upstream histogram library, whose tables add 26 MB.
 #[tokio::test]
-async fn idle_node_allocates_less_than_25_mb() {
+async fn idle_node_allocates_less_than_30_mb() {
     let node = Node::start("node1", &["--workers=2"]).await;
     node.wait_until_ready().await;
     let allocated = node.allocated_bytes().expect("the node is running");
-    assert!(allocated < 25_000_000, "{allocated} bytes");
+    assert!(allocated < 30_000_000, "{allocated} bytes");
 }

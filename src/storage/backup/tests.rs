@@ -122,9 +122,10 @@ fn restore_keeps_the_current_state_and_starts_a_new_log() {
     let membership = Some((first_entry, Bytes::from_static(b"one node")));
     let applied = AppliedState { last: Some(first_entry), membership };
     assert_eq!(state.applied_state().unwrap(), applied);
+    assert_eq!(state.ancestors().unwrap(), [CLUSTER]);
     assert_eq!(
         state.entries(SYSTEM).count(),
-        1,
+        2,
         "the incarnations of the original cluster are dropped"
     );
 
