@@ -146,13 +146,8 @@ impl<'a> Session<'a> {
             let Some((range, _)) = timeline.logs().next_back() else { continue };
             has_gap = true;
             let is_applied = range.last < *self.context.applied.borrow();
-            let Some(own) = self.read_log(range.last, range.last + 1)?.pop().filter(|_| is_applied)
-            else {
-                continue;
-            };
-            if self.matches_log(&timeline).await?
-                || planted(PlantedBug::ParentChosenByTerm) && id.term == own.id.term
-            {
+            let is_kept = self.log.state().purged.is_none_or(|purged| purged.index < range.last);
+            if is_applied && is_kept && self.matches_log(&timeline, range.last).await? {
                 return Ok(Some((id.to_string(), range.last)));
             }
         }
@@ -168,7 +163,11 @@ impl<'a> Session<'a> {
 
     /// Compares the last objects of a timeline with the entries that this node still has. Terms are not enough, since
     /// copies of a cluster reach the same term and index. Nor is one entry, which may be a tick of the same millisecond.
-    async fn matches_log(&self, timeline: &Timeline) -> Result<bool, ArchiveError> {
+    async fn matches_log(
+        &self,
+        timeline: &Timeline,
+        last_index: u64,
+    ) -> Result<bool, ArchiveError> {
         let last = || timeline.logs().rev().take(COMPARED_OBJECTS);
         let mut downloads = self.archive.download(last().map(|(_, object)| object.clone()));
         for (range, _) in last() {
@@ -178,10 +177,18 @@ impl<'a> Session<'a> {
                 return Ok(false);
             };
             for (index, frame) in (range.first..).zip(frames) {
-                let is_skipped = planted(PlantedBug::ObjectEndsWithBlank) && index < range.last;
-                if !is_skipped
-                    && self.read_log(index, index + 1)?.iter().any(|own| own.payload != frame)
-                {
+                let is_equal = match self.read_log(index, index + 1)?.pop() {
+                    None => index < last_index,
+                    Some(_) if planted(PlantedBug::ObjectEndsWithBlank) && index < range.last => {
+                        true
+                    }
+                    // An entry begins with its term.
+                    Some(own) if planted(PlantedBug::ParentChosenByTerm) => {
+                        own.payload.first() == frame.first()
+                    }
+                    Some(own) => own.payload == frame,
+                };
+                if !is_equal {
                     return Ok(false);
                 }
             }

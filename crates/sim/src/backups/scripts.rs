@@ -41,6 +41,10 @@ impl Run {
         self.options.settings = Default::default();
         self.start_all().await?;
         self.settle(&self.names, OK).await?;
+        // Later timelines need no snapshot of their own once the log has passed the first.
+        self.write_for(1).await;
+        self.settle(&self.names, OK).await?;
+        sleep(Duration::from_secs(3)).await;
         let (world, original) =
             (&self.world, self.world.disk("n1").expect("the machine exists").fork());
         for key in ["first", "other"] {
