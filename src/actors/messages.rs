@@ -45,6 +45,7 @@ pub(crate) use self::reservation::Reservation;
 pub use self::security::Security;
 pub use self::service::Service;
 pub use self::state::NodeState;
+pub(crate) use self::view::without_blocking;
 pub use self::view::{
     ChangeId, ChangeKind, History, KeyValue, LeaseKeys, Leases, NotKept, Scan, Version, View,
 };

@@ -114,7 +114,7 @@ pub async fn resign(request: ResignRequest, call: Arc<Call>) -> Result<ResignRes
 
 pub async fn leader(request: LeaderRequest, call: Arc<Call>) -> Result<LeaderResponse, Status> {
     let (state, _permit) = call.read(false).await?;
-    let first = Queue::new(&request.name).holder(&*state.view, &call).await?;
+    let first = Queue::new(&request.name).holder(&state.view, &call).await?;
     let kv = first.ok_or(Status::unknown(NO_LEADER))?;
     Ok(LeaderResponse { header: call.header(state.view.revision()), kv: Some(kv) })
 }
@@ -157,7 +157,7 @@ async fn send_leader_changes(
             let (state, _permit) = call.read_after_applying(seen_revision).await?;
             let view = state.view.at(seen_revision).unwrap_or(state.view);
             seen_revision = view.revision();
-            queue.holder(&*view, &call).await?
+            queue.holder(&view, &call).await?
         };
         let range = match &leader {
             Some(leader) => KeyRange::only(&stored_key(leader)),

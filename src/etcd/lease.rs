@@ -80,7 +80,8 @@ pub async fn time_to_live(
         ..LeaseTimeToLiveResponse::default()
     };
     let Some(id) = LeaseId::new(request.id as u64) else { return Ok(response) };
-    let Some(lease) = view.lease(id).map_err(from_node_error)? else { return Ok(response) };
+    let lease = call.frontend().reads.run(&state.view, &id, |view, id| view.lease(*id)).await;
+    let Some(lease) = lease.map_err(from_node_error)? else { return Ok(response) };
     let Lease { ttl_ms, expires_at_ms, .. } = lease;
     response.ttl = (expires_at_ms.saturating_sub(state.now_ms) / 1_000) as i64;
     response.granted_ttl = (ttl_ms / 1_000) as i64;

@@ -12,6 +12,7 @@
 //! | `access_control` | all authentication and authorization |
 //! | `origin`, `host` | protection against cross-site requests and DNS rebinding |
 //! | `node` | calls to the node's actors, with timeouts |
+//! | `reads` | reads of a view that do not block a worker |
 //! | `trace`, `access_log` | request ids; the access, slow-request and audit logs |
 //! | `tls` | TLS for client connections, and client certificates |
 //! | `refusal` | the protocol-independent error type |
@@ -24,6 +25,7 @@ pub(crate) mod json_shape;
 pub(crate) mod node;
 pub mod options;
 pub(crate) mod origin;
+pub(crate) mod reads;
 pub(crate) mod refusal;
 pub(crate) mod responses;
 pub mod tls;
@@ -44,6 +46,7 @@ use access_control::tokens::SigningKeys;
 use access_log::LineLimiter;
 use admission::Admission;
 use options::Options;
+use reads::{ReadDelay, Reads};
 use trace::RequestIds;
 
 /// The state shared by all requests to a node.
@@ -52,6 +55,7 @@ pub struct Frontend {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) options: Options,
     pub(crate) admission: Admission,
+    pub(crate) reads: Reads,
     pub(crate) request_ids: RequestIds,
     pub(crate) slow_log_limiter: LineLimiter,
     pub(crate) unauthenticated_log_limiter: LineLimiter,
@@ -78,6 +82,7 @@ impl Frontend {
             uses_cluster_users: false,
             has_caught_up: AtomicBool::new(false),
             admission: Admission::new(&options, metrics.clone()),
+            reads: Reads::new(options.timeouts.request, None),
             request_ids: RequestIds::new(options.request_id_base),
             slow_log_limiter: LineLimiter::default(),
             unauthenticated_log_limiter: LineLimiter::default(),
@@ -93,6 +98,12 @@ impl Frontend {
     pub fn sharing_users_with(self, cluster: &Frontend) -> Frontend {
         let (security, rates) = (cluster.security.clone(), cluster.rate_limiter.clone());
         Frontend { security, rate_limiter: rates, uses_cluster_users: true, ..self }
+    }
+
+    /// Makes reads wait for a simulated disk instead of a thread.
+    #[doc(hidden)]
+    pub fn with_simulated_reads(self, delay: ReadDelay) -> Frontend {
+        Frontend { reads: Reads::new(self.options.timeouts.request, Some(delay)), ..self }
     }
 
     #[doc(hidden)]

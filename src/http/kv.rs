@@ -36,7 +36,8 @@ pub async fn get(request: &HttpRequest, in_path: Option<&str>, state: &State) ->
     let condition = headers::if_match(request.headers())?;
     let (view, _permit) = history::read(&params, request, state).await?;
     let revision = view.view.revision();
-    let record = view.view.get(&key).map_err(|error| Problem::from_node(error, request))?;
+    let record = state.reads.get(&view.view, &key).await;
+    let record = record.map_err(|error| Problem::from_node(error, request))?;
     // 404 comes first: preconditions are ignored if the request would fail without them (RFC 9110, 13.2.1).
     let record = record.ok_or_else(|| not_found(revision, state))?;
     let (mod_revision, expiry) = (record.mod_revision, record.end);

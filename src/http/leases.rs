@@ -135,7 +135,8 @@ pub async fn show(request: &HttpRequest, id: &str, state: &State) -> HandlerResu
     let after =
         params.bytes("cursor").map(|cursor| parse_cursor(&cursor, parse_key_cursor)).transpose()?;
     let (view, _permit) = node::read(node::read_request(&params, state)?, request, state).await?;
-    let lease = view.view.lease(id).map_err(|error| Problem::from_node(error, request))?;
+    let lease = state.reads.run(&view.view, &id, |view, id| view.lease(*id)).await;
+    let lease = lease.map_err(|error| Problem::from_node(error, request))?;
     let lease = lease.ok_or_else(|| outcome_to_problem(Outcome::NoLease(id)))?;
     let mut hold = state.admission.hold();
     let list = ListPage::collect(

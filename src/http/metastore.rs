@@ -93,7 +93,8 @@ async fn get(key: Key, request: &HttpRequest, state: &State) -> HandlerResult {
     let timeout = state.options.barrier_timeout;
     let read = Read { consistency: Consistency::Linearizable, timeout, forward: true };
     let (view, _permit) = node::read(read, request, state).await?;
-    let record = view.view.get(&key).map_err(|error| Problem::from_node(error, request))?;
+    let record = state.reads.get(&view.view, &key).await;
+    let record = record.map_err(|error| Problem::from_node(error, request))?;
     let Some(record) = record else { return Err(Problem::new(Code::KeyNotFound, "")) };
     let mut hold = state.admission.hold();
     hold.grow(record.value.len())?;

@@ -77,12 +77,20 @@ pub async fn get(request: &HttpRequest, state: &State) -> HandlerResult {
         let revision = view.revision();
         let revoked = Box::pin(access_control::revocation(state, plan.range.clone()));
         // `uncached` bypasses the page cache, so that a long scan does not evict hot pages.
-        let lines = NdjsonStream::new(view.uncached(), plan, limit, revoked, hold, permit);
+        let lines = NdjsonStream::new(
+            state.reads.clone(),
+            view.uncached(),
+            plan,
+            limit,
+            revoked,
+            hold,
+            permit,
+        );
         let reply = Reply::stream(headers::NDJSON, BoxBody::new(lines)).header(vary.0, vary.1);
         return Ok(reply.stale_for(stale_for).revision(revision));
     }
     let limit = limit.unwrap_or(DEFAULT_LIMIT).min(state.options.limits.max_scan_results);
-    let page = page::build(&*view, plan, limit, deadline, &mut hold).await;
+    let page = page::build(&state.reads, &view, plan, limit, deadline, &mut hold).await;
     let page = page.map_err(|error| error.into_problem(request))?;
     let revision = view.revision();
     let next = page.next.as_ref().map(|remaining| {
@@ -133,7 +141,7 @@ async fn count(
     let plan = parse_plan(params)?;
     let (view, _permit) = history::read(params, request, state).await?;
     // `uncached` bypasses the page cache.
-    let count = page::count(&*view.view.uncached(), &plan.range, deadline).await;
+    let count = page::count(&state.reads, &view.view.uncached(), &plan.range, deadline).await;
     let count = count.map_err(|error| error.into_problem(request))?;
     let revision = view.view.revision();
     let document = json!({ "items": [], "next": null, "revision": revision, "count": count });

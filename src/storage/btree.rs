@@ -16,11 +16,13 @@ pub(crate) mod append;
 pub(crate) mod bulk_remove;
 pub(crate) mod node;
 pub(crate) mod overwrite;
+mod prefetch;
 pub(crate) mod rebalance;
 pub(crate) mod split;
 
 use std::cell::OnceCell;
 
+pub use self::prefetch::{PREFETCH_KEYS, prefetch, read_ahead};
 use crate::storage::btree::append::{Edge, append, is_after_last_key};
 use crate::storage::btree::node::{
     Cell, MAX_INLINE_VALUE_BYTES, MAX_TREE_KEY_BYTES, MAX_VALUE_HEAD_BYTES, Node, NodeMut, Payload,
@@ -84,30 +86,6 @@ pub fn read_head<T>(
     read: impl FnOnce(&[u8]) -> T,
 ) -> Result<Option<T>, StorageError> {
     find(pages, tree, key, &pin(), |payload| Ok(read(payload.head())))
-}
-
-/// Maximum number of keys for one call of `prefetch`: roughly the number of cache lines that a CPU core fetches in
-/// parallel.
-pub const PREFETCH_KEYS: usize = 16;
-
-/// Prefetches the path to each of `keys`, which are about to be written. Descends level by level, so that the cache
-/// misses of all keys overlap. For a leaf, it prefetches only the part that a search reads: prefetching the rest would
-/// not speed up the copy that the write makes.
-pub fn prefetch(pages: &impl Pages, tree: Tree, keys: &[&[u8]]) -> Result<(), StorageError> {
-    let guard = &pin();
-    let Some(root) = tree.root else { return Ok(()) };
-    let mut nodes = [root; PREFETCH_KEYS];
-    let mut level = Node::new(&pages.node(root, guard)?).level();
-    while level > 0 {
-        for (at, key) in nodes.iter_mut().zip(keys) {
-            let page = pages.child(*at, level, guard)?;
-            let node = Node::new(&page);
-            *at = node.child(node.child_slot(key));
-        }
-        level -= 1;
-        nodes.iter().take(keys.len()).for_each(|&at| pages.prefetch(at, false));
-    }
-    Ok(())
 }
 
 /// Calls `read` with the value of `key`. An inline value is borrowed; one with an overflow page is assembled first.

@@ -70,6 +70,14 @@ pub trait DiskFile: Send + Sync {
     /// Fills `buf` from `offset`. Fails with `UnexpectedEof` if the file is too short.
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()>;
 
+    /// Like `read_at`, but fails with `WouldBlock` if the read may have to wait for the device.
+    fn try_read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
+        self.read_at(offset, buf)
+    }
+
+    /// Starts to read a range from the device, without waiting for it. This is only a hint.
+    fn read_ahead(&self, _offset: u64, _len: u64) {}
+
     /// Writes all of `data` at `offset`, growing the file when needed.
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()>;
 

@@ -56,6 +56,7 @@ mod leases;
 mod level;
 mod nested;
 mod outcome;
+mod prefetch;
 pub mod replica;
 mod retention;
 mod sessions;

@@ -14,6 +14,7 @@
 //!   freemap       page allocation, and reuse of pages that no root in use contains
 //!   cache         the page cache, with lock-free reads
 //!   pager         page loading and verification
+//!   nonblocking   reads that fail instead of waiting for the disk
 //!   uncached      large scans that bypass the cache
 //!   draft         the uncommitted pages of a write transaction (copy-on-write)
 //!   dirty         the pages that the next checkpoint writes
@@ -22,6 +23,7 @@
 //!   rebalance     node splits and merges, together with `split`
 //!   append        fast path for puts in key order
 //!   overwrite     access to the value that a put replaces
+//!   prefetch      early loading of the nodes that writes will need
 //!   bulk_remove   removal of key ranges
 //! store           commits and space accounting
 //!   root          the result of a commit: trees and metadata
@@ -90,6 +92,8 @@ pub mod versions;
 
 pub use btree::node::MAX_TREE_KEY_BYTES;
 pub use pages::cache::KEPT_CACHE_BYTES;
+#[doc(hidden)]
+pub use pages::nonblocking::without_blocking;
 pub use pages::page::TxnId;
 pub use pages::pager::StoredValue;
 pub use store::root::{METADATA_BYTES, Metadata, TreeId};

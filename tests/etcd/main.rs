@@ -29,6 +29,7 @@
 //! compact       history compaction and hashes
 //! errors        error codes and texts
 //! limits        limits on sizes and memory
+//! cold_data     data that is not in memory, through both APIs
 //! json          the JSON gateway
 //! etcdctl       the real `etcdctl`, from Debian's package etcd-client
 //! users         password logins and permissions
@@ -53,6 +54,7 @@
 mod accounts;
 mod certificates;
 mod client;
+mod cold_data;
 mod compact;
 mod compare;
 mod concurrency;

@@ -129,7 +129,8 @@ pub async fn view(
 ) -> Result<ReadView, RequestError> {
     let read = Read { consistency, timeout: REQUEST_TIMEOUT, forward: true };
     let recipient = world.gateway(node).map(|gateway| gateway.read);
-    request(recipient, read, REQUEST_TIMEOUT).await.unwrap_or(Err(not_running()))
+    let view = request(recipient, read, REQUEST_TIMEOUT).await.unwrap_or(Err(not_running()))?;
+    world.wait_for_read(node).await.then_some(view).ok_or_else(not_running)
 }
 
 /// Starts a watch on a node.

@@ -223,6 +223,9 @@ impl<'a> Faults<'a> {
                 self.world().set_paused(&target, true);
                 self.schedule_repair(self.random_duration(5, 400), Repair::SlowDisk(target));
             }
+            Kind::SlowReads => {
+                self.world().slow_down_reads(&target, self.random_duration(200, 2_000));
+            }
             Kind::ClockJump | Kind::ClockDrift => {
                 let clock = self
                     .world()

@@ -9,6 +9,7 @@
 
 mod etcd;
 mod inspect;
+mod slow_reads;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -46,6 +47,7 @@ use conuredb::storage::identity::IdentityError;
 use conuredb::storage::kv::KvReader;
 
 pub use self::inspect::ResourceUsage;
+use self::slow_reads::SlowReads;
 
 /// A machine. Its disk and clock outlive the nodes that run on it.
 struct Machine {
@@ -73,6 +75,7 @@ struct RunningNode {
     etcd: Option<Arc<Etcd>>,
     /// Whether polling of its actors is suspended.
     is_paused: bool,
+    slow_reads: Arc<SlowReads>,
 }
 
 /// The fatal error of a node, with the machine's start count when that node was started.
@@ -300,6 +303,7 @@ impl World {
             metrics,
             etcd: None,
             is_paused: false,
+            slow_reads: Arc::default(),
         });
         Ok(())
     }

@@ -6,6 +6,7 @@ use super::RequestError;
 use crate::eventual::Stamp;
 pub use crate::storage::bolt::KeyValue;
 pub use crate::storage::kv::{ChangeId, ChangeKind, Version};
+pub(crate) use crate::storage::without_blocking;
 use crate::types::{
     Key, KeyRange, Lease, LeaseId, Operation, Outcome, Record, RequestId, Revision,
 };

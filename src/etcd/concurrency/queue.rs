@@ -35,7 +35,11 @@ impl Queue {
     }
 
     /// Returns the key at the head of the queue, which is that of the holder.
-    pub async fn holder(&self, view: &dyn View, call: &Call) -> Result<Option<KeyValue>, Status> {
+    pub async fn holder(
+        &self,
+        view: &Arc<dyn View>,
+        call: &Call,
+    ) -> Result<Option<KeyValue>, Status> {
         let query =
             RangeQuery { limit: 1, sort_by: SortTarget::Create, ..RangeQuery::all(self.0.clone()) };
         Ok(scan::find(view, &query, call).await?.kvs.pop())
@@ -81,7 +85,8 @@ impl Waiter {
                 return Ok((Waiter { queue, key, create_revision: revision }, None));
             }
             let (state, _permit) = call.read_after_applying(revision).await?;
-            if let Some(record) = state.view.get(&key).map_err(from_node_error)? {
+            let record = call.frontend().reads.get(&state.view, &key).await;
+            if let Some(record) = record.map_err(from_node_error)? {
                 let waiter = Waiter { queue, key, create_revision: record.create_revision };
                 return Ok((waiter, Some(record.value)));
             }
@@ -115,10 +120,10 @@ impl Waiter {
             let read = |attempt: Arc<Call>| async move { attempt.read(false).await };
             let (state, permit) = call.retry(read).await?;
             let (call, read_revision) = (call.for_next_request(), state.view.revision());
-            if !self.is_queued(&*state.view)? {
+            if !self.is_queued(&state.view, &call).await? {
                 return Ok(None);
             }
-            let Some(predecessor) = self.predecessor(&*state.view, &call).await? else {
+            let Some(predecessor) = self.predecessor(&state.view, &call).await? else {
                 return Ok(Some(read_revision));
             };
             drop((state, permit));
@@ -132,13 +137,13 @@ impl Waiter {
         }
     }
 
-    fn is_queued(&self, view: &dyn View) -> Result<bool, Status> {
-        let record = view.get(&self.key).map_err(from_node_error)?;
+    async fn is_queued(&self, view: &Arc<dyn View>, call: &Call) -> Result<bool, Status> {
+        let record = call.frontend().reads.get(view, &self.key).await.map_err(from_node_error)?;
         Ok(record.is_some_and(|record| record.create_revision == self.create_revision))
     }
 
     /// Returns the predecessor: the last key created before this one.
-    async fn predecessor(&self, view: &dyn View, call: &Call) -> Result<Option<Key>, Status> {
+    async fn predecessor(&self, view: &Arc<dyn View>, call: &Call) -> Result<Option<Key>, Status> {
         // Nothing is older than revision 1, and a bound of 0 would mean unbounded.
         let max_revision = self.create_revision as i64 - 1;
         if max_revision == 0 {
@@ -162,11 +167,11 @@ impl Waiter {
         loop {
             let call = call.for_next_request();
             let (state, permit) = call.read(false).await?;
-            let first = self.queue.holder(&*state.view, &call).await?;
+            let first = self.queue.holder(&state.view, &call).await?;
             let Some(first) = first.filter(|first| first.key != self.key.as_bytes()) else {
                 return Ok(());
             };
-            if !self.is_queued(&*state.view)? {
+            if !self.is_queued(&state.view, &call).await? {
                 return Ok(());
             }
             drop((state, permit));

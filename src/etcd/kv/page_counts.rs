@@ -9,7 +9,7 @@
 //! caller must have started an authorized read of the range before it uses a count.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use sha2::{Digest, Sha256};
 use tonic::Status;
@@ -85,7 +85,7 @@ fn cache_key(state: StateId, KeyRange { start, end }: &KeyRange) -> [u8; 32] {
 /// Runs [`scan::find`] with the count cache. `view` must be the state at a revision, not one in the middle of a
 /// transaction.
 pub async fn find(
-    view: &dyn View,
+    view: &Arc<dyn View>,
     generation: u64,
     query: &RangeQuery,
     call: &Call,

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::page_counts::StateId;
-use super::scan::{self, BATCH_BYTES, BATCH_KEYS, RangeQuery};
+use super::scan::{self, RangeQuery};
 use crate::actors::messages::{ReadView, View};
 use crate::etcd::error::{from_history_error, from_node_error, from_stream_refusal};
 use crate::etcd::proto::{KeyValue, RangeRequest, RangeResponse, RangeStreamResponse};
@@ -68,13 +68,13 @@ async fn send_chunks(
     while let Some(slot) = reserve_slot(responses, sent_bytes, call).await? {
         // The previous chunk has left the queue.
         hold.release();
-        let (kvs, has_more) = next_chunk(&*view, &mut query)?;
+        let (kvs, has_more) = next_chunk(&view, &mut query, call).await?;
         count += kvs.len() as u64;
         let mut chunk = RangeResponse { kvs, ..RangeResponse::default() };
         if !has_more {
             let remaining = match (query.limit, query.count) {
                 (0, Some(total)) => total - count,
-                (0, None) => count_remaining(&*view, &query, call).await?,
+                (0, None) => count_remaining(&view, &query, call).await?,
                 _ => 0,
             };
             page_counts.insert(state, &query.range, remaining);
@@ -113,26 +113,35 @@ async fn reserve_slot<'a>(
 }
 
 /// Reads the next chunk and advances `query`. Also returns whether another chunk may follow.
-fn next_chunk(view: &dyn View, query: &mut RangeQuery) -> Result<(Vec<KeyValue>, bool), Status> {
-    let (mut kvs, mut bytes, mut last) = (Vec::new(), 0, None);
-    let mut entries = view.scan(&query.range, false, !query.with_values);
-    while query.limit > 0 && kvs.len() < BATCH_KEYS && bytes < BATCH_BYTES {
-        let Some(entry) = entries.next() else { return Ok((kvs, false)) };
+async fn next_chunk(
+    view: &Arc<dyn View>,
+    query: &mut RangeQuery,
+    call: &Call,
+) -> Result<(Vec<KeyValue>, bool), Status> {
+    let (reads, mut kvs) = (&call.frontend().reads, Vec::new());
+    let mut entries = reads.scan(view, &query.range, false, !query.with_values, query.limit);
+    while query.limit > 0 {
+        let Some(entry) = entries.next().await else { return Ok((kvs, false)) };
         let (key, record) = entry.map_err(from_node_error)?;
-        bytes += key.as_bytes().len() + record.value.len();
-        last = Some(key.clone());
-        kvs.push(KeyValue::of(key.into_bytes(), record));
         query.limit -= 1;
-    }
-    drop(entries);
-    if let Some(last) = last {
-        query.range.advance_past(&last, false);
+        let is_last = query.limit == 0 || entries.is_between_batches();
+        if is_last {
+            query.range.advance_past(&key, false);
+        }
+        kvs.push(KeyValue::of(key.into_bytes(), record));
+        if is_last {
+            break;
+        }
     }
     Ok((kvs, query.limit > 0))
 }
 
 /// Counts the keys in the rest of the range.
-async fn count_remaining(view: &dyn View, query: &RangeQuery, call: &Call) -> Result<u64, Status> {
+async fn count_remaining(
+    view: &Arc<dyn View>,
+    query: &RangeQuery,
+    call: &Call,
+) -> Result<u64, Status> {
     let count_query = RangeQuery { count_only: true, ..query.clone() };
     Ok(scan::find(view, &count_query, call).await?.count)
 }

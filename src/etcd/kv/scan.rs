@@ -1,11 +1,11 @@
 //! Range scans with etcd's semantics: filter, then sort, then limit, plus a count of all keys.
 //!
-//! The scan runs in batches and yields to other tasks after each. Between batches it keeps no cursor, only the
-//! remaining range. If the result is an unfiltered slice of the range in key order, or is sorted by value, values are
-//! read together with their keys. Otherwise only metadata is scanned, and values are fetched for just the records in
-//! the result.
+//! The scan runs in batches and yields to other tasks after each. If the result is an unfiltered slice of the range in
+//! key order, or is sorted by value, values are read together with their keys. Otherwise only metadata is scanned, and
+//! values are fetched for just the records in the result.
 
 use std::cmp::Ordering;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::task::yield_now;
@@ -16,11 +16,8 @@ use crate::actors::messages::View;
 use crate::etcd::error::{EtcdError, from_node_error};
 use crate::etcd::proto::{KeyValue, RangeRequest};
 use crate::etcd::rpc::call::Call;
+use crate::frontend::reads::BATCH_BYTES;
 use crate::types::{ITEM_OVERHEAD_BYTES, Key, KeyRange, Record};
-
-/// The limits of one batch: its number of keys, and its bytes of values.
-pub const BATCH_KEYS: usize = 256;
-pub const BATCH_BYTES: usize = 64 * 1024;
 
 /// A scan that must sort collects records beyond its limit, and periodically sorts them and drops the excess. This is
 /// the smallest excess at which it does so.
@@ -164,7 +161,11 @@ pub struct RangeResult {
     pub count: u64,
 }
 
-pub async fn find(view: &dyn View, query: &RangeQuery, call: &Call) -> Result<RangeResult, Status> {
+pub async fn find(
+    view: &Arc<dyn View>,
+    query: &RangeQuery,
+    call: &Call,
+) -> Result<RangeResult, Status> {
     if query.range.is_empty() {
         return Ok(RangeResult::default());
     }
@@ -181,12 +182,9 @@ pub async fn find(view: &dyn View, query: &RangeQuery, call: &Call) -> Result<Ra
     };
     match single_key(&query.range) {
         // A point lookup needs no cursor.
-        Some(key) if !query.count_only && query.with_values => scanner.look_up(key)?,
-        _ => {
-            while scanner.scan_batch()? {
-                scanner.yield_and_check_deadline().await?;
-            }
-        }
+        Some(key) if !query.count_only && query.with_values => scanner.look_up(key).await?,
+        // Boxed, so that the future of a point lookup stays small.
+        _ => while Box::pin(scanner.scan()).await? {},
     }
     scanner.finish().await
 }
@@ -198,7 +196,7 @@ fn single_key(range: &KeyRange) -> Option<Key> {
 }
 
 struct Scanner<'a> {
-    view: &'a dyn View,
+    view: &'a Arc<dyn View>,
     query: &'a RangeQuery,
     call: &'a Call,
     remaining: KeyRange,
@@ -225,8 +223,12 @@ impl Scanner<'_> {
                 || with_values && is_unfiltered_in_order && self.collected.len() < limit)
     }
 
-    fn look_up(&mut self, key: Key) -> Result<(), Status> {
-        let Some(record) = self.view.get(&key).map_err(from_node_error)? else { return Ok(()) };
+    async fn get(&self, key: &Key) -> Result<Option<Record>, Status> {
+        self.call.frontend().reads.get(self.view, key).await.map_err(from_node_error)
+    }
+
+    async fn look_up(&mut self, key: Key) -> Result<(), Status> {
+        let Some(record) = self.get(&key).await? else { return Ok(()) };
         self.count = 1;
         if self.query.passes_filters(&record) {
             self.matched = 1;
@@ -235,14 +237,18 @@ impl Scanner<'_> {
         Ok(())
     }
 
-    /// Scans one batch and returns whether more remains.
-    fn scan_batch(&mut self) -> Result<bool, Status> {
+    /// Scans until values are no longer needed. Returns whether more remains.
+    async fn scan(&mut self) -> Result<bool, Status> {
         let with_values = self.reads_values();
         let is_backwards = self.query.is_backwards();
-        let (mut keys, mut bytes) = (0, 0);
-        for entry in self.view.scan(&self.remaining, is_backwards, !with_values) {
+        let stops_at_limit =
+            self.query.count.is_some() || with_values && self.query.is_in_key_order();
+        let expected_keys = if stops_at_limit { self.query.limit } else { usize::MAX };
+        let reads = &self.call.frontend().reads;
+        let mut entries =
+            reads.scan(self.view, &self.remaining, is_backwards, !with_values, expected_keys);
+        while let Some(entry) = entries.next().await {
             let (key, record) = entry.map_err(from_node_error)?;
-            (keys, bytes) = (keys + 1, bytes + record.value.len());
             self.count += 1;
             let last_key = key.clone();
             if self.query.passes_filters(&record) {
@@ -255,9 +261,12 @@ impl Scanner<'_> {
                 (self.count, self.matched) = (count, count as usize);
                 return Ok(false);
             }
-            if keys >= BATCH_KEYS || bytes >= BATCH_BYTES || self.reads_values() != with_values {
+            if self.reads_values() != with_values {
                 self.remaining.advance_past(&last_key, is_backwards);
-                return Ok(!self.remaining.is_empty());
+                return Ok(true);
+            }
+            if entries.is_between_batches() {
+                self.yield_and_check_deadline().await?;
             }
         }
         Ok(false)
@@ -295,9 +304,7 @@ impl Scanner<'_> {
         for (key, mut record) in std::mem::take(&mut self.collected) {
             if !with_values {
                 record.value = Bytes::new();
-            } else if !has_values
-                && let Some(with_value) = self.view.get(&key).map_err(from_node_error)?
-            {
+            } else if !has_values && let Some(with_value) = self.get(&key).await? {
                 self.bytes += with_value.value.len();
                 self.call.reserve(self.bytes)?;
                 bytes_since_yield += ITEM_OVERHEAD_BYTES + with_value.value.len();

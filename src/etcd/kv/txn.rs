@@ -14,7 +14,7 @@ use tonic::Status;
 use super::convert;
 use super::key_range;
 use super::page_counts;
-use super::scan::{self, BATCH_KEYS, RangeQuery, RangeResult};
+use super::scan::{self, RangeQuery, RangeResult};
 use crate::actors::messages::{ChangeId, ReadView, View};
 use crate::etcd::error::{
     EtcdError, from_error_after_write, from_history_error, from_node_error, from_rejected_write,
@@ -236,11 +236,11 @@ impl<'a> ResponseBuilder<'a> {
                 let ordinal = u32::try_from(self.changes).unwrap_or(u32::MAX);
                 let next = ChangeId { revision: self.before + 1, ordinal };
                 let intermediate = state.before(next).map_err(from_history_error)?;
-                return scan::find(&*intermediate, query, self.call).await;
+                return scan::find(&intermediate, query, self.call).await;
             }
             _ => state,
         };
-        page_counts::find(&*view, generation, query, self.call).await
+        page_counts::find(&view, generation, query, self.call).await
     }
 
     /// Returns a local view that includes the write.
@@ -255,7 +255,7 @@ impl<'a> ResponseBuilder<'a> {
     async fn evaluate_comparisons(&mut self, compare: &[Compare]) -> Result<bool, Status> {
         let state = self.state().await?.view;
         for compare in compare {
-            if !comparison_holds(&convert::from_compare(compare)?, &*state, self.call).await? {
+            if !comparison_holds(&convert::from_compare(compare)?, &state, self.call).await? {
                 return Ok(false);
             }
         }
@@ -266,24 +266,21 @@ impl<'a> ResponseBuilder<'a> {
 /// Returns whether a comparison holds for all keys of its range. Yields to other tasks as [`scan::find`] does.
 async fn comparison_holds(
     compare: &RangeCompare,
-    state: &dyn View,
+    state: &Arc<dyn View>,
     call: &Call,
 ) -> Result<bool, Status> {
-    let (mut remaining, mut has_no_keys) = (compare.range.clone(), true);
-    while !remaining.is_empty() {
-        let mut last = None;
-        for entry in state.scan(&remaining, false, !compare.reads_values()).take(BATCH_KEYS) {
-            let (key, record) = entry.map_err(from_node_error)?;
-            if !compare.holds(Some(&record)) {
-                return Ok(false);
-            }
-            last = Some(key);
+    let (reads, keys_only) = (&call.frontend().reads, !compare.reads_values());
+    let mut entries = reads.scan(state, &compare.range, false, keys_only, usize::MAX);
+    let mut has_no_keys = true;
+    while let Some(entry) = entries.next().await {
+        if !compare.holds(Some(&entry.map_err(from_node_error)?.1)) {
+            return Ok(false);
         }
-        let Some(last) = last else { break };
-        remaining.advance_past(&last, false);
         has_no_keys = false;
-        yield_now().await;
-        call.check_deadline()?;
+        if entries.is_between_batches() {
+            yield_now().await;
+            call.check_deadline()?;
+        }
     }
     Ok(!has_no_keys || compare.holds(None))
 }

@@ -13,9 +13,9 @@ use tonic::Status;
 
 use crate::actors::messages::View;
 use crate::etcd::error::{from_history_error, from_node_error};
-use crate::etcd::kv::scan::{BATCH_BYTES, BATCH_KEYS};
 use crate::etcd::proto::{HashKvRequest, HashKvResponse, HashRequest, HashResponse, KeyValue};
 use crate::etcd::rpc::call::Call;
+use crate::frontend::reads::BATCH_KEYS;
 use crate::types::{KeyRange, Lease, LeaseId};
 
 pub async fn hash(_: HashRequest, call: Arc<Call>) -> Result<HashResponse, Status> {
@@ -24,7 +24,7 @@ pub async fn hash(_: HashRequest, call: Arc<Call>) -> Result<HashResponse, Statu
     let view = state.view.uncached();
     let mut hasher = Hasher::new();
     hasher.update(&view.revision().to_le_bytes());
-    hash_keys(&*view, &mut hasher, &call).await?;
+    hash_keys(&view, &mut hasher, &call).await?;
     hash_leases(&*view, &mut hasher, &call).await?;
     Ok(HashResponse { header: call.header(view.revision()), hash: finalize(hasher) })
 }
@@ -37,7 +37,7 @@ pub async fn hash_kv(request: HashKvRequest, call: Arc<Call>) -> Result<HashKvRe
         _ => current.clone(),
     };
     let mut hasher = Hasher::new();
-    hash_keys(&*view, &mut hasher, &call).await?;
+    hash_keys(&view, &mut hasher, &call).await?;
     Ok(HashKvResponse {
         header: call.header(current.revision()),
         hash: finalize(hasher),
@@ -55,11 +55,23 @@ fn finalize(hasher: Hasher) -> u32 {
 }
 
 /// Hashes all records, yielding to other tasks between batches.
-async fn hash_keys(view: &dyn View, hasher: &mut Hasher, call: &Call) -> Result<(), Status> {
-    let mut remaining = KeyRange::default();
-    while hash_key_batch(view, &mut remaining, hasher)? {
-        yield_now().await;
-        call.check_deadline()?;
+async fn hash_keys(view: &Arc<dyn View>, hasher: &mut Hasher, call: &Call) -> Result<(), Status> {
+    let mut entries =
+        call.frontend().reads.scan(view, &KeyRange::default(), false, false, usize::MAX);
+    while let Some(entry) = entries.next().await {
+        let (key, record) = entry.map_err(from_node_error)?;
+        let KeyValue { key, create_revision, mod_revision, version, lease, value } =
+            KeyValue::of(key.into_bytes(), record);
+        hasher.update(&key);
+        // The length is included, so that a value cannot be confused with a shorter one plus the next key.
+        for number in [create_revision, mod_revision, version, lease, value.len() as i64] {
+            hasher.update(&number.to_le_bytes());
+        }
+        hasher.update(&value);
+        if entries.is_between_batches() {
+            yield_now().await;
+            call.check_deadline()?;
+        }
     }
     Ok(())
 }
@@ -90,30 +102,4 @@ fn hash_lease_batch(
         last = Some(id);
     }
     Ok(last)
-}
-
-/// Hashes one batch of records and advances `remaining`. Returns whether more may remain.
-fn hash_key_batch(
-    view: &dyn View,
-    remaining: &mut KeyRange,
-    hasher: &mut Hasher,
-) -> Result<bool, Status> {
-    let (mut keys, mut bytes) = (0, 0);
-    for entry in view.scan(remaining, false, false) {
-        let (key, record) = entry.map_err(from_node_error)?;
-        let KeyValue { create_revision, mod_revision, version, lease, value, .. } =
-            KeyValue::of(key.clone().into_bytes(), record);
-        hasher.update(key.as_bytes());
-        // The length is included, so that a value cannot be confused with a shorter one plus the next key.
-        for number in [create_revision, mod_revision, version, lease, value.len() as i64] {
-            hasher.update(&number.to_le_bytes());
-        }
-        hasher.update(&value);
-        (keys, bytes) = (keys + 1, bytes + value.len());
-        if keys >= BATCH_KEYS || bytes >= BATCH_BYTES {
-            remaining.advance_past(&key, false);
-            return Ok(true);
-        }
-    }
-    Ok(false)
 }

@@ -15,6 +15,7 @@ use tokio::time::timeout;
 use crate::actors::messages::archive::{GetInventory, Inventory, PastState, RestorePast, Target};
 use crate::actors::messages::{Consistency, NotKept, Read, ReadView, RequestError, View};
 use crate::frontend::node::read_unrestricted;
+use crate::frontend::reads::Reads;
 use crate::http::error::{Code, HandlerResult, Problem};
 use crate::http::kv::item::write_record;
 use crate::http::protocol::headers::NDJSON;
@@ -54,12 +55,13 @@ pub async fn keys(params: Params, request: &HttpRequest, state: &State) -> Handl
     let source = find_source(&params, &current, state).await?;
     let (lines, mut receiver) = mpsc::channel(1);
     let revoked = access_control::backup_revocation(state);
+    let reads = state.reads.clone();
     rt::spawn(async move {
         let last_line = tokio::select! {
             biased;
             () = lines.closed() => return,
             error = revoked => Err(error),
-            last_line = send_keys(source, range, &lines) => last_line,
+            last_line = send_keys(&reads, source, range, &lines) => last_line,
         };
         drop(permit);
         let last_line = last_line
@@ -111,6 +113,7 @@ async fn find_source(
 
 /// Sends progress and then the keys, and returns the line that ends the response.
 async fn send_keys(
+    reads: &Reads,
     source: Source,
     range: KeyRange,
     lines: &mpsc::Sender<Bytes>,
@@ -133,8 +136,9 @@ async fn send_keys(
             .await;
         },
     };
-    let (view, mut chunk) = (view.uncached(), Vec::new());
-    for item in view.scan(&range, false, false) {
+    let mut items = reads.scan(&view.uncached(), &range, false, false, usize::MAX);
+    let mut chunk = Vec::new();
+    while let Some(item) = items.next().await {
         let (key, record) = item?;
         write_record(&mut chunk, &key, &record, false);
         chunk.push(b'\n');

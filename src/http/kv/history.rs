@@ -16,7 +16,7 @@ use tokio::task::yield_now;
 use tokio::time::Instant;
 
 use super::item;
-use crate::actors::messages::{NotKept, ReadView, View};
+use crate::actors::messages::{NotKept, ReadView, RequestError, View};
 use crate::http::admission::Permit;
 use crate::http::error::{Code, HandlerResult, Problem};
 use crate::http::protocol::reply::Reply;
@@ -84,6 +84,7 @@ pub async fn history(
     let deadline = Instant::now() + state.options.timeouts.request;
     let (view, _permit) = read(params, request, state).await?;
     let to_problem = |error| Problem::from_node(error, request);
+    state.reads.run(&view.view, &(key.clone(), limit), load_versions).await.map_err(to_problem)?;
     let mut hold = state.admission.hold();
     let mut items = vec![b'['];
     let (mut count, mut preceding_revision, mut is_full) = (0, None, false);
@@ -121,4 +122,17 @@ pub async fn history(
     body.extend_from_slice(&other_fields.to_string().as_bytes()[1..]);
     let reply = Reply::encoded_json(body);
     Ok(reply.holding(hold).stale_for(view.stale_for).revision(view.view.revision()))
+}
+
+/// Loads the versions of one page into the cache. A history cannot be resumed in the middle without walking it again, so
+/// it is not read in batches as a range is.
+fn load_versions(view: &dyn View, (key, limit): &(Key, usize)) -> Result<(), RequestError> {
+    let mut bytes = 0;
+    for version in view.history(key)?.take(limit + 1) {
+        bytes += version?.record.map_or(0, |record| record.value.len());
+        if bytes > MAX_PAGE_BYTES {
+            break;
+        }
+    }
+    Ok(())
 }

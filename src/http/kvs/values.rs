@@ -188,11 +188,10 @@ async fn read_local_version(
     };
     let query = Read { consistency, timeout: state.options.barrier_timeout, forward: false };
     let (read, _permit) = node::read(query, request, state).await?;
-    let to_problem = |error| Problem::from_node(error, request);
-    let version = match read.view.get(key).map_err(to_problem)? {
-        Some(record) => Some((record, read.view.stamp(key).map_err(to_problem)?)),
-        None => None,
-    };
+    let version = state.reads.run(&read.view, key, |view, key| {
+        view.get(key)?.map(|record| Ok((record, view.stamp(key)?))).transpose()
+    });
+    let version = version.await.map_err(|error| Problem::from_node(error, request))?;
     Ok(LocalVersion { version, revision: read.view.revision(), _permit })
 }
 

@@ -12,7 +12,7 @@
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use actix_web::body::{BodySize, MessageBody};
@@ -26,6 +26,7 @@ use tokio::time::{Instant, sleep_until};
 use super::cursor::ScanPlan;
 use super::page::{self, ENTRIES_PER_YIELD};
 use crate::actors::messages::{RequestError, View};
+use crate::frontend::reads::Reads;
 use crate::http::admission::{MemoryHold, Permit};
 use crate::http::error::{Code, Problem};
 use crate::http::kv::item;
@@ -39,16 +40,25 @@ pub const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// A streaming response body. It holds its read permit until the stream finishes.
 pub struct NdjsonStream {
     source: Arc<Mutex<Source>>,
-    plan: ScanPlan,
-    /// The number of entries remaining, if there is a limit.
-    remaining: Option<usize>,
-    /// The byte budget reserved for the most recent chunk.
-    hold: MemoryHold,
+    /// The scan between chunks. `None` while `reading` has it.
+    scan: Option<ChunkedScan>,
+    reading: Option<LocalBoxFuture<'static, (ChunkedScan, Result<Vec<u8>, Problem>)>>,
     has_yielded: bool,
     state: State,
     /// Resolves when the client's read permission is revoked.
     revoked: LocalBoxFuture<'static, RequestError>,
     _permit: Permit,
+}
+
+/// The position of a scan.
+struct ChunkedScan {
+    reads: Reads,
+    plan: ScanPlan,
+    /// The number of entries remaining, if there is a limit.
+    remaining: Option<usize>,
+    /// The byte budget reserved for the most recent chunk.
+    hold: MemoryHold,
+    is_finished: bool,
 }
 
 /// The pinned state that is being scanned, shared with the task that releases it on a stall.
@@ -81,6 +91,7 @@ impl MessageBody for NdjsonStream {
 
 impl NdjsonStream {
     pub fn new(
+        reads: Reads,
         view: Arc<dyn View>,
         plan: ScanPlan,
         limit: Option<usize>,
@@ -94,9 +105,8 @@ impl NdjsonStream {
         let (state, has_yielded) = (State::Scanning, true);
         NdjsonStream {
             source,
-            plan,
-            remaining: limit,
-            hold,
+            scan: Some(ChunkedScan { reads, plan, remaining: limit, hold, is_finished: false }),
+            reading: None,
             has_yielded,
             state,
             revoked,
@@ -106,7 +116,7 @@ impl NdjsonStream {
 
     /// Polls for the next chunk.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, io::Error>>> {
-        self.has_yielded = !self.has_yielded;
+        self.has_yielded = !self.has_yielded && self.reading.is_none();
         if self.has_yielded {
             // If the task woke itself, the runtime would poll it about a hundred more times before checking for I/O.
             // `yield_now` defers the wakeup until after that check.
@@ -121,15 +131,12 @@ impl NdjsonStream {
             }
             State::Scanning => {}
         }
-        let view = {
-            let mut source = lock(&self.source);
-            source.last_use = Instant::now();
-            source.view.clone()
-        };
-        let chunk = match (self.revoked.as_mut().poll(context), view) {
-            (Poll::Ready(refusal), _) => Err(Problem::without_request(refusal)),
-            (Poll::Pending, Some(view)) => self.next_chunk(&*view),
-            (Poll::Pending, None) => Err(stall_problem()),
+        let chunk = match self.revoked.as_mut().poll(context) {
+            Poll::Ready(refusal) => {
+                self.reading = None;
+                Err(Problem::without_request(refusal))
+            }
+            Poll::Pending => ready!(self.poll_chunk(context)),
         };
         match chunk {
             Ok(chunk) if chunk.is_empty() => Poll::Ready(None),
@@ -142,19 +149,43 @@ impl NdjsonStream {
         }
     }
 
+    /// Starts or continues to read a chunk.
+    fn poll_chunk(&mut self, context: &mut Context<'_>) -> Poll<Result<Vec<u8>, Problem>> {
+        if let Some(mut scan) = self.scan.take() {
+            let mut source = lock(&self.source);
+            source.last_use = Instant::now();
+            let Some(view) = source.view.clone() else { return Poll::Ready(Err(stall_problem())) };
+            self.reading = Some(Box::pin(async move {
+                let chunk = scan.next_chunk(&view).await;
+                (scan, chunk)
+            }));
+        }
+        let reading = self.reading.as_mut().expect("a stream that has not failed has its scan");
+        let (scan, chunk) = ready!(reading.as_mut().poll(context));
+        if scan.is_finished {
+            self.state = State::Finished;
+        }
+        (self.scan, self.reading) = (Some(scan), None);
+        Poll::Ready(chunk)
+    }
+}
+
+impl ChunkedScan {
     /// Scans the next chunk. The result is empty at the end of the range.
-    fn next_chunk(&mut self, view: &dyn View) -> Result<Vec<u8>, Problem> {
-        let NdjsonStream { plan: scan_plan, remaining, hold, state, .. } = self;
+    async fn next_chunk(&mut self, view: &Arc<dyn View>) -> Result<Vec<u8>, Problem> {
+        let ChunkedScan { reads, plan: scan_plan, remaining, hold, is_finished } = self;
         *hold = hold.new_empty();
         let mut chunk = Vec::with_capacity(CHUNK_BYTES);
-        let (mut entries, mut last) = (scan_plan.scan(view, scan_plan.keys_only), None);
+        let mut entries = scan_plan.scan(reads, view, remaining.unwrap_or(usize::MAX));
+        let mut last = None;
         for _ in 0..ENTRIES_PER_YIELD {
-            if chunk.len() >= CHUNK_BYTES {
+            // A chunk ends with a batch of the cursor, so that no record is read twice.
+            if chunk.len() >= CHUNK_BYTES && (last.is_none() || entries.is_between_batches()) {
                 break;
             }
-            let entry = if *remaining == Some(0) { None } else { entries.next() };
+            let entry = if *remaining == Some(0) { None } else { entries.next().await };
             let Some(entry) = entry else {
-                *state = State::Finished;
+                *is_finished = true;
                 break;
             };
             let (key, record) = entry.map_err(storage_problem)?;
@@ -177,7 +208,7 @@ impl NdjsonStream {
             last = match common_prefix {
                 Some(common_prefix) => {
                     scan_plan.advance_past(&key, Some(&common_prefix));
-                    entries = scan_plan.scan(view, scan_plan.keys_only);
+                    entries = scan_plan.scan(reads, view, 1);
                     None
                 }
                 None => Some(key),
@@ -191,7 +222,10 @@ impl NdjsonStream {
 }
 
 fn storage_problem(error: RequestError) -> Problem {
-    Problem::new(Code::StorageFailed, error.to_string())
+    match error {
+        RequestError::TimedOut { .. } => Problem::without_request(error),
+        _ => Problem::new(Code::StorageFailed, error.to_string()),
+    }
 }
 
 fn stall_problem() -> Problem {
@@ -251,7 +285,8 @@ mod tests {
             prefix_len: 0,
         };
         let permit = admission.read().expect("a permit is available");
-        NdjsonStream::new(view, plan, None, Box::pin(pending()), admission.hold(), permit)
+        let reads = Reads::new(STALL_TIMEOUT, None);
+        NdjsonStream::new(reads, view, plan, None, Box::pin(pending()), admission.hold(), permit)
     }
 
     /// Polls until the next chunk is ready.

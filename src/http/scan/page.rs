@@ -8,6 +8,8 @@
 //! The scan runs on a worker that also serves other connections. It yields every [`ENTRIES_PER_YIELD`] entries and after
 //! every large entry.
 
+use std::sync::Arc;
+
 use actix_web::HttpRequest;
 use bytes::Bytes;
 use serde::Serialize;
@@ -15,8 +17,9 @@ use tokio::task::yield_now;
 use tokio::time::Instant;
 
 use super::cursor::ScanPlan;
-use crate::actors::messages::{RequestError, Scan, View};
+use crate::actors::messages::{RequestError, View};
 use crate::api::item::Entry;
+use crate::frontend::reads::{Cursor, Reads};
 use crate::frontend::refusal::Refusal;
 use crate::http::admission::MemoryHold;
 use crate::http::error::{Code, Problem};
@@ -68,7 +71,8 @@ impl From<RequestError> for PageError {
 
 /// Writes the next page of `plan`, of at most `limit` entries.
 pub async fn build(
-    view: &dyn View,
+    reads: &Reads,
+    view: &Arc<dyn View>,
     plan: ScanPlan,
     limit: usize,
     deadline: Instant,
@@ -77,8 +81,8 @@ pub async fn build(
     let mut writer = Writer::new();
     let mut remaining = plan;
     let mut is_full = false;
-    let mut entries = remaining.scan(view, remaining.keys_only);
-    while !is_full && let Some(entry) = entries.next() {
+    let mut entries = remaining.scan(reads, view, limit);
+    while !is_full && let Some(entry) = entries.next().await {
         let (key, record) = entry?;
         let common_prefix = remaining.common_prefix(&key);
         let entry_bytes = match &common_prefix {
@@ -97,7 +101,7 @@ pub async fn build(
         }
         remaining.advance_past(&key, common_prefix.as_ref());
         if common_prefix.is_some() {
-            entries = remaining.scan(view, remaining.keys_only);
+            entries = remaining.scan(reads, view, 1);
         }
         is_full = writer.entries >= limit || writer.len_bytes() >= MAX_PAGE_BYTES;
         if writer.entries.is_multiple_of(ENTRIES_PER_YIELD) || entry_bytes >= LARGE_ENTRY_BYTES {
@@ -105,7 +109,8 @@ pub async fn build(
             is_full |= Instant::now() >= deadline;
         }
     }
-    let has_more = is_full && remaining.scan(view, true).next().transpose()?.is_some();
+    let mut rest = reads.scan(view, &remaining.range, remaining.reverse, true, 1);
+    let has_more = is_full && rest.next().await.transpose()?.is_some();
     Ok(Page {
         json: writer.finish(remaining.delimiter.is_some()),
         next: has_more.then_some(remaining),
@@ -113,12 +118,15 @@ pub async fn build(
 }
 
 /// Counts the keys of a range, or fails at the deadline.
-pub async fn count(view: &dyn View, range: &KeyRange, deadline: Instant) -> Result<u64, PageError> {
+pub async fn count(
+    reads: &Reads,
+    view: &Arc<dyn View>,
+    range: &KeyRange,
+    deadline: Instant,
+) -> Result<u64, PageError> {
     let mut count = 0_u64;
-    if range.is_empty() {
-        return Ok(count);
-    }
-    for entry in view.scan(range, false, true) {
+    let mut entries = reads.scan(view, range, false, true, usize::MAX);
+    while let Some(entry) = entries.next().await {
         entry?;
         count += 1;
         if count.is_multiple_of(ENTRIES_PER_YIELD as u64) {
@@ -133,12 +141,10 @@ pub async fn count(view: &dyn View, range: &KeyRange, deadline: Instant) -> Resu
 }
 
 impl ScanPlan {
-    /// Scans the remaining range. An empty range yields nothing, without a call to the store.
-    pub fn scan<'a>(&self, view: &'a dyn View, keys_only: bool) -> Scan<'a> {
-        match self.range.is_empty() {
-            true => Box::new(std::iter::empty()),
-            false => view.scan(&self.range, self.reverse, keys_only),
-        }
+    /// Scans the remaining range for up to `limit` entries. With a delimiter, the first key may already end the cursor.
+    pub fn scan(&self, reads: &Reads, view: &Arc<dyn View>, limit: usize) -> Cursor {
+        let expected_keys = if self.delimiter.is_some() { 1 } else { limit };
+        reads.scan(view, &self.range, self.reverse, self.keys_only, expected_keys)
     }
 
     /// Returns the common prefix of `key`: everything up to and including the first delimiter after the scan's prefix.
@@ -225,14 +231,13 @@ fn push_separator(list: &mut Vec<u8>) {
 pub mod tests {
     use std::collections::{BTreeMap, BTreeSet};
     use std::ops::Bound;
-    use std::sync::Arc;
     use std::time::Duration;
 
     use proptest::prelude::*;
     use serde_json::Value;
 
     use super::*;
-    use crate::actors::messages::{ChangeId, History, LeaseKeys, Leases, NotKept};
+    use crate::actors::messages::{ChangeId, History, LeaseKeys, Leases, NotKept, Scan};
     use crate::http::HttpOptions;
     use crate::http::admission::Admission;
     use crate::metrics::Metrics;
@@ -305,14 +310,16 @@ pub mod tests {
     }
 
     /// Collects the entries of all pages of a scan. Common prefixes are marked with `+`.
-    async fn collect_pages(view: &MapView, mut plan: ScanPlan, limit: usize) -> Vec<String> {
+    async fn collect_pages(view: MapView, mut plan: ScanPlan, limit: usize) -> Vec<String> {
         let metrics = Arc::new(Metrics::new("test"));
         let admission = Admission::new(&HttpOptions::default(), metrics);
         let deadline = Instant::now() + Duration::from_secs(60);
+        let reads = Reads::new(Duration::from_secs(60), None);
+        let view: Arc<dyn View> = Arc::new(view);
         let mut entries = Vec::new();
         loop {
             let mut hold = admission.hold();
-            let page = build(view, plan, limit, deadline, &mut hold).await.ok().unwrap();
+            let page = build(&reads, &view, plan, limit, deadline, &mut hold).await.ok().unwrap();
             let page_json = String::from_utf8(page.json).unwrap() + "}";
             let json: Value = serde_json::from_str(&page_json).unwrap();
             let items = json["items"].as_array().unwrap();
@@ -366,7 +373,7 @@ pub mod tests {
             }
             let plan = ScanPlan { range, reverse, keys_only: true, delimiter, prefix_len: prefix.len() };
             let rt = tokio::runtime::Builder::new_current_thread().build().unwrap();
-            let entries = rt.block_on(collect_pages(&view, plan, limit));
+            let entries = rt.block_on(collect_pages(view, plan, limit));
 
             let encode = |bytes: &Bytes| {
                 let key = Key::new(bytes.clone()).unwrap();

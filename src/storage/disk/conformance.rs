@@ -29,6 +29,21 @@ fn write_past_end_zero_fills_the_gap() {
 }
 
 #[test]
+fn nonblocking_read_returns_the_data_or_would_block() {
+    on_every_disk(|disk| {
+        let file = disk.open("a").unwrap();
+        file.write_at(0, b"abcdef").unwrap();
+        file.read_ahead(2, 4_096);
+        let mut bytes = [0; 3];
+        match file.try_read_at(2, &mut bytes) {
+            Ok(()) => assert_eq!(&bytes, b"cde"),
+            Err(error) => assert_eq!(error.kind(), ErrorKind::WouldBlock),
+        }
+        file.try_read_at(4, &mut bytes).expect_err("a short read must fail");
+    });
+}
+
+#[test]
 fn read_past_end_is_unexpected_eof() {
     on_every_disk(|disk| {
         let file = disk.open("a").unwrap();

@@ -243,6 +243,19 @@ impl DiskFile for EncryptedFile {
         Ok(())
     }
 
+    fn try_read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
+        let is_aligned = offset.is_multiple_of(BLOCK) && buf.len().is_multiple_of(BLOCK_BYTES);
+        // Any other read needs the header from the disk, or the lock.
+        let cipher = self.cipher.get().filter(|_| is_aligned).ok_or(io::ErrorKind::WouldBlock)?;
+        self.file.try_read_at(HEADER_BYTES.saturating_add(offset), buf)?;
+        cipher.decrypt(offset, buf);
+        Ok(())
+    }
+
+    fn read_ahead(&self, offset: u64, len: u64) {
+        self.file.read_ahead(HEADER_BYTES.saturating_add(offset), len);
+    }
+
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         let mut chunks = (offset..).step_by(WRITE_BYTES).zip(data.chunks(WRITE_BYTES));
         chunks.try_for_each(|(offset, chunk)| self.write_chunk(offset, chunk))

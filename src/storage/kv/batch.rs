@@ -24,7 +24,6 @@ use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::engine::{Present, WriteTxn};
 use crate::storage::error::StorageError;
 use crate::storage::store::cursor::Bounds;
-use crate::storage::store::txn::PREFETCH_KEYS;
 use crate::types::{
     Access, Caller, Condition, EtcdState, Expiry, Key, KeyRange, Lifetime, Operation, Outcome,
     Record, Revision,
@@ -69,29 +68,6 @@ pub(super) struct CommandProgress {
 }
 
 impl<'a> Batch<'a> {
-    /// Prefetches the data for the first few of `entries` into the CPU cache.
-    pub(super) fn prefetch(&self, entries: &[Entry]) -> Result<(), StorageError> {
-        self.prefetch_keys(entries.iter().filter_map(|entry| match &entry.payload {
-            Payload::Command(command) | Payload::Judged { command, .. } => {
-                single_key(&command.operation)
-            }
-            Payload::Blank | Payload::Membership { .. } => None,
-        }))
-    }
-
-    /// Prefetches the data for writes to the first few of `keys`.
-    pub(super) fn prefetch_keys<'k>(
-        &self,
-        keys: impl Iterator<Item = &'k Key>,
-    ) -> Result<(), StorageError> {
-        let (mut first, mut count) = ([&[][..]; PREFETCH_KEYS], 0);
-        for key in keys.take(PREFETCH_KEYS) {
-            first[count] = key.as_bytes();
-            count += 1;
-        }
-        self.txn.prefetch(KV, &first[..count])
-    }
-
     pub(super) fn apply_entry(&mut self, entry: &'a Entry) -> Result<Outcome, StorageError> {
         let (command, authorization) = match &entry.payload {
             Payload::Blank => return self.stop_lease_clock().map(|()| Outcome::None),
@@ -406,14 +382,6 @@ impl<'a> Batch<'a> {
             self.tombstones_added -= 1;
         }
         Ok(())
-    }
-}
-
-/// Returns the key of a single-key write.
-fn single_key(operation: &Operation) -> Option<&Key> {
-    match operation {
-        Operation::Put { key, .. } | Operation::Delete { key, .. } => Some(key),
-        _ => None,
     }
 }
 

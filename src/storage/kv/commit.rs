@@ -71,6 +71,7 @@ impl Kv {
             caller: None,
             etcd: self.etcd.clone(),
         };
+        batch.read_ahead(entries);
         let (mut outcomes, mut entry_start) = (Vec::with_capacity(entries.len()), 0);
         for window in entries.chunks(PREFETCH_KEYS) {
             // Applying is bound by memory latency, and the keys are known in advance.

@@ -116,7 +116,12 @@ impl Batch<'_> {
     /// whole, and only if it is overdue by `grace_ms`.
     pub(super) fn expire(&mut self, grace_ms: u64) -> Result<Outcome, StorageError> {
         let (mut keys, mut leases) = (0, 0);
-        for Deadline { subject, expires_ms, .. } in self.due_deadlines(grace_ms)? {
+        let due = self.due_deadlines(grace_ms)?;
+        self.read_ahead_keys(due.iter().filter_map(|deadline| match &deadline.subject {
+            Subject::Record(key) => Some(&key[..]),
+            Subject::Lease(_) => None,
+        }));
+        for Deadline { subject, expires_ms, .. } in due {
             if keys >= EXPIRE_BATCH_KEYS as u64 {
                 break;
             }

@@ -161,6 +161,7 @@ impl Batch<'_> {
             self.metadata.trim_to(last.id.revision);
             self.trimmed_through = last.id.revision;
             self.txn.delete_below(CHANGES, &last.id.end())?;
+            self.read_ahead_keys(batch.iter().filter_map(|it| Some(&it.deleted.as_ref()?.key[..])));
             for TrimCandidate { len_bytes, deleted, .. } in batch {
                 self.metadata.change_bytes -= len_bytes;
                 deleted.map_or(Ok(()), |deleted| self.remove_tombstone(&deleted))?;

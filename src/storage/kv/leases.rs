@@ -229,6 +229,7 @@ impl Batch<'_> {
             if entries.is_empty() {
                 break;
             }
+            self.read_ahead_keys(entries.iter().flat_map(|entry| layout::key_of_lease(entry)));
             for entry in &entries {
                 let key = layout::key_of_lease(entry).map_err(bad_value)?;
                 if planted(PlantedBug::LeaseKeysStay) && kind == ChangeKind::Expire {

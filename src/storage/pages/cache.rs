@@ -190,6 +190,15 @@ impl Cache {
         Some(PageView::Frame(unsafe { self.memory.frames.bytes((entry & ID_MASK) - 1) }))
     }
 
+    /// Returns whether a page with the number of `at` is in memory.
+    pub fn contains(&self, at: PageRef) -> bool {
+        if at.span > 1 {
+            return self.large.get(at.number).is_some();
+        }
+        let slot = self.table.get(at.number as usize);
+        slot.is_some_and(|slot| slot.load(Ordering::Relaxed) & ID_MASK != 0)
+    }
+
     /// Prefetches a cached page into the CPU cache: all of it, or only the part that a search reads first.
     pub fn prefetch(&self, at: PageRef, whole_page: bool) {
         let entry =

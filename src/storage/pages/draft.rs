@@ -212,6 +212,12 @@ impl Pages for Draft {
         self.pager.prefetch(at, whole_page);
     }
 
+    fn read_ahead(&self, at: PageRef) {
+        if !self.is_fresh(at) {
+            self.pager.read_ahead(at);
+        }
+    }
+
     fn damaged(&self, at: PageRef, expected: String, found: String) -> StorageError {
         self.pager.corruption_error(at, expected, found)
     }

@@ -18,6 +18,7 @@ use crate::storage::error::{LastCorruption, StorageError};
 use crate::storage::pages::cache::{Cache, Guard, PageView};
 use crate::storage::pages::freemap::MapPages;
 use crate::storage::pages::meta::META_PAGES;
+use crate::storage::pages::nonblocking;
 use crate::storage::pages::page::{self, MAX_PAGES, Page, PageKind, PageRef};
 
 /// The source of pages for the tree algorithms: a committed root or a transaction's draft.
@@ -27,6 +28,9 @@ pub trait Pages {
 
     /// Prefetches a cached page into the CPU cache: all of it, or only the part that a search reads first.
     fn prefetch(&self, at: PageRef, whole_page: bool);
+
+    /// Starts to read the node `at` from disk, unless it is cached, and does not wait for it.
+    fn read_ahead(&self, _at: PageRef) {}
 
     /// Returns a corruption error for the page `at`.
     fn damaged(&self, at: PageRef, expected: String, found: String) -> StorageError;
@@ -120,6 +124,10 @@ impl<P: Pages> Pages for &P {
         (**self).prefetch(at, whole_page);
     }
 
+    fn read_ahead(&self, at: PageRef) {
+        (**self).read_ahead(at);
+    }
+
     fn damaged(&self, at: PageRef, expected: String, found: String) -> StorageError {
         (**self).damaged(at, expected, found)
     }
@@ -181,7 +189,8 @@ impl Pager {
 
     /// Fills `bytes` with the page at `at` and verifies it.
     fn read_into(&self, at: PageRef, bytes: &mut [u8]) -> Result<(), StorageError> {
-        self.file.read_at(at.offset(), bytes).map_err(|source| match source.kind() {
+        let read = nonblocking::read_at(&*self.file, at.offset(), bytes);
+        read.map_err(|source| match source.kind() {
             io::ErrorKind::UnexpectedEof => {
                 self.corruption_error(at, at.to_string(), "the end of the file".into())
             }
@@ -284,6 +293,13 @@ impl Pages for Pager {
 
     fn prefetch(&self, at: PageRef, whole_page: bool) {
         self.cache.prefetch(at, whole_page);
+    }
+
+    fn read_ahead(&self, at: PageRef) {
+        let is_plausible = at.span <= MAX_NODE_PAGES && at.end() <= MAX_PAGES;
+        if is_plausible && !self.cache.contains(at) {
+            self.file.read_ahead(at.offset(), at.len_bytes() as u64);
+        }
     }
 
     fn damaged(&self, at: PageRef, expected: String, found: String) -> StorageError {

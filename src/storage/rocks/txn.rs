@@ -192,6 +192,9 @@ impl<'a> WriteTxn<'a> {
         Ok(())
     }
 
+    /// Does nothing: RocksDB has no equivalent.
+    pub(crate) fn read_ahead(&self, _: TreeId, _: &[&[u8]]) {}
+
     /// Sets a key. Returns whether it existed.
     pub fn put(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> Result<bool, StorageError> {
         self.put_parts(tree, key, &[], value)

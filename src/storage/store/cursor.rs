@@ -11,10 +11,13 @@
 //! [`Range::visit`] is the fast path: it borrows keys and values in place, leaf by leaf. The iterator copies each
 //! entry.
 
+mod path;
+
 use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
 
+use self::path::Path;
 use crate::storage::btree::node::{Node, Payload};
 use crate::storage::error::StorageError;
 use crate::storage::pages::cache::{Guard, pin};
@@ -289,141 +292,6 @@ impl<P: Pages> DoubleEndedIterator for Keys<P> {
     fn next_back(&mut self) -> Option<Self::Item> {
         let key = |entry: EntryRef<'_>| ControlFlow::Break(Bytes::copy_from_slice(entry.key));
         self.range.visit_back(key).transpose()
-    }
-}
-
-/// A position between two entries, as the path from the root to a leaf. In a branch, `slot` is the child on the path;
-/// in the leaf, it is the entry just after the position.
-struct Path {
-    steps: Vec<PathStep>,
-}
-
-#[derive(Clone, Copy)]
-struct PathStep {
-    at: PageRef,
-    slot: usize,
-    /// Number of cells in the node.
-    count: usize,
-    level: u8,
-}
-
-impl Path {
-    /// Returns the position at the bound `from`, for iteration from `end`.
-    fn seek(
-        pages: &impl Pages,
-        root: PageRef,
-        from: &Bound<Bytes>,
-        end: End,
-    ) -> Result<Path, StorageError> {
-        let guard = &pin();
-        let mut path = Path { steps: Vec::with_capacity(4) };
-        let key = match from {
-            Bound::Included(key) | Bound::Excluded(key) => Some(&key[..]),
-            Bound::Unbounded => None,
-        };
-        // An entry equal to an included bound must be ahead of the position in the direction of iteration.
-        let is_after_match = matches!(from, Bound::Included(_)) == (end == End::Back);
-        let mut at = root;
-        let mut page = pages.node(root, guard)?;
-        loop {
-            let node = Node::new(&page);
-            let slot = match key {
-                Some(key) if !node.is_leaf() => node.child_slot(key),
-                Some(key) => node
-                    .search(key)
-                    .map_or_else(|slot| slot, |slot| slot + usize::from(is_after_match)),
-                None => edge_slot(&node, end),
-            };
-            path.push(at, &node, slot);
-            if node.is_leaf() {
-                return Ok(path);
-            }
-            let level = node.level() - 1;
-            at = node.child(slot);
-            page = pages.child(at, level, guard)?;
-        }
-    }
-
-    fn push(&mut self, at: PageRef, node: &Node<'_>, slot: usize) {
-        self.steps.push(PathStep { at, slot, count: node.count(), level: node.level() });
-    }
-
-    /// Returns the leaf with the next entry, moving on if the current leaf is exhausted. Returns `None` at the end of
-    /// the tree.
-    fn seek_leaf(
-        &mut self,
-        pages: &impl Pages,
-        end: End,
-        guard: &Guard,
-    ) -> Result<Option<PageRef>, StorageError> {
-        loop {
-            let Some(step) = self.steps.last() else { return Ok(None) };
-            let has_more = match (end, step.level == 0) {
-                (End::Front, true) => step.slot < step.count,
-                (End::Front, false) => step.slot + 1 < step.count,
-                (End::Back, _) => step.slot > 0,
-            };
-            if !has_more {
-                self.steps.pop();
-                continue;
-            }
-            if step.level == 0 {
-                return Ok(Some(step.at));
-            }
-            self.descend(pages, end, guard)?;
-        }
-    }
-
-    /// Moves to the next child of the lowest branch on the path, and descends to its nearest leaf.
-    fn descend(&mut self, pages: &impl Pages, end: End, guard: &Guard) -> Result<(), StorageError> {
-        let branch = self.last_step();
-        match end {
-            End::Front => branch.slot += 1,
-            End::Back => branch.slot -= 1,
-        }
-        loop {
-            let PathStep { at, slot, level, .. } = *self.last_step();
-            if level == 0 {
-                return Ok(());
-            }
-            let child = Node::new(&pages.page(at, guard)?).child(slot);
-            let page = pages.child(child, level - 1, guard)?;
-            let node = Node::new(&page);
-            self.push(child, &node, edge_slot(&node, end));
-        }
-    }
-
-    /// Prefetches the next leaf into the CPU cache while the current one is read.
-    fn prefetch_next(
-        &self,
-        pages: &impl Pages,
-        end: End,
-        guard: &Guard,
-    ) -> Result<(), StorageError> {
-        let [.., branch, _] = &self.steps[..] else { return Ok(()) };
-        let next = match end {
-            End::Front => Some(branch.slot + 1).filter(|&slot| slot < branch.count),
-            End::Back => branch.slot.checked_sub(1),
-        };
-        if let Some(slot) = next {
-            let page = pages.page(branch.at, guard)?;
-            pages.prefetch(Node::new(&page).child(slot), true);
-        }
-        Ok(())
-    }
-
-    /// Returns the last step of the path, which is the lowest in the tree.
-    fn last_step(&mut self) -> &mut PathStep {
-        self.steps.last_mut().expect("the path is empty only after iteration has finished")
-    }
-}
-
-/// Returns the first slot of a path that enters `node` from `end`.
-fn edge_slot(node: &Node<'_>, end: End) -> usize {
-    match (end, node.is_leaf()) {
-        (End::Front, _) => 0,
-        (End::Back, true) => node.count(),
-        (End::Back, false) => node.count() - 1,
     }
 }
 

@@ -184,6 +184,10 @@ impl Pages for Snapshot {
         self.pager.prefetch(at, whole_page);
     }
 
+    fn read_ahead(&self, at: PageRef) {
+        self.pager.read_ahead(at);
+    }
+
     fn damaged(&self, at: PageRef, expected: String, found: String) -> StorageError {
         self.pager.corruption_error(at, expected, found)
     }

@@ -105,6 +105,15 @@ impl<'a> WriteTxn<'a> {
         btree::prefetch(&self.store.draft, self.tree(tree)?, keys)
     }
 
+    /// Starts the disk reads that writes to these keys will need, so that they overlap. A failed read is not reported
+    /// here, but by the write that needs the page.
+    pub(crate) fn read_ahead(&self, tree: TreeId, keys: &[&[u8]]) {
+        // A single key has nothing to overlap with.
+        if let ([_, _, ..], Ok(tree)) = (keys, self.tree(tree)) {
+            let _ = btree::read_ahead(&self.store.draft, tree, keys);
+        }
+    }
+
     /// Sets a key and returns whether it existed.
     pub fn put(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> Result<bool, StorageError> {
         self.put_parts(tree, key, &[], value)

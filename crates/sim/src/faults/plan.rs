@@ -26,6 +26,8 @@ pub enum Kind {
     /// All machines are cut off from each other.
     QuorumLoss,
     SlowDisk,
+    /// Reads of clients wait for the disk while the node continues.
+    SlowReads,
     ClockJump,
     ClockDrift,
     DiskFull,
@@ -42,7 +44,7 @@ pub enum Kind {
     RemoveAndRejoin,
 }
 
-const KINDS: [(Kind, &str); 29] = [
+const KINDS: [(Kind, &str); 30] = [
     (Kind::Crash, "power_cut"),
     (Kind::CrashAll, "power_cut_of_all"),
     (Kind::CrashInRecovery, "power_cut_in_recovery"),
@@ -59,6 +61,7 @@ const KINDS: [(Kind, &str); 29] = [
     (Kind::LongPause, "leader_hung"),
     (Kind::QuorumLoss, "quorum_lost"),
     (Kind::SlowDisk, "slow_disk"),
+    (Kind::SlowReads, "slow_reads"),
     (Kind::ClockJump, "clock_jump"),
     (Kind::ClockDrift, "clock_drift"),
     (Kind::DiskFull, "disk_full"),

@@ -24,7 +24,9 @@ impl World {
         let running = machines.get_mut(name)?.running.as_mut()?;
         let etcd = running.etcd.get_or_insert_with(|| {
             let (gateway, metrics) = (running.gateway.clone(), running.metrics.clone());
-            let frontend = Frontend::new(gateway, metrics, Options::default());
+            let (slow_reads, random) = (running.slow_reads.clone(), self.random.clone());
+            let frontend = Frontend::new(gateway, metrics, Options::default())
+                .with_simulated_reads(Arc::new(move || slow_reads.next_delay(&*random)));
             let options = EtcdOptions {
                 url: format!("http://{name}:2379"),
                 max_connections: usize::MAX,

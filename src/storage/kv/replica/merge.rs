@@ -39,6 +39,7 @@ impl Batch<'_> {
             return Ok(result);
         }
         result.is_done = true;
+        self.read_ahead_keys(records.iter().map(|record| record.key.as_bytes()));
         for window in records.chunks(PREFETCH_KEYS) {
             self.prefetch_keys(window.iter().map(|record| &record.key))?;
             for record in window {

@@ -1,0 +1,100 @@
+//! Reads of a pinned view that never make a worker wait for the disk.
+//!
+//! A worker serves many connections, so one slow page would delay them all. A read is therefore first tried on the
+//! worker, from memory only. If it needs the disk, it is repeated on a pool of threads, which also lets the disk work on
+//! many reads at once. The pool has no queue of its own: requests wait for a free thread while they hold their
+//! admission permit, which bounds their number.
+
+mod cursor;
+
+use std::panic::resume_unwind;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use tokio::runtime::{Builder, Runtime};
+use tokio::sync::Semaphore;
+use tokio::time::{sleep, timeout};
+
+pub(crate) use self::cursor::{BATCH_BYTES, BATCH_KEYS, Cursor};
+use crate::actors::messages::{RequestError, View, without_blocking};
+use crate::types::{Key, Record};
+
+/// The maximum number of threads that wait for the disk: a common depth of a device's queue.
+const POOL_THREADS: usize = 32;
+
+/// The threads of the process for blocking reads. They start on demand, and exit after a few idle seconds.
+static POOL: LazyLock<Runtime> = LazyLock::new(|| {
+    let mut builder = Builder::new_current_thread();
+    let pool = builder.max_blocking_threads(POOL_THREADS).thread_name("disk-read").build();
+    pool.expect("a runtime without drivers needs no resources")
+});
+
+static FREE_THREADS: Semaphore = Semaphore::const_new(POOL_THREADS);
+
+/// A simulated disk: returns the time that the next read waits, if any.
+pub type ReadDelay = Arc<dyn Fn() -> Option<Duration> + Send + Sync>;
+
+/// The executor of a front end's reads.
+#[derive(Clone)]
+pub(crate) struct Reads {
+    /// The time limit of one wait for the disk.
+    timeout: Duration,
+    /// Set in a simulation, which has no threads.
+    simulated: Option<ReadDelay>,
+}
+
+impl Reads {
+    pub fn new(timeout: Duration, simulated: Option<ReadDelay>) -> Reads {
+        Reads { timeout, simulated }
+    }
+
+    /// Returns the record of `key`.
+    pub async fn get(
+        &self,
+        view: &Arc<dyn View>,
+        key: &Key,
+    ) -> Result<Option<Record>, RequestError> {
+        self.run(view, key, |view, key| view.get(key)).await
+    }
+
+    /// Returns `read(view, input)`. `read` may be called twice, so it must have no side effects.
+    ///
+    /// # Errors
+    /// Fails as `read` does, or with `TimedOut` if the disk does not respond.
+    pub async fn run<I: Clone + Send + Sync + 'static, T: Send + 'static>(
+        &self,
+        view: &Arc<dyn View>,
+        input: &I,
+        read: fn(&dyn View, &I) -> Result<T, RequestError>,
+    ) -> Result<T, RequestError> {
+        if self.simulated.is_none()
+            && let Some(result) = without_blocking(|| read(&**view, input))
+        {
+            return result;
+        }
+        // The job owns a pin. If the request is dropped meanwhile, the pages must still not be reused.
+        let (view, input) = (view.clone(), input.clone());
+        // Boxed, so that the future of a cached read stays small.
+        let finished = Box::pin(timeout(self.timeout, self.block(move || read(&*view, &input))));
+        finished.await.unwrap_or_else(|_| {
+            Err(RequestError::TimedOut { waiting_for: "a read from this node's disk".into() })
+        })
+    }
+
+    /// Runs a job that may wait for the disk.
+    async fn block<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> T {
+        if let Some(next_delay) = &self.simulated {
+            if let Some(delay) = next_delay() {
+                sleep(delay).await;
+            }
+            return job();
+        }
+        let thread = FREE_THREADS.acquire().await.expect("the semaphore is never closed");
+        let running = POOL.spawn_blocking(move || {
+            let _thread = thread;
+            job()
+        });
+        // The pool never shuts down, so the only failure is a panic.
+        running.await.unwrap_or_else(|error| resume_unwind(error.into_panic()))
+    }
+}

@@ -1,0 +1,98 @@
+//! A scan that reads its range in batches. Between batches it keeps only the remaining range, so each batch can run on
+//! the worker or on the pool.
+
+use std::sync::Arc;
+use std::vec;
+
+use super::Reads;
+use crate::actors::messages::{RequestError, View};
+use crate::types::{Key, KeyRange, Record};
+
+/// The limits of one batch: its number of keys, and the bytes of keys and values at which it ends.
+pub const BATCH_KEYS: usize = 256;
+pub const BATCH_BYTES: usize = 64 * 1024;
+
+type Entry = Result<(Key, Record), RequestError>;
+
+/// The records of a range, in the order of [`View::scan`]. It stops after the first error.
+pub struct Cursor {
+    reads: Reads,
+    view: Arc<dyn View>,
+    next: BatchQuery,
+    batch: vec::IntoIter<Entry>,
+    is_last_batch: bool,
+}
+
+#[derive(Clone)]
+struct BatchQuery {
+    range: KeyRange,
+    reverse: bool,
+    keys_only: bool,
+    max_keys: usize,
+}
+
+impl Reads {
+    /// Starts a scan whose caller expects to take `expected_keys` records. The first batch reads no more than that, and
+    /// later ones grow gradually.
+    pub fn scan(
+        &self,
+        view: &Arc<dyn View>,
+        range: &KeyRange,
+        reverse: bool,
+        keys_only: bool,
+        expected_keys: usize,
+    ) -> Cursor {
+        let max_keys = expected_keys.clamp(1, BATCH_KEYS);
+        Cursor {
+            reads: self.clone(),
+            view: view.clone(),
+            next: BatchQuery { range: range.clone(), reverse, keys_only, max_keys },
+            batch: Vec::new().into_iter(),
+            is_last_batch: range.is_empty(),
+        }
+    }
+}
+
+impl Cursor {
+    pub async fn next(&mut self) -> Option<Entry> {
+        if self.is_between_batches() {
+            self.read_batch().await;
+        }
+        self.batch.next()
+    }
+
+    /// Returns whether the current batch is used up while more may follow. The caller should then yield to other tasks.
+    pub fn is_between_batches(&self) -> bool {
+        self.batch.len() == 0 && !self.is_last_batch
+    }
+
+    async fn read_batch(&mut self) {
+        let read = self.reads.run(&self.view, &self.next, |view, query| Ok(query.read(view))).await;
+        let (batch, is_full) = read.unwrap_or_else(|error| (vec![Err(error)], false));
+        if let (true, Some(Ok((last, _)))) = (is_full, batch.last()) {
+            self.next.range.advance_past(last, self.next.reverse);
+            self.next.max_keys = (2 * self.next.max_keys).min(BATCH_KEYS);
+        }
+        self.is_last_batch = !is_full || self.next.range.is_empty();
+        self.batch = batch.into_iter();
+    }
+}
+
+impl BatchQuery {
+    /// Returns a batch, and whether it ended at a limit. An error is the last entry, so that a caller that stops before
+    /// it does not fail.
+    fn read(&self, view: &dyn View) -> (Vec<Entry>, bool) {
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        for entry in view.scan(&self.range, self.reverse, self.keys_only) {
+            let entry_bytes =
+                entry.as_ref().map(|(key, record)| key.as_bytes().len() + record.value.len()).ok();
+            batch.push(entry);
+            let Some(entry_bytes) = entry_bytes else { break };
+            bytes += entry_bytes;
+            if batch.len() >= self.max_keys || bytes >= BATCH_BYTES {
+                return (batch, true);
+            }
+        }
+        (batch, false)
+    }
+}
