@@ -42,13 +42,16 @@ pub struct NdjsonStream {
     source: Arc<Mutex<Source>>,
     /// The scan between chunks. `None` while `reading` has it.
     scan: Option<ChunkedScan>,
-    reading: Option<LocalBoxFuture<'static, (ChunkedScan, Result<Vec<u8>, Problem>)>>,
+    reading: Option<ChunkRead>,
     has_yielded: bool,
     state: State,
     /// Resolves when the client's read permission is revoked.
     revoked: LocalBoxFuture<'static, RequestError>,
     _permit: Permit,
 }
+
+/// The read of one chunk. It returns the scan together with the result.
+type ChunkRead = LocalBoxFuture<'static, (ChunkedScan, Result<Vec<u8>, Problem>)>;
 
 /// The position of a scan.
 struct ChunkedScan {
