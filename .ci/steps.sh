@@ -130,6 +130,7 @@ step_tool_tests() {
                 # The step `s3` runs these.
                 weed | rclone) continue 2 ;;
                 root) may_mount && continue ;;
+                fuse) [[ -c /dev/fuse ]] && { : </dev/fuse; } 2>/dev/null && continue ;;
                 *) is_installed "$program" && continue ;;
             esac
             note_skipped "$name needs $program"

@@ -26,7 +26,7 @@ pub struct Cli {
 pub enum Command {
     /// Compare the storage engine with other engines on the same keys
     Storage(StorageArgs),
-    /// Measure a cluster under closed-loop clients, optionally against another system
+    /// Measure a cluster under load, optionally against another system
     Cluster(ClusterArgs),
     /// Measure background workloads and their effect on writing clients
     Beside(BesideArgs),

@@ -16,6 +16,7 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use clap::Args;
+use serde::Serialize;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::cluster::args::{RunArgs, System};
@@ -56,13 +57,30 @@ pub struct KvsArgs {
     pub run: RunArgs,
 }
 
-/// The rows of the result table so far.
-struct ResultTable(Vec<Vec<String>>);
+/// The results so far.
+#[derive(Default, Serialize)]
+struct ResultTable {
+    results: Vec<Row>,
+}
+
+#[derive(Serialize)]
+struct Row {
+    work: String,
+    unit: String,
+    value: f64,
+}
 
 impl ResultTable {
     fn add(&mut self, label: &str, unit: &str, value: f64) {
         eprintln!("{label}: {} {unit}", format_number(value));
-        self.0.push(vec![label.into(), unit.into(), format_number(value)]);
+        self.results.push(Row { work: label.into(), unit: unit.into(), value });
+    }
+
+    fn table(&self) -> String {
+        let mut rows = vec![vec!["measurement".into(), "unit".into(), "kvs".into()]];
+        let cells = |row: &Row| vec![row.work.clone(), row.unit.clone(), format_number(row.value)];
+        rows.extend(self.results.iter().map(cells));
+        render(&rows)
     }
 
     fn add_latencies(&mut self, label: &str, ms: &[f64]) {
@@ -77,7 +95,7 @@ pub fn run(args: &KvsArgs) -> Result<(), ClusterError> {
 
 async fn measure(args: &KvsArgs) -> Result<(), ClusterError> {
     let dir = create_temp_dir(&args.run)?;
-    let mut results = ResultTable(vec![vec!["measurement".into(), "unit".into(), "kvs".into()]]);
+    let mut results = ResultTable::default();
     {
         let small_cluster = start(3, dir.path()).await?;
         results
@@ -109,7 +127,10 @@ async fn measure(args: &KvsArgs) -> Result<(), ClusterError> {
     );
     let resident = mean_resident_bytes(&large_cluster.processes)? as f64 / 1e6;
     results.add("idle, memory of a node", "MB", resident);
-    println!("{}", render(&results.0));
+    println!("{}", results.table());
+    if args.run.json {
+        println!("{}", serde_json::json!(results));
+    }
     Ok(())
 }
 

@@ -145,6 +145,46 @@ fn cluster_is_started_measured_verified_and_removed() {
     }
 }
 
+/// Runs a cluster benchmark, and returns ConureDB's results.
+fn measure(arguments: &[&str]) -> Value {
+    let dir = tempfile::tempdir().unwrap();
+    let output = cluster(dir.path(), arguments).arg("--json").output();
+    let output = output.expect("the binary should start");
+    assert!(output.status.success(), "{}", text(&output.stderr));
+    assert_eq!(dir.path().read_dir().unwrap().count(), 0, "files are left behind");
+    let last = text(&output.stdout).lines().last().unwrap();
+    serde_json::from_str::<Value>(last).unwrap()["results"][0].take()
+}
+
+#[test]
+fn open_loop_sends_no_more_than_its_rate() {
+    with_growing_timeout_blocking(Duration::from_secs(1), |duration| {
+        let seconds = format!("--seconds={}", duration.as_secs());
+        let row = measure(&["--nodes=1", "--keys=100", "--rate=20", "--warmup=0", &seconds]);
+        let rate = row["throughput_per_s"].as_f64().unwrap();
+        assert!(rate <= 22.0, "{row}");
+        too_slow_if(rate < 15.0, "requests at a fixed rate")
+    });
+}
+
+#[test]
+fn commit_takes_at_least_the_round_trip_between_nodes() {
+    let row = measure(&["--rtt-ms=20", "--clients=1", "--keys=10", "--ops=10"]);
+    assert!(row["p50_us"].as_f64().unwrap() >= 20_000.0, "{row}");
+}
+
+#[test]
+#[ignore = "needs root fuse"]
+fn slow_disk_delays_syncs_and_cold_reads() {
+    let row = measure(&["--nodes=1", "--sync-ms=20", "--clients=1", "--keys=10", "--ops=10"]);
+    assert!(row["p50_us"].as_f64().unwrap() >= 20_000.0, "{row}");
+
+    let cold = ["--sync-ms=0", "--read-ms=20", "--set=storage.cache_bytes=8MiB", "--op=get"];
+    let load = ["--nodes=1", "--keys=2000", "--value-bytes=16000", "--clients=4", "--ops=100"];
+    let row = measure(&[&cold[..], &load].concat());
+    assert!(row["p99_us"].as_f64().unwrap() >= 20_000.0, "{row}");
+}
+
 #[test]
 #[ignore = "long: starts eight nodes"]
 fn secured_clusters_alternate_with_a_plain_one() {
@@ -322,6 +362,9 @@ fn invalid_runs_fail_with_a_reason() {
         (&["--via=grpc", "--vs=tls"], 2, "--via grpc supports only --vs etcd"),
         (&["--vs=floor", "--op=get"], 2, "--vs floor requires --op put --clients 1"),
         (&["--vs=tls", "--twin=conure-db"], 2, "--twin requires --vs twin"),
+        (&["--vs=kvs", "--rtt-ms=1"], 2, "--rtt-ms does not support"),
+        (&["--sync-ms=1", &dead_target], 2, "cannot slow down running nodes"),
+        (&["--rate=1", "--max-p99-ms=1"], 2, "cannot be used with"),
         (&["--via=grpc", &dead_target], 1, "refused"),
     ] {
         let mut command = cluster(dir.path(), arguments);

@@ -22,7 +22,7 @@ pub struct Cli {
 
 #[derive(Subcommand)]
 pub enum Command {
-    /// Measures write downtime when the leader is killed, is terminated, or transfers leadership
+    /// Measures write downtime when the leader is killed, hangs, is terminated, or transfers leadership
     Failover(FailoverArgs),
     /// Counts spurious elections under CPU load, without faults
     Calm(CalmArgs),
@@ -87,7 +87,7 @@ impl SoakArgs {
 
 #[derive(Args)]
 pub struct FailoverArgs {
-    /// Number of leader changes of each kind: kill, termination and transfer
+    /// Number of leader changes of each kind: kill, hang, termination and transfer
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub kills: u32,
     /// MiB of values in the leader's memory when it is killed; the kernel frees them before it closes the connections

@@ -1,10 +1,10 @@
-//! Measurement of write downtime when the leader is killed, receives SIGTERM, or transfers leadership.
+//! Measurement of write downtime when the leader is killed, hangs, receives SIGTERM, or transfers leadership.
 //!
 //! The nodes run with their default settings. Each follower has a client that writes continuously, one write at a time
 //! and without retries. For a kill, the result is the time until every surviving node has acknowledged a write that was
-//! sent after the kill. For the other two cases, it is the highest write latency.
+//! sent after the kill. For the other cases, it is the highest write latency.
 //!
-//! Any result other than 200 counts as an error. Writes that are in flight when the leader is killed have an unknown
+//! Any result other than 200 counts as an error. Writes that are in flight when the leader fails may have an unknown
 //! outcome, so errors are tolerated there. In the other cases a leader change must be invisible to a follower's client,
 //! and an error fails the run.
 
@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use conure_harness::{DEFAULT_TIMEOUT, until};
 use reqwest::Method;
+use rustix::process::Signal;
 use serde::Serialize;
 use serde_json::json;
 use tokio::task::JoinSet;
@@ -45,19 +46,21 @@ struct Summary {
 #[derive(Clone, Copy)]
 enum LeaderChange {
     Kill,
+    Hang,
     Terminate,
     Transfer,
 }
 
 impl LeaderChange {
-    const ALL: [(LeaderChange, &'static str); 3] = [
+    const ALL: [(LeaderChange, &'static str); 4] = [
         (LeaderChange::Kill, "kills"),
+        (LeaderChange::Hang, "hangs"),
         (LeaderChange::Terminate, "terminations"),
         (LeaderChange::Transfer, "transfers"),
     ];
 }
 
-/// Runs the measurement. Returns whether there were no client errors, except after kills.
+/// Runs the measurement. Returns whether there were no client errors, except after kills and hangs.
 pub async fn run(common: &CommonArgs, args: &FailoverArgs) -> Result<bool, Failure> {
     let count = usize::from(common.nodes);
     let flags: &[&str] = if args.lease { &[LEASE_FLAG] } else { &[] };
@@ -83,7 +86,7 @@ pub async fn run(common: &CommonArgs, args: &FailoverArgs) -> Result<bool, Failu
             "{:>3} {name:<12}  write downtime {:6.0} ms (median), {:6.0} ms (max); {} client errors",
             summary.count, summary.median_ms, summary.max_ms, summary.errors
         );
-        if !matches!(change, LeaderChange::Kill) {
+        if !matches!(change, LeaderChange::Kill | LeaderChange::Hang) {
             errors += failed;
         }
         results.insert(name.to_owned(), json!(summary));
@@ -124,6 +127,7 @@ async fn measure_once(fleet: &mut Fleet, change: LeaderChange) -> Result<(Durati
     let changed_at = Instant::now();
     match change {
         LeaderChange::Kill => fleet.nodes[leader].kill()?,
+        LeaderChange::Hang => fleet.nodes[leader].signal(Signal::STOP)?,
         LeaderChange::Terminate => drop(fleet.nodes[leader].terminate().await?),
         LeaderChange::Transfer => {
             let url = format!("{}/transfer", fleet.nodes[leader].url());
@@ -148,6 +152,9 @@ async fn measure_once(fleet: &mut Fleet, change: LeaderChange) -> Result<(Durati
             _ => writes.iter().map(|write| write.completed_at - write.sent_at).max(),
         };
         downtime = downtime.max(waited.ok_or("a client completed no write")?);
+    }
+    if matches!(change, LeaderChange::Hang) {
+        fleet.nodes[leader].signal(Signal::CONT)?;
     }
     if !fleet.nodes[leader].is_running() {
         fleet.start(leader).await?;

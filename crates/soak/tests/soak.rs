@@ -53,11 +53,11 @@ fn real_cluster_keeps_its_guarantees_under_faults() {
 }
 
 #[test]
-#[ignore = "long: six failovers of real nodes"]
-fn failover_is_measured_in_all_three_ways() {
+#[ignore = "long: eight failovers of real nodes"]
+fn failover_is_measured_for_every_kind() {
     for flags in [&[][..], &["--resident-mib=2", "--lease"]] {
         let results = last_line(&soak(&[&["failover", "--kills=1", "--json"], flags].concat()));
-        for kind in ["kills", "terminations", "transfers"] {
+        for kind in ["kills", "hangs", "terminations", "transfers"] {
             let summary = &results["failover"][kind];
             assert_eq!(summary["count"], 1, "{results}");
             assert!(summary["median_ms"].as_f64().is_some_and(|ms| ms > 0.0), "{results}");

@@ -25,7 +25,7 @@ use std::rc::Rc;
 use self::args::BesideArgs;
 use self::report::{Comparison, Report};
 use self::workloads::BackgroundWorkload;
-use crate::cluster::args::{ClusterArgs, Dist, Op, System, Via};
+use crate::cluster::args::{Arrivals, ClusterArgs, Delays, Dist, Op, System, Via};
 use crate::cluster::client::RunningSystem;
 use crate::cluster::error::ClusterError;
 use crate::cluster::keys::Keys;
@@ -97,6 +97,9 @@ impl BesideArgs {
             vs: None,
             twin: None,
             target: Vec::new(),
+            settings: Vec::new(),
+            arrivals: Arrivals::default(),
+            delays: Delays::default(),
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 
@@ -64,8 +65,48 @@ pub struct ClusterArgs {
     /// etcd
     #[arg(long, value_name = "URL", num_args = 1.., conflicts_with = "nodes")]
     pub target: Vec<String>,
+    /// Setting of the ConureDB nodes (repeatable)
+    #[arg(long = "set", value_name = "KEY=VALUE", conflicts_with = "target")]
+    pub settings: Vec<String>,
+    #[command(flatten)]
+    pub arrivals: Arrivals,
+    #[command(flatten)]
+    pub delays: Delays,
     #[command(flatten)]
     pub run: RunArgs,
+}
+
+/// The options of an open loop, in which requests arrive regardless of responses.
+#[derive(Args, Clone, Copy, Default)]
+#[group(multiple = false, conflicts_with = "ops")]
+pub struct Arrivals {
+    /// Send this many requests per second, and count latency from the intended send time
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    pub rate: Option<u32>,
+    /// Find the highest --rate at which p99 stays under this many milliseconds
+    #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    pub max_p99_ms: Option<u32>,
+}
+
+/// The simulated network and disk.
+#[derive(Args, Clone, Copy, Default)]
+pub struct Delays {
+    /// Round-trip time between nodes, in milliseconds
+    #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u64).range(..=1_000))]
+    pub rtt_ms: Option<u64>,
+    /// Duration of each fsync, in milliseconds; needs FUSE
+    #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u64).range(..=1_000))]
+    pub sync_ms: Option<u64>,
+    /// Duration of each disk read, in milliseconds; the page cache is emptied before each round
+    #[arg(long, value_name = "MS", requires = "sync_ms",
+          value_parser = clap::value_parser!(u64).range(..=1_000))]
+    pub read_ms: Option<u64>,
+}
+
+impl Delays {
+    pub fn round_trip(&self) -> Duration {
+        Duration::from_millis(self.rtt_ms.unwrap_or(0))
+    }
 }
 
 /// The options that all cluster benchmarks share.

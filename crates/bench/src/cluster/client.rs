@@ -27,38 +27,41 @@ impl RunningSystem {
     ) -> Result<RunningSystem, ClusterError> {
         let (count, dir) = (usize::from(args.nodes), &dir.join(system.name()));
         std::fs::create_dir_all(dir).map_err(ClusterError::io("create a directory"))?;
+        let round_trip = args.delays.round_trip();
+        let start_program = async |program: &Path, via, setting: Option<String>| {
+            let settings: Vec<&str> =
+                args.settings.iter().chain(&setting).map(AsRef::as_ref).collect();
+            conure::start_program(program, count, dir, via, &settings, round_trip).await
+        };
+        let start = async |via, setting| start_program(&conure::program()?, via, setting).await;
         let nodes = match system {
             System::Conure if !args.target.is_empty() => {
                 conure::attach(&args.target, args.via).await?
             }
-            System::Conure => conure::start(count, dir, args.via, &[]).await?,
-            System::Twin => {
-                let program = match &args.twin {
-                    // The nodes have another working directory, so the path must be absolute.
-                    Some(file) => file
-                        .canonicalize()
-                        .map_err(ClusterError::io("find the binary given in --twin"))?,
-                    None => conure::program()?,
-                };
-                conure::start_program(&program, count, dir, args.via, &[]).await?
+            System::Twin if let Some(file) = &args.twin => {
+                // The nodes have another working directory, so the path must be absolute.
+                let program = file.canonicalize();
+                let program =
+                    program.map_err(ClusterError::io("find the binary given in --twin"))?;
+                start_program(&program, args.via, None).await?
             }
+            System::Conure | System::Twin => start(args.via, None).await?,
             System::Backup => {
                 let location = dir.join("backup");
                 std::fs::create_dir_all(&location)
                     .map_err(ClusterError::io("create a directory"))?;
-                conure::start(count, dir, args.via, &[&format!("backup_to={}", location.display())])
-                    .await?
+                start(args.via, Some(format!("backup_to={}", location.display()))).await?
             }
             System::Encrypted => {
                 let key = format!("encryption_key_command=echo {}", "a".repeat(64));
-                conure::start(count, dir, args.via, &[&key]).await?
+                start(args.via, Some(key)).await?
             }
-            System::Tls => conure::start(count, dir, Via::Https, &[]).await?,
+            System::Tls => start(Via::Https, None).await?,
             System::TokenAuth | System::AuthUnderPasswordGuessing => {
-                security::enable_auth(conure::start(count, dir, Via::Http, &[]).await?).await?
+                security::enable_auth(start(Via::Http, None).await?).await?
             }
             System::Kvs => kvs::start(count, dir).await?,
-            System::Etcd => etcd::start(count, dir).await?,
+            System::Etcd => etcd::start(count, dir, round_trip).await?,
             System::Floor => floor::start(count, dir).await?,
         };
         Ok(RunningSystem { system, nodes })

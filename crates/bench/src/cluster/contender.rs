@@ -15,6 +15,7 @@ use super::client::{Client, RunningSystem};
 use super::error::ClusterError;
 use super::guessers::PasswordGuessers;
 use super::keys::Keys;
+use super::probes::Probes;
 use super::round;
 use super::window::Measurement;
 use crate::data::Rng;
@@ -36,7 +37,7 @@ pub struct Contender {
 }
 
 impl Contender {
-    /// Starts the system's nodes in `dir`, and loads the keys if the workload reads.
+    /// Starts the system's nodes in `dir`, and loads the keys if the workload reads them or needs cold data.
     pub async fn start(
         system: System,
         args: &ClusterArgs,
@@ -47,7 +48,7 @@ impl Contender {
         let started_empty = args.target.is_empty() || system != System::Conure;
         let keys = Rc::new(Keys::new(args.keys, args.value_bytes, args.run.seed, started_empty));
         let mut rng = Rng::new(args.run.seed, 0);
-        if args.op.reads() {
+        if args.op.reads() || args.delays.read_ms.is_some() {
             eprintln!("{system}: loading {} keys", args.keys);
             round::load(&running, &keys).await?;
         }
@@ -58,10 +59,12 @@ impl Contender {
         Ok(Contender { running, keys, rng, idle_clients: None, last_verified: Instant::now() })
     }
 
+    /// Runs a round at this arrival rate, or in a closed loop.
     pub async fn round(
         &mut self,
         args: &ClusterArgs,
         number: u32,
+        rate: Option<f64>,
     ) -> Result<Measurement, ClusterError> {
         let (running, keys) = (&self.running, &self.keys);
         let clients =
@@ -75,7 +78,19 @@ impl Contender {
             }
             _ => None,
         };
-        let (measurement, clients) = round::run_with(clients, running, keys, args, number).await?;
+        let load = round::run_with(clients, running, keys, args, number, rate);
+        let (measurement, clients) = match args.delays.read_ms {
+            None => load.await?,
+            Some(_) => {
+                let mut probes = Probes::connect(running).await?;
+                let (measurement, clients) = tokio::select! {
+                    finished = load => finished?,
+                    error = probes.run(running) => return Err(error),
+                };
+                let (cached_get_p50_us, livez_p50_us) = probes.medians();
+                (Measurement { cached_get_p50_us, livez_p50_us, ..measurement }, clients)
+            }
+        };
         guessers.map_or(Ok(()), PasswordGuessers::finish)?;
         self.idle_clients = args.rest.is_none().then(|| (clients, Instant::now()));
         if self.last_verified.elapsed() >= VERIFY_INTERVAL || number + 1 == args.rounds {

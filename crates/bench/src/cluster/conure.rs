@@ -2,6 +2,7 @@
 //! running.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use serde_json::Value;
 
@@ -9,7 +10,7 @@ use super::args::{System, Via};
 use super::error::{ClientError, ClusterError};
 use super::http::HttpClient;
 use super::process::{Process, free_ports, wait_ready};
-use super::{etcd, grpc, security};
+use super::{etcd, grpc, security, slow_link};
 
 /// The processes of a cluster and their client addresses, the leader's address first.
 pub struct Nodes {
@@ -24,16 +25,17 @@ pub async fn start(
     via: Via,
     settings: &[&str],
 ) -> Result<Nodes, ClusterError> {
-    start_program(&program()?, count, dir, via, settings).await
+    start_program(&program()?, count, dir, via, settings, Duration::ZERO).await
 }
 
-/// Starts a cluster like `start`, with the given `conure-db` binary.
+/// Starts a cluster like `start`, with the given `conure-db` binary and round-trip time between its nodes.
 pub async fn start_program(
     program: &Path,
     count: usize,
     dir: &Path,
     via: Via,
     settings: &[&str],
+    round_trip: Duration,
 ) -> Result<Nodes, ClusterError> {
     let ports = free_ports(4 * count)?;
     let [raft_ports, http_ports, https_ports, etcd_ports] =
@@ -47,6 +49,8 @@ pub async fn start_program(
         let seed = (index > 0).then_some(&*seed);
         let name = names[index].clone();
         let mut extra_flags = vec![format!("--etcd-addr=127.0.0.1:{}", etcd_ports[index])];
+        let advertised = slow_link::advertised_port(*raft, round_trip)?;
+        extra_flags.push(format!("--raft-advertise-addr=127.0.0.1:{advertised}"));
         extra_flags.extend(settings.iter().map(|setting| format!("--set={setting}")));
         if let Some(certs_dir) = &certificates {
             let (host, port) = (security::HOST, https_ports[index]);
@@ -190,6 +194,6 @@ async fn leader_first(mut addresses: Vec<String>) -> Result<Vec<String>, Cluster
 
 /// Returns the error for running nodes among which no leader was found.
 fn no_leader(reason: String) -> ClusterError {
-    let (system, waited) = (System::Conure, std::time::Duration::ZERO);
+    let (system, waited) = (System::Conure, Duration::ZERO);
     ClusterError::NotReady { system, waited, reason, log_tail: String::new() }
 }

@@ -11,6 +11,7 @@ use super::conure::Nodes;
 use super::error::ClusterError;
 use super::grpc::{Connection, SCHEME};
 use super::process::{Process, free_ports, wait_ready};
+use super::slow_link;
 
 /// The timeout of a status request.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -18,14 +19,16 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 /// The backend quota. etcd refuses writes beyond it, and the default is only 2 GiB.
 const QUOTA_BYTES: u64 = 64 << 30;
 
-/// Starts a cluster of `count` nodes.
-pub async fn start(count: usize, dir: &Path) -> Result<Nodes, ClusterError> {
+/// Starts a cluster of `count` nodes with this round-trip time between them.
+pub async fn start(count: usize, dir: &Path, round_trip: Duration) -> Result<Nodes, ClusterError> {
     let program = program()?;
     let ports = free_ports(2 * count)?;
     let (peer_ports, client_ports) = ports.split_at(count);
     let name = |index: usize| format!("etcd{}", index + 1);
     let url = |port: u16| format!("http://127.0.0.1:{port}");
-    let members: Vec<String> = peer_ports
+    let advertised = peer_ports.iter().map(|port| slow_link::advertised_port(*port, round_trip));
+    let advertised: Vec<u16> = advertised.collect::<Result<_, _>>()?;
+    let members: Vec<String> = advertised
         .iter()
         .enumerate()
         .map(|(index, port)| format!("{}={}", name(index), url(*port)))
@@ -37,7 +40,7 @@ pub async fn start(count: usize, dir: &Path) -> Result<Nodes, ClusterError> {
             ("name", name.clone()),
             ("data-dir", dir.join(&name).display().to_string()),
             ("listen-peer-urls", url(*peer)),
-            ("initial-advertise-peer-urls", url(*peer)),
+            ("initial-advertise-peer-urls", url(advertised[index])),
             ("listen-client-urls", url(*client)),
             ("advertise-client-urls", url(*client)),
             ("initial-cluster", members.join(",")),

@@ -1,4 +1,4 @@
-//! `conure-bench cluster`: clusters of real processes on a real disk, under closed-loop clients.
+//! `conure-bench cluster`: clusters of real processes on a real disk, under closed-loop or open-loop clients.
 //!
 //! The nodes of all systems run on this machine for the whole run. The systems alternate in each round, in rotating
 //! order. The latest value of every key is known, so every read is verified, and between rounds a sample is read at
@@ -7,7 +7,12 @@
 //! ```text
 //! args       the flags
 //! contender  the state of one system under test across rounds
-//! round      one round of closed-loop clients
+//! round      one round of clients
+//! capacity   the search for the highest rate within a latency limit
+//! probes     requests for cached data beside the load
+//! slow_link  a proxy that delays the traffic between nodes
+//! slow_disk  a file system that delays syncs and reads
+//! delay      the delay line of both
 //! window     the measurement window of a round
 //! keys       the choice of keys, and their expected values
 //! client     a running system, and a client for any system
@@ -27,9 +32,11 @@
 //! compressible values.
 
 pub mod args;
+mod capacity;
 pub mod client;
 mod contender;
 pub mod conure;
+mod delay;
 pub mod error;
 pub mod etcd;
 pub mod floor;
@@ -38,11 +45,16 @@ mod guessers;
 pub mod http;
 pub mod keys;
 pub mod kvs;
+mod probes;
 pub mod process;
 pub mod report;
 pub mod round;
 pub mod security;
+mod slow_disk;
+mod slow_link;
 pub mod window;
+
+use std::time::Duration;
 
 use tempfile::TempDir;
 use tokio::signal::unix::{SignalKind, signal};
@@ -52,6 +64,7 @@ use self::args::{ClusterArgs, Op, Peer, RunArgs, Via};
 use self::contender::Contender;
 use self::error::ClusterError;
 use self::report::Report;
+use self::slow_disk::SlowDisk;
 
 /// Runs the rounds and prints the results.
 pub fn run(args: &ClusterArgs) -> Result<(), ClusterError> {
@@ -70,6 +83,18 @@ pub fn run(args: &ClusterArgs) -> Result<(), ClusterError> {
     }
     if args.vs == Some(Peer::Floor) && (args.op, args.clients) != (Op::Put, 1) {
         let reason = "--vs floor requires --op put --clients 1, because a floor node fsyncs each put separately";
+        return Err(ClusterError::Usage { reason });
+    }
+    let has_own_links = matches!(args.vs, Some(Peer::Kvs | Peer::Floor));
+    if args.delays.rtt_ms.is_some() && has_own_links {
+        return Err(ClusterError::Usage {
+            reason: "--rtt-ms does not support --vs kvs or --vs floor",
+        });
+    }
+    if args.delays.rtt_ms.or(args.delays.sync_ms).is_some()
+        && args.target.iter().any(|it| it != "etcd")
+    {
+        let reason = "--rtt-ms and --sync-ms cannot slow down running nodes; omit --target";
         return Err(ClusterError::Usage { reason });
     }
     run_single_threaded(measure(args))
@@ -109,14 +134,23 @@ async fn measure(args: &ClusterArgs) -> Result<(), ClusterError> {
     let systems = args.systems();
     // Declared before the nodes, so that it is removed after they are killed.
     let dir = create_temp_dir(&args.run)?;
+    let read = Duration::from_millis(args.delays.read_ms.unwrap_or(0));
+    let mount = |ms| SlowDisk::mount(dir.path(), Duration::from_millis(ms), read);
+    let disk = args.delays.sync_ms.map(mount).transpose()?;
+    let path = disk.as_ref().map_or(dir.path(), SlowDisk::path);
+    let cold_disk = disk.as_ref().filter(|_| args.delays.read_ms.is_some());
     let mut contenders = Vec::new();
     for &system in &systems {
-        contenders.push(Contender::start(system, args, dir.path()).await?);
+        contenders.push(Contender::start(system, args, path).await?);
     }
     let mut report = Report::new(&systems)?;
     for number in 0..args.rounds {
         for contender in &mut contenders {
-            let measurement = contender.round(args, number).await?;
+            let run = async |rate| {
+                cold_disk.map_or(Ok(()), SlowDisk::empty_page_cache)?;
+                contender.round(args, number, rate).await
+            };
+            let measurement = capacity::measure(args.arrivals, run).await?;
             report.record(number, args.rounds, contender.running.system, measurement);
         }
         contenders.rotate_left(1);

@@ -105,6 +105,17 @@ impl Process {
             .map_err(ClusterError::io("read a node's CPU time from /proc"))
     }
 
+    /// Returns the CPU time by thread name, as of the last call of [`Process::cpu`].
+    pub fn cpu_by_thread(&self) -> BTreeMap<String, Duration> {
+        let mut times = BTreeMap::new();
+        for (path, time) in self.cpu.0.borrow().iter() {
+            if let Ok(name) = fs::read_to_string(path.with_file_name("comm")) {
+                *times.entry(name.trim().to_owned()).or_default() += *time;
+            }
+        }
+        times
+    }
+
     /// Returns its resident set size.
     pub fn resident_bytes(&self) -> Result<u64, ClusterError> {
         Ok(memory::parse(&self.read_proc("status")?, "VmRSS:").unwrap_or(0))

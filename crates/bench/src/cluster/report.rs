@@ -2,6 +2,8 @@
 //!
 //! A ratio is the median of the per-round ratios: see [`crate::results`].
 
+use std::collections::BTreeMap;
+
 use serde::Serialize;
 
 use super::args::System;
@@ -22,7 +24,7 @@ struct Metric {
     ratio: Option<(&'static str, bool)>,
 }
 
-const METRICS: [Metric; 8] = [
+const METRICS: [Metric; 10] = [
     Metric {
         name: "throughput",
         unit: "ops/s",
@@ -79,6 +81,20 @@ const METRICS: [Metric; 8] = [
         extract: |measurement| measurement.page_p50_us,
         ratio: Some(("page_p50", false)),
     },
+    Metric {
+        name: "p50 of a cached get",
+        unit: "ms",
+        scale: 1e-3,
+        extract: |measurement| measurement.cached_get_p50_us,
+        ratio: Some(("cached_get_p50", false)),
+    },
+    Metric {
+        name: "p50 of /livez",
+        unit: "ms",
+        scale: 1e-3,
+        extract: |measurement| measurement.livez_p50_us,
+        ratio: Some(("livez_p50", false)),
+    },
 ];
 
 /// The results of the rounds so far.
@@ -114,6 +130,17 @@ impl Report {
 
     fn median(&self, system: System, metric: &Metric) -> Option<f64> {
         median(&self.values(system, metric))
+    }
+
+    /// Returns the leader's CPU time per operation, by thread name.
+    fn thread_medians(&self, system: System) -> BTreeMap<String, f64> {
+        let mut times = BTreeMap::<_, Vec<f64>>::new();
+        for (_, measurement) in self.rounds.iter().filter(|(measured, _)| *measured == system) {
+            for (name, time) in &measurement.leader_us_per_op {
+                times.entry(name.clone()).or_default().push(*time);
+            }
+        }
+        times.into_iter().filter_map(|(name, times)| Some((name, median(&times)?))).collect()
     }
 
     /// Returns the ratio of each round.
@@ -178,6 +205,9 @@ impl Report {
             rss_bytes: median(system, 5),
             written_per_byte: median(system, 6),
             page_p50_us: median(system, 7),
+            cached_get_p50_us: median(system, 8),
+            livez_p50_us: median(system, 9),
+            leader_us_per_op: self.thread_medians(system),
         });
         let peers = systems[1..].iter();
         let ratios = peers.flat_map(|&peer| {
@@ -215,6 +245,11 @@ struct Row {
     written_per_byte: Option<f64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     page_p50_us: Option<f64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cached_get_p50_us: Option<f64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    livez_p50_us: Option<f64>,
+    leader_us_per_op: BTreeMap<String, f64>,
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
-//! One round: closed-loop clients, each sending its next request as soon as it has a response, for a fixed time or
-//! number of operations. All clients run on one thread, so the measurement includes no locks.
+//! One round of a fixed time or number of operations. In a closed loop, each client sends its next request as soon as
+//! it has a response. In an open loop, an idle client takes the next arrival time and waits for it.
+//!
+//! All clients run on one thread, so the measurement includes no locks.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -7,7 +9,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::args::{ClusterArgs, Op, Spread, System};
 use super::client::{Client, RunningSystem};
@@ -45,7 +47,7 @@ pub async fn run(
     number: u32,
 ) -> Result<Measurement, ClusterError> {
     let clients = running.clients(args.clients as usize, args.spread()).await?;
-    Ok(run_with(clients, running, keys, args, number).await?.0)
+    Ok(run_with(clients, running, keys, args, number, None).await?.0)
 }
 
 /// Runs a round with the given clients, and returns them for reuse.
@@ -55,6 +57,7 @@ pub async fn run_with(
     keys: &Rc<Keys>,
     args: &ClusterArgs,
     number: u32,
+    rate: Option<f64>,
 ) -> Result<(Measurement, Vec<Client>), ClusterError> {
     let window = match args.ops {
         Some(ops) => Window::for_operations(ops),
@@ -65,7 +68,7 @@ pub async fn run_with(
         keys: keys.clone(),
         op: args.op,
         batch: args.batch,
-        window: window?,
+        window: window?.with_rate(rate),
         finished: RefCell::default(),
     });
     let mut tasks = JoinSet::new();
@@ -97,6 +100,9 @@ async fn run_client(
     mut picker: KeyPicker,
 ) -> Result<(), ClusterError> {
     while let Some(started) = shared.window.begin() {
+        if shared.window.is_open_loop() && started > Instant::now() {
+            sleep_until(started).await;
+        }
         let number = picker.next();
         let is_write = shared.op == Op::Put || shared.op == Op::Mixed && picker.flip_coin();
         let (keys, system) = (&shared.keys, shared.system);

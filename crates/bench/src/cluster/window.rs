@@ -2,6 +2,7 @@
 //! them.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
@@ -19,7 +20,7 @@ const MAX_LATENCY_US: u64 = 60_000_000;
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The results of a round.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Default)]
 pub struct Measurement {
     pub ops_per_s: f64,
     pub p50_us: f64,
@@ -33,6 +34,11 @@ pub struct Measurement {
     pub page_p50_us: Option<f64>,
     /// The write amplification: bytes written to disk per node for each byte of keys and values put.
     pub written_per_byte: Option<f64>,
+    /// The median latencies of the probes that ran beside the operations.
+    pub cached_get_p50_us: Option<f64>,
+    pub livez_p50_us: Option<f64>,
+    /// The leader's CPU time per operation, by thread name.
+    pub leader_us_per_op: BTreeMap<String, f64>,
 }
 
 /// The bounds of a measurement, and the latencies recorded within them.
@@ -43,6 +49,8 @@ pub struct Window {
     /// The number of operations that may still start.
     remaining: Cell<u64>,
     latencies: RefCell<Histogram<u64>>,
+    /// In an open loop, the next arrival and the time between arrivals.
+    schedule: Option<(Cell<Instant>, Duration)>,
 }
 
 /// Creates an empty latency histogram.
@@ -57,18 +65,39 @@ impl Window {
         let starts_at = Instant::now() + Duration::from_secs(warmup_s.into());
         let ends_at = Some(starts_at + Duration::from_secs(seconds.into()));
         let latencies = RefCell::new(histogram()?);
-        Ok(Window { starts_at, ends_at, remaining: Cell::new(u64::MAX), latencies })
+        Ok(Window { starts_at, ends_at, remaining: Cell::new(u64::MAX), latencies, schedule: None })
     }
 
     /// Creates a window of `count` operations, with no time limit.
     pub fn for_operations(count: u64) -> Result<Window, ClusterError> {
         let (starts_at, latencies) = (Instant::now(), RefCell::new(histogram()?));
-        Ok(Window { starts_at, ends_at: None, remaining: Cell::new(count), latencies })
+        Ok(Window {
+            starts_at,
+            ends_at: None,
+            remaining: Cell::new(count),
+            latencies,
+            schedule: None,
+        })
     }
 
-    /// Starts an operation and returns its start time, or `None` if the window has closed.
+    /// Makes operations arrive at this rate per second, if one is given.
+    pub fn with_rate(self, rate: Option<f64>) -> Window {
+        let schedule = |rate: f64| (Cell::new(Instant::now()), Duration::from_secs_f64(1.0 / rate));
+        Window { schedule: rate.map(schedule), ..self }
+    }
+
+    pub fn is_open_loop(&self) -> bool {
+        self.schedule.is_some()
+    }
+
+    /// Starts an operation and returns its start time, or `None` if the window has closed. In an open loop this is the
+    /// intended time, so the wait for an idle client counts as latency.
     pub fn begin(&self) -> Option<Instant> {
-        let (started, remaining) = (Instant::now(), self.remaining.get());
+        let started = match &self.schedule {
+            Some((next, interval)) => next.replace(next.get() + *interval),
+            None => Instant::now(),
+        };
+        let remaining = self.remaining.get();
         if remaining == 0 || self.ends_at.is_some_and(|end| started >= end) {
             return None;
         }
@@ -81,10 +110,11 @@ impl Window {
         started >= self.starts_at && self.ends_at.is_none_or(|end| started < end)
     }
 
-    /// Records a completed operation, if it started and finished within the window.
+    /// Records a completed operation, if it started and finished within the window. An open loop also counts
+    /// those that finish later, since they are the slowest.
     pub fn end(&self, started: Instant) {
         let now = Instant::now();
-        if self.contains(started) && self.contains(now) {
+        if self.contains(started) && (self.is_open_loop() || self.contains(now)) {
             let elapsed = (now - started).as_micros() as u64;
             self.latencies.borrow_mut().saturating_record(elapsed.max(1));
         }
@@ -100,13 +130,17 @@ impl Window {
     ) -> Result<Measurement, ClusterError> {
         let mut finished = join_until(&mut tasks, self.starts_at).await?;
         let (cpu, written) = (total_cpu(processes)?, disk_written_bytes(processes));
+        let leader_threads = || processes.first().map(Process::cpu_by_thread).unwrap_or_default();
+        let threads_before = leader_threads();
         let (started, client_cpu) = (Instant::now(), own_cpu());
         if !finished {
             let ends_at = self.ends_at.unwrap_or(started + Duration::from_secs(86_400));
-            finished = join_until(&mut tasks, ends_at).await?;
+            let backlog = if self.is_open_loop() { DRAIN_TIMEOUT } else { Duration::ZERO };
+            finished = join_until(&mut tasks, ends_at + backlog).await?;
         }
         let (elapsed, client_cpu, cpu) =
             (started.elapsed(), own_cpu() - client_cpu, total_cpu(processes)? - cpu);
+        let threads = leader_threads();
         let ops = self.latencies.borrow().len();
         let rss = mean_resident_bytes(processes)?;
         let written = disk_written_bytes(processes).zip(written).map(|(now, then)| now - then);
@@ -124,10 +158,16 @@ impl Window {
             cpu_us_per_op: has_processes.then(|| per_op(cpu)),
             client_cpu_us_per_op: per_op(client_cpu),
             rss_bytes: has_processes.then_some(rss as f64),
-            page_p50_us: None,
             written_per_byte: written
                 .filter(|_| node_bytes > 0)
                 .map(|it| it as f64 / node_bytes as f64),
+            leader_us_per_op: (threads.into_iter())
+                .map(|(name, time)| {
+                    let before = threads_before.get(&name).copied().unwrap_or_default();
+                    (name, per_op(time.saturating_sub(before)))
+                })
+                .collect(),
+            ..Measurement::default()
         })
     }
 }
@@ -144,5 +184,21 @@ pub async fn join_until(
             Ok(Some(Ok(result))) => result?,
             Ok(Some(Err(join_error))) => std::panic::resume_unwind(join_error.into_panic()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn open_loop_keeps_its_schedule_and_counts_the_wait_of_late_requests() {
+        let window = Window::for_duration(0, 1).unwrap().with_rate(Some(100.0));
+        let arrivals: Vec<Instant> = std::iter::from_fn(|| window.begin()).collect();
+        assert!(arrivals.len() <= 100 && arrivals.len() > 1);
+        assert!(arrivals.windows(2).all(|pair| pair[1] - pair[0] == Duration::from_millis(10)));
+        std::thread::sleep(Duration::from_secs(1));
+        window.end(arrivals[0]);
+        assert!(window.latencies.borrow().max() >= 999_000, "it ended after the window");
     }
 }

@@ -94,7 +94,7 @@ impl SystemUnderTest {
         let (count, dir) = (usize::from(args.nodes), &dir.join(system.name()));
         std::fs::create_dir_all(dir).map_err(ClusterError::io("create a directory"))?;
         let nodes = match system {
-            System::Etcd => etcd::start(count, dir).await?,
+            System::Etcd => etcd::start(count, dir, std::time::Duration::ZERO).await?,
             _ => conure::start(count, dir, Via::Grpc, &CONURE_SETTINGS).await?,
         };
         let (objects, address) = (Rc::new(Objects::new(args)), &nodes.addresses[0]);
