@@ -47,6 +47,8 @@ pub(super) struct ReplacementRequests {
     /// The members, including this node, at the time of the first request. A new incarnation has lost its member list
     /// and may not be admitted immediately.
     members: Vec<Member>,
+    /// This node's role at that time. The leader relies on it if a replacement is interrupted after the data is wiped.
+    is_permanent_learner: bool,
 }
 
 impl ReplacementRequests {
@@ -85,12 +87,11 @@ impl Shared {
                 );
             }
         }
-        let own = members.iter().find(|member| member.name == info.name);
         let join = Join {
             name: info.name,
             raft_addr: info.raft_addr,
             http_addr: info.http_addr,
-            voter: own.is_none_or(|own| own.voter),
+            voter: !self.replacement_requests().is_permanent_learner,
             asked_by: self.join_initiator(),
             timeout: CHANGE_TIMEOUT,
             trace: None,
@@ -117,6 +118,7 @@ impl Shared {
         let mut requests = self.replacement_requests();
         if is_corrupt && requests.members.is_empty() {
             requests.members = self.admin.known_members();
+            requests.is_permanent_learner = self.admin.is_permanent_learner();
         }
         let is_due = requests.last.is_none_or(|last| last.elapsed() >= requests.backoff());
         if requests.members.is_empty() || !is_due {

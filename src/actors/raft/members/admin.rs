@@ -19,7 +19,7 @@ use crate::actors::raft::context::Context;
 use crate::actors::raft::leadership::transfer_leadership;
 use crate::actors::raft::read::rounds::confirm;
 use crate::actors::raft::read::wait_applied;
-use crate::actors::raft::state_machine::stored_members;
+use crate::actors::raft::state_machine::{stored_members, stored_membership};
 use crate::actors::raft::types::{PeerNode, Raft, members};
 use crate::actors::raft::write::inner_timeout;
 use crate::types::NodeId;
@@ -231,6 +231,21 @@ impl Admin {
             true => self.context.members().members,
             false => stored_members(&self.context.reader.snapshot()).unwrap_or_default(),
         }
+    }
+
+    /// Returns whether this node was added as a learner that is not to be promoted. It reads the same record as
+    /// [`Admin::known_members`], in which a voter may appear as a learner: before its promotion, or during its replacement.
+    pub(crate) fn is_permanent_learner(&self) -> bool {
+        let membership = match self.context.raft.load_full() {
+            Some(raft) => raft.metrics().borrow_watched().membership_config.as_ref().clone(),
+            None => {
+                let stored = self.context.reader.snapshot().membership().unwrap_or_default();
+                stored_membership(stored).unwrap_or_default()
+            }
+        };
+        let own = self.context.own_id();
+        let is_voter = membership.voter_ids().any(|voter| voter == own);
+        !is_voter && membership.get_node(&own).is_some_and(|node| !node.wants_vote)
     }
 
     /// Returns whether the incarnation `node_id` is a removed member. First waits until the latest membership entry is
