@@ -225,7 +225,13 @@ impl Faults<'_> {
 
     async fn transfer(&mut self) -> Result<String, Failure> {
         let (at, to) = (self.random_node(), self.follower().await?);
-        let reply = self.post_change(at, "/transfer", json!({ "ID": self.fleet.name(to) })).await?;
+        // The previous fault may have filled the target's disk. The leader learns only after a moment that it has space.
+        let reply = until("the target's disk to have space", DEFAULT_TIMEOUT, async || {
+            let reply =
+                self.post_change(at, "/transfer", json!({ "ID": self.fleet.name(to) })).await;
+            (!reply.as_ref().is_ok_and(|reply| reply.text().contains("is full"))).then_some(reply)
+        })
+        .await??;
         if reply.status != 200 {
             self.findings.violation(format_args!("a transfer was refused: {}", reply.text()));
         }
