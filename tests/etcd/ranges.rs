@@ -4,6 +4,7 @@ use conuredb::etcd::proto::*;
 
 use crate::client::{Client, get, put, revision};
 use crate::server::Server;
+use crate::txn::{txn_of, write};
 
 const NONE: i32 = 0;
 const ASCEND: i32 = 1;
@@ -96,6 +97,36 @@ async fn range_is_filtered_sorted_and_limited_as_etcd() {
     assert_eq!(summarize(&historical), ("abd".to_owned(), 3));
     let counted = RangeRequest { count_only: true, limit: 1, ..full_range() };
     assert_eq!(summarize(&client.range(counted).await), (String::new(), 4));
+}
+
+#[tokio::test]
+async fn count_spans_batches_and_skips_deleted_keys() {
+    let server = Server::start().await;
+    let mut client = server.client().await;
+    let mut filled = 0;
+    for batch in 0..24 {
+        let key = |number| format!("r/{batch:02}{number:03}").into();
+        let puts = (0..128).map(|number| write(PutRequest { key: key(number), ..put("", "") }));
+        filled = revision(&client.txn(txn_of(puts.collect())).await.header);
+    }
+    let deletion =
+        DeleteRangeRequest { key: "r/07".into(), range_end: "r/15".into(), ..Default::default() };
+    assert_eq!(client.delete(deletion).await.deleted, 1_024);
+    let page = RangeRequest { limit: 2, ..full_range() };
+    for (request, keys, count) in [
+        (RangeRequest { count_only: true, ..full_range() }, "", 2_048),
+        (page.clone(), "01+", 2_048),
+        (RangeRequest { sort_order: DESCEND, ..page.clone() }, "76+", 2_048),
+        (RangeRequest { revision: filled, ..page.clone() }, "01+", 3_072),
+        (RangeRequest { revision: filled - 1, ..page.clone() }, "01+", 2_944),
+        (RangeRequest { min_mod_revision: filled, ..page.clone() }, "01+", 2_048),
+    ] {
+        assert_eq!(summarize(&client.range(request).await), (keys.to_owned(), count));
+    }
+    // Exactly as many keys pass the filter as the limit allows.
+    let first = RangeRequest { max_mod_revision: filled - 23, limit: 128, ..full_range() };
+    let response = client.range(first).await;
+    assert_eq!((response.kvs.len(), response.more, response.count), (128, false, 2_048));
 }
 
 #[tokio::test]

@@ -28,6 +28,21 @@ pub trait View: Send + Sync {
     /// large values are not read from disk.
     fn scan(&self, range: &KeyRange, reverse: bool, keys_only: bool) -> Scan<'_>;
 
+    /// Counts the keys of a range in ascending order, up to `max_keys`. If it stops at that limit, it also returns the last
+    /// key that it counted.
+    #[doc(hidden)]
+    fn count(&self, range: &KeyRange, max_keys: u64) -> Result<(u64, Option<Key>), RequestError> {
+        let mut count = 0;
+        for entry in self.scan(range, false, true) {
+            let (key, _) = entry?;
+            count += 1;
+            if count >= max_keys {
+                return Ok((count, Some(key)));
+            }
+        }
+        Ok((count, None))
+    }
+
     /// Returns an uncached view of the same state, for a large scan: pages that are read from disk do not enter the
     /// cache.
     fn uncached(&self) -> Arc<dyn View> {

@@ -75,6 +75,10 @@ impl View for PinnedView {
         Box::new(self.0.records(range, reverse, keys_only).map(|pair| pair.map_err(storage_error)))
     }
 
+    fn count(&self, range: &KeyRange, max_keys: u64) -> Result<(u64, Option<Key>), RequestError> {
+        self.0.records(range, false, true).count_up_to(max_keys).map_err(storage_error)
+    }
+
     fn in_passing(&self) -> Arc<dyn View> {
         Arc::new(PinnedView(self.0.uncached()))
     }
@@ -126,6 +130,11 @@ impl View for HistoricalView {
             Ok(records) => Box::new(records.map(|pair| pair.map_err(storage_error))),
             Err(error) => Box::new(std::iter::once(Err(storage_error(error)))),
         }
+    }
+
+    fn count(&self, range: &KeyRange, max_keys: u64) -> Result<(u64, Option<Key>), RequestError> {
+        let records = self.state.records_before(range, self.change, false, true);
+        records.map_err(storage_error)?.count_up_to(max_keys).map_err(storage_error)
     }
 
     fn in_passing(&self) -> Arc<dyn View> {

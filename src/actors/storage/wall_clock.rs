@@ -90,6 +90,10 @@ impl View for WallClockView {
         Box::new(scan.map(|pair| pair.map(|(key, record)| (key, self.offset.record(record)))))
     }
 
+    fn count(&self, range: &KeyRange, max_keys: u64) -> Result<(u64, Option<Key>), RequestError> {
+        self.view.count(range, max_keys)
+    }
+
     fn in_passing(&self) -> Arc<dyn View> {
         self.offset.view(self.view.uncached())
     }

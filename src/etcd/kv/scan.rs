@@ -2,7 +2,7 @@
 //!
 //! The scan runs in batches and yields to other tasks after each. If the result is an unfiltered slice of the range in
 //! key order, or is sorted by value, values are read together with their keys. Otherwise only metadata is scanned, and
-//! values are fetched for just the records in the result.
+//! values are fetched for just the records in the result. Once the result is complete, the rest of the range is only counted.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -184,7 +184,7 @@ pub async fn find(
         // A point lookup needs no cursor.
         Some(key) if !query.count_only && query.with_values => scanner.look_up(key).await?,
         // Boxed, so that the future of a point lookup stays small.
-        _ => while Box::pin(scanner.scan()).await? {},
+        _ => Box::pin(scanner.scan()).await?,
     }
     scanner.finish().await
 }
@@ -203,7 +203,7 @@ struct Scanner<'a> {
     collected: Vec<(Key, Record)>,
     /// The memory used by `collected`.
     bytes: usize,
-    /// The number of records that passed the filters.
+    /// The number of records that passed the filters. It is exact only up to one more than the limit.
     matched: usize,
     count: u64,
 }
@@ -214,13 +214,10 @@ impl Scanner<'_> {
         self.call.check_deadline()
     }
 
-    /// Returns whether the next keys must be scanned with their values.
+    /// Returns whether the keys must be scanned with their values.
     fn reads_values(&self) -> bool {
-        let RangeQuery { sort_by, with_values, count_only, limit, .. } = *self.query;
         let is_unfiltered_in_order = self.query.is_in_key_order() && !self.query.is_filtered();
-        !count_only
-            && (sort_by == SortTarget::Value
-                || with_values && is_unfiltered_in_order && self.collected.len() < limit)
+        self.query.sort_by == SortTarget::Value || self.query.with_values && is_unfiltered_in_order
     }
 
     async fn get(&self, key: &Key) -> Result<Option<Record>, Status> {
@@ -237,13 +234,36 @@ impl Scanner<'_> {
         Ok(())
     }
 
-    /// Scans until values are no longer needed. Returns whether more remains.
-    async fn scan(&mut self) -> Result<bool, Status> {
+    /// Returns whether the remaining keys can change nothing but the count.
+    fn is_complete(&self) -> bool {
+        let query = self.query;
+        // With a filter, only one more match shows that the limit has excluded a record.
+        let needed = query.limit.saturating_add(usize::from(query.is_filtered()));
+        query.count_only || query.is_in_key_order() && self.matched >= needed
+    }
+
+    async fn count_remaining(&mut self) -> Result<(), Status> {
+        let reads = &self.call.frontend().reads;
+        loop {
+            let batch = reads.count_batch(self.view, &mut self.remaining).await;
+            let (keys, has_more) = batch.map_err(from_node_error)?;
+            self.count += keys;
+            self.matched += keys as usize;
+            if !has_more {
+                return Ok(());
+            }
+            self.yield_and_check_deadline().await?;
+        }
+    }
+
+    /// Scans until the result is complete, and counts the rest.
+    async fn scan(&mut self) -> Result<(), Status> {
+        if self.is_complete() {
+            return self.count_remaining().await;
+        }
         let with_values = self.reads_values();
         let is_backwards = self.query.is_backwards();
-        let stops_at_limit =
-            self.query.count.is_some() || with_values && self.query.is_in_key_order();
-        let expected_keys = if stops_at_limit { self.query.limit } else { usize::MAX };
+        let expected_keys = if self.query.is_page() { self.query.limit } else { usize::MAX };
         let reads = &self.call.frontend().reads;
         let mut entries =
             reads.scan(self.view, &self.remaining, is_backwards, !with_values, expected_keys);
@@ -259,17 +279,17 @@ impl Scanner<'_> {
                 && self.collected.len() >= self.query.limit
             {
                 (self.count, self.matched) = (count, count as usize);
-                return Ok(false);
+                return Ok(());
             }
-            if self.reads_values() != with_values {
+            if self.is_complete() {
                 self.remaining.advance_past(&last_key, is_backwards);
-                return Ok(true);
+                return self.count_remaining().await;
             }
             if entries.is_between_batches() {
                 self.yield_and_check_deadline().await?;
             }
         }
-        Ok(false)
+        Ok(())
     }
 
     fn collect(&mut self, key: Key, record: Record) -> Result<(), Status> {

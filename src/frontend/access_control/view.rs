@@ -43,6 +43,11 @@ impl View for RestrictedView {
         }
     }
 
+    fn count(&self, range: &KeyRange, max_keys: u64) -> Result<(u64, Option<Key>), RequestError> {
+        self.permissions.read(range)?;
+        self.view.count(range, max_keys)
+    }
+
     fn in_passing(&self) -> Arc<dyn View> {
         RestrictedView::wrap(self.view.uncached(), self.permissions.clone())
     }

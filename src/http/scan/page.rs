@@ -124,20 +124,19 @@ pub async fn count(
     range: &KeyRange,
     deadline: Instant,
 ) -> Result<u64, PageError> {
-    let mut count = 0_u64;
-    let mut entries = reads.scan(view, range, false, true, usize::MAX);
-    while let Some(entry) = entries.next().await {
-        entry?;
-        count += 1;
-        if count.is_multiple_of(ENTRIES_PER_YIELD as u64) {
-            yield_now().await;
-            if Instant::now() >= deadline {
-                let detail = format!("timed out after counting {count} keys; count smaller ranges");
-                return Err(PageError::Refused(Problem::new(Code::Timeout, detail)));
-            }
+    let (mut count, mut remaining) = (0, range.clone());
+    loop {
+        let (keys, has_more) = reads.count_batch(view, &mut remaining).await?;
+        count += keys;
+        if !has_more {
+            return Ok(count);
+        }
+        yield_now().await;
+        if Instant::now() >= deadline {
+            let detail = format!("timed out after counting {count} keys; count smaller ranges");
+            return Err(PageError::Refused(Problem::new(Code::Timeout, detail)));
         }
     }
-    Ok(count)
 }
 
 impl ScanPlan {

@@ -229,6 +229,24 @@ impl Records {
         let inner = state.snapshot.range(KV, range.clone());
         Records { state: state.clone(), inner, change, reverse, keys_only }
     }
+
+    /// Counts the records from the front, without copying them. If it stops at `max_keys`, it also returns the last key.
+    #[doc(hidden)]
+    pub fn count_up_to(mut self, max_keys: u64) -> Result<(u64, Option<Key>), StorageError> {
+        let mut count = 0;
+        let stopped =
+            self.inner.visit(|entry| match find_live(&self.state, &entry, self.change) {
+                Ok(found) => {
+                    count += u64::from(found.is_some());
+                    match count < max_keys {
+                        true => ControlFlow::Continue(()),
+                        false => ControlFlow::Break(copy_key(&entry)),
+                    }
+                }
+                Err(error) => ControlFlow::Break(Err(error)),
+            })?;
+        Ok((count, stopped.transpose()?))
+    }
 }
 
 impl Iterator for Records {
@@ -256,11 +274,7 @@ fn read_record(
     change: ChangeId,
     keys_only: bool,
 ) -> Result<Option<(Key, Record)>, StorageError> {
-    let current = layout::decode_record_head(&mut entry.head()).map_err(bad_value)?;
-    let Some((location, stored)) = state.walk_back(entry.key, current, change)? else {
-        return Ok(None);
-    };
-    let Some(mut record) = stored.live() else { return Ok(None) };
+    let Some((location, mut record)) = find_live(state, &entry, change)? else { return Ok(None) };
     if !keys_only {
         record = match location {
             RecordLocation::Current => {
@@ -269,7 +283,22 @@ fn read_record(
             RecordLocation::ReplacedBy(_) => state.fetch(entry.key, location)?,
         };
     }
+    Ok(Some((copy_key(&entry)?, record)))
+}
+
+/// Works like [`read_record`], but returns the record without its value, and where that is stored.
+#[inline]
+fn find_live(
+    state: &KvSnapshot,
+    entry: &EntryRef<'_>,
+    change: ChangeId,
+) -> Result<Option<(RecordLocation, Record)>, StorageError> {
+    let current = layout::decode_record_head(&mut entry.head()).map_err(bad_value)?;
+    let found = state.walk_back(entry.key, current, change)?;
+    Ok(found.and_then(|(location, stored)| Some((location, stored.live()?))))
+}
+
+fn copy_key(entry: &EntryRef<'_>) -> Result<Key, StorageError> {
     let key = Key::new(Bytes::copy_from_slice(entry.key));
-    let key = key.map_err(|_| bad_value(BadBytes("a key has an invalid length")))?;
-    Ok(Some((key, record)))
+    key.map_err(|_| bad_value(BadBytes("a key has an invalid length")))
 }
