@@ -53,6 +53,11 @@ pub struct ApplyCommitted {
 #[rtype(result = "Result<Vec<AppliedEntry>, io::Error>")]
 pub(crate) struct ApplyTracked(pub ApplyCommitted);
 
+/// To the storage actor: start the disk reads that applying this entry will need. It may never be committed.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(crate) struct ReadAhead(pub Committed);
+
 /// To the storage actor: checkpoint the current state and return it, pinned.
 #[derive(Message)]
 #[rtype(result = "Result<KvSnapshot, io::Error>")]

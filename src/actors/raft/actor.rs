@@ -40,6 +40,7 @@ use super::members::admin::Admin;
 use super::members::{level, removal};
 use super::monitor;
 use super::purge::CatchUps;
+use super::read_ahead::ReadAheadSender;
 use super::replication::network::NetworkFactory;
 use super::replication::pipeline::Signals;
 use super::rpc::MemberStanding;
@@ -165,7 +166,11 @@ impl Shared {
             self.context.departures.clone(),
         );
         let log_store =
-            LogStore::new((*log).clone(), self.log_actor.clone(), batch_sequence.clone(), log_end);
+            LogStore::new((*log).clone(), self.log_actor.clone(), batch_sequence.clone(), log_end)
+                .with_read_ahead(ReadAheadSender {
+                    storage: self.context.storage.clone(),
+                    metrics: self.context.metrics.clone(),
+                });
         if identity.standing == Standing::Founder {
             self.write_initial_entries(&log_store).await?;
         }

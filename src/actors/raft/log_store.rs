@@ -16,6 +16,7 @@ use openraft::{OptionalSend, alias::LogIdOf};
 use tokio::sync::{oneshot, watch};
 
 use super::batching::propose::BatchSequence;
+use super::read_ahead::ReadAheadSender;
 use super::types::{Entry, TypeConfig, Vote, expected_bytes, log_id, raft_log_id};
 use crate::actors::log::LogActor;
 use crate::actors::messages::internal::Persist;
@@ -33,6 +34,7 @@ pub struct LogStore {
     actor: Addr<LogActor>,
     batch_sequence: Arc<BatchSequence>,
     end: watch::Sender<u64>,
+    read_ahead: Option<ReadAheadSender>,
 }
 
 fn io_error(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
@@ -57,7 +59,12 @@ impl LogStore {
         batch_sequence: Arc<BatchSequence>,
         end: watch::Sender<u64>,
     ) -> LogStore {
-        LogStore { log, actor, batch_sequence, end }
+        LogStore { log, actor, batch_sequence, end, read_ahead: None }
+    }
+
+    /// Announces each appended entry to `sender`.
+    pub(super) fn with_read_ahead(self, sender: ReadAheadSender) -> LogStore {
+        LogStore { read_ahead: Some(sender), ..self }
     }
 
     /// Waits until everything staged so far is durable.
@@ -209,7 +216,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let encoded = encode_entries(entries)?;
+        let announce = |entry: &Entry| self.read_ahead.iter().for_each(|it| it.announce(entry));
+        let encoded = encode_entries(entries.into_iter().inspect(announce))?;
         // This wait blocks all of Raft on this node, so a leader applies backpressure much earlier (`propose.rs`).
         if !self.log.has_room_for(&encoded) {
             self.persist().await?;

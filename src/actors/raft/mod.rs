@@ -41,6 +41,7 @@ mod pinned;
 mod planted;
 mod purge;
 pub mod read;
+mod read_ahead;
 pub(super) mod relay;
 pub mod replication;
 pub mod rpc;

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::StorageActor;
 use crate::actors::messages::entry::AppliedEntry;
-use crate::actors::messages::internal::{Apply, ApplyCommitted, ApplyTracked};
+use crate::actors::messages::internal::{Apply, ApplyCommitted, ApplyTracked, ReadAhead};
 use crate::metrics::SLOW_APPLY_MS;
 use crate::types::Outcome;
 
@@ -79,6 +79,18 @@ impl Handler<Apply> for StorageActor {
             }
             applied
         })
+    }
+}
+
+impl Handler<ReadAhead> for StorageActor {
+    type Result = ();
+
+    fn handle(&mut self, ReadAhead(entry): ReadAhead, _: &mut Self::Context) {
+        let mut entries = Vec::new();
+        // A malformed entry is reported when it is applied.
+        if entry.open_into(&mut entries).is_ok() {
+            self.kv.read_ahead(&entries);
+        }
     }
 }
 

@@ -2,18 +2,23 @@
 //! disk, or for memory, once per key.
 
 use super::batch::Batch;
-use super::{Entry, KV, Payload};
+use super::{Entry, KV, Kv, Payload};
 use crate::storage::error::StorageError;
 use crate::storage::store::txn::PREFETCH_KEYS;
 use crate::types::{Key, Operation, TxnOp, TxnPart};
 
+impl Kv {
+    /// Starts the disk reads that applying `entries` will need. Changes nothing.
+    #[doc(hidden)]
+    pub fn read_ahead(&mut self, entries: &[Entry]) {
+        self.store.begin().read_ahead(KV, &keys_of(entries));
+    }
+}
+
 impl Batch<'_> {
     /// Starts the disk reads for all keys that `entries` name.
     pub(super) fn read_ahead(&self, entries: &[Entry]) {
-        let mut keys = Vec::with_capacity(entries.len());
-        operations(entries).for_each(|operation| collect_keys(operation, &mut keys));
-        keys.dedup();
-        self.txn.read_ahead(KV, &keys);
+        self.txn.read_ahead(KV, &keys_of(entries));
     }
 
     /// Starts the disk reads for keys that a command has found in an index, or received from another replica.
@@ -41,6 +46,13 @@ impl Batch<'_> {
         }
         self.txn.prefetch(KV, &first[..count])
     }
+}
+
+fn keys_of(entries: &[Entry]) -> Vec<&[u8]> {
+    let mut keys = Vec::with_capacity(entries.len());
+    operations(entries).for_each(|operation| collect_keys(operation, &mut keys));
+    keys.dedup();
+    keys
 }
 
 fn operations(entries: &[Entry]) -> impl Iterator<Item = &Operation> {
