@@ -72,7 +72,7 @@ step_python_lints() {
     PATH=$WORK/python/bin:$PATH
     cd tests/charts || exit
     pip install --quiet --disable-pip-version-check --requirement requirements.txt
-    local sources=(. ../patroni.py ../api)
+    local sources=(. ../patroni.py ../api ../../crates/bench/report)
     ruff check --quiet --no-cache --config pyproject.toml "${sources[@]}" ../installers
     ruff format --quiet --no-cache --config pyproject.toml --check "${sources[@]}" ../installers
     mypy --no-error-summary --cache-dir="$WORK/mypy" "${sources[@]}"

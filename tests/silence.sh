@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Repeatedly disconnects the leader of three nodes from the network. A write sent through a follower immediately
-# afterwards must succeed under the next leader. Prints how long these writes took.
+# afterwards must succeed under the next leader. Prints how long these writes took, as JSON.
 #
 #   tests/silence.sh [TIMES [FLAG…]]      20 times by default
 #
@@ -51,4 +51,5 @@ done
 await 30000 all_have "after-$TIMES" >/dev/null
 
 mapfile -t times < <(sort --numeric-sort "$WORK/times")
-printf '%d leader disconnections: a write waited %d ms (median), %d ms (longest)\n' "$TIMES" "${times[TIMES / 2]}" "${times[-1]}"
+# A failed write would have ended the script.
+printf '{"count":%d,"median_ms":%d,"max_ms":%d,"errors":0}\n' "$TIMES" "${times[TIMES / 2]}" "${times[-1]}"

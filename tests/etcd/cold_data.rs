@@ -49,12 +49,17 @@ fn put(number: usize) -> Operation {
     Operation::Put { key: key(number), value: value(number), condition, lifetime }
 }
 
-/// Applies `operations` in one commit.
-fn apply(kv: &mut Kv, operations: impl Iterator<Item = Operation>) {
+/// Returns the next log entry, with `operations` as its commands.
+fn next_entry(kv: &Kv, operations: impl Iterator<Item = Operation>) -> Vec<Entry> {
     let id =
         LogId { term: 1, index: kv.reader().snapshot().applied().map_or(0, |id| id.index + 1) };
     let command = |operation| Command { time_ms: 0, request_id: None, operation };
-    kv.apply(operations.map(|it| Entry { id, payload: command(it).into() }).collect()).unwrap();
+    operations.map(|it| Entry { id, payload: command(it).into() }).collect()
+}
+
+/// Applies `operations` in one commit.
+fn apply(kv: &mut Kv, operations: impl Iterator<Item = Operation>) {
+    kv.apply(next_entry(kv, operations)).unwrap();
 }
 
 /// Returns a store of which only the path to the first key is cached. Its leaves are scattered over the file.
@@ -236,6 +241,19 @@ fn writes_start_their_disk_reads_together() {
         let unannounced = disk.state().unannounced;
         assert!(unannounced < 20, "{unannounced} reads of 99 puts waited one after another");
     }
+}
+
+#[test]
+fn appended_entry_starts_its_disk_reads_and_changes_nothing() {
+    let (mut kv, disk) = cold_store();
+    let (numbers, before) = (|| (40..KEYS).step_by(40), kv.reader().snapshot().applied());
+    kv.read_ahead(&next_entry(&kv, numbers().map(put)));
+    let state = kv.reader().snapshot();
+    assert_eq!(state.applied(), before);
+    for number in numbers() {
+        assert_eq!(state.get(&key(number)).unwrap().unwrap().version, 1);
+    }
+    assert_eq!(disk.state().unannounced, 0);
 }
 
 #[test]
