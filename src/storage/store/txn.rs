@@ -107,6 +107,7 @@ impl<'a> WriteTxn<'a> {
 
     /// Starts the disk reads that writes to these keys will need, so that they overlap. A failed read is not reported
     /// here, but by the write that needs the page.
+    #[cfg_attr(feature = "rocksdb", allow(dead_code))] // the state machine then uses the other engine
     pub(crate) fn read_ahead(&self, tree: TreeId, keys: &[&[u8]]) {
         // A single key has nothing to overlap with.
         if let ([_, _, ..], Ok(tree)) = (keys, self.tree(tree)) {
