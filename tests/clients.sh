@@ -37,7 +37,7 @@ diff /dev/null <(gofmt -l "$CLIENTS"/{go,conformance})
 go vet -C "$CLIENTS/conformance/drivers/go" . conuredb
 go build -C "$CLIENTS/conformance/drivers/go" -o "$PWD/go-driver"
 go mod init example 2>/dev/null
-go mod edit -require conuredb@v0.4.0 -replace conuredb="$CLIENTS/go"
+go mod edit -require conuredb@v0.5.0 -replace conuredb="$CLIENTS/go"
 
 if [[ ${1:-} == speed ]]; then
     python "$CLIENTS/conformance/speed.py"

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use self::nodes::KvsNodes;
 use crate::harness::until;
-use crate::rolling::{RELEASE_0_2, RELEASE_0_3};
+use crate::rolling::{RELEASE_0_2, RELEASE_0_3, RELEASE_0_4};
 
 const NEW_PROGRAM: &str = env!("CARGO_BIN_EXE_conure-db");
 
@@ -89,6 +89,12 @@ async fn rolling_upgrade_from_0_2_keeps_replicating_and_ends_with_one_store_id()
 #[ignore = "needs conure-db 0.3.0"]
 async fn rolling_upgrade_from_0_3_keeps_replicating() {
     upgrade_under_load(&RELEASE_0_3.program()).await;
+}
+
+#[tokio::test]
+#[ignore = "needs conure-db 0.4.0"]
+async fn rolling_upgrade_from_0_4_keeps_replicating() {
+    upgrade_under_load(&RELEASE_0_4.program()).await;
 }
 
 async fn upgrade_under_load(old_program: &Path) {

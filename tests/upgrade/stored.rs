@@ -17,6 +17,7 @@ use crate::harness::{Node, conure_db, run, until};
 const RELEASE_0_1: &str = "60ba61c";
 const RELEASE_0_2: &str = "ce484c4";
 const RELEASE_0_3: &str = "e58f310";
+const RELEASE_0_4: &str = "2728928";
 
 /// The name of the Raft node that wrote the files.
 const NAME: &str = "n1";
@@ -224,11 +225,17 @@ async fn backup_of_0_2_is_restored() {
 }
 
 #[tokio::test]
-async fn killed_cluster_of_0_3_opens_at_new_addresses() {
+async fn killed_clusters_open_at_new_addresses() {
+    for release in [RELEASE_0_3, RELEASE_0_4] {
+        assert_cluster_opens(release).await;
+    }
+}
+
+async fn assert_cluster_opens(release: &str) {
     // In a cluster with users, the secret lets the nodes announce their addresses.
     const SECRET: &str = "--cluster-secret=a secret of sufficient length";
-    let dir = extract(RELEASE_0_3, "cluster-killed.tar.gz").await;
-    let expected = expected_records(RELEASE_0_3, "cluster.ndjson.gz", 145).await;
+    let dir = extract(release, "cluster-killed.tar.gz").await;
+    let expected = expected_records(release, "cluster.ndjson.gz", 145).await;
     let mut nodes = Vec::new();
     for name in ["n1", "n2", "n3"] {
         check_offline(&dir.path().join(name)).await;
@@ -255,15 +262,17 @@ async fn killed_cluster_of_0_3_opens_at_new_addresses() {
 }
 
 #[tokio::test]
-async fn backup_of_0_3_is_restored() {
-    let dir = restore_backup(RELEASE_0_3, "cluster.backup.gz").await;
-    let expected = expected_records(RELEASE_0_3, "cluster.ndjson.gz", 145).await;
-    assert_opens(&dir.path().join("restored"), &expected, Some(ROOT)).await;
+async fn backups_of_clusters_are_restored() {
+    for release in [RELEASE_0_3, RELEASE_0_4] {
+        let dir = restore_backup(release, "cluster.backup.gz").await;
+        let expected = expected_records(release, "cluster.ndjson.gz", 145).await;
+        assert_opens(&dir.path().join("restored"), &expected, Some(ROOT)).await;
+    }
 }
 
 #[tokio::test]
 async fn killed_kvs_nodes_open() {
-    for release in [RELEASE_0_2, RELEASE_0_3] {
+    for release in [RELEASE_0_2, RELEASE_0_3, RELEASE_0_4] {
         assert_kvs_node_opens(release).await;
     }
 }
@@ -286,7 +295,7 @@ async fn assert_kvs_node_opens(release: &str) {
 
 #[tokio::test]
 async fn killed_and_moved_metastore_nodes_open() {
-    for release in [RELEASE_0_2, RELEASE_0_3] {
+    for release in [RELEASE_0_2, RELEASE_0_3, RELEASE_0_4] {
         assert_metastore_node_opens(release).await;
     }
 }
@@ -332,4 +341,35 @@ async fn encrypted_node_and_backups_of_0_4_have_the_same_records() {
         let node = Node::start_at("node1", &[&key], &dir.path().join(name)).await;
         assert_eq!(records(node.get_until(200, "/kv?prefix=").await.json()), expected, "{name}");
     }
+}
+
+#[cfg(not(feature = "rocksdb"))]
+#[tokio::test]
+async fn killed_encrypted_node_and_location_of_0_4_open() {
+    let killed = extract(RELEASE_0_4, "encrypted-killed.tar.gz").await;
+    let backup = extract(RELEASE_0_4, "location.tar.gz").await;
+    let expected = expected_records(RELEASE_0_4, "encrypted.ndjson.gz", 49).await;
+    let key = format!("--encryption-key-command=echo {}", "0123456789abcdef".repeat(4));
+    let mut restore = conure_db();
+    restore.current_dir(&backup).args(["restore", &key, "--from=location", "--data-dir=restored"]);
+    output_of(restore).await;
+    for data_dir in [killed.path().join("encrypted"), backup.path().join("restored")] {
+        let node = Node::start_at("node1", &[&key], &data_dir).await;
+        Api { url: node.url(), login: None }.assert_has_records(&expected).await;
+    }
+}
+
+#[tokio::test]
+async fn killed_member_of_0_4_opens_in_etcd_mode() {
+    let dir = extract(RELEASE_0_4, "etcd-killed.tar.gz").await;
+    let expected = expected_records(RELEASE_0_4, "etcd.ndjson.gz", 19_001).await;
+    let [peer, client, http] = [(); 3].map(|()| format!("127.0.0.1:{}", free_port().unwrap()));
+    let line = format!(
+        "etcd --name m1 --listen-peer-urls http://{peer} --initial-advertise-peer-urls http://{peer} \
+         --listen-client-urls http://{client} --http-addr {http}"
+    );
+    let node = Process::start(dir.path(), &line.split(' ').collect::<Vec<_>>());
+    Api { url: format!("http://{http}"), login: None }.assert_has_records(&expected).await;
+    drop(node);
+    check_offline(&dir.path().join("m1.etcd")).await;
 }

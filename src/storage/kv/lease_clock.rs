@@ -21,13 +21,16 @@ use super::layout::{BadBytes, KvMetadata};
 use super::view::KvSnapshot;
 use super::{LEASES, SYSTEM, bad_value};
 use crate::storage::error::StorageError;
-use crate::types::{LEASE_CLOCK_LEVEL, LEASE_TICK_MS, Lease, Outcome};
+use crate::types::{LEASE_CLOCK_LEVEL, LEASE_TICK_MS, Lease, Level, Outcome};
 
 /// The key in the system tree. If it is absent, the two clocks are equal.
 const LEASE_CLOCK: &[u8] = b"lease-clock";
 
 /// The most time that is counted between two commands. It leaves room for a late tick.
 const MAX_STEP_MS: u64 = 2 * LEASE_TICK_MS;
+
+/// The protocol level from which a rewind leaves no lease more than its TTL.
+const CAPPED_REWIND_LEVEL: Level = 10;
 
 /// The state of the lease clock relative to the log clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -139,7 +142,11 @@ impl Batch<'_> {
         let now_ms = self.metadata.clock_ms;
         let rewind =
             |clock: LeaseClock| clock.delayed(clock.to_lease_ms(now_ms).saturating_sub(lease_ms));
-        self.update_lease_clock(rewind).map(|()| Outcome::None)
+        self.update_lease_clock(rewind)?;
+        if self.metadata.level() >= CAPPED_REWIND_LEVEL {
+            self.cap_leases_at_ttl()?;
+        }
+        Ok(Outcome::None)
     }
 
     fn update_lease_clock(

@@ -200,6 +200,22 @@ impl Batch<'_> {
         Ok(Outcome::Lease(clock.with_log_clock_deadline(lease)))
     }
 
+    /// Shortens each lease that has more than its TTL left, because it was granted or renewed in time that a rewind of the
+    /// lease clock has taken back.
+    pub(super) fn cap_leases_at_ttl(&mut self) -> Result<(), StorageError> {
+        let (clock, mut extended) = (self.lease_clock()?, Vec::new());
+        for entry in
+            self.txn.range(LEASES, Bounds { start: Bound::Unbounded, end: Bound::Unbounded })?
+        {
+            let (id, stored) = entry?;
+            let lease = layout::decode_lease(&id, &stored).map_err(bad_value)?;
+            if lease.expires_at_ms > self.lease_deadline(clock, lease.ttl_ms) {
+                extended.push(lease.id);
+            }
+        }
+        extended.into_iter().try_for_each(|id| self.renew_lease(id, clock).map(drop))
+    }
+
     pub(super) fn revoke_lease(&mut self, id: LeaseId) -> Result<Outcome, StorageError> {
         if self.lease(id)?.is_none() {
             return Ok(Outcome::NoLease(id));

@@ -11,6 +11,7 @@
 //! | 7 | 0.2 |
 //! | 8 | 0.3 |
 //! | 9 | 0.4 |
+//! | 10 | 0.5 |
 
 /// A protocol level. Equal to the protocol version that nodes exchange in their handshake.
 pub type Level = u16;
@@ -19,4 +20,4 @@ pub type Level = u16;
 pub const FIRST_LEVEL: Level = 6;
 
 /// The level that this release adds.
-pub const NEWEST_LEVEL: Level = 9;
+pub const NEWEST_LEVEL: Level = 10;

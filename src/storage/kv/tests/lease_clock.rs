@@ -120,3 +120,17 @@ fn a_rewind_takes_back_time_once_and_never_advances_the_lease_clock() {
         assert_eq!(driver.remaining_ms_at(2_500, id), 4_800);
     }
 }
+
+#[test]
+fn a_rewind_leaves_a_lease_granted_after_the_outage_at_most_its_ttl() {
+    for (level, remaining_ms) in [(9, 6_800), (10, 5_000)] {
+        let mut driver = Driver::new();
+        driver.apply(Operation::Raise { level });
+        let earlier = driver.grant_lease(1_000, 5_000);
+        driver.apply_at(2_000, Operation::Tick);
+        let later = driver.grant_lease(3_000, 5_000);
+        driver.apply_at(3_000, Operation::RewindLeaseClock { lease_ms: 1_200 });
+        assert_eq!(driver.remaining_ms_at(3_000, earlier), 4_800);
+        assert_eq!(driver.remaining_ms_at(3_000, later), remaining_ms);
+    }
+}
