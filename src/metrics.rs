@@ -63,9 +63,6 @@ macro_rules! metrics {
             pub(crate) traffic: Traffic,
             /// The terms in which a leader became known.
             pub(crate) leaders_seen: kinds::Counter,
-            /// The id of the key that encrypts this node's files, for `/status`.
-            pub(crate) encryption_key_id: OnceLock<String>,
-            pub(crate) backup: arc_swap::ArcSwapOption<BackupStatus>,
             $(#[doc = $help] pub $field: kinds::type_of!($kind),)*
         }
 
@@ -81,8 +78,6 @@ macro_rules! metrics {
                     peers: Peers::new(add),
                     traffic: Traffic::default(),
                     leaders_seen: kinds::Counter::default(),
-                    encryption_key_id: OnceLock::new(),
-                    backup: Default::default(),
                     $($field: kinds::$kind(add, $name, $help),)*
                     process: ProcessMetrics::new(add, &mut process_registry),
                     sampler: OnceLock::new(),
@@ -111,6 +106,7 @@ metrics! {
         "raft_read_index_duration",
         "Time to obtain a read index from a quorum or the leader"
     ),
+    cluster_health: gauge("cluster_health", "Verdict on the cluster: 0 healthy, 1 degraded, 2 unavailable, 3 unknown"),
     term: gauge("raft_term", "Current Raft term"),
     is_leader: gauge("raft_is_leader", "1 if this node is the leader, otherwise 0"),
     has_leader: gauge("raft_has_leader", "1 if a leader is known, otherwise 0"),
@@ -234,11 +230,6 @@ impl Metrics {
         let (mut text, _) = self.encode_own()?;
         encode_eof(&mut text)?;
         Ok(text)
-    }
-
-    /// Returns whether the store has reached its quota.
-    pub(crate) fn is_over_quota(&self) -> bool {
-        (1..=self.db_live_bytes.get()).contains(&self.quota_bytes.get())
     }
 
     /// Encodes the metrics without the end marker, and returns them with the process statistics.

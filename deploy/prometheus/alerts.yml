@@ -12,6 +12,22 @@ groups:
           summary: "{{ $labels.instance }} cannot be scraped"
           description: "The node is down or unreachable. The cluster is available while a majority is up: restore this node before another fails."
 
+      - alert: ConureClusterUnavailable
+        expr: conuredb_cluster_health == 2
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} reports that puts fail"
+          description: "Run conuresh doctor against this node for the cause and the remedy."
+
+      - alert: ConureClusterNotHealthy
+        expr: conuredb_cluster_health > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} does not find its cluster healthy"
+          description: "Run conuresh doctor against this node for the problems and their remedies."
+
       - alert: ConureNoLeader
         expr: conuredb_raft_has_leader == 0
         for: 1m

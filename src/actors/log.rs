@@ -8,11 +8,14 @@
 //! and their callers wait until there is space ([`super::space`]). openraft tolerates this, because the append's
 //! callback is merely late, as with a slow disk.
 
+mod commit;
+
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::OnFatal;
@@ -42,6 +45,13 @@ const CHECK_SEGMENT_DIVISOR: u64 = 8;
 const IDLE_AFTER: Duration = Duration::from_secs(10);
 const IDLE_SPARE_SEGMENTS: usize = 4;
 
+/// Waits until everything staged so far is durable.
+pub(crate) async fn persist(actor: &Addr<LogActor>) -> io::Result<()> {
+    let (sender, done) = oneshot::channel();
+    actor.do_send(Persist { done: Box::new(move |result| drop(sender.send(result))) });
+    done.await.map_err(|_| io::Error::other("the log actor has stopped"))?
+}
+
 /// The actor that owns the log writer.
 pub struct LogActor {
     writer: LogWriter,
@@ -52,6 +62,8 @@ pub struct LogActor {
     is_maintenance_scheduled: bool,
     /// The time of the last successful flush.
     flushed_at: Instant,
+    commit_saved_at: Instant,
+    syncs: commit::Syncs,
     identity_store: Arc<IdentityStore>,
     /// Bytes written since the last check of free space.
     bytes_since_check: u64,
@@ -84,6 +96,8 @@ impl LogActor {
             is_flush_scheduled: false,
             is_maintenance_scheduled: false,
             flushed_at: Instant::now(),
+            commit_saved_at: Instant::now(),
+            syncs: commit::Syncs::default(),
             identity_store,
             bytes_since_check: 0,
             last_busy_at: Instant::now(),
@@ -106,6 +120,9 @@ impl LogActor {
             Ok(_) => {
                 self.flushed_at = Instant::now();
                 self.metrics.log_fsync.observe(self.flushed_at - started);
+                if self.writer.flushed_bytes() > 0 {
+                    self.syncs.record(started, self.flushed_at);
+                }
                 self.space.note_written();
                 self.waiting.drain(..).for_each(|done| done(Ok(())));
             }

@@ -2,13 +2,14 @@
 //!
 //! * The leader executes `/join`, `/remove` and `/transfer`, one membership change at a time. It also runs the
 //!   [`autopilot`], which promotes learners that have caught up. Other nodes forward these requests to the leader.
-//! * A node outside the cluster sends join requests to its configured seeds.
+//! * A node outside the cluster sends join requests to its configured nodes (`contact.rs`, `admission.rs`).
 //! * A member whose address has changed announces the new one. The leader still dials the old address, so the member
 //!   may receive nothing. It then sends the announcement to its seeds and the other members, which forward it. If too
 //!   many members have moved for a leader to be elected, the recipients remember the new address and dial it directly.
 //! * A member that has had no contact with a leader for a while checks whether it has been removed.
 //! * The leader admits members that were added before they started (`reservations.rs`).
-//! * A node refuses requests if others in its `cluster` list serve another cluster (`rival_cluster.rs`).
+//! * A node refuses requests if nodes that belong with it serve another cluster (`split_cluster.rs`).
+//! * The voters change only after a quorum check (`quorum.rs`).
 //!
 //! The leader handles a join as follows:
 //!
@@ -22,19 +23,20 @@
 //!
 //! Failure detection is only advisory: membership changes only through the log.
 
+mod admission;
 pub mod autopilot;
 mod changes;
 mod commit_rate;
+mod contact;
 pub mod discovery;
-mod duplicate_cluster;
 mod join_requests;
-mod peer_seeds;
+mod quorum;
 mod rejoin;
 mod removal;
 mod replacement;
 mod reservations;
-mod rival_cluster;
 pub mod seeds;
+mod split_cluster;
 
 // Module names of release 0.2.
 #[doc(hidden)]
@@ -45,13 +47,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
+pub(crate) use self::admission::AdmitWithoutSecret;
 use self::autopilot::Rules;
 use self::discovery::DiscoveryTargets;
 use self::join_requests::contact_seeds;
-use self::peer_seeds::PeerSeeds;
 use self::rejoin::Rejoin;
 #[doc(hidden)] // Its path in release 0.1.
 pub use self::seeds::Seeds;
@@ -99,15 +101,13 @@ pub struct MembershipOptions {
 /// The actor that decides on membership changes and executes them.
 pub struct MembershipActor {
     shared: Shared,
-    options: MembershipOptions,
-    seeds: Arc<dyn Seeds>,
     random: Arc<dyn Random>,
     bootstrap: Recipient<BootstrapCluster>,
     is_ticking: bool,
     is_contacting_seeds: bool,
     is_probing_reservations: bool,
-    /// Whether a connection from another cluster is being investigated (`duplicate_cluster.rs`).
-    is_checking_foreign_peer: bool,
+    /// The last member of another cluster that dialed this node.
+    foreign_caller: watch::Sender<Option<PeerInfo>>,
     seed_backoff: Duration,
     next_seed_round: Instant,
 }
@@ -116,6 +116,10 @@ pub struct MembershipActor {
 #[derive(Clone)]
 struct Shared {
     admin: Admin,
+    targets: Arc<DiscoveryTargets>,
+    seeds: Arc<dyn Seeds>,
+    /// The access rules, if they alone decide whether clients need credentials.
+    access: Option<admission::AccessRules>,
     removal: Recipient<NoteRemoval>,
     /// The lock that serializes membership changes.
     change_lock: Arc<Mutex<()>>,
@@ -151,6 +155,9 @@ impl MembershipActor {
         };
         let shared = Shared {
             admin,
+            targets: Arc::new(options.others),
+            seeds,
+            access: None,
             removal,
             change_lock: Arc::default(),
             info,
@@ -164,23 +171,15 @@ impl MembershipActor {
             next_announcement_at: Arc::default(),
             last_seed_results: Arc::default(),
         };
-        shared.hold_until_checked_for_rival(&options.others.cluster);
-        let (admin, is_initial) = (shared.admin.clone(), !options.others.cluster.is_empty());
-        let seeds = if shared.uses_peer_seeds() {
-            Arc::new(PeerSeeds { admin, is_initial })
-        } else {
-            seeds
-        };
+        shared.hold_until_checked_for_split();
         MembershipActor {
             shared,
-            options,
-            seeds,
             random,
             bootstrap,
             is_ticking: false,
             is_contacting_seeds: false,
             is_probing_reservations: false,
-            is_checking_foreign_peer: false,
+            foreign_caller: watch::Sender::new(None),
             seed_backoff: MIN_SEED_BACKOFF,
             next_seed_round: Instant::now(),
         }
@@ -203,13 +202,7 @@ impl MembershipActor {
         let is_seed_round_due = Instant::now() >= self.next_seed_round;
         if is_seed_round_due && !std::mem::replace(&mut self.is_contacting_seeds, true) {
             self.schedule_seed_round();
-            let (shared, discovery_targets) = (self.shared.clone(), self.options.others.clone());
-            let seed_round = contact_seeds(
-                shared,
-                discovery_targets,
-                self.seeds.clone(),
-                self.bootstrap.clone(),
-            );
+            let seed_round = contact_seeds(self.shared.clone(), self.bootstrap.clone());
             ctx.spawn(seed_round.into_actor(self).map(|needs_another_round, actor, _| {
                 actor.is_contacting_seeds = false;
                 if !needs_another_round {
@@ -279,8 +272,7 @@ impl Actor for MembershipActor {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         self.schedule_tick(ctx);
-        let cluster = self.options.others.cluster.clone();
-        let check = self.shared.clone().watch_for_rival(cluster, self.seeds.clone());
+        let check = self.shared.clone().watch_for_split(self.foreign_caller.subscribe());
         ctx.spawn(check.into_actor(self));
     }
 }
@@ -322,14 +314,12 @@ pub use self::ForeignPeer as Astray;
 impl Handler<ForeignPeer> for MembershipActor {
     type Result = ();
 
-    fn handle(&mut self, ForeignPeer { caller }: ForeignPeer, ctx: &mut Self::Context) {
-        let own = (self.options.info)().cluster_id;
+    fn handle(&mut self, ForeignPeer { caller }: ForeignPeer, _: &mut Self::Context) {
+        let own = (self.shared.info)().cluster_id;
         let is_other_cluster =
             own.is_some() && caller.cluster_id.is_some() && own != caller.cluster_id;
-        if is_other_cluster && !std::mem::replace(&mut self.is_checking_foreign_peer, true) {
-            let check =
-                self.shared.clone().check_foreign_peer(caller, self.seeds.clone()).into_actor(self);
-            ctx.spawn(check.map(|(), actor, _| actor.is_checking_foreign_peer = false));
+        if is_other_cluster {
+            self.foreign_caller.send_replace(Some(caller));
         }
     }
 }

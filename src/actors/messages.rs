@@ -8,6 +8,7 @@
 #[doc(hidden)]
 pub mod archive;
 mod backup;
+pub(crate) mod diagnostics;
 #[doc(hidden)]
 pub mod entry;
 #[doc(hidden)]

@@ -9,6 +9,7 @@
 //! * [`peer`]: connections between nodes;
 //! * [`raft`]: consensus, and the paths of reads and writes;
 //! * [`membership`]: cluster membership;
+//! * `health`: the verdict on the cluster;
 //! * [`watch`]: delivery of applied changes to watchers;
 //! * [`replica`]: replication in an eventually consistent store;
 //! * [`http`]: the owner of the running HTTP server.
@@ -22,6 +23,7 @@ use tokio::time::Instant;
 
 #[doc(hidden)]
 pub mod backup;
+mod health;
 #[doc(hidden)]
 pub mod http;
 #[doc(hidden)]

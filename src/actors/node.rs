@@ -2,7 +2,7 @@
 //! clients.
 //!
 //! ```text
-//! start:  identity ▸ log ▸ store ▸ Raft ▸ membership ▸ peer server ▸ (HTTP, by the binary)
+//! start:  identity ▸ log ▸ store ▸ replay ▸ Raft ▸ membership ▸ peer server ▸ (HTTP, by the binary)
 //! close:  watches ▸ (HTTP drains) ▸ scrub ▸ replica ▸ backup ▸ membership ▸
 //!         Raft transfers leadership and stops ▸ checkpoint ▸ final log flush
 //! ```
@@ -33,7 +33,7 @@ use super::log::LogActor;
 use super::membership::MembershipActor;
 use super::messages::relay::Relay;
 use super::messages::{Backups, Gateway};
-use super::peer::TaskOwner;
+use super::peer::{Spawner, TaskOwner};
 use super::raft::actor::RaftActor;
 use super::raft::members::recover::describe_gap;
 use super::replica::ReplicaActor;
@@ -159,6 +159,7 @@ pub struct Node {
     watch: Addr<WatchActor>,
     arbiters: Vec<Arbiter>,
     tasks: TaskOwner,
+    spawner: Spawner,
     scrub: Option<Addr<ScrubActor>>,
     replica: Option<Addr<ReplicaActor>>,
     applied: watch::Receiver<u64>,

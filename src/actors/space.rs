@@ -19,23 +19,24 @@
 //!
 //! If the log actor or the storage actor finds the disk full anyway, it calls `Space::note_full`, which releases the
 //! reserve, and then retries. Stale reads continue in every state. Only the leader refuses writes, before proposing them, and it
-//! hands over to a voter that has space. A follower with a full disk does not stop the cluster; it just does not
-//! acknowledge entries that it could not log.
+//! hands over to a voter that has space. It also refuses puts unless a quorum has space (`peer_disks`). A minority with
+//! full disks does not stop the cluster; it just does not acknowledge entries that it could not log.
 //!
 //! A snapshot that this node receives from the leader may also use the space of the reserve. If one did not fit, the
 //! disk counts as full until it does or is no longer needed.
-//!
-//! # Limitations
-//!
-//! * The leader does not refuse puts because of its followers. If a majority of them is exhausted, no write commits.
 
 mod history;
 mod log_hold;
+mod peer_disks;
 mod quota;
+#[cfg(test)]
+mod tests;
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+
+use tokio::sync::Notify;
 
 use super::messages::RequestError;
 use crate::metrics::Metrics;
@@ -69,6 +70,8 @@ pub struct Space {
     reserve_bytes: u64,
     /// A [`SpaceState`].
     state: AtomicU8,
+    /// Whether the state is not `Enough`, for the replica actor.
+    pub(crate) is_full: Arc<AtomicBool>,
     /// The free space at the last check, excluding the reserve and the growth.
     free_bytes: AtomicU64,
     /// The number of bytes by which the next checkpoint extends the tree's file.
@@ -77,9 +80,10 @@ pub struct Space {
     is_snapshot_too_large: AtomicBool,
     /// The history limits that the operator set explicitly.
     history_bounds: Mutex<HistoryBounds>,
-    is_near_quota: AtomicBool,
-    /// Whether the store had reached its quota at the last check.
-    was_over_quota: AtomicBool,
+    pub(crate) quota: quota::Quota,
+    pub(crate) peer_disks: peer_disks::PeerDisks,
+    /// Notified when the state changes, so that a follower reports it at once.
+    pub(crate) changed: Notify,
     pub(crate) log_hold: log_hold::LogHold,
     metrics: Arc<Metrics>,
 }
@@ -109,8 +113,10 @@ impl Space {
             growth_bytes: AtomicU64::new(0),
             is_snapshot_too_large: AtomicBool::new(false),
             history_bounds: Mutex::default(),
-            is_near_quota: AtomicBool::new(false),
-            was_over_quota: AtomicBool::new(false),
+            quota: Default::default(),
+            peer_disks: Default::default(),
+            is_full: Arc::default(),
+            changed: Notify::new(),
             log_hold: Default::default(),
             metrics,
         };
@@ -157,6 +163,8 @@ impl Space {
 
     fn set_state(&self, state: SpaceState) {
         self.state.store(state as u8, Ordering::Release);
+        self.is_full.store(state != SpaceState::Enough, Ordering::Release);
+        self.changed.notify_one();
         self.metrics.storage_full.set(u64::from(state != SpaceState::Enough));
     }
 
@@ -164,7 +172,12 @@ impl Space {
     /// same writes as a full disk.
     pub fn refuses(&self, operation: &Operation, has_alarm: bool) -> Option<RequestError> {
         let detail = match self.state() {
-            SpaceState::Enough if !has_alarm => return self.quota_refusal(operation),
+            SpaceState::Enough if !has_alarm => {
+                return self
+                    .quota
+                    .refusal(operation)
+                    .or_else(|| self.peer_disks.refusal(operation));
+            }
             SpaceState::Enough | SpaceState::Reserve if !grows_state(operation) => return None,
             SpaceState::Enough => {
                 "the NOSPACE alarm is active; reads and deletes still work; clear it with `etcdctl alarm disarm`"
@@ -250,7 +263,7 @@ impl Space {
 
     /// Checks the disk's free space, and updates whether puts are accepted and whether space is scarce.
     pub fn check(&self) {
-        self.log_quota_changes();
+        self.quota.log_changes();
         let mut reserve = self.lock();
         let free_bytes = match self.disk.free_bytes() {
             Ok(free_bytes) => free_bytes,
@@ -338,101 +351,10 @@ fn grows_state(operation: &Operation) -> bool {
         | Operation::Tick
         | Operation::ExpireWithGrace { .. }
         | Operation::RewindLeaseClock { .. }
+        | Operation::RetireName { .. }
         | Operation::Access(_)
         | Operation::Compact { .. }
         | Operation::EtcdUrl { .. }
         | Operation::SetAlarm { .. } => false,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::storage::disk::MemDisk;
-    use crate::types::{Condition, Key, KeyRange, LeaseId, Lifetime, Retention, Txn};
-
-    fn space(disk: &MemDisk) -> Space {
-        let metrics = Arc::new(Metrics::new("test"));
-        Space::open(Arc::new(disk.clone()), 100, metrics).unwrap()
-    }
-
-    fn refused(space: &Space, has_alarm: bool) -> [bool; 7] {
-        let key = || Key::new("k").unwrap();
-        let condition = Condition::default;
-        let (value, lifetime) = (|| "v".into(), Lifetime::Unbounded);
-        let put = Operation::Put { key: key(), value: value(), condition: condition(), lifetime };
-        let delete = Operation::Delete { key: key(), condition: condition() };
-        let range =
-            Operation::DeleteRange { range: KeyRange { start: Default::default(), end: None } };
-        let txn = |op| Operation::Txn(Txn::new(vec![], vec![op], vec![]).unwrap());
-        let puts = txn(TxnOp::Put { key: key(), value: value(), lifetime });
-        let deletes = txn(TxnOp::Delete { range: KeyRange::only(&key()) });
-        let grant = Operation::LeaseGrant { ttl_ms: 1 };
-        let keep_alive = Operation::LeaseKeepAlive { id: LeaseId::new(1).unwrap() };
-        [put, puts, grant, keep_alive, delete, range, deletes]
-            .map(|operation| space.refuses(&operation, has_alarm).is_some())
-    }
-
-    #[test]
-    fn full_disk_refuses_puts_then_all_writes_and_recovers() {
-        let disk = MemDisk::new();
-        disk.set_capacity(Some(300));
-        let space = space(&disk);
-        assert_eq!((space.state(), refused(&space, false)), (SpaceState::Enough, [false; 7]));
-        let puts = [true, true, true, false, false, false, false];
-        assert_eq!(refused(&space, true), puts, "the alarm refuses the same writes");
-        let file = disk.open("other").unwrap();
-        file.allocate(200).unwrap();
-
-        assert!(space.note_full(&"disk full"), "releasing the reserve frees space");
-        assert!(!space.note_full(&"disk full"), "but only once");
-        assert_eq!((space.state(), refused(&space, false)), (SpaceState::Reserve, puts));
-        assert_eq!(space.metrics.storage_full.get(), 1);
-        file.allocate(300).unwrap();
-        space.note_exhausted(&"disk full");
-        assert_eq!((space.state(), refused(&space, false)), (SpaceState::Exhausted, [true; 7]));
-        space.check();
-        assert_eq!(space.state(), SpaceState::Exhausted);
-        space.note_written();
-        assert_eq!(space.state(), SpaceState::Reserve);
-
-        file.set_len(176).unwrap();
-        space.check();
-        assert_eq!(space.state(), SpaceState::Reserve, "only the reserve would fit");
-        file.set_len(175).unwrap();
-        space.check();
-        assert_eq!(space.state(), SpaceState::Enough);
-        assert_eq!((space.metrics.storage_full.get(), refused(&space, false)), (0, [false; 7]));
-        assert_eq!(disk.free_bytes().unwrap(), 25, "the reserve is held");
-    }
-
-    #[test]
-    fn puts_are_refused_if_the_next_checkpoint_would_not_fit() {
-        let disk = MemDisk::new();
-        disk.set_capacity(Some(1_000));
-        let space = space(&disk);
-        let configured = Retention { changes: 9, bytes: 1_000, age_ms: None };
-        let check = |growth_bytes| {
-            space.note_growth(growth_bytes);
-            space.check();
-            (space.state(), space.is_scarce(), space.retention(configured).bytes)
-        };
-        assert_eq!(check(800), (SpaceState::Enough, false, 1_000));
-        assert_eq!(check(801), (SpaceState::Enough, true, 25));
-        assert_eq!(check(901), (SpaceState::Reserve, true, 25));
-        assert_eq!(disk.free_bytes().unwrap(), 900, "the reserve is held for that checkpoint");
-        assert_eq!(check(876), (SpaceState::Reserve, true, 25));
-        assert_eq!(check(0), (SpaceState::Enough, false, 1_000));
-    }
-
-    #[test]
-    fn a_node_may_start_on_a_full_disk() {
-        let disk = MemDisk::new();
-        disk.set_capacity(Some(99));
-        let space = space(&disk);
-        assert_eq!(space.state(), SpaceState::Reserve);
-        disk.set_capacity(None);
-        space.check();
-        assert_eq!(space.state(), SpaceState::Enough);
     }
 }

@@ -53,6 +53,7 @@ use self::receive::{Receiving, Shortage};
 pub use self::view::PinnedView;
 pub use self::wall_clock::ClockOffset;
 use super::OnFatal;
+use super::log::LogActor;
 use super::messages::internal::{Close, GetReader, LastSnapshot, TakeSnapshot, WipeStore};
 use super::space::Space;
 use crate::metrics::Metrics;
@@ -100,6 +101,7 @@ type CheckpointReply = oneshot::Sender<Result<KvSnapshot, io::Error>>;
 pub struct StorageActor {
     kv: Kv,
     writer: Addr<CheckpointActor>,
+    log: Option<Addr<LogActor>>,
     published: Published,
     checkpoint_waiters: Vec<CheckpointReply>,
     receiving: Option<Receiving>,
@@ -147,6 +149,7 @@ impl StorageActor {
         StorageActor {
             kv,
             writer,
+            log: None,
             published,
             checkpoint_waiters: Vec::new(),
             receiving: None,
@@ -167,6 +170,11 @@ impl StorageActor {
             metrics,
             on_fatal,
         }
+    }
+
+    /// Makes changes of the access rules wait until `log` has stored them.
+    pub(crate) fn with_log(self, log: Addr<LogActor>) -> StorageActor {
+        StorageActor { log: Some(log), ..self }
     }
 
     /// Stops the node because of an error that leaves the state in doubt.
@@ -207,6 +215,7 @@ impl StorageActor {
         self.metrics.db_held_bytes.set(stats.held_bytes);
         self.metrics.db_dirty_bytes.set(stats.dirty_bytes);
         self.metrics.cache_bytes.set(stats.cached_bytes);
+        self.space.quota.set_used(stats.live_bytes);
         self.space.note_growth(stats.growth_bytes);
     }
 

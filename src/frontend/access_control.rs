@@ -93,10 +93,15 @@ fn is_auth_disabled_under(access: &Access, state: &Frontend) -> bool {
 
 /// Authenticates the caller and checks that it satisfies `required`.
 pub async fn authenticate<'a>(
-    credentials: impl FnOnce() -> Credentials<'a>,
+    credentials: impl Fn() -> Credentials<'a>,
     required: RequiredPermission,
     state: &Frontend,
 ) -> Result<(), Refusal> {
+    if startup::lacks_rules(required, state)
+        && !credentials().suffice_without_rules(required, state)
+    {
+        Box::pin(startup::wait_for_backlog(state.options.barrier_timeout, state)).await?;
+    }
     let (credentials, token_permissions) = {
         let access = state.security.access.borrow();
         if required == RequiredPermission::Nothing || is_auth_disabled_under(&access, state) {
@@ -173,7 +178,7 @@ pub fn authorize(
         is_admin: permissions.granted().is_admin,
     };
     let request_id = request_id.map(|id| scope_to_user(&caller.user, id));
-    let operation = match state.uses_cluster_users {
+    let operation = match state.cluster.is_some() {
         // An eventually consistent store alongside the cluster uses the cluster's users, so its own state machine
         // cannot check the auth epoch.
         true => operation,

@@ -64,9 +64,9 @@ pub struct Frontend {
     pub(crate) passwords: Passwords,
     signing_keys: SigningKeys,
     rate_limiter: Arc<RateLimiter>,
-    /// Whether this front end serves an eventually consistent store that runs alongside the cluster and has no users of
-    /// its own.
-    uses_cluster_users: bool,
+    /// The gateway of the cluster, if this front end serves an eventually consistent store that runs alongside one and
+    /// has no users of its own.
+    cluster: Option<Gateway>,
     /// Whether users and roles were confirmed to be current since startup ([`access_control::startup`]).
     has_caught_up: AtomicBool,
 }
@@ -79,7 +79,7 @@ impl Frontend {
             signing_keys: SigningKeys::default(),
             rate_limiter: Arc::default(),
             security,
-            uses_cluster_users: false,
+            cluster: None,
             has_caught_up: AtomicBool::new(false),
             admission: Admission::new(&options, metrics.clone()),
             reads: Reads::new(options.timeouts.request, None),
@@ -97,7 +97,7 @@ impl Frontend {
     /// and rate limits of the cluster's front end.
     pub fn sharing_users_with(self, cluster: &Frontend) -> Frontend {
         let (security, rates) = (cluster.security.clone(), cluster.rate_limiter.clone());
-        Frontend { security, rate_limiter: rates, uses_cluster_users: true, ..self }
+        Frontend { security, rate_limiter: rates, cluster: Some(cluster.gateway.clone()), ..self }
     }
 
     /// Makes reads wait for a simulated disk instead of a thread.

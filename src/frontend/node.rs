@@ -23,6 +23,7 @@ use crate::actors::messages::{
     Backup, Consistency, EtcdFile, GetMembers, GetStatus, Members, Read, ReadView, RequestError,
     Status, TakeBackup, TakeEtcdFile, Watch, Watching, Write,
 };
+use crate::api::health::{ClusterHealth, HealthProblem, Severity};
 use crate::types::{Operation, Outcome, RequestId};
 
 /// The extra time that the node gets to respond after a message's timeout.
@@ -189,6 +190,36 @@ pub async fn status(state: &Frontend) -> Result<Status, RequestError> {
     query_local(&state.gateway.status, GetStatus).await
 }
 
+/// Returns the health of the cluster, with the notices that only the front end knows.
+pub async fn cluster_health(state: &Frontend) -> ClusterHealth {
+    let mut health = trace::time_node_call(state.gateway.health()).await;
+    let name = &state.options.node_name;
+    let mut add_notice = |code, detail, remedy| {
+        let mut notice = HealthProblem::new(code, Severity::Notice, detail, remedy);
+        notice.member = Some(name.clone());
+        health.problems.push(notice);
+    };
+    if state.options.is_reachable
+        && access_control::is_auth_disabled(state)
+        && state.gateway.has_access_rules()
+    {
+        let remedy = if state.gateway.replica.is_some() && state.cluster.is_none() {
+            "Require client certificates, or listen on loopback."
+        } else {
+            "Add a user, or listen on loopback."
+        };
+        add_notice("open_access", "Anyone on the network has full access".to_owned(), remedy);
+    }
+    if state.options.is_read_only {
+        add_notice(
+            "read_only",
+            format!("{name} is configured to refuse writes"),
+            "Write to another member.",
+        );
+    }
+    health
+}
+
 /// Returns this node's member list, which is empty while it does not participate in its cluster.
 pub async fn members(state: &Frontend) -> Result<Members, RequestError> {
     query_local(&state.gateway.members, GetMembers).await
@@ -208,7 +239,10 @@ pub async fn origins(state: &Frontend) -> Result<Option<OriginHistory>, RequestE
     query_local(&replicas.lives, GetLives).await?.map(Some)
 }
 
-async fn query_local<M>(recipient: &Recipient<M>, message: M) -> Result<M::Result, RequestError>
+pub(super) async fn query_local<M>(
+    recipient: &Recipient<M>,
+    message: M,
+) -> Result<M::Result, RequestError>
 where
     M: Message + Send + 'static,
     M::Result: Send,

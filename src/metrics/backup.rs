@@ -1,13 +1,11 @@
 //! The status of the continuous backup, for `/status` and as gauges.
 
-use std::sync::Arc;
-
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::Metrics;
 
 /// The numbers are the values of `conuredb_backup_state`.
-#[derive(Clone, Copy, Default, Serialize)]
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum BackupState {
     /// This node is not the leader.
@@ -20,7 +18,7 @@ pub(crate) enum BackupState {
     Shared = 6,
 }
 
-#[derive(Default, Serialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct BackupStatus {
     pub state: BackupState,
     pub revision: u64,
@@ -29,10 +27,9 @@ pub(crate) struct BackupStatus {
 }
 
 impl Metrics {
-    pub(crate) fn set_backup(&self, status: BackupStatus) {
+    pub(crate) fn set_backup(&self, status: &BackupStatus) {
         self.backup_state.set(status.state as u64);
         self.backup_revision.set(status.revision);
         self.backup_lag_ms.set(status.lag_ms);
-        self.backup.store(Some(Arc::new(status)));
     }
 }

@@ -1,7 +1,6 @@
 //! Metrics about peers: round-trip time, replication lag, full disks and failed requests.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use prometheus_client::encoding::EncodeLabelSet;
@@ -33,8 +32,6 @@ pub struct Peers {
     replica_clock: Family<PeerLabels, Balance>,
     failures: Family<LaneLabels, Counter>,
     storage_full: Family<PeerLabels, Gauge>,
-    /// The ids and names of the peers in `storage_full`.
-    full_peers: Mutex<BTreeMap<NodeId, String>>,
 }
 
 impl Peers {
@@ -46,7 +43,6 @@ impl Peers {
             replica_clock: Family::default(),
             failures: Family::default(),
             storage_full: Family::default(),
-            full_peers: Mutex::default(),
         };
         registry.register_with_unit(
             "peer_round_trip",
@@ -99,20 +95,11 @@ impl Peers {
         self.replica_clock.clear();
     }
 
-    /// Returns the ids and names of the other members whose disk is full.
-    pub(crate) fn full_peers(&self) -> BTreeMap<NodeId, String> {
-        self.full_peers.lock().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
     #[doc(hidden)]
     pub fn set_full_peers(&self, peers: BTreeMap<NodeId, String>) {
-        let mut current = self.full_peers.lock().unwrap_or_else(PoisonError::into_inner);
-        if *current != peers {
-            self.storage_full.clear();
-            for peer in peers.values().cloned() {
-                self.storage_full.get_or_create(&PeerLabels { peer }).set(1);
-            }
-            *current = peers;
+        self.storage_full.clear();
+        for peer in peers.into_values() {
+            self.storage_full.get_or_create(&PeerLabels { peer }).set(1);
         }
     }
 

@@ -100,6 +100,7 @@ pub enum Command {
     },
     Status,
     /// Checks readiness, or only liveness.
+    Doctor,
     Health {
         live: bool,
     },

@@ -276,6 +276,7 @@ commands![
     ),
     (Parser::Args(parsers::status), cluster::STATUS),
     (Parser::Args(parsers::health), health::HEALTH),
+    (Parser::Args(parsers::doctor), health::DOCTOR),
     (Parser::Args(parsers::members), cluster::MEMBERS),
     (Parser::Args(parsers::join), cluster::JOIN),
     (Parser::Args(parsers::remove), cluster::REMOVE),

@@ -21,6 +21,9 @@ Exit codes:
   5  condition failed (--if-absent, --if-revision, cas)
   6  the outcome of a write is unknown
   7  the lock or the leadership was lost
+  8  the cluster is degraded (doctor)
+  9  puts fail (doctor)
+ 10  the state of the cluster is unknown (doctor)
   130  interrupted by Ctrl-C
 `lock` exits with the exit code of its program: 127 if that is not found, 126 if it cannot be run.
 ";
@@ -118,6 +121,7 @@ pub enum Failure {
     HeldInPipe,
     #[error("the program was terminated: {0}")]
     LockLost(LeaseLost),
+    /// An exit code whose cause has been printed already, by the program of `lock` or by `doctor`.
     #[error("the program exited with code {code}")]
     Program { code: u8 },
     #[error("cannot run {}: {source}", quote(.program))]
@@ -135,7 +139,7 @@ fn hint_for_code(code: &str) -> Option<&'static str> {
         }
         "condition_failed" => "`get KEY --meta` shows the key's current revision",
         "no_leader" | "timeout" => {
-            "`top --once` shows which members respond; a majority of the voters must be running"
+            "`doctor` shows which members respond; a majority of the voters must be running"
         }
         "unknown_node" => "`members` lists the nodes",
         "node_conflict" => "choose another ID, or `remove` the node that uses this one",

@@ -1,12 +1,17 @@
-//! The commands `health`, `status` and `members`.
+//! The commands `health`, `doctor`, `status` and `members`.
 
 use futures_util::future::join_all;
+use serde_json::Value;
 
 use super::exit::Failure;
-use super::run::{MEMBER_TIMEOUT, Session};
+use super::output::{Output, for_terminal_or_script};
+use super::run::{MEMBER_TIMEOUT, Mode, Session};
 use super::top::{reason_for_listing, serves_only_keys};
 use super::{json, print};
-use crate::client::{Member, Members};
+use crate::client::{Client, ClientError, ClusterHealth, Member, Members, Severity, Verdict};
+
+const NO_REPORT: &str = "State unknown: the server has no health report. That needs the HTTP API or the etcd port of \
+    release 0.5 or later; try `members` and `health`.";
 
 impl Session {
     /// Fails unless the current server is ready. With `live`, only checks that the server is running.
@@ -22,33 +27,96 @@ impl Session {
         if ready.ready { self.print_message("OK") } else { Err(Failure::Extra(ready.reasons)) }
     }
 
+    pub(super) async fn doctor(&self) -> Result<(), Failure> {
+        let health = fetch(&self.client).await?.unwrap_or_else(|| {
+            let mut unknown = ClusterHealth::default();
+            unknown.summary = NO_REPORT.into();
+            unknown
+        });
+        self.print_result(|| describe(&health), || serde_json::json!(health))?;
+        let code = match health.verdict {
+            Verdict::Healthy => return Ok(()),
+            Verdict::Degraded => 8,
+            Verdict::Unavailable => 9,
+            _ => 10,
+        };
+        match self.mode {
+            Mode::Interactive => Ok(()),
+            Mode::OneShot | Mode::Pipe => Err(Failure::Program { code }),
+        }
+    }
+
     pub(super) async fn status(&self) -> Result<(), Failure> {
         let status = self.client.status().await?;
         let full_members = self.client.full_members().await?;
+        let health = self.optional_health().await;
         self.print_result(
-            || print::status(&status) + &print::full_disks(&full_members),
-            || json::with_full_members(serde_json::json!(status), &full_members),
+            || print::status(&status) + &print::full_disks(&full_members) + &rows(health.as_ref()),
+            || {
+                with_health(
+                    json::with_full_members(serde_json::json!(status), &full_members),
+                    health.as_ref(),
+                )
+            },
         )
     }
 
     pub(super) async fn members(&self) -> Result<(), Failure> {
         let members = self.client.members().await?;
-        let (errors, full_members) =
-            tokio::join!(self.probe_members(&members), self.client.full_members());
+        let (health, full_members) =
+            tokio::join!(self.optional_health(), self.client.full_members());
         let full_members = full_members.unwrap_or_default();
+        let errors = match &health {
+            Some(health) => members.servers.iter().map(|it| absence(health, &it.id)).collect(),
+            None => self.probe_members(&members).await,
+        };
         let note = |(member, error): (&Member, &Option<String>)| {
-            let full = full_members.contains(&member.id).then_some(print::DISK_FULL);
-            let notes: Vec<&str> = error.as_deref().into_iter().chain(full).collect();
+            let mut notes = Vec::from_iter(error.clone());
+            notes.extend(full_members.contains(&member.id).then(|| print::DISK_FULL.to_owned()));
+            let problems =
+                health.iter().filter(|_| error.is_none()).flat_map(|it| it.problems_of(&member.id));
+            for problem in problems.filter(|problem| problem.severity != Severity::Notice) {
+                let note = problem.code.trim_start_matches("member_").replace('_', " ");
+                notes.extend(Some(note).filter(|note| !notes.contains(note)));
+            }
             (!notes.is_empty()).then(|| notes.join(", "))
         };
         let notes: Vec<_> = members.servers.iter().zip(&errors).map(note).collect();
-        self.print_result(
-            || print::members(&members, &notes),
-            || json::with_full_members(json::members(&members, &errors), &full_members),
+        self.print_with_health(
+            print::members(&members, &notes),
+            json::with_full_members(json::members(&members, &errors), &full_members),
+            health.as_ref(),
         )
     }
 
-    /// Returns for each member why it does not respond, or `None` if it responds or has no HTTP address.
+    /// Returns the health for a command that has a result without it.
+    async fn optional_health(&self) -> Option<ClusterHealth> {
+        let warn = |error: &ClientError| {
+            print::note(&format!("the health of the cluster is unknown: {error}"))
+        };
+        fetch(&self.client).await.inspect_err(warn).ok()?
+    }
+
+    /// Prints a table of members, and the health below it. Scripts count the lines of plain output, so there the health
+    /// goes to standard error, and only if there is a problem.
+    pub(super) fn print_with_health(
+        &self,
+        mut table: String,
+        document: Value,
+        health: Option<&ClusterHealth>,
+    ) -> Result<(), Failure> {
+        if self.output == Output::Table && health.is_some() {
+            table += &format!("\n{}", rows(health));
+        }
+        self.print_result(|| table, || with_health(document, health))?;
+        if self.output == Output::Plain && health.is_some_and(|it| it.verdict != Verdict::Healthy) {
+            print::note(rows(health).trim_end());
+        }
+        Ok(())
+    }
+
+    /// Asks the members of a release before 0.5. Returns for each why it does not respond, or
+    /// `None` if it responds or has no HTTP address.
     async fn probe_members(&self, members: &Members) -> Vec<Option<String>> {
         join_all(members.servers.iter().map(async |member| {
             let server = Some(member.http_address.as_str()).filter(|server| !server.is_empty())?;
@@ -59,4 +127,48 @@ impl Session {
         }))
         .await
     }
+}
+
+/// Returns the health of the cluster, or `None` if the server's release does not report it.
+pub(super) async fn fetch(client: &Client) -> Result<Option<ClusterHealth>, ClientError> {
+    match client.cluster_health().await {
+        Err(error) if error.problem().is_some_and(|problem| problem.status == 404) => Ok(None),
+        // A proxy may answer unknown paths with another document.
+        result => Ok(Some(result?).filter(|health| !health.summary.is_empty())),
+    }
+}
+
+/// Formats the summary and the problems that are more than notices, as rows of `status`.
+pub(super) fn rows(health: Option<&ClusterHealth>) -> String {
+    let Some(health) = health else { return String::new() };
+    let problems = health.problems.iter().filter(|problem| problem.severity != Severity::Notice);
+    let rows =
+        [("health", &health.summary)].into_iter().chain(problems.map(|it| ("problem", &it.detail)));
+    rows.map(|(name, text)| format!("{name:<13}  {}\n", print::sanitize(text))).collect()
+}
+
+fn describe(health: &ClusterHealth) -> String {
+    let mut text = format!("{}\n", health.summary);
+    for problem in &health.problems {
+        let severity = format!("{:?}", problem.severity).to_lowercase();
+        text +=
+            &format!("\n{severity} [{}] {}\n  {}\n", problem.code, problem.detail, problem.remedy);
+    }
+    print::sanitize(&text)
+}
+
+fn with_health(mut document: Value, health: Option<&ClusterHealth>) -> Value {
+    if let Some(health) = health {
+        document["health"] = serde_json::json!(health);
+    }
+    document
+}
+
+/// Returns why a member did not respond, in the words that scripts rely on.
+fn absence(health: &ClusterHealth, name: &str) -> Option<String> {
+    health.problems_of(name).find_map(|problem| match problem.code.as_str() {
+        "member_down" => Some("not reachable".to_owned()),
+        "member_unreachable" => Some(for_terminal_or_script("no response", "no answer").to_owned()),
+        _ => None,
+    })
 }

@@ -193,9 +193,10 @@ pub fn leases(leases: &[LeaseInfo]) -> String {
     leases.iter().map(line).collect()
 }
 
-/// Prints a failure to standard error, with its line number if it has one. A broken pipe is not reported.
+/// Prints a failure to standard error, with its line number if it has one. A broken pipe is not reported, nor is
+/// the exit code of `doctor` in a script.
 pub fn failure(failure: &Failure, line: Option<u64>, output: Option<Output>) {
-    if failure.is_broken_pipe() {
+    if failure.is_broken_pipe() || line.is_some() && matches!(failure, Failure::Program { .. }) {
         return;
     }
     if output == Some(Output::Json) {
@@ -237,7 +238,7 @@ pub fn welcome() {
 }
 
 /// Replaces the characters in a server's text that could control a terminal, keeping newlines.
-fn sanitize(text: &str) -> String {
+pub(super) fn sanitize(text: &str) -> String {
     text.chars().map(|c| if is_safe(c) || c == '\n' { c } else { '\u{fffd}' }).collect()
 }
 

@@ -11,9 +11,10 @@ use tokio::time::{Instant, sleep};
 
 use super::exit::Failure;
 use super::output::for_terminal_or_script;
-use super::print;
 use super::run::{MEMBER_TIMEOUT, Session};
 use super::top::short_reason;
+use super::{health, print};
+use crate::client::{ClientError, ClusterHealth, Member, Verdict};
 
 /// Interval between readiness checks of the voters.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -54,33 +55,79 @@ impl Session {
     pub(super) async fn check_restart_order(&self, order: &[String]) -> Result<(), Failure> {
         let deadline = Instant::now() + self.client.timeout();
         loop {
-            let members = self.client.members().await?;
-            let voters = members.servers.iter().filter(|member| member.suffrage == "voter");
-            let checks = join_all(voters.map(async |voter| {
-                let response = self.client.ready_of(&voter.http_address, MEMBER_TIMEOUT).await;
-                (voter.id.as_str(), response.err().map(|error| short_reason(&error)))
-            }));
-            let voters: BTreeMap<&str, Option<String>> = checks.await.into_iter().collect();
-            let Some(next) = first_unsafe_restart(&voters, order) else {
-                for name in order.iter().filter(|name| !voters.contains_key(name.as_str())) {
-                    print::note(&format!(
-                        "{name} is not a voter, so restarting it does not affect the quorum"
+            let members = self.client.members().await?.servers;
+            let health = health::fetch(&self.client).await?;
+            let voters = members.iter().filter(|member| member.suffrage == "voter");
+            let checks =
+                voters.map(async |it| (it.id.as_str(), self.obstacle(it, health.as_ref()).await));
+            let voters: BTreeMap<&str, Option<String>> =
+                join_all(checks).await.into_iter().collect();
+            match check_order(voters.clone(), health.as_ref(), order) {
+                Ok(()) => {
+                    for name in order.iter().filter(|name| !voters.contains_key(name.as_str())) {
+                        print::note(&format!(
+                            "{name} is not a voter, so restarting it does not affect the quorum"
+                        ));
+                    }
+                    return self.print_message(for_terminal_or_script(
+                        "OK a rolling restart in this order keeps the quorum",
+                        "OK in this order a quorum goes on",
                     ));
                 }
-                return self.print_message(for_terminal_or_script(
-                    "OK a rolling restart in this order keeps the quorum",
-                    "OK in this order a quorum goes on",
-                ));
-            };
-            if Instant::now() >= deadline {
-                let down = voters.iter().filter_map(|(name, why)| Some((name, why.as_ref()?)));
-                let down: Vec<String> =
-                    down.map(|(name, why)| format!("{name} is not ready ({why})")).collect();
-                return Err(Failure::Missed { next: next.to_owned(), down: down.join(", ") });
+                Err(failure) if Instant::now() >= deadline => return Err(failure),
+                Err(_) => sleep(POLL_INTERVAL).await,
             }
-            sleep(POLL_INTERVAL).await;
         }
     }
+
+    /// Returns why a voter is out of service, according to the server's quorum check. A voter of a release before 0.5 is
+    /// asked whether it is ready instead.
+    async fn obstacle(&self, voter: &Member, health: Option<&ClusterHealth>) -> Option<String> {
+        let member = health.iter().flat_map(|it| &it.members).find(|it| it.id == voter.id);
+        if let Some((health, is_in_service)) = health.zip(member.and_then(|it| it.in_service)) {
+            let problem = health.problems_of(&voter.id).next();
+            return (!is_in_service)
+                .then(|| problem.map_or("out of service".into(), |it| it.detail.clone()));
+        }
+        let describe = |error: ClientError| Some(short_reason(&error));
+        if voter.http_address.is_empty() {
+            let reasons = self.client.not_ready_reasons(&voter.id, MEMBER_TIMEOUT).await;
+            return reasons.map_or_else(describe, |reasons| reasons.into_iter().next());
+        }
+        self.client.ready_of(&voter.http_address, MEMBER_TIMEOUT).await.err().and_then(describe)
+    }
+}
+
+/// Checks that each restart leaves a quorum, and then that it leaves one with space for puts.
+fn check_order(
+    mut voters: BTreeMap<&str, Option<String>>,
+    health: Option<&ClusterHealth>,
+    order: &[String],
+) -> Result<(), Failure> {
+    let check = |voters: &BTreeMap<&str, Option<String>>| {
+        let Some(next) = first_unsafe_restart(voters, order) else { return Ok(()) };
+        let down = voters
+            .iter()
+            .filter_map(|(name, why)| Some(format!("{name} is not ready ({})", why.as_ref()?)));
+        Err(Failure::Missed { next: next.to_owned(), down: Vec::from_iter(down).join(", ") })
+    };
+    check(&voters)?;
+    let Some(health) = health else { return Ok(()) };
+    // Voters that the server cannot see may be the quorum.
+    let is_blind =
+        health.problems.iter().any(|it| it.code == "cut_off" || it.code == "not_a_member");
+    if health.verdict == Verdict::Unknown && is_blind {
+        return Err(Failure::Extra(format!(
+            "cannot check the restarts; ask another member. {}",
+            health.summary
+        )));
+    }
+    for (name, why) in &mut voters {
+        if health.problems_of(name).any(|problem| problem.code == "disk_full") {
+            *why = Some(print::DISK_FULL.to_owned());
+        }
+    }
+    check(&voters)
 }
 
 /// Returns the first node in `order` whose restart would lose the quorum. `voters` maps each voter to the reason why it

@@ -115,6 +115,7 @@ impl Session {
                     | Command::Lease(Lease::Show(_) | Lease::List)
                     | Command::Status
                     | Command::Health { .. }
+                    | Command::Doctor
                     | Command::Members
                     | Command::CheckRestartOrder { .. }
                     | Command::Top { .. }
@@ -238,6 +239,7 @@ impl Session {
             Command::Observe { name } => self.observe(&name).await,
             Command::Status => self.status().await,
             Command::Health { live } => self.health(live).await,
+            Command::Doctor => self.doctor().await,
             Command::Members => self.members().await,
             Command::Join(join) => {
                 self.client.join(&join).await?;

@@ -22,19 +22,20 @@ use crossterm::terminal::{
     enable_raw_mode,
 };
 use crossterm::{execute, queue};
+use futures_util::future::try_join;
 use serde_json::json;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
-use super::columns;
 use super::exit::Failure;
 use super::output::Output;
 use super::run::Session;
+use super::{columns, health};
 use sample::{ClusterSample, Row};
 pub use sample::{reason_for_listing, serves_only_keys, short_reason};
 
 /// Timeout for a member's response: longer than a stall of a busy machine, but short enough for a user to wait.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Interval for polling the keyboard.
 const KEY_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -48,13 +49,12 @@ impl Session {
     pub(super) async fn top(&self, once: bool, interval: Duration) -> Result<(), Failure> {
         if once {
             let timeout = self.client.timeout().min(RESPONSE_TIMEOUT);
-            let first = ClusterSample::collect(&self.client, timeout).await?;
-            tokio::time::sleep(interval).await;
-            let rows = ClusterSample::collect(&self.client, timeout).await?.rows_since(&first);
-            return self.print_result(
-                || table(&rows),
-                || json!({ "members": rows.iter().map(Row::json).collect::<Vec<_>>() }),
-            );
+            let members = self.client.members().await?;
+            let samples = ClusterSample::collect_pair(&self.client, members, interval, timeout);
+            let ((first, second), health) = tokio::join!(samples, health::fetch(&self.client));
+            let rows = second.rows_since(&first);
+            let document = json!({ "members": rows.iter().map(Row::json).collect::<Vec<_>>() });
+            return self.print_with_health(table(&rows), document, health?.as_ref());
         }
         if self.output == Output::Json || !self.is_terminal {
             return Err(Failure::NoTerminal);
@@ -64,14 +64,18 @@ impl Session {
         let mut previous: Option<ClusterSample> = None;
         loop {
             let next = Instant::now() + interval;
+            let sample = try_join(
+                ClusterSample::collect(&self.client, RESPONSE_TIMEOUT),
+                health::fetch(&self.client),
+            );
             let sample = tokio::select! {
-                sample = ClusterSample::collect(&self.client, RESPONSE_TIMEOUT) => sample,
+                sample = sample => sample,
                 () = keys.wait_for_quit() => return Ok(()),
             };
             match sample {
-                Ok(sample) => {
+                Ok((sample, health)) => {
                     let rows = sample.rows_since(previous.as_ref().unwrap_or(&sample));
-                    screen.draw(&table(&rows))?;
+                    screen.draw(&format!("{}\n{}", table(&rows), health::rows(health.as_ref())))?;
                     previous = Some(sample);
                 }
                 Err(error) => screen.draw(&format!("{error}\n"))?,

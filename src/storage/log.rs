@@ -33,7 +33,7 @@
 //! Start with `record.rs` (record format), `segment.rs` (segment files) and `spares.rs` (preallocation and recycling).
 //! `view.rs` is the in-memory log, `writer.rs` persists it, and `reader.rs` reads entries that are not cached.
 //! `recovery.rs` opens a log after a crash and distinguishes a torn tail from corruption; `inspect.rs` does the same
-//! read-only. `scrub.rs` verifies records that are otherwise never read.
+//! read-only. `scrub.rs` verifies records that are otherwise never read. `commit.rs` saves the commit index.
 //!
 //! # Performance
 //!
@@ -51,6 +51,7 @@
 //! * Recovered entries are not cached: the state machine replays them once, in order, from the OS page cache. Caching
 //!   them would need a fresh allocation for each, which costs more than reading and verifying the records again.
 
+mod commit;
 mod error;
 pub mod inspect;
 mod reader;
@@ -192,6 +193,8 @@ struct Inner {
     /// LSN of the most recently staged record.
     last_lsn: Lsn,
     durable_lsn: Lsn,
+    committed: Option<LogId>,
+    is_committed_saved: bool,
     /// The segments that may hold entries of the view, in order and without gaps.
     segments: VecDeque<Arc<Segment>>,
     /// The error that poisoned the writer.

@@ -44,9 +44,10 @@ async fn status_reports_node_and_leader(fixture: &Fixture) {
     ] {
         assert_eq!(status[field], value, "{field} of {status}");
     }
-    // The shell prints every field.
+    // The shell prints every field, and the health of the cluster.
     let shell_status = run(conuresh(fixture.node(), &["-o", "json", "status"])).await;
-    let shell_status: Value = serde_json::from_slice(&shell_status.stdout).unwrap();
+    let mut shell_status: Value = serde_json::from_slice(&shell_status.stdout).unwrap();
+    assert!(shell_status.as_object_mut().unwrap().remove("health").is_some());
     let fields = |document: &Value| -> Vec<String> {
         document.as_object().unwrap().keys().cloned().collect()
     };

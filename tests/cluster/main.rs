@@ -44,6 +44,8 @@
 //! retention.rs    history retention, and file compaction
 //! logs.rs         request IDs in the logs, slow requests, log level changes
 //! monitoring.rs   the dashboard and alerts, checked against the metrics of a real cluster
+//! health.rs       the verdict on a cluster in the shell and the metrics
+//! restarts.rs     access rules after a crash, and at new addresses
 //! latency.rs      a printed latency measurement
 //! ```
 #![allow(clippy::disallowed_methods)] // these tests need real clocks, files and sockets
@@ -69,6 +71,7 @@ mod examples;
 mod expiry;
 mod formats;
 mod full_disk;
+mod health;
 mod history;
 mod kills;
 mod kvs;
@@ -86,6 +89,7 @@ mod original;
 mod raft_port;
 mod real_input;
 mod recover;
+mod restarts;
 mod retention;
 mod stream;
 mod tls;

@@ -202,3 +202,32 @@ async fn bad_input_is_explained_and_changes_no_file() {
         assert_eq!((entries(""), entries("old")), (3, 1), "{flags}");
     }
 }
+
+#[tokio::test]
+async fn doctor_works_on_the_etcd_port_and_a_restart_never_lowers_the_revision() {
+    let mut all = ["a", "b"].map(Process::new);
+    let list = initial_cluster(&all);
+    all.iter_mut().for_each(|process| process.spawn(&list));
+    let mut client = all[0].ready().await;
+    wait_for_voters(&mut client, 2).await;
+    client.put(put("k", "v")).await;
+    let mut doctor = Command::from(clean_command(env!("CARGO_BIN_EXE_conuresh").as_ref()));
+    doctor.args(["--server", &all[0].client, "doctor"]);
+    let mut wait_for_exit_code = async |code| {
+        let has_code =
+            async || (doctor.output().await.unwrap().status.code() == Some(code)).then_some(());
+        until("the verdict", DEFAULT_TIMEOUT, has_code).await.unwrap();
+    };
+    wait_for_exit_code(0).await;
+
+    for process in &mut all {
+        process.child.take().unwrap().kill().await.unwrap();
+    }
+    fs::write(all[0].home.path().join("a.etcd/commit"), "").unwrap();
+    all[0].spawn(&list);
+    wait_for_exit_code(9).await;
+    let mut client = Client::connect(&all[0].client).await;
+    let status: Result<StatusResponse, _> =
+        client.unary("/etcdserverpb.Maintenance/Status", StatusRequest {}).await;
+    assert!(status.unwrap_err().message().contains("may lack writes that it served before"));
+}

@@ -232,8 +232,6 @@ async fn killed_clusters_open_at_new_addresses() {
 }
 
 async fn assert_cluster_opens(release: &str) {
-    // In a cluster with users, the secret lets the nodes announce their addresses.
-    const SECRET: &str = "--cluster-secret=a secret of sufficient length";
     let dir = extract(release, "cluster-killed.tar.gz").await;
     let expected = expected_records(release, "cluster.ndjson.gz", 145).await;
     let mut nodes = Vec::new();
@@ -245,7 +243,7 @@ async fn assert_cluster_opens(release: &str) {
     let cluster = format!("--cluster={}", addresses.join(","));
     for node in &mut nodes {
         node.kill();
-        node.set_flags(&[RELAXED_TIMEOUTS, &[&cluster, SECRET]].concat());
+        node.set_flags(&[RELAXED_TIMEOUTS, &[&cluster]].concat());
         node.restart().await;
     }
     let apis: Vec<Api> =

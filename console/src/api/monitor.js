@@ -19,8 +19,8 @@ const STATUS_INTERVAL_MS = 1000;
 /** Metrics cost a node more than its status does. */
 const METRICS_INTERVAL_MS = 5000;
 
-/** KVS members exchange heartbeats at least every 6 s. */
-const KVS_SILENCE_MS = 10_000;
+/** A verdict is withdrawn at this age. The next is due after a second, plus two if a member hangs. */
+const HEALTH_LIFETIME_MS = 5000;
 
 /** @type {Cluster & {points: Point[]}} */
 export const cluster = { isKvs: false, self: "", members: [], leaderChanges: [], points: [] };
@@ -28,6 +28,26 @@ export const cluster = { isKvs: false, self: "", members: [], leaderChanges: [],
 /** @type {WeakMap<Member, Counters[]>} */
 const samples = new WeakMap();
 let leaderTerm = 0;
+
+/**
+ * Keeps `cluster.health` current, or unset.
+ * @param {AbortSignal} signal @param {(reason?: string) => void} onUpdate receives the reason why it is unset
+ */
+export function monitorHealth(signal, onUpdate) {
+  let expiry = 0;
+  /** @param {Cluster["health"]} health @param {string} [reason] */
+  function show(health, reason) {
+    clearTimeout(expiry);
+    if (signal.aborted) return;
+    cluster.health = health;
+    if (!reason) expiry = setTimeout(() => show(undefined, "the node has not answered recently."), HEALTH_LIFETIME_MS);
+    if (health || reason) onUpdate(reason);
+  }
+  show(undefined);
+  every(STATUS_INTERVAL_MS, signal, () =>
+    requestJson({ path: "cluster/health" }, signal).then(show, (error) => show(undefined, messageOf(error))),
+  );
+}
 
 /** @param {AbortSignal} signal @param {(error?: unknown) => void} onUpdate */
 export function monitor(signal, onUpdate) {
@@ -81,22 +101,21 @@ async function listMembers(signal) {
 
 /** @param {AbortSignal} signal */
 async function listReplicas(signal) {
-  /** @type {{id: string, address: string, last_seen: number}[]} */
+  /** @type {{id: string, address: string}[]} */
   const listed = await requestJson({ path: "members/" }, signal);
   const metrics = cluster.members.find((it) => it.name === connection.node)?.metrics;
   // The list omits members that have been silent for ten minutes, but their lag is still measured.
   for (const { labels } of metrics?.get("replica_lag_seconds") ?? []) {
-    if (!listed.some((it) => it.id === labels.peer))
-      listed.push({ id: labels.peer, address: labels.peer, last_seen: 0 });
+    if (!listed.some((it) => it.id === labels.peer)) listed.push({ id: labels.peer, address: labels.peer });
   }
-  const now = Math.max(...listed.map((it) => it.last_seen));
+  const silent = cluster.health?.members.filter((it) => !it.reachable).map((it) => it.id);
   const ownOffsetMs = gauge(metrics, "replica_clock_offset_ms");
   setMembers(
-    listed.map(({ id, address, last_seen }) => ({
+    listed.map(({ id, address }) => ({
       name: id,
       address,
       isVoter: false,
-      error: now - last_seen > KVS_SILENCE_MS ? "No recent contact." : undefined,
+      error: silent?.includes(id) ? "No recent contact." : undefined,
       lag: gauge(metrics, "replica_lag_seconds", id),
       clockOffsetMs:
         ownOffsetMs === undefined ? undefined : ownOffsetMs + (gauge(metrics, "replica_peer_clock_offset_ms", id) ?? 0),
@@ -107,15 +126,10 @@ async function listReplicas(signal) {
 /** @param {Member} member @param {boolean} isDue whether to sample its metrics @param {AbortSignal} signal */
 async function pollMember(member, isDue, signal) {
   if (cluster.isKvs && member.name !== cluster.self) return;
-  const get = (/** @type {string} */ path, node = member.name) =>
-    request({ path, query: { node: node || undefined } }, signal);
+  const get = (/** @type {string} */ path) => request({ path, query: { node: member.name } }, signal);
   try {
     member.status = (await get("status")).json();
     member.error = undefined;
-    if (isDue || member.notReady?.length || !member.status?.leader_id) {
-      const { not_ready, reason, mode } = (await get("health", cluster.isKvs ? "" : member.name)).json();
-      member.notReady = not_ready ?? (reason ? [reason] : mode === "syncing" ? ["it is syncing with its peers"] : []);
-    }
     if (member === leaderOf(cluster)) {
       const { peers } = (await get("raft/stats")).json();
       // A new leader knows nothing about the log of a member that has not responded to it.
@@ -125,7 +139,7 @@ async function pollMember(member, isDue, signal) {
     if (isDue || !member.metrics) sample(member, parseMetrics((await get("metrics")).text()));
   } catch (error) {
     if (!hasCode(error, "node_unreachable", "unknown_node")) throw error;
-    member.status = member.metrics = member.fsyncSeconds = member.notReady = undefined;
+    member.status = member.metrics = member.fsyncSeconds = undefined;
     member.error = isUpgrading(cluster) ? undefined : messageOf(error);
   }
 }

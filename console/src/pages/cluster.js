@@ -1,10 +1,9 @@
 // The Cluster page: the verdict, problems, a diagram, charts and the members.
 
-import { messageOf } from "../api/http.js";
-import { cluster, monitor } from "../api/monitor.js";
+import { cluster, monitor, monitorHealth } from "../api/monitor.js";
 import { session } from "../api/session.js";
 import { count, duration, latency, number, size } from "../lib/format.js";
-import { leaderOf, problems, roleOf, verdict } from "../lib/health.js";
+import { banner, leaderOf, roleOf } from "../lib/health.js";
 import { gauge } from "../lib/metrics.js";
 import { fill, h, patch } from "../ui/dom.js";
 import { offer } from "../ui/last-action.js";
@@ -17,26 +16,39 @@ import { diagram } from "./cluster/diagram.js";
 
 /** @param {HTMLElement} root @param {AbortSignal} signal */
 export function clusterPage(root, signal) {
-  const [summary, body] = [
+  const [summary, problems, body] = [
     h("div", { role: "status", "aria-label": "Health" }, h("p", "verdict", "Contacting the members…")),
+    h("div", { hidden: true }),
     h("div", "stack"),
   ];
-  fill(root, pageHeader("Cluster", session.permissions.operate && button("Add member", addMember)), summary, body);
+  fill(
+    root,
+    pageHeader("Cluster", session.permissions.operate && button("Add member", addMember)),
+    summary,
+    problems,
+    body,
+  );
   offer({
     title: "List the members",
     ...(session.isKvs ? { path: "members/" } : { path: "raft/config", words: ["members"] }),
   });
-  monitor(signal, (error) => {
-    const [tone, word, explanation] = error ? ["warning", "State unknown", messageOf(error)] : verdict(cluster);
+  monitorHealth(signal, (reason) => {
+    const { health } = cluster;
+    const [tone, word, explanation] = health ? banner(health) : ["warning", "State unknown", reason];
     patch(summary, h("p", `verdict ${tone}`, icon(tone), h("span", {}, h("strong", {}, `${word}: `), explanation)));
+    const items = (health?.problems ?? []).map(({ severity, detail, remedy }) => {
+      const level = severity === "notice" ? "warning" : "bad";
+      return h("li", level, icon(level), h("div", {}, h("strong", {}, detail), prose(remedy)));
+    });
+    problems.hidden = items.length === 0;
+    patch(problems, h("ul", { class: "card problems", "aria-label": "Problems" }, items));
+    if (!health) body.classList.add("outdated");
+  });
+  monitor(signal, (error) => {
     body.classList.toggle("outdated", Boolean(error));
     if (error) return;
-    const items = problems(cluster).map(([level, title, remedy]) =>
-      h("li", level, icon(level), h("div", {}, h("strong", {}, title), prose(remedy))),
-    );
     patch(
       body,
-      h("div", {}, items.length > 0 && h("ul", { class: "card problems", "aria-label": "Problems" }, items)),
       h("div", "overview", card("Replication", null, diagram(cluster), totals()), charts()),
       card("Members", null, members()),
     );

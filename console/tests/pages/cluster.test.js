@@ -26,6 +26,16 @@ for (const secure of [false, true]) {
   });
 }
 
+test("short: the verdict of a node that hangs is withdrawn", async (t) => {
+  const [node] = await startCluster(t);
+  const tab = await openConsole(t, node);
+  await tab.see("Healthy");
+  node.process.kill("SIGSTOP");
+  await tab.see("State unknown: the node has not answered recently.");
+  node.process.kill("SIGCONT");
+  await tab.see("Healthy");
+});
+
 test("an operator maintains other members", async (t) => {
   const nodes = await startCluster(t, { size: 2, spares: 1 });
   const tab = await openConsole(t, nodes[0]);

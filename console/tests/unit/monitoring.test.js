@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { EventParser } from "../../src/lib/events.js";
-import { consequenceOfRemoval, leaderOf, problems, verdict } from "../../src/lib/health.js";
+import { banner, consequenceOfRemoval, leaderOf } from "../../src/lib/health.js";
 import { gauge, histogram, parseMetrics, quantile, requestCounts } from "../../src/lib/metrics.js";
 
 const member = (name, status, fields) => ({
@@ -10,7 +10,6 @@ const member = (name, status, fields) => ({
   status: { leader_id: "a", term: 1, protocol_level: 9, ...status },
   ...fields,
 });
-const down = (name) => ({ name, isVoter: true, error: "refused" });
 const cluster = (...members) => ({ self: "a", members, leaderChanges: [] });
 
 test("events are parsed wherever the stream is split", () => {
@@ -49,31 +48,22 @@ test("a quantile covers only the observations between two samples", () => {
   assert.equal(quantile(0.5, sample(1, 1, 1), sample(1, 1, 1)), undefined);
 });
 
-test("only voters that can acknowledge a write count towards fault tolerance", () => {
-  const learner = member("d", {}, { isVoter: false });
-  for (const third of [down("c"), member("c", { leader_id: "" }), member("c", { full_members: ["c"] })]) {
-    assert.match(
-      verdict(cluster(member("a"), member("b"), third, learner))[2],
-      /^2 of 3 .* one more failure stops writes/,
-    );
-  }
-  const consequence = consequenceOfRemoval(cluster(member("a"), member("b"), down("c")), member("b"));
-  assert.equal(consequence, "2 voters remain, 1 of them out of service: writes cannot commit.");
+test("only voters in service count after a removal", () => {
+  const members = ["a", "b", "c", "d"].map((id) => ({ id, voter: id !== "d", in_service: id !== "c" }));
+  const consequence = (name) => consequenceOfRemoval({ health: { members } }, member(name));
+  assert.match(consequence("b"), /^2 voters remain, 1 of them out of service: that is no quorum/);
+  assert.equal(consequence("c"), "2 voters remain: one more failure stops writes.");
 });
 
 test("a deposed leader is not shown as the leader", () => {
   assert.equal(leaderOf(cluster(member("a"), member("b", { leader_id: "b", term: 2 }))).name, "b");
-  assert.equal(verdict(cluster(member("a", { leader_id: "" }), member("b")))[1], "No leader");
+  assert.equal(leaderOf(cluster(member("a", { leader_id: "" }), member("b"))), undefined);
 });
 
-test("members of an older release are not reported as failed", () => {
-  assert.equal(verdict(cluster(member("a", { protocol_level: 8 }), { name: "b", isVoter: true }))[1], "Upgrading");
-});
-
-test("severe problems come first", () => {
-  const metrics = parseMetrics(
-    `disk_free_bytes 1024\nscrub_damaged 1\ntls_expires_seconds ${Date.now() / 1000 + 5 * 86400}`,
+test("only the verdict healthy is shown as good", () => {
+  const tones = ["healthy", "degraded", "unavailable", "unknown", "newer"].map(
+    (verdict) => banner({ verdict, summary: "" })[0],
   );
-  const titles = problems(cluster(member("a", {}, { metrics }))).map(([, title]) => title);
-  assert.deepEqual(titles, ["a has corrupt data", "a has 1 KiB of disk left", "A certificate of a expires in 5 days"]);
+  assert.deepEqual(tones, ["good", "warning", "bad", "warning", "warning"]);
+  assert.deepEqual(banner({ summary: "Puts fail: a: b" }).slice(1), ["Puts fail", "a: b"]);
 });

@@ -13,6 +13,7 @@ use super::Client;
 use super::call::{Call, Reply, Retry};
 use super::error::ClientError;
 use crate::api::cluster::{Compacting, Health, Join, MemberName, Members, Status};
+use crate::api::health::ClusterHealth;
 
 /// The result of a readiness check, with the reasons that the node reported.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,6 +41,15 @@ impl Client {
     /// Fails with the [common errors](ClientError#common-errors).
     pub async fn status(&self) -> Result<Status, ClientError> {
         self.call(&Call::get("/status")).await?.json()
+    }
+
+    /// Returns the verdict on the cluster and its problems, from the current server or the next reachable one.
+    ///
+    /// # Errors
+    ///
+    /// Refused with `not_found` by releases before 0.5. Also fails with the [common errors](ClientError#common-errors).
+    pub async fn cluster_health(&self) -> Result<ClusterHealth, ClientError> {
+        self.call(&Call::get("/cluster/health")).await?.json()
     }
 
     /// Returns the names of the members whose disk is full, as the current server knows them.

@@ -135,6 +135,7 @@ pub use watch::{Event, EventKind, Keys, Watch, Watcher};
 #[doc(hidden)]
 pub use self::TxnOpResult as TxnAnswer;
 pub use api::cluster::{Compacting, Health, Join, Member, Members, Peer, Stats, Status};
+pub use api::health::{ClusterHealth, HealthProblem, MemberHealth, Severity, Verdict};
 pub use api::item::{BadItem, History, Item, Page, Version, VersionKind};
 pub use api::lease::{LeaseInfo, LeaseKeys, LeasePage};
 pub use api::txn::{TxnDone, TxnOpResult};

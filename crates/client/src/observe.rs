@@ -136,6 +136,26 @@ impl Client {
         self.get_once(server, "/readyz", timeout).await.map(drop)
     }
 
+    /// Returns the reasons why the member `name` is not ready. The current server relays the request.
+    #[doc(hidden)]
+    pub async fn not_ready_reasons(
+        &self,
+        name: &str,
+        timeout: Duration,
+    ) -> Result<Vec<String>, ClientError> {
+        #[derive(serde::Deserialize)]
+        struct Readiness {
+            #[serde(default)]
+            not_ready: Vec<String>,
+        }
+        let target = format!("/health?node={}", utf8_percent_encode(name, NON_ALPHANUMERIC));
+        Ok(self
+            .get_once(&self.current_server(), target, timeout)
+            .await?
+            .json::<Readiness>()?
+            .not_ready)
+    }
+
     /// Returns the cluster membership according to `server`. Makes one attempt, which fails after `timeout`.
     ///
     /// # Errors

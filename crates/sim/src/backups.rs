@@ -3,7 +3,7 @@
 //! Half of the seeds encrypt, and rotate the key under power cuts. Some start a copy of the cluster that writes to the
 //! same location. At the end all disks are dropped, and `verify` restores from the location alone.
 
-mod bucket;
+pub mod bucket;
 mod scripts;
 #[cfg(test)]
 mod tests;

@@ -44,14 +44,22 @@ enum Repair {
 pub struct Faults<'a> {
     operator: &'a Operator,
     plan: Plan,
+    deadline: Instant,
     repairs: Vec<(Instant, Repair)>,
-    /// Membership changes and leadership transfers in flight.
+    /// Membership changes, leadership transfers and slow disks in progress.
     admin_requests: FuturesUnordered<LocalBoxFuture<'static, ()>>,
 }
 
 impl<'a> Faults<'a> {
     pub fn new(operator: &'a Operator, plan: Plan) -> Faults<'a> {
-        Faults { operator, plan, repairs: Vec::new(), admin_requests: FuturesUnordered::new() }
+        let deadline = Instant::now() + plan.duration;
+        Faults {
+            operator,
+            plan,
+            deadline,
+            repairs: Vec::new(),
+            admin_requests: FuturesUnordered::new(),
+        }
     }
 
     fn world(&self) -> &World {
@@ -93,7 +101,7 @@ impl<'a> Faults<'a> {
 
     /// Injects faults for the duration of the plan, then ends those that are still active.
     pub async fn run(mut self) {
-        let deadline = Instant::now() + self.plan.duration;
+        let deadline = self.deadline;
         let mut next_fault_at =
             Instant::now() + self.random_duration(50, self.plan.max_interval.as_millis() as u64);
         while Instant::now() < deadline {
@@ -259,7 +267,17 @@ impl<'a> Faults<'a> {
                     world.trace(format_args!("transfer to {to}: {result:?}"));
                 });
             }
-            Kind::RemoveAndRejoin => self.remove_and_rejoin(),
+            Kind::RemoveAndRejoin => self.remove_and_rejoin(self.random_pair(), Duration::ZERO),
+            Kind::RemoveAfterFailure => {
+                self.operator.take_down(&target, false, self.random_duration(1_000, 3_000));
+                let pair = std::iter::repeat_with(|| self.random_pair())
+                    .find(|(via, name)| *via != target && *name != target);
+                self.remove_and_rejoin(
+                    pair.expect("the search is endless"),
+                    self.random_duration(0, 1_000),
+                );
+            }
+            Kind::SlowFollowerDisks => self.slow_down_follower_disks(),
         }
         true
     }
@@ -383,12 +401,20 @@ impl<'a> Faults<'a> {
         Some((file, begin + self.below(end - begin)))
     }
 
-    /// Removes a member and adds it again.
-    fn remove_and_rejoin(&self) {
-        let (via, name) = self.random_pair();
+    fn slow_down_follower_disks(&self) {
+        let (world, fsync) = (self.world().clone(), self.random_duration(100, 700));
+        let until = self.deadline.min(Instant::now() + self.random_duration(2_000, 6_000));
+        let mut followers = self.operator.names();
+        followers.retain(|name| !world.is_leader(name));
+        self.spawn_request(async move { world.slow_down_disks(&followers, fsync, until).await });
+    }
+
+    /// Removes the member `name` through `via` after a wait, and adds it again.
+    fn remove_and_rejoin(&self, (via, name): (String, String), wait: Duration) {
         let world = self.world().clone();
         let delay = self.random_duration(0, 1_500);
         self.spawn_request(async move {
+            tokio::time::sleep(wait).await;
             let removed = remove(&world, &via, &name).await;
             world.trace(format_args!("remove {name}: {removed:?}"));
             tokio::time::sleep(delay).await;

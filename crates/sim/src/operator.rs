@@ -60,6 +60,8 @@ struct MachineState {
     corruption_exits: u32,
     /// The time since which the node has been running without a data directory.
     directory_missing_since: Option<Instant>,
+    /// The newest access rules that the node has applied to clients.
+    auth_epoch: u64,
 }
 
 /// Returns whether a fatal error reports corruption. Matches on the message text, which is all that a real operator
@@ -191,6 +193,23 @@ impl Operator {
         }
     }
 
+    /// Checks that a node applies no older access rules than it did before, across crashes and replacements.
+    fn check_access_rules(&self, name: &str) {
+        let gateway = self
+            .world
+            .gateway(name)
+            .filter(|it| it.has_access_rules() && (it.state)().cluster_id.is_some());
+        let Some(epoch) = gateway.map(|gateway| gateway.security.access().epoch) else { return };
+        let before =
+            self.with_machine(name, |machine| std::mem::replace(&mut machine.auth_epoch, epoch));
+        if epoch < before {
+            self.findings.violation(
+                &self.world,
+                format!("{name} went back from auth epoch {before} to {epoch}"),
+            );
+        }
+    }
+
     /// Cuts all links between `isolated` and the other machines in `names`.
     pub fn isolate(&self, isolated: &str, names: &[String]) {
         self.world.trace(format_args!("{isolated} is partitioned from the others"));
@@ -210,6 +229,7 @@ impl Operator {
 
     /// Cuts a machine's power or kills its node, and schedules a restart.
     pub fn take_down(&self, name: &str, is_power_cut: bool, restart_after: Duration) {
+        self.check_access_rules(name);
         match is_power_cut {
             true => self.world.crash(name),
             false => self.world.kill(name),
@@ -245,6 +265,7 @@ impl Operator {
     /// Checks every machine once, and restarts or replaces nodes as needed.
     pub async fn supervise(&self) {
         for name in self.names() {
+            self.check_access_rules(&name);
             let fatal_error = self.world.fatal_error(&name);
             // The fatal error may come from a corrupted incarnation that has just been replaced.
             let was_corrupted = fatal_error.is_some()
@@ -335,6 +356,7 @@ impl Operator {
         let timing = RaftTiming { lease_clock_drift: drift, ..timing };
         let options = NodeOptions { retention, timing, etcd_url, ..options };
         let Err(error) = self.world.try_start(name, options).await else {
+            self.check_access_rules(name);
             self.with_machine(name, |machine| {
                 *machine = MachineState { restart_at: None, failed_starts: 0, ..*machine }
             });

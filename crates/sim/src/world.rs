@@ -7,6 +7,7 @@
 //!
 //! Disk calls are synchronous, so a slow disk is modelled by not polling the actors that use it.
 
+mod disks;
 mod etcd;
 mod inspect;
 mod slow_reads;
@@ -66,6 +67,8 @@ impl Machine {
 
 struct RunningNode {
     actors: LocalSet,
+    /// Only a crash stops it.
+    node: Node,
     gateway: Gateway,
     relay: Relay,
     reader: KvReader,
@@ -286,16 +289,12 @@ impl World {
         }
         let (gateway, reader, log) = (node.gateway(), node.reader(), node.log_in_use());
         let relay = node.relay();
-        // The node lives as long as its actors: only a crash stops it.
-        actors.spawn_local(async move {
-            let _node = node;
-            std::future::pending::<()>().await;
-        });
         self.gateways.lock().expect("mutex poisoned").insert(name.into(), gateway.clone());
         let mut machines = self.machines.borrow_mut();
         let machine = machines.get_mut(name).expect("the machine was created above");
         machine.running = Some(RunningNode {
             actors,
+            node,
             gateway,
             relay,
             reader,

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! cluster.rs   status, members, Raft statistics, membership changes
+//! health.rs    the verdict on a cluster, and its problems
 //! item.rs      keys, values, pages and histories
 //! txn.rs       transaction results
 //! lease.rs     leases and their keys
@@ -17,6 +18,7 @@
 
 pub mod access;
 pub mod cluster;
+pub mod health;
 pub mod item;
 pub mod lease;
 pub mod problem;

@@ -216,7 +216,7 @@ impl Shared {
     pub fn publish(&self) {
         let metrics = &self.context.metrics;
         if self.context.leadership().is_none() {
-            return metrics.set_backup(BackupStatus::default());
+            return self.context.set_backup(BackupStatus::default());
         }
         let mut progress = self.progress.borrow_mut();
         let newest = progress.log_revision.max(progress.base.unwrap_or(0));
@@ -232,7 +232,7 @@ impl Shared {
             None if progress.base.is_none() => BackupState::Starting,
             None => BackupState::Ok,
         };
-        metrics.set_backup(BackupStatus {
+        self.context.set_backup(BackupStatus {
             state,
             revision: progress.base.map_or(0, |_| newest),
             lag_ms: lag.as_millis() as u64,

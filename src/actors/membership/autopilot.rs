@@ -8,7 +8,7 @@
 //! through the log, so a partitioned leader cannot remove anyone. Three rules protect the cluster:
 //!
 //! * A removal or demotion leaves at least three voters.
-//! * A quorum of the remaining voters is currently responsive.
+//! * The change passes the quorum check (`quorum`). Heartbeats only select it.
 //! * Changes are made one at a time, and the cluster is evaluated again before each.
 //!
 //! As with `POST /remove`, the removal is permanent. A removed member that comes back must be added again by an
@@ -22,11 +22,12 @@ use tokio::time::Instant;
 
 use super::{ANNOUNCE_RETRY_DELAY, CHANGE_TIMEOUT, Shared};
 use crate::actors::raft::members::admin::{MemberChange, Peer};
+use crate::actors::raft::survey;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::types::NodeId;
 
-/// The maximum lag, in entries, at which a learner is promoted. Replicating that many takes only a moment.
-pub(super) const MAX_PROMOTION_LAG: u64 = 64;
+/// The maximum lag, in entries, at which a learner is promoted.
+pub(super) const MAX_PROMOTION_LAG: u64 = survey::MAX_LAG;
 
 /// The minimum number of voters after a removal or demotion. With fewer, one more failure would stop the cluster.
 const MIN_VOTERS: usize = 3;
@@ -66,7 +67,6 @@ impl Shared {
             return;
         };
         let Ok(_guard) = self.change_lock.try_lock() else { return };
-        let deadline = Instant::now() + CHANGE_TIMEOUT;
         let (change, ids, event) = match step {
             Step::Promote(ids) => {
                 (MemberChange::Promote(ids.clone()), ids, "promoted to voter after catching up")
@@ -85,6 +85,15 @@ impl Shared {
             .filter(|peer| ids.contains(&peer.member.node_id))
             .map(|peer| peer.member.name.as_str())
             .collect();
+        if !planted(PlantedBug::LearnerStageSkipped)
+            && let Err(missed) = self.check_quorum(&change, None, Instant::now()).await
+        {
+            return log::debug!(
+                "automatic membership change for {} waits for {missed}",
+                names.join(", ")
+            );
+        }
+        let deadline = Instant::now() + CHANGE_TIMEOUT;
         match self.admin.change(change, deadline).await {
             Ok(()) => log::info!("{event}: {}", names.join(", ")),
             Err(error) => log::warn!(
@@ -140,8 +149,8 @@ impl Shared {
         let mut commit_rate = self.commit_rate.lock().unwrap_or_else(PoisonError::into_inner);
         commit_rate.observe(context.metrics.commit_index.get());
         for peer in &mut peers {
-            let in_flight =
-                commit_rate.entries_within(context.peers.round_trip(peer.member.node_id));
+            let in_flight = commit_rate
+                .entries_within(context.peers.round_trip(peer.member.node_id, &context.timing));
             peer.lag = peer.lag.map(|lag| lag.saturating_sub(in_flight));
             let since = monitored.entry(peer.member.node_id).or_insert_with(Instant::now);
             peer.silent_for = peer.silent_for.min(since.elapsed());

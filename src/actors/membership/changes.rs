@@ -161,13 +161,18 @@ impl Shared {
             // The node may not know of its removal, and would then refuse to discard its data when invited.
             self.admin.notify_removed(&member).await;
             if join.asked_by != AskedBy::Operator {
-                return Err(removed_node_error(&member));
+                return Err(removed_node_error(&member.name));
             }
         }
         self.refuse_if_name_is_in_use(&members, &member).await?;
         // A node that was found corrupt before it became a member has no vote, so it can safely be wiped.
         let replaces = (join.asked_by == AskedBy::Damaged).then_some(member.node_id);
-        self.admit(member, replaces, join.voter, deadline).await
+        // A node that has lost its disk does not know its role, and only an operator changes that.
+        let previous =
+            members.iter().find(|it| it.name == member.name && join.asked_by != AskedBy::Operator);
+        let wants_vote =
+            previous.map_or(join.voter, |it| it.voter || self.awaits_promotion(it.node_id));
+        self.admit(member, replaces, wants_vote, deadline).await
     }
 
     /// Invites a node, removes previous incarnations with its name, and adds it as a learner. `replaces` is the corrupt
@@ -181,7 +186,9 @@ impl Shared {
     ) -> Result<Member, RequestError> {
         let cluster_id = (self.info)().cluster_id;
         member.node_id = self.admin.invite(&member.raft_addr, cluster_id, replaces).await?;
-        self.remove_previous_incarnations(&member, deadline).await?;
+        if self.members().iter().any(|previous| previous.name == member.name && previous.voter) {
+            self.remove_previous_incarnations(&member, deadline).await?;
+        }
         let change = MemberChange::AddLearner { member: member.clone(), wants_vote };
         self.admin.change(change, deadline).await?;
         log::info!("{} joined as a learner", member.name);
@@ -268,7 +275,8 @@ impl Shared {
         existing: &Member,
         requested: &Member,
     ) -> Result<(), RequestError> {
-        let round_trip = self.admin.context().peers.round_trip(existing.node_id);
+        let round_trip =
+            self.admin.context().peers.round_trip(existing.node_id, &self.admin.context().timing);
         let limit = OLD_ADDRESS_PROBE_TIMEOUT + round_trip * OLD_ADDRESS_PROBE_ROUND_TRIPS;
         let probe = timeout(limit, self.admin.fetch_peer_info(&existing.raft_addr)).await;
         match probe {
@@ -340,12 +348,11 @@ impl Shared {
 
 /// Returns the error for a removed node that requests to join without an operator. That node may not know that it was
 /// ever added and removed.
-fn removed_node_error(removed: &Member) -> RequestError {
+pub(super) fn removed_node_error(name: &str) -> RequestError {
     RequestError::Refused {
         detail: format!(
-            "{} was removed from this cluster and cannot rejoin automatically; add it again with POST /join, \
-             or start it with an empty data directory",
-            removed.name
+            "{name} was removed from this cluster and cannot rejoin automatically; add it again with `conuresh join`, \
+             POST /join or `etcdctl member add`"
         ),
     }
 }

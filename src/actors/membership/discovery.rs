@@ -19,6 +19,7 @@ use actix::prelude::*;
 use futures_util::future::join_all;
 
 use super::Shared;
+use super::contact::Contact;
 use super::seeds::Seeds;
 use crate::actors::raft::members::bootstrap::BootstrapCluster;
 use crate::planted_bugs::{PlantedBug, planted};
@@ -49,8 +50,8 @@ impl DiscoveryTargets {
 enum ProbeResult {
     /// The address is this node's own.
     Own,
-    /// The node belongs to a cluster and accepts requests at this HTTP address.
-    Member(String),
+    /// The node belongs to a cluster.
+    Member(Contact),
     /// The node belongs to no cluster.
     NoCluster,
     Unreachable(String),
@@ -58,26 +59,24 @@ enum ProbeResult {
 
 #[derive(Debug, PartialEq, Eq)]
 enum Step {
-    /// Join through one of these HTTP addresses.
-    Join(Vec<String>),
+    /// Join through one of these nodes.
+    Join(Vec<Contact>),
     Bootstrap,
     Wait(String),
 }
 
 impl Shared {
-    /// Runs one round of discovery. Returns the HTTP addresses to which this node should send its join request or new
+    /// Runs one round of discovery. Returns the nodes to which this node should send its join request or new
     /// address.
     ///
     /// The list is empty if the node bootstraps a cluster or must wait. The reason for waiting is reported to clients.
     pub(super) async fn find_cluster(
         &self,
-        targets: &DiscoveryTargets,
-        seeds: &dyn Seeds,
         bootstrap: &Recipient<BootstrapCluster>,
-    ) -> Vec<String> {
-        let results = self.probe_all(targets, seeds).await;
+    ) -> Vec<Contact> {
+        let results = self.probe_all().await;
         let has_cluster = self.admin.has_cluster();
-        match next_step(targets, &results) {
+        match next_step(&self.targets, &results) {
             Step::Join(addresses) => {
                 // Clear the not-ready reason of an earlier `Step::Wait`. The result of the join request replaces it.
                 if !has_cluster {
@@ -102,37 +101,41 @@ impl Shared {
     }
 
     /// Queries all nodes concurrently and returns the results in list order.
-    async fn probe_all(
-        &self,
-        targets: &DiscoveryTargets,
-        seeds: &dyn Seeds,
-    ) -> Vec<(String, ProbeResult)> {
-        let own = (self.info)();
-        let by_raft = targets.cluster.iter().map(async |address| {
-            if *address == own.raft_addr {
-                return (address.clone(), ProbeResult::Own);
-            }
-            let result = match self.admin.fetch_peer_info(address).await {
-                Ok(info) if info.node_id == own.node_id => ProbeResult::Own,
-                Ok(info) if info.cluster_id.is_some() => {
-                    ProbeResult::Member(self.seed_address(&info).clone())
-                }
-                Ok(_) => ProbeResult::NoCluster,
-                Err(error) => ProbeResult::Unreachable(error.to_string()),
-            };
-            (address.clone(), result)
+    async fn probe_all(&self) -> Vec<(String, ProbeResult)> {
+        let probes = self.configured_contacts().into_iter().map(async |contact| match contact {
+            Contact::Peer(address) => vec![(address.clone(), self.probe_peer(address).await)],
+            Contact::Http(seed) => probe_seed(&*self.seeds, &seed, self.admin.has_cluster()).await,
         });
-        let by_raft = join_all(by_raft).await;
-        let by_http = join_all(targets.seeds.iter().map(|seed| probe_seed(seeds, seed))).await;
-        by_raft.into_iter().chain(by_http.into_iter().flatten()).collect()
+        join_all(probes).await.concat()
+    }
+
+    async fn probe_peer(&self, address: String) -> ProbeResult {
+        let own = (self.info)();
+        if address == own.raft_addr {
+            return ProbeResult::Own;
+        }
+        match self.admin.fetch_peer_info(&address).await {
+            Ok(info) if info.node_id == own.node_id => ProbeResult::Own,
+            Ok(info) if info.cluster_id.is_some() => ProbeResult::Member(Contact::Peer(address)),
+            Ok(_) => ProbeResult::NoCluster,
+            Err(error) => ProbeResult::Unreachable(error.to_string()),
+        }
     }
 }
 
 /// Queries every IP address of a seed.
-async fn probe_seed(seeds: &dyn Seeds, seed: &str) -> Vec<(String, ProbeResult)> {
+async fn probe_seed(
+    seeds: &dyn Seeds,
+    seed: &str,
+    has_cluster: bool,
+) -> Vec<(String, ProbeResult)> {
     let probe = async |target: String| {
+        // Members that have all moved need no credentials to find each other.
+        if has_cluster && let Some(address) = seeds.moved_to(&target).await {
+            return (target, ProbeResult::Member(Contact::Peer(address)));
+        }
         let result = match seeds.cluster(&target).await {
-            Ok(Some(_)) => ProbeResult::Member(target.clone()),
+            Ok(Some(_)) => ProbeResult::Member(Contact::Http(target.clone())),
             Ok(None) => ProbeResult::NoCluster,
             Err(reason) => ProbeResult::Unreachable(reason),
         };
@@ -169,10 +172,10 @@ fn next_step(targets: &DiscoveryTargets, results: &[(String, ProbeResult)]) -> S
         return Step::Bootstrap;
     }
     let members = results.iter().filter_map(|(_, result)| match result {
-        ProbeResult::Member(http_addr) => Some(http_addr.clone()),
+        ProbeResult::Member(contact) => Some(contact.clone()),
         _ => None,
     });
-    let members: Vec<String> = members.collect();
+    let members: Vec<Contact> = members.collect();
     if !members.is_empty() {
         return Step::Join(members);
     }
@@ -262,9 +265,9 @@ mod tests {
             ..DiscoveryTargets::default()
         };
         let step = async |nodes: &'static [(&'static str, &'static str)]| {
-            next_step(&bootstrap, &probe_seed(&OneName(nodes), "peers").await)
+            next_step(&bootstrap, &probe_seed(&OneName(nodes), "peers", false).await)
         };
-        let joins = Step::Join(vec!["member".into()]);
+        let joins = Step::Join(vec![Contact::Http("member".into())]);
         assert_eq!(step(&[("10.0.0.1", "new"), ("10.0.0.2", "member")]).await, joins);
         assert!(matches!(step(&[("10.0.0.1", "new"), ("10.0.0.2", "down")]).await, Step::Wait(_)));
         assert_eq!(step(&[("127.0.0.1", "new"), ("::1", "down")]).await, Step::Bootstrap);
@@ -303,8 +306,8 @@ mod tests {
             matches!(step(&list, &[NoCluster, NoCluster, NoCluster]), Step::Wait(_)),
             "not on the list"
         );
-        let joins = Step::Join(vec!["http".into()]);
-        assert_eq!(step(&list, &[Own, no_response(), Member("http".into())]), joins);
+        let joins = Step::Join(vec![Contact::Http("http".into())]);
+        assert_eq!(step(&list, &[Own, no_response(), Member(Contact::Http("http".into()))]), joins);
 
         let only_joins = DiscoveryTargets { founds: false, ..list };
         assert!(matches!(step(&only_joins, &[Own, NoCluster, NoCluster]), Step::Wait(_)));
@@ -320,7 +323,10 @@ mod tests {
         };
         assert_eq!(step(&seeds, &[NoCluster, NoCluster]), Step::Bootstrap);
         assert!(matches!(step(&seeds, &[NoCluster, no_response()]), Step::Wait(_)));
-        assert_eq!(step(&seeds, &[NoCluster, Member("b".into())]), Step::Join(vec!["b".into()]));
+        assert_eq!(
+            step(&seeds, &[NoCluster, Member(Contact::Http("b".into()))]),
+            Step::Join(vec![Contact::Http("b".into())])
+        );
 
         let joins = DiscoveryTargets { founds: false, ..seeds };
         let names_remedies = |why: &str| why.contains("--cluster") && why.contains("--bootstrap");

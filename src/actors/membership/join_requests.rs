@@ -1,13 +1,12 @@
 //! Requests from a node that no leader will contact: to join a cluster, or to announce a new address.
 
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 use actix::Recipient;
 use tokio::time::{Instant, sleep};
 
-use super::discovery::DiscoveryTargets;
-use super::seeds::Seeds;
+use super::contact::Contact;
 use super::{ANNOUNCE_RETRY_DELAY, CHANGE_TIMEOUT, Shared, TICK};
 use crate::actors::messages::{Join, Member};
 use crate::actors::raft::members::bootstrap::BootstrapCluster;
@@ -27,24 +26,20 @@ const STARTUP_PERIOD: Duration = Duration::from_secs(5);
 /// A removed node sends nothing unless it is configured to rejoin ([`super::rejoin`]); otherwise an operator must
 /// add it again. A request may succeed although its response is lost, so it is cancelled as soon as this node sees that
 /// it is no longer needed.
-pub(super) async fn contact_seeds(
-    shared: Shared,
-    targets: DiscoveryTargets,
-    seeds: Arc<dyn Seeds>,
-    bootstrap: Recipient<BootstrapCluster>,
-) -> bool {
+pub(super) async fn contact_seeds(shared: Shared, bootstrap: Recipient<BootstrapCluster>) -> bool {
     let info = (shared.info)();
+    let own = [Contact::Peer(info.raft_addr), Contact::Http(info.http_addr)];
     if !shared.needs_to_contact_seeds() {
         return false;
     }
     let addresses = tokio::select! {
         biased;
         () = shared.wait_until_contact_is_unneeded() => return false,
-        addresses = shared.find_cluster(&targets, &*seeds, &bootstrap) => addresses,
+        addresses = shared.find_cluster( &bootstrap) => addresses,
     };
     let has_moved = !shared.needs_to_join();
     for seed in addresses.into_iter().chain(shared.member_addresses_if_moved()) {
-        if has_moved && seed == *shared.seed_address(&info) {
+        if has_moved && own.contains(&seed) {
             continue; // all members may share one seed list
         }
         // Choose the initiator only now: this node may have become a new incarnation while it waited for other nodes.
@@ -61,13 +56,13 @@ pub(super) async fn contact_seeds(
         let result = tokio::select! {
             biased;
             () = shared.wait_until_contact_is_unneeded() => return false,
-            result = seeds.join(&seed, &info, shared.joins_as_voter(), initiator) => result,
+            result = shared.request_join(&seed, shared.joins_as_voter(), initiator) => result,
         };
         match result {
             Ok(()) => {
                 shared.admin.set_join_failure(None);
                 shared.log_seed_result(
-                    &seed,
+                    &seed.to_string(),
                     log::Level::Info,
                     format!("{success_text} through {seed}"),
                 );
@@ -78,11 +73,11 @@ pub(super) async fn contact_seeds(
                 let refusal =
                     format!("failed to {action_text} through {seed}, will retry: {reason}");
                 shared.admin.set_join_failure(Some(refusal.clone()));
-                shared.log_seed_result(&seed, shared.level_of_join_failure(), refusal);
+                shared.log_seed_result(&seed.to_string(), shared.level_of_join_failure(), refusal);
             }
         }
     }
-    if has_moved && targets.is_empty() {
+    if has_moved && shared.targets.is_empty() {
         let remedy = "no other member is reachable at its recorded address. If all addresses have changed, start each \
             node with --cluster set to the current Raft addresses of all nodes, or with --seeds set to their \
             HTTP addresses";
@@ -134,17 +129,18 @@ impl Shared {
         own.raft_addr != info.raft_addr || own.http_addr != info.http_addr
     }
 
-    /// Returns the seed addresses of the other members if this node has moved, and nothing otherwise.
-    fn member_addresses_if_moved(&self) -> impl Iterator<Item = String> + use<> {
+    /// Returns the addresses of the other members if this node has moved, and nothing otherwise.
+    fn member_addresses_if_moved(&self) -> impl Iterator<Item = Contact> + use<> {
         let own = self.own_member().filter(|own| self.has_moved(own));
         let others = own.map(|own| {
             self.members().into_iter().filter(move |member| member.node_id != own.node_id)
         });
-        let by_raft = self.uses_peer_seeds();
-        others
-            .into_iter()
-            .flatten()
-            .map(move |it| if by_raft { it.raft_addr } else { it.http_addr })
+        // A member may have changed only its Raft address.
+        let addresses = |it: Member| {
+            let http = (!it.http_addr.is_empty()).then_some(Contact::Http(it.http_addr));
+            [Contact::Peer(it.raft_addr)].into_iter().chain(http)
+        };
+        others.into_iter().flatten().flat_map(addresses)
     }
 
     /// Returns whether this node must initiate contact: it is not a member, or it has moved and knows of no leader.

@@ -4,19 +4,65 @@ use tokio::time::Instant;
 
 use super::Shared;
 use super::changes::find_member;
-use crate::actors::messages::{Member, Remove, RequestError, request_id_for_log};
+use crate::actors::messages::{Member, Remove, RequestError, Write, request_id_for_log};
 use crate::actors::raft::members::admin::{Admin, MemberChange};
 use crate::actors::raft::rpc::Request;
+use crate::actors::raft::write::write;
+use crate::types::{Level, Operation};
+
+/// The protocol level that introduced [`Operation::RetireName`].
+const RETIRED_NAMES_LEVEL: Level = 10;
 
 impl Shared {
     /// Handles `POST /remove`.
     pub(super) async fn remove(self, remove: Remove) -> Result<(), RequestError> {
         let deadline = Instant::now() + remove.timeout;
-        if !self.admin.leads() {
-            let timeout = Admin::inner_timeout(remove.timeout);
-            let request = Request::Remove(Remove { timeout, ..remove.clone() });
-            return self.admin.forward_to_leader(request, remove.timeout).await;
+        let member = find_member(&self.members(), &remove.name);
+        let result = if self.admin.leads() {
+            self.remove_as_leader(&remove, deadline).await
+        } else {
+            self.forward_removal(&remove, deadline).await
+        };
+        match (result, member) {
+            // A leader that was removed may exit before it responds, but this node's own log shows the outcome.
+            (Err(RequestError::OutcomeUnknown { .. }), Ok(member))
+                if self.sees_removal(&member, deadline).await =>
+            {
+                Ok(())
+            }
+            (result, _) => result,
         }
+    }
+
+    async fn forward_removal(
+        &self,
+        remove: &Remove,
+        deadline: Instant,
+    ) -> Result<(), RequestError> {
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        let request =
+            Request::Remove(Remove { timeout: Admin::inner_timeout(timeout), ..remove.clone() });
+        self.admin.forward_to_leader(request, timeout).await
+    }
+
+    /// Waits for as long as an election takes, and returns whether `member` turns out to be removed.
+    async fn sees_removal(&self, member: &Member, deadline: Instant) -> bool {
+        let context = self.admin.context();
+        let deadline = deadline.min(Instant::now() + context.timing.no_leader_timeout());
+        loop {
+            let is_removed = self.admin.removed_incarnation() == Some(member.node_id)
+                || context.reader.snapshot().was_removed(member.node_id).unwrap_or(false);
+            if is_removed || !self.admin.pause(deadline).await {
+                return is_removed;
+            }
+        }
+    }
+
+    async fn remove_as_leader(
+        &self,
+        remove: &Remove,
+        deadline: Instant,
+    ) -> Result<(), RequestError> {
         let guard = self.begin_change(deadline).await?;
         self.admin.confirm_leadership().await?;
         let members = self.members();
@@ -29,17 +75,28 @@ impl Shared {
                 ),
             });
         }
-        self.refuse_if_quorum_needs(&member)?;
+        let change = MemberChange::Remove(member.node_id);
+        self.check_quorum(&change, None, deadline).await.map_err(|missed| RequestError::Refused {
+            detail: format!(
+                "cannot remove {}: the cluster would lose its quorum; first restart or remove the members that are \
+                 unreachable or cannot store entries ({missed})",
+                member.name
+            ),
+        })?;
         if member.node_id == self.admin.own_id() {
             drop(guard);
             self.admin.transfer_to_best_voter(deadline).await?;
-            let timeout = deadline.saturating_duration_since(Instant::now());
-            return self
-                .admin
-                .forward_to_leader(Request::Remove(Remove { timeout, ..remove }), timeout)
-                .await;
+            // The successor may need a moment to confirm its leadership.
+            loop {
+                match self.forward_removal(remove, deadline).await {
+                    Err(RequestError::NoLeader { .. })
+                        if !self.admin.leads() && self.admin.pause(deadline).await => {}
+                    result => return result,
+                }
+            }
         }
-        self.admin.change(MemberChange::Remove(member.node_id), deadline).await?;
+        self.retire_name(&member, deadline).await?;
+        self.admin.change(change, deadline).await?;
         log::info!(
             "removed member {} request_id={}",
             member.name,
@@ -51,22 +108,17 @@ impl Shared {
         Ok(())
     }
 
-    /// Refuses a removal after which the responsive voters would be no quorum. It could not commit, and would block every
-    /// later entry.
-    fn refuse_if_quorum_needs(&self, member: &Member) -> Result<(), RequestError> {
-        let mut voters = self.monitored_peers();
-        voters.retain(|peer| peer.member.voter && peer.member.node_id != member.node_id);
-        let silent = voters.iter().filter(|peer| peer.silent_for > self.admin.response_timeout());
-        let silent: Vec<&str> = silent.map(|peer| peer.member.name.as_str()).collect();
-        if silent.is_empty() || 2 * silent.len() < voters.len() {
+    /// Keeps the member out even if it is wiped (`admission`). This has no effect unless the removal follows.
+    async fn retire_name(&self, member: &Member, deadline: Instant) -> Result<(), RequestError> {
+        if self.admin.context().level() < RETIRED_NAMES_LEVEL || member.reservation().is_some() {
             return Ok(());
         }
-        Err(RequestError::Refused {
-            detail: format!(
-                "cannot remove {}: the cluster would lose its quorum; first restart or remove the unreachable members ({})",
-                member.name,
-                silent.join(", ")
-            ),
+        let operation = Operation::RetireName { name: member.name.clone() };
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        let request = Write { operation, request_id: None, timeout, forward: true, trace: None };
+        let written = write(self.admin.context(), &request).await;
+        written.map(drop).map_err(|error| RequestError::NotReady {
+            reason: format!("{} was not removed, because a write failed: {error}", member.name),
         })
     }
 }

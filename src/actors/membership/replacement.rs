@@ -3,8 +3,7 @@
 //! Corrupt files are not repaired in place, because a single node cannot know the correct bytes. The node requests its
 //! replacement, and the leader:
 //!
-//! 1. checks that the *other* voters form a quorum, are responsive and lag by at most `MAX_PROMOTION_LAG` entries, and
-//!    otherwise changes nothing;
+//! 1. checks that the *other* voters form a quorum that can store entries (`quorum`), and otherwise changes nothing;
 //! 2. demotes the node, a change that this quorum can commit without it;
 //! 3. invites the node, which wipes its disk and becomes a new incarnation;
 //! 4. removes the previous incarnation and adds the new one as a learner, which receives a snapshot and is promoted.
@@ -76,7 +75,7 @@ impl Shared {
         let (own_id, info) = (self.admin.own_id(), (self.info)());
         if self.admin.leads() {
             let deadline = Instant::now() + CHANGE_TIMEOUT;
-            let transferred = match self.refuse_if_indispensable(own_id) {
+            let transferred = match self.refuse_if_indispensable(own_id).await {
                 Ok(()) => self.admin.transfer_to_best_voter(deadline).await,
                 Err(error) => Err(error),
             };
@@ -140,8 +139,7 @@ impl Shared {
         if self.admin.is_corrupt() || self.admin.is_joint() {
             return Err(not_replaceable_error());
         }
-        self.refuse_if_indispensable(corrupt.node_id)?;
-        self.refuse_unless_others_respond(corrupt.node_id).await?;
+        self.refuse_if_indispensable(corrupt.node_id).await?;
         log::warn!("replacing member {} because its data is corrupt", corrupt.name);
         if corrupt.voter {
             self.admin.change(MemberChange::Demote(corrupt.node_id), deadline).await?;
@@ -149,34 +147,14 @@ impl Shared {
         self.admit(successor, Some(corrupt.node_id), wants_vote, deadline).await
     }
 
-    /// Refuses the replacement if, according to recent heartbeats, the cluster cannot do without the member.
-    fn refuse_if_indispensable(&self, corrupt: NodeId) -> Result<(), RequestError> {
-        let response_timeout = self.admin.response_timeout();
-        match can_be_replaced(&self.monitored_peers(), corrupt, response_timeout) {
-            true => Ok(()),
-            false => Err(not_replaceable_error()),
+    /// Refuses the replacement if the cluster cannot do without the member now.
+    async fn refuse_if_indispensable(&self, corrupt: NodeId) -> Result<(), RequestError> {
+        if is_other_joining(&self.monitored_peers(), corrupt, self.admin.response_timeout()) {
+            return Err(not_replaceable_error());
         }
-    }
-
-    /// Probes the other voters now and refuses unless they form a quorum. Heartbeat data may be a second old.
-    async fn refuse_unless_others_respond(&self, corrupt: NodeId) -> Result<(), RequestError> {
-        let own = self.admin.own_id();
-        let members = self.members();
-        let voters = || members.iter().filter(|member| member.voter);
-        let mut responsive = 0;
-        for voter in voters().filter(|voter| voter.node_id != corrupt) {
-            let responds = voter.node_id == own
-                || self
-                    .admin
-                    .fetch_peer_info(&voter.raft_addr)
-                    .await
-                    .is_ok_and(|info| info.node_id == voter.node_id);
-            responsive += usize::from(responds);
-        }
-        match responsive > voters().count() / 2 {
-            true => Ok(()),
-            false => Err(not_replaceable_error()),
-        }
+        let checked =
+            self.check_quorum(&MemberChange::Demote(corrupt), Some(corrupt), Instant::now()).await;
+        checked.map_err(|_| not_replaceable_error())
     }
 }
 
@@ -188,20 +166,14 @@ fn not_replaceable_error() -> RequestError {
     }
 }
 
-fn can_be_replaced(peers: &[Peer], corrupt: NodeId, response_timeout: Duration) -> bool {
+fn is_other_joining(peers: &[Peer], corrupt: NodeId, response_timeout: Duration) -> bool {
     let is_other = |peer: &&Peer| peer.member.node_id != corrupt;
-    let is_healthy = |peer: &Peer| {
-        let is_caught_up = peer.leads || peer.lag.is_some_and(|lag| lag <= MAX_PROMOTION_LAG);
-        peer.member.voter && is_caught_up && peer.silent_for <= response_timeout
-    };
-    let voters = peers.iter().filter(|peer| peer.member.voter).count();
-    let healthy = peers.iter().filter(is_other).filter(|peer| is_healthy(peer)).count();
     // An unresponsive learner is not receiving data and a caught-up one has all of it, so neither blocks a replacement.
     let is_joining = |peer: &Peer| {
         let is_lagging = peer.lag.is_none_or(|lag| lag > MAX_PROMOTION_LAG);
         !peer.member.voter && peer.wants_vote && is_lagging && peer.silent_for <= response_timeout
     };
-    healthy > voters / 2 && !peers.iter().filter(is_other).any(is_joining)
+    peers.iter().filter(is_other).any(is_joining)
 }
 
 #[cfg(test)]
@@ -211,22 +183,7 @@ mod tests {
 
     /// Returns whether the second member of `cluster` can be replaced.
     fn is_replaceable(cluster: &str) -> bool {
-        can_be_replaced(&peers(cluster), 1, RESPONSE_TIMEOUT)
-    }
-
-    #[test]
-    fn corrupt_member_is_replaced_only_if_the_others_form_a_quorum() {
-        assert!(is_replaceable("Lvv"));
-        assert!(is_replaceable("Lsv"), "the corrupt member itself may be unreachable");
-        assert!(is_replaceable("Lvvvs"));
-        assert!(!is_replaceable("Lv"), "one of two is not a quorum");
-        assert!(!is_replaceable("Lvs"), "the other is unreachable");
-        assert!(!is_replaceable("Lvl"), "the other lags");
-        assert!(!is_replaceable("Lvvss"));
-        assert!(
-            is_replaceable("Lr") && is_replaceable("Ln"),
-            "a learner is never needed for a quorum"
-        );
+        !is_other_joining(&peers(cluster), 1, RESPONSE_TIMEOUT)
     }
 
     #[test]

@@ -21,6 +21,11 @@ pub trait Seeds: Send + Sync + 'static {
     /// Returns the cluster of the node at `address`, or `None` if it belongs to none.
     fn cluster(&self, address: &str) -> BoxFuture<'static, Result<Option<Cluster>, String>>;
 
+    /// Returns the new Raft address of `seed`, if it has moved and has no leader to tell.
+    fn moved_to(&self, _seed: &str) -> BoxFuture<'static, Option<String>> {
+        Box::pin(std::future::ready(None))
+    }
+
     /// Returns the current IP addresses of `seed`, each with a string that can be passed to [`Seeds::join`] and
     /// [`Seeds::cluster`] to connect to exactly that IP address. If the list is empty, callers use `seed` as it is.
     fn resolve(&self, _seed: &str) -> BoxFuture<'static, Vec<(IpAddr, String)>> {

@@ -112,6 +112,16 @@ impl Committed {
     }
 }
 
+/// Returns whether `entry` may change users, roles or tokens.
+pub(crate) fn changes_access(entry: &Entry) -> bool {
+    match &entry.payload {
+        Payload::Command(command) | Payload::Judged { command, .. } => {
+            matches!(command.operation, crate::types::Operation::Access(_))
+        }
+        Payload::Blank | Payload::Membership { .. } => false,
+    }
+}
+
 /// The byte that precedes a proposal id. A command begins with a bincode varint, whose first byte is never 0xff.
 const PROPOSAL_ID_TAG: u8 = 0xff;
 

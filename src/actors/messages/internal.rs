@@ -4,9 +4,11 @@
 //! checkpoint writer. None waits for an actor above it, so sends cannot form a cycle.
 
 use std::io;
+use std::time::Duration;
 
 use actix::prelude::*;
 use bytes::Bytes;
+use tokio::sync::OwnedMutexGuard;
 
 use super::entry::{AppliedEntry, Committed};
 use crate::storage::backup::Import;
@@ -22,6 +24,19 @@ pub type Persisted = Box<dyn FnOnce(Result<(), io::Error>) + Send>;
 #[rtype(result = "()")]
 pub struct Persist {
     pub done: Persisted,
+}
+
+/// To the log actor: write the commit index soon, without an fsync.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(crate) struct SaveCommitted;
+
+/// To the log actor: test that the disk stores data now. Returns the usual duration of an fsync.
+#[derive(Message)]
+#[rtype(result = "Result<Duration, io::Error>")]
+pub(crate) struct ProbeDisk {
+    /// Held until the probe ends, so that probes do not accumulate in the mailbox while the disk stalls.
+    pub _turn: OwnedMutexGuard<()>,
 }
 
 /// To the log actor: discard the log and create an empty one, for a new incarnation of the node.

@@ -7,7 +7,9 @@ use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::time::Duration;
 
 use actix::prelude::*;
+use arc_swap::ArcSwap;
 use bytes::Bytes;
+use tokio::time::Instant;
 
 #[doc(hidden)]
 pub use self::OriginHistory as Lives;
@@ -43,10 +45,33 @@ pub struct ReplicaAdmin {
 pub struct Mode {
     state: AtomicU8,
     is_behind: AtomicBool,
+    pub(crate) is_disk_full: Arc<AtomicBool>,
+    pub(crate) observed: ArcSwap<ObservedReplicas>,
+}
+
+/// This node's latest observation of the other members.
+#[derive(Debug, Default)]
+pub(crate) struct ObservedReplicas {
+    pub peers: Vec<ObservedReplica>,
+    /// The offset of this node's clock from the members' median, if it is large and lasting.
+    pub clock_skew_ms: Option<i64>,
+}
+
+#[derive(Debug)]
+pub(crate) struct ObservedReplica {
+    pub name: String,
+    pub address: String,
+    pub last_seen_at: Option<Instant>,
+    /// The age of the oldest change that it lacks.
+    pub lag: Duration,
 }
 
 impl Mode {
     const NORMAL: u8 = 1;
+
+    pub(crate) fn new(is_disk_full: Arc<AtomicBool>) -> Mode {
+        Mode { is_disk_full, ..Mode::default() }
+    }
 
     /// Returns whether the node is in its initial sync: it is new, and accepts no writes until it has fetched the data
     /// of its peers.

@@ -5,26 +5,32 @@ use std::sync::Arc;
 use actix::{MailboxError, Message, Recipient};
 use futures_util::future::BoxFuture;
 
+use super::diagnostics::Diagnostics;
+
 /// The future response to a message, or an error if its actor has stopped.
 pub type Answer<M> = BoxFuture<'static, Result<<M as Message>::Result, MailboxError>>;
 
 /// A message sink like [`Recipient`] that may handle messages in the sender's own task. The response must therefore be
 /// awaited, and dropping it cancels the work at its current point.
-pub struct Service<M: Message>(Arc<dyn Fn(M) -> Answer<M> + Send + Sync>);
+pub struct Service<M: Message> {
+    serve: Arc<dyn Fn(M) -> Answer<M> + Send + Sync>,
+    /// See `Gateway::with_diagnostics`.
+    pub(super) diagnostics: Option<Arc<dyn Diagnostics>>,
+}
 
 impl<M: Message> Service<M> {
     pub fn new(serve: impl Fn(M) -> Answer<M> + Send + Sync + 'static) -> Service<M> {
-        Service(Arc::new(serve))
+        Service { serve: Arc::new(serve), diagnostics: None }
     }
 
     pub fn send(&self, message: M) -> Answer<M> {
-        (self.0)(message)
+        (self.serve)(message)
     }
 }
 
 impl<M: Message> Clone for Service<M> {
     fn clone(&self) -> Service<M> {
-        Service(self.0.clone())
+        Service { serve: self.serve.clone(), diagnostics: self.diagnostics.clone() }
     }
 }
 

@@ -19,6 +19,11 @@ impl Startup {
         raft: &Addr<RaftActor>,
     ) -> Option<(Addr<Uploader>, Addr<Restorer>)> {
         let (options, context) = (protection.backup.clone()?, context.clone());
+        context
+            .peers
+            .sources
+            .backup_location
+            .get_or_init(|| options.location.to_string().trim_end_matches('/').to_owned());
         context.space.log_hold.enable(options.settings.max_log_bytes);
         let archive = Archive { location: options.location.clone(), keys: protection.keys.clone() };
         let restorer =

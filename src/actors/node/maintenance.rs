@@ -1,10 +1,33 @@
 //! Background maintenance that is configured after a node has started.
 
+use std::time::Duration;
+
 use super::Node;
 use super::arbiters::start_actor;
+use crate::actors::membership::AdmitWithoutSecret;
 use crate::actors::scrub::ScrubActor;
 
+const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
+
 impl Node {
+    /// Keeps the metric `conuredb_cluster_health` current. Call it after [`Node::start_replica`].
+    pub fn start_health_checks(&self) {
+        let gateway = self.gateway();
+        self.spawner.spawn(async move {
+            while gateway.status.connected() {
+                gateway.health().await;
+                tokio::time::sleep(HEALTH_INTERVAL).await;
+            }
+        });
+    }
+
+    /// Declares that this node's settings demand no credentials of clients. While the cluster has no users either, anyone
+    /// may add a node, so one may then join over the peer port without a cluster secret.
+    #[doc(hidden)]
+    pub fn admit_nodes_without_secret(&self) {
+        self.membership.do_send(AdmitWithoutSecret(self.gateway.security.access.clone()));
+    }
+
     /// Starts the scrub, which verifies data on disk in the background at up to `bytes_per_second`. Does nothing if
     /// that is 0.
     pub fn start_scrub(&mut self, bytes_per_second: u64) {
@@ -20,6 +43,7 @@ impl Node {
 
     /// Sets the size of the store from which this node, as leader, refuses writes that grow it. 0 means no limit.
     pub fn set_quota(&self, quota_bytes: u64) {
+        self.space.quota.set_limit(quota_bytes);
         self.metrics.quota_bytes.set(quota_bytes);
     }
 

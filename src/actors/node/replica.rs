@@ -19,7 +19,7 @@ impl Node {
         clock: Arc<dyn Clock>,
         random: Arc<dyn Random>,
     ) {
-        let mode: Arc<Mode> = Arc::default();
+        let mode = Arc::new(Mode::new(self.space.is_full.clone()));
         let env = ReplicaEnvironment {
             reader: self.reader.clone(),
             applied: self.applied.clone(),

@@ -12,6 +12,7 @@ use super::arbiters::start_actor;
 use super::open::{self, Opened};
 use super::{Environment, Node, NodeError, NodeOptions, Protection, Threads};
 use crate::actors::OnFatal;
+use crate::actors::health::NodeDiagnostics;
 use crate::actors::identity_store::IdentityStore;
 use crate::actors::log::LogActor;
 use crate::actors::membership::discovery::DiscoveryTargets;
@@ -34,7 +35,7 @@ use crate::actors::raft::replication::peers::Peers;
 use crate::actors::raft::replication::reachability::Reachability;
 use crate::actors::raft::serve::{JoinRecipients, PeerService};
 use crate::actors::raft::timing::clock::LogClock;
-use crate::actors::raft::{relay, services};
+use crate::actors::raft::{relay, replay, services};
 use crate::actors::space::Space;
 use crate::actors::storage::{CheckpointActor, Published, StorageActor};
 use crate::actors::watch::WatchActor;
@@ -61,7 +62,6 @@ impl Node {
     ) -> Result<Node, NodeError> {
         if let Some(id) = protection.keys.current_id() {
             log::info!("data files and backups are encrypted with key {id}");
-            let _ = env.metrics.encryption_key_id.set(id.to_string());
         }
         // Such a node does not bootstrap on opening its directory. The membership actor asks the restorer instead.
         let restores = !options.is_eventual
@@ -76,9 +76,15 @@ impl Node {
 
         let mut startup = Startup::new(options, env, identity, info, log, kv.reader(), space);
         let log = startup.start_log(log_writer);
-        let (storage, subscriptions) = startup.start_storage(kv);
+        let (storage, subscriptions) = startup.start_storage(kv, log.clone());
         let watch = startup.start_watch(&subscriptions);
         let context = startup.start_raft_context(&storage, &subscriptions);
+        let sources = &context.peers.sources;
+        sources.log.get_or_init(|| log.clone().recipient());
+        if let Some(id) = protection.keys.current_id() {
+            sources.key_id.get_or_init(|| id.to_string());
+        }
+        replay::run(&context).await;
         let raft = startup.start_raft(&context, &log);
         let (uploader, restorer) = startup.start_backup(&protection, &context, &raft).unzip();
         let bootstrap =
@@ -213,7 +219,11 @@ impl Startup {
     }
 
     /// Starts the storage actor and its checkpoint writer.
-    fn start_storage(&mut self, kv: Kv) -> (Addr<StorageActor>, Subscriptions) {
+    fn start_storage(
+        &mut self,
+        kv: Kv,
+        log: Addr<LogActor>,
+    ) -> (Addr<StorageActor>, Subscriptions) {
         let published = Published::of(&kv);
         let subscriptions = Subscriptions {
             applied: published.applied.subscribe(),
@@ -226,7 +236,7 @@ impl Startup {
         let (threads, arbiters) = (&self.options.threads, &mut self.arbiters);
         let checkpoints = start_actor(threads, arbiters, c"checkpoint", |_| CheckpointActor);
         let storage = start_actor(threads, arbiters, c"storage", move |_| {
-            StorageActor::new(kv, checkpoints, published, space, metrics, on_fatal)
+            StorageActor::new(kv, checkpoints, published, space, metrics, on_fatal).with_log(log)
         });
         (storage, subscriptions)
     }
@@ -395,6 +405,7 @@ impl Startup {
             current_log: Arc::new(move || context.log.load_full()),
             space: self.space,
             metrics: self.env.metrics,
+            spawner: self.spawner,
             threads: self.options.threads,
         }
     }
@@ -426,4 +437,5 @@ fn gateway(context: &Arc<Context>, actors: &Actors, subscriptions: Subscriptions
         },
         state: Arc::new(move || state_context.node_state()),
     }
+    .with_diagnostics(Arc::new(NodeDiagnostics::new(context.clone())))
 }

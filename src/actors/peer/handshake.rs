@@ -131,7 +131,7 @@ pub enum HandshakeError {
     #[error("invalid handshake: the peer is not a ConureDB node")]
     NotAPeer,
     #[error(
-        "the peer disconnected before proving the cluster secret: the secrets differ, or it was stopped"
+        "the peer disconnected before proving the cluster secret: it timed out or was stopped, or its own log names the cause"
     )]
     LeftBeforeProof,
     #[error("handshake timed out after {HANDSHAKE_TIMEOUT:?}")]

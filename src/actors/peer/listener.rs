@@ -186,6 +186,10 @@ impl PeerServer {
                     HandshakeError::Astray { .. } => last_refusal.level(error.to_string()),
                     // Closed without data: a port probe by a follower or a monitoring system.
                     HandshakeError::Frame(FrameError::Closed) => log::Level::Debug,
+                    // Callers give up while this node hangs. One whose secret differs reports that itself.
+                    HandshakeError::LeftBeforeProof if self.secret.present().is_empty() => {
+                        log::Level::Debug
+                    }
                     // A caller that does not trust this node's certificate retries continuously.
                     HandshakeError::Frame(FrameError::Io(ref io_error))
                         if io_error.kind() == io::ErrorKind::UnexpectedEof =>

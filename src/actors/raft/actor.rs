@@ -41,6 +41,7 @@ use super::members::{level, removal};
 use super::monitor;
 use super::purge::CatchUps;
 use super::read_ahead::ReadAheadSender;
+use super::replay;
 use super::replication::network::NetworkFactory;
 use super::replication::pipeline::Signals;
 use super::rpc::MemberStanding;
@@ -52,6 +53,7 @@ use super::types::Raft;
 #[doc(hidden)] // Its path in release 0.1.
 pub use crate::actors::identity_store::IdentityStore;
 use crate::actors::log::LogActor;
+use crate::actors::messages::diagnostics::Backlog;
 use crate::actors::messages::internal::{Close, WipeLog, WipeStore};
 use crate::actors::messages::{GetMembers, GetStatus, RequestError};
 use crate::actors::peer::Spawner;
@@ -197,6 +199,7 @@ impl Shared {
         self.context.raft.store(Some(raft.clone()));
         self.campaign_if_sole_voter(&raft).await;
         self.spawner.spawn(allow_elections(self.context.clone(), raft.clone()));
+        self.spawner.spawn(replay::clear_backlog(self.context.clone(), raft.clone()));
         self.spawner.spawn(check_in::run(self.context.clone(), raft.clone()));
         self.spawner.spawn(monitor::run(self.context.clone(), raft.clone()));
         if !self.context.is_eventual() {
@@ -240,8 +243,7 @@ impl Shared {
             snapshot_policy: SnapshotPolicy::LogsSinceLast(timing.checkpoint_entries),
             // Disable automatic purging: `super::purge` decides when to purge.
             max_in_snapshot_log_to_keep: u64::MAX,
-            // A restarted leader must win an election before it serves: its applied state is that of the
-            // last checkpoint.
+            // A restarted leader must win an election before it serves: its applied state may be older than before.
             enable_leader_restore: Some(false),
             enable_pre_vote: Some(true),
             // See `allow_elections`.
@@ -362,6 +364,7 @@ impl Shared {
             identity.standing = Standing::Resetting;
         })?;
         self.stop().await;
+        self.context.hindrance.set_backlog(Backlog::Everything);
         self.context.peers.forget();
         let storage_error = |reason: String| RequestError::Storage { detail: reason };
         let log =

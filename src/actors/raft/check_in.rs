@@ -42,7 +42,13 @@ pub(super) async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
             let applied = *context.applied.borrow();
             context.freshness.note_committed(sent, index + 1, applied);
         }
-        context.next_tick(context.timing.heartbeat_interval).await;
+        // Members may have been removed, or have stopped responding.
+        context.set_full_members(&raft, context.full_members());
+        tokio::select! {
+            biased;
+            () = context.space.changed.notified() => {}
+            () = context.next_tick(context.timing.heartbeat_interval) => {}
+        }
     }
 }
 
@@ -76,11 +82,11 @@ pub(super) async fn serve(
     is_full: bool,
 ) -> Result<Response, RequestError> {
     let raft = context.raft()?;
+    context.note_disk_state(&raft, report.node_id, is_full);
     let no_leader = |reason: &str| RequestError::NoLeader { reason: reason.into() };
     if !context.leads(&raft) {
         return Err(no_leader("the contacted node is not the leader"));
     }
-    context.note_disk_state(&raft, report.node_id, is_full);
     let round = context.rounds.for_follower(context, &raft, Some(report));
     let round = timeout(context.timing.election_timeout_max, round).await;
     let index = round.map_err(|_| no_leader("the leader timed out waiting for a quorum"))??;

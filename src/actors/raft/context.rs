@@ -25,7 +25,7 @@ use super::leadership::failure_tracker::FailureTracker;
 use super::members::not_ready::NotReadyReason;
 use super::read::rounds::Rounds;
 use super::replication::peers::Peers;
-use super::replication::reachability::Reachability;
+use super::replication::reachability::{MOVED_TO, Reachability};
 use super::timing::clock::LogClock;
 use super::types::{Metrics, PeerNode, Raft, RaftLogId, Vote, has_one_voter, members};
 use crate::actors::messages::{Member, Members, PeerProgress, RequestError, Role, Status};
@@ -366,7 +366,14 @@ impl Context {
             reasons.extend(self.reach.refusal());
         }
         match leader {
-            None => reasons.push("no leader is known".to_string()),
+            None => {
+                reasons.push("no leader is known".to_string());
+                let address = (self.peers.dialer().info)().raft_addr;
+                let recorded = metrics.membership_config.get_node(&identity.node_id);
+                if recorded.is_some_and(|node| node.raft_addr != address) {
+                    reasons.push(format!("{MOVED_TO}{address}"));
+                }
+            }
             Some(leader) if leader.node_id == identity.node_id => {}
             Some(leader) => reasons.extend(self.reach.not_ready_reason(leader.node_id)),
         }

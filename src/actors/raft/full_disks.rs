@@ -1,21 +1,22 @@
 //! The members whose disk is full, as this node knows them.
 //!
 //! Each follower reports its own disk when it checks in, and receives the leader's list (`check_in`). The list is
-//! advisory and is not stored. It steers leadership to members with space, and lets any node report a full member. A
-//! member that is down keeps the state that it last reported.
+//! advisory and is not stored. It steers leadership to members with space, stops puts unless a quorum has space, and
+//! lets any node report a full member. A member that is down keeps the state that it last reported.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use openraft::async_runtime::WatchReceiver;
 
 use super::context::Context;
+use super::leadership::time_since_response;
 use super::types::Raft;
 use crate::actors::space::SpaceState;
 use crate::types::NodeId;
 
 impl Context {
     /// Returns whether this node's disk is full.
-    pub(super) fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.space.state() != SpaceState::Enough
     }
 
@@ -28,7 +29,7 @@ impl Context {
 
     /// Returns the members whose disk is full, including this node.
     pub(super) fn full_members(&self) -> BTreeSet<NodeId> {
-        let others = self.metrics.peers.full_peers().into_keys();
+        let others = self.space.peer_disks.full().into_keys();
         others.chain(self.is_full().then(|| self.own_id())).collect()
     }
 
@@ -44,6 +45,23 @@ impl Context {
         let metrics = metrics.borrow_watched();
         let peers = members.into_iter().filter(|id| *id != metrics.id);
         let with_name = |id| Some((id, metrics.membership_config.get_node(&id)?.name.clone()));
-        self.metrics.peers.set_full_peers(peers.filter_map(with_name).collect());
+        let full: BTreeMap<NodeId, String> = peers.filter_map(with_name).collect();
+        let has_space = |id: &NodeId| {
+            *id == metrics.id
+                || !full.contains_key(id)
+                    && (!metrics.state.is_leader()
+                        || time_since_response(self, &metrics, *id)
+                            <= self.timing.contact_timeout())
+        };
+        let lacks_space = |voters: &BTreeSet<NodeId>| {
+            full.keys().any(|id| voters.contains(id))
+                && voters.iter().filter(|id| has_space(id)).count() <= voters.len() / 2
+        };
+        let quorum_lacks_space =
+            metrics.membership_config.get_joint_config().iter().any(lacks_space);
+        if full != self.space.peer_disks.full() {
+            self.metrics.peers.set_full_peers(full.clone());
+        }
+        self.space.peer_disks.set(full, quorum_lacks_space);
     }
 }

@@ -25,11 +25,13 @@ use crate::actors::messages::{Member, RequestError};
 use crate::types::NodeId;
 
 /// Returns the time since `member` last responded to this leader.
-fn time_since_response(context: &Context, metrics: &Metrics, member: &Member) -> Duration {
-    let last_response = metrics
-        .heartbeat
-        .as_ref()
-        .and_then(|last_response| last_response.get(&member.node_id)?.as_ref());
+pub(super) fn time_since_response(
+    context: &Context,
+    metrics: &Metrics,
+    member: NodeId,
+) -> Duration {
+    let last_response =
+        metrics.heartbeat.as_ref().and_then(|last_response| last_response.get(&member)?.as_ref());
     last_response.map_or_else(|| context.led_for(), |at| at.elapsed())
 }
 
@@ -43,7 +45,7 @@ pub async fn transfer_leadership(
     let (term, since_response) = {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
-        (metrics.current_term, time_since_response(context, &metrics, to))
+        (metrics.current_term, time_since_response(context, &metrics, to.node_id))
     };
     if since_response > context.timing.transfer_target_timeout() {
         let (name, elapsed_ms) = (&to.name, since_response.as_millis());
@@ -84,7 +86,7 @@ fn best_successor(context: &Context, raft: &Raft) -> Option<Member> {
     members(&metrics.membership_config)
         .into_iter()
         .filter(|member| member.voter && member.node_id != metrics.id)
-        .map(|member| (time_since_response(context, &metrics, &member), member))
+        .map(|member| (time_since_response(context, &metrics, member.node_id), member))
         .filter(|(silent_for, _)| *silent_for <= context.timing.transfer_target_timeout())
         .max_by_key(|(silent_for, Member { node_id, .. })| {
             let matched = replication.get(node_id).and_then(|matched| matched.as_ref());

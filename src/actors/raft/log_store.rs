@@ -13,13 +13,13 @@ use actix::Addr;
 use bytes::Bytes;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::{OptionalSend, alias::LogIdOf};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 
 use super::batching::propose::BatchSequence;
 use super::read_ahead::ReadAheadSender;
 use super::types::{Entry, TypeConfig, Vote, expected_bytes, log_id, raft_log_id};
-use crate::actors::log::LogActor;
-use crate::actors::messages::internal::Persist;
+use crate::actors::log::{LogActor, persist};
+use crate::actors::messages::internal::{Persist, SaveCommitted};
 use crate::codec;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::log::{Log, LogEntry};
@@ -67,17 +67,6 @@ impl LogStore {
         LogStore { read_ahead: Some(sender), ..self }
     }
 
-    /// Waits until everything staged so far is durable.
-    async fn persist(&self) -> io::Result<()> {
-        let (sender, done) = oneshot::channel();
-        self.actor.do_send(Persist {
-            done: Box::new(move |result| {
-                let _ = sender.send(result);
-            }),
-        });
-        done.await.map_err(|_| io::Error::other("the log actor has stopped"))?
-    }
-
     /// Returns the index of the next entry.
     pub fn next_index(&self) -> u64 {
         self.log.state().next_index().unwrap_or(0)
@@ -86,7 +75,7 @@ impl LogStore {
     /// Appends entries before Raft is started on the log, and waits until they are durable.
     pub async fn begin_with(&self, entries: impl IntoIterator<Item = Entry>) -> io::Result<()> {
         self.stage(encode_entries(entries)?)?;
-        self.persist().await
+        persist(&self.actor).await
     }
 
     fn stage(&self, entries: Vec<LogEntry>) -> io::Result<()> {
@@ -204,7 +193,15 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         }
         let bytes = Bytes::from(codec::encode(vote).map_err(io_error)?);
         self.log.save_vote(bytes).map_err(io_error)?;
-        self.persist().await
+        persist(&self.actor).await
+    }
+
+    /// There is no `read_committed`, because `replay` applies the log before openraft starts.
+    async fn save_committed(&mut self, id: Option<LogIdOf<TypeConfig>>) -> Result<(), io::Error> {
+        if id.is_some_and(|id| self.log.set_committed(log_id(&id))) {
+            self.actor.do_send(SaveCommitted);
+        }
+        Ok(())
     }
 
     async fn append<I>(
@@ -220,7 +217,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let encoded = encode_entries(entries.into_iter().inspect(announce))?;
         // This wait blocks all of Raft on this node, so a leader applies backpressure much earlier (`propose.rs`).
         if !self.log.has_room_for(&encoded) {
-            self.persist().await?;
+            persist(&self.actor).await?;
         }
         self.stage(encoded)?;
         if planted(PlantedBug::AckBeforeFlush) {
@@ -243,7 +240,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         // contradict a snapshot installed afterwards.
         self.log.truncate_after(last.map(|id| id.index)).map_err(io_error)?;
         self.end.send_replace(last.map_or(0, |id| id.index + 1));
-        self.persist().await
+        persist(&self.actor).await
     }
 
     async fn purge(&mut self, upto: LogIdOf<TypeConfig>) -> Result<(), io::Error> {

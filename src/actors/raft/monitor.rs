@@ -70,9 +70,6 @@ pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
                 metrics.members.set(raft_metrics.membership_config.nodes().count() as u64);
                 metrics.voters.set(raft_metrics.membership_config.voter_ids().count() as u64);
                 metrics.peers.forget();
-                let mut full_peers = metrics.peers.full_peers();
-                full_peers.retain(|id, _| raft_metrics.membership_config.get_node(id).is_some());
-                metrics.peers.set_full_peers(full_peers);
                 let nodes = raft_metrics.membership_config.nodes();
                 context
                     .peers
@@ -82,10 +79,12 @@ pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
             let term = raft_metrics.current_term;
             if current_leader.is_some() && last_led_term.replace(term) != Some(term) {
                 metrics.leaders_seen.inc();
+                context.peers.sources.note_election();
             }
             if current_leader != leader {
                 leader = current_leader;
                 metrics.leader_changes.inc();
+                context.peers.note_leader_change();
                 let spawner = &context.peers.dialer().spawner;
                 spawner.spawn(takeover::query_voter_leases(context.clone(), raft_metrics.clone()));
                 is_leader_logged = leader.is_none();

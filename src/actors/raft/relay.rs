@@ -1,10 +1,8 @@
 //! The relay of [`NodeRequest`]s between members, which lets a client that reaches one node observe all of them.
 //!
-//! It needs neither a leader nor a quorum. It has its own connections, because a request that times out closes its
-//! connection, and monitoring a slow member must not fail the writes or the snapshot on their way there.
+//! It needs neither a leader nor a quorum.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
@@ -15,9 +13,8 @@ use super::rpc::{Request, Response};
 use super::types::members;
 use crate::actors::messages::relay::{NodeRequest, Relay, RelayError, RelayRequest};
 use crate::actors::messages::{RequestError, Service};
-use crate::actors::peer::handshake::Purpose;
 use crate::actors::peer::link::Link;
-use crate::types::{Level, NodeId};
+use crate::types::Level;
 
 /// The protocol level that introduced [`Request::Relayed`].
 const RELAY_LEVEL: Level = 9;
@@ -26,7 +23,7 @@ const RELAY_LEVEL: Level = 9;
 const RELAY_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) fn new(context: &Arc<Context>) -> Relay {
-    let sender = Arc::new(Sender { context: context.clone(), links: Mutex::default() });
+    let sender = Arc::new(Sender { context: context.clone() });
     let outgoing = Service::new(move |request| {
         let sender = sender.clone();
         Box::pin(async move { Ok(sender.send(request).await) })
@@ -48,7 +45,6 @@ pub(super) async fn serve(
 
 struct Sender {
     context: Arc<Context>,
-    links: Mutex<BTreeMap<NodeId, Link>>,
 }
 
 impl Sender {
@@ -71,7 +67,7 @@ impl Sender {
         }
     }
 
-    /// Returns the link to a member, and drops the links to nodes that have left or moved.
+    /// Returns the link to a member.
     fn link(&self, name: &str) -> Result<Link, RequestError> {
         let raft = self.context.raft();
         let raft = raft.map_err(|error| RequestError::NotReady { reason: error.to_string() })?;
@@ -80,13 +76,6 @@ impl Sender {
             let names = Vec::from_iter(members(&membership).into_iter().map(|member| member.name));
             return Err(RequestError::UnknownNode { name: name.into(), members: names.join(", ") });
         };
-        let peers = &self.context.peers;
-        let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
-        links.retain(|id, link| {
-            membership.get_node(id).is_some_and(|node| peers.address(*id, node) == link.address())
-        });
-        let purpose = Purpose::Member { expect: id };
-        let open = || Link::open(peers.dialer().clone(), &peers.address(id, node), purpose);
-        Ok(links.entry(id).or_insert_with(open).clone())
+        Ok(self.context.peers.monitoring_link(id, node))
     }
 }

@@ -119,8 +119,8 @@ pub enum Request {
         claimant: NodeId,
         node_id: NodeId,
     },
-    /// A join request for the sender, which advertises no HTTP address. `is_initial` is whether it has a `cluster` list.
-    /// From protocol level 9 on.
+    /// A join request for the sender. `is_initial` is whether it has a `cluster` list. In protocol version 9, only
+    /// nodes without an HTTP address accept it.
     SelfJoin {
         voter: bool,
         asked_by: AskedBy,
@@ -128,6 +128,8 @@ pub enum Request {
     },
     /// Requests the node's member list. From protocol level 9 on.
     Members,
+    /// Requests the node's report on itself. From protocol version 10 on, at any level.
+    Report,
 }
 
 /// The response to the corresponding [`Request`].
@@ -186,6 +188,8 @@ pub enum Response {
     Relayed(String),
     /// The member list, or `None` if the responder has no cluster.
     Members(Option<Members>),
+    /// The node's report, in JSON.
+    Report(String),
 }
 
 /// The result of a membership query.

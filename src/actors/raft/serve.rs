@@ -181,6 +181,9 @@ impl PeerService {
                 check_in::serve(&self.context, report, is_full).await
             }
             Request::Relayed(request) => relay::serve(&self.context, request).await,
+            Request::Report => {
+                Ok(Response::Report(serde_json::json!(self.context.report().await).to_string()))
+            }
             Request::Join(join) => {
                 let timeout = join.timeout.min(MAX_REQUEST_TIMEOUT);
                 send_to_actor(&self.join, Join { timeout, ..join }).await

@@ -6,12 +6,14 @@
 //!
 //! Limitation: a full resync makes no progress on a full disk, because it must compare every key.
 
+use std::sync::atomic::Ordering;
+
 use super::Core;
 use crate::eventual::step::{Content, ReplicatedRecord};
 
 impl Core {
     pub(super) fn is_disk_full(&self) -> bool {
-        self.env.metrics.storage_full.get() != 0
+        self.env.mode.is_disk_full.load(Ordering::Acquire)
     }
 
     /// Removes all records but the deletes that free space, if the disk is full and some record has a value. Returns

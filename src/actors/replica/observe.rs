@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Core;
+use crate::actors::messages::replica::{ObservedReplica, ObservedReplicas};
 use crate::eventual::Vector;
 use crate::storage::kv::KvSnapshot;
 use crate::storage::kv::replica::Replica;
@@ -83,11 +84,19 @@ impl Core {
         metrics.replica_members.set(self.other_names(replica).count() as u64 + 1);
         metrics.replica_tombstones.set(state.tombstone_stamp_count());
         metrics.replica_origins.set(replica.standing.vector.origins() as u64);
-        self.observe_lag(observer, replica);
-        self.observe_clock(observer);
+        let peers = self.observe_lag(observer, replica);
+        let offset_ms =
+            offset_ms(self.peers.borrow().ready().map(|(_, peer)| peer.clock_ahead_ms()));
+        self.observe_clock(observer, offset_ms);
+        let clock_skew_ms = observer.has_warned.then_some(offset_ms);
+        self.env.mode.observed.store(ObservedReplicas { peers, clock_skew_ms }.into());
     }
 
-    fn observe_lag(&self, Observer { history, names, .. }: &mut Observer, replica: &Replica) {
+    fn observe_lag(
+        &self,
+        Observer { history, names, .. }: &mut Observer,
+        replica: &Replica,
+    ) -> Vec<ObservedReplica> {
         let metrics = &self.env.metrics.peers;
         if !self.other_names(replica).eq(names.iter()) {
             *names = self.other_names(replica).cloned().collect();
@@ -98,14 +107,23 @@ impl Core {
         let vector_of = |name| peers.get(name).map_or(&empty, |peer| &peer.sync_state.vector);
         history.note(&replica.standing.vector);
         history.trim(names.iter().map(|name| vector_of(name)));
-        for name in names.iter() {
-            metrics.set_replica_lag(name, history.lag_of(vector_of(name)));
-        }
+        let others = replica.members.present().filter(|(name, _)| names.contains(name));
+        let observed = others.map(|(name, entry)| {
+            let lag = history.lag_of(vector_of(name));
+            metrics.set_replica_lag(name, lag);
+            let last_seen_at = peers.get(name).map(|peer| peer.last_seen_at);
+            ObservedReplica {
+                name: name.clone(),
+                address: entry.address.clone(),
+                last_seen_at,
+                lag,
+            }
+        });
+        observed.collect()
     }
 
-    fn observe_clock(&self, observer: &mut Observer) {
+    fn observe_clock(&self, observer: &mut Observer, offset_ms: i64) {
         let peers = self.peers.borrow();
-        let offset_ms = offset_ms(peers.ready().map(|(_, peer)| peer.clock_ahead_ms()));
         self.env.metrics.replica_clock_offset_ms.set(offset_ms);
         for (name, peer) in peers.ready() {
             self.env.metrics.peers.set_replica_clock_offset(name, peer.clock_ahead_ms());

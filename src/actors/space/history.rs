@@ -1,7 +1,6 @@
 //! The disk space that a leader allows history to use.
 
 use std::sync::PoisonError;
-use std::sync::atomic::Ordering;
 
 use super::{HISTORY_RESERVE_DIVISOR, Space};
 use crate::types::{HistoryBounds, Retention};
@@ -14,10 +13,18 @@ impl Space {
     /// Returns the retention that a leader enforces now: `configured`, with a lower byte limit while space is scarce
     /// or under a quota.
     pub fn retention(&self, configured: Retention) -> Retention {
-        let disk_bytes =
-            if self.is_scarce() { self.reserve_bytes / HISTORY_RESERVE_DIVISOR } else { u64::MAX };
-        let bytes = configured.bytes.min(disk_bytes).min(self.history_quota_bytes());
+        let disk_bytes = if self.is_scarce_for_history() {
+            self.reserve_bytes / HISTORY_RESERVE_DIVISOR
+        } else {
+            u64::MAX
+        };
+        let bytes = configured.bytes.min(disk_bytes).min(self.quota.history_bytes());
         Retention { bytes, ..configured }
+    }
+
+    /// Returns whether history must give way. It is replicated, so deletes free the followers' disks only if it does.
+    fn is_scarce_for_history(&self) -> bool {
+        self.is_scarce() || self.peer_disks.quorum_lacks_space()
     }
 
     /// Records which limits the operator set explicitly.
@@ -38,15 +45,18 @@ impl Space {
         current: HistoryBounds,
         history_bytes: u64,
     ) -> HistoryBounds {
-        let usable_bytes =
-            if self.is_scarce() { 0 } else { self.free_bytes().saturating_add(history_bytes) };
+        let usable_bytes = if self.is_scarce_for_history() {
+            0
+        } else {
+            self.free_bytes().saturating_add(history_bytes)
+        };
         let target = (usable_bytes / FREE_SPACE_DIVISOR)
             .max(self.reserve_bytes / HISTORY_RESERVE_DIVISOR)
             .max(1);
         let target: u64 = 1 << target.ilog2();
         let store_bytes = self.metrics.db_file_bytes.get().max(history_bytes);
         let space_bytes = match current.space_bytes {
-            _ if self.is_scarce() => Some(target),
+            _ if self.is_scarce_for_history() => Some(target),
             None => (store_bytes >= target / 2).then_some(target),
             Some(_) if store_bytes < target / 8 => None,
             Some(bound) if (bound..bound.saturating_mul(4)).contains(&target) => Some(bound),
@@ -57,7 +67,7 @@ impl Space {
         HistoryBounds {
             fixed_changes: fixed.fixed_changes && configured.changes == default.changes,
             // Under a large quota, the share of a nearly full store is above the soft limit, which must then be hard.
-            fixed_bytes: (fixed.fixed_bytes || self.is_near_quota.load(Ordering::Relaxed))
+            fixed_bytes: (fixed.fixed_bytes || self.quota.limits_history())
                 && configured.bytes == default.bytes,
             space_bytes,
         }

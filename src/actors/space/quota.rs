@@ -6,9 +6,9 @@
 //! A delete moves values into history and frees nothing by itself. History therefore gives way first: it may use half of
 //! the quota, and very little once the store is nearly full.
 
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use super::{Space, grows_state};
+use super::grows_state;
 use crate::actors::messages::RequestError;
 use crate::types::Operation;
 
@@ -20,45 +20,84 @@ const NEARLY_FULL_HISTORY_DIVISOR: u64 = 64;
 const NEARLY_FULL_FROM_EIGHTHS: u64 = 7;
 const NEARLY_FULL_UNTIL_EIGHTHS: u64 = 6;
 
-impl Space {
+/// The quota of a store, and its use.
+#[derive(Default)]
+pub(crate) struct Quota {
+    /// 0 means no limit.
+    limit_bytes: AtomicU64,
+    used_bytes: AtomicU64,
+    limits_history: AtomicBool,
+    /// Whether the quota was reached at the last check.
+    was_reached: AtomicBool,
+}
+
+impl Quota {
+    pub fn set_limit(&self, bytes: u64) {
+        self.limit_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    pub fn set_used(&self, bytes: u64) {
+        self.used_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    pub fn limit_bytes(&self) -> u64 {
+        self.limit_bytes.load(Ordering::Relaxed)
+    }
+
+    pub fn used_bytes(&self) -> u64 {
+        self.used_bytes.load(Ordering::Relaxed)
+    }
+
+    pub fn is_reached(&self) -> bool {
+        (1..=self.used_bytes()).contains(&self.limit_bytes())
+    }
+
+    pub fn is_near(&self) -> bool {
+        (1..=self.used_bytes()).contains(&(self.limit_bytes() / 8 * NEARLY_FULL_FROM_EIGHTHS))
+    }
+
+    /// Returns whether history has the limit of a nearly full store.
+    pub(super) fn limits_history(&self) -> bool {
+        self.limits_history.load(Ordering::Relaxed)
+    }
+
     /// Returns the error for a client's write that would grow a store that has reached its quota. Replication between
     /// eventually consistent nodes continues, so that they still converge.
-    pub(super) fn quota_refusal(&self, operation: &Operation) -> Option<RequestError> {
-        let metrics = &self.metrics;
+    pub(super) fn refusal(&self, operation: &Operation) -> Option<RequestError> {
         let is_refused =
-            metrics.is_over_quota() && operation.is_client_operation() && grows_state(operation);
+            self.is_reached() && operation.is_client_operation() && grows_state(operation);
         is_refused.then(|| RequestError::StorageFull {
             detail: format!(
                 "the store has reached its size quota ({} of {} bytes); reads and deletes still work; delete keys, or \
                  raise quota_bytes",
-                metrics.db_live_bytes.get(),
-                metrics.quota_bytes.get()
+                self.used_bytes(),
+                self.limit_bytes()
             ),
         })
     }
 
     /// Returns the size to which the quota limits history.
-    pub(super) fn history_quota_bytes(&self) -> u64 {
-        let quota_bytes = self.metrics.quota_bytes.get();
+    pub(super) fn history_bytes(&self) -> u64 {
+        let quota_bytes = self.limit_bytes();
         if quota_bytes == 0 {
             return u64::MAX;
         }
-        let was_nearly_full = self.is_near_quota.load(Ordering::Relaxed);
+        let was_nearly_full = self.limits_history();
         let eighths =
             if was_nearly_full { NEARLY_FULL_UNTIL_EIGHTHS } else { NEARLY_FULL_FROM_EIGHTHS };
-        let is_nearly_full = self.metrics.db_live_bytes.get() >= quota_bytes / 8 * eighths;
-        self.is_near_quota.store(is_nearly_full, Ordering::Relaxed);
+        let is_nearly_full = self.used_bytes() >= quota_bytes / 8 * eighths;
+        self.limits_history.store(is_nearly_full, Ordering::Relaxed);
         quota_bytes / if is_nearly_full { NEARLY_FULL_HISTORY_DIVISOR } else { HISTORY_DIVISOR }
     }
 
     /// Logs when the store reaches its quota, and when it is below it again.
-    pub(super) fn log_quota_changes(&self) {
-        let is_over = self.metrics.is_over_quota();
-        match (self.was_over_quota.swap(is_over, Ordering::Relaxed), is_over) {
+    pub(super) fn log_changes(&self) {
+        let is_over = self.is_reached();
+        match (self.was_reached.swap(is_over, Ordering::Relaxed), is_over) {
             (false, true) => log::warn!(
                 "the store has reached its size quota of {} bytes. While this node is the leader, puts are refused. \
                  Delete keys or raise the quota; puts then resume automatically",
-                self.metrics.quota_bytes.get()
+                self.limit_bytes()
             ),
             (true, false) => log::info!("the store is below its size quota again"),
             _ => {}
@@ -68,21 +107,17 @@ impl Space {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
 
     use super::*;
-    use crate::metrics::Metrics;
-    use crate::storage::disk::MemDisk;
 
     #[test]
     fn history_gives_way_before_the_quota_is_reached() {
-        let metrics = Arc::new(Metrics::new("test"));
-        let space = Space::open(Arc::new(MemDisk::new()), 128, metrics.clone()).unwrap();
-        assert_eq!(space.history_quota_bytes(), u64::MAX);
-        metrics.quota_bytes.set(6_400);
+        let quota = Quota::default();
+        assert_eq!(quota.history_bytes(), u64::MAX);
+        quota.set_limit(6_400);
         let limits = [5_599, 5_600, 4_800, 4_799, 5_599].map(|live_bytes| {
-            metrics.db_live_bytes.set(live_bytes);
-            space.history_quota_bytes()
+            quota.set_used(live_bytes);
+            quota.history_bytes()
         });
         assert_eq!(limits, [3_200, 100, 100, 3_200, 3_200]);
     }

@@ -9,7 +9,8 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::StorageActor;
-use crate::actors::messages::entry::AppliedEntry;
+use crate::actors::log::persist;
+use crate::actors::messages::entry::{AppliedEntry, changes_access};
 use crate::actors::messages::internal::{Apply, ApplyCommitted, ApplyTracked, ReadAhead};
 use crate::metrics::SLOW_APPLY_MS;
 use crate::types::Outcome;
@@ -48,7 +49,7 @@ impl Handler<ApplyTracked> for StorageActor {
                 Err(error) => return Box::pin(async { Err(io::Error::other(error)) }),
             }
         }
-        Box::pin(self.handle(Apply { life, entries }, ctx).map_ok(|outcomes| {
+        Box::pin(self.apply_once_logged(Apply { life, entries }, ctx).map_ok(|outcomes| {
             let mut outcomes = outcomes.into_iter();
             let applied = |(count, proposals)| AppliedEntry {
                 outcomes: outcomes.by_ref().take(count).collect(),
@@ -95,6 +96,24 @@ impl Handler<ReadAhead> for StorageActor {
 }
 
 impl StorageActor {
+    /// Applies a batch, but a change of the access rules only once this node's own log has it. The other voters can
+    /// commit an entry first, and a crash would then bring the old rules back without a trace.
+    ///
+    /// The order of batches is kept, because Raft sends the next one only after the response.
+    fn apply_once_logged(
+        &mut self,
+        batch: Apply,
+        ctx: &mut Context<Self>,
+    ) -> ResponseFuture<Result<Vec<Outcome>, io::Error>> {
+        let log = self.log.as_ref().filter(|_| batch.entries.iter().any(changes_access));
+        let Some(log) = log.cloned() else { return self.handle(batch, ctx) };
+        let storage = ctx.address();
+        Box::pin(async move {
+            persist(&log).await?;
+            storage.send(batch).await.map_err(io::Error::other)?
+        })
+    }
+
     fn count_applied(&self, entries: u64, elapsed: Duration) {
         self.metrics.apply.observe(elapsed);
         self.metrics.applied_entries.inc_by(entries);

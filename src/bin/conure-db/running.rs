@@ -140,6 +140,11 @@ impl RunningNode {
         let bare_addr = setup.listeners.bare_addr;
         let options =
             http::HttpOptions { bare_addr, is_read_only, ..http_options(config, setup.log) };
+        if options.admin_token.is_none() && !options.client_cert_auth {
+            node.admit_nodes_without_secret();
+        }
+        node.start_health_checks();
+        companion.iter().for_each(|companion| companion.node.start_health_checks());
         let frontend = Arc::new(Frontend::new(node.gateway(), metrics.clone(), options.clone()));
         let etcd = setup.listeners.etcd.map(|(sockets, api)| {
             let (config, frontend) = (config.clone(), frontend.clone());

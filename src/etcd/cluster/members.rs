@@ -96,7 +96,7 @@ pub async fn status(_: StatusRequest, call: Arc<Call>) -> Result<StatusResponse,
         db_size_in_use: status.db_live_bytes as i64,
         is_learner: call.state().is_learner,
         storage_version: CLUSTER_VERSION.to_owned(),
-        db_size_quota: call.frontend().metrics.quota_bytes.get() as i64,
+        db_size_quota: call.frontend().gateway.storage().quota_bytes as i64,
         downgrade_info: Some(DowngradeInfo {}),
     })
 }
@@ -105,7 +105,8 @@ pub async fn status(_: StatusRequest, call: Arc<Call>) -> Result<StatusResponse,
 pub fn alarms(call: &Call) -> BTreeSet<Alarm> {
     let frontend = call.frontend();
     let mut alarms = frontend.gateway.etcd.borrow().alarms.clone();
-    if frontend.metrics.storage_full.get() != 0 || frontend.metrics.is_over_quota() {
+    let storage = frontend.gateway.storage();
+    if storage.is_full || storage.is_over_quota {
         alarms.insert(Alarm { kind: AlarmKind::NoSpace, node_id: call.state().node_id });
     }
     alarms
@@ -113,7 +114,7 @@ pub fn alarms(call: &Call) -> BTreeSet<Alarm> {
 
 /// Returns [`alarms`], plus `NOSPACE` for each other member whose disk is full. Those do not affect this node's health.
 fn cluster_alarms(call: &Call) -> BTreeSet<Alarm> {
-    let full_peers = call.frontend().metrics.peers.full_peers().into_keys();
+    let full_peers = call.frontend().gateway.storage().full_peers.into_keys();
     let of_peers = full_peers.map(|node_id| Alarm { kind: AlarmKind::NoSpace, node_id });
     alarms(call).into_iter().chain(of_peers).collect()
 }

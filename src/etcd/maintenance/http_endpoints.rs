@@ -1,4 +1,4 @@
-//! The plain HTTP endpoints on the etcd port: `/version`, `/health`, `/metrics` and the probes.
+//! The plain HTTP endpoints on the etcd port: `/version`, `/health`, `/cluster/health`, `/metrics` and the probes.
 
 use std::sync::Arc;
 
@@ -14,6 +14,7 @@ use super::probes;
 use crate::etcd::cluster::members::{self, CLUSTER_VERSION, VERSION};
 use crate::etcd::error::http_status;
 use crate::etcd::rpc::call::Call;
+use crate::frontend::node;
 use crate::metrics;
 
 pub const JSON: &str = "application/json";
@@ -33,7 +34,8 @@ pub async fn serve(
     call: Arc<Call>,
 ) -> Response<Body> {
     let (checks, query) = (probes::checks_for_path(path), query.unwrap_or_default());
-    let is_known_path = matches!(path, "/version" | "/health" | "/metrics") || !checks.is_empty();
+    let is_known_path = matches!(path, "/version" | "/health" | "/metrics" | "/cluster/health")
+        || !checks.is_empty();
     if is_known_path && !matches!(*method, Method::GET | Method::HEAD) {
         let mut refusal = text(StatusCode::METHOD_NOT_ALLOWED, "method not allowed; use GET");
         refusal.headers_mut().insert(header::ALLOW, HeaderValue::from_static("GET, HEAD"));
@@ -54,6 +56,10 @@ pub async fn serve(
             let is_healthy = (status == StatusCode::OK).to_string();
             let health = json!({ "health": is_healthy, "reason": reason });
             reply(status, JSON, full_body(health.to_string()))
+        }
+        "/cluster/health" => {
+            let health = node::cluster_health(call.frontend()).await;
+            reply(StatusCode::OK, JSON, full_body(json!(health).to_string()))
         }
         "/metrics" => {
             match call.frontend().metrics.encode_for_etcd(&call.etcd.grpc_metrics, VERSION) {

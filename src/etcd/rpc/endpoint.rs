@@ -65,6 +65,7 @@ pub enum Endpoint {
     Health,
     HealthWatch,
     Metrics,
+    ClusterHealth,
     /// A plain HTTP request that is not an RPC.
     Plain,
     Unknown,
@@ -166,6 +167,7 @@ impl Endpoint {
         }
         match path {
             "/metrics" => Endpoint::Metrics,
+            "/cluster/health" => Endpoint::ClusterHealth,
             "/version" | "/health" | "/livez" | "/readyz" => Endpoint::Plain,
             // These paths must not be treated as unknown gRPC methods. That error has the HTTP status 200, which a
             // probe would take for success.
@@ -178,6 +180,9 @@ impl Endpoint {
     fn row(self) -> &'static Row {
         match self {
             Endpoint::Metrics => &(Endpoint::Metrics, "/metrics", "", RequiredPermission::Monitor),
+            Endpoint::ClusterHealth => {
+                &(Endpoint::ClusterHealth, "/cluster/health", "", RequiredPermission::Monitor)
+            }
             Endpoint::Plain => &(Endpoint::Plain, "/health", "", RequiredPermission::Nothing),
             endpoint => CALLS
                 .iter()
@@ -194,6 +199,16 @@ impl Endpoint {
 
     pub fn required_permission(self) -> RequiredPermission {
         self.row().3
+    }
+
+    /// Returns whether a node that has just started must catch up first. Every response of etcd's services has a revision,
+    /// and clients rely on a member's revision never falling.
+    pub fn needs_current_state(self) -> bool {
+        use Endpoint::*;
+        !matches!(
+            self,
+            Authenticate | Health | HealthWatch | Metrics | ClusterHealth | Plain | Unknown
+        )
     }
 
     /// Returns whether the call belongs to the `Auth` service, which includes logins.

@@ -19,6 +19,7 @@ use super::endpoint::Endpoint;
 use super::gateway;
 use super::stream::{requires_leader, streaming, wait_for_leader};
 use super::unary::unary;
+use crate::actors::messages::diagnostics::Backlog;
 use crate::etcd::auth::{self, accounts};
 use crate::etcd::cluster::{members, membership};
 use crate::etcd::error::{self, EtcdError, http_status};
@@ -125,7 +126,7 @@ fn select_endpoint(request: &Request<RequestBody>, client: &Client, etcd: &Etcd)
     let is_disabled = client.is_for_monitoring
         || !etcd.policy.has_json_gateway && gateway::is_gateway_request(request);
     match Endpoint::from_path(request.version(), request.uri().path()) {
-        Endpoint::Metrics => Endpoint::Metrics,
+        endpoint @ (Endpoint::Metrics | Endpoint::ClusterHealth) => endpoint,
         _ if is_disabled => Endpoint::Plain,
         endpoint => endpoint,
     }
@@ -154,7 +155,7 @@ async fn handle(
 ) -> Response<Body> {
     if let Err(refusal) = admit(&request, endpoint, client, &call).await {
         return match endpoint {
-            Endpoint::Metrics => http_endpoints::error_response(&refusal),
+            Endpoint::Metrics | Endpoint::ClusterHealth => http_endpoints::error_response(&refusal),
             _ => refusal.into_http(),
         };
     }
@@ -227,7 +228,7 @@ fn dispatch(
         Endpoint::Defragment => unary(request, call, defragment::defragment),
         Endpoint::Health => unary(request, call, members::health),
         Endpoint::HealthWatch => streaming(request, call, probes::watch_health),
-        Endpoint::Plain | Endpoint::Metrics => Box::pin(async move {
+        Endpoint::Plain | Endpoint::Metrics | Endpoint::ClusterHealth => Box::pin(async move {
             let (uri, method) = (request.uri(), request.method());
             http_endpoints::serve(method, uri.path(), uri.query(), call).await
         }),
@@ -241,7 +242,7 @@ fn dispatch(
 }
 
 fn is_grpc(request: &Request<RequestBody>, endpoint: Endpoint) -> bool {
-    !matches!(endpoint, Endpoint::Plain | Endpoint::Metrics)
+    !matches!(endpoint, Endpoint::Plain | Endpoint::Metrics | Endpoint::ClusterHealth)
         && !gateway::is_gateway_request(request)
 }
 
@@ -275,6 +276,12 @@ async fn admit(
     if endpoint == Endpoint::Metrics && call.etcd.policy.has_open_metrics {
         return Ok(());
     }
+    if endpoint.needs_current_state() && call.frontend().gateway.backlog() != Backlog::Nothing {
+        let timeout = call.frontend().options.barrier_timeout.min(call.time_left() * 9 / 10);
+        let caught_up =
+            Box::pin(access_control::startup::wait_for_backlog(timeout, call.frontend())).await;
+        caught_up.map_err(|error| not_caught_up(error.to_string(), headers))?;
+    }
     let credential = authorization(headers);
     let credentials = || Credentials {
         authorization: credential.as_deref(),
@@ -285,18 +292,10 @@ async fn admit(
     if (credential.is_some() || client.certificate.is_some())
         && access_control::startup::must_catch_up(endpoint.required_permission(), call.frontend())
     {
-        // Go clients abandon a watch on etcd's `no leader` error. So only clients that asked to require a leader get
-        // that error, and the others get this text, on which they retry.
         let message = "this node has just started and cannot verify credentials until it has reached a leader; retry, or \
             use another node";
         let caught_up = Box::pin(access_control::startup::catch_up(call.frontend())).await;
-        caught_up.map_err(|refusal| {
-            if requires_leader(headers) {
-                error::from_refusal(refusal)
-            } else {
-                Status::unavailable(message)
-            }
-        })?;
+        caught_up.map_err(|_| not_caught_up(message.to_owned(), headers))?;
     }
     let authorized =
         access_control::authenticate(credentials, endpoint.required_permission(), call.frontend())
@@ -307,6 +306,12 @@ async fn admit(
         true => Err(EtcdError::NoLeader.into()),
         false => Ok(()),
     }
+}
+
+/// Returns the error of a node that has not reached a leader since it started. Go clients abandon a watch on etcd's
+/// `no leader`, so only clients that require a leader get that error. The others get `message`, on which they retry.
+fn not_caught_up(message: String, headers: &HeaderMap) -> Status {
+    if requires_leader(headers) { EtcdError::NoLeader.into() } else { Status::unavailable(message) }
 }
 
 /// Refuses cross-site and DNS rebinding requests. Any web page can make a browser send JSON to this port and, over TLS,

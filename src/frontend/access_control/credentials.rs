@@ -14,7 +14,7 @@ use super::super::refusal::Refusal;
 use super::super::{Frontend, node, trace};
 use super::caller::{AuthenticatedCaller, Credential};
 use super::passwords::attempt_keys;
-use super::{ClientCertificate, Permissions, Principal};
+use super::{ClientCertificate, Permissions, Principal, RequiredPermission};
 use crate::proof;
 use crate::types::{ANONYMOUS, hash_of};
 
@@ -33,6 +33,23 @@ impl Credentials<'_> {
     /// Returns the bearer token if the header has the canonical form. [`authenticate_caller`] parses all other forms.
     pub(super) fn token(&self) -> Option<&[u8]> {
         self.authorization?.strip_prefix(b"Bearer ")
+    }
+
+    /// Returns whether this node's settings grant `required`, whatever the access rules are.
+    pub(super) fn suffice_without_rules(
+        &self,
+        required: RequiredPermission,
+        state: &Frontend,
+    ) -> bool {
+        let header = self.authorization.and_then(|header| std::str::from_utf8(header).ok());
+        match header.and_then(|header| header.split_once(' ')) {
+            Some(("Bearer", token)) => state.options.admin_token == Some(hash_of(token)),
+            Some((proof::SCHEME, proof)) => {
+                matches!(required, RequiredPermission::Monitor | RequiredPermission::Join)
+                    && is_node(proof, state)
+            }
+            _ => false,
+        }
     }
 }
 
@@ -63,13 +80,7 @@ pub async fn authenticate_caller(
         permissions.check_not_revoked().map_err(|_| unauthorized(WRONG_PASSWORD))?;
         Ok(permissions)
     } else if scheme == proof::SCHEME {
-        let now_ms = state.security.wall.unix_ms();
-        match state
-            .options
-            .node_secrets
-            .iter()
-            .any(|secret| proof::is_proven(secret, parameters, now_ms))
-        {
+        match is_node(parameters, state) {
             true => Ok(resolve(Principal::Node.into())),
             false => Err(unauthorized(
                 "node authentication failed: set the same cluster_secret on all nodes, and check that their clocks agree",
@@ -80,6 +91,11 @@ pub async fn authenticate_caller(
             "unsupported Authorization scheme: use Bearer with a token, or Basic with a user name and password",
         ))
     }
+}
+
+fn is_node(proof: &str, state: &Frontend) -> bool {
+    let now_ms = state.security.wall.unix_ms();
+    state.options.node_secrets.iter().any(|secret| proof::is_proven(secret, proof, now_ms))
 }
 
 fn resolve_permissions(caller: AuthenticatedCaller, state: &Frontend) -> Permissions {

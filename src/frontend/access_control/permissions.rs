@@ -202,6 +202,7 @@ impl Permissions {
             | Operation::Tick
             | Operation::ExpireWithGrace { .. }
             | Operation::RewindLeaseClock { .. }
+            | Operation::RetireName { .. }
             | Operation::Replica(_)
             | Operation::Judged(_)
             | Operation::EtcdUrl { .. } => Err(RequestError::Refused {

@@ -1,15 +1,72 @@
 //! Authentication on a node that has just started.
 //!
-//! Until a restarted node hears from the leader, it has the users and roles of its last checkpoint, and a new member
-//! has none. Under these outdated rules a valid client could be rejected. Or authentication could appear to be off, so
-//! that the client is treated as unauthenticated and loses its watches as soon as the log is replayed. Requests for
-//! keys that present credentials therefore wait until the node has caught up once, by a linearizable read.
+//! A node never applies older access rules than it did before a restart, and a new member does not take its lack of
+//! rules for an open cluster. Requests wait while the node's [`Backlog`] may hide newer rules.
+//!
+//! The rules may also have changed while the node was down. A valid client could then be rejected, or be treated as
+//! unauthenticated and lose its watches a moment later. Requests for keys that present credentials therefore wait until
+//! the node has caught up once, by a linearizable read.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
 
 use super::super::refusal::Refusal;
 use super::super::{Frontend, node};
 use super::RequiredPermission;
+use crate::actors::messages::diagnostics::Backlog;
+use crate::actors::messages::{Gateway, GetStatus, RequestError};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Returns whether the node's access rules may be too old for a request that needs `required`.
+pub(crate) fn lacks_rules(required: RequiredPermission, state: &Frontend) -> bool {
+    match source_of_rules(state).backlog() {
+        Backlog::Nothing | Backlog::Entries => false,
+        Backlog::AccessChange => required != RequiredPermission::Nothing,
+        // Operators must be able to follow a join or a repair, as on a node that has no cluster yet.
+        Backlog::Everything => {
+            !matches!(required, RequiredPermission::Nothing | RequiredPermission::Monitor)
+        }
+    }
+}
+
+/// Waits until the node has no backlog.
+///
+/// # Errors
+///
+/// Fails if it does not catch up in time. The client may retry, here or at another node.
+pub(crate) async fn wait_for_backlog(
+    timeout: Duration,
+    state: &Frontend,
+) -> Result<(), RequestError> {
+    let (gateway, deadline) = (source_of_rules(state), Instant::now() + timeout);
+    let lacking = loop {
+        match gateway.backlog() {
+            Backlog::Nothing => return Ok(()),
+            _ if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
+            Backlog::Entries => {
+                break "this node has restarted and may lack writes that it served before";
+            }
+            Backlog::AccessChange => {
+                break "this node has restarted and may lack a change of the access rules";
+            }
+            Backlog::Everything => {
+                break "this node does not have the cluster's data and access rules";
+            }
+        }
+    };
+    let causes = node::query_local(&gateway.status, GetStatus).await?.not_ready.join("; ");
+    let reason = format!(
+        "{lacking}, so it must first catch up with a leader ({causes}); use another node, or start a majority of the voters"
+    );
+    Err(RequestError::NotReady { reason })
+}
+
+fn source_of_rules(state: &Frontend) -> &Gateway {
+    state.cluster.as_ref().unwrap_or(&state.gateway)
+}
 
 /// Returns whether a request with credentials has to call [`catch_up`] before it is authenticated.
 ///
@@ -18,7 +75,7 @@ use super::RequiredPermission;
 pub(crate) fn must_catch_up(required: RequiredPermission, state: &Frontend) -> bool {
     required == RequiredPermission::Keys
         && !state.has_caught_up.load(Ordering::Acquire)
-        && !state.uses_cluster_users
+        && state.cluster.is_none()
 }
 
 /// Waits until the node has applied all changes of users and roles that were acknowledged before the call.

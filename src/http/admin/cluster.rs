@@ -44,8 +44,9 @@ pub async fn status(
     // An eventually consistent store opens no Raft port.
     let leader =
         leader_field(|leader| &leader.raft_addr).filter(|_| state.gateway.replica.is_none());
-    let mut full_members = Vec::from_iter(state.metrics.peers.full_peers().into_values());
-    full_members.extend((state.metrics.storage_full.get() != 0).then(|| status.node_name.clone()));
+    let storage = state.gateway.storage();
+    let mut full_members = Vec::from_iter(storage.full_peers.into_values());
+    full_members.extend(storage.is_full.then(|| status.node_name.clone()));
     full_members.sort();
     let mut document = json!(api::Status {
         is_leader: status.role == Role::Leader,
@@ -71,10 +72,10 @@ pub async fn status(
     if !full_members.is_empty() {
         document["full_members"] = json!(full_members);
     }
-    if let Some(backup) = state.metrics.backup.load_full() {
+    if let Some(backup) = storage.backup {
         document["backup"] = json!(backup);
     }
-    if let Some(key_id) = state.metrics.encryption_key_id.get() {
+    if let Some(key_id) = storage.key_id {
         document["encryption"] = json!({ "key_id": key_id });
     }
     Ok(document)

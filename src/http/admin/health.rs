@@ -62,6 +62,11 @@ pub async fn health(state: &Frontend) -> Result<Value, RequestError> {
     Ok(health)
 }
 
+/// `GET /cluster/health`: succeeds whatever the verdict is, so that no proxy replaces or retries the response.
+pub async fn cluster(state: &State) -> HandlerResult {
+    Ok(Reply::json(&node::cluster_health(state).await))
+}
+
 /// `GET /metrics`
 pub async fn metrics(params: Params, state: &State) -> HandlerResult {
     let text = relay::execute(NodeRequest::Metrics, &params, state).await?;

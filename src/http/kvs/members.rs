@@ -12,6 +12,7 @@ use crate::actors::messages::replica::{
     AddReplica, Exchange, GetDigest, GetReplicas, JoinReplica, Leave, ReplicaMember, Replicas,
 };
 use crate::codec::MAX_ENCODED_BYTES;
+use crate::frontend::access_control::{RequiredPermission, startup};
 use crate::http::admin::cluster::{parse_address, parse_json, read_body, read_json};
 use crate::http::error::{Code, HandlerResult, Problem};
 use crate::http::node::{self, outcome_unknown};
@@ -206,6 +207,12 @@ async fn handle_sync(
     body: &mut RequestBody,
     state: &State,
 ) -> HandlerResult {
+    if state.options.node_secrets.is_empty()
+        && startup::lacks_rules(RequiredPermission::Join, state)
+    {
+        let caught_up = startup::wait_for_backlog(state.options.barrier_timeout, state).await;
+        caught_up.map_err(Problem::without_request)?;
+    }
     // These messages are authenticated with the cluster secret. Without one, any client could forge them.
     if state.options.node_secrets.is_empty() && !access_control::is_auth_disabled(state) {
         return Err(Problem::new(

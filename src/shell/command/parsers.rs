@@ -136,6 +136,10 @@ pub fn status(_: &mut CommandArgs) -> ParseResult {
     Ok(Command::Status)
 }
 
+pub fn doctor(_: &mut CommandArgs) -> ParseResult {
+    Ok(Command::Doctor)
+}
+
 pub fn health(args: &mut CommandArgs) -> ParseResult {
     Ok(Command::Health { live: args.flag("--live") })
 }

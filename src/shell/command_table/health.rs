@@ -1,4 +1,4 @@
-//! The specification of the `health` command.
+//! The specifications of the commands `health` and `doctor`.
 
 use super::flag;
 use crate::shell::spec::Spec;
@@ -12,4 +12,15 @@ pub const HEALTH: Spec = Spec {
     options: &[flag("--live", "only check that it is running, with or without a quorum")],
     arguments: 0..=0,
     examples: &["health", "health --live"],
+};
+
+pub const DOCTOR: Spec = Spec {
+    name: "doctor",
+    aliases: &[],
+    usage: "doctor",
+    about: "check the whole cluster, and list its problems with their remedies; exits with 0 if it is healthy, 8 if it \
+        is degraded, 9 if puts fail, and 10 if the server cannot tell",
+    options: &[],
+    arguments: 0..=0,
+    examples: &["doctor", "doctor -o json"],
 };

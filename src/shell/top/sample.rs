@@ -1,12 +1,14 @@
 //! Samples of all members, and the statistics between two samples.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join_all, maybe_done};
 use serde_json::{Value, json};
+use tokio::time::sleep;
 
-use crate::client::{Client, ClientError, Member, Observation, Problem, Samples};
+use crate::client::{Client, ClientError, Member, Members, Observation, Problem, Samples};
 use crate::shell::output::for_terminal_or_script;
 use crate::shell::print::DISK_FULL;
 
@@ -51,28 +53,34 @@ pub struct Row {
 }
 
 impl ClusterSample {
-    /// Fetches the member list from any server, then queries all members concurrently through that server. A
-    /// member for which that fails is queried directly, with the timeout `timeout`.
+    /// Fetches the member list from any server, then queries all members concurrently.
     pub async fn collect(client: &Client, timeout: Duration) -> Result<ClusterSample, ClientError> {
         let members = client.members().await?;
         let requests = members.servers.into_iter().map(async |member| {
-            if let Ok(relayed) = client.observe_member(&member.id, timeout / 2).await {
-                return (member, Ok(relayed));
-            }
-            let response = match member.http_address.as_str() {
-                "" => Err(for_terminal_or_script(
-                    "no HTTP address advertised",
-                    "it has told no HTTP address",
-                )
-                .to_owned()),
-                server => client
-                    .observe_node(server, timeout)
-                    .await
-                    .map_err(|error| reason_for_listing(&error)),
-            };
+            let response = observe(client, &member, timeout).await;
             (member, response)
         });
         Ok(ClusterSample { members: join_all(requests).await })
+    }
+
+    /// Takes two samples, `interval` apart. A member that does not respond is not waited for again.
+    pub async fn collect_pair(
+        client: &Client,
+        members: Members,
+        interval: Duration,
+        timeout: Duration,
+    ) -> (ClusterSample, ClusterSample) {
+        let requests = members.servers.into_iter().map(async |member| {
+            let first = observe(client, &member, timeout).await;
+            let mut second = first.clone();
+            if first.is_ok() {
+                sleep(interval).await;
+                second = observe(client, &member, timeout).await;
+            }
+            ((member.clone(), first), (member, second))
+        });
+        let (first, second) = join_all(requests).await.into_iter().unzip();
+        (ClusterSample { members: first }, ClusterSample { members: second })
     }
 
     /// Returns a row for each member, with rates and latencies since the sample `before`.
@@ -126,6 +134,35 @@ impl ClusterSample {
         };
         self.members.iter().map(row).collect()
     }
+}
+
+/// Queries a member through the current server, and also directly if that fails or is slow.
+async fn observe(
+    client: &Client,
+    member: &Member,
+    timeout: Duration,
+) -> Result<Observation, String> {
+    let head_start = timeout / 4;
+    let mut relayed = pin!(maybe_done(client.observe_member(&member.id, timeout)));
+    let _ = tokio::time::timeout(head_start, &mut relayed).await;
+    let relayed = async {
+        relayed.as_mut().await;
+        relayed.take_output()?.ok()
+    };
+    let mut failure =
+        for_terminal_or_script("no response", "it has told no HTTP address").to_owned();
+    let direct = async {
+        let server = Some(&member.http_address).filter(|server| !server.is_empty())?;
+        let response = client.observe_node(server, timeout - head_start).await;
+        response.map_err(|error| failure = reason_for_listing(&error)).ok()
+    };
+    let observation = tokio::select! {
+        biased;
+        Some(observation) = relayed => Some(observation),
+        Some(observation) = direct => Some(observation),
+        else => None,
+    };
+    observation.ok_or(failure)
 }
 
 /// Two samples of a node, with no restart in between.

@@ -123,6 +123,7 @@ impl Import {
         metadata.change_bytes = 0;
         txn.put(kv::SYSTEM, kv::MEMBERSHIP, &[&encode_log_id(id)[..], membership].concat())?;
         txn.delete(kv::SYSTEM, kv::incarnations::INCARNATIONS)?;
+        txn.delete(kv::SYSTEM, kv::incarnations::RETIRED_NAMES)?;
         kv::add_ancestor(&mut txn, origin)?;
         metadata.put(&mut txn);
         txn.commit()?;

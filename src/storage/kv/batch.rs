@@ -149,6 +149,9 @@ impl<'a> Batch<'a> {
             Operation::Expire => self.expire(0),
             Operation::ExpireWithGrace { grace_ms } => self.expire(*grace_ms),
             Operation::RewindLeaseClock { lease_ms } => self.rewind_lease_clock(*lease_ms),
+            Operation::RetireName { name } => {
+                incarnations::retire_name(&mut self.txn, name).map(|()| Outcome::None)
+            }
             Operation::Retain(retention) => self.set_retention(retention),
             Operation::BoundHistory(bounds) => self.set_history_bounds(bounds),
             Operation::LeaseGrant { ttl_ms } => self.grant_lease(None, *ttl_ms),

@@ -8,6 +8,8 @@
 //!
 //! The state machine therefore keeps the latest [`KNOWN_INCARNATIONS`] incarnations that appeared in a membership.
 //! Beyond that limit, the earliest admitted non-member is evicted.
+//!
+//! A removed node that is also wiped has a new incarnation, so as many names of removed members are kept too.
 
 use bytes::{Buf, BufMut};
 
@@ -19,6 +21,9 @@ use crate::storage::error::StorageError;
 use crate::types::NodeId;
 
 pub(crate) const INCARNATIONS: &[u8] = b"incarnations";
+
+/// The key of the names of removed members: one per line, newest first.
+pub(crate) const RETIRED_NAMES: &[u8] = b"retired-names";
 
 /// Maximum incarnations that are kept. Current members are never evicted.
 pub const KNOWN_INCARNATIONS: usize = 256;
@@ -63,7 +68,35 @@ pub(super) fn is_member(txn: &WriteTxn<'_>, node_id: NodeId) -> Result<bool, Sto
     Ok(known.iter().any(|incarnation| incarnation.node_id == node_id && incarnation.is_member))
 }
 
+pub(super) fn retire_name(txn: &mut WriteTxn<'_>, name: &str) -> Result<(), StorageError> {
+    let stored = txn.get(SYSTEM, RETIRED_NAMES)?.unwrap_or_default();
+    let others = lines(&stored).filter(|other| *other != name.as_bytes());
+    let names =
+        Vec::from_iter([name.as_bytes()].into_iter().chain(others).take(KNOWN_INCARNATIONS));
+    txn.put(SYSTEM, RETIRED_NAMES, &names.join(&b'\n')).map(drop)
+}
+
+fn lines(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+    bytes.split(|byte| *byte == b'\n').filter(|line| !line.is_empty())
+}
+
 impl KvSnapshot {
+    /// Returns whether an operator has removed a member of this name. It may have been added again.
+    #[doc(hidden)]
+    pub fn is_name_retired(&self, name: &str) -> Result<bool, StorageError> {
+        let stored = self.snapshot.get(SYSTEM, RETIRED_NAMES)?.unwrap_or_default();
+        Ok(lines(&stored).any(|retired| retired == name.as_bytes()))
+    }
+
+    /// Returns the number of current and former members that are known.
+    #[doc(hidden)]
+    pub fn incarnation_count(&self) -> Result<usize, StorageError> {
+        Ok(self
+            .snapshot
+            .get(SYSTEM, INCARNATIONS)?
+            .map_or(0, |stored| stored.len() / ENCODED_BYTES))
+    }
+
     /// Returns whether this incarnation is a former member.
     pub fn was_removed(&self, node_id: NodeId) -> Result<bool, StorageError> {
         let stored = self.snapshot.get(SYSTEM, INCARNATIONS)?;

@@ -31,6 +31,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 
+use super::commit::CommitFile;
 use super::record::{ALIGNMENT, HEADER_BYTES, Header, Record, decode, decode_header};
 use super::segment::{Segment, SegmentHeader, VERSION, find_files};
 use super::spares::Spares;
@@ -72,6 +73,7 @@ pub(super) fn open(
     // Records will depend on the directory entries seen now, so these must survive the next power cut.
     disk.sync_dir().map_err(|error| LogError::io("sync", disk.locate(""), 0, error))?;
     let names = disk.list().map_err(|error| LogError::io("list", disk.locate(""), 0, error))?;
+    let commit_file = CommitFile::new(disk.clone(), &names);
     let (mut sequences, spare_names) = find_files(names);
     let mut spares = Spares::adopt(disk.clone(), options.segment_bytes, spare_names)?;
     if sequences.is_empty() {
@@ -91,7 +93,7 @@ pub(super) fn open(
         Ok((sequence, len_bytes))
     });
     spares.recycle(&leftover.collect::<Result<Vec<_>, LogError>>()?)?;
-    let (log, mut writer) = parts.assemble(options, spares);
+    let (log, mut writer) = parts.assemble(options, spares, commit_file);
     // The second mark may be missing, after a crash or if the log was in plaintext before.
     writer.is_marked &= writer.marks_needed() == 1;
     match writer.maintain() {
@@ -375,7 +377,12 @@ struct LogParts {
 }
 
 impl LogParts {
-    fn assemble(self, options: LogOptions, spares: Spares) -> (Log, LogWriter) {
+    fn assemble(
+        self,
+        options: LogOptions,
+        spares: Spares,
+        commit_file: CommitFile,
+    ) -> (Log, LogWriter) {
         let tail = self.segments.last().expect("a log has a segment");
         let (active, nonce, is_marked) = (tail.segment.clone(), tail.nonce, tail.is_marked);
         let (position, active_max_index) = (tail.end as u64, tail.max_index);
@@ -391,6 +398,8 @@ impl LogParts {
             appended_bytes: 0,
             last_lsn: self.last_lsn,
             durable_lsn: self.last_lsn,
+            committed: commit_file.read(nonce),
+            is_committed_saved: true,
             segments: self.segments.into_iter().map(|loaded| loaded.segment).collect(),
             failure: None,
         };
@@ -400,6 +409,7 @@ impl LogParts {
             shared: shared.clone(),
             nonce,
             spares,
+            commit_file,
             full_segment_max_indexes,
             active,
             active_max_index,

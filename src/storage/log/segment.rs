@@ -180,8 +180,10 @@ impl SegmentHeader {
 /// first record durably that it is wiping the log, and repeat the wipe after a crash.
 pub(super) fn remove_all(disk: &dyn Disk) -> Result<(), LogError> {
     let io = |error| LogError::io("remove the log files in", disk.locate(""), 0, error);
-    let (sequences, spares) = find_files(disk.list().map_err(io)?);
-    let names = sequences.into_iter().map(segment_name).chain(spares);
+    let names = disk.list().map_err(io)?;
+    let commit = names.iter().find(|name| *name == super::commit::FILE).cloned();
+    let (sequences, spares) = find_files(names);
+    let names = sequences.into_iter().map(segment_name).chain(spares).chain(commit);
     names.into_iter().try_for_each(|name| disk.remove(&name)).map_err(io)?;
     disk.sync_dir().map_err(io)
 }

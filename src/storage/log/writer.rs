@@ -22,6 +22,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use super::commit::CommitFile;
 use super::record::{HEADER_BYTES, Record, seal, staged_record};
 use super::segment::{SEGMENT_HEADER_BYTES, Segment, SegmentHeader, segment_name};
 use super::spares::Spares;
@@ -41,6 +42,7 @@ pub struct LogWriter {
     pub(super) shared: Arc<Shared>,
     pub(super) nonce: u64,
     pub(super) spares: Spares,
+    pub(super) commit_file: CommitFile,
     /// The highest entry index in each full segment that has not been recycled yet, oldest first.
     pub(super) full_segment_max_indexes: VecDeque<Option<u64>>,
     pub(super) active: Arc<Segment>,

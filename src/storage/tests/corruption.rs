@@ -113,7 +113,7 @@ fn foreign_newer_and_empty_files_have_specific_errors() {
     let checksummed = [&newer[..12], &newer[16..512]].concat();
     newer[12..16].copy_from_slice(&crc32fast::hash(&checksummed).to_le_bytes());
     let error = open_error(newer);
-    assert!(matches!(error, StorageError::OtherVersion { found: 9, supported: 7, .. }), "{error}");
+    assert!(matches!(error, StorageError::OtherVersion { found: 9, supported: 8, .. }), "{error}");
 }
 
 #[test]

@@ -62,6 +62,7 @@ impl Store {
             | Operation::Tick
             | Operation::ExpireWithGrace { .. }
             | Operation::RewindLeaseClock { .. }
+            | Operation::RetireName { .. }
             | Operation::LeaseKeepAliveBatch { .. }
             | Operation::Replica(_)
             | Operation::Nested(_)

@@ -26,6 +26,8 @@ pub enum Kind {
     /// All machines are cut off from each other.
     QuorumLoss,
     SlowDisk,
+    /// Every fsync of all followers is slow, for seconds.
+    SlowFollowerDisks,
     /// Reads of clients wait for the disk while the node continues.
     SlowReads,
     ClockJump,
@@ -42,9 +44,11 @@ pub enum Kind {
     DeleteDirectory,
     Transfer,
     RemoveAndRejoin,
+    /// One member is killed, and another is removed within a second.
+    RemoveAfterFailure,
 }
 
-const KINDS: [(Kind, &str); 30] = [
+const KINDS: [(Kind, &str); 32] = [
     (Kind::Crash, "power_cut"),
     (Kind::CrashAll, "power_cut_of_all"),
     (Kind::CrashInRecovery, "power_cut_in_recovery"),
@@ -75,6 +79,8 @@ const KINDS: [(Kind, &str); 30] = [
     (Kind::DeleteDirectory, "directory_deleted"),
     (Kind::Transfer, "leader_transfer"),
     (Kind::RemoveAndRejoin, "member_removed_and_joined"),
+    (Kind::SlowFollowerDisks, "slow_follower_disks"),
+    (Kind::RemoveAfterFailure, "removal_after_failure"),
 ];
 
 impl Kind {
@@ -101,7 +107,9 @@ impl Plan {
         let mut kinds: Vec<_> = KINDS.into_iter().filter(|_| random.below(2) == 0).collect();
         if kinds.iter().any(|(kind, _)| kind.destroys_data()) {
             // With one voter removed and another corrupted, there would be no quorum.
-            kinds.retain(|(kind, _)| *kind != Kind::RemoveAndRejoin);
+            kinds.retain(|(kind, _)| {
+                !matches!(kind, Kind::RemoveAndRejoin | Kind::RemoveAfterFailure)
+            });
         }
         if kinds.is_empty() {
             kinds.push(KINDS[0]);

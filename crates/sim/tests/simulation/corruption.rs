@@ -24,7 +24,7 @@ const MARK: &[u8] = b"this is where the disk forgets";
 
 /// Flips a bit in every copy of [`MARK`] in the files whose names start with `prefix`, and returns the number of
 /// copies.
-fn corrupt_marks(disk: &MemDisk, prefix: &str) -> usize {
+pub fn corrupt_marks(disk: &MemDisk, prefix: &str) -> usize {
     let mut flipped = 0;
     for (name, file) in disk.contents().iter().filter(|(name, _)| name.starts_with(prefix)) {
         let at = file.windows(MARK.len()).enumerate().filter(|(_, bytes)| *bytes == MARK);
@@ -38,7 +38,7 @@ fn corrupt_marks(disk: &MemDisk, prefix: &str) -> usize {
 
 /// Puts a record that contains [`MARK`], followed by `others` more records. The marked value is large enough for an
 /// overflow page, which is read only for that value.
-async fn put_marked(world: &World, node: &str, others: usize) -> Vec<u8> {
+pub async fn put_marked(world: &World, node: &str, others: usize) -> Vec<u8> {
     let marked = [MARK, &[0; 2_000]].concat();
     clients::put(world, node, "marked", &marked, None).await.expect("write failed");
     for number in 0..others {

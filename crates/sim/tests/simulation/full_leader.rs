@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use super::{NAMES, put_eventually, start_three_nodes};
 
 /// Fills the disks of `names`, and writes until each of those nodes has noticed.
-async fn fill_disks(world: &World, names: &[&str]) {
+pub async fn fill_disks(world: &World, names: &[&str]) {
     names.iter().for_each(|name| world.set_free_space(name, Some(0)));
     wait_for(world, "the disks to be full", async |world| {
         let _ = clients::put(world, "n1", "filler", &[0; 2_000], None).await;
@@ -25,7 +25,7 @@ fn full_leader_hands_over_to_the_voter_that_has_space() {
         World::run(seed, |world| async move {
             start_three_nodes(&world).await;
             fill_disks(&world, &["n1", full]).await;
-            put_eventually(&world, "n1", "k", b"v").await;
+            sleep(Duration::from_secs(2)).await;
             assert_eq!(clients::leader(&world, &NAMES).await, spacious);
             let refused = clients::transfer(&world, spacious, full).await;
             let is_about_disk = |detail: &str| detail.contains("is full");
@@ -63,6 +63,35 @@ fn takeover_prefers_the_voter_that_has_space() {
                 [full, spacious].into_iter().find(|name| world.is_leader(name))
             });
             assert_eq!(successor.await, spacious);
+        });
+    }
+}
+
+#[test]
+fn puts_are_refused_unless_a_quorum_that_responds_has_space() {
+    for is_third_down in [false, true] {
+        World::run(5, |world| async move {
+            start_three_nodes(&world).await;
+            fill_disks(&world, &["n2"]).await;
+            clients::put(&world, "n1", "k", b"v", None).await.expect("a quorum has space");
+            if is_third_down {
+                world.kill("n3");
+            } else {
+                fill_disks(&world, &["n3"]).await;
+            }
+            sleep(Duration::from_secs(2)).await;
+            let refused = clients::put(&world, "n1", "k", b"v", None).await;
+            assert!(
+                matches!(&refused, Err(RequestError::StorageFull { detail }) if detail.contains("n2")),
+                "{refused:?}"
+            );
+            clients::delete(&world, "n1", "k").await.expect("deletes must work");
+            wait_for(&world, "history to release deleted values", async |world| {
+                (world.state("n1")?.retention().ok()?.bytes < 1 << 20).then_some(())
+            })
+            .await;
+            world.set_free_space("n2", None);
+            put_eventually(&world, "n1", "k", b"v").await;
         });
     }
 }

@@ -56,9 +56,7 @@ async fn restart_all(world: &World, downtime: Duration) {
 async fn check_outage(world: &World, outage: impl Future<Output = ()>) {
     start_three_nodes(world).await;
     let id = grant(world, TTL).await;
-    let (value, lifetime) = (Bytes::new(), Lifetime::Ttl { ms: TTL.as_millis() as u64 });
-    let put = Operation::Put { key: key_of("ttl"), value, condition: Condition::None, lifetime };
-    clients::write(world, "n1", put, None).await.expect("write failed");
+    put_with_ttl(world, TTL.as_millis() as u64).await;
     sleep(AGE).await;
     outage.await;
     let left = remaining(world, id).await.expect("the lease expired during the outage");
@@ -169,5 +167,46 @@ fn abandoned_lease_does_not_end_the_grace_period_of_others() {
             }
         }
         assert_eq!(remaining(&world, held).await, Some(Duration::ZERO), "overdue, but spared");
+    });
+}
+
+async fn put_with_ttl(world: &World, ms: u64) {
+    let (value, lifetime) = (Bytes::new(), Lifetime::Ttl { ms });
+    let put = Operation::Put { key: key_of("ttl"), value, condition: Condition::None, lifetime };
+    clients::write(world, "n1", put, None).await.expect("write failed");
+}
+
+#[test]
+fn expiry_progresses_while_the_followers_disks_are_slow() {
+    for fsync in [900, 1_400, 2_000].map(Duration::from_millis) {
+        World::run(1, |world| async move {
+            start_with_default_timeouts(&world, &NAMES).await;
+            grant(&world, Duration::from_secs(2)).await;
+            put_with_ttl(&world, 2_000).await;
+            let until = tokio::time::Instant::now() + Duration::from_secs(12);
+            let load = async {
+                loop {
+                    let _ = clients::put(&world, "n1", "load", b"", None).await;
+                }
+            };
+            tokio::select! {
+                () = world.slow_down_disks(&["n2", "n3"], fsync, until) => {}
+                () = load => {}
+            }
+            assert_eq!(world.state("n1").unwrap().next_deadline_ms().unwrap(), None, "{fsync:?}");
+        });
+    }
+}
+
+#[test]
+fn frequent_elections_do_not_keep_a_key_with_a_ttl_alive() {
+    World::run(1, |world| async move {
+        start_three_nodes(&world).await;
+        put_with_ttl(&world, 1_000).await;
+        for next in ["n2", "n3", "n1"].repeat(2) {
+            clients::transfer(&world, "n1", next).await.expect("leadership transfer failed");
+            sleep(Duration::from_secs(1)).await;
+        }
+        assert_eq!(clients::get(&world, "n1", "ttl").await, Ok(None));
     });
 }

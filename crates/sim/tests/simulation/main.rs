@@ -12,16 +12,19 @@ mod fence;
 mod forwarding;
 mod full_disk;
 mod full_leader;
+mod health;
 mod hung_members;
 mod lease_clock;
 mod lease_reads;
 mod membership;
 mod peer_seeds;
 mod protocol_levels;
+mod quorum_check;
 mod read_rounds;
 mod relay;
 mod removal;
 mod reservations;
+mod restarts;
 mod rival_clusters;
 mod rollback;
 mod slow_disk;
@@ -32,10 +35,11 @@ mod stale_reads;
 mod stall;
 
 use conure_simulation::client as clients;
-use conure_simulation::environment::{options, with_default_timeouts};
+use conure_simulation::environment::{options, raft_addr, with_default_timeouts};
 use conure_simulation::world::World;
-use conuredb::actors::messages::Role;
+use conuredb::actors::messages::{RequestError, Role};
 use conuredb::actors::node::NodeOptions;
+use conuredb::types::{ADMIN, AccessChange, Operation, Outcome};
 
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 const FIVE_NAMES: [&str; 5] = ["n1", "n2", "n3", "n4", "n5"];
@@ -66,6 +70,22 @@ async fn start_with_default_timeouts(world: &World, names: &[&str]) {
     clients::wait_for_voters(world, names, names.len()).await;
     tokio::time::sleep(std::time::Duration::from_secs(2)).await;
     assert_eq!(clients::leader(world, names).await, "n1");
+}
+
+/// Returns the settings of a node that has all of [`NAMES`] as its `cluster` list.
+fn listed_options(name: &str, is_etcd_mode: bool) -> NodeOptions {
+    let mut options = NodeOptions { cluster: NAMES.map(raft_addr).to_vec(), ..options(name, &[]) };
+    if is_etcd_mode {
+        options.http_advertise_addr.clear();
+    }
+    options
+}
+
+/// Enables authentication.
+async fn add_first_user(world: &World, node: &str) -> Result<Outcome, RequestError> {
+    let (name, roles) = (clients::ADMIN_USER.to_owned(), Some(vec![ADMIN.to_owned()]));
+    let change = AccessChange::SetUser { name, roles, password: None };
+    clients::write(world, node, Operation::Access(Box::new(change)), None).await
 }
 
 /// Suspends or resumes a node's process. Its machine still accepts connections.

@@ -1,4 +1,4 @@
-//! Clusters whose nodes advertise no HTTP address, and so find each other over the peer port.
+//! Joins over the peer port, with and without an advertised HTTP address.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use conuredb::types::AskedBy;
 use tokio::time::sleep;
 
 use super::reservations::{add, member_at};
-use super::{NAMES, put_eventually};
+use super::{NAMES, listed_options, put_eventually};
 
 /// Starts a node as `--initial-cluster-state=new` or `existing` does.
 async fn start(world: &World, name: &str, is_new: bool) {
@@ -69,4 +69,60 @@ fn only_an_added_member_joins_an_existing_cluster_and_in_its_role() {
         let member = member_at(&world, "n1", "n3").await;
         assert_eq!((member.node_id, &*member.name, member.voter), (id, "n3", false));
     });
+}
+
+#[test]
+fn removed_member_stays_out_although_it_is_wiped_and_listed() {
+    for (is_etcd_mode, rejoins) in [(false, false), (false, true), (true, false), (true, true)] {
+        World::run(3, |world| async move {
+            let start = async |name| {
+                let mut options = listed_options(name, is_etcd_mode);
+                options.rules.rejoins = rejoins;
+                world.try_start(name, options).await.unwrap();
+            };
+            for name in NAMES {
+                start(name).await;
+            }
+            wait_for_voters(&world, &NAMES, 3).await;
+            world.kill("n3");
+            remove(&world, "n1", "n3").await.unwrap();
+            world.lose_disk("n3");
+            start("n3").await;
+            if !rejoins {
+                sleep(Duration::from_secs(10)).await;
+                let reasons = status(&world, "n3").await.unwrap().not_ready.concat();
+                assert!(reasons.contains("n3 was removed"), "{reasons}");
+                add(&world, "n2", "n3", true).await.unwrap();
+            }
+            wait_for_voters(&world, &NAMES, 3).await;
+            // Once it is added, it may lose its disk like any member.
+            world.kill("n3");
+            world.lose_disk("n3");
+            start("n3").await;
+            wait_for_voters(&world, &NAMES, 3).await;
+        });
+    }
+}
+
+#[test]
+fn learner_that_lost_its_disk_returns_as_a_learner() {
+    for options in [listed_options("n2", false), listed_options("n2", true), options("n2", &["n1"])]
+    {
+        World::run(4, |world| async move {
+            let first = listed_options("n1", options.http_advertise_addr.is_empty());
+            world.try_start("n1", NodeOptions { cluster: Vec::new(), ..first }).await.unwrap();
+            put_eventually(&world, "n1", "a", b"1").await;
+            add(&world, "n1", "n2", false).await.unwrap();
+            for _ in 0..2 {
+                world.try_start("n2", options.clone()).await.unwrap();
+                sleep(Duration::from_secs(5)).await;
+                assert_eq!(get(&world, "n2", "a").await.unwrap().unwrap(), "1");
+                let roles =
+                    Vec::from_iter(members(&world, "n1").await.unwrap().iter().map(|it| it.voter));
+                assert_eq!(roles, [true, false]);
+                world.kill("n2");
+                world.lose_disk("n2");
+            }
+        });
+    }
 }

@@ -199,7 +199,7 @@ fn node_learns_of_removal_interrupted_by_leader_crash() {
             let leader_name = leader(&world, &NAMES).await;
             let target = other_nodes(&leader_name)[0];
             let kill_leader = async {
-                sleep(Duration::from_millis(seed % 20)).await;
+                sleep(Duration::from_millis(2 * seed)).await;
                 world.kill(&leader_name);
             };
             let _ = tokio::join!(remove(&world, &leader_name, target), kill_leader);

@@ -135,7 +135,7 @@ fn removal_that_would_cost_the_quorum_is_refused() {
         sleep(Duration::from_secs(3)).await;
         for name in ["n1", "n2"] {
             let refused = remove(&world, "n1", name).await.unwrap_err();
-            assert!(refused.to_string().contains("unreachable members (n3)"), "{refused}");
+            assert!(refused.to_string().contains("cannot store entries (n3)"), "{refused}");
         }
         remove(&world, "n1", "n3").await.unwrap();
     });

@@ -83,3 +83,49 @@ fn restored_node_serves_only_while_its_old_cluster_has_no_quorum() {
         put_eventually(&world, "n1", "k", b"v").await;
     });
 }
+
+/// kubeadm gives each member only the earlier ones.
+#[test]
+fn separately_restored_nodes_yield_to_their_seeds() {
+    for is_etcd_mode in [false, true] {
+        World::run(3, |world| async move {
+            for (number, name) in NAMES.into_iter().enumerate() {
+                create_own_cluster(&world, name).await;
+                let mut options = options(name, &NAMES[..number]);
+                if is_etcd_mode {
+                    options.http_advertise_addr.clear();
+                    options.seeds.iter_mut().for_each(|seed| *seed = raft_addr(seed));
+                }
+                world.try_start(name, options).await.unwrap();
+                if number > 0 {
+                    assert_refuses(&world, name).await;
+                }
+            }
+            put_eventually(&world, "n1", "k", b"v").await;
+        });
+    }
+}
+
+#[test]
+fn unrelated_cluster_at_the_address_of_a_removed_member_is_ignored() {
+    World::run(4, |world| async move {
+        for name in NAMES {
+            start_with_list(&world, name).await;
+        }
+        clients::wait_for_voters(&world, &NAMES, 3).await;
+        for name in ["n3", "n2"] {
+            clients::remove(&world, "n1", name).await.unwrap();
+            world.kill(name);
+        }
+        create_own_cluster(&world, "n3").await;
+        world.start("n3", &[]).await;
+        for _ in 0..2 {
+            sleep(Duration::from_secs(5)).await;
+            for name in ["n1", "n3"] {
+                clients::put(&world, name, "k", b"v", None).await.unwrap();
+            }
+            world.kill("n1");
+            start_with_list(&world, "n1").await;
+        }
+    });
+}

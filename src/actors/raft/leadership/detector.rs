@@ -131,8 +131,9 @@ async fn wait_for_silence(
         }
         // Give the probe its full time even if this node was itself delayed.
         let leader = raft.metrics().borrow_watched().current_leader;
-        let round_trip = leader.map_or(Duration::ZERO, |leader| context.peers.round_trip(leader));
-        let until = Instant::now() + probe_time.max(round_trip * 3 / 2);
+        let round_trip = leader
+            .map_or(Duration::ZERO, |leader| context.peers.round_trip(leader, &context.timing));
+        let until = Instant::now() + (round_trip * 3 / 2).clamp(probe_time, limit);
         // After a longer time without contact, leave the failover to the normal election.
         if elapsed < context.timing.election_timeout_max
             && let Some(followed) = FollowedLeader::current(raft)

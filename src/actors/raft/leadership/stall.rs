@@ -69,11 +69,16 @@ pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
             hand_over_if_another_has_space(&context, &raft).await;
             continue;
         }
-        if stalled < stall_timeout || !context.leads(&raft) {
+        if stalled < stall_timeout {
             continue;
         }
-        if has_one_voter(&raft.metrics().borrow_watched().membership_config) {
-            continue; // no other voter could take over
+        if !context.leads(&raft)
+            || has_one_voter(&raft.metrics().borrow_watched().membership_config)
+        {
+            log::warn!(
+                "this node's disk has stalled, so it acknowledges no writes; check the disk of its log"
+            );
+            continue;
         }
         log::warn!(
             "the leader's disk has stalled: no log flush has completed for {stalled:?}; transferring leadership"

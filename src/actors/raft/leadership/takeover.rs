@@ -97,7 +97,10 @@ fn start_choosing_successor(
 /// Returns the round-trip time to the most distant voter.
 fn slowest_round_trip(context: &Context) -> Duration {
     let Some(raft) = context.raft.load_full() else { return Duration::ZERO };
-    raft.voter_ids().map(|id| context.peers.round_trip(id)).max().unwrap_or_default()
+    raft.voter_ids()
+        .map(|id| context.peers.round_trip(id, &context.timing))
+        .max()
+        .unwrap_or_default()
 }
 
 /// Returns how long to wait for this node or another to detect a failure. That takes one and a half round trips to the

@@ -20,6 +20,7 @@ use crate::actors::raft::leadership::transfer_leadership;
 use crate::actors::raft::read::rounds::confirm;
 use crate::actors::raft::read::wait_applied;
 use crate::actors::raft::state_machine::{stored_members, stored_membership};
+use crate::actors::raft::survey::Survey;
 use crate::actors::raft::types::{PeerNode, Raft, members};
 use crate::actors::raft::write::inner_timeout;
 use crate::types::NodeId;
@@ -27,7 +28,8 @@ use crate::types::NodeId;
 /// A membership change. Each takes one or two log entries.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MemberChange {
-    /// Adds a learner. If `wants_vote` is set, it is promoted once it has caught up.
+    /// Adds a learner. If `wants_vote` is set, it is promoted once it has caught up. A learner of the same name is
+    /// removed in the same entry, so that its role is never forgotten.
     AddLearner { member: Member, wants_vote: bool },
     /// Promotes learners to voters.
     Promote(BTreeSet<NodeId>),
@@ -63,7 +65,7 @@ pub struct Peer {
     pub silent_for: Duration,
 }
 
-fn peer_node(member: &Member, wants_vote: bool) -> PeerNode {
+pub(crate) fn peer_node(member: &Member, wants_vote: bool) -> PeerNode {
     PeerNode {
         name: member.name.clone(),
         raft_addr: member.raft_addr.clone(),
@@ -76,9 +78,15 @@ fn peer_node(member: &Member, wants_vote: bool) -> PeerNode {
 /// whether it is retained as a learner. A learner is removed with `RemoveNodes`.
 fn to_raft_change(raft: &Raft, change: MemberChange) -> ChangeMembers<NodeId, PeerNode> {
     match change {
-        MemberChange::AddLearner { member, wants_vote } => ChangeMembers::AddNodes(BTreeMap::from(
-            [(member.node_id, peer_node(&member, wants_vote))],
-        )),
+        MemberChange::AddLearner { member, wants_vote } => {
+            let mut replaced = members(&raft.metrics().borrow_watched().membership_config);
+            replaced
+                .retain(|it| !it.voter && it.name == member.name && it.node_id != member.node_id);
+            ChangeMembers::Batch(vec![
+                ChangeMembers::RemoveNodes(replaced.iter().map(|it| it.node_id).collect()),
+                ChangeMembers::AddNodes([(member.node_id, peer_node(&member, wants_vote))].into()),
+            ])
+        }
         MemberChange::Promote(ids) => ChangeMembers::AddVoterIds(ids),
         MemberChange::Readdress { member, wants_vote } => ChangeMembers::SetNodes(BTreeMap::from(
             [(member.node_id, peer_node(&member, wants_vote))],
@@ -98,6 +106,11 @@ impl Admin {
 
     pub fn context(&self) -> &Context {
         &self.context
+    }
+
+    /// Asks the members whether they can store an entry, until the answers suffice.
+    pub(crate) async fn survey(&self, suffices: impl Fn(&Survey) -> bool) -> Survey {
+        Survey::take(&self.context, suffices).await
     }
 
     /// Waits until this node has applied everything committed before the call.

@@ -1,23 +1,22 @@
 //! Reasons outside Raft for which a node must not serve: no cluster has been bootstrapped for it to join, or its
 //! cluster conflicts with the one its peers belong to.
 //!
-//! The membership actor sets the reason. All requests are then refused with it, and `/readyz` reports it.
+//! The membership actor sets the reason. All requests are then refused with it, and `/readyz` reports it. The backlog
+//! (`raft::replay`) withholds only some requests.
 
 use std::sync::Arc;
 
-use arc_swap::ArcSwapOption;
+use arc_swap::{ArcSwap, ArcSwapOption};
 
+use crate::actors::messages::diagnostics::Backlog;
 use crate::types::ClusterId;
-
-/// A reason, and the cluster id that it applies to.
-type Slot = ArcSwapOption<(ClusterId, String)>;
 
 /// The current reason for not serving, if any.
 #[derive(Default)]
 pub struct NotReadyReason {
-    reason: Slot,
-    /// The reason from the check for a rival cluster, which runs independently of the others.
-    rival: Slot,
+    /// The reason, and the cluster id that it applies to.
+    reason: ArcSwapOption<(ClusterId, String)>,
+    backlog: ArcSwap<Backlog>,
 }
 
 #[doc(hidden)]
@@ -39,21 +38,15 @@ impl NotReadyReason {
 
     /// Returns the reason, unless it was set for another cluster.
     pub fn get(&self, current_cluster: ClusterId) -> Option<String> {
-        reason_in(&self.reason, current_cluster).or_else(|| reason_in(&self.rival, current_cluster))
+        let entry = self.reason.load();
+        entry.as_ref().filter(|entry| entry.0 == current_cluster).map(|entry| entry.1.clone())
     }
 
-    /// Returns whether a reason from [`NotReadyReason::set`] applies.
-    pub(crate) fn is_set(&self, current_cluster: ClusterId) -> bool {
-        reason_in(&self.reason, current_cluster).is_some()
+    pub(crate) fn backlog(&self) -> Backlog {
+        **self.backlog.load()
     }
 
-    /// Sets or clears the reason that concerns a rival cluster.
-    pub(crate) fn set_rival(&self, cluster_id: ClusterId, reason: Option<String>) {
-        self.rival.store(reason.map(|reason| Arc::new((cluster_id, reason))));
+    pub(crate) fn set_backlog(&self, backlog: Backlog) {
+        self.backlog.store(Arc::new(backlog));
     }
-}
-
-fn reason_in(slot: &Slot, current_cluster: ClusterId) -> Option<String> {
-    let entry = slot.load();
-    entry.as_ref().filter(|entry| entry.0 == current_cluster).map(|entry| entry.1.clone())
 }

@@ -18,9 +18,9 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes};
 
 use crate::actors::messages::Member;
-use crate::actors::raft::state_machine::{committed, stored_membership};
-use crate::actors::raft::types::{Entry, members};
-use crate::codec;
+use crate::actors::raft::replay::decode_into;
+use crate::actors::raft::state_machine::stored_membership;
+use crate::actors::raft::types::members;
 use crate::storage::backup::file::Backup;
 use crate::storage::disk::Disk;
 use crate::storage::error::StorageError;
@@ -140,9 +140,7 @@ fn replay(log: &Log, kv: &mut Kv) -> Result<u64, RecoverError> {
         next += entries.len() as u64;
         let mut decoded = Vec::with_capacity(entries.len());
         for entry in &entries {
-            let entry = codec::decode::<Entry>(&entry.payload).map_err(io::Error::other);
-            let entry = entry.and_then(committed).map_err(RecoverError::Entry)?;
-            entry.open_into(&mut decoded).map_err(io::Error::other).map_err(RecoverError::Entry)?;
+            decode_into(entry, &mut decoded).map_err(RecoverError::Entry)?;
         }
         kv.apply(decoded)?;
     }

@@ -20,7 +20,9 @@ use crate::actors::messages::relay::HandlerSlot;
 use crate::actors::peer::dial::Dialer;
 use crate::actors::peer::handshake::{PeerInfo, Purpose};
 use crate::actors::peer::link::{Link, LinkError};
+use crate::actors::raft::context::RaftTiming;
 use crate::actors::raft::read::lease::Promises;
+use crate::actors::raft::report::Sources;
 use crate::actors::raft::rpc::{Request, Response};
 use crate::actors::raft::types::PeerNode;
 use crate::codec;
@@ -52,10 +54,12 @@ impl Lane {
 pub struct Peers {
     dialer: Dialer,
     links: Arc<Mutex<BTreeMap<(NodeId, Lane), Link>>>,
+    monitoring_links: Arc<Mutex<BTreeMap<NodeId, Link>>>,
     addresses: Arc<Mutex<Addresses>>,
     round_trips: Arc<Mutex<RoundTrips>>,
     promises: Arc<Mutex<Promises>>,
     pub(crate) relay_handler: HandlerSlot,
+    pub(crate) sources: Arc<Sources>,
 }
 
 /// The error of a peer request.
@@ -89,6 +93,8 @@ impl Peers {
             round_trips: Arc::default(),
             promises: Arc::default(),
             relay_handler: Arc::default(),
+            sources: Arc::default(),
+            monitoring_links: Arc::default(),
         }
     }
 
@@ -110,6 +116,25 @@ impl Peers {
                 link
             }
         }
+    }
+
+    /// Returns the link for requests about a member. It is separate because a request that times out closes its
+    /// connection, and monitoring a slow member must not fail the writes or the snapshot on their way there.
+    pub(crate) fn monitoring_link(&self, node_id: NodeId, node: &PeerNode) -> Link {
+        let address = self.address(node_id, node);
+        let mut links = self.monitoring_links();
+        links.retain(|id, link| *id != node_id || link.address() == address);
+        let open =
+            || Link::open(self.dialer.clone(), &address, Purpose::Member { expect: node_id });
+        links.entry(node_id).or_insert_with(open).clone()
+    }
+
+    pub(crate) fn close_monitoring_link(&self, node_id: NodeId) {
+        self.monitoring_links().remove(&node_id);
+    }
+
+    fn monitoring_links(&self) -> MutexGuard<'_, BTreeMap<NodeId, Link>> {
+        self.monitoring_links.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the protocol version of the heartbeat connection to a member, or `None` if there is none.
@@ -134,6 +159,7 @@ impl Peers {
     pub fn remember(&self, members: BTreeMap<NodeId, String>) {
         let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
         links.retain(|(node_id, _), _| members.contains_key(node_id));
+        self.monitoring_links().retain(|node_id, _| members.contains_key(node_id));
         self.round_trips().retain(|node_id| members.contains_key(node_id));
         self.promises().retain(|node_id, _| members.contains_key(node_id));
         self.addresses().remember(members);
@@ -153,14 +179,19 @@ impl Peers {
         self.addresses.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the estimated round-trip time to a member, or zero if it has not been measured.
-    pub(crate) fn round_trip(&self, node_id: NodeId) -> Duration {
-        self.round_trips().estimate(node_id).unwrap_or_default()
+    /// Returns the estimated round-trip time to a member, or zero if it has not been measured. It is capped at the
+    /// longest that a heartbeat survives, so that no wait that follows from it outlasts an election by much.
+    pub(crate) fn round_trip(&self, node_id: NodeId, timing: &RaftTiming) -> Duration {
+        self.round_trips().estimate(node_id).unwrap_or_default().min(timing.heartbeat_timeout())
     }
 
     /// Returns a round-trip time that the last several requests to a member all took, or zero if there were too few.
     pub(crate) fn lasting_round_trip(&self, node_id: NodeId) -> Duration {
         self.round_trips().lasting(node_id).unwrap_or_default()
+    }
+
+    pub(crate) fn note_leader_change(&self) {
+        self.round_trips().note_leader_change();
     }
 
     fn round_trips(&self) -> MutexGuard<'_, RoundTrips> {
@@ -219,6 +250,7 @@ impl Peers {
             Err(PeerError::Link(_)) => {
                 peer_metrics.count_failure(lane.name());
                 link.traffic.failures.inc();
+                self.round_trips().note_failure(node_id);
             }
             Ok(_) if is_immediate && was_connected => {
                 self.round_trips().record(node_id, started);

@@ -2,6 +2,9 @@
 //!
 //! The estimate is the median of the last few samples, so that one delayed response does not change it. A pause
 //! of either node delays all requests in flight, so of overlapping requests only the first to finish is a sample.
+//!
+//! A request that waited out an outage measures the outage. The estimate therefore ignores a sample during which another
+//! request to that peer failed or the leader changed. A link that is too slow causes both, so its warning uses all samples.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -16,39 +19,62 @@ const WINDOW: usize = 5;
 /// The number of consecutive samples that must be slow before the link counts as slow.
 const LASTING_SAMPLES: usize = 3;
 
-/// The recent round-trip times to each member, oldest first, each with the time of its response.
+/// The recent round-trip times to each member.
 #[derive(Default)]
-pub(crate) struct RoundTrips(BTreeMap<NodeId, VecDeque<(Duration, Instant)>>);
+pub(crate) struct RoundTrips {
+    peers: BTreeMap<NodeId, Samples>,
+    leader_changed_at: Option<Instant>,
+}
+
+/// The samples of one peer, newest first.
+#[derive(Default)]
+struct Samples {
+    all: VecDeque<Duration>,
+    undisturbed: VecDeque<Duration>,
+    received_at: Option<Instant>,
+    failed_at: Option<Instant>,
+}
 
 impl RoundTrips {
     /// Records the response, just received, to a request that was sent at `sent`.
     pub(crate) fn record(&mut self, peer: NodeId, sent: Instant) {
-        let samples = self.0.entry(peer).or_default();
-        if samples.back().is_some_and(|(_, received)| sent < *received) {
+        let samples = self.peers.entry(peer).or_default();
+        if Some(sent) < samples.received_at {
             return;
         }
-        if samples.len() == WINDOW {
-            samples.pop_front();
+        samples.received_at = Some(Instant::now());
+        samples.all.push_front(sent.elapsed());
+        samples.all.truncate(LASTING_SAMPLES);
+        if Some(sent) >= samples.failed_at.max(self.leader_changed_at) {
+            samples.undisturbed.push_front(sent.elapsed());
+            samples.undisturbed.truncate(WINDOW);
         }
-        samples.push_back((sent.elapsed(), Instant::now()));
+    }
+
+    pub(crate) fn note_failure(&mut self, peer: NodeId) {
+        self.peers.entry(peer).or_default().failed_at = Some(Instant::now());
+    }
+
+    pub(crate) fn note_leader_change(&mut self) {
+        self.leader_changed_at = Some(Instant::now());
     }
 
     /// Returns the estimate for `peer`, or `None` before the first sample.
     pub(crate) fn estimate(&self, peer: NodeId) -> Option<Duration> {
-        let mut samples: Vec<Duration> = self.0.get(&peer)?.iter().map(|(time, _)| *time).collect();
+        let mut samples = Vec::from(self.peers.get(&peer)?.undisturbed.clone());
         samples.sort_unstable();
-        Some(samples[(samples.len() - 1) / 2])
+        Some(samples[samples.len().checked_sub(1)? / 2])
     }
 
     /// Returns the shortest of the last [`LASTING_SAMPLES`] round trips, or `None` if there are fewer.
     pub(crate) fn lasting(&self, peer: NodeId) -> Option<Duration> {
-        let samples = self.0.get(&peer).filter(|samples| samples.len() >= LASTING_SAMPLES)?;
-        samples.iter().rev().take(LASTING_SAMPLES).map(|(time, _)| *time).min()
+        let samples = &self.peers.get(&peer)?.all;
+        samples.iter().copied().min().filter(|_| samples.len() == LASTING_SAMPLES)
     }
 
     /// Discards the samples of the peers for which `is_member` is false.
     pub(crate) fn retain(&mut self, is_member: impl Fn(&NodeId) -> bool) {
-        self.0.retain(|peer, _| is_member(peer));
+        self.peers.retain(|peer, _| is_member(peer));
     }
 }
 
@@ -61,6 +87,23 @@ mod tests {
         let sent = Instant::now();
         tokio::time::advance(Duration::from_millis(ms)).await;
         (0..4).for_each(|_| round_trips.record(1, sent));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn estimate_ignores_samples_that_span_an_outage() {
+        for note_outage in
+            [RoundTrips::note_leader_change, |it: &mut RoundTrips| it.note_failure(1)]
+        {
+            let mut round_trips = RoundTrips::default();
+            measure(&mut round_trips, 10).await;
+            for _ in 0..WINDOW {
+                let sent = Instant::now();
+                tokio::time::advance(Duration::from_secs(2)).await;
+                note_outage(&mut round_trips);
+                round_trips.record(1, sent);
+            }
+            assert_eq!(round_trips.estimate(1), Some(Duration::from_millis(10)));
+        }
     }
 
     #[tokio::test(start_paused = true)]

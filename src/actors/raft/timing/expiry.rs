@@ -7,20 +7,23 @@
 //!
 //! A leader that was just elected, or has just regained its quorum, waits for [`GRACE`] before it expires anything, so
 //! that clients can reconnect and renew first. It spares no lease that is overdue by that much on the lease clock;
-//! otherwise frequent elections would keep the lease alive indefinitely.
+//! otherwise frequent elections would keep the lease alive indefinitely. For the same reason, it spares no key with a TTL
+//! once a series of short terms has added up to twice that time.
 //!
 //! A leader notices the loss of its quorum only after a while, and what it proposes until then may commit when the
 //! quorum returns. It therefore expires a lease only once a quorum has acknowledged it after the lease's deadline, and
-//! after an outage it rewinds the lease clock to the last acknowledgement.
+//! after an outage it rewinds the lease clock to the last acknowledgement. `outages` defines what counts as one.
 //!
 //! A burst of expirations is processed in entries of bounded size, one at a time, so that other writes are not held up.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use openraft::async_runtime::WatchReceiver;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::outages::OutageDetector;
 use crate::actors::messages::Write;
 use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::Context;
@@ -51,92 +54,156 @@ pub use self::run as follow;
 
 /// Expires what is due, until this Raft instance stops.
 pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
-    // The term, and the time of the lease clock at the last acknowledgement by a quorum in that term.
-    let mut acknowledged: Option<(u64, u64)> = None;
-    while is_running(&context, &raft) {
+    let short_terms = watch::Sender::new(Duration::ZERO);
+    let expiry = async {
+        while is_running(&context, &raft) {
+            context.next_tick(POLL_INTERVAL).await;
+            let term = Term {
+                context: &context,
+                raft: &raft,
+                number: raft.term(),
+                short_terms: &short_terms,
+            };
+            term.lead().await;
+        }
+    };
+    tokio::join!(biased; expiry, measure_short_terms(&context, &raft, &short_terms));
+}
+
+/// Adds up the time with a leader since a term last outlasted its grace period.
+async fn measure_short_terms(
+    context: &Context,
+    raft: &Arc<RaftHandle>,
+    total: &watch::Sender<Duration>,
+) {
+    let (mut term, mut length) = (raft.term(), Duration::ZERO);
+    while is_running(context, raft) && !context.is_eventual() {
         context.next_tick(POLL_INTERVAL).await;
-        if quorum_ack_age(&context, &raft).is_none() {
-            continue;
+        if std::mem::replace(&mut term, raft.term()) != term {
+            length = Duration::ZERO;
         }
-        let term = raft.term();
-        if let Some((_, lease_ms)) = acknowledged.filter(|(of_term, _)| *of_term == term) {
-            let rewind = Operation::RewindLeaseClock { lease_ms };
-            let attempt = submit(&context, &raft, rewind, context.timing.leader_lease()).await;
-            if !matches!(attempt, Attempt::Done(_)) {
-                continue;
+        if context.silence().is_some_and(|age| age <= context.timing.election_timeout_min) {
+            length += POLL_INTERVAL;
+            let is_short = length <= GRACE + context.timing.election_timeout_min;
+            total.send_modify(|total| {
+                *total = if is_short { *total + POLL_INTERVAL } else { Duration::ZERO }
+            });
+        }
+    }
+}
+
+/// A term in which this node may be the leader.
+struct Term<'a> {
+    context: &'a Context,
+    raft: &'a Arc<RaftHandle>,
+    number: u64,
+    short_terms: &'a watch::Sender<Duration>,
+}
+
+impl Term<'_> {
+    /// Expires what is due between outages, for as long as this node is the leader of the term.
+    async fn lead(&self) {
+        let Term { context, raft, .. } = *self;
+        let mut outages = OutageDetector::new(context.timing.election_timeout_min);
+        let mut rewind_to = None;
+        while let Some(age) = self.ack_age() {
+            let has_quorum = !outages.observe(age) && context.leads(raft);
+            if has_quorum && self.rewind(rewind_to).await {
+                rewind_to = tokio::select! {
+                    biased;
+                    lease_ms = self.wait_for_outage(&mut outages) => lease_ms,
+                    () = self.expire() => None,
+                };
             }
+            context.next_tick(POLL_INTERVAL).await;
         }
-        acknowledged = tokio::select! {
-            biased;
-            lease_ms = wait_for_outage(&context, &raft, term) => lease_ms.map(|ms| (term, ms)),
-            () = expire_as_leader(&context, &raft) => None,
-        };
     }
-}
 
-/// Returns the time since a quorum acknowledged this leader. `None` if this node is not the leader, or that time is so
-/// long that it counts as an outage.
-fn quorum_ack_age(context: &Context, raft: &RaftHandle) -> Option<Duration> {
-    let is_recent = |age: &Duration| *age <= context.timing.election_timeout_min;
-    context.silence().filter(|age| is_recent(age) && context.leads(raft))
-}
-
-/// Waits until this node no longer leads `term` with a quorum. Returns the time to which the lease clock must be rewound
-/// if the quorum returns, or `None` if there is nothing to rewind.
-async fn wait_for_outage(context: &Context, raft: &RaftHandle, term: u64) -> Option<u64> {
-    if context.is_eventual() {
-        return std::future::pending().await;
+    /// Returns the time since a quorum acknowledged this node as the leader, or `None` if it is not that of this term.
+    fn ack_age(&self) -> Option<Duration> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let is_leader = metrics.state.is_leader() && metrics.current_term == self.number;
+        self.context
+            .last_contact(&metrics)
+            .filter(|_| is_leader && is_running(self.context, self.raft))
     }
-    let mut acknowledged_ms = None;
-    while let Some(age) = quorum_ack_age(context, raft).filter(|_| raft.term() == term) {
-        let state = context.reader.snapshot().observed_at(context.log_ms());
-        // Without leases there are no ticks, so the lease clock says nothing about the present.
-        let is_ticking = state.level() >= OUTAGE_LEVEL && state.lease_count() > 0;
-        acknowledged_ms = match state.lease_clock_ms() {
-            Ok(now_ms) if is_ticking => {
-                acknowledged_ms.max(Some(now_ms.saturating_sub(age.as_millis() as u64)))
+
+    /// Rewinds the lease clock if there is a time to rewind it to. Returns `false` if that could not be proposed.
+    async fn rewind(&self, lease_ms: Option<u64>) -> bool {
+        let Some(lease_ms) = lease_ms else { return true };
+        let attempt = submit(
+            self.context,
+            self.raft,
+            Operation::RewindLeaseClock { lease_ms },
+            EXPIRE_TIMEOUT,
+        )
+        .await;
+        // An entry that is merely slow still precedes every later one of this term.
+        matches!(attempt, Attempt::Done(_) | Attempt::Unknown { .. })
+    }
+
+    /// Waits for an outage or the end of the term. Returns the time to which the lease clock must be rewound if the quorum
+    /// returns, or `None` if there is nothing to rewind.
+    async fn wait_for_outage(&self, outages: &mut OutageDetector) -> Option<u64> {
+        let context = self.context;
+        if context.is_eventual() {
+            return std::future::pending().await;
+        }
+        let mut acknowledged_ms = None;
+        while let Some(age) = self.ack_age().filter(|age| !outages.observe(*age)) {
+            let state = context.reader.snapshot().observed_at(context.log_ms());
+            // Without leases there are no ticks, so the lease clock says nothing about the present.
+            let is_ticking = state.level() >= OUTAGE_LEVEL && state.lease_count() > 0;
+            acknowledged_ms = match state.lease_clock_ms() {
+                Ok(now_ms) if is_ticking => {
+                    acknowledged_ms.max(Some(now_ms.saturating_sub(age.as_millis() as u64)))
+                }
+                _ => None,
+            };
+            drop(state);
+            context.next_tick(POLL_INTERVAL).await;
+        }
+        acknowledged_ms
+    }
+
+    /// Expires what is due and advances the lease clock, beginning with the grace period, until the term ends.
+    async fn expire(&self) {
+        let Term { context, raft, .. } = *self;
+        let started = Instant::now();
+        let mut applied = context.applied.clone();
+        while self.ack_age().is_some() {
+            let is_new_leader = started.elapsed() < GRACE;
+            applied.borrow_and_update();
+            while let Some(expire) = self.due_expiry(is_new_leader) {
+                let attempt = submit(context, raft, expire, EXPIRE_TIMEOUT).await;
+                let Attempt::Done(Outcome::Expired { keys, leases, .. }) = attempt else { break };
+                context.metrics.expired_keys.inc_by(keys);
+                context.metrics.expired_leases.inc_by(leases);
             }
-            _ => None,
-        };
-        drop(state);
-        context.next_tick(POLL_INTERVAL).await;
-    }
-    acknowledged_ms
-}
-
-/// Expires what is due and advances the lease clock, beginning with the grace period, until this node no longer leads.
-async fn expire_as_leader(context: &Context, raft: &Arc<RaftHandle>) {
-    let started = Instant::now();
-    let mut applied = context.applied.clone();
-    while is_running(context, raft) && context.leads(raft) {
-        let is_new_leader = started.elapsed() < GRACE;
-        applied.borrow_and_update();
-        while let Some(expire) = due_expiry(context, raft, is_new_leader) {
-            let attempt = submit(context, raft, expire, EXPIRE_TIMEOUT).await;
-            let Attempt::Done(Outcome::Expired { keys, leases, .. }) = attempt else { break };
-            context.metrics.expired_keys.inc_by(keys);
-            context.metrics.expired_leases.inc_by(leases);
+            if context.leads(raft) && needs_tick(context, is_new_leader) {
+                submit(context, raft, Operation::Tick, context.timing.leader_lease()).await;
+            }
+            let is_idle =
+                context.is_eventual() && !is_due(context, IDLE_POLL_INTERVAL.as_millis() as u64);
+            next_poll(context, &mut applied, is_idle).await;
         }
-        if needs_tick(context, is_new_leader) {
-            submit(context, raft, Operation::Tick, context.timing.leader_lease()).await;
-        }
-        let is_idle =
-            context.is_eventual() && !is_due(context, IDLE_POLL_INTERVAL.as_millis() as u64);
-        next_poll(context, &mut applied, is_idle).await;
     }
-}
 
-/// Returns the operation that removes what may expire now, if anything may.
-fn due_expiry(context: &Context, raft: &RaftHandle, is_new_leader: bool) -> Option<Operation> {
-    let ack_age = quorum_ack_age(context, raft)?;
-    if is_new_leader && !has_overdue_lease(context) {
-        return None;
+    /// Returns the operation that removes what may expire now, if anything may.
+    fn due_expiry(&self, is_new_leader: bool) -> Option<Operation> {
+        let context = self.context;
+        let ack_age = self.ack_age().filter(|_| context.leads(self.raft))?;
+        let has_waited = context.level() >= OUTAGE_LEVEL && *self.short_terms.borrow() >= 2 * GRACE;
+        if is_new_leader && !has_waited && !has_overdue_lease(context) {
+            return None;
+        }
+        let grace = if is_new_leader { GRACE.max(ack_age) } else { ack_age };
+        let grace_ms = if context.level() >= OUTAGE_LEVEL { grace.as_millis() as u64 } else { 0 };
+        let expire =
+            if grace_ms == 0 { Operation::Expire } else { Operation::ExpireWithGrace { grace_ms } };
+        has_passed(context, |state| state.next_deadline_with_grace_ms(grace_ms)).then_some(expire)
     }
-    let grace = if is_new_leader { GRACE } else { ack_age };
-    let grace_ms = if context.level() >= OUTAGE_LEVEL { grace.as_millis() as u64 } else { 0 };
-    let expire =
-        if grace_ms == 0 { Operation::Expire } else { Operation::ExpireWithGrace { grace_ms } };
-    has_passed(context, |state| state.next_deadline_with_grace_ms(grace_ms)).then_some(expire)
 }
 
 async fn next_poll(context: &Context, applied: &mut watch::Receiver<u64>, is_idle: bool) {

@@ -6,6 +6,7 @@
 pub mod clock;
 pub mod clock_sync;
 pub mod expiry;
+mod outages;
 pub mod retention;
 
 // Module names of release 0.2.

@@ -51,6 +51,17 @@ pub fn add_to(schemas: &mut Map<String, Value>) {
         not_ready?: json!({ "type": "array", "items": text() }),
     };
     add("Health", health);
+    let problem = fields! {
+        code: example("member_down"), severity: one_of(&["critical", "warning", "notice"]),
+        member: or_null(text()), detail: text(), remedy: text(),
+    };
+    let member =
+        fields! { id: text(), voter: flag(), reachable: flag(), in_service: or_null(flag()) };
+    let cluster_health = fields! {
+        node_id: text(), verdict: one_of(&["healthy", "degraded", "unavailable", "unknown"]), summary: text(),
+        failures_tolerated: or_null(number()), problems: list(object(problem)), members: list(object(member)),
+    };
+    add("ClusterHealth", cluster_health);
     let compacting = fields! {
         begun: flag(), node_id: text(), db_bytes: number(), db_bytes_live: number(), db_bytes_free: number(),
     };

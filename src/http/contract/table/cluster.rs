@@ -5,7 +5,7 @@ use super::{
     json_body,
 };
 use crate::http::access_control::RequiredPermission;
-use crate::http::admin::cluster;
+use crate::http::admin::{cluster, health};
 use crate::http::contract::{Endpoint, Operation, Path, Resource, Success, Verb};
 use crate::http::error::Code;
 
@@ -45,6 +45,19 @@ const fn change(
 }
 
 pub static RESOURCES: &[Resource] = &[
+    Resource {
+        path: Path::Exact("/cluster/health"),
+        label: "cluster_health",
+        operations: &[get_operation(
+            Endpoint::Plain(RequiredPermission::Monitor, |_, _, state| {
+                Box::pin(health::cluster(state))
+            }),
+            "clusterHealth",
+            "Ask all members for their state, and get the verdict on the cluster with its problems",
+            &[document("The result, whatever the verdict is.", &[content(JSON, "ClusterHealth")])],
+            &[COMMON_ERRORS],
+        )],
+    },
     Resource {
         path: Path::Exact("/raft/config"),
         label: "raft_config",

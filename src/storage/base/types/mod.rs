@@ -143,6 +143,7 @@ impl fmt::Display for Command {
             Operation::RewindLeaseClock { lease_ms } => {
                 write!(f, "rewind the lease clock to {lease_ms} ms")
             }
+            Operation::RetireName { name } => write!(f, "retire the member name {name}"),
             Operation::Tick => write!(f, "advance the lease clock"),
             Operation::Raise { level } => write!(f, "raise the protocol level to {level}"),
             Operation::ClockAhead { ms } => write!(f, "record that the log clock is {ms} ms ahead"),
@@ -269,6 +270,10 @@ pub enum Operation {
     RewindLeaseClock {
         lease_ms: u64,
     },
+    /// Records that an operator removes the member of this name. From protocol level 10 on.
+    RetireName {
+        name: String,
+    },
 }
 
 impl Operation {
@@ -294,6 +299,7 @@ impl Operation {
             | Operation::Tick
             | Operation::ExpireWithGrace { .. }
             | Operation::RewindLeaseClock { .. }
+            | Operation::RetireName { .. }
             | Operation::Retain(_)
             | Operation::BoundHistory(_)
             | Operation::Raise { .. }
@@ -348,6 +354,7 @@ impl Operation {
             | Operation::Tick
             | Operation::ExpireWithGrace { .. }
             | Operation::RewindLeaseClock { .. }
+            | Operation::RetireName { .. }
             | Operation::Retain(_)
             | Operation::BoundHistory(_)
             | Operation::LeaseGrant { .. }

@@ -12,7 +12,7 @@ use crate::actors::peer::link::Link;
 use crate::actors::raft::leadership::unless_replaced;
 use crate::actors::raft::replication::peers::{Lane, PeerError, ask};
 use crate::actors::raft::rpc::{MemberStanding, Request, Response};
-use crate::types::{ClusterId, NodeId};
+use crate::types::{ClusterId, Level, NodeId};
 
 /// The timeout for fetching a node's identity, and for a short membership RPC.
 const RPC_TIMEOUT: Duration = Duration::from_secs(3);
@@ -20,6 +20,14 @@ const RPC_TIMEOUT: Duration = Duration::from_secs(3);
 impl Admin {
     /// Connects to `address` and returns the identity of the node there.
     pub async fn fetch_peer_info(&self, address: &str) -> Result<PeerInfo, RequestError> {
+        Ok(self.fetch_peer(address).await?.0)
+    }
+
+    /// Like `fetch_peer_info`, and also returns the protocol version of the connection.
+    pub(crate) async fn fetch_peer(
+        &self,
+        address: &str,
+    ) -> Result<(PeerInfo, Level), RequestError> {
         let dialer = self.context.peers.dialer();
         let unreachable = |reason: String| RequestError::NotReady {
             reason: format!(
@@ -28,7 +36,7 @@ impl Admin {
         };
         let connecting = async {
             let dialed = dialer.dial(address, Purpose::Introduction).await;
-            dialed.map(|dialed| dialed.info).map_err(|error| match error {
+            dialed.map(|dialed| (dialed.info, dialed.version)).map_err(|error| match error {
                 DialError::Handshake(
                     HandshakeError::Outgrown { .. }
                     | HandshakeError::Rejected(Reject::Version { .. }),

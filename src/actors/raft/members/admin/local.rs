@@ -70,19 +70,9 @@ impl Admin {
         self.context.hindrance.set(cluster_id, reason)
     }
 
-    /// Returns whether [`Admin::refuse_requests`] is in effect for `cluster_id`.
-    pub(crate) fn refuses_requests(&self, cluster_id: ClusterId) -> bool {
-        self.context.hindrance.is_set(cluster_id)
-    }
-
     /// Undoes [`Admin::refuse_requests`]. Returns whether a reason was set.
     pub(crate) fn accept_requests(&self) -> bool {
         self.context.hindrance.clear()
-    }
-
-    /// Sets or clears the reason to refuse requests because of a rival of the cluster `cluster_id`.
-    pub(crate) fn set_rival(&self, cluster_id: ClusterId, reason: Option<String>) {
-        self.context.hindrance.set_rival(cluster_id, reason);
     }
 
     /// Returns whether this node is about to start Raft, or Raft has not reported its members yet.

@@ -153,6 +153,7 @@ impl Model {
             | Operation::Tick
             | Operation::ExpireWithGrace { .. }
             | Operation::RewindLeaseClock { .. }
+            | Operation::RetireName { .. }
             | Operation::LeaseKeepAliveBatch { .. }
             | Operation::Replica(_)
             | Operation::Access(_)

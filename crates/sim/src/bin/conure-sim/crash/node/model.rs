@@ -62,6 +62,7 @@ impl State {
             | Operation::Tick
             | Operation::ExpireWithGrace { .. }
             | Operation::RewindLeaseClock { .. }
+            | Operation::RetireName { .. }
             | Operation::Replica(_)
             | Operation::Access(_)
             | Operation::Judged(_)

@@ -1,0 +1,63 @@
+//! A change of the voters is proposed only if it can commit, and its outcome is reported correctly.
+
+use std::time::Duration;
+
+use conure_simulation::client::{members, put, remove, transfer};
+use conure_simulation::world::World;
+use conuredb::actors::messages::RequestError;
+use tokio::time::{Instant, sleep};
+
+use super::{FIVE_NAMES, NAMES, isolate, set_hung, start_with_default_timeouts};
+
+const FAILURES: [fn(&World); 4] = [
+    |world| world.kill("n3"),
+    |world| set_hung(world, "n3", true),
+    |world| isolate(world, "n3", &NAMES),
+    // A stalled disk.
+    |world| world.set_paused("n3", true),
+];
+
+#[test]
+fn right_after_a_failure_only_the_failed_voter_can_be_removed() {
+    for (fail, leader) in FAILURES.into_iter().flat_map(|fail| [(fail, "n1"), (fail, "n2")]) {
+        World::run(1, |world| async move {
+            start_with_default_timeouts(&world, &NAMES).await;
+            fail(&world);
+            transfer(&world, "n1", leader).await.unwrap();
+            for healthy in ["n2", "n1"] {
+                let refused = remove(&world, "n1", healthy).await;
+                assert!(
+                    matches!(&refused, Err(RequestError::Refused { detail }) if detail.contains("(n3)")),
+                    "{refused:?}"
+                );
+            }
+            remove(&world, "n1", "n3").await.unwrap();
+            put(&world, "n1", "k", b"v", None).await.unwrap();
+        });
+    }
+}
+
+#[test]
+fn hung_voter_that_is_not_needed_does_not_delay_a_removal() {
+    World::run(2, |world| async move {
+        start_with_default_timeouts(&world, &FIVE_NAMES).await;
+        set_hung(&world, "n3", true);
+        let started = Instant::now();
+        remove(&world, "n1", "n5").await.unwrap();
+        assert!(started.elapsed() < Duration::from_secs(1));
+    });
+}
+
+#[test]
+fn removal_of_a_leader_that_exits_before_it_responds_succeeds() {
+    World::run(3, |world| async move {
+        start_with_default_timeouts(&world, &NAMES).await;
+        let exit = async {
+            while members(&world, "n2").await.unwrap().len() == 3 {
+                sleep(Duration::from_millis(1)).await;
+            }
+            world.kill("n1");
+        };
+        assert_eq!(tokio::join!(remove(&world, "n2", "n1"), exit).0, Ok(()));
+    });
+}

@@ -1,0 +1,101 @@
+//! A node that restarts without a quorum does not go back in time.
+
+use std::io::ErrorKind;
+use std::time::Duration;
+
+use conure_simulation::client::{self as clients, wait_for};
+use conure_simulation::world::World;
+use conuredb::storage::disk::Disk;
+use conuredb::storage::disk::{Calls, Fault};
+use tokio::time::sleep;
+
+use super::{NAMES, add_first_user, start_three_nodes};
+
+/// Returns whether a node lets anyone in, or `None` if it applies no rules yet.
+fn is_open(world: &World, name: &str) -> Option<bool> {
+    let gateway = world.gateway(name)?;
+    gateway.has_access_rules().then(|| gateway.security.access().is_open())
+}
+
+async fn kill_all_when_idle(world: &World) {
+    sleep(Duration::from_secs(1)).await;
+    NAMES.iter().for_each(|name| world.kill(name));
+}
+
+#[test]
+fn committed_entries_are_replayed_before_the_node_serves() {
+    World::run(1, |world| async move {
+        start_three_nodes(&world).await;
+        add_first_user(&world, "n1").await.unwrap();
+        clients::put(&world, "n1", "k", b"v", None).await.unwrap();
+        let revision = world.state("n1").unwrap().revision();
+        kill_all_when_idle(&world).await;
+        for name in NAMES {
+            world.start(name, &[]).await;
+            assert_eq!(
+                (world.state(name).unwrap().revision(), is_open(&world, name)),
+                (revision, Some(false))
+            );
+            world.kill(name);
+        }
+    });
+}
+
+#[test]
+fn without_the_commit_index_only_a_change_of_access_withholds_the_rules() {
+    for has_user in [false, true] {
+        World::run(2, |world| async move {
+            start_three_nodes(&world).await;
+            if has_user {
+                add_first_user(&world, "n1").await.unwrap();
+            }
+            kill_all_when_idle(&world).await;
+            world.disk("n2").unwrap().remove("commit").unwrap();
+            world.start("n2", &[]).await;
+            sleep(Duration::from_secs(5)).await;
+            assert_eq!(is_open(&world, "n2"), (!has_user).then_some(true));
+            world.start("n1", &[]).await;
+            assert_eq!(
+                wait_for(&world, "the rules", async |world| is_open(world, "n2")).await,
+                !has_user
+            );
+        });
+    }
+}
+
+#[test]
+fn new_member_is_never_open_while_it_catches_up() {
+    World::run(3, |world| async move {
+        start_three_nodes(&world).await;
+        add_first_user(&world, "n1").await.unwrap();
+        world.start("n4", &["n1"]).await;
+        let gateway = world.gateway("n4").unwrap();
+        while !(gateway.state)().cluster_id.is_some() {
+            sleep(Duration::from_millis(1)).await;
+        }
+        assert!(!wait_for(&world, "the rules", async |world| is_open(world, "n4")).await);
+    });
+}
+
+/// The other voters commit the change, which the node's own log lacks after the crash.
+#[test]
+fn change_of_access_is_applied_only_once_it_is_in_the_local_log() {
+    for name in ["n2", "n1"] {
+        World::run(4, |world| async move {
+            start_three_nodes(&world).await;
+            sleep(Duration::from_secs(1)).await;
+            let disk = world.disk(name).unwrap();
+            (0..1_000)
+                .for_each(|nth| disk.fail(Calls::Write, nth, Fault::Error(ErrorKind::StorageFull)));
+            let _ = add_first_user(&world, "n3").await;
+            sleep(Duration::from_millis(200)).await;
+            assert_eq!(
+                (is_open(&world, name), is_open(&world, "n3")),
+                (Some(true), Some(false)),
+                "{name}"
+            );
+            disk.clear_faults();
+            wait_for(&world, "the user", async |world| is_open(world, name).filter(|it| !it)).await;
+        });
+    }
+}

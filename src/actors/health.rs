@@ -1,0 +1,85 @@
+//! The health of the cluster. Every tool shows this result, and none judges for itself.
+//!
+//! ```text
+//! cluster    the verdict on a Raft cluster, from a survey of its members (`raft::survey`)
+//! replicas   the verdict on an eventually consistent store
+//! problems   the problems that a member's report shows, with their remedies
+//! ```
+
+mod cluster;
+mod problems;
+mod replicas;
+
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+use super::messages::diagnostics::{Backlog, Diagnostics, StorageState};
+use super::messages::replica::Replicas;
+use super::raft::context::Context;
+use super::raft::survey::Survey;
+use crate::api::health::{ClusterHealth, Verdict};
+use crate::storage::identity::Standing;
+
+/// The diagnostics of a running node.
+pub(super) struct NodeDiagnostics {
+    context: Arc<Context>,
+    /// The last result and the time of its completion. Concurrent callers share one survey.
+    last: Mutex<Option<(Instant, ClusterHealth)>>,
+}
+
+impl NodeDiagnostics {
+    pub fn new(context: Arc<Context>) -> NodeDiagnostics {
+        context.metrics.cluster_health.set(Verdict::Unknown as u64);
+        NodeDiagnostics { context, last: Mutex::default() }
+    }
+
+    async fn judge(&self, replicas: Option<Replicas>) -> ClusterHealth {
+        let context = &self.context;
+        let identity = context.identity.borrow().clone();
+        if let Some(replicas) = replicas {
+            return replicas::judge(&identity.name, &context.report().await, &replicas.mode);
+        }
+        let survey = Survey::take(context, |survey| {
+            identity.standing == Standing::Removed
+                || survey.members.iter().all(|it| it.node_id != survey.own_id)
+        });
+        match survey.await {
+            survey if survey.answers.is_empty() => {
+                cluster::judge_outsider(&identity.name, &context.report().await)
+            }
+            survey => cluster::judge(&identity.name, &survey),
+        }
+    }
+}
+
+impl Diagnostics for NodeDiagnostics {
+    fn backlog(&self) -> Backlog {
+        match self.context.hindrance.backlog() {
+            Backlog::Everything if !self.context.identity.borrow().cluster_id.is_some() => {
+                Backlog::Nothing
+            }
+            backlog => backlog,
+        }
+    }
+
+    fn storage(&self) -> StorageState {
+        self.context.storage_state()
+    }
+
+    fn health(self: Arc<Self>, replicas: Option<Replicas>) -> BoxFuture<'static, ClusterHealth> {
+        Box::pin(async move {
+            let arrived = Instant::now();
+            let mut last = self.last.lock().await;
+            if let Some((_, health)) = last.as_ref().filter(|(completed, _)| *completed > arrived) {
+                return health.clone();
+            }
+            let health = self.judge(replicas).await;
+            self.context.metrics.cluster_health.set(health.verdict as u64);
+            *last = Some((Instant::now(), health.clone()));
+            health
+        })
+    }
+}

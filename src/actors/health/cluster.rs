@@ -1,0 +1,245 @@
+//! The verdict on a Raft cluster.
+
+use std::collections::BTreeMap;
+
+use super::problems::{LAG_REMEDY, Problems, Writes, absence_remedy, count};
+use crate::actors::messages::Member;
+use crate::actors::raft::report::Report;
+use crate::actors::raft::survey::{Answer, MAX_LAG, Survey, is_majority};
+use crate::api::health::Severity::{Critical, Notice, Warning};
+use crate::api::health::{ClusterHealth, MemberHealth};
+use crate::types::{AlarmKind, NodeId};
+
+/// The most elections in ten minutes that are normal. A rolling restart of five voters causes that many.
+const MAX_RECENT_ELECTIONS: usize = 5;
+
+/// Returns the verdict of the member `name`, which took the survey.
+pub fn judge(name: &str, survey: &Survey) -> ClusterHealth {
+    let mut problems = Problems::default();
+    let writes = judge_writes(name, survey, &mut problems);
+    let members = survey.members.iter().map(|it| judge_member(it, survey, &mut problems)).collect();
+    add_leader_problems(survey, &mut problems);
+    add_differences(survey, &mut problems);
+    let voters = survey.voters().len();
+    if voters > 0 && voters.is_multiple_of(2) {
+        let detail = format!("{voters} voters survive no more failures than {}", voters - 1);
+        problems.add("even_voters", Notice, detail, "Add a voter.");
+    }
+    problems.conclude(name, writes, members)
+}
+
+/// Returns the verdict of a node that was removed, has not joined yet, or has lost its member list.
+pub fn judge_outsider(name: &str, report: &Report) -> ClusterHealth {
+    let mut problems = Problems::default();
+    let reason = report.not_ready.first().map_or("it is joining", String::as_str);
+    let remedy = "Ask a member of the cluster. To add this node, run `conuresh join` there.";
+    problems.of(name)("not_a_member", Warning, format!("{name} is not a member: {reason}"), remedy);
+    problems.add_of_member(name, report, Warning);
+    let summary = format!("State unknown: {name} takes no part in a cluster.");
+    problems.conclude(name, Writes::Unknown { summary }, Vec::new())
+}
+
+fn judge_writes(name: &str, survey: &Survey, problems: &mut Problems) -> Writes {
+    let voters = survey.voters();
+    let count_of =
+        |counts: &dyn Fn(NodeId) -> bool| voters.iter().filter(|id| counts(**id)).count();
+    let (total, needed) = (voters.len(), voters.len() / 2 + 1);
+    let (reached, storing) =
+        (count_of(&|id| survey.has_responded(id)), count_of(&|id| survey.can_store(id)));
+    let leader = survey.leader();
+    if leader.is_some_and(|(_, _, leadership)| leadership.voters != voters) {
+        let summary = format!(
+            "State unknown: the voters have changed, and {name} has not caught up with that."
+        );
+        return Writes::Unknown { summary };
+    }
+    if leader.is_some() && storing >= needed {
+        let spacious = count_of(&|id| has_space(survey, id));
+        let failures_tolerated = spacious.saturating_sub(needed);
+        let outlook = match failures_tolerated {
+            0 => "one more failure stops writes".to_owned(),
+            failures => format!("the cluster survives {}", count(failures, "failure")),
+        };
+        let space =
+            if spacious < storing { format!(", {spacious} with space") } else { String::new() };
+        let reason =
+            format!("{storing} of {} in service{space}, so {outlook}.", count(total, "voter"));
+        return Writes::Commit { failures_tolerated, reason };
+    }
+    let followed = followed_leader(survey);
+    if followed.is_some_and(|leader| survey.has_responded(leader)) {
+        let summary =
+            "Upgrading: the leader runs a release before 0.5, which does not report its state.";
+        return Writes::Unknown { summary: summary.into() };
+    }
+    if followed.is_some() || may_commit_elsewhere(survey) {
+        let unseen = if followed.is_some() { "the leader" } else { "a quorum" };
+        let remedy = "Ask another member, and check the network of this one.";
+        problems.of(name)("cut_off", Warning, format!("{name} cannot reach {unseen}"), remedy);
+        let summary = format!(
+            "State unknown: {name} reaches {reached} of {total} voters, and cannot tell whether writes commit without it."
+        );
+        return Writes::Unknown { summary };
+    }
+    if reached >= needed && leader.is_none() {
+        let remedy = "If an election does not end within seconds, check the members' logs, disks and network.";
+        problems.add("no_leader", Critical, "No leader is elected".into(), remedy);
+        return Writes::Fail { summary: "No leader: writes wait until one is elected.".into() };
+    }
+    let remedy = "Bring back the missing voters. Only if their disks are lost for certain, stop the rest and run \
+        `conure-db recover`.";
+    problems.add("no_quorum", Critical, "Too few voters can store a write".into(), remedy);
+    let state = if reached < needed {
+        format!("{name} reaches {reached} of {total} voters")
+    } else {
+        format!("{storing} of {} in service", count(total, "voter"))
+    };
+    Writes::Fail { summary: format!("No quorum: {state}, and writes need {needed}.") }
+}
+
+fn has_space(survey: &Survey, node_id: NodeId) -> bool {
+    survey.can_store(node_id) && survey.report(node_id).is_none_or(|report| !report.is_full)
+}
+
+/// Returns a leader that a member follows, and that may be running although it gave no report.
+fn followed_leader(survey: &Survey) -> Option<NodeId> {
+    let mut leaders = survey.reports().filter_map(|(_, report)| report.leader);
+    leaders.find(|id| !matches!(survey.answers.get(id), Some(Answer::Report(_) | Answer::Down)))
+}
+
+/// Returns whether the voters that gave no report may be part of a working quorum.
+fn may_commit_elsewhere(survey: &Survey) -> bool {
+    let is_unseen =
+        |id| matches!(survey.answers.get(&id), Some(Answer::Unreachable(_) | Answer::OlderRelease));
+    let other_leader = survey.leader().filter(|(leader, ..)| leader.node_id != survey.own_id);
+    is_majority(&survey.voters(), is_unseen)
+        || other_leader.is_some_and(|(_, _, it)| {
+            is_majority(&it.voters, |id| {
+                survey.can_store(id) || is_unseen(id) && it.lags.contains_key(&id)
+            })
+        })
+}
+
+fn judge_member(member: &Member, survey: &Survey, problems: &mut Problems) -> MemberHealth {
+    let Member { name, node_id, raft_addr, voter, .. } = member;
+    let mut in_service = Some(survey.can_store(*node_id));
+    let mut add_absence = |code, reason: &str| {
+        problems.of(name)(
+            code,
+            Warning,
+            format!("{name} is unreachable: {reason}"),
+            &absence_remedy(raft_addr),
+        );
+    };
+    match survey.answers.get(node_id) {
+        None => add_absence("member_unstarted", "it was added, but has not started yet"),
+        Some(Answer::Down) => add_absence("member_down", "its port refuses connections"),
+        Some(Answer::Unreachable(reason)) => add_absence("member_unreachable", reason),
+        // Without a report, only the leader's doubts are certain.
+        Some(Answer::OlderRelease) => {
+            in_service = in_service.filter(|it| !it && survey.leader().is_some())
+        }
+        Some(Answer::Report(report)) => add_member_problems(member, report, survey, problems),
+    }
+    MemberHealth::new(name.clone(), *voter, survey.has_responded(*node_id), in_service)
+}
+
+fn add_member_problems(member: &Member, report: &Report, survey: &Survey, problems: &mut Problems) {
+    let (name, leader) = (&member.name, survey.leader());
+    let stops_puts = leader.is_some_and(|(leader, _, leadership)| {
+        let lacks_space = !is_majority(&leadership.voters, |id| has_space(survey, id));
+        leader == member || member.voter && (lacks_space || leadership.quorum_lacks_space)
+    });
+    problems.add_of_member(name, report, if stops_puts { Critical } else { Warning });
+    if report.store_error.is_some()
+        || report.not_ready.is_empty() && survey.can_store(member.node_id)
+    {
+        return;
+    }
+    let lag =
+        leader.and_then(|(_, _, it)| *it.lags.get(&member.node_id)?).filter(|lag| *lag > MAX_LAG);
+    if report.leader.is_some() && (report.is_behind || lag.is_some()) {
+        let amount = lag
+            .map_or_else(|| report.not_ready.join("; "), |lag| format!("it lacks {lag} entries"));
+        return problems.of(name)(
+            "member_lagging",
+            Warning,
+            format!("{name} is lagging: {amount}"),
+            LAG_REMEDY,
+        );
+    }
+    let reason =
+        report.not_ready.first().map_or("it does not acknowledge the leader", String::as_str);
+    problems.add_not_ready(name, Warning, reason);
+}
+
+fn add_leader_problems(survey: &Survey, problems: &mut Problems) {
+    let Some((Member { name, .. }, report, leadership)) = survey.leader() else { return };
+    problems.add_of_leader(name, leadership);
+    for (kind, node_id) in &leadership.alarms {
+        let (alarm, severity) = match kind {
+            AlarmKind::NoSpace => ("NOSPACE", Critical),
+            AlarmKind::Corrupt => ("CORRUPT", Warning),
+        };
+        let detail = format!("The alarm {alarm} is active");
+        let remedy = "Remove its cause, then run `etcdctl alarm disarm`.";
+        match survey.members.iter().find(|member| member.node_id == *node_id) {
+            Some(member) => problems.of(&member.name)("alarm", severity, detail, remedy),
+            None => problems.add("alarm", severity, detail, remedy),
+        }
+    }
+    if report.backup_location.is_none()
+        && survey.reports().any(|(_, it)| it.backup_location.is_some())
+    {
+        let detail = format!("No backup runs, because the leader, {name}, has no backup location");
+        problems.of(name)(
+            "backup_not_running",
+            Warning,
+            detail,
+            "Set `backup_to` on it, and restart it.",
+        );
+    }
+    if leadership.recent_elections > MAX_RECENT_ELECTIONS {
+        let detail = format!("There were {} elections in ten minutes", leadership.recent_elections);
+        let remedy = "Check the network and the disks, or raise `raft.election_timeout_min`.";
+        problems.add("frequent_elections", Notice, detail, remedy);
+    }
+}
+
+/// Adds a problem for each member that differs from most others in something that must be equal.
+fn add_differences(survey: &Survey, problems: &mut Problems) {
+    let mut compare =
+        |code, what, remedy, of_older: Option<&str>, of_report: fn(&Report) -> Option<&String>| {
+            let mut groups = BTreeMap::<&str, Vec<&str>>::new();
+            for member in &survey.members {
+                let value = match (survey.answers.get(&member.node_id), of_older) {
+                    (Some(Answer::Report(report)), _) => {
+                        of_report(report).map_or("none", String::as_str)
+                    }
+                    (Some(Answer::OlderRelease), Some(value)) => value,
+                    _ => continue,
+                };
+                groups.entry(value).or_default().push(&member.name);
+            }
+            let Some((usual, others)) = groups.iter().max_by_key(|(_, names)| names.len()) else {
+                return;
+            };
+            for (value, names) in groups.iter().filter(|(value, _)| *value != usual) {
+                for name in names {
+                    let detail = format!(
+                        "The {what} is {value} on {name}, but {usual} on {}",
+                        others.join(", ")
+                    );
+                    problems.of(name)(code, Warning, detail, remedy);
+                }
+            }
+        };
+    let remedy = "Finish the upgrade, one node at a time.";
+    compare("release_mismatch", "release", remedy, Some("0.4 or older"), |it| Some(&it.release));
+    let remedy = "Set the same `backup_to` on all members, since any may become the leader.";
+    compare("backup_location_mismatch", "backup location", remedy, None, |it| {
+        it.backup_location.as_ref()
+    });
+    let remedy = "Give all members the same keys in the same order, or finish the rotation.";
+    compare("encryption_key_mismatch", "encryption key", remedy, None, |it| it.key_id.as_ref());
+}

@@ -1,0 +1,179 @@
+//! The problems that a member's report shows, with their remedies. docs/HEALTH.md lists the codes.
+
+use crate::actors::raft::report::{Leadership, Report};
+use crate::api::health::Severity::{Critical, Notice, Warning};
+use crate::api::health::{ClusterHealth, HealthProblem, MemberHealth, Severity, Verdict};
+use crate::metrics::BackupState;
+
+// The thresholds that deploy/prometheus/alerts.yml also has are equal.
+const DAY_SECONDS: i64 = 86_400;
+const CERTIFICATE_WARNING_SECONDS: i64 = 30 * DAY_SECONDS;
+const LOW_DISK_BYTES: u64 = 1 << 30;
+const SLOW_FSYNC_MS: u64 = 100;
+
+const DISK_REMEDY: &str =
+    "Enlarge the volume, or delete keys. Reads and deletes continue on reserved space.";
+pub const LAG_REMEDY: &str = "If it does not catch up, check its disk and its network.";
+
+/// The problems found so far.
+#[derive(Default)]
+pub struct Problems(Vec<HealthProblem>);
+
+/// The answer to whether writes commit, with a sentence that explains it.
+pub enum Writes {
+    Commit { failures_tolerated: usize, reason: String },
+    Fail { summary: String },
+    Unknown { summary: String },
+}
+
+impl Problems {
+    /// Adds a problem of the whole cluster.
+    pub fn add(&mut self, code: &str, severity: Severity, detail: String, remedy: &str) {
+        self.0.push(HealthProblem::new(code, severity, detail, remedy));
+    }
+
+    /// Returns a function that adds a problem of one member.
+    pub fn of(&mut self, member: &str) -> impl FnMut(&str, Severity, String, &str) {
+        move |code, severity, detail, remedy| {
+            let mut problem = HealthProblem::new(code, severity, detail, remedy);
+            problem.member = Some(member.to_owned());
+            self.0.push(problem);
+        }
+    }
+
+    pub fn add_not_ready(&mut self, name: &str, severity: Severity, reason: &str) {
+        let detail = format!("{name} is not ready: {reason}");
+        self.of(name)(
+            "member_not_ready",
+            severity,
+            detail,
+            "If this lasts, check its log and its network.",
+        );
+    }
+
+    /// Adds the problems of a member's disk and certificate. `if_full` is the severity of a full disk there.
+    pub fn add_of_member(&mut self, name: &str, report: &Report, if_full: Severity) {
+        let mut add = self.of(name);
+        if let Some(error) = &report.store_error {
+            let remedy =
+                "Check the disk of its log. Do not restart or remove another voter meanwhile.";
+            add(
+                "member_not_storing",
+                Warning,
+                format!("{name} is not storing entries: {error}"),
+                remedy,
+            );
+        } else if report.fsync_ms > SLOW_FSYNC_MS {
+            let detail = format!("An fsync on {name} takes {} ms", report.fsync_ms);
+            add("disk_slow", Notice, detail, "Give its log a faster disk with `storage.log_dir`.");
+        }
+        if report.is_full {
+            add("disk_full", if_full, format!("The disk of {name} is full"), DISK_REMEDY);
+        } else if let Some(bytes) = report.free_bytes.filter(|bytes| *bytes < LOW_DISK_BYTES) {
+            let detail = format!("{name} has {} MiB of disk left", bytes >> 20);
+            add("disk_low", Notice, detail, "Enlarge the volume, or delete keys.");
+        }
+        if report.is_corrupt {
+            let remedy = "Check its disk. If other members are healthy and do not replace its data, stop it, move its \
+                data directory away and let it rejoin. Otherwise restore a backup.";
+            add("corruption", Warning, format!("{name} has corrupt data"), remedy);
+        }
+        let remedy = "Renew it, for example with `conure-db cert`, and replace the files. The node reloads them.";
+        match report.certificate_seconds {
+            Some(..=0) => add(
+                "certificate_expired",
+                Warning,
+                format!("A certificate of {name} has expired"),
+                remedy,
+            ),
+            Some(seconds @ ..CERTIFICATE_WARNING_SECONDS) => {
+                let days = count(((seconds - 1) / DAY_SECONDS + 1) as usize, "day");
+                add(
+                    "certificate_expiring",
+                    Warning,
+                    format!("A certificate of {name} expires within {days}"),
+                    remedy,
+                );
+            }
+            _ => {}
+        }
+    }
+
+    /// Adds the problems of the node that accepts the writes and runs the backup.
+    pub fn add_of_leader(&mut self, name: &str, leadership: &Leadership) {
+        let mut add = self.of(name);
+        if !leadership.completes_writes {
+            let remedy =
+                "Check the disk of its store, and move leadership away with `conuresh transfer`.";
+            add(
+                "leader_stalled",
+                Critical,
+                format!("{name} is not applying committed writes"),
+                remedy,
+            );
+        }
+        let usage = format!("{} of {} bytes", leadership.used_bytes, leadership.quota_bytes);
+        let remedy = "Delete keys, or raise `quota_bytes` (`--quota-backend-bytes` in etcd mode) on all members.";
+        if leadership.is_quota_reached {
+            add(
+                "quota_reached",
+                Critical,
+                format!("The store has reached its quota ({usage})"),
+                remedy,
+            );
+        } else if leadership.is_quota_near {
+            add("quota_near", Warning, format!("The store is near its quota ({usage})"), remedy);
+        }
+        let Some(backup) = &leadership.backup else { return };
+        let cause = match backup.state {
+            BackupState::Standby | BackupState::Starting | BackupState::Ok => return,
+            BackupState::Shared => "another cluster writes to its location".to_owned(),
+            BackupState::Behind | BackupState::Refused => {
+                backup.error.clone().unwrap_or(format!("it is {} s behind", backup.lag_ms / 1_000))
+            }
+        };
+        let remedy = "Check `backup_to`, the credentials for it, and that only this cluster uses the location.";
+        add("backup_failing", Warning, format!("The backup is failing: {cause}"), remedy);
+    }
+
+    /// Derives the verdict. Even if writes commit, a critical problem means that puts are refused.
+    pub fn conclude(
+        mut self,
+        name: &str,
+        writes: Writes,
+        members: Vec<MemberHealth>,
+    ) -> ClusterHealth {
+        self.0.sort_by_key(|problem| problem.severity);
+        let mut health = ClusterHealth::default();
+        (health.verdict, health.failures_tolerated, health.summary) = match writes {
+            Writes::Unknown { summary } => (Verdict::Unknown, None, summary),
+            Writes::Fail { summary } => (Verdict::Unavailable, Some(0), summary),
+            Writes::Commit { failures_tolerated, reason } => {
+                let tolerated = Some(failures_tolerated as u64);
+                match self.0.first().map(|worst| (worst.severity, &worst.detail)) {
+                    Some((Critical, detail)) => {
+                        (Verdict::Unavailable, Some(0), format!("Puts fail: {detail}."))
+                    }
+                    Some((Warning, _)) => {
+                        (Verdict::Degraded, tolerated, format!("Degraded: {reason}"))
+                    }
+                    _ => (Verdict::Healthy, tolerated, format!("Healthy: {reason}")),
+                }
+            }
+        };
+        (health.node_id, health.problems, health.members) = (name.to_owned(), self.0, members);
+        health
+    }
+}
+
+/// Formats a number with a noun in the singular or plural.
+pub fn count(number: usize, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
+/// Returns the remedy for a member that does not respond.
+pub fn absence_remedy(address: &str) -> String {
+    format!(
+        "Start or restart it, or check the network to `{address}`. If it will not return, remove it and add a replacement."
+    )
+}

@@ -1,0 +1,94 @@
+//! Requests to a node with which this one may share no cluster.
+//!
+//! They use the peer port in every mode. HTTP ([`super::seeds`]) remains for seeds that are given as HTTP addresses, for
+//! older releases, and for credentials that only the HTTP API knows.
+
+use std::fmt;
+
+use super::Shared;
+use super::seeds::{Cluster, ClusterMember};
+use crate::actors::messages::{Member, RequestError};
+use crate::actors::raft::replication::peers::PeerError;
+use crate::actors::raft::rpc::{Request, Response};
+use crate::types::{AskedBy, Level};
+
+/// The protocol version from which nodes with an HTTP address accept these requests on the peer port too.
+const PEER_JOIN_VERSION: Level = 10;
+
+/// The address of another node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Contact {
+    Peer(String),
+    Http(String),
+}
+
+impl fmt::Display for Contact {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (Contact::Peer(address) | Contact::Http(address)) = self;
+        f.write_str(address)
+    }
+}
+
+impl Shared {
+    /// Returns the configured addresses. The seeds of a node without an HTTP address are Raft addresses.
+    pub(super) fn configured_contacts(&self) -> Vec<Contact> {
+        let seed = if (self.info)().http_addr.is_empty() { Contact::Peer } else { Contact::Http };
+        let listed = self.targets.cluster.iter().cloned().map(Contact::Peer);
+        listed.chain(self.targets.seeds.iter().cloned().map(seed)).collect()
+    }
+
+    /// Asks another node to admit this one, or to record its new address.
+    pub(super) async fn request_join(
+        &self,
+        contact: &Contact,
+        voter: bool,
+        asked_by: AskedBy,
+    ) -> Result<(), String> {
+        let own = (self.info)();
+        let over_http = |address: &str| self.seeds.join(address, &own, voter, asked_by);
+        let address = match contact {
+            Contact::Http(address) => return over_http(address).await,
+            Contact::Peer(address) => address,
+        };
+        let (peer, version) =
+            self.admin.fetch_peer(address).await.map_err(|error| error.to_string())?;
+        if version < PEER_JOIN_VERSION && !peer.http_addr.is_empty() {
+            return over_http(&peer.http_addr).await;
+        }
+        let rejoins_empty =
+            self.rules.rejoins && asked_by == AskedBy::Node && !own.cluster_id.is_some();
+        let asked_by = if rejoins_empty { AskedBy::Operator } else { asked_by };
+        let request =
+            Request::SelfJoin { voter, asked_by, is_initial: !self.targets.cluster.is_empty() };
+        match self.admin.send_as_non_member(address, &request).await {
+            Err(RequestError::Forbidden { detail }) if !peer.http_addr.is_empty() => {
+                over_http(&peer.http_addr).await.map_err(|error| format!("{detail} ({error})"))
+            }
+            response => response.map(drop).map_err(|error| error.to_string()),
+        }
+    }
+
+    /// Returns the cluster of the node at a Raft address.
+    pub(super) async fn cluster_at(&self, address: &str) -> Result<Cluster, String> {
+        let (peer, version) =
+            self.admin.fetch_peer(address).await.map_err(|error| error.to_string())?;
+        if version < PEER_JOIN_VERSION && !peer.http_addr.is_empty() {
+            return Ok(self.seeds.cluster(&peer.http_addr).await?.unwrap_or_default());
+        }
+        let convert =
+            |Member { name, raft_addr, voter, .. }| ClusterMember { name, raft_addr, voter };
+        match self
+            .admin
+            .send_as_non_member(address, &Request::Members)
+            .await
+            .map_err(|it| it.to_string())?
+        {
+            Response::Members(None) => Ok(Cluster::default()),
+            Response::Members(Some(it)) => Ok(Cluster {
+                leader: it.leader.map(|leader| leader.raft_addr),
+                members: it.members.into_iter().map(convert).collect(),
+            }),
+            _ => Err(PeerError::Mismatch.to_string()),
+        }
+    }
+}

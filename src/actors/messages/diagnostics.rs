@@ -1,0 +1,77 @@
+//! The condition of a node and of its cluster, for the client APIs.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+
+use super::Gateway;
+use super::replica::Replicas;
+use crate::api::health::ClusterHealth;
+use crate::metrics::BackupStatus;
+use crate::types::NodeId;
+
+/// The part of the cluster's state that a node may lack until it has caught up with a leader once.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Backlog {
+    #[default]
+    Nothing,
+    /// Entries that it may have applied before it restarted. None of them changes the access rules.
+    Entries,
+    /// Such entries, including a change of the access rules.
+    AccessChange,
+    /// The node is joining or its data is corrupt, so it does not know whether the cluster has access rules.
+    Everything,
+}
+
+/// The state of a node's storage.
+#[derive(Default)]
+pub(crate) struct StorageState {
+    /// 0 without a quota.
+    pub quota_bytes: u64,
+    pub is_over_quota: bool,
+    pub is_full: bool,
+    /// The ids and names of the other members whose disk is full.
+    pub full_peers: BTreeMap<NodeId, String>,
+    pub backup: Option<BackupStatus>,
+    /// The id of the encryption key.
+    pub key_id: Option<String>,
+}
+
+/// Queries that bypass the actors' mailboxes, so that a stuck actor cannot block them.
+pub(crate) trait Diagnostics: Send + Sync {
+    fn backlog(&self) -> Backlog;
+    fn storage(&self) -> StorageState;
+    fn health(self: Arc<Self>, replicas: Option<Replicas>) -> BoxFuture<'static, ClusterHealth>;
+}
+
+impl Gateway {
+    /// Asks all members for their state, and returns the verdict on the cluster.
+    pub async fn health(&self) -> ClusterHealth {
+        match self.read.diagnostics.clone() {
+            Some(node) => node.health(self.replica.clone()).await,
+            None => ClusterHealth::default(),
+        }
+    }
+
+    /// Returns whether the node's access rules may be applied to clients.
+    #[doc(hidden)]
+    pub fn has_access_rules(&self) -> bool {
+        matches!(self.backlog(), Backlog::Nothing | Backlog::Entries)
+    }
+
+    pub(crate) fn backlog(&self) -> Backlog {
+        self.read.diagnostics.as_ref().map(|node| node.backlog()).unwrap_or_default()
+    }
+
+    pub(crate) fn storage(&self) -> StorageState {
+        self.read.diagnostics.as_ref().map(|node| node.storage()).unwrap_or_default()
+    }
+
+    /// Attaches the node's diagnostics. They travel with the read service, because the gateway's fields are released and
+    /// cannot change.
+    pub(crate) fn with_diagnostics(mut self, diagnostics: Arc<dyn Diagnostics>) -> Gateway {
+        self.read.diagnostics = Some(diagnostics);
+        self
+    }
+}

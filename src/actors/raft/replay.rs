@@ -1,0 +1,111 @@
+//! The replay of the log at startup, which keeps a restart from going back in time.
+//!
+//! The store opens at its last checkpoint. Before the node serves, it applies the log up to the saved commit index. That
+//! index may be outdated, so the node may also have applied later entries before it stopped, and only a leader knows
+//! whether they are committed. [`Backlog`] tells the client APIs what to withhold until the node has caught up once.
+
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+
+use super::batching::propose::RaftHandle;
+use super::context::Context;
+use super::monitor::is_running;
+use super::state_machine::{committed, stored_members};
+use crate::actors::messages::diagnostics::Backlog;
+use crate::actors::messages::entry::changes_access;
+use crate::actors::messages::internal::Apply;
+use crate::codec;
+use crate::storage::identity::Standing;
+use crate::storage::kv::{Entry, Payload};
+use crate::storage::log::{Log, LogEntry};
+
+/// The bytes of entries that are applied in one commit.
+const BATCH_BYTES: u64 = 1 << 20;
+
+/// Applies the entries that are known to be committed, and records what remains. A failure stops the node, as it would
+/// under Raft.
+pub(crate) async fn run(context: &Context) {
+    let Some(log) = context.log.load_full() else { return };
+    let backlog = replay(context, &log).await.unwrap_or_else(|error| {
+        (context.on_fatal)(format!("failed to replay the log: {error}"));
+        Backlog::AccessChange
+    });
+    // An eventually consistent store has neither access rules nor a leader to wait for.
+    if !context.is_eventual() {
+        context.hindrance.set_backlog(backlog);
+    }
+}
+
+/// Clears the backlog once this node has applied everything that was committed at some time after its start.
+pub(super) async fn clear_backlog(context: Arc<Context>, raft: Arc<RaftHandle>) {
+    let mut applied = context.applied.clone();
+    while is_running(&context, &raft) {
+        if context.staleness().is_some() {
+            return context.hindrance.set_backlog(Backlog::Nothing);
+        }
+        tokio::select! {
+            biased;
+            Ok(()) = applied.changed() => {}
+            () = context.next_tick(context.timing.retry_pause()) => {}
+        }
+    }
+}
+
+/// Appends the state machine's entries for one log entry to `decoded`.
+pub(super) fn decode_into(entry: &LogEntry, decoded: &mut Vec<Entry>) -> io::Result<()> {
+    let entry = codec::decode_shared(&entry.payload).map_err(io::Error::other)?;
+    committed(entry)?.open_into(decoded).map(drop).map_err(io::Error::other)
+}
+
+async fn replay(context: &Context, log: &Log) -> io::Result<Backlog> {
+    let standing = context.identity.borrow().standing;
+    // The replay could stop the node at every start, and its log may be gone.
+    if standing == Standing::Damaged || context.reader.is_placeholder() {
+        return Ok(Backlog::Everything);
+    }
+    let start = context.reader.snapshot().applied().map_or(0, |id| id.index + 1);
+    let mut known = start..committed_end(log).unwrap_or(0).max(start);
+    while let Some(entries) = next_batch(log, &mut known)? {
+        context.storage.send(Apply { life: 0, entries }).await.map_err(io::Error::other)??;
+    }
+    let mut rest = known.end..log.state().next_index().unwrap_or(0);
+    let is_complete = rest.is_empty() && log.committed().is_none_or(|id| id.index < known.end);
+    let (state, own) = (context.reader.snapshot(), context.own_id());
+    let mut has_joined = standing == Standing::Founder
+        || stored_members(&state)?.iter().any(|member| member.node_id == own)
+        || state.was_removed(own).map_err(io::Error::other)?;
+    while let Some(entries) = next_batch(log, &mut rest)? {
+        if entries.iter().any(changes_access) {
+            return Ok(Backlog::AccessChange);
+        }
+        has_joined |= entries.iter().any(|entry| {
+            matches!(&entry.payload, Payload::Membership { members, .. } if members.contains(&own))
+        });
+    }
+    Ok(match (has_joined, is_complete) {
+        (false, _) => Backlog::Everything,
+        (true, false) => Backlog::Entries,
+        (true, true) => Backlog::Nothing,
+    })
+}
+
+/// Returns the index after the last entry of the log that is known to be committed.
+fn committed_end(log: &Log) -> Option<u64> {
+    let committed = log.committed()?;
+    // A crash may have lost the committed entry. Earlier entries of the same leader are committed too.
+    let index = committed.index.min(log.state().last?.index);
+    (log.term_at(index) == Some(committed.term)).then_some(index + 1)
+}
+
+/// Decodes the first entries of `range`, and removes them from it.
+fn next_batch(log: &Log, range: &mut Range<u64>) -> io::Result<Option<Vec<Entry>>> {
+    if range.is_empty() {
+        return Ok(None);
+    }
+    let entries = log.read(range.clone(), BATCH_BYTES).map_err(io::Error::other)?;
+    range.start = entries.last().map_or(range.end, |last| last.id.index + 1);
+    let mut decoded = Vec::new();
+    entries.iter().try_for_each(|entry| decode_into(entry, &mut decoded))?;
+    Ok(Some(decoded))
+}

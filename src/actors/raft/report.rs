@@ -1,0 +1,177 @@
+//! A member's report on itself, for the quorum check ([`super::survey`]) and the health of the cluster.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+use actix::Recipient;
+use arc_swap::ArcSwapOption;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, timeout};
+
+use super::context::Context;
+use super::members::admin::{Admin, Peer};
+use super::read::wait_applied;
+use crate::actors::messages::diagnostics::StorageState;
+use crate::actors::messages::internal::ProbeDisk;
+use crate::metrics::BackupStatus;
+use crate::types::{AlarmKind, NodeId};
+
+/// The time within which a disk must complete an fsync, and a leader must apply what is committed.
+pub(super) const PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
+
+/// The period over which elections are counted, and the most that are.
+const ELECTION_WINDOW: Duration = Duration::from_secs(600);
+const MAX_ELECTIONS: usize = 100;
+
+/// The state of one member. It travels as JSON, so that a later release can add fields.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Report {
+    pub release: String,
+    /// Whether Raft runs and accepts the leader's entries.
+    pub participates: bool,
+    pub term: u64,
+    /// The leader with which it is in contact.
+    pub leader: Option<NodeId>,
+    pub leadership: Option<Leadership>,
+    pub not_ready: Vec<String>,
+    /// Whether it has not applied everything that it knows to be committed.
+    pub is_behind: bool,
+    /// The reason why it cannot store an entry now.
+    pub store_error: Option<String>,
+    pub fsync_ms: u64,
+    pub is_full: bool,
+    pub free_bytes: Option<u64>,
+    pub is_corrupt: bool,
+    pub backup_location: Option<String>,
+    pub key_id: Option<String>,
+    /// The time left by its own clock. Negative once a certificate has expired.
+    pub certificate_seconds: Option<i64>,
+}
+
+/// The part of a report that only a leader knows, or that matters only there.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Leadership {
+    pub voters: BTreeSet<NodeId>,
+    /// The members that have acknowledged it recently, each with the number of committed entries that it lacks.
+    pub lags: BTreeMap<NodeId, Option<u64>>,
+    /// Whether it applies what is committed.
+    pub completes_writes: bool,
+    pub quorum_lacks_space: bool,
+    pub quota_bytes: u64,
+    pub used_bytes: u64,
+    pub is_quota_reached: bool,
+    pub is_quota_near: bool,
+    pub alarms: Vec<(AlarmKind, NodeId)>,
+    pub backup: Option<BackupStatus>,
+    pub recent_elections: usize,
+}
+
+/// The sources of a report that lie outside Raft.
+#[derive(Default)]
+pub(crate) struct Sources {
+    pub log: OnceLock<Recipient<ProbeDisk>>,
+    pub backup_location: OnceLock<String>,
+    pub key_id: OnceLock<String>,
+    backup: ArcSwapOption<BackupStatus>,
+    probe_turn: Arc<tokio::sync::Mutex<()>>,
+    /// Newest first.
+    elections: Mutex<VecDeque<Instant>>,
+}
+
+impl Sources {
+    pub(super) fn note_election(&self) {
+        let mut elections = self.elections();
+        elections.push_front(Instant::now());
+        elections.truncate(MAX_ELECTIONS);
+    }
+
+    fn elections(&self) -> MutexGuard<'_, VecDeque<Instant>> {
+        self.elections.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn probe_disk(&self) -> Result<Duration, String> {
+        let probe = async {
+            let _turn = self.probe_turn.clone().lock_owned().await;
+            self.log.get()?.send(ProbeDisk { _turn }).await.ok()
+        };
+        match timeout(PROBE_TIMEOUT, probe).await {
+            Ok(Some(result)) => result.map_err(|error| error.to_string()),
+            Ok(None) => Err("it is shutting down".into()),
+            Err(_) => Err(format!("its disk has not completed an fsync within {PROBE_TIMEOUT:?}")),
+        }
+    }
+}
+
+impl Context {
+    pub(crate) fn set_backup(&self, status: BackupStatus) {
+        self.metrics.set_backup(&status);
+        self.peers.sources.backup.store(Some(Arc::new(status)));
+    }
+
+    pub(crate) fn storage_state(&self) -> StorageState {
+        let sources = &self.peers.sources;
+        StorageState {
+            quota_bytes: self.space.quota.limit_bytes(),
+            is_over_quota: self.space.quota.is_reached(),
+            is_full: self.is_full(),
+            full_peers: self.space.peer_disks.full(),
+            backup: sources.backup.load().as_deref().cloned(),
+            key_id: sources.key_id.get().cloned(),
+        }
+    }
+
+    /// Tests this node's disk, and describes the node. Takes at most [`PROBE_TIMEOUT`].
+    pub(crate) async fn report(self: &Arc<Self>) -> Report {
+        let sources = &self.peers.sources;
+        let (probe, leadership) =
+            tokio::join!(biased; sources.probe_disk(), self.report_as_leader());
+        let status = self.status();
+        let expiry = Some(self.metrics.tls_expires_seconds.get()).filter(|seconds| *seconds > 0);
+        Report {
+            release: env!("CARGO_PKG_VERSION").into(),
+            participates: self.raft().is_ok(),
+            term: status.term,
+            leader: status.leader.map(|leader| leader.node_id),
+            leadership: leadership.filter(|(term, _)| *term == status.term).map(|(_, it)| it),
+            is_behind: status.applied_index < status.commit_index,
+            not_ready: status.not_ready,
+            fsync_ms: probe.as_ref().map_or(0, |usual| usual.as_millis() as u64),
+            store_error: probe.err(),
+            is_full: self.is_full(),
+            free_bytes: Some(self.space.free_bytes()),
+            is_corrupt: self.is_damaged(),
+            backup_location: sources.backup_location.get().cloned(),
+            key_id: sources.key_id.get().cloned(),
+            certificate_seconds: expiry.map(|at| at as i64 - (self.clock.unix_ms() / 1_000) as i64),
+        }
+    }
+
+    /// Returns the term and the state of this node's leadership, if it was elected and knows of no successor.
+    async fn report_as_leader(self: &Arc<Self>) -> Option<(u64, Leadership)> {
+        let (admin, status) = (Admin::new(self.clone()), self.status());
+        let peers = Some(admin.peers()).filter(|peers| !peers.is_empty())?;
+        let acknowledges =
+            |peer: &&Peer| peer.silent_for.min(self.led_for()) <= admin.response_timeout();
+        let applied = wait_applied(self, status.commit_index, Instant::now() + PROBE_TIMEOUT).await;
+        let (quota, sources) = (&self.space.quota, &self.peers.sources);
+        let leadership = Leadership {
+            voters: peers.iter().filter(|it| it.member.voter).map(|it| it.member.node_id).collect(),
+            lags: peers.iter().filter(acknowledges).map(|it| (it.member.node_id, it.lag)).collect(),
+            completes_writes: applied.is_ok(),
+            quorum_lacks_space: self.space.peer_disks.quorum_lacks_space(),
+            quota_bytes: quota.limit_bytes(),
+            used_bytes: quota.used_bytes(),
+            is_quota_reached: quota.is_reached(),
+            is_quota_near: quota.is_near(),
+            alarms: self.etcd.borrow().alarms.iter().map(|it| (it.kind, it.node_id)).collect(),
+            backup: sources.backup.load().as_deref().cloned(),
+            recent_elections: sources
+                .elections()
+                .partition_point(|at| at.elapsed() < ELECTION_WINDOW),
+        };
+        Some((status.term, leadership))
+    }
+}

@@ -1,0 +1,157 @@
+//! The quorum check: asks the members now whether they can store an entry.
+//!
+//! Heartbeats cannot tell. They are seconds old when a member has just died, and an idle member acknowledges them although
+//! its disk has stalled. Each member therefore tests its disk ([`super::report`]). The members are asked concurrently, so
+//! hung ones cost one timeout together. Membership changes and the health of the cluster both use the result.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use tokio::time::timeout;
+
+use super::context::Context;
+use super::members::admin::{Admin, peer_node};
+use super::replication::peers::{PeerError, ask};
+use super::report::{Leadership, PROBE_TIMEOUT, Report};
+use super::rpc::{Request, Response};
+use crate::actors::messages::Member;
+use crate::actors::peer::dial::DialError;
+use crate::actors::peer::handshake::Purpose;
+use crate::types::{Level, NodeId};
+
+/// The protocol version that introduced [`Request::Report`].
+const REPORT_VERSION: Level = 10;
+
+/// The timeout of a survey, in addition to the round trips of a new TLS connection and one request.
+pub(crate) const TIMEOUT: Duration = PROBE_TIMEOUT.saturating_add(Duration::from_millis(500));
+const ROUND_TRIPS: u32 = 5;
+
+/// The lag, in entries, up to which a member has caught up. Replicating that many takes only a moment.
+pub(crate) const MAX_LAG: u64 = 64;
+
+/// The result of asking one member.
+pub(crate) enum Answer {
+    Report(Box<Report>),
+    /// It runs a release before 0.5, which gives no report.
+    OlderRelease,
+    /// Its port refuses connections.
+    Down,
+    /// It hangs, is cut off from this node, or rejects it, for this reason.
+    Unreachable(String),
+}
+
+/// The members that this node knows, and their answers.
+pub(crate) struct Survey {
+    pub own_id: NodeId,
+    pub members: Vec<Member>,
+    pub answers: BTreeMap<NodeId, Answer>,
+}
+
+impl Survey {
+    /// Asks all members, until all have answered or timed out, or the answers suffice.
+    pub async fn take(context: &Arc<Context>, suffices: impl Fn(&Survey) -> bool) -> Survey {
+        let members = Admin::new(context.clone()).known_members();
+        let started = members.iter().filter(|member| member.reservation().is_none());
+        let mut pending: FuturesUnordered<_> =
+            started.cloned().map(|member| ask_member(context, member)).collect();
+        let mut survey = Survey { own_id: context.own_id(), members, answers: BTreeMap::new() };
+        while !suffices(&survey)
+            && let Some((node_id, answer)) = pending.next().await
+        {
+            survey.answers.insert(node_id, answer);
+        }
+        survey
+    }
+
+    pub fn voters(&self) -> BTreeSet<NodeId> {
+        self.members.iter().filter(|member| member.voter).map(|member| member.node_id).collect()
+    }
+
+    pub fn report(&self, node_id: NodeId) -> Option<&Report> {
+        match self.answers.get(&node_id)? {
+            Answer::Report(report) => Some(report),
+            _ => None,
+        }
+    }
+
+    pub fn reports(&self) -> impl Iterator<Item = (&Member, &Report)> {
+        self.members.iter().filter_map(|member| Some((member, self.report(member.node_id)?)))
+    }
+
+    pub fn has_responded(&self, node_id: NodeId) -> bool {
+        matches!(self.answers.get(&node_id), Some(Answer::Report(_) | Answer::OlderRelease))
+    }
+
+    /// Returns the leader, if it has reported and no member follows one of a later term.
+    pub fn leader(&self) -> Option<(&Member, &Report, &Leadership)> {
+        let led = self.reports().filter(|(_, it)| it.leader.is_some() || it.leadership.is_some());
+        let (member, report) = led.max_by_key(|(_, it)| (it.term, it.leadership.is_some()))?;
+        Some((member, report, report.leadership.as_ref()?))
+    }
+
+    /// Returns whether a member can store the next entry: its disk works, and it keeps up with the leader.
+    pub fn can_store(&self, node_id: NodeId) -> bool {
+        let leader = self.leader();
+        let lag = leader.and_then(|(_, _, leadership)| leadership.lags.get(&node_id).copied());
+        let Some(report) = self.report(node_id) else {
+            return self.has_responded(node_id) && lag.flatten().is_some();
+        };
+        // Under load a member is always some entries behind, and readiness measures its lag in time.
+        let keeps_up =
+            report.not_ready.is_empty() || lag.flatten().is_some_and(|lag| lag <= MAX_LAG);
+        report.participates
+            && report.store_error.is_none()
+            && keeps_up
+            && (leader.is_none() || lag.is_some())
+    }
+}
+
+/// Returns whether `counts` holds for a majority of `voters`.
+pub(crate) fn is_majority(voters: &BTreeSet<NodeId>, counts: impl Fn(NodeId) -> bool) -> bool {
+    voters.iter().filter(|voter| counts(**voter)).count() > voters.len() / 2
+}
+
+async fn ask_member(context: &Arc<Context>, member: Member) -> (NodeId, Answer) {
+    let node_id = member.node_id;
+    if node_id == context.own_id() {
+        return (node_id, Answer::Report(Box::new(context.report().await)));
+    }
+    let limit = TIMEOUT + ROUND_TRIPS * context.peers.round_trip(node_id, &context.timing);
+    let answer = timeout(limit, ask_peer(context, &member, limit)).await;
+    let answer = answer.unwrap_or_else(|_| {
+        // TCP would keep retransmitting the request with growing backoff, and block later ones.
+        context.peers.close_monitoring_link(node_id);
+        Answer::Unreachable(format!("no response within {limit:.1?}"))
+    });
+    (node_id, answer)
+}
+
+async fn ask_peer(context: &Context, member: &Member, limit: Duration) -> Answer {
+    let link = context.peers.monitoring_link(member.node_id, &peer_node(member, false));
+    let request = async || match ask(&link, &Request::Report, 2 * limit).await? {
+        Response::Report(document) => {
+            serde_json::from_str(&document).map_err(|_| PeerError::Mismatch)
+        }
+        _ => Err(PeerError::Mismatch),
+    };
+    if link.version().unwrap_or(context.level()) >= REPORT_VERSION
+        && let Ok(report) = request().await
+    {
+        return Answer::Report(report);
+    }
+    // A new connection shows the member's version, or why it cannot be reached.
+    match context.peers.dialer().dial(link.address(), Purpose::Introduction).await {
+        Ok(dialed) if dialed.info.node_id != member.node_id => {
+            Answer::Unreachable("the node at its address has another data directory".into())
+        }
+        Ok(dialed) if dialed.version < REPORT_VERSION => Answer::OlderRelease,
+        Ok(_) => request()
+            .await
+            .map_or_else(|error| Answer::Unreachable(error.to_string()), Answer::Report),
+        Err(DialError::Io(error)) if error.kind() == ErrorKind::ConnectionRefused => Answer::Down,
+        Err(error) => Answer::Unreachable(error.to_string()),
+    }
+}
