@@ -13,7 +13,7 @@ mod replicas;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
 use super::messages::diagnostics::{Backlog, Diagnostics, StorageState};
@@ -26,14 +26,15 @@ use crate::storage::identity::Standing;
 /// The diagnostics of a running node.
 pub(super) struct NodeDiagnostics {
     context: Arc<Context>,
+    is_access_delayed: watch::Receiver<bool>,
     /// The last result and the time of its completion. Concurrent callers share one survey.
     last: Mutex<Option<(Instant, ClusterHealth)>>,
 }
 
 impl NodeDiagnostics {
-    pub fn new(context: Arc<Context>) -> NodeDiagnostics {
+    pub fn new(context: Arc<Context>, is_access_delayed: watch::Receiver<bool>) -> NodeDiagnostics {
         context.metrics.cluster_health.set(Verdict::Unknown as u64);
-        NodeDiagnostics { context, last: Mutex::default() }
+        NodeDiagnostics { context, is_access_delayed, last: Mutex::default() }
     }
 
     async fn judge(&self, replicas: Option<Replicas>) -> ClusterHealth {
@@ -60,6 +61,9 @@ impl Diagnostics for NodeDiagnostics {
         match self.context.hindrance.backlog() {
             Backlog::Everything if !self.context.identity.borrow().cluster_id.is_some() => {
                 Backlog::Nothing
+            }
+            Backlog::Nothing | Backlog::Entries if *self.is_access_delayed.borrow() => {
+                Backlog::AccessChange
             }
             backlog => backlog,
         }

@@ -63,7 +63,7 @@ pub struct LogActor {
     /// The time of the last successful flush.
     flushed_at: Instant,
     commit_saved_at: Instant,
-    syncs: commit::Syncs,
+    synced_at: Option<Instant>,
     identity_store: Arc<IdentityStore>,
     /// Bytes written since the last check of free space.
     bytes_since_check: u64,
@@ -97,7 +97,7 @@ impl LogActor {
             is_maintenance_scheduled: false,
             flushed_at: Instant::now(),
             commit_saved_at: Instant::now(),
-            syncs: commit::Syncs::default(),
+            synced_at: None,
             identity_store,
             bytes_since_check: 0,
             last_busy_at: Instant::now(),
@@ -121,7 +121,7 @@ impl LogActor {
                 self.flushed_at = Instant::now();
                 self.metrics.log_fsync.observe(self.flushed_at - started);
                 if self.writer.flushed_bytes() > 0 {
-                    self.syncs.record(started, self.flushed_at);
+                    self.note_sync(started);
                 }
                 self.space.note_written();
                 self.waiting.drain(..).for_each(|done| done(Ok(())));
@@ -175,16 +175,28 @@ impl LogActor {
             if !remaining.is_zero() {
                 return actor.schedule_maintenance(remaining, ctx);
             }
-            let maintained = match (actor.space.state(), actor.space.is_scarce()) {
-                (SpaceState::Enough, false) => actor.writer.maintain(),
-                // Do not preallocate while space is scarce: purged segments can be reused.
-                (SpaceState::Enough, true) => actor.writer.mark().map(|()| true),
-                (SpaceState::Reserve | SpaceState::Exhausted, _) => return,
-            };
+            if actor.space.state() != SpaceState::Enough {
+                return;
+            }
+            let maintained = actor.maintain();
             if actor.handle_background_result(maintained) == Some(false) {
                 actor.schedule_maintenance(MAINTENANCE_STEP_DELAY, ctx);
             }
         });
+    }
+
+    /// Does one step of maintenance, unless writes have arrived meanwhile. Returns whether all is done.
+    fn maintain(&mut self) -> Result<bool, LogError> {
+        if self.writer.has_staged_records() {
+            self.flush();
+            return Ok(false);
+        }
+        self.with_sync(LogWriter::mark)?;
+        if self.writer.has_staged_records() {
+            return Ok(false);
+        }
+        // Do not preallocate while space is scarce: purged segments can be reused.
+        if self.space.is_scarce() { Ok(true) } else { self.with_sync(LogWriter::maintain) }
     }
 
     /// Checks that the data directory still exists, then checks free space.

@@ -35,8 +35,9 @@ mod tests;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use super::messages::RequestError;
 use crate::metrics::Metrics;
@@ -85,6 +86,8 @@ pub struct Space {
     /// Notified when the state changes, so that a follower reports it at once.
     pub(crate) changed: Notify,
     pub(crate) log_hold: log_hold::LogHold,
+    /// The average duration of the log's recent fsyncs, published after each.
+    pub(crate) log_fsyncs: watch::Sender<Duration>,
     metrics: Arc<Metrics>,
 }
 
@@ -118,6 +121,7 @@ impl Space {
             is_full: Arc::default(),
             changed: Notify::new(),
             log_hold: Default::default(),
+            log_fsyncs: Default::default(),
             metrics,
         };
         match allocated {

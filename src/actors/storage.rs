@@ -46,6 +46,7 @@ use tokio::time::Instant;
 
 #[doc(hidden)]
 pub use self::ClockOffset as Ahead;
+pub(crate) use self::apply::LocalLog;
 #[doc(hidden)]
 pub use self::hiding::HidingView;
 pub use self::published::Published;
@@ -53,7 +54,6 @@ use self::receive::{Receiving, Shortage};
 pub use self::view::PinnedView;
 pub use self::wall_clock::ClockOffset;
 use super::OnFatal;
-use super::log::LogActor;
 use super::messages::internal::{Close, GetReader, LastSnapshot, TakeSnapshot, WipeStore};
 use super::space::Space;
 use crate::metrics::Metrics;
@@ -101,7 +101,7 @@ type CheckpointReply = oneshot::Sender<Result<KvSnapshot, io::Error>>;
 pub struct StorageActor {
     kv: Kv,
     writer: Addr<CheckpointActor>,
-    log: Option<Addr<LogActor>>,
+    log: Option<LocalLog>,
     published: Published,
     checkpoint_waiters: Vec<CheckpointReply>,
     receiving: Option<Receiving>,
@@ -173,7 +173,7 @@ impl StorageActor {
     }
 
     /// Makes changes of the access rules wait until `log` has stored them.
-    pub(crate) fn with_log(self, log: Addr<LogActor>) -> StorageActor {
+    pub(crate) fn with_log(self, log: LocalLog) -> StorageActor {
         StorageActor { log: Some(log), ..self }
     }
 

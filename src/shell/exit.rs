@@ -261,7 +261,7 @@ impl Failure {
             Failure::TooLong { .. } => "split the value across several keys",
             Failure::Unsure => "add --yes to confirm, or give a prefix: `delete --prefix PREFIX`",
             Failure::Missed { .. } => {
-                "start the nodes that are down first, or list them first in --order"
+                "start the nodes that are down first, or list them first in --order; `doctor` shows other causes"
             }
             Failure::NoTerminal => "use `top --once` to print a single table",
             Failure::Interrupted { writes: true } => {
@@ -271,6 +271,13 @@ impl Failure {
                 if !is_certificate_error(source) =>
             {
                 "start a node with `conure-db`, or select other servers with --server URL or CONURE_SERVER"
+            }
+            Failure::Client(ClientError::Refused { problem, .. })
+                if problem.code.is_empty()
+                    && problem.status == 401
+                    && problem.title.contains("etcdserver") =>
+            {
+                "the etcd port needs a client certificate, or a token from POST /v3/auth/authenticate in CONURE_TOKEN"
             }
             Failure::Client(ClientError::Refused { problem, .. })
                 if problem.code.is_empty() && problem.status < 500 =>

@@ -1,5 +1,7 @@
 //! The commands `health`, `doctor`, `status` and `members`.
 
+use std::time::Duration;
+
 use futures_util::future::join_all;
 use serde_json::Value;
 
@@ -9,6 +11,9 @@ use super::run::{MEMBER_TIMEOUT, Mode, Session};
 use super::top::{reason_for_listing, serves_only_keys};
 use super::{json, print};
 use crate::client::{Client, ClientError, ClusterHealth, Member, Members, Severity, Verdict};
+
+/// The time that a server may need for its verdict if a member hangs.
+const VERDICT_TIMEOUT: Duration = Duration::from_secs(4);
 
 const NO_REPORT: &str = "State unknown: the server has no health report. That needs the HTTP API or the etcd port of \
     release 0.5 or later; try `members` and `health`.";
@@ -28,11 +33,14 @@ impl Session {
     }
 
     pub(super) async fn doctor(&self) -> Result<(), Failure> {
-        let health = fetch(&self.client).await?.unwrap_or_else(|| {
+        let mut health = fetch_patiently(&self.client).await?.unwrap_or_else(|| {
             let mut unknown = ClusterHealth::default();
             unknown.summary = NO_REPORT.into();
             unknown
         });
+        if health.verdict == Verdict::Unknown {
+            health = self.verdict_of_other_servers().await.unwrap_or(health);
+        }
         self.print_result(|| describe(&health), || serde_json::json!(health))?;
         let code = match health.verdict {
             Verdict::Healthy => return Ok(()),
@@ -44,6 +52,14 @@ impl Session {
             Mode::Interactive => Ok(()),
             Mode::OneShot | Mode::Pipe => Err(Failure::Program { code }),
         }
+    }
+
+    async fn verdict_of_other_servers(&self) -> Option<ClusterHealth> {
+        let mut others = self.client.servers();
+        others.retain(|server| *server != self.client.current_server());
+        let asked =
+            others.iter().map(|server| self.client.cluster_health_of(server, VERDICT_TIMEOUT));
+        join_all(asked).await.into_iter().flatten().find(|it| it.verdict != Verdict::Unknown)
     }
 
     pub(super) async fn status(&self) -> Result<(), Failure> {
@@ -136,6 +152,18 @@ pub(super) async fn fetch(client: &Client) -> Result<Option<ClusterHealth>, Clie
         // A proxy may answer unknown paths with another document.
         result => Ok(Some(result?).filter(|health| !health.summary.is_empty())),
     }
+}
+
+/// Like [`fetch`], but allows for a hung member even if the client's timeout is too short for that.
+pub(super) async fn fetch_patiently(client: &Client) -> Result<Option<ClusterHealth>, ClientError> {
+    if client.timeout() < VERDICT_TIMEOUT
+        && let Ok(health) =
+            client.cluster_health_of(&client.current_server(), VERDICT_TIMEOUT).await
+        && !health.summary.is_empty()
+    {
+        return Ok(Some(health));
+    }
+    fetch(client).await
 }
 
 /// Formats the summary and the problems that are more than notices, as rows of `status`.

@@ -56,7 +56,14 @@ impl Session {
         let deadline = Instant::now() + self.client.timeout();
         loop {
             let members = self.client.members().await?.servers;
-            let health = health::fetch(&self.client).await?;
+            if !members.iter().any(|member| order.contains(&member.id)) {
+                let names =
+                    Vec::from_iter(members.iter().map(|member| member.id.as_str())).join(",");
+                return Err(Failure::Extra(format!(
+                    "--order names no member; the members are {names}"
+                )));
+            }
+            let health = health::fetch_patiently(&self.client).await?;
             let voters = members.iter().filter(|member| member.suffrage == "voter");
             let checks =
                 voters.map(async |it| (it.id.as_str(), self.obstacle(it, health.as_ref()).await));
@@ -67,6 +74,13 @@ impl Session {
                     for name in order.iter().filter(|name| !voters.contains_key(name.as_str())) {
                         print::note(&format!(
                             "{name} is not a voter, so restarting it does not affect the quorum"
+                        ));
+                    }
+                    let known = health.iter().flat_map(|it| &it.members);
+                    for member in known.filter(|it| it.voter && it.in_service.is_none()) {
+                        print::note(&format!(
+                            "the disk of {} was not checked, because it runs a release before 0.5",
+                            member.id
                         ));
                     }
                     return self.print_message(for_terminal_or_script(

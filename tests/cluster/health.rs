@@ -30,7 +30,8 @@ async fn all_tools_show_a_hung_member_and_a_lost_quorum() {
         wait_for_output(second, "status", 0, "Degraded: 2 of 3"),
         wait_for_output(second, "members", 0, "Degraded: 2 of 3"),
         wait_for_output(second, "top --once -o json", 0, r#""verdict":"degraded""#),
-        wait_for_output(second, "--timeout 5s spare --order node2", 1, "node3 is unreachable"),
+        wait_for_output(second, "--timeout 1s spare --order node2", 1, "node3 is unreachable"),
+        wait_for_output(second, "spare --order n1,n2", 1, "names no member"),
         until("the metric of a node that nobody asks", is_degraded),
     );
 
@@ -52,4 +53,13 @@ async fn spare_approves_nothing_through_a_node_that_sees_no_other() {
             "ask another member"
         ),
     );
+}
+
+#[tokio::test]
+async fn doctor_asks_the_next_server_if_the_first_cannot_tell() {
+    let cluster = Cluster::start(2, &[]).await;
+    let [member, removed] = &cluster.nodes[..] else { unreachable!() };
+    wait_for_output(member, "remove --match node2", 0, "OK").await;
+    wait_for_output(removed, "doctor", 10, "[not_a_member]").await;
+    wait_for_output(removed, &format!("--server {} doctor", member.url()), 0, "Healthy").await;
 }

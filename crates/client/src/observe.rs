@@ -11,6 +11,7 @@ use super::call::{Call, Failure, Reply};
 use super::error::ClientError;
 use super::servers::base_url;
 use crate::api::cluster::{Members, Stats, Status};
+use crate::api::health::ClusterHealth;
 
 /// A node's status, Raft statistics and metrics at one point in time.
 #[derive(Clone, Debug)]
@@ -125,6 +126,19 @@ impl Client {
     /// `BadServer` if `server` is not a valid address. Also fails with the [common errors](ClientError#common-errors).
     pub async fn status_of(&self, server: &str, timeout: Duration) -> Result<Status, ClientError> {
         self.get_once(server, "/status", timeout).await?.json()
+    }
+
+    /// Returns the verdict of one server on its cluster, without retries.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `server` does not respond within `timeout`, or refuses the request.
+    pub async fn cluster_health_of(
+        &self,
+        server: &str,
+        timeout: Duration,
+    ) -> Result<ClusterHealth, ClientError> {
+        self.get_once(server, "/cluster/health", timeout).await?.json()
     }
 
     /// Checks that `server` is ready to serve requests. Makes one attempt, which fails after `timeout`.

@@ -13,10 +13,13 @@ use crate::types::{AlarmKind, NodeId};
 /// The most elections in ten minutes that are normal. A rolling restart of five voters causes that many.
 const MAX_RECENT_ELECTIONS: usize = 5;
 
+const NOT_ACKNOWLEDGING: &str = "it does not acknowledge the leader";
+
 /// Returns the verdict of the member `name`, which took the survey.
 pub fn judge(name: &str, survey: &Survey) -> ClusterHealth {
     let mut problems = Problems::default();
-    let writes = judge_writes(name, survey, &mut problems);
+    let writes = judge_split(name, survey, &mut problems)
+        .unwrap_or_else(|| judge_writes(name, survey, &mut problems));
     let members = survey.members.iter().map(|it| judge_member(it, survey, &mut problems)).collect();
     add_leader_problems(survey, &mut problems);
     add_differences(survey, &mut problems);
@@ -35,8 +38,20 @@ pub fn judge_outsider(name: &str, report: &Report) -> ClusterHealth {
     let remedy = "Ask a member of the cluster. To add this node, run `conuresh join` there.";
     problems.of(name)("not_a_member", Warning, format!("{name} is not a member: {reason}"), remedy);
     problems.add_of_member(name, report, Warning);
-    let summary = format!("State unknown: {name} takes no part in a cluster.");
+    let summary = format!("State unknown: {name} is not a member of a cluster.");
     problems.conclude(name, Writes::Unknown { summary }, Vec::new())
+}
+
+fn judge_split(name: &str, survey: &Survey, problems: &mut Problems) -> Option<Writes> {
+    let reason = survey.report(survey.own_id)?.split.as_ref()?;
+    let remedy = "Two clusters cannot be merged. Keep one, and let the nodes of the other join it with empty directories.";
+    problems.of(name)(
+        "split_cluster",
+        Critical,
+        format!("{name} refuses requests: {reason}"),
+        remedy,
+    );
+    Some(Writes::Fail { summary: format!("Split cluster: {name} refuses all requests.") })
 }
 
 fn judge_writes(name: &str, survey: &Survey, problems: &mut Problems) -> Writes {
@@ -54,7 +69,7 @@ fn judge_writes(name: &str, survey: &Survey, problems: &mut Problems) -> Writes 
         return Writes::Unknown { summary };
     }
     if leader.is_some() && storing >= needed {
-        let spacious = count_of(&|id| has_space(survey, id));
+        let spacious = count_of(&|id| survey.has_space(id));
         let failures_tolerated = spacious.saturating_sub(needed);
         let outlook = match failures_tolerated {
             0 => "one more failure stops writes".to_owned(),
@@ -74,7 +89,7 @@ fn judge_writes(name: &str, survey: &Survey, problems: &mut Problems) -> Writes 
     }
     if followed.is_some() || may_commit_elsewhere(survey) {
         let unseen = if followed.is_some() { "the leader" } else { "a quorum" };
-        let remedy = "Ask another member, and check the network of this one.";
+        let remedy = "Ask another member. Either the unreachable members hang, or the network of this one has failed.";
         problems.of(name)("cut_off", Warning, format!("{name} cannot reach {unseen}"), remedy);
         let summary = format!(
             "State unknown: {name} reaches {reached} of {total} voters, and cannot tell whether writes commit without it."
@@ -95,10 +110,6 @@ fn judge_writes(name: &str, survey: &Survey, problems: &mut Problems) -> Writes 
         format!("{storing} of {} in service", count(total, "voter"))
     };
     Writes::Fail { summary: format!("No quorum: {state}, and writes need {needed}.") }
-}
-
-fn has_space(survey: &Survey, node_id: NodeId) -> bool {
-    survey.can_store(node_id) && survey.report(node_id).is_none_or(|report| !report.is_full)
 }
 
 /// Returns a leader that a member follows, and that may be running although it gave no report.
@@ -137,7 +148,10 @@ fn judge_member(member: &Member, survey: &Survey, problems: &mut Problems) -> Me
         Some(Answer::Unreachable(reason)) => add_absence("member_unreachable", reason),
         // Without a report, only the leader's doubts are certain.
         Some(Answer::OlderRelease) => {
-            in_service = in_service.filter(|it| !it && survey.leader().is_some())
+            in_service = in_service.filter(|it| !it && survey.leader().is_some());
+            if in_service.is_some() {
+                problems.add_not_ready(name, Warning, NOT_ACKNOWLEDGING);
+            }
         }
         Some(Answer::Report(report)) => add_member_problems(member, report, survey, problems),
     }
@@ -147,11 +161,12 @@ fn judge_member(member: &Member, survey: &Survey, problems: &mut Problems) -> Me
 fn add_member_problems(member: &Member, report: &Report, survey: &Survey, problems: &mut Problems) {
     let (name, leader) = (&member.name, survey.leader());
     let stops_puts = leader.is_some_and(|(leader, _, leadership)| {
-        let lacks_space = !is_majority(&leadership.voters, |id| has_space(survey, id));
+        let lacks_space = !is_majority(&leadership.voters, |id| survey.has_space(id));
         leader == member || member.voter && (lacks_space || leadership.quorum_lacks_space)
     });
     problems.add_of_member(name, report, if stops_puts { Critical } else { Warning });
     if report.store_error.is_some()
+        || report.split.is_some() && member.node_id == survey.own_id
         || report.not_ready.is_empty() && survey.can_store(member.node_id)
     {
         return;
@@ -168,14 +183,17 @@ fn add_member_problems(member: &Member, report: &Report, survey: &Survey, proble
             LAG_REMEDY,
         );
     }
-    let reason =
-        report.not_ready.first().map_or("it does not acknowledge the leader", String::as_str);
+    let reason = report.not_ready.first().map_or(NOT_ACKNOWLEDGING, String::as_str);
     problems.add_not_ready(name, Warning, reason);
 }
 
 fn add_leader_problems(survey: &Survey, problems: &mut Problems) {
     let Some((Member { name, .. }, report, leadership)) = survey.leader() else { return };
     problems.add_of_leader(name, leadership);
+    problems.add_of_quota(name, report, Critical);
+    for (member, other) in survey.reports().filter(|(_, it)| it.quota_bytes != report.quota_bytes) {
+        problems.add_of_quota(&member.name, other, Warning);
+    }
     for (kind, node_id) in &leadership.alarms {
         let (alarm, severity) = match kind {
             AlarmKind::NoSpace => ("NOSPACE", Critical),

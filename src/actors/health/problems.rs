@@ -99,6 +99,28 @@ impl Problems {
         }
     }
 
+    /// Adds the problems of a member's quota. Only that of the leader stops puts.
+    pub fn add_of_quota(&mut self, name: &str, report: &Report, if_reached: Severity) {
+        let mut add = self.of(name);
+        let usage = format!("{} of {} bytes", report.used_bytes, report.quota_bytes);
+        let remedy = "Delete keys, or raise `quota_bytes` (`--quota-backend-bytes` in etcd mode) on all members.";
+        if report.is_quota_reached {
+            add(
+                "quota_reached",
+                if_reached,
+                format!("The store has reached its quota on {name} ({usage})"),
+                remedy,
+            );
+        } else if report.is_quota_near {
+            add(
+                "quota_near",
+                Warning,
+                format!("The store is near its quota on {name} ({usage})"),
+                remedy,
+            );
+        }
+    }
+
     /// Adds the problems of the node that accepts the writes and runs the backup.
     pub fn add_of_leader(&mut self, name: &str, leadership: &Leadership) {
         let mut add = self.of(name);
@@ -111,18 +133,6 @@ impl Problems {
                 format!("{name} is not applying committed writes"),
                 remedy,
             );
-        }
-        let usage = format!("{} of {} bytes", leadership.used_bytes, leadership.quota_bytes);
-        let remedy = "Delete keys, or raise `quota_bytes` (`--quota-backend-bytes` in etcd mode) on all members.";
-        if leadership.is_quota_reached {
-            add(
-                "quota_reached",
-                Critical,
-                format!("The store has reached its quota ({usage})"),
-                remedy,
-            );
-        } else if leadership.is_quota_near {
-            add("quota_near", Warning, format!("The store is near its quota ({usage})"), remedy);
         }
         let Some(backup) = &leadership.backup else { return };
         let cause = match backup.state {

@@ -17,6 +17,7 @@ const MAX_LAG: Duration = Duration::from_secs(60);
 pub fn judge(name: &str, report: &Report, mode: &Mode) -> ClusterHealth {
     let mut problems = Problems::default();
     problems.add_of_member(name, report, Critical);
+    problems.add_of_quota(name, report, Critical);
     if let Some(leadership) = &report.leadership {
         problems.add_of_leader(name, leadership);
     }

@@ -10,6 +10,7 @@ use super::LogActor;
 use crate::actors::messages::internal::{ProbeDisk, SaveCommitted};
 use crate::actors::space::SpaceState;
 use crate::storage::error::is_full;
+use crate::storage::log::{LogError, LogWriter};
 
 /// The shortest time between two writes of the commit index.
 const SAVE_INTERVAL: Duration = Duration::from_millis(10);
@@ -20,17 +21,27 @@ const RECENT_SYNC: Duration = Duration::from_millis(50);
 /// The window of the moving average of fsync durations.
 const AVERAGED_SYNCS: u32 = 8;
 
-/// The fsyncs of the log's disk.
-#[derive(Default)]
-pub(super) struct Syncs {
-    last_at: Option<Instant>,
-    average: Duration,
-}
+impl LogActor {
+    /// Records an fsync that has just completed.
+    pub(super) fn note_sync(&mut self, started: Instant) {
+        let now = Instant::now();
+        self.synced_at = Some(now);
+        self.space.log_fsyncs.send_modify(|average| {
+            *average = (*average * (AVERAGED_SYNCS - 1) + (now - started)) / AVERAGED_SYNCS;
+        });
+    }
 
-impl Syncs {
-    pub fn record(&mut self, started: Instant, ended: Instant) {
-        self.last_at = Some(ended);
-        self.average = (self.average * (AVERAGED_SYNCS - 1) + (ended - started)) / AVERAGED_SYNCS;
+    /// Runs a step of maintenance and records its fsync. Only a slow step is sure to have had one.
+    pub(super) fn with_sync<T>(
+        &mut self,
+        step: fn(&mut LogWriter) -> Result<T, LogError>,
+    ) -> Result<T, LogError> {
+        let started = Instant::now();
+        let result = step(&mut self.writer)?;
+        if started.elapsed() > RECENT_SYNC {
+            self.note_sync(started);
+        }
+        Ok(result)
     }
 }
 
@@ -54,15 +65,15 @@ impl Handler<ProbeDisk> for LogActor {
         if self.space.state() == SpaceState::Exhausted {
             return Err(io::Error::other("its disk is full, and the reserve is exhausted"));
         }
-        if self.syncs.last_at.is_none_or(|at| at.elapsed() > RECENT_SYNC) {
+        if self.synced_at.is_none_or(|at| at.elapsed() > RECENT_SYNC) {
             let started = Instant::now();
             match self.writer.sync_committed() {
                 // The log has preallocated space, which this file may lack.
                 Err(error) if is_full(&error) => {}
                 result => result?,
             }
-            self.syncs.record(started, Instant::now());
+            self.note_sync(started);
         }
-        Ok(self.syncs.average)
+        Ok(*self.space.log_fsyncs.borrow())
     }
 }

@@ -94,7 +94,14 @@ impl Shared {
             );
         }
         let deadline = Instant::now() + CHANGE_TIMEOUT;
-        match self.admin.change(change, deadline).await {
+        let removed = peers
+            .iter()
+            .find(|it| matches!(change, MemberChange::Remove(id) if id == it.member.node_id));
+        let changed = match removed {
+            Some(peer) => self.remove_permanently(&peer.member, deadline).await,
+            None => self.admin.change(change, deadline).await,
+        };
+        match changed {
             Ok(()) => log::info!("{event}: {}", names.join(", ")),
             Err(error) => log::warn!(
                 "automatic membership change for {} failed, will retry: {error}",

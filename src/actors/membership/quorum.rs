@@ -28,8 +28,12 @@ impl Shared {
         };
         let retry_until = Instant::now() + self.admin.response_timeout();
         loop {
-            let survey = self.admin.survey(|survey| holds(survey, Survey::can_store)).await;
-            if holds(&survey, Survey::can_store) {
+            let survey = self.admin.survey(|survey| holds(survey, Survey::has_space)).await;
+            // Puts must not stop either. If they have already, the change may be part of the remedy.
+            let accepts_puts =
+                is_majority(&survey.voters(), |id| Some(id) != excluded && survey.has_space(id));
+            let counts = if accepts_puts { Survey::has_space } else { Survey::can_store };
+            if holds(&survey, counts) {
                 return Ok(());
             }
             let may_retry = holds(&survey, Survey::has_responded)
@@ -38,7 +42,7 @@ impl Shared {
                 let needed = &survey.voters() | &voters_after(change, &survey);
                 let missed = survey.members.iter().filter(|it| {
                     needed.contains(&it.node_id)
-                        && (Some(it.node_id) == excluded || !survey.can_store(it.node_id))
+                        && (Some(it.node_id) == excluded || !counts(&survey, it.node_id))
                 });
                 return Err(Vec::from_iter(missed.map(|member| member.name.as_str())).join(", "));
             }

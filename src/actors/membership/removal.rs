@@ -79,7 +79,7 @@ impl Shared {
         self.check_quorum(&change, None, deadline).await.map_err(|missed| RequestError::Refused {
             detail: format!(
                 "cannot remove {}: the cluster would lose its quorum; first restart or remove the members that are \
-                 unreachable or cannot store entries ({missed})",
+                 unreachable, full or cannot store entries ({missed})",
                 member.name
             ),
         })?;
@@ -95,8 +95,7 @@ impl Shared {
                 }
             }
         }
-        self.retire_name(&member, deadline).await?;
-        self.admin.change(change, deadline).await?;
+        self.remove_permanently(&member, deadline).await?;
         log::info!(
             "removed member {} request_id={}",
             member.name,
@@ -106,6 +105,16 @@ impl Shared {
             self.admin.notify_removed(&member).await;
         }
         Ok(())
+    }
+
+    /// Removes a member, which only an operator can add again.
+    pub(super) async fn remove_permanently(
+        &self,
+        member: &Member,
+        deadline: Instant,
+    ) -> Result<(), RequestError> {
+        self.retire_name(member, deadline).await?;
+        self.admin.change(MemberChange::Remove(member.node_id), deadline).await
     }
 
     /// Keeps the member out even if it is wiped (`admission`). This has no effect unless the removal follows.

@@ -18,7 +18,7 @@ pub(crate) enum Backlog {
     Nothing,
     /// Entries that it may have applied before it restarted. None of them changes the access rules.
     Entries,
-    /// Such entries, including a change of the access rules.
+    /// Such entries, including a change of the access rules; or, at any time, a change that waits for the node's disk.
     AccessChange,
     /// The node is joining or its data is corrupt, so it does not know whether the cluster has access rules.
     Everything,

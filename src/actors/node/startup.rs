@@ -37,7 +37,7 @@ use crate::actors::raft::serve::{JoinRecipients, PeerService};
 use crate::actors::raft::timing::clock::LogClock;
 use crate::actors::raft::{relay, replay, services};
 use crate::actors::space::Space;
-use crate::actors::storage::{CheckpointActor, Published, StorageActor};
+use crate::actors::storage::{CheckpointActor, LocalLog, Published, StorageActor};
 use crate::actors::watch::WatchActor;
 use crate::storage::identity::Identity;
 use crate::storage::kv::{Kv, KvReader};
@@ -132,6 +132,7 @@ struct Actors {
 
 /// The receiving ends of the storage actor's [`Published`] channels.
 struct Subscriptions {
+    is_access_delayed: watch::Receiver<bool>,
     applied: watch::Receiver<u64>,
     level: watch::Receiver<Level>,
     access: watch::Receiver<Arc<Access>>,
@@ -225,10 +226,12 @@ impl Startup {
         log: Addr<LogActor>,
     ) -> (Addr<StorageActor>, Subscriptions) {
         let published = Published::of(&kv);
+        let log = LocalLog { actor: log, delays_access_change: watch::Sender::new(false) };
         let subscriptions = Subscriptions {
             applied: published.applied.subscribe(),
             level: published.level.subscribe(),
             access: published.access.subscribe(),
+            is_access_delayed: log.delays_access_change.subscribe(),
             etcd: published.etcd.subscribe(),
         };
         let (space, metrics) = (self.space.clone(), self.env.metrics.clone());
@@ -437,5 +440,8 @@ fn gateway(context: &Arc<Context>, actors: &Actors, subscriptions: Subscriptions
         },
         state: Arc::new(move || state_context.node_state()),
     }
-    .with_diagnostics(Arc::new(NodeDiagnostics::new(context.clone())))
+    .with_diagnostics(Arc::new(NodeDiagnostics::new(
+        context.clone(),
+        subscriptions.is_access_delayed,
+    )))
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use actix::Recipient;
 use arc_swap::ArcSwapOption;
 use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::context::Context;
@@ -43,6 +44,12 @@ pub(crate) struct Report {
     pub fsync_ms: u64,
     pub is_full: bool,
     pub free_bytes: Option<u64>,
+    pub quota_bytes: u64,
+    pub used_bytes: u64,
+    pub is_quota_reached: bool,
+    pub is_quota_near: bool,
+    /// The reason why it yields to another cluster.
+    pub split: Option<String>,
     pub is_corrupt: bool,
     pub backup_location: Option<String>,
     pub key_id: Option<String>,
@@ -60,10 +67,6 @@ pub(crate) struct Leadership {
     /// Whether it applies what is committed.
     pub completes_writes: bool,
     pub quorum_lacks_space: bool,
-    pub quota_bytes: u64,
-    pub used_bytes: u64,
-    pub is_quota_reached: bool,
-    pub is_quota_near: bool,
     pub alarms: Vec<(AlarmKind, NodeId)>,
     pub backup: Option<BackupStatus>,
     pub recent_elections: usize,
@@ -92,10 +95,18 @@ impl Sources {
         self.elections.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn probe_disk(&self) -> Result<Duration, String> {
-        let probe = async {
+    /// Waits for an fsync of the log's disk. Any counts, since the one that this requests may queue behind several.
+    async fn probe_disk(&self, mut fsyncs: watch::Receiver<Duration>) -> Result<Duration, String> {
+        let requested = async {
             let _turn = self.probe_turn.clone().lock_owned().await;
             self.log.get()?.send(ProbeDisk { _turn }).await.ok()
+        };
+        let probe = async {
+            tokio::select! {
+                biased;
+                result = requested => result,
+                Ok(()) = fsyncs.changed() => Some(Ok(*fsyncs.borrow())),
+            }
         };
         match timeout(PROBE_TIMEOUT, probe).await {
             Ok(Some(result)) => result.map_err(|error| error.to_string()),
@@ -126,9 +137,10 @@ impl Context {
     /// Tests this node's disk, and describes the node. Takes at most [`PROBE_TIMEOUT`].
     pub(crate) async fn report(self: &Arc<Self>) -> Report {
         let sources = &self.peers.sources;
-        let (probe, leadership) =
-            tokio::join!(biased; sources.probe_disk(), self.report_as_leader());
+        let probe = sources.probe_disk(self.space.log_fsyncs.subscribe());
+        let (probe, leadership) = tokio::join!(biased; probe, self.report_as_leader());
         let status = self.status();
+        let (quota, cluster_id) = (&self.space.quota, self.identity.borrow().cluster_id);
         let expiry = Some(self.metrics.tls_expires_seconds.get()).filter(|seconds| *seconds > 0);
         Report {
             release: env!("CARGO_PKG_VERSION").into(),
@@ -142,6 +154,11 @@ impl Context {
             store_error: probe.err(),
             is_full: self.is_full(),
             free_bytes: Some(self.space.free_bytes()),
+            quota_bytes: quota.limit_bytes(),
+            used_bytes: quota.used_bytes(),
+            is_quota_reached: quota.is_reached(),
+            is_quota_near: quota.is_near(),
+            split: self.hindrance.get(cluster_id).filter(|_| cluster_id.is_some()),
             is_corrupt: self.is_damaged(),
             backup_location: sources.backup_location.get().cloned(),
             key_id: sources.key_id.get().cloned(),
@@ -156,16 +173,12 @@ impl Context {
         let acknowledges =
             |peer: &&Peer| peer.silent_for.min(self.led_for()) <= admin.response_timeout();
         let applied = wait_applied(self, status.commit_index, Instant::now() + PROBE_TIMEOUT).await;
-        let (quota, sources) = (&self.space.quota, &self.peers.sources);
+        let sources = &self.peers.sources;
         let leadership = Leadership {
             voters: peers.iter().filter(|it| it.member.voter).map(|it| it.member.node_id).collect(),
             lags: peers.iter().filter(acknowledges).map(|it| (it.member.node_id, it.lag)).collect(),
             completes_writes: applied.is_ok(),
             quorum_lacks_space: self.space.peer_disks.quorum_lacks_space(),
-            quota_bytes: quota.limit_bytes(),
-            used_bytes: quota.used_bytes(),
-            is_quota_reached: quota.is_reached(),
-            is_quota_near: quota.is_near(),
             alarms: self.etcd.borrow().alarms.iter().map(|it| (it.kind, it.node_id)).collect(),
             backup: sources.backup.load().as_deref().cloned(),
             recent_elections: sources

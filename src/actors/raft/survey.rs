@@ -92,6 +92,11 @@ impl Survey {
         Some((member, report, report.leadership.as_ref()?))
     }
 
+    /// Returns whether a member can store a put.
+    pub fn has_space(&self, node_id: NodeId) -> bool {
+        self.can_store(node_id) && self.report(node_id).is_none_or(|report| !report.is_full)
+    }
+
     /// Returns whether a member can store the next entry: its disk works, and it keeps up with the leader.
     pub fn can_store(&self, node_id: NodeId) -> bool {
         let leader = self.leader();

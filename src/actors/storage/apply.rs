@@ -1,15 +1,16 @@
 //! Application of committed entries, with backpressure while checkpoints lag behind.
 
 use std::io;
+use std::pin::pin;
 use std::time::Duration;
 
 use actix::prelude::*;
 use futures_util::TryFutureExt;
-use tokio::sync::oneshot;
-use tokio::time::Instant;
+use tokio::sync::{oneshot, watch};
+use tokio::time::{Instant, timeout};
 
 use super::StorageActor;
-use crate::actors::log::persist;
+use crate::actors::log::{LogActor, persist};
 use crate::actors::messages::entry::{AppliedEntry, changes_access};
 use crate::actors::messages::internal::{Apply, ApplyCommitted, ApplyTracked, ReadAhead};
 use crate::metrics::SLOW_APPLY_MS;
@@ -25,6 +26,17 @@ const CHECKPOINT_DIVISOR: u64 = 2;
 /// disk, and bounds memory.
 fn needs_backpressure(dirty_bytes: u64, cache_limit_bytes: u64) -> bool {
     dirty_bytes > cache_limit_bytes / 4 * 3
+}
+
+/// The time for which the old access rules stay in use while a committed change of them waits for the disk.
+const MAX_ACCESS_DELAY: Duration = Duration::from_millis(50);
+
+/// This node's log, for which a change of the access rules waits.
+#[derive(Clone)]
+pub(crate) struct LocalLog {
+    pub actor: Addr<LogActor>,
+    /// Whether such a change is overdue. Neither the old nor the new rules may then be applied to clients.
+    pub delays_access_change: watch::Sender<bool>,
 }
 
 impl Handler<ApplyCommitted> for StorageActor {
@@ -109,8 +121,17 @@ impl StorageActor {
         let Some(log) = log.cloned() else { return self.handle(batch, ctx) };
         let storage = ctx.address();
         Box::pin(async move {
-            persist(&log).await?;
-            storage.send(batch).await.map_err(io::Error::other)?
+            let mut applied = pin!(async {
+                persist(&log.actor).await?;
+                storage.send(batch).await.map_err(io::Error::other)?
+            });
+            if let Ok(outcomes) = timeout(MAX_ACCESS_DELAY, &mut applied).await {
+                return outcomes;
+            }
+            log.delays_access_change.send_replace(true);
+            let outcomes = applied.await;
+            log.delays_access_change.send_replace(false);
+            outcomes
         })
     }
 

@@ -50,7 +50,7 @@ pub(crate) async fn wait_for_backlog(
                 break "this node has restarted and may lack writes that it served before";
             }
             Backlog::AccessChange => {
-                break "this node has restarted and may lack a change of the access rules";
+                break "this node has restarted or its disk is stalled, and it may lack a change of the access rules";
             }
             Backlog::Everything => {
                 break "this node does not have the cluster's data and access rules";

@@ -133,6 +133,12 @@ impl LogWriter {
         self.fill_spare(self.spares.chunk_bytes())
     }
 
+    /// Returns whether records wait for a flush.
+    #[doc(hidden)]
+    pub fn has_staged_records(&self) -> bool {
+        self.shared.lock().staged_bytes > 0
+    }
+
     /// Flushes and writes the mark without preparing a spare, for use when the disk has no space for one.
     pub fn mark(&mut self) -> Result<(), LogError> {
         self.flush()?;

@@ -42,9 +42,14 @@ async fn offline_member_lags_and_blocks_tombstone_purge() {
     wait_for_metric(&nodes, 1, "origins", |count| count == Some(2)).await;
     wait_for_metric(&nodes, 1, LAG, |seconds| seconds >= Some(1)).await;
 
+    let health = nodes.get(1, "/cluster/health").await;
+    assert_eq!(health["members"][1]["reachable"], false, "{health}");
+    assert_ne!(health["verdict"], "healthy");
+
     nodes.start(2);
     wait_for_metric(&nodes, 1, LAG, |seconds| seconds == Some(0)).await;
     wait_for_metric(&nodes, 1, "unsent_changes", |count| count == Some(0)).await;
+    nodes.wait_for(1, "/cluster/health", |health| health["verdict"] == "healthy").await;
     nodes.request(1, Method::POST, "/members/leave", r#"{"id":"node2"}"#).await;
     wait_for_metric(&nodes, 1, LAG, |seconds| seconds.is_none()).await;
 }

@@ -105,6 +105,10 @@ pub struct Plan {
 impl Plan {
     pub fn generate(random: &dyn Random, machines: usize) -> Plan {
         let mut kinds: Vec<_> = KINDS.into_iter().filter(|_| random.below(2) == 0).collect();
+        // Otherwise only one plan in sixteen would allow removals.
+        if random.below(5) == 0 {
+            kinds.retain(|(kind, _)| !kind.destroys_data());
+        }
         if kinds.iter().any(|(kind, _)| kind.destroys_data()) {
             // With one voter removed and another corrupted, there would be no quorum.
             kinds.retain(|(kind, _)| {

@@ -39,6 +39,7 @@ enum Condition {
     QuotaUsed {
         percent: u64,
     },
+    SmallQuotaOnFollower,
     Alarmed(AlarmKind),
     Corrupt,
     BackupOn(Names),
@@ -69,6 +70,7 @@ const TABLE: &[(Condition, Verdict, Option<u64>, &str)] = &[
     (Removed, Unknown, None, "not_a_member n2"),
     (QuotaUsed { percent: 90 }, Degraded, Some(1), "quota_near n1"),
     (QuotaUsed { percent: 150 }, Unavailable, Some(0), "quota_reached n1"),
+    (SmallQuotaOnFollower, Degraded, Some(1), "quota_reached n3"),
     (Alarmed(AlarmKind::NoSpace), Unavailable, Some(0), "alarm"),
     (Alarmed(AlarmKind::Corrupt), Degraded, Some(1), "alarm"),
     (Corrupt, Degraded, Some(1), "corruption n3"),
@@ -152,6 +154,7 @@ impl Condition {
                 let used_bytes = world.metrics("n1").unwrap().db_live_bytes.get();
                 world.set_quota("n1", used_bytes * 100 / percent);
             }
+            SmallQuotaOnFollower => world.set_quota("n3", 1),
             Alarmed(kind) => {
                 let alarm = Operation::SetAlarm { alarm: Alarm { kind, node_id: 0 }, is_on: true };
                 clients::write(world, "n1", alarm, None).await.unwrap();

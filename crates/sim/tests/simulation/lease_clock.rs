@@ -10,7 +10,8 @@ use conuredb::types::{Condition, Lease, LeaseId, Lifetime, Operation, Outcome};
 use tokio::time::sleep;
 
 use super::{
-    NAMES, isolate, other_nodes, put_eventually, start_three_nodes, start_with_default_timeouts,
+    NAMES, isolate, other_nodes, put_eventually, set_hung, start_three_nodes,
+    start_with_default_timeouts,
 };
 
 const TTL: Duration = Duration::from_secs(20);
@@ -183,7 +184,8 @@ fn expiry_progresses_while_the_followers_disks_are_slow() {
             start_with_default_timeouts(&world, &NAMES).await;
             grant(&world, Duration::from_secs(2)).await;
             put_with_ttl(&world, 2_000).await;
-            let until = tokio::time::Instant::now() + Duration::from_secs(12);
+            // The TTL, the grace period after the first delay, and a few commits.
+            let until = tokio::time::Instant::now() + Duration::from_secs(4) + 6 * fsync;
             let load = async {
                 loop {
                     let _ = clients::put(&world, "n1", "load", b"", None).await;
@@ -208,5 +210,25 @@ fn frequent_elections_do_not_keep_a_key_with_a_ttl_alive() {
             sleep(Duration::from_secs(1)).await;
         }
         assert_eq!(clients::get(&world, "n1", "ttl").await, Ok(None));
+    });
+}
+
+#[test]
+fn renewed_lease_survives_repeated_outages() {
+    World::run(1, |world| async move {
+        start_with_default_timeouts(&world, &NAMES).await;
+        let id = grant(&world, Duration::from_secs(2)).await;
+        for round in 0..4 {
+            for _ in 0..4 {
+                let renewed =
+                    clients::write(&world, "n1", Operation::LeaseKeepAlive { id }, None).await;
+                assert!(matches!(renewed, Ok(Outcome::Lease(_))), "round {round}: {renewed:?}");
+                sleep(Duration::from_millis(800)).await;
+            }
+            for (is_hung, ms) in [(true, 4_000), (false, 1_000)] {
+                ["n2", "n3"].iter().for_each(|name| set_hung(&world, name, is_hung));
+                sleep(Duration::from_millis(ms)).await;
+            }
+        }
     });
 }

@@ -126,3 +126,25 @@ fn learner_that_lost_its_disk_returns_as_a_learner() {
         });
     }
 }
+
+#[test]
+fn member_that_the_autopilot_removed_stays_out_although_it_is_wiped() {
+    World::run(5, |world| async move {
+        let names = ["n1", "n2", "n3", "n4"];
+        let start = async |name| {
+            let mut options = listed_options(name, false);
+            options.rules.remove_dead_after = Some(Duration::from_secs(10));
+            world.try_start(name, options).await.unwrap();
+        };
+        for name in names {
+            start(name).await;
+        }
+        wait_for_voters(&world, &names, 4).await;
+        world.kill("n4");
+        wait_for_voters(&world, &NAMES, 3).await;
+        world.lose_disk("n4");
+        start("n4").await;
+        sleep(Duration::from_secs(10)).await;
+        assert_eq!(members(&world, "n1").await.unwrap().len(), 3);
+    });
+}

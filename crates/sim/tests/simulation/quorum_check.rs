@@ -7,7 +7,8 @@ use conure_simulation::world::World;
 use conuredb::actors::messages::RequestError;
 use tokio::time::{Instant, sleep};
 
-use super::{FIVE_NAMES, NAMES, isolate, set_hung, start_with_default_timeouts};
+use super::full_leader::fill_disks;
+use super::{FIVE_NAMES, NAMES, isolate, set_hung, start_three_nodes, start_with_default_timeouts};
 
 const FAILURES: [fn(&World); 4] = [
     |world| world.kill("n3"),
@@ -59,5 +60,17 @@ fn removal_of_a_leader_that_exits_before_it_responds_succeeds() {
             world.kill("n1");
         };
         assert_eq!(tokio::join!(remove(&world, "n2", "n1"), exit).0, Ok(()));
+    });
+}
+
+#[test]
+fn removal_is_refused_if_it_would_stop_puts() {
+    World::run(4, |world| async move {
+        start_three_nodes(&world).await;
+        fill_disks(&world, &["n3"]).await;
+        let refused = remove(&world, "n1", "n2").await.unwrap_err();
+        assert!(refused.to_string().contains("(n3)"), "{refused}");
+        fill_disks(&world, &["n2"]).await;
+        remove(&world, "n1", "n2").await.expect("puts had stopped already");
     });
 }

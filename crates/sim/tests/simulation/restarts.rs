@@ -77,7 +77,7 @@ fn new_member_is_never_open_while_it_catches_up() {
     });
 }
 
-/// The other voters commit the change, which the node's own log lacks after the crash.
+/// The other voters commit the change, so the old rules are void, but a crash would lose the new ones.
 #[test]
 fn change_of_access_is_applied_only_once_it_is_in_the_local_log() {
     for name in ["n2", "n1"] {
@@ -91,7 +91,7 @@ fn change_of_access_is_applied_only_once_it_is_in_the_local_log() {
             sleep(Duration::from_millis(200)).await;
             assert_eq!(
                 (is_open(&world, name), is_open(&world, "n3")),
-                (Some(true), Some(false)),
+                (None, Some(false)),
                 "{name}"
             );
             disk.clear_faults();

@@ -99,6 +99,8 @@ fn separately_restored_nodes_yield_to_their_seeds() {
                 world.try_start(name, options).await.unwrap();
                 if number > 0 {
                     assert_refuses(&world, name).await;
+                    let problems = world.gateway(name).unwrap().health().await.problems;
+                    assert_eq!(problems[0].code, "split_cluster");
                 }
             }
             put_eventually(&world, "n1", "k", b"v").await;

@@ -108,7 +108,7 @@ impl Term<'_> {
         let mut rewind_to = None;
         while let Some(age) = self.ack_age() {
             let has_quorum = !outages.observe(age) && context.leads(raft);
-            if has_quorum && self.rewind(rewind_to).await {
+            if has_quorum && self.rewind(rewind_to, &mut outages).await {
                 rewind_to = tokio::select! {
                     biased;
                     lease_ms = self.wait_for_outage(&mut outages) => lease_ms,
@@ -130,15 +130,21 @@ impl Term<'_> {
     }
 
     /// Rewinds the lease clock if there is a time to rewind it to. Returns `false` if that could not be proposed.
-    async fn rewind(&self, lease_ms: Option<u64>) -> bool {
+    async fn rewind(&self, lease_ms: Option<u64>, outages: &mut OutageDetector) -> bool {
         let Some(lease_ms) = lease_ms else { return true };
-        let attempt = submit(
-            self.context,
-            self.raft,
-            Operation::RewindLeaseClock { lease_ms },
-            EXPIRE_TIMEOUT,
-        )
-        .await;
+        let rewind = Operation::RewindLeaseClock { lease_ms };
+        // The delay of this entry belongs to the series, which would otherwise seem to have ended.
+        let observe = async {
+            while let Some(age) = self.ack_age() {
+                outages.observe(age);
+                self.context.next_tick(POLL_INTERVAL).await;
+            }
+        };
+        let attempt = tokio::select! {
+            biased;
+            attempt = submit(self.context, self.raft, rewind, EXPIRE_TIMEOUT) => attempt,
+            () = observe => return false,
+        };
         // An entry that is merely slow still precedes every later one of this term.
         matches!(attempt, Attempt::Done(_) | Attempt::Unknown { .. })
     }

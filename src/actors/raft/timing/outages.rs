@@ -8,8 +8,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The time for which a delay is remembered. It is several times what an outage postpones expiry by.
-const MEMORY: Duration = Duration::from_secs(10);
+use super::expiry::GRACE;
+
+/// A series ends when the quorum has been prompt for this long. Expiry has then progressed even after an outage.
+const MEMORY: Duration = GRACE.saturating_add(Duration::from_millis(250));
 
 /// A longer delay is always an outage. It covers two fsyncs that each take the default write timeout.
 const MAX_TOLERATED_DELAY: Duration = Duration::from_secs(10);
@@ -31,12 +33,14 @@ impl OutageDetector {
 
     /// Records the age of the last acknowledgement by a quorum, and returns whether that is an outage.
     pub fn observe(&mut self, age: Duration) -> bool {
-        self.slowness.take_if(|(_, at)| at.elapsed() > MEMORY);
         let previous = std::mem::replace(&mut self.age, age);
         if age < previous && (self.usual_delay..MAX_TOLERATED_DELAY).contains(&previous) {
             let longest = self.slowness.map_or(previous, |(delay, _)| delay.max(previous));
             self.slowness = Some((longest, Instant::now()));
         }
+        // The next delay shows only `usual_delay` after it has begun.
+        self.slowness
+            .take_if(|(_, at)| age <= self.usual_delay && at.elapsed() > MEMORY + self.usual_delay);
         age > self
             .slowness
             .map_or(self.usual_delay, |(delay, _)| MAX_TOLERATED_DELAY.min(2 * delay))
@@ -55,6 +59,6 @@ mod tests {
         assert_eq!([800, 2_000, 100].map(&mut observe), [false; 3]);
         assert_eq!([4_100, 100].map(&mut observe), [true, false]);
         tokio::time::advance(2 * MEMORY).await;
-        assert!(observe(800));
+        assert_eq!([100, 800].map(&mut observe), [false, true]);
     }
 }
