@@ -8,7 +8,9 @@ use conure_simulation::world::World;
 use conuredb::types::{Condition, Lease, LeaseId, Lifetime, Operation, Outcome};
 use tokio::time::sleep;
 
-use super::{NAMES, other_nodes, start_three_nodes};
+use super::{
+    FIVE_NAMES, NAMES, other_nodes, set_hung, start_three_nodes, start_with_default_timeouts,
+};
 
 const DAY_MS: i64 = 86_400_000;
 
@@ -130,4 +132,19 @@ fn ttl_counts_cluster_downtime_despite_wall_clock_offsets() {
             assert!(!key_exists().await, "expired late with {days:?}");
         });
     }
+}
+
+/// The hung voter makes each comparison of the clocks last until its timeout.
+#[test]
+fn step_of_the_leaders_clock_during_a_comparison_does_not_change_the_offset() {
+    World::run(1, |world| async move {
+        start_with_default_timeouts(&world, &FIVE_NAMES).await;
+        set_hung(&world, "n3", true);
+        for step in 0..30 {
+            set_clocks(&world, [step, 0, 0]);
+            sleep(Duration::from_millis(100)).await;
+            let offset_ms = world.state("n1").unwrap().clock_ahead_ms().unwrap();
+            assert!(offset_ms.abs() < 1_000, "{offset_ms} ms");
+        }
+    });
 }

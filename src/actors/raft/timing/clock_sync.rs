@@ -71,7 +71,7 @@ pub use self::run as follow;
 /// Keeps the log clock synchronized until this Raft instance stops.
 pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
     let mut last_query: Option<(Instant, NodeId)> = None;
-    let mut step_detector = StepDetector::new(&context);
+    let mut step_detector = SteadyClock::new(&context);
     let mut skewed = Vec::new();
     loop {
         context.next_tick(CHECK_INTERVAL).await;
@@ -107,7 +107,9 @@ pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
 
 /// Synchronizes with the leader's log clock. Returns whether the leader provided it.
 async fn follow_leader(context: &Context, leader: NodeId, node: &PeerNode) -> bool {
-    let leader_ms = query_clock(context, leader, node).await.and_then(|sample| sample.log_ms);
+    let leader_ms = query_clock(context, leader, node, &SteadyClock::new(context))
+        .await
+        .and_then(|sample| sample.log_ms);
     leader_ms.inspect(|log_ms| context.log_clock.follow(*log_ms)).is_some()
 }
 
@@ -123,13 +125,14 @@ async fn initialize(context: &Context, metrics: &Metrics, state: &KvSnapshot, ca
         let wall_ms = context.clock.unix_ms().saturating_add_signed(-margin_ms);
         return context.log_clock.begin(wall_ms);
     }
-    let (samples, voters) = query_voters(context, metrics).await;
+    let local = SteadyClock::new(context);
+    let (samples, voters) = query_voters(context, metrics, &local).await;
     if let Some(log_ms) = samples.iter().filter_map(|sample| sample.log_ms).max() {
         return context.log_clock.follow(log_ms);
     }
     let behind = samples.iter().map(|sample| sample.behind_ms).collect();
     if let Some(MajorityTime { behind_ms, .. }) = MajorityTime::from_offsets(behind, voters) {
-        let wall_ms = context.clock.unix_ms().saturating_add_signed(-behind_ms - margin_ms);
+        let wall_ms = local.now_ms().saturating_add_signed(-behind_ms - margin_ms);
         context.log_clock.begin(wall_ms);
     }
 }
@@ -142,7 +145,8 @@ async fn compare_clocks(
     metrics: &Metrics,
     skewed: &mut Vec<NodeId>,
 ) {
-    let (mut samples, voters) = query_voters(context, metrics).await;
+    let local = SteadyClock::new(context);
+    let (mut samples, voters) = query_voters(context, metrics, &local).await;
     // Assume that each clock was read halfway through the round trip, as NTP does.
     samples.retain_mut(|sample| {
         let one_way_ms = sample.round_trip.as_millis() as i64 / 2;
@@ -169,7 +173,7 @@ async fn compare_clocks(
         skewed.extend(is_skewed.then_some(*node_id));
     }
     let Some(log_ms) = context.log_clock.synchronized_ms() else { return };
-    let wall_ms = context.clock.unix_ms().saturating_add_signed(-majority.behind_ms);
+    let wall_ms = local.now_ms().saturating_add_signed(-majority.behind_ms);
     let ahead_ms = log_ms as i64 - wall_ms as i64;
     if (ahead_ms - context.log_clock.ahead_ms()).abs() <= OFFSET_TOLERANCE_MS {
         return;
@@ -197,16 +201,26 @@ struct ClockSample {
 }
 
 /// Queries all voters, including this node. Returns the responses and the number of voters.
-async fn query_voters(context: &Context, metrics: &Metrics) -> (Vec<ClockSample>, usize) {
+async fn query_voters(
+    context: &Context,
+    metrics: &Metrics,
+    local: &SteadyClock,
+) -> (Vec<ClockSample>, usize) {
     let membership = &metrics.membership_config;
     let voters: Vec<NodeId> = membership.voter_ids().collect();
-    let requests =
-        voters.iter().filter_map(|id| Some(query_clock(context, *id, membership.get_node(id)?)));
+    let requests = voters
+        .iter()
+        .filter_map(|id| Some(query_clock(context, *id, membership.get_node(id)?, local)));
     let samples = join_all(requests).await.into_iter().flatten().collect();
     (samples, voters.len())
 }
 
-async fn query_clock(context: &Context, node_id: NodeId, node: &PeerNode) -> Option<ClockSample> {
+async fn query_clock(
+    context: &Context,
+    node_id: NodeId,
+    node: &PeerNode,
+    local: &SteadyClock,
+) -> Option<ClockSample> {
     let started = Instant::now();
     let (wall_ms, log_ms) = if node_id == context.own_id() {
         (context.clock.unix_ms(), context.log_clock.synchronized_ms())
@@ -217,7 +231,7 @@ async fn query_clock(context: &Context, node_id: NodeId, node: &PeerNode) -> Opt
         let Ok(Response::Clock { wall_ms, log_ms }) = request.await else { return None };
         (wall_ms, log_ms)
     };
-    let behind_ms = context.clock.unix_ms() as i64 - wall_ms as i64;
+    let behind_ms = local.now_ms() as i64 - wall_ms as i64;
     let (name, round_trip) = (node.name.clone(), started.elapsed());
     Some(ClockSample { node_id, name, behind_ms, log_ms, round_trip })
 }
@@ -244,21 +258,25 @@ impl MajorityTime {
     }
 }
 
-/// A detector for steps of the local wall clock relative to the monotonic clock.
-struct StepDetector {
+/// The local wall clock, continued by the monotonic clock. Other clocks are compared with it, because the wall clock
+/// itself may be stepped while a query is in flight.
+struct SteadyClock {
     started: Instant,
     /// The wall clock at `started`, adjusted for the steps detected since.
     started_ms: i64,
 }
 
-impl StepDetector {
-    fn new(context: &Context) -> StepDetector {
-        StepDetector { started: Instant::now(), started_ms: context.clock.unix_ms() as i64 }
+impl SteadyClock {
+    fn new(context: &Context) -> SteadyClock {
+        SteadyClock { started: Instant::now(), started_ms: context.clock.unix_ms() as i64 }
+    }
+
+    fn now_ms(&self) -> u64 {
+        (self.started.elapsed().as_millis() as u64).saturating_add_signed(self.started_ms)
     }
 
     fn detect_step(&mut self, context: &Context) -> bool {
-        let elapsed_ms = self.started.elapsed().as_millis() as i64;
-        let step_ms = context.clock.unix_ms() as i64 - self.started_ms - elapsed_ms;
+        let step_ms = context.clock.unix_ms() as i64 - self.now_ms() as i64;
         if step_ms.abs() <= OFFSET_TOLERANCE_MS {
             return false;
         }
