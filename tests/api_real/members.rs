@@ -22,6 +22,7 @@ cases! {
     "| `GET /livez` |" => livez_reports_ok,
     "| `GET /readyz` |" => readyz_reports_ready,
     "| `GET /health` |" => health_identifies_node,
+    "| `GET /cluster/health` |" => cluster_health_gives_a_verdict,
     "| `GET /metrics` |" => metrics_use_openmetrics_format,
 }
 
@@ -52,6 +53,18 @@ async fn status_reports_node_and_leader(fixture: &Fixture) {
         document.as_object().unwrap().keys().cloned().collect()
     };
     assert_eq!(fields(&shell_status), fields(&status));
+}
+
+async fn cluster_health_gives_a_verdict(fixture: &Fixture) {
+    let health = until("a healthy cluster", async || {
+        Some(fixture.get_json("/cluster/health").await).filter(|it| it["verdict"] == "healthy")
+    })
+    .await;
+    assert_eq!(health["node_id"], fixture.name());
+    assert!(
+        health["members"].as_array().unwrap().iter().all(|it| it["in_service"] == true),
+        "{health}"
+    );
 }
 
 async fn members_are_listed(fixture: &Fixture) {
