@@ -129,7 +129,7 @@ step_tool_tests() {
                 # The steps `compare` and `upgrade` build etcd and the released versions, and run these tests.
                 etcd | conure-db) continue 2 ;;
                 # The step `s3` runs these.
-                weed | rclone) continue 2 ;;
+                weed | rclone | azurite) continue 2 ;;
                 root) may_mount && continue ;;
                 fuse) [[ -c /dev/fuse ]] && { : </dev/fuse; } 2>/dev/null && continue ;;
                 *) is_installed "$program" && continue ;;
@@ -149,12 +149,16 @@ step_long_tests() {
 }
 
 step_s3() {
-    PATH=$PATH:$CACHE/s3/bin
+    PATH=$PATH:$CACHE/s3/bin:$CACHE/azurite/node_modules/.bin
     if ! command -v weed >/dev/null || ! command -v rclone >/dev/null; then
         command -v micromamba >/dev/null || skip 'neither SeaweedFS and rclone nor micromamba, which fetches them, are installed'
         micromamba create --yes --quiet --override-channels --channel conda-forge --prefix "$CACHE/s3" seaweedfs rclone
     fi
-    cargo test --workspace --locked --test cluster -- --ignored continuous::
+    if ! command -v azurite-blob >/dev/null; then
+        command -v npm >/dev/null || skip 'neither Azurite nor npm, which fetches it, is installed'
+        npm install --silent --prefix "$CACHE/azurite" azurite@3.37.0
+    fi
+    cargo test --workspace --locked --test cluster -- --ignored continuous::disasters
 }
 
 step_upgrade() {

@@ -253,6 +253,12 @@ backup:
   # The time between snapshots.
   #snapshot_interval: 24h
 
+  # The time between two verifications, which read back the newest snapshot and the log after it.
+  #verify_interval: 6h
+
+  # The download rate of a verification.
+  #verify_bytes_per_second: 8MiB
+
   # The additional log that a node keeps while the location is unreachable.
   #max_log_bytes: 1GiB
 

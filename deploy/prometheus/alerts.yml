@@ -162,6 +162,22 @@ groups:
           summary: "{{ $labels.instance }} has not finished the snapshot of its backup"
           description: "Current writes cannot be restored until it has. Check the bandwidth to the location."
 
+      - alert: ConureBackupNotRunning
+        expr: max by (job) (conuredb_backup_state) == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "No node of {{ $labels.job }} runs its backup"
+          description: "Set backup_to on the leader too, and restart it."
+
+      - alert: ConureBackupNotVerified
+        expr: increase(conuredb_backup_verifications_total[1d]) == 0 and conuredb_backup_state == 2
+        for: 12h
+        labels: { severity: warning }
+        annotations:
+          summary: "The backup of {{ $labels.instance }} has not been verified for a day"
+          description: "Raise backup.verify_bytes_per_second, or lower backup.verify_interval."
+
       - alert: ConureBackupGap
         expr: increase(conuredb_backup_gaps_total[1h]) > 0
         for: 1m

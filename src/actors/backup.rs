@@ -2,24 +2,39 @@
 //! can be restored. docs/design/backup.md has the rules and their reasons.
 //!
 //! ```text
-//! archive     the trait of a location, and the objects in it
-//! names       the names of timelines and objects
-//! catalog     a listing of a location
-//! spans       the ranges of revisions that a catalog can restore
-//! restore     rebuilds a state from a snapshot and the log after it
-//! report      describes and verifies a location
+//! location       the trait of a bucket or a directory
+//! archive        the objects in it: encoding, timeouts and retries
+//! names          the names of timelines and objects
+//! catalog        the contents of a location
+//! listing        reads all of a catalog, or only its end
+//! spans          the ranges of revisions that a catalog can restore
+//! eras           orders its times in spite of clock steps
+//! plan           chooses the objects for a target
+//! log_reader     downloads and decodes log objects
+//! restore        rebuilds a state from a snapshot and the log after it
+//! report         describes and verifies a whole location
 //!
-//! uploader    the actor that follows this node's role and reports the status
-//! session     the start of a leader's timeline, and the detection of other writers
-//! shipping    uploads and merges log entries
-//! snapshots   uploads snapshots
-//! retention   deletes what is no longer needed
-//! restorer    the actor that restores in a running node: for `undo`, and in place of a bootstrap
+//! uploader       the actor that follows this node's role and reports the status
+//! session        a leader's timeline
+//! ownership      decides whether a store may write to a location
+//! shipping       uploads and merges log entries
+//! snapshots      uploads snapshots
+//! audit          notices lost objects and other writers, and starts repairs
+//! verification   reads back the newest snapshot and the log after it
+//! retention      deletes what is no longer needed
+//! restorer       the actor that restores in a running node: for `undo`, and in place of a bootstrap
 //! ```
 
 mod archive;
+mod audit;
 mod catalog;
+mod eras;
+mod listing;
+mod location;
+mod log_reader;
 mod names;
+mod ownership;
+mod plan;
 mod report;
 mod restore;
 mod restorer;
@@ -29,14 +44,17 @@ mod shipping;
 mod snapshots;
 mod spans;
 mod uploader;
+mod verification;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use self::archive::{Archive, ArchiveError, Listed, Location, Pending};
+pub use self::archive::{Archive, ArchiveError};
 pub use self::catalog::Catalog;
+pub use self::location::{Listed, Listing, Location, LocationError, Page, Pending, Request};
+pub use self::plan::Plan;
 pub use self::report::Verification;
-pub use self::restore::{Plan, Rebuilt};
+pub use self::restore::Rebuilt;
 pub(super) use self::restorer::Restorer;
 pub(super) use self::uploader::Uploader;
 use crate::config::BackupSettings;
@@ -52,7 +70,7 @@ pub struct BackupOptions {
     pub object_bytes: usize,
     /// The number of small log objects that are merged into one.
     pub merge_count: usize,
-    /// The time between two checks for another writer.
+    /// The time between two audits, which look for lost objects and for another writer.
     pub rival_interval: Duration,
 }
 
@@ -62,7 +80,7 @@ impl BackupOptions {
         settings: BackupSettings,
         shutdown_timeout: Duration,
     ) -> BackupOptions {
-        let (object_bytes, merge_count, rival_interval) = (4 << 20, 1_000, Duration::from_secs(60));
+        let (object_bytes, merge_count, rival_interval) = (4 << 20, 1_000, Duration::from_secs(45));
         BackupOptions {
             location,
             settings,

@@ -352,6 +352,7 @@ fn grows_state(operation: &Operation) -> bool {
         | Operation::LeaseKeepAliveBatch { .. }
         | Operation::LeaseRevoke { .. }
         | Operation::ClockAhead { .. }
+        | Operation::ClockStep { .. }
         | Operation::Tick
         | Operation::ExpireWithGrace { .. }
         | Operation::RewindLeaseClock { .. }

@@ -22,6 +22,9 @@ pub struct BackupSettings {
     pub max_log_bytes: u64,
     /// Whether a node restores the newest state instead of bootstrapping an empty cluster.
     pub restore_if_empty: bool,
+    /// The time between two readings of the newest snapshot and the log after it.
+    pub verify_interval: Duration,
+    pub verify_bytes_per_second: u64,
 }
 
 impl Default for BackupSettings {
@@ -32,6 +35,8 @@ impl Default for BackupSettings {
             snapshot_interval: Duration::from_hours(24),
             max_log_bytes: 1 << 30,
             restore_if_empty: false,
+            verify_interval: Duration::from_hours(6),
+            verify_bytes_per_second: 8 << 20,
         }
     }
 }

@@ -17,6 +17,7 @@ use tonic::Status;
 
 use super::error::{EtcdError, from_rejected_write};
 use super::rpc::call::Call;
+use crate::frontend::node::log_range_delete;
 
 use super::proto::{
     DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
@@ -73,6 +74,18 @@ pub async fn put(request: PutRequest, call: Arc<Call>) -> Result<PutResponse, St
 }
 
 pub async fn delete_range(
+    request: DeleteRangeRequest,
+    call: Arc<Call>,
+) -> Result<DeleteRangeResponse, Status> {
+    let is_range = !request.range_end.is_empty();
+    let response = delete_keys(request, call).await?;
+    if is_range && let Some(header) = &response.header {
+        log_range_delete(response.deleted as u64, header.revision as u64);
+    }
+    Ok(response)
+}
+
+async fn delete_keys(
     request: DeleteRangeRequest,
     call: Arc<Call>,
 ) -> Result<DeleteRangeResponse, Status> {

@@ -135,6 +135,16 @@ pub async fn write(
     }
 }
 
+/// Logs how to reverse a range delete that took `revision`.
+pub(crate) fn log_range_delete(keys: u64, revision: u64) {
+    if keys > 0 {
+        log::info!(
+            "a range delete removed {keys} keys; to reverse it, undo with --revision {}",
+            revision - 1
+        );
+    }
+}
+
 /// Returns a view restricted to the caller's permissions. The permit is kept until the response is built.
 pub async fn read(
     query: Read,

@@ -50,6 +50,7 @@ static FILES: &[(&str, &str)] = embed![
     "pages/access.js",
     "pages/access/forms.js",
     "pages/backup.js",
+    "pages/backup/continuous.js",
     "pages/backup/undo.js",
     "pages/cluster.js",
     "pages/cluster/actions.js",

@@ -28,6 +28,7 @@ use super::protocol::reply::Reply;
 use super::protocol::target::{self, Params};
 use super::{State, access_control, node};
 use crate::actors::messages::ReadView;
+use crate::frontend::node::log_range_delete;
 use crate::types::{Condition, KeyRange, Operation, Revision};
 use cursor::{Cursor, ScanPlan};
 use ndjson::NdjsonStream;
@@ -114,13 +115,7 @@ pub async fn delete(request: &HttpRequest, state: &State) -> HandlerResult {
     let request_id = headers::idempotency_key(request.headers())?;
     let operation = Operation::DeleteRange { range };
     let deleted = execute_delete(operation, request_id, &params, request, state).await?;
-    if deleted.deleted > 0 {
-        log::info!(
-            "a range delete removed {} keys at revision {}",
-            deleted.deleted,
-            deleted.revision
-        );
-    }
+    log_range_delete(deleted.deleted, deleted.revision);
     Ok(Reply::sorted_json(&deleted)
         .header(headers::DELETED, deleted.deleted)
         .revision(deleted.revision))

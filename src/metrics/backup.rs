@@ -24,6 +24,8 @@ pub(crate) struct BackupStatus {
     pub revision: u64,
     pub lag_ms: u64,
     pub error: Option<String>,
+    pub verified_revision: Option<u64>,
+    pub verified_at_ms: Option<u64>,
 }
 
 impl Metrics {
@@ -31,5 +33,7 @@ impl Metrics {
         self.backup_state.set(status.state as u64);
         self.backup_revision.set(status.revision);
         self.backup_lag_ms.set(status.lag_ms);
+        self.backup_verified_revision.set(status.verified_revision.unwrap_or(0));
+        self.backup_verified_timestamp.set(status.verified_at_ms.unwrap_or(0) / 1_000);
     }
 }

@@ -6,9 +6,10 @@ mod directory;
 use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
+use futures_util::TryFutureExt;
 use tokio::runtime::{Builder, Runtime};
 
-use crate::actors::backup::{Location, Pending};
+use crate::actors::backup::{Location, LocationError, Pending, Request};
 use crate::config::{BackupLocation, Place};
 
 static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
@@ -30,14 +31,20 @@ pub fn open(location: &BackupLocation, folder: &str) -> Result<Arc<dyn Location>
 
 /// Starts a request, which is cancelled when the result is dropped.
 fn spawn<T: Send + 'static>(
-    request: impl Future<Output = Result<T, String>> + Send + 'static,
-) -> Pending<T> {
+    request: impl Future<Output = Result<T, LocationError>> + Send + 'static,
+) -> Request<T> {
     let mut task = scopeguard::guard(RUNTIME.spawn(request), |task| task.abort());
-    Box::pin(async move { (&mut *task).await.map_err(|error| error.to_string())? })
+    Box::pin(async move {
+        (&mut *task).await.map_err(|error| LocationError::Unreachable(error.to_string()))?
+    })
+}
+
+fn with_text_error<T: 'static>(request: Request<T>) -> Pending<T> {
+    Box::pin(request.map_err(|error| error.to_string()))
 }
 
 /// Joins the chunks of a download on the thread that will free the result. The allocator is slow to reuse large blocks
 /// that another thread has freed, which would cost a restore gigabytes.
-fn join(chunks: Pending<Option<Vec<Bytes>>>) -> Pending<Option<Bytes>> {
+fn join(chunks: Request<Option<Vec<Bytes>>>) -> Request<Option<Bytes>> {
     Box::pin(async { Ok(chunks.await?.map(|chunks| chunks.concat().into())) })
 }

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use tokio::time::timeout;
 
 use super::tls::Tls;
@@ -36,6 +36,18 @@ pub struct HttpSeeds {
 }
 
 impl HttpSeeds {
+    /// Returns whether a KVS node is ready at any address of a seed.
+    pub async fn is_ready(&self, seed: &str) -> bool {
+        let needs_scheme = self.tls.as_ref().is_some_and(|tls| tls.must_present_certificate())
+            && !HttpAddr::is_https(seed);
+        let seed = if needs_scheme { format!("https://{seed}") } else { seed.to_owned() };
+        let targets = self.resolve(&seed).await.into_iter().map(|(_, target)| target).chain([seed]);
+        let clients = targets.filter_map(|target| self.client_for(&target).ok());
+        join_all(clients.map(async |client| client.ready().await.is_ok_and(|it| it.ready)))
+            .await
+            .contains(&true)
+    }
+
     /// Creates a client for one node. A fresh client is used each time, so that it knows no other node to fail over to.
     fn client_for(&self, target: &str) -> Result<Client, String> {
         let (node, via) = target.split_once(VIA).unwrap_or((target, ""));

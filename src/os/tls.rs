@@ -33,6 +33,7 @@ use tokio::time::sleep;
 
 pub use self::configs::no_tls;
 pub use self::files::TlsError;
+pub(crate) use self::files::read_certificates;
 use self::files::{Files, Names};
 pub use self::net::TlsNetwork;
 pub use self::socket::Socket;

@@ -259,7 +259,7 @@ impl Failure {
                 "the earlier lines were imported; fix this line and resume with --from-line"
             }
             Failure::TooLong { .. } => "split the value across several keys",
-            Failure::Unsure => "add --yes to confirm, or give a prefix: `delete --prefix PREFIX`",
+            Failure::Unsure => "add --yes to confirm, or give a prefix that is not empty",
             Failure::Missed { .. } => {
                 "start the nodes that are down first, or list them first in --order; `doctor` shows other causes"
             }

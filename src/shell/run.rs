@@ -207,7 +207,7 @@ impl Session {
             }
             Command::DeletePrefix { prefix, confirmed } => {
                 if prefix.is_empty() && !confirmed {
-                    self.confirm_delete_all()?;
+                    self.confirm("This deletes all keys in the store.")?;
                 }
                 let result = self.client.delete_prefix(&prefix).await?;
                 if result.deleted == 0 {
@@ -292,13 +292,11 @@ impl Session {
     }
 
     /// Prompts for confirmation before deleting all keys. Without a terminal, `--yes` is required instead.
-    fn confirm_delete_all(&self) -> Result<(), Failure> {
+    pub(super) fn confirm(&self, consequence: &str) -> Result<(), Failure> {
         if self.mode == Mode::Pipe || !io::stdin().is_terminal() {
             return Err(Failure::Unsure);
         }
-        match editor::prompt_line("This deletes all keys in the store. Type yes to continue: ")?
-            .as_str()
-        {
+        match editor::prompt_line(&format!("{consequence} Type yes to continue: "))?.as_str() {
             "yes" => Ok(()),
             _ => Err(Failure::Refused),
         }

@@ -3,23 +3,28 @@
 //! The earlier and the current keys are merged in key order, so memory does not depend on their number. Each write is
 //! conditional, so a concurrent write wins. The command is not atomic, and can be repeated.
 
+use std::cell::Cell;
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::json;
+use tokio::time::{Instant, sleep};
 
 use super::exit::Failure;
 use super::import::unix_ms;
 use super::print;
 use super::progress::Progress;
 use super::run::Session;
-use crate::client::{Client, ClientError, Item, Moment, PastEvent, Scan};
+use crate::client::{Client, ClientError, Item, Moment, PastEvent, PastKeys, Scan};
 use crate::types::{Condition, Revision};
 
 const MAX_CONCURRENT_WRITES: usize = 64;
 const BATCH_KEYS: usize = 1_000;
 const BATCH_BYTES: usize = 8 << 20;
+/// The time for which one request is repeated. It outlasts elections, restarts and rate limits.
+const RETRY_TIME: Duration = Duration::from_secs(120);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UndoOptions {
@@ -27,8 +32,10 @@ pub struct UndoOptions {
     pub moment: Moment,
     pub is_exact: bool,
     pub is_dry_run: bool,
+    pub is_confirmed: bool,
 }
 
+#[derive(Clone)]
 enum Write {
     Put(Item, Condition),
     Delete(Item),
@@ -44,6 +51,9 @@ enum Effect {
 struct Undo<'a> {
     client: &'a Client,
     options: &'a UndoOptions,
+    retries: &'a Retries,
+    /// The last earlier key that was handled. A download that broke is repeated, and skipped up to it.
+    last_key: Option<bytes::Bytes>,
     /// The request for the next page of current keys. It has no cursor: the writes may trim a cursor's revision.
     next_page: Option<Scan>,
     page: VecDeque<Item>,
@@ -55,14 +65,69 @@ struct Undo<'a> {
     counts: [u64; 3],
 }
 
+/// Waits out the errors that outlast the client's own retries. Repeating a conditional write is safe.
+#[derive(Default)]
+struct Retries {
+    /// A server that has never responded is more likely a wrong address than an outage.
+    has_responded: Cell<bool>,
+    has_warned: Cell<bool>,
+}
+
+impl Retries {
+    async fn run<T>(
+        &self,
+        mut attempt: impl AsyncFnMut() -> Result<T, ClientError>,
+    ) -> Result<T, ClientError> {
+        let mut failed_at = None;
+        loop {
+            match attempt().await {
+                Err(error) => self.wait(error, &mut failed_at).await?,
+                result => return result.inspect(|_| self.has_responded.set(true)),
+            }
+        }
+    }
+
+    /// Pauses before the next attempt, or returns the error if there is to be none.
+    async fn wait(
+        &self,
+        error: ClientError,
+        failed_at: &mut Option<Instant>,
+    ) -> Result<(), ClientError> {
+        let is_retryable = match &error {
+            ClientError::Unreachable { .. }
+            | ClientError::Lost { .. }
+            | ClientError::Silent { .. } => self.has_responded.get(),
+            error => error.problem().is_some_and(|problem| problem.retryable),
+        };
+        if !is_retryable || failed_at.get_or_insert_with(Instant::now).elapsed() >= RETRY_TIME {
+            return Err(error);
+        }
+        if !self.has_warned.replace(true) {
+            print::note(&format!("retrying for up to {RETRY_TIME:?}: {error}"));
+        }
+        sleep(RETRY_DELAY).await;
+        Ok(())
+    }
+}
+
 impl Session {
     pub(super) async fn undo(&self, options: &UndoOptions) -> Result<(), Failure> {
+        let started = Instant::now();
+        if options.is_exact
+            && options.prefix.is_empty()
+            && !options.is_confirmed
+            && !options.is_dry_run
+        {
+            self.confirm("This resets every key in the store, and deletes all newer ones.")?;
+        }
         let (prefix, keys_only) = (options.prefix.clone().into(), !options.is_exact);
         let next_page = Some(Scan { prefix, keys_only, ..Scan::default() });
         let (page, began, batch, batch_bytes, counts) = Default::default();
         let mut undo = Undo {
             client: &self.client,
             options,
+            retries: &Retries::default(),
+            last_key: None,
             next_page,
             page,
             began,
@@ -70,7 +135,7 @@ impl Session {
             batch_bytes,
             counts,
         };
-        let result = undo.run().await;
+        let result = undo.run(started).await;
         let [restored, deleted, skipped] = undo.counts;
         if result.is_err() && restored + deleted > 0 && !options.is_dry_run {
             print::note("the undo is incomplete; repeat it to continue");
@@ -93,30 +158,46 @@ impl Session {
 }
 
 impl Undo<'_> {
-    async fn run(&mut self) -> Result<Revision, ClientError> {
+    async fn run(&mut self, started: Instant) -> Result<Revision, ClientError> {
         self.fill_page().await?;
-        let mut past = self.client.past_keys(&self.options.prefix, &self.options.moment).await?;
-        let progress = Progress::new("reading the backup", Some(0));
+        let (progress, mut failed_at) = (Progress::new("reading the backup", Some(0)), None);
+        let mut past = self.open(started).await?;
         loop {
-            match past.next().await? {
-                PastEvent::Progress { bytes, total_bytes } => {
+            match past.next().await {
+                Ok(PastEvent::Progress { bytes, total_bytes }) => {
                     progress.set_with_total(bytes, total_bytes)
                 }
-                PastEvent::Item(earlier) => self.restore(earlier).await?,
-                PastEvent::End { revision } => {
+                Ok(PastEvent::Item(earlier)) if Some(&earlier.key) > self.last_key.as_ref() => {
+                    (self.last_key, failed_at) = (Some(earlier.key.clone()), None);
+                    self.restore(earlier).await?;
+                }
+                Ok(PastEvent::End { revision }) => {
                     if self.options.is_exact {
                         self.advance_to(None).await?;
                     }
                     return self.flush().await.map(|()| revision);
                 }
-                _ => {}
+                Ok(_) => {}
+                Err(error) => {
+                    self.retries.wait(error, &mut failed_at).await?;
+                    past = self.open(started).await?;
+                }
             }
         }
     }
 
+    async fn open(&self, started: Instant) -> Result<PastKeys, ClientError> {
+        let UndoOptions { prefix, moment, .. } = self.options;
+        self.retries
+            .run(async || {
+                self.client.past_keys(prefix, &moment.seen_after(started.elapsed())).await
+            })
+            .await
+    }
+
     async fn fill_page(&mut self) -> Result<(), ClientError> {
         while let Some(scan) = self.next_page.take_if(|_| self.page.is_empty()) {
-            let page = self.client.scan(&scan).await?;
+            let page = self.retries.run(async || self.client.scan(&scan).await).await?;
             self.began.get_or_insert(page.revision);
             self.next_page = page.next.map(|cursor| match page.items.last() {
                 Some(last) => Scan {
@@ -182,8 +263,10 @@ impl Undo<'_> {
 
     async fn flush(&mut self) -> Result<(), ClientError> {
         self.batch_bytes = 0;
-        let writes = stream::iter(self.batch.drain(..))
-            .map(|write| write.send(self.client, self.options.is_dry_run));
+        let Undo { client, options, retries, .. } = *self;
+        let writes = stream::iter(self.batch.drain(..)).map(|write| {
+            retries.run(async move || write.clone().send(client, options.is_dry_run).await)
+        });
         let mut effects = writes.buffer_unordered(MAX_CONCURRENT_WRITES);
         while let Some(effect) = effects.try_next().await? {
             self.counts[effect as usize] += 1;

@@ -199,7 +199,8 @@ struct Record<'p> {
 
 /// Validates a stream: chunks must be in order, hold whole records, and match the checksum in the last one.
 #[derive(Default)]
-struct StreamValidator {
+#[doc(hidden)]
+pub struct StreamValidator {
     sequence: u64,
     records: u64,
     crc: crc32fast::Hasher,
@@ -208,6 +209,11 @@ struct StreamValidator {
 }
 
 impl StreamValidator {
+    /// Validates the next chunk, and returns whether it completes the stream.
+    pub fn check(&mut self, chunk: &[u8]) -> Result<bool, ImportError> {
+        self.accept(chunk, |_| Ok(())).map(|()| self.metadata.is_some())
+    }
+
     /// Validates the next chunk and passes its records to `on_record`.
     fn accept(
         &mut self,

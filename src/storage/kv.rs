@@ -44,6 +44,8 @@ pub mod by_change;
 mod change;
 mod changes;
 mod clock_offset;
+#[doc(hidden)]
+pub mod clock_steps;
 mod commit;
 mod deadlines;
 mod etcd;
@@ -59,6 +61,7 @@ mod outcome;
 mod prefetch;
 pub mod replica;
 mod retention;
+mod revision_times;
 mod sessions;
 #[cfg(test)]
 mod tests;

@@ -1,6 +1,9 @@
 //! Continuous backup with real processes, and the procedures of docs/BACKUP.md.
 
 mod bucket;
+mod eventual;
+mod strict_s3;
+mod undo;
 
 use conuredb::actors::messages::archive::format_time;
 use conuredb::env::Clock;
@@ -9,8 +12,7 @@ use serde_json::{Value, json};
 
 use self::bucket::Bucket;
 use crate::cluster::{Cluster, RELAXED_TIMEOUTS};
-use crate::harness::{Node, conuresh, conuresh_at, until};
-use crate::kvs::nodes::KvsNodes;
+use crate::harness::{Node, conuresh, until};
 use crate::tools::{assert_exit, contains, files_in, outcome, tool};
 
 const SECRET: &str = "swordfish";
@@ -203,6 +205,13 @@ async fn disasters_with_rclone() {
     expire_old_revisions(Bucket::rclone().await).await;
 }
 
+#[tokio::test]
+#[ignore = "needs azurite"]
+async fn disasters_with_azurite() {
+    survive_disasters(Bucket::azurite().await).await;
+    expire_old_revisions(Bucket::azurite().await).await;
+}
+
 async fn expire_old_revisions(bucket: Bucket) {
     let mut nodes = [bucket
         .node("node1", &["--set=backup.retention=2s", "--set=backup.snapshot_interval=1s"])
@@ -305,23 +314,6 @@ async fn standby_non_voter_takes_over_the_data_and_the_backup() {
 }
 
 #[tokio::test]
-async fn undo_works_from_the_history_and_skips_leases() {
-    let node = Node::start("node1", &[]).await;
-    node.put_with_retries("/kv/app/%FF?ttl=1h", vec![0, 255]).await;
-    let lease = node.post("/leases?ttl=1h", "").await.json()["id"].as_str().unwrap().to_owned();
-    node.put_with_retries(&format!("/kv/app/lock?lease={lease}"), "").await;
-    let revision = node.delete("/kv?prefix=app/").await.json()["revision"].as_u64().unwrap() - 1;
-    assert_exit(
-        undo(&node, &["--revision", &revision.to_string()]).await,
-        0,
-        "OK 1 key restored, 1 skipped",
-    );
-    let item = &node.get("/kv?prefix=").await.json()["items"][0];
-    assert!(item["value_base64"] == "AP8=" && item["expires_at_ms"].is_u64(), "{item}");
-    assert!(undo(&node, &["--at", "1s ago"]).await.1.contains("backup_to is not set"));
-}
-
-#[tokio::test]
 async fn bad_locations_are_explained_without_their_secrets() {
     for (location, expected) in [
         ("ftp://host/path", "unknown scheme"),
@@ -340,25 +332,32 @@ async fn bad_locations_are_explained_without_their_secrets() {
 }
 
 #[tokio::test]
-async fn kvs_node_restores_itself_and_undoes_a_delete() {
-    let (bucket, mut nodes) = (Bucket::directory(), KvsNodes::new(1));
-    let settings = [
-        ("CONURE_BACKUP_TO", bucket.url.clone()),
-        ("CONURE_BACKUP__RESTORE_IF_EMPTY", "true".into()),
-    ];
-    nodes.configure(1, 0, "");
-    nodes.start_with(1, &settings);
-    nodes.wait_for(1, "/status", |it| it["backup"]["state"] == "ok").await;
-    nodes.put(1, "app/k", &json!(1)).await;
-    let revision = nodes.get(1, "/status").await["revision"].clone();
-    nodes.wait_for(1, "/status", |it| it["backup"]["revision"] == revision).await;
-    nodes.kill(1);
-    assert_exit(bucket.restore(&[]).await, 2, "such as \"node1\"");
-    std::fs::remove_dir_all(nodes.work_dir.path().join("data")).unwrap();
-    nodes.start_with(1, &settings);
-    nodes.wait_for(1, "/kv/app/k", |value| *value == 1).await;
-    nodes.put(1, "app/k", &json!(2)).await;
-    let arguments = ["undo", "--prefix", "app/", "--exact", "--revision", &revision.to_string()];
-    assert_exit(outcome(conuresh_at(&nodes.address(1), &arguments)).await, 0, "OK 1 key restored");
-    assert_eq!(nodes.get(1, "/kv/app/k").await, 1);
+async fn printed_command_continues_the_backup_beside_a_new_log_directory() {
+    let bucket = Bucket::directory();
+    let log_dir = format!("--set=storage.log_dir={}", bucket.scratch.path("log"));
+    write_backed_up(&[bucket.node("node1", &[&log_dir]).await], "k").await;
+    let (_, advice) = bucket.restore(&[]).await;
+    let command =
+        Vec::from_iter(advice.split_once("start it with: conure-db").unwrap().1.split_whitespace());
+    assert_exit(tool(&[&command[..], &[&log_dir]].concat()).await, 1, "log of another node");
+    std::fs::remove_dir_all(bucket.scratch.path("log")).unwrap();
+    let nodes = [bucket.start_restored(&[&command[4..], &[&log_dir]].concat()).await];
+    assert_eq!(nodes[0].get("/kv/k").await.text(), SECRET);
+    write_backed_up(&nodes, "later").await;
+}
+
+#[tokio::test]
+async fn volume_that_is_mounted_late_gets_nothing_from_an_empty_store() {
+    let bucket = Bucket::directory();
+    write_backed_up(&[bucket.node("node1", &[]).await], "k").await;
+    let objects = bucket.objects().await;
+    bucket.set_reachable(false);
+    std::fs::create_dir(&bucket.url).unwrap();
+    let nodes = [bucket.node("node1", &["--set=backup.restore_if_empty=true"]).await];
+    write_backed_up(&nodes, "other").await;
+    std::fs::rename(&bucket.url, bucket.scratch.path("mount point")).unwrap();
+    bucket.set_reachable(true);
+    nodes[0].put_with_retries("/kv/other", "").await;
+    wait_for_state(&nodes[0], "refused").await;
+    assert!(bucket.objects().await == objects);
 }

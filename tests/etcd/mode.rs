@@ -103,6 +103,36 @@ async fn status_of(url: String) -> u16 {
 }
 
 #[tokio::test]
+async fn undo_reverses_a_delete_through_any_member() {
+    let (mut all, addresses) = (["a", "b"].map(Process::new), [free_address(), free_address()]);
+    let list = initial_cluster(&all);
+    for (process, http) in all.iter_mut().zip(&addresses) {
+        process.spawn(&format!("{list} --http-addr {http}"));
+    }
+    wait_for_voters(&mut all[0].ready().await, 2).await;
+    for (process, http) in all.iter().zip(&addresses) {
+        let mut client = process.ready().await;
+        let revision = client.put(put("app/k", "v")).await.header.unwrap().revision.to_string();
+        client
+            .delete(DeleteRangeRequest {
+                key: "app/".into(),
+                range_end: "app0".into(),
+                prev_kv: false,
+            })
+            .await;
+        assert!(process.log().contains(&format!("undo with --revision {revision}")));
+        let mut shell = Command::from(clean_command(env!("CARGO_BIN_EXE_conuresh").as_ref()));
+        let output = shell
+            .args(["--server", http, "undo", "--prefix", "app/", "--revision", &revision])
+            .output()
+            .await
+            .unwrap();
+        assert!(output.status.success(), "{output:?}");
+        assert_eq!(client.get("app/k").await.unwrap().value, "v");
+    }
+}
+
+#[tokio::test]
 async fn cluster_forms_and_replaces_a_member() {
     let mut all = ["a", "b", "c"].map(Process::new);
     for _ in 0..3 {

@@ -343,7 +343,7 @@ async fn encrypted_node_and_backups_of_0_4_have_the_same_records() {
 
 #[cfg(not(feature = "rocksdb"))]
 #[tokio::test]
-async fn killed_encrypted_node_and_location_of_0_4_open() {
+async fn killed_encrypted_node_and_location_of_0_4_open_and_continue() {
     let killed = extract(RELEASE_0_4, "encrypted-killed.tar.gz").await;
     let backup = extract(RELEASE_0_4, "location.tar.gz").await;
     let expected = expected_records(RELEASE_0_4, "encrypted.ndjson.gz", 49).await;
@@ -351,8 +351,24 @@ async fn killed_encrypted_node_and_location_of_0_4_open() {
     let mut restore = conure_db();
     restore.current_dir(&backup).args(["restore", &key, "--from=location", "--data-dir=restored"]);
     output_of(restore).await;
-    for data_dir in [killed.path().join("encrypted"), backup.path().join("restored")] {
-        let node = Node::start_at("node1", &[&key], &data_dir).await;
+    let (location, restored) = (backup.path().join("location"), backup.path().join("restored"));
+    let to = format!("--backup-to={}", location.display());
+    for (data_dir, name) in [(killed.path().join("encrypted"), "upgraded"), (restored, "continued")]
+    {
+        let mut node = Node::start_at("node1", &[&key, &to], &data_dir).await;
+        Api { url: node.url(), login: None }.assert_has_records(&expected).await;
+        until("a verified backup", async || {
+            node.get("/status").await.json()["backup"]["verified_revision"].as_u64()
+        })
+        .await;
+        node.put_with_retries("/kv/upgraded", name).await;
+        assert!(node.terminate().await.success());
+        let mut restore = conure_db();
+        restore.current_dir(&backup).args(["restore", &key, "--from=location", "--data-dir", name]);
+        output_of(restore).await;
+        let node = Node::start_at("node1", &[&key], &backup.path().join(name)).await;
+        assert_eq!(node.get_until(200, "/kv/upgraded").await.text(), name);
+        node.delete("/kv/upgraded").await;
         Api { url: node.url(), login: None }.assert_has_records(&expected).await;
     }
 }

@@ -7,28 +7,32 @@ import { size } from "../lib/format.js";
 import { fill, h } from "../ui/dom.js";
 import { offer } from "../ui/last-action.js";
 import { button, card, download, facts, failure, load, notice, pageHeader, prose, toast } from "../ui/widgets.js";
-import { continuousCard } from "./backup/undo.js";
+import { continuousCard } from "./backup/continuous.js";
 
 const MAX_BYTES = 512_000_000;
+const ENCRYPTED_MAGIC = "CONUREBE";
 const TOO_LARGE = "The store is larger than 512 MB. Use the command below.";
 const ACTION = { title: "Download a backup", path: "backup", words: ["backup", "conuredb.backup"] };
 
 /** @param {HTMLElement} root @param {AbortSignal} signal */
 export function backupPage(root, signal) {
-  const [summary, result] = [h("div"), h("div")];
+  const [summary, result, restore] = [h("div"), h("div"), h("div")];
+  const file = { name: "conuredb.backup", isEncrypted: false, keyId: "" };
+  const describe = (/** @type {Partial<typeof file>} */ known) =>
+    fill(restore, restoreCommands(Object.assign(file, known)));
+  describe({});
   const start = button(
     "Download backup",
     async () => {
       if (start.ariaBusy) return;
       start.ariaBusy = "true";
-      await fetchBackup(result, signal).catch((error) =>
+      await fetchBackup(result, signal).then(describe, (error) =>
         signal.aborted ? toast("The download was canceled") : fill(result, failure(error)),
       );
       start.ariaBusy = null;
     },
     { class: "primary" },
   );
-  const command = (/** @type {string} */ text) => h("pre", "value", text);
   fill(
     root,
     pageHeader("Backup"),
@@ -46,24 +50,34 @@ export function backupPage(root, signal) {
       prose("This works at any size, and on a schedule."),
       command(conuresh(ACTION.words, BASE)),
     ),
-    card(
-      "Verify and restore",
-      null,
-      prose("A restore creates a new node in an empty directory."),
-      command(
-        "conure-db verify-backup conuredb.backup\nconure-db restore --from conuredb.backup --node-id node1 --data-dir restored",
-      ),
-    ),
+    card("Verify and restore", null, prose("A restore creates a new node in an empty directory."), restore),
   );
   offer(ACTION);
   if (!session.permissions.monitor) return;
   load(summary, signal, async () => {
     /** @type {import("../lib/health.js").Status} */
-    const { db_bytes_live, revision, node_id } = await requestJson({ path: "status" }, signal);
+    const { db_bytes_live, revision, node_id, encryption } = await requestJson({ path: "status" }, signal);
+    if (encryption) describe({ isEncrypted: true, keyId: encryption.key_id });
     fill(summary, facts({ "Size of the store": size(db_bytes_live), Revision: `${revision}`, Source: node_id }));
     start.hidden = db_bytes_live > MAX_BYTES;
     if (start.hidden) fill(result, notice("info", TOO_LARGE));
   });
+}
+
+const command = (/** @type {string} */ text) => h("pre", "value", text);
+
+/** @param {{name: string, isEncrypted: boolean, keyId: string}} file */
+function restoreCommands({ name, isEncrypted, keyId }) {
+  const key = isEncrypted ? " --encryption-key-file KEY_FILE" : "";
+  return [
+    isEncrypted &&
+      prose(
+        `The file is encrypted. Replace \`KEY_FILE\` with a file that holds ${keyId ? `key \`${keyId}\`` : "this node's key"}.`,
+      ),
+    command(
+      `conure-db verify-backup ${name}${key}\nconure-db restore --from ${name} --node-id node1 --data-dir restored${key}`,
+    ),
+  ];
 }
 
 /** @param {HTMLElement} result @param {AbortSignal} signal */
@@ -84,7 +98,14 @@ async function fetchBackup(result, signal) {
     throw new Error(TOO_LARGE);
   }
   const revision = headers.get("X-Conure-Revision");
-  download(parts, `conuredb-${revision}.backup`);
+  const name = `conuredb-${Number(revision)}.backup`;
+  download(parts, name);
   const caveat = stale && " It is this node's local state, and may lack the latest writes.";
   fill(result, notice(stale ? "warning" : "good", `Downloaded revision ${revision} (${size(bytes)}).`, caveat));
+  return {
+    name,
+    isEncrypted:
+      (await new Blob(parts.slice(0, ENCRYPTED_MAGIC.length)).slice(0, ENCRYPTED_MAGIC.length).text()) ===
+      ENCRYPTED_MAGIC,
+  };
 }

@@ -8,6 +8,7 @@ import { byId, fill, h, svg } from "./dom.js";
 /** @import {Attributes, Child} from "./dom.js" */
 
 const TOAST_MS = 4000;
+const TOAST_WITH_ACTION_MS = 60_000;
 const RETRY_MS = 1500;
 let lastId = 0;
 
@@ -114,11 +115,11 @@ export function table(label, columns, rows) {
   return h("table", { class: "data", "aria-label": label }, h("thead", {}, h("tr", {}, head)), h("tbody", {}, body));
 }
 
-/** @param {string} text */
-export function toast(text) {
-  const message = h("p", {}, text);
+/** @param {string} text @param {HTMLElement} [action] */
+export function toast(text, action) {
+  const message = h("p", {}, text, action);
   fill(byId("toast"), message);
-  setTimeout(() => message.remove(), TOAST_MS);
+  setTimeout(() => message.remove(), action ? TOAST_WITH_ACTION_MS : TOAST_MS);
 }
 
 /** Runs `work` until it succeeds or fails permanently, and shows its errors in `slot`. @param {Element} slot @param {AbortSignal} signal @param {() => Promise<unknown>} work */

@@ -129,6 +129,8 @@ test("a KVS node shows its members, and edits keys", async (t) => {
   await tab.press("Delete folder");
   await tab.submit("Delete 1 key", { "Type a/ to confirm": "a/" });
   await until(async () => (await other.get("a/b")) === undefined);
+  await tab.press(/^Undo/);
+  await until(() => other.get("a/b"));
   await other.kill();
   await tab.go("#/cluster");
   await tab.see("node2 is unreachable");

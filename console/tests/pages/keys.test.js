@@ -136,6 +136,18 @@ test("short: deleting a folder needs its name, and spares its neighbours", async
   await tab.submit("Delete 2 keys", { "Type test/ to confirm": "test/" });
   await tab.seeTree(["test", "test2"]);
   assert.equal((await node.json("GET", "/kv?prefix=&count_only")).count, 2);
+  assert.deepEqual(await tab.accessibilityViolations(), []);
+  let failures = 2;
+  await tab.page.route(/kv\?key=|backups\/keys/, (route) => (failures++ % 3 ? route.abort() : route.continue()));
+  await tab.press(/^Undo/);
+  await tab.see("2 keys restored, 0 skipped.");
+  await tab.page.unrouteAll();
+  await tab.go("#/keys/test");
+  await tab.press("Delete");
+  await tab.submit("Delete");
+  await node.call("DELETE", "/kv/test2");
+  await tab.press(/^Undo/);
+  await tab.see("1 key restored, 0 skipped.");
 });
 
 test("the tree follows the keyboard and the delimiter, and loads as it scrolls", async (t) => {

@@ -75,10 +75,14 @@ test("revoking the holder's lease passes a lock to its waiter", async (t) => {
 });
 
 test("a downloaded backup restores with the commands on the page", async (t) => {
-  const [node] = await startCluster(t, { secure: true });
+  const key = "a".repeat(64);
+  const [node] = await startCluster(t, { secure: true, flags: [`--encryption-key-command=echo ${key}`] });
   await node.put("k", "v");
   const tab = await openConsole(t, node, "#/backup");
-  await run("cp", [await tab.downloaded("Download backup"), `${node.dir}/conuredb.backup`]);
+  const [download, path] = await Promise.all([tab.page.waitForEvent("download"), tab.downloaded("Download backup")]);
+  fs.copyFileSync(path, `${node.dir}/${download.suggestedFilename()}`);
+  fs.writeFileSync(`${node.dir}/KEY_FILE`, key);
+  await tab.see(`--from ${download.suggestedFilename()}`);
   const commands = await tab.page.locator("pre").last().textContent();
   assert.match(await run("sh", ["-ec", commands], { cwd: node.dir }), /sound and complete/);
 });
@@ -94,6 +98,7 @@ test("undo restores a deleted prefix from the continuous backup", async (t) => {
   await node.put("app/0", "newer");
   const tab = await openConsole(t, node, "#/backup");
   await tab.see(bucket);
+  await tab.see(/revision \d+, at 20/);
   await tab.press("Undo a delete");
   assert.deepEqual(await tab.accessibilityViolations(), []);
   await tab.submit("Restore keys", { Prefix: "app/", "Revision or time": `${revision - 1}` });

@@ -24,6 +24,21 @@ pub enum Moment {
     At(String),
 }
 
+impl Moment {
+    /// Returns the same moment for a request that is sent `delay` later: an age has then grown.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn seen_after(&self, delay: std::time::Duration) -> Moment {
+        let Moment::At(time) = self else { return self.clone() };
+        match time.rsplit_once("ago") {
+            Some((age, rest)) if delay.as_millis() > 0 => {
+                Moment::At(format!("{age} {}ms ago{rest}", delay.as_millis()))
+            }
+            _ => self.clone(),
+        }
+    }
+}
+
 /// A step of [`PastKeys`].
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -61,20 +76,25 @@ impl Client {
     /// Refused with `forbidden` if the user lacks the `backup` permission, and with `refused` if neither the history nor
     /// the backup has that moment. Also fails with the [common errors](ClientError#common-errors).
     pub async fn past_keys(&self, prefix: &[u8], moment: &Moment) -> Result<PastKeys, ClientError> {
-        let target = Target::at("/backups/keys").param("prefix", prefix);
-        let call = &Call::get(match moment {
-            Moment::Revision(revision) => target.param("revision", revision.to_string().as_bytes()),
-            Moment::At(time) => target.param("at", time.as_bytes()),
-        });
+        let started = tokio::time::Instant::now();
+        let call = || {
+            let target = Target::at("/backups/keys").param("prefix", prefix);
+            Call::get(match moment.seen_after(started.elapsed()) {
+                Moment::Revision(revision) => {
+                    target.param("revision", revision.to_string().as_bytes())
+                }
+                Moment::At(time) => target.param("at", time.as_bytes()),
+            })
+        };
         let attempt = |server: String, _| async move {
-            let response = self.open_response(&server, call).await?;
+            let response = self.open_response(&server, &call()).await?;
             Ok(PastKeys {
                 server,
                 response,
                 lines: LineReader::new(MAX_ITEM_BYTES * MAX_ESCAPED_BYTES),
             })
         };
-        self.call_with_retries(call, attempt).await
+        self.call_with_retries(&call(), attempt).await
     }
 }
 

@@ -1,9 +1,10 @@
-//! A cluster that backs up continuously, under faults of its machines, its network and its location.
+//! A cluster that backs up continuously, under faults of its machines, its network, its clocks and its location.
 //!
 //! Half of the seeds encrypt, and rotate the key under power cuts. Some start a copy of the cluster that writes to the
 //! same location. At the end all disks are dropped, and `verify` restores from the location alone.
 
 pub mod bucket;
+mod faults;
 mod scripts;
 #[cfg(test)]
 mod tests;
@@ -17,6 +18,7 @@ use conuredb::actors::backup::BackupOptions;
 use conuredb::actors::node::{NodeOptions, Protection};
 use conuredb::config::BackupSettings;
 use conuredb::env::Clock;
+use conuredb::metrics::Metrics;
 use conuredb::storage::encryption::Keyring;
 use conuredb::types::{
     Condition, KeyRange, Lifetime, NestedTxn, Operation, Outcome, Revision, TxnPart,
@@ -36,6 +38,7 @@ const MARKER: &str = "classified";
 const COPY: &str = "copy";
 /// Values of `conuredb_backup_state`.
 const OK: u64 = 2;
+const REFUSED: u64 = 5;
 const SHARED: u64 = 6;
 
 struct Run {
@@ -48,6 +51,10 @@ struct Run {
     key: Cell<u64>,
     is_stopping: Cell<bool>,
     has_damage: Cell<bool>,
+    /// For each node, the number of verifications from which one has begun after the last damage.
+    trusted_from: RefCell<BTreeMap<String, u64>>,
+    /// The error of all wall clocks, if they were ever stepped.
+    clock_error_ms: Cell<Option<i64>>,
     /// The wall-clock times at which each successful put was sent and acknowledged.
     puts: RefCell<BTreeMap<Revision, (u64, u64)>>,
     /// The revisions that a leader reported as backed up, with the first such time.
@@ -93,6 +100,8 @@ impl Run {
             has_damage,
             puts,
             reported,
+            trusted_from: RefCell::default(),
+            clock_error_ms: Cell::new(None),
         }
     }
 
@@ -110,6 +119,9 @@ impl Run {
         settings.retention = Duration::from_secs(pick([0, 4, 15]));
         settings.snapshot_interval = Duration::from_secs(pick([2, 7, 3_600]));
         settings.max_log_bytes = pick([0, 1 << 30, 1 << 30]);
+        settings.verify_interval = Duration::from_secs(pick([1, 3, 8]));
+        run.bucket.state().is_write_once = settings.retention.is_zero() && random.below(3) > 0;
+        run.bucket.state().page_names = pick([7, 50, 0]) as usize;
         run.world.trace(format_args!("{:?}, key {:?}, {settings:?}", run.names, run.key));
         run
     }
@@ -118,22 +130,32 @@ impl Run {
         self.world.random.below(bound)
     }
 
+    /// Returns the true time.
     fn wall_ms(&self) -> u64 {
-        self.world.clock("n1").map_or(0, |clock| clock.unix_ms())
+        self.world
+            .clock("n1")
+            .map_or(0, |clock| clock.unix_ms())
+            .saturating_sub_signed(self.clock_error_ms.get().unwrap_or(0))
     }
 
     fn keys(&self) -> Keyring {
-        let (random, lines) = (
-            self.world.random.clone(),
-            (1..=self.key.get()).rev().map(|key| format!("{key:064}\n")),
-        );
+        self.keyring((1..=self.key.get()).rev())
+    }
+
+    fn keyring(&self, keys: impl IntoIterator<Item = u64>) -> Keyring {
+        let (random, lines) =
+            (self.world.random.clone(), keys.into_iter().map(|key| format!("{key:064}\n")));
         let salts = move || std::array::from_fn(|_| random.next_u64() as u8);
         Keyring::parse(String::from_iter(lines).as_bytes(), salts).unwrap_or_default()
     }
 
     async fn start(&self, machine: &str) -> Result<(), String> {
-        self.world
-            .protect(machine, Protection { keys: self.keys(), backup: Some(self.options.clone()) });
+        self.start_with(machine, self.keys()).await
+    }
+
+    async fn start_with(&self, machine: &str, keys: Keyring) -> Result<(), String> {
+        self.trusted_from.borrow_mut().remove(machine);
+        self.world.protect(machine, Protection { keys, backup: Some(self.options.clone()) });
         let options = match machine {
             "n1" | COPY => NodeOptions { name: "n1".into(), ..options(machine, &[]) },
             _ => options(machine, &["n1"]),
@@ -228,108 +250,6 @@ impl Run {
         }
     }
 
-    async fn inject_faults(&self) -> Result<(), String> {
-        for _ in 0..3 + self.below(5) {
-            let kind = self.inject_fault().await?;
-            self.world.trace(format_args!("end of {kind}"));
-            self.findings.record_fault(kind);
-            sleep(Duration::from_millis(self.below(2_000))).await;
-        }
-        self.bucket.state().is_flaky = false;
-        if self.names.len() == 1 && !self.has_damage.get() && self.below(2) == 0 {
-            self.findings.record_fault("copied_cluster");
-            self.world.set_up(COPY, self.world.disk("n1").expect("the machine exists").fork());
-            self.start(COPY).await?;
-            if self.below(2) == 0 {
-                // Both copies then lead in the same term.
-                self.world.kill("n1");
-                self.start("n1").await?;
-            }
-            sleep(Duration::from_secs(8)).await;
-        }
-        Ok(())
-    }
-
-    async fn inject_fault(&self) -> Result<&'static str, String> {
-        let (world, leader) = (&self.world, &*client::leader(&self.world, &self.names).await);
-        let duration = sleep(Duration::from_millis(self.below(4_000)));
-        Ok(match self.below(9) {
-            0 | 1 => {
-                world.crash(leader);
-                if self.key.get() > 0 && self.below(2) == 0 {
-                    self.findings.record_fault("key_rotation");
-                    self.key.update(|key| key + 1);
-                    world.disk(leader).expect("the machine exists").cut_power_after(self.below(90));
-                    let _ = self.start(leader).await;
-                    world.crash(leader);
-                }
-                duration.await;
-                self.start(leader).await.map(|()| "crash")?
-            }
-            2 | 3 => {
-                self.isolate(leader);
-                duration.await;
-                world.network.heal();
-                "isolated_leader"
-            }
-            4 => {
-                world.set_paused(leader, true);
-                duration.await;
-                world.set_paused(leader, false);
-                "paused_leader"
-            }
-            5 => {
-                self.bucket.state().is_down = true;
-                duration.await;
-                self.bucket.state().is_down = false;
-                "location_outage"
-            }
-            // The second leader is deposed before its timeline exists, so the third chooses the same number.
-            7 if self.names.len() > 1 && self.below(3) == 0 => {
-                let usual_ms = std::mem::replace(&mut self.bucket.state().delay_ms, 1_000);
-                self.isolate(leader);
-                let others =
-                    Vec::from_iter(self.names.iter().copied().filter(|name| *name != leader));
-                sleep(Duration::from_secs(2)).await;
-                let second = client::leader(world, &others).await;
-                world.network.heal();
-                sleep(Duration::from_millis(500)).await;
-                self.isolate(&second);
-                sleep(Duration::from_secs(7)).await;
-                world.network.heal();
-                self.bucket.state().delay_ms = usual_ms;
-                "double_failover"
-            }
-            6 if self.damage_an_object() => "damaged_object",
-            _ => {
-                self.bucket.state().is_flaky ^= true;
-                "flaky_location"
-            }
-        })
-    }
-
-    fn isolate(&self, name: &str) {
-        for other in self.names.iter().filter(|other| **other != name) {
-            self.world.network.cut(name, other);
-            self.world.network.cut(other, name);
-        }
-    }
-
-    /// Deletes any object, if the leader audits the location often enough to notice.
-    fn damage_an_object(&self) -> bool {
-        if self.options.settings.retention.is_zero() || self.has_damage.replace(true) {
-            return false;
-        }
-        let objects = &mut self.bucket.state().objects;
-        let name = objects
-            .keys()
-            .nth(self.below(objects.len() as u64) as usize)
-            .cloned()
-            .unwrap_or_default();
-        self.world.trace(format_args!("delete {name}"));
-        objects.remove(&name).is_some()
-    }
-
     /// Records what leaders report, until one reports a rival that does not exist.
     async fn observe(&self) -> String {
         loop {
@@ -346,15 +266,25 @@ impl Run {
         }
     }
 
-    /// Waits until a leader has this state and has backed up everything.
+    fn verified_leader(&self, names: &[&str], state: u64) -> Option<Arc<Metrics>> {
+        names.iter().find_map(|name| {
+            let needed = self.trusted_from.borrow().get(*name).copied().unwrap_or(1);
+            self.world.metrics(name).filter(|it| {
+                it.backup_state.get() == state
+                    && it.backup_verifications.get() >= needed
+                    && it.backup_verified_timestamp.get() > 0
+            })
+        })
+    }
+
+    /// Waits until a leader has this state and has backed up everything, and verified it since the last damage.
     async fn settle(&self, names: &[&str], state: u64) -> Result<(), String> {
-        // An audit must run after the damage, and its listing may hang first.
-        sleep(Duration::from_secs(if self.has_damage.get() { 30 } else { 2 })).await;
-        for _ in 0..900 {
-            let mut all = names.iter().filter_map(|name| self.world.metrics(name));
-            if all.any(|it| {
-                it.backup_state.get() == state && it.backup_revision.get() == it.revision.get()
-            }) {
+        sleep(Duration::from_secs(2)).await;
+        for _ in 0..6_000 {
+            if self
+                .verified_leader(names, state)
+                .is_some_and(|it| it.backup_revision.get() == it.revision.get())
+            {
                 return Ok(());
             }
             sleep(Duration::from_millis(50)).await;

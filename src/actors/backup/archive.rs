@@ -1,4 +1,4 @@
-//! A location, and the encoding, timeouts and read-ahead of the objects in it.
+//! The encoding, timeouts, retries and read-ahead of the objects in a location.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
-use futures_util::future::BoxFuture;
-use tokio::time::{sleep, timeout};
+use futures_util::TryFutureExt;
+use tokio::time::{Instant, sleep, timeout};
 
+use super::location::{Listed, Listing, Location, LocationError, Page, Request};
 use super::names::TimelineId;
 use crate::storage::encryption::object::{self, Object, ObjectError};
 use crate::storage::encryption::{KeyId, Keyring};
@@ -17,39 +18,17 @@ use crate::storage::error::StorageError;
 /// The timeout of a small request. It grows with the size, by [`MIN_BYTES_PER_SECOND`].
 const TIMEOUT: Duration = Duration::from_secs(10);
 const MIN_BYTES_PER_SECOND: u64 = 64 * 1024;
-/// The timeout of a listing or a bulk delete, which may take many requests.
+/// The timeout of a bulk delete, or of one page of objects. A directory returns all in one page.
 const BULK_TIMEOUT: Duration = Duration::from_secs(120);
 const DELETE_BATCH: usize = 1_000;
-/// The delays before a download is repeated. One failed request must not end a restore of hours.
-const RETRY_DELAYS_MS: [u64; 4] = [100, 500, 2_000, 8_000];
+/// The time for which a request is repeated after its first failure, which must not end a restore of hours.
+const RETRY_TIME: Duration = Duration::from_secs(20);
+const FIRST_RETRY_DELAY: Duration = Duration::from_millis(100);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(2);
 const READ_AHEAD_OBJECTS: usize = 32;
 const READ_AHEAD_BYTES: u64 = 16 << 20;
-
-/// A request that proceeds without being polled. One that fails or is dropped may still take effect, at any later time.
-pub type Pending<T> = BoxFuture<'static, Result<T, String>>;
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Listed {
-    pub name: String,
-    pub bytes: u64,
-}
-
-/// A bucket or a directory. Names are relative to it, with `/` between folders.
-pub trait Location: fmt::Display + Send + Sync + 'static {
-    /// Stores an object atomically and durably.
-    fn put(&self, name: &str, bytes: Bytes) -> Pending<()>;
-
-    fn get(&self, name: &str) -> Pending<Option<Bytes>>;
-
-    /// Returns the names of the top-level folders.
-    fn folders(&self) -> Pending<Vec<String>>;
-
-    /// Returns the objects at any depth in a folder, in any order. It may omit those that sort before `after`.
-    fn list(&self, folder: &str, after: Option<&str>) -> Pending<Vec<Listed>>;
-
-    /// Deletes those of the objects that exist, in any order.
-    fn delete(&self, names: &[String]) -> Pending<()>;
-}
+/// The least that an object counts towards a rate, which thus limits requests too.
+const MIN_PACED_BYTES: u64 = 64 << 10;
 
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -65,9 +44,25 @@ pub enum ArchiveError {
     Refused(String),
     #[error(transparent)]
     Storage(#[from] StorageError),
+    /// The location responds, but does not return one object, such as an archived one.
+    #[error("{0}")]
+    Unreadable(String),
 }
 
 impl ArchiveError {
+    /// Returns whether the error concerns one object, which another may replace.
+    pub(super) fn is_damage(&self) -> bool {
+        matches!(self, ArchiveError::Corrupt(_) | ArchiveError::Unreadable(_))
+    }
+
+    /// Appends advice to the message of damage.
+    pub(super) fn with_advice(mut self, advice: &str) -> ArchiveError {
+        if let ArchiveError::Corrupt(problem) | ArchiveError::Unreadable(problem) = &mut self {
+            *problem = format!("{problem}; {advice}");
+        }
+        self
+    }
+
     pub(super) fn of_object(name: &str, error: ObjectError) -> ArchiveError {
         match error {
             ObjectError::Corrupt(_) => ArchiveError::Corrupt(format!("{name} is {error}")),
@@ -87,21 +82,42 @@ fn transfer_timeout(bytes: u64) -> Duration {
     TIMEOUT + Duration::from_secs(bytes / MIN_BYTES_PER_SECOND)
 }
 
+async fn within<T>(
+    limit: Duration,
+    request: impl Future<Output = Result<T, LocationError>>,
+) -> Result<T, LocationError> {
+    let timed_out = |_| Err(LocationError::Unreachable(format!("no response within {limit:?}")));
+    timeout(limit, request).await.unwrap_or_else(timed_out)
+}
+
+/// Repeats an attempt with exponential backoff, for up to [`RETRY_TIME`].
+pub(super) async fn with_retries<T, E, F: Future<Output = Result<T, E>>>(
+    is_retryable: impl Fn(&E) -> bool,
+    mut attempt: impl FnMut() -> F,
+) -> Result<T, E> {
+    let (mut delay, mut failed_at) = (FIRST_RETRY_DELAY, None);
+    loop {
+        match attempt().await {
+            Err(error)
+                if is_retryable(&error)
+                    && failed_at.get_or_insert_with(Instant::now).elapsed() < RETRY_TIME => {}
+            result => return result,
+        }
+        sleep(delay).await;
+        delay = MAX_RETRY_DELAY.min(delay * 2);
+    }
+}
+
+fn is_retryable(error: &LocationError) -> bool {
+    !matches!(error, LocationError::Permanent(_))
+}
+
 impl Archive {
-    async fn wait<T>(
-        &self,
-        action: &str,
-        limit: Duration,
-        request: Pending<T>,
-    ) -> Result<T, ArchiveError> {
-        let result = timeout(limit, request)
-            .await
-            .unwrap_or_else(|_| Err(format!("no response within {limit:?}")));
-        result.map_err(|why| {
-            ArchiveError::Unavailable(format!("cannot {action} {}: {why}", self.location))
-        })
+    fn unavailable(&self, action: &str, error: LocationError) -> ArchiveError {
+        ArchiveError::Unavailable(format!("cannot {action} {}: {error}", self.location))
     }
 
+    /// Makes one attempt to store an object, so that the caller can report a failure before it retries.
     pub(super) async fn put(
         &self,
         name: &str,
@@ -111,34 +127,64 @@ impl Archive {
         let object = object::seal(name, label, body, &self.keys);
         let bytes = object.len() as u64;
         // The clone makes this thread free the buffer, so that its allocator reuses it at once.
-        self.wait("write to", transfer_timeout(bytes), self.location.put(name, object.clone()))
-            .await?;
-        Ok(bytes)
+        let request = self.location.put(name, object.clone()).map_err(LocationError::Transient);
+        let Err(error) = within(transfer_timeout(bytes), request).await else { return Ok(bytes) };
+        // A write-once bucket refuses the retry of a request whose response was lost.
+        if matches!(error, LocationError::Transient(_))
+            && let Ok(stored @ Some(_)) =
+                within(transfer_timeout(bytes), self.location.read(name)).await
+        {
+            let download = Download { name: name.into(), bytes: stored };
+            let is_equal = download.parse()?.open(&self.keys).is_ok_and(|stored| stored == body);
+            return if is_equal {
+                Ok(bytes)
+            } else {
+                Err(download.corrupt("it differs from what was sent"))
+            };
+        }
+        Err(self.unavailable("write to", error))
     }
 
     pub(super) async fn get(&self, object: &Listed) -> Result<Download, ArchiveError> {
-        self.finish_get(object, self.location.get(&object.name)).await
+        self.finish_get(object, None).await
     }
 
     async fn finish_get(
         &self,
         object: &Listed,
-        request: Pending<Option<Bytes>>,
+        mut started: Option<Request<Option<Bytes>>>,
     ) -> Result<Download, ArchiveError> {
-        let bytes = self.wait("read from", transfer_timeout(object.bytes), request).await?;
-        Ok(Download { name: object.name.clone(), bytes })
+        let (name, limit) = (object.name.clone(), transfer_timeout(object.bytes));
+        let attempt = || within(limit, started.take().unwrap_or_else(|| self.location.read(&name)));
+        let error = match with_retries(is_retryable, attempt).await {
+            Ok(bytes) => return Ok(Download { name, bytes }),
+            Err(error) => error,
+        };
+        // The object is at fault only if the location works otherwise.
+        let probe = Listing { only_folders: true, ..Listing::default() };
+        if matches!(error, LocationError::Unreachable(_))
+            || within(TIMEOUT, self.location.page(&probe)).await.is_err()
+        {
+            return Err(self.unavailable("read from", error));
+        }
+        Err(ArchiveError::Unreadable(format!("{name} cannot be read: {error}")))
     }
 
     /// Returns the timelines, oldest first.
     pub(super) async fn timelines(&self) -> Result<Vec<TimelineId>, ArchiveError> {
-        let mut ids =
-            Vec::from_iter(self.folders().await?.iter().filter_map(|name| TimelineId::parse(name)));
+        let mut ids = Vec::from_iter(
+            self.folders("").await?.iter().filter_map(|name| TimelineId::parse(name)),
+        );
         ids.sort();
+        ids.dedup();
         Ok(ids)
     }
 
-    pub(super) async fn folders(&self) -> Result<Vec<String>, ArchiveError> {
-        self.wait("list", TIMEOUT, self.location.folders()).await
+    pub(super) async fn folders(&self, folder: &str) -> Result<Vec<String>, ArchiveError> {
+        Ok(self
+            .all_pages(Listing { folder: folder.into(), only_folders: true, ..Listing::default() })
+            .await?
+            .folders)
     }
 
     pub(super) async fn list(
@@ -146,12 +192,53 @@ impl Archive {
         folder: &str,
         after: Option<&str>,
     ) -> Result<Vec<Listed>, ArchiveError> {
-        self.wait("list", BULK_TIMEOUT, self.location.list(folder, after)).await
+        Ok(self
+            .all_pages(Listing {
+                folder: folder.into(),
+                after: after.map(String::from),
+                ..Listing::default()
+            })
+            .await?
+            .objects)
+    }
+
+    async fn all_pages(&self, mut listing: Listing) -> Result<Page, ArchiveError> {
+        let (mut all, limit) =
+            (Page::default(), if listing.only_folders { TIMEOUT } else { BULK_TIMEOUT });
+        loop {
+            // Every operation begins at the top level, so a location that does not respond is reported at once.
+            let is_first = listing.folder.is_empty() && listing.token.is_none();
+            let may_retry = |error: &_| {
+                is_retryable(error) && !(is_first && matches!(error, LocationError::Unreachable(_)))
+            };
+            let page =
+                with_retries(may_retry, || within(limit, self.location.page(&listing))).await;
+            let page = page.map_err(|error| self.unavailable("list", error))?;
+            all.objects.extend(
+                page.objects.into_iter().filter(|it| Some(&it.name) >= listing.after.as_ref()),
+            );
+            all.folders.extend(page.folders);
+            match page.next_token.filter(|token| !token.is_empty()) {
+                None => return Ok(all),
+                token if token == listing.token => {
+                    return Err(self.unavailable(
+                        "list",
+                        LocationError::Permanent("it repeats a page".into()),
+                    ));
+                }
+                token => listing.token = token,
+            }
+        }
     }
 
     pub(super) async fn delete(&self, names: &[String]) -> Result<(), ArchiveError> {
         for batch in names.chunks(DELETE_BATCH) {
-            self.wait("delete from", BULK_TIMEOUT, self.location.delete(batch)).await?;
+            let attempt = || {
+                within(BULK_TIMEOUT, self.location.delete(batch).map_err(LocationError::Transient))
+            };
+            with_retries(is_retryable, attempt)
+                .await
+                .map_err(|error| self.unavailable("delete from", error))?;
         }
         Ok(())
     }
@@ -161,6 +248,7 @@ impl Archive {
             archive: self,
             waiting: objects.into_iter().collect(),
             started: VecDeque::new(),
+            bytes_per_second: None,
         }
     }
 }
@@ -169,29 +257,35 @@ impl Archive {
 pub(super) struct Downloads<'a> {
     archive: &'a Archive,
     waiting: VecDeque<Listed>,
-    started: VecDeque<(Listed, Pending<Option<Bytes>>)>,
+    started: VecDeque<(Listed, Request<Option<Bytes>>)>,
+    bytes_per_second: Option<u64>,
 }
 
 impl Downloads<'_> {
+    /// Limits the rate, and downloads one object at a time.
+    pub fn paced(self, bytes_per_second: Option<u64>) -> Self {
+        Downloads { bytes_per_second, ..self }
+    }
+
     pub async fn next(&mut self) -> Result<Option<Download>, ArchiveError> {
+        if let Some(rate) = self.bytes_per_second
+            && let Some(object) = self.waiting.pop_front()
+        {
+            let bytes = object.bytes.clamp(MIN_PACED_BYTES, object::MAX_BYTES as u64);
+            sleep(Duration::from_micros(bytes * 1_000_000 / rate.max(1))).await;
+            return self.archive.get(&object).await.map(Some);
+        }
         // The caller computes between downloads, and other tasks share its thread.
         tokio::task::yield_now().await;
         while self.started.len() < READ_AHEAD_OBJECTS
             && self.started.iter().map(|(object, _)| object.bytes).sum::<u64>() < READ_AHEAD_BYTES
             && let Some(object) = self.waiting.pop_front()
         {
-            let request = self.archive.location.get(&object.name);
+            let request = self.archive.location.read(&object.name);
             self.started.push_back((object, request));
         }
         let Some((object, request)) = self.started.pop_front() else { return Ok(None) };
-        let mut result = self.archive.finish_get(&object, request).await;
-        for delay_ms in RETRY_DELAYS_MS {
-            if result.is_err() {
-                sleep(Duration::from_millis(delay_ms)).await;
-                result = self.archive.get(&object).await;
-            }
-        }
-        result.map(Some)
+        self.archive.finish_get(&object, Some(request)).await.map(Some)
     }
 }
 
@@ -210,6 +304,23 @@ impl Download {
         let missing = || ArchiveError::Corrupt(format!("{} is missing", self.name));
         let parsed = Object::parse(&self.name, self.bytes.as_ref().ok_or_else(missing)?);
         parsed.map_err(|error| ArchiveError::of_object(&self.name, error))
+    }
+
+    /// Returns the object's key and its label, which is authenticated if that key is among `keys`.
+    pub fn label<T: serde::de::DeserializeOwned + Default>(
+        &self,
+        keys: &Keyring,
+    ) -> Result<(Option<KeyId>, T), ArchiveError> {
+        let object = self.parse()?;
+        if let Err(ObjectError::Corrupt(problem)) = object.open(keys) {
+            return Err(self.corrupt(problem));
+        }
+        let label = if object.label.is_empty() {
+            Ok(T::default())
+        } else {
+            serde_json::from_str(object.label)
+        };
+        Ok((object.key_id, label.map_err(|error| self.corrupt(error))?))
     }
 
     /// Returns the object's key, and the log entries or snapshot chunks in it.

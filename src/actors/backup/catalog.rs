@@ -2,17 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use futures_util::{StreamExt, TryStreamExt, stream};
-
-use super::archive::{Archive, ArchiveError, Listed};
-use super::names::{Begin, LogRange, Name, SnapshotEnd, TimelineId};
+use super::location::Listed;
+use super::names::{LogRange, Name, SnapshotEnd, TimelineId};
 use crate::storage::encryption::KeyId;
-use crate::storage::encryption::object::ObjectError;
+use crate::storage::kv::clock_steps::ClockStep;
 
-const CONCURRENT_LISTINGS: usize = 8;
-
+#[derive(Default)]
 pub struct Catalog {
     pub(super) timelines: BTreeMap<TimelineId, Timeline>,
+    pub(super) clock_steps: Vec<ClockStep>,
+    /// Whether it has only the end of one line.
+    pub(super) is_partial: bool,
 }
 
 pub(super) struct Timeline {
@@ -27,8 +27,9 @@ pub(super) struct Timeline {
 pub(super) struct Header {
     pub parent: Option<(TimelineId, u64)>,
     pub shared_at_ms: Option<u64>,
+    pub claimed_at_ms: Option<u64>,
     pub key_id: Option<KeyId>,
-    /// Set instead of the other fields if the object is missing or corrupt.
+    /// Set instead of the other fields if the object is missing, corrupt or unreadable.
     pub problem: Option<String>,
 }
 
@@ -78,66 +79,21 @@ impl Timeline {
 
     /// Returns the last index in the log or in a snapshot. A timeline without one has no effect on a restore.
     pub fn last_index(&self) -> Option<u64> {
-        let index = |(name, _): &(Name, Listed)| match name {
-            Name::Log(range) => Some(range.last),
-            Name::End(end) => Some(end.id.index),
-            Name::Begin | Name::Part(..) => None,
-        };
-        self.objects.iter().filter_map(index).max()
+        self.objects.iter().filter_map(|(name, _)| name.index()).max()
+    }
+
+    /// Adds those of the objects whose names are known.
+    pub fn add(&mut self, listed: Vec<Listed>) {
+        self.objects
+            .extend(listed.into_iter().filter_map(|it| Some((Name::of_path(&it.name)?, it))));
+        self.objects.sort_by(|(_, a), (_, b)| a.name.cmp(&b.name));
     }
 }
 
-impl Archive {
-    pub async fn catalog(&self) -> Result<Catalog, ArchiveError> {
-        self.catalog_of(|_| true).await
-    }
-
-    pub(super) async fn catalog_of(
-        &self,
-        filter: impl Fn(&TimelineId) -> bool,
-    ) -> Result<Catalog, ArchiveError> {
-        let ids = stream::iter(self.timelines().await?.into_iter().filter(filter));
-        let timelines = ids.map(|id| self.timeline(id)).buffered(CONCURRENT_LISTINGS);
-        let mut timelines: BTreeMap<_, _> =
-            timelines.map_ok(|it| (it.id, it)).try_collect().await?;
-        // Some servers keep empty folders.
-        timelines.retain(|_, timeline| !timeline.objects.is_empty());
-        Ok(Catalog { timelines })
-    }
-
-    pub(super) async fn timeline(&self, id: TimelineId) -> Result<Timeline, ArchiveError> {
-        let mut listed = self.list(&id.to_string(), None).await?;
-        listed.sort_by(|a, b| a.name.cmp(&b.name));
-        let objects = Vec::from_iter(
-            listed.into_iter().filter_map(|it| Some((Name::of_path(&it.name)?, it))),
-        );
-        let header = match self.header(id).await {
-            Err(ArchiveError::Corrupt(problem)) => {
-                Header { problem: Some(problem), ..Header::default() }
-            }
-            header => header?,
-        };
-        Ok(Timeline { id, header, objects })
-    }
-
-    async fn header(&self, id: TimelineId) -> Result<Header, ArchiveError> {
-        let download = self.get(&Listed { name: id.path(Name::Begin), bytes: 0 }).await?;
-        let object = download.parse()?;
-        if let Err(ObjectError::Corrupt(problem)) = object.open(&self.keys) {
-            return Err(download.corrupt(problem));
-        }
-        let Begin { parent, shared_at_ms } =
-            serde_json::from_str(object.label).map_err(|error| download.corrupt(error))?;
-        let parent = parent.map(|(name, fork)| {
-            let parent = TimelineId::parse(&name).filter(|parent| *parent < id);
-            parent.zip(Some(fork)).ok_or_else(|| download.corrupt("invalid parent"))
-        });
-        Ok(Header {
-            parent: parent.transpose()?,
-            shared_at_ms,
-            key_id: object.key_id,
-            problem: None,
-        })
+impl Header {
+    /// Returns whether the store of `other` was in the location before this one, and is unrelated to it.
+    pub fn intrudes_on(&self, other: &Header) -> bool {
+        other.claimed_at_ms.is_some() && other.claimed_at_ms < self.claimed_at_ms
     }
 }
 
@@ -151,8 +107,13 @@ impl Catalog {
         self.newest().is_none()
     }
 
-    /// Returns whether two clusters, or two copies of one, have recently written here.
+    /// Returns whether two clusters, or two copies of one, have recently written here, or an unrelated store wrote last.
     pub(super) fn is_shared(&self) -> bool {
-        self.newest().is_some_and(|timeline| timeline.header.shared_at_ms.is_some())
+        let Some(newest) = self.newest() else { return false };
+        let is_other =
+            |it: &&Timeline| it.id.cluster != newest.id.cluster && it.last_index().is_some();
+        let other = self.timelines.values().rfind(is_other);
+        newest.header.shared_at_ms.is_some()
+            || other.is_some_and(|it| newest.header.intrudes_on(&it.header))
     }
 }

@@ -14,6 +14,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::storage::kv::clock_steps::{ClockStep, Reading};
 use crate::types::{ClusterId, Revision};
 
 /// No number in a name reaches this, so sums of them cannot overflow.
@@ -57,13 +58,30 @@ pub(super) struct Begin {
     pub parent: Option<(String, u64)>,
     /// The time at which another writer was last noticed.
     pub shared_at_ms: Option<u64>,
+    /// The time at which this store or an ancestor first wrote to the location; 0 if that was before release 0.5.
+    #[serde(default)]
+    pub claimed_at_ms: u64,
+}
+
+/// The label of a log object or of a snapshot's end, in JSON. It is left empty if there are no steps.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct DataLabel {
+    #[serde(default)]
+    pub clock_steps: Vec<ClockStep>,
 }
 
 /// A revision, and a wall-clock time at which it was current.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Point {
     pub revision: Revision,
-    pub time_ms: u64,
+    /// Its era is not part of the name, and is 0 until the catalog has read the clock steps.
+    pub time: Reading,
+}
+
+impl Point {
+    pub fn new(revision: Revision, ms: u64) -> Point {
+        Point { revision, time: Reading::in_first_era(ms) }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,7 +104,7 @@ pub(super) struct SnapshotEnd {
     pub id: SnapshotId,
     pub parts: u64,
     pub point: Point,
-    /// The log clock when the snapshot was taken. Retention uses it, because a wall clock can jump.
+    /// The log clock when the snapshot was taken. Retention uses it, because it jumps less often than a wall clock.
     pub clock_ms: u64,
     pub level: u64,
 }
@@ -100,6 +118,12 @@ pub(super) enum Name {
     End(SnapshotEnd),
 }
 
+impl SnapshotId {
+    pub fn parse(folder: &str) -> Option<SnapshotId> {
+        numbers(folder).map(|[index, random]| SnapshotId { index, random })
+    }
+}
+
 impl fmt::Display for SnapshotId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "snapshot/{:015}-{}", self.index, self.random)
@@ -111,7 +135,7 @@ impl fmt::Display for Name {
         match *self {
             Name::Begin => write!(f, "begin"),
             Name::Log(LogRange { first, last, end }) => {
-                let Point { revision, time_ms } = end.unwrap_or_default();
+                let Point { revision, time: Reading { ms: time_ms, .. } } = end.unwrap_or_default();
                 write!(f, "log/{last:015}-{:07}-{revision}-{time_ms}", last - first + 1)
             }
             Name::Part(id, number) => write!(f, "{id}/{number:07}"),
@@ -119,7 +143,7 @@ impl fmt::Display for Name {
                 write!(
                     f,
                     "{id}/end-{parts}-{}-{}-{clock_ms}-{level}",
-                    point.revision, point.time_ms
+                    point.revision, point.time.ms
                 )
             }
         }
@@ -127,6 +151,15 @@ impl fmt::Display for Name {
 }
 
 impl Name {
+    /// Returns the last log index that the object makes restorable.
+    pub fn index(&self) -> Option<u64> {
+        match self {
+            Name::Log(range) => Some(range.last),
+            Name::End(end) => Some(end.id.index),
+            Name::Begin | Name::Part(..) => None,
+        }
+    }
+
     /// Parses the result of [`TimelineId::path`].
     pub fn of_path(path: &str) -> Option<Name> {
         let (_, text) = path.split_once('/')?;
@@ -134,17 +167,17 @@ impl Name {
             None => Name::Begin,
             Some(("log", rest)) => {
                 let [last, count, revision, time_ms] = numbers(rest)?;
-                let end = (revision > 0).then_some(Point { revision, time_ms });
+                let end = (revision > 0).then_some(Point::new(revision, time_ms));
                 Name::Log(LogRange { first: last.checked_sub(count.checked_sub(1)?)?, last, end })
             }
             Some((_, rest)) => {
                 let (id, part) = rest.split_once('/')?;
-                let id = numbers(id).map(|[index, random]| SnapshotId { index, random })?;
+                let id = SnapshotId::parse(id)?;
                 match part.strip_prefix("end-").and_then(numbers) {
                     Some([parts, revision, time_ms, clock_ms, level]) => Name::End(SnapshotEnd {
                         id,
                         parts,
-                        point: Point { revision, time_ms },
+                        point: Point::new(revision, time_ms),
                         clock_ms,
                         level,
                     }),

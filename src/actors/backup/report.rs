@@ -11,7 +11,7 @@ use crate::types::ClusterId;
 #[derive(Default)]
 #[non_exhaustive]
 pub struct Verification {
-    /// The missing and the corrupt objects.
+    /// The missing, corrupt and unreadable objects.
     pub problems: BTreeSet<String>,
     /// The number of objects of which only the checksum was verified, because there is no key.
     pub undecrypted: u64,
@@ -54,8 +54,8 @@ impl Catalog {
             timeline: timeline.to_string(),
             first_revision: start.revision,
             last_revision: end.revision,
-            first_time_ms: start.time_ms,
-            last_time_ms: end.time_ms.max(start.time_ms),
+            first_time_ms: start.time.ms,
+            last_time_ms: end.time.ms.max(start.time.ms),
         };
         ranges.into_iter().rev().map(range).collect()
     }
@@ -87,7 +87,15 @@ impl Catalog {
             || self.timelines.values().flat_map(|it| &it.objects).map(|(_, object)| object.clone());
         let (mut done_bytes, total_bytes) = (0, objects().map(|object| object.bytes).sum());
         let (mut found, mut downloads) = (Verification::default(), archive.download(objects()));
-        while let Some(download) = downloads.next().await? {
+        let mut unreadable = Vec::new();
+        while let Some(download) = downloads.next().await.transpose() {
+            let download = match download {
+                Err(ArchiveError::Unreadable(problem)) => {
+                    unreadable.push(problem);
+                    continue;
+                }
+                download => download?,
+            };
             // A running leader merges and deletes objects. The second listing shows whether they are needed.
             let Some(bytes) = &download.bytes else { continue };
             done_bytes += bytes.len() as u64;
@@ -102,7 +110,14 @@ impl Catalog {
                 result => drop(result?),
             }
         }
-        found.problems.extend(archive.catalog().await?.problems());
+        // Missing permissions are no evidence of damage.
+        if done_bytes == 0
+            && let Some(problem) = unreadable.pop()
+        {
+            return Err(ArchiveError::Unreadable(problem));
+        }
+        found.problems.extend(unreadable);
+        found.problems.extend(archive.catalog_of(|_| true).await?.problems());
         Ok(found)
     }
 }
@@ -115,7 +130,7 @@ impl Archive {
             return Ok(catalog);
         }
         let folder =
-            self.folders().await?.into_iter().filter(|it| TimelineId::parse(it).is_none()).min();
+            self.folders("").await?.into_iter().filter(|it| TimelineId::parse(it).is_none()).min();
         let hint = folder.map(|name| {
             format!("; a KVS node's backup is in a folder with its name, such as {name:?}")
         });

@@ -1,5 +1,6 @@
 //! The actor that reads the location in a running node. It has its own thread, so that a restore delays no upload.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,7 +9,10 @@ use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::{Instant, sleep};
 
 use super::archive::{Archive, ArchiveError};
-use super::restore::{Plan, Rebuilt};
+use super::catalog::Catalog;
+use super::names::{Name, TimelineId};
+use super::plan::{Goal, Plan};
+use super::restore::Rebuilt;
 use crate::actors::messages::archive::{GetInventory, Inventory, PastState, RestorePast, Target};
 use crate::actors::messages::{RequestError, View};
 use crate::actors::raft::actor::RaftActor;
@@ -16,6 +20,7 @@ use crate::actors::raft::archive::BootstrapRestored;
 use crate::actors::raft::context::Context;
 use crate::actors::raft::members::bootstrap::{BootstrapCluster, membership_of_one};
 use crate::actors::storage::{ClockOffset, PinnedView};
+use crate::eventual::Vector;
 use crate::storage::disk::Disk;
 use crate::storage::store::StoreOptions;
 use crate::types::ClusterId;
@@ -84,16 +89,16 @@ impl Restorer {
         &self,
         RestorePast { target, current }: RestorePast,
     ) -> Result<Plan, ArchiveError> {
-        let own = self.context.identity.borrow().cluster_id.0;
-        let (ancestors, started) = (self.context.reader.snapshot().ancestors()?, Instant::now());
+        let started = Instant::now();
         loop {
-            let catalog = self
-                .archive
-                .catalog_of(|id| id.cluster == own || ancestors.contains(&ClusterId(id.cluster)));
-            let catalog = catalog.await?;
-            if catalog.spans().any(|it| it.end.revision >= current || target.is_reached_by(it.end))
+            let catalog = self.own_catalog().await?;
+            let is_reached = |goal: Goal| {
+                catalog.spans().any(|it| it.end.revision >= current || goal.is_reached_by(it.end))
+            };
+            if let Some(newest) = catalog.newest()
+                && catalog.goals(target).into_iter().all(is_reached)
             {
-                return catalog.plan(target, None);
+                return catalog.plan_from(target, newest.id, false);
             }
             if started.elapsed() >= UPLOAD_TIMEOUT {
                 let reason = format!(
@@ -105,6 +110,69 @@ impl Restorer {
         }
     }
 
+    /// Lists this cluster's own line and what precedes it, without the timelines of others that share the location.
+    async fn own_catalog(&self) -> Result<Catalog, ArchiveError> {
+        let (own, ancestors) = (
+            self.context.identity.borrow().cluster_id.0,
+            self.context.reader.snapshot().ancestors()?,
+        );
+        let mut catalog = self
+            .archive
+            .catalog_of(|id| id.cluster == own || ancestors.contains(&ClusterId(id.cluster)))
+            .await?;
+        let Some(log) = self.context.log.load_full() else { return Ok(Catalog::default()) };
+        if let Some(newest) = self.archive.own_timeline(&catalog, own, &log).await? {
+            let line = BTreeMap::from_iter(
+                catalog.line(newest).timelines.iter().map(|(it, limit)| (it.id, *limit)),
+            );
+            catalog
+                .timelines
+                .retain(|id, _| line.contains_key(id) || line.keys().all(|own| id < own));
+            for (id, limit) in line {
+                let is_own = |name: &Name| match name {
+                    Name::Log(range) => range.first <= limit,
+                    name => name.index() <= Some(limit),
+                };
+                catalog
+                    .timelines
+                    .entry(id)
+                    .and_modify(|it| it.objects.retain(|(name, _)| is_own(name)));
+            }
+        } else {
+            catalog.timelines.retain(|id, _| id.cluster != own);
+        }
+        self.archive.with_clock_steps(catalog, None).await
+    }
+
+    /// Returns the writes in the newest state of a KVS node's timeline.
+    pub(super) async fn version_vector(
+        &self,
+        timeline: TimelineId,
+    ) -> Result<Vector, ArchiveError> {
+        let plan = self.archive.end_of_line(timeline, 1).await?.plan_from(
+            Target::Newest,
+            timeline,
+            true,
+        )?;
+        let _permit = self.scratch.acquire().await;
+        let state = tokio::select! {
+            biased;
+            () = self.until_disk_fills() => return Err(ArchiveError::Refused("the disk has no room for a copy".into())),
+            rebuilt = plan.run(&self.archive, &self.disk, &SCRATCH, &|_, _| {}) => rebuilt?.replay.state(),
+        };
+        match state.replica()? {
+            Some(replica) => Ok(replica.standing.vector.join(&replica.before.unwrap_or_default())),
+            None if state.revision() <= 1 => Ok(Vector::default()),
+            None => Err(ArchiveError::Refused("it is not of a KVS node".into())),
+        }
+    }
+
+    async fn until_disk_fills(&self) {
+        while self.has_room_for(0) {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
     async fn restore_past(self, request: RestorePast) -> Result<PastState, RequestError> {
         let plan = self.plan(request).await?;
         if !self.has_room_for(plan.snapshot_bytes()) {
@@ -112,15 +180,10 @@ impl Restorer {
         }
         let ((report, progress), (mut reply, view)) = (watch::channel((0, 0)), oneshot::channel());
         actix::spawn(async move {
-            let until_disk_fills = async {
-                while self.has_room_for(0) {
-                    sleep(POLL_INTERVAL).await;
-                }
-            };
             let result = tokio::select! {
                 biased;
                 () = reply.closed() => return,
-                () = until_disk_fills => Err(no_space()),
+                () = self.until_disk_fills() => Err(no_space()),
                 view = self.scratch_view(plan, report) => view.map_err(RequestError::from),
             };
             let _ = reply.send(result);
@@ -148,7 +211,8 @@ impl Restorer {
 
     async fn bootstrap(&self) -> Result<(), RequestError> {
         let _permit = self.scratch.acquire().await;
-        let (location, catalog) = (&self.archive.location, self.archive.catalog().await?);
+        let (location, catalog) =
+            (&self.archive.location, self.archive.catalog_for(Target::Newest, None).await?);
         if catalog.is_empty() {
             log::info!("{location} holds no backup; bootstrapping an empty cluster");
             return self.raft.send(BootstrapCluster).await.map_err(|_| RequestError::closing())?;

@@ -1,12 +1,19 @@
 //! Deletes what precedes the newest snapshot that is older than the retention. The timelines of other clusters and
 //! objects with unknown names are never deleted.
 
+use std::time::Duration;
+
+use tokio::time::Instant;
+
 use super::archive::ArchiveError;
 use super::catalog::{Catalog, Snapshot};
 use super::names::{Name, SnapshotId};
 use super::session::Session;
 use crate::knobs;
 use crate::planted_bugs::{PlantedBug, planted};
+
+/// The clock can age the history by at most this fraction of the retention at once.
+const MAX_GAP_DIVISOR: u32 = 4;
 
 impl Session<'_> {
     pub fn may_delete(&self) -> bool {
@@ -22,44 +29,65 @@ impl Session<'_> {
         })
     }
 
-    /// `catalog` has only this cluster's timelines. `corrupt` collects the snapshots that could not be read back.
-    pub async fn apply_retention(
-        &self,
-        catalog: &Catalog,
-        corrupt: &mut Vec<SnapshotId>,
-    ) -> Result<(), ArchiveError> {
-        let retention_ms = self.options.settings.retention.as_millis() as u64;
-        let cutoff_ms = self.context.log_ms().saturating_sub(retention_ms);
-        let mut snapshots =
-            catalog.line(self.id).spans().into_iter().flat_map(|span| span.snapshots);
+    /// `corrupt` collects the snapshots that could not be read back.
+    pub async fn apply_retention(&self, corrupt: &mut Vec<SnapshotId>) -> Result<(), ArchiveError> {
+        if !self.may_delete() || self.is_damaged() {
+            return Ok(());
+        }
+        let catalog = self.archive.catalog_of(|id| id.cluster == self.id.cluster).await?;
+        let snapshots = Vec::from_iter(
+            catalog.line(self.id).spans().into_iter().flat_map(|span| span.snapshots),
+        );
         // A successor continues from the end of the log, and cannot use a snapshot beyond it.
-        let oldest_kept = snapshots.rfind(|Snapshot { end, .. }| {
-            end.clock_ms <= cutoff_ms
-                && end.id.index < self.next_index.get()
-                && !corrupt.contains(&end.id)
-        });
-        let Some(kept) = oldest_kept.filter(|_| self.may_delete()) else { return Ok(()) };
-        let stages = expired(catalog, &kept);
+        let is_usable = |it: &&Snapshot| {
+            it.end.id.index < self.next_index.get() && !corrupt.contains(&it.end.id)
+        };
+        let Some(kept) = self.older_than_retention(&snapshots).iter().rfind(is_usable) else {
+            return Ok(());
+        };
+        let stages = expired(&catalog, kept);
         if stages.iter().all(Vec::is_empty) {
             return Ok(());
         }
-        let mut parts = self.archive.download(kept.parts);
-        while !planted(PlantedBug::DeleteBeforeReadBack)
-            && let Some(part) = parts.next().await?
-        {
-            if let Err(error) = part.frames(&self.archive.keys) {
+        match self.read_back_snapshot(kept).await {
+            _ if planted(PlantedBug::DeleteBeforeReadBack) => {}
+            Err(error) if !matches!(error, ArchiveError::Unavailable(_)) => {
                 corrupt.push(kept.end.id);
-                self.note_loss(&error.to_string());
+                if self.base.get() == Some((kept.timeline, kept.end)) {
+                    self.report_damage(&error);
+                } else {
+                    self.note_loss(&error);
+                }
                 return Ok(());
             }
+            result => result?,
         }
-        if !self.has_rival().await? {
+        if !self.has_rival(&self.archive.timelines().await?).await? && !self.is_damaged() {
             for names in stages {
                 self.delete(names).await?;
             }
             knobs::probe("backup_expired");
         }
         Ok(())
+    }
+
+    /// Returns the snapshots that are certainly old enough. A clock that was far ahead at a restart looks like a long outage,
+    /// so a long gap between snapshots counts in full only as far as this process has seen it pass.
+    fn older_than_retention<'s>(&self, snapshots: &'s [Snapshot]) -> &'s [Snapshot] {
+        let (retention, mut seen) =
+            (self.options.settings.retention, self.snapshots_seen_at.borrow_mut());
+        *seen = snapshots
+            .iter()
+            .map(|it| (it.end.id, seen.get(&it.end.id).copied().unwrap_or_else(Instant::now)))
+            .collect();
+        let (mut age, mut later_ms) = (Duration::ZERO, self.context.log_ms());
+        let newest = snapshots.iter().rposition(|Snapshot { end, .. }| {
+            let gap = Duration::from_millis(later_ms.saturating_sub(end.clock_ms));
+            age = seen[&end.id].elapsed().max(age + gap.min(retention / MAX_GAP_DIVISOR));
+            later_ms = later_ms.min(end.clock_ms);
+            age >= retention
+        });
+        &snapshots[..newest.map_or(0, |position| position + 1)]
     }
 }
 

@@ -8,7 +8,8 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::archive::{ArchiveError, push_frame};
+use super::archive::{ArchiveError, push_frame, with_retries};
+use super::location::Listed;
 use super::names::{LogRange, Name, Point};
 use super::session::Session;
 use super::uploader::Activity;
@@ -67,10 +68,8 @@ impl Session<'_> {
 
     async fn ship_applied(&self, shipment: &mut Shipment) -> Result<ControlFlow<()>, ArchiveError> {
         let (pinned_at, (index, state)) = (Instant::now(), self.pin()?);
-        let point = Point {
-            revision: state.revision(),
-            time_ms: ClockOffset::of(&state)?.wall_ms(state.clock_ms()),
-        };
+        let point =
+            Point::new(state.revision(), ClockOffset::of(&state)?.wall_ms(state.clock_ms()));
         drop(state);
         let uncommitted =
             planted(PlantedBug::UncommittedUploaded).then(|| self.log.state().last).flatten();
@@ -107,7 +106,7 @@ impl Session<'_> {
     }
 
     /// Reads entries for one object. Returns none if `first` has been purged.
-    pub fn read_log(&self, first: u64, end: u64) -> Result<Vec<LogEntry>, ArchiveError> {
+    fn read_log(&self, first: u64, end: u64) -> Result<Vec<LogEntry>, ArchiveError> {
         let entries = self.log.read(first..end.max(first), self.options.object_bytes as u64);
         let entries = entries.map_err(|error| ArchiveError::Unavailable(error.to_string()))?;
         Ok(if entries.first().is_some_and(|entry| entry.id.index == first) {
@@ -131,6 +130,7 @@ impl Session<'_> {
         self.put(Name::Log(range), &body).await?;
         self.next_index.set(range.last + 1);
         self.log_bytes.update(|bytes| bytes + body.len() as u64);
+        self.log_objects.update(|count| count + 1);
         self.context.space.log_hold.keep_from(range.last);
         shipment.uploaded_at = Some(Instant::now());
 
@@ -154,14 +154,26 @@ impl Session<'_> {
     pub async fn merge(&self, mut runs: mpsc::Receiver<SmallObjects>) {
         while let Some(SmallObjects { ranges, body }) = runs.recv().await {
             let [first, _, .., last] = ranges[..] else { continue };
+            let merged = Name::Log(LogRange { first: first.first, ..last });
             let replace = async {
-                self.put(Name::Log(LogRange { first: first.first, ..last }), &body).await?;
+                with_retries(|_| true, || self.put(merged, &body)).await?;
+                let stored = Listed { name: self.id.path(merged), bytes: body.len() as u64 };
+                self.archive.get(&stored).await?.frames(&self.archive.keys)?;
                 knobs::probe("backup_merged");
                 self.delete(ranges.iter().map(|range| self.id.path(Name::Log(*range))).collect())
                     .await
             };
-            if let Err(error) = replace.await {
-                self.warn(&error);
+            match replace.await {
+                Ok(()) => {
+                    self.log_objects.update(|count| count.saturating_sub(ranges.len() as u64 - 1))
+                }
+                Err(error) => {
+                    self.warn(&error);
+                    // A restore would prefer it to the intact objects that it was to replace.
+                    if error.is_damage() {
+                        let _ = self.delete(vec![self.id.path(merged)]).await;
+                    }
+                }
             }
         }
     }

@@ -1,108 +1,97 @@
-//! Keeps a recent snapshot in the leader's line, and schedules the retention.
+//! Keeps a recent snapshot in the leader's line.
 
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
 use super::archive::{ArchiveError, push_frame};
-use super::catalog::Catalog;
-use super::names::{Name, Point, SnapshotEnd, SnapshotId};
+use super::catalog::{Header, Timeline};
+use super::names::{Name, Point, SnapshotEnd, SnapshotId, TimelineId};
 use super::session::Session;
 use super::uploader::Activity;
 use crate::actors::storage::ClockOffset;
 use crate::storage::backup::Export;
 
-const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-const MAX_AUDIT_INTERVAL: Duration = Duration::from_secs(3_600);
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// A log that exceeds both this and the state is followed by a snapshot, which bounds the time of a restore.
 const MIN_LOG_BYTES: u64 = 256 << 20;
+/// The same for the number of log objects, which every audit lists. The state counts as one per [`BYTES_PER_OBJECT`].
+const MIN_LOG_OBJECTS: u64 = 10_000;
+const BYTES_PER_OBJECT: u64 = 4_096;
+/// The same for the timelines since the last snapshot.
+const MAX_TIMELINES: usize = 8;
+/// If nothing is deleted, a new timeline follows this many objects. A directory cannot list part of a folder.
+const MAX_TIMELINE_OBJECTS: u64 = 200_000;
 /// The time after which a failing upload is abandoned. Its pinned state makes the store's file grow.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 const PART_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 impl Session<'_> {
-    /// Runs until the timeline has lost objects in a way that only a new timeline repairs.
-    pub async fn maintain(&self) {
-        let audit_interval = match self.options.settings.retention {
-            Duration::ZERO => MAX_AUDIT_INTERVAL,
-            retention => MAX_AUDIT_INTERVAL.min(retention / 10),
+    /// Runs until the timeline is full.
+    pub async fn keep_snapshots(&self) {
+        let mut is_due =
+            self.retry(Activity::Snapshot, async || self.find_base().await).await > MAX_TIMELINES;
+        while self.may_delete() || self.objects.get() < MAX_TIMELINE_OBJECTS {
+            is_due |= self.base.get().is_none_or(|(_, base)| self.is_snapshot_due(base));
+            if std::mem::take(&mut is_due) && !self.is_damaged() {
+                let taken =
+                    self.retry(Activity::Snapshot, async || self.take_snapshot().await).await;
+                self.set_base(self.id, taken);
+            }
+            self.context.next_tick(CHECK_INTERVAL).await;
+        }
+    }
+
+    fn set_base(&self, timeline: TimelineId, snapshot: SnapshotEnd) {
+        self.base.set(Some((timeline, snapshot)));
+        if !self.is_damaged() {
+            self.progress.borrow_mut().base = Some(snapshot.point.revision);
+        }
+    }
+
+    /// Adopts the snapshot of an earlier timeline, if the current key restores everything up to the fork from it.
+    /// Returns the number of timelines since that snapshot.
+    async fn find_base(&self) -> Result<usize, ArchiveError> {
+        let parent = self
+            .begin
+            .parent
+            .as_ref()
+            .and_then(|(name, fork)| Some((TimelineId::parse(name)?, *fork)));
+        let Some((id, fork)) = parent.filter(|_| self.progress.borrow().damage.is_none()) else {
+            return Ok(0);
         };
-        let mut corrupt = Vec::new();
-        loop {
-            let uploaded_end = self.next_index.get();
-            let list = async || self.archive.catalog_of(|id| id.cluster == self.id.cluster).await;
-            let catalog = self.retry(Activity::Snapshot, list).await;
-            if catalog.timelines.get(&self.id).is_none_or(|own| own.header.problem.is_some()) {
-                self.note_loss(&format!("{} is missing or corrupt", self.id.path(Name::Begin)));
-                return sleep(PART_RETRY_DELAY).await;
-            }
-            if let Err(error) = self.apply_retention(&catalog, &mut corrupt).await {
-                self.warn(&error);
-            }
-            let mut base = self.find_base(catalog, uploaded_end, &corrupt);
-            let audited = Instant::now();
-            while audited.elapsed() < audit_interval {
-                self.progress.borrow_mut().base = base.map(|base| base.point.revision);
-                if base.is_none_or(|base| self.is_snapshot_due(base)) {
-                    let taken =
-                        self.retry(Activity::Snapshot, async || self.take_snapshot().await).await;
-                    (base, self.progress.borrow_mut().base) =
-                        (Some(taken), Some(taken.point.revision));
-                }
-                self.context.next_tick(CHECK_INTERVAL).await;
-            }
+        let (mut catalog, key_id) =
+            (self.archive.line_up_to(id, fork, 1).await?, self.archive.keys.current_id());
+        let header = Header { parent, key_id, ..Header::default() };
+        catalog.timelines.insert(self.id, Timeline { id: self.id, header, objects: Vec::new() });
+        if let Ok(span) = self.span_up_to(&catalog, fork + 1)
+            && catalog.timelines.values().all(|it| it.header.key_id == key_id)
+        {
+            let snapshot = span.newest_snapshot();
+            let logs = span.logs_after(snapshot);
+            self.log_bytes.update(|bytes| bytes.max(logs.iter().map(|log| log.object.bytes).sum()));
+            self.log_objects.update(|count| count.max(logs.len() as u64));
+            self.set_base(snapshot.timeline, snapshot.end);
         }
-    }
-
-    /// Returns the newest snapshot from which the current key restores everything before `uploaded_end`.
-    fn find_base(
-        &self,
-        catalog: Catalog,
-        uploaded_end: u64,
-        corrupt: &[SnapshotId],
-    ) -> Option<SnapshotEnd> {
-        let line = catalog.line(self.id);
-        let span = line.last_span().and_then(|span| {
-            let snapshot = span.snapshots.last().map_or(0, |it| it.end.id.index);
-            let is_whole = span.last_index.max(snapshot) + 1 >= uploaded_end;
-            is_whole.then_some(span).ok_or_else(|| format!("the end of {}/log is missing", self.id))
-        });
-        if let (Err(problem), Some(_)) = (&span, self.progress.borrow().base) {
-            self.note_loss(problem);
-        }
-        let span = span.ok()?;
-        let snapshot = span.snapshots.last().filter(|it| !corrupt.contains(&it.end.id))?;
-        let later = span.logs.iter().filter(|log| log.range.last > snapshot.end.id.index);
-        self.log_bytes.update(|bytes| bytes.max(later.map(|log| log.object.bytes).sum()));
-        let mut needed = line.timelines.iter().filter(|(it, _)| it.id >= snapshot.timeline);
-        needed
-            .all(|(it, _)| it.header.key_id == self.archive.keys.current_id())
-            .then_some(snapshot.end)
-    }
-
-    pub fn note_loss(&self, problem: &str) {
-        self.context.metrics.backup_gaps.inc();
-        log::warn!(
-            "the backup in {} has lost data: {problem}; check its lifecycle rules",
-            self.archive.location
-        );
+        Ok(catalog.timelines.len())
     }
 
     fn is_snapshot_due(&self, last: SnapshotEnd) -> bool {
-        let state = self.context.reader.snapshot();
+        let (state, live_bytes) =
+            (self.context.reader.snapshot(), self.context.metrics.db_live_bytes.get());
         let age = Duration::from_millis(self.context.log_ms().abs_diff(last.clock_ms));
         u64::from(state.level()) > last.level
             || state.revision() > last.point.revision
                 && age >= self.options.settings.snapshot_interval
-            || self.log_bytes.get() > MIN_LOG_BYTES.max(self.context.metrics.db_live_bytes.get())
+            || self.log_bytes.get() > MIN_LOG_BYTES.max(live_bytes)
+            || self.log_objects.get() > MIN_LOG_OBJECTS.max(live_bytes / BYTES_PER_OBJECT)
     }
 
     async fn take_snapshot(&self) -> Result<SnapshotEnd, ArchiveError> {
         let ((index, state), log_bytes) = (self.pin()?, self.log_bytes.get());
         let id = SnapshotId { index, random: self.context.random.below(1_000_000_000) };
         let clock_ms = self.context.log_ms().max(state.clock_ms());
-        let time_ms = ClockOffset(self.context.log_clock.ahead_ms()).wall_ms(clock_ms);
-        let point = Point { revision: state.revision(), time_ms };
+        let point = Point::new(state.revision(), ClockOffset::of(&state)?.wall_ms(clock_ms));
         let mut end = SnapshotEnd { id, parts: 0, point, clock_ms, level: state.level().into() };
         let export = Export::new(state.uncached());
         drop(state);
@@ -115,6 +104,7 @@ impl Session<'_> {
         }
         self.retry(Activity::Snapshot, async || self.put(Name::End(end), &[]).await).await;
         self.log_bytes.update(|bytes| bytes.saturating_sub(log_bytes));
+        self.log_objects.set(0);
         self.context.metrics.backup_snapshots.inc();
         log::info!(
             "uploaded a snapshot of revision {} to {}",

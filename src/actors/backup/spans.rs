@@ -7,8 +7,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use super::archive::Listed;
 use super::catalog::{Catalog, Snapshot, Timeline};
+use super::location::Listed;
 use super::names::{LogRange, Point, TimelineId};
 
 /// A log object, with the range of its entries that belong to a line.
@@ -40,6 +40,14 @@ pub(super) struct Span {
 impl Span {
     pub fn start(&self) -> Point {
         self.snapshots[0].end.point
+    }
+
+    pub fn newest_snapshot(&self) -> &Snapshot {
+        &self.snapshots[self.snapshots.len() - 1]
+    }
+
+    pub fn logs_after(&self, snapshot: &Snapshot) -> &[LogObject] {
+        &self.logs[self.logs.partition_point(|log| log.range.last <= snapshot.end.id.index)..]
     }
 }
 

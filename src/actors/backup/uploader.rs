@@ -2,7 +2,7 @@
 //!
 //! It has its own thread, and nothing in the node waits for it. Its only influence is a bounded hold on the log.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -15,7 +15,10 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::archive::{Archive, ArchiveError};
-use super::names::{LogRange, Name};
+use super::audit::Damage;
+use super::names::{Name, Point, SnapshotId};
+use super::ownership::Predecessor;
+use super::restorer::Restorer;
 use super::session::Session;
 use super::{BackupOptions, shipping};
 use crate::actors::messages::internal::Close;
@@ -39,6 +42,10 @@ pub(super) struct Shared {
     pub archive: Archive,
     pub options: BackupOptions,
     pub progress: RefCell<Progress>,
+    pub restorer: Restorer,
+    pub predecessor: Cell<Option<Predecessor>>,
+    /// The time at which the retention first listed each snapshot.
+    pub snapshots_seen_at: RefCell<BTreeMap<SnapshotId, Instant>>,
     is_closing: watch::Sender<bool>,
 }
 
@@ -47,7 +54,8 @@ pub(super) struct Shared {
 pub(super) enum Activity {
     Log,
     Snapshot,
-    RivalCheck,
+    Audit,
+    Verification,
 }
 
 /// The progress of one leadership.
@@ -61,14 +69,31 @@ pub(super) struct Progress {
     /// The time of the oldest write that the location lacks.
     pub pending_since: Option<Instant>,
     pub is_shared: bool,
+    /// The last verified revision, and the time at which that verification began.
+    pub verified: Option<Point>,
+    pub damage: Option<Damage>,
     pub errors: BTreeMap<Activity, ArchiveError>,
     warned_at: Option<Instant>,
 }
 
 impl Uploader {
-    pub fn new(context: Arc<Context>, archive: Archive, options: BackupOptions) -> Uploader {
-        let (progress, is_closing) = Default::default();
-        Uploader(Rc::new(Shared { context, archive, options, progress, is_closing }))
+    pub fn new(
+        context: Arc<Context>,
+        archive: Archive,
+        options: BackupOptions,
+        restorer: Restorer,
+    ) -> Uploader {
+        let (progress, predecessor, snapshots_seen_at, is_closing) = Default::default();
+        Uploader(Rc::new(Shared {
+            context,
+            archive,
+            options,
+            progress,
+            restorer,
+            predecessor,
+            snapshots_seen_at,
+            is_closing,
+        }))
     }
 }
 
@@ -142,8 +167,7 @@ impl Shared {
             hold.keep_from(applied_end);
             return Ok(());
         };
-        let after = newest.path(Name::Log(LogRange { first: kept, last: kept, end: None }));
-        for object in self.archive.list(&format!("{newest}/log"), Some(&after)).await? {
+        for object in self.archive.log_from(newest, kept).await? {
             if let Some(Name::Log(range)) = Name::of_path(&object.name) {
                 hold.keep_from(range.last.min(applied_end).max(hold.first_kept()));
                 *seen = range.end.map(|end| (now, end.revision)).max(*seen);
@@ -227,6 +251,7 @@ impl Shared {
         let state = match error {
             Some(ArchiveError::Refused(_)) => BackupState::Refused,
             Some(_) => BackupState::Behind,
+            None if progress.damage.is_some() => BackupState::Behind,
             None if lag > self.options.settings.interval + MAX_LAG => BackupState::Behind,
             None if progress.is_shared => BackupState::Shared,
             None if progress.base.is_none() => BackupState::Starting,
@@ -236,7 +261,11 @@ impl Shared {
             state,
             revision: progress.base.map_or(0, |_| newest),
             lag_ms: lag.as_millis() as u64,
-            error: error.map(ToString::to_string),
+            error: error
+                .map(ToString::to_string)
+                .or(progress.damage.as_ref().map(|it| it.problem.clone())),
+            verified_revision: progress.verified.map(|it| it.revision),
+            verified_at_ms: progress.verified.map(|it| it.time.ms),
         });
     }
 }

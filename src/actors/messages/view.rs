@@ -65,6 +65,17 @@ pub trait View: Send + Sync {
     /// compacted change too, until it is physically removed.
     fn before(&self, change: ChangeId) -> Result<Arc<dyn View>, NotKept>;
 
+    /// Returns the first and the last revision at which `range` may be as it was at a wall-clock time. The first is `None` if
+    /// it may precede the history.
+    #[doc(hidden)]
+    fn revisions_at(
+        &self,
+        _unix_ms: u64,
+        _range: &KeyRange,
+    ) -> Result<(Option<Revision>, Revision), RequestError> {
+        Ok((None, self.revision()))
+    }
+
     /// Returns the oldest revision that [`View::at`] accepts.
     fn oldest_revision(&self) -> Revision;
 

@@ -29,8 +29,10 @@ impl Startup {
         let restorer =
             Restorer::new(context.clone(), archive.clone(), self.env.disk.clone(), raft.clone());
         let (threads, arbiters) = (&self.options.threads, &mut self.arbiters);
-        let uploader =
-            start_actor(threads, arbiters, c"backup", |_| Uploader::new(context, archive, options));
+        let own = restorer.clone();
+        let uploader = start_actor(threads, arbiters, c"backup", |_| {
+            Uploader::new(context, archive, options, own)
+        });
         Some((uploader, start_actor(threads, arbiters, c"restore", |_| restorer)))
     }
 }

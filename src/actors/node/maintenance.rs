@@ -14,8 +14,20 @@ impl Node {
     pub fn start_health_checks(&self) {
         let gateway = self.gateway();
         self.spawner.spawn(async move {
+            let mut lacked_backup = false;
             while gateway.status.connected() {
-                gateway.health().await;
+                // No other part of a node notices this problem, so none logs it.
+                let problem = gateway
+                    .health()
+                    .await
+                    .problems
+                    .into_iter()
+                    .find(|it| it.code == "backup_not_running");
+                if !std::mem::replace(&mut lacked_backup, problem.is_some())
+                    && let Some(problem) = problem
+                {
+                    log::warn!("{}. {}", problem.detail, problem.remedy);
+                }
                 tokio::time::sleep(HEALTH_INTERVAL).await;
             }
         });

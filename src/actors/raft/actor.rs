@@ -202,7 +202,9 @@ impl Shared {
         self.spawner.spawn(replay::clear_backlog(self.context.clone(), raft.clone()));
         self.spawner.spawn(check_in::run(self.context.clone(), raft.clone()));
         self.spawner.spawn(monitor::run(self.context.clone(), raft.clone()));
-        if !self.context.is_eventual() {
+        if self.context.is_eventual() {
+            self.spawner.spawn(clock_sync::record_steps(self.context.clone(), raft.clone()));
+        } else {
             self.spawner.spawn(clock_sync::run(self.context.clone(), raft.clone()));
         }
         self.spawner.spawn(expiry::run(self.context.clone(), raft.clone()));

@@ -47,6 +47,14 @@ impl View for HidingView {
         self.view.before(change)
     }
 
+    fn revisions_at(
+        &self,
+        unix_ms: u64,
+        range: &KeyRange,
+    ) -> Result<(Option<Revision>, Revision), RequestError> {
+        self.view.revisions_at(unix_ms, range)
+    }
+
     fn oldest_revision(&self) -> Revision {
         self.view.oldest_revision()
     }

@@ -87,6 +87,14 @@ impl View for PinnedView {
         view_before(&self.0, change)
     }
 
+    fn revisions_at(
+        &self,
+        unix_ms: u64,
+        range: &KeyRange,
+    ) -> Result<(Option<Revision>, Revision), RequestError> {
+        self.0.revisions_at(unix_ms, range).map_err(storage_error)
+    }
+
     fn oldest_revision(&self) -> Revision {
         self.0.oldest_revision()
     }

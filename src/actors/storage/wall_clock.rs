@@ -102,6 +102,14 @@ impl View for WallClockView {
         self.view.before(change).map(|view| self.offset.view(view))
     }
 
+    fn revisions_at(
+        &self,
+        unix_ms: u64,
+        range: &KeyRange,
+    ) -> Result<(Option<Revision>, Revision), RequestError> {
+        self.view.revisions_at(unix_ms, range)
+    }
+
     fn oldest_revision(&self) -> Revision {
         self.view.oldest_revision()
     }

@@ -185,7 +185,7 @@ pub fn run_restore(args: &RestoreArgs) -> ExitCode {
         let node = new_node(&args.node_id)?;
         match restore(&disk, StoreOptions::default(), &node, input.into_plain()) {
             Ok(outcome) => {
-                out.write_all(describe_restore(args, &node, &outcome).as_bytes())?;
+                out.write_all(describe_restore(args, &node, &outcome, None).as_bytes())?;
                 Ok(Verdict::Intact)
             }
             Err(RestoreError::Backup(error)) if is_bad_contents(&error) => {
@@ -343,7 +343,12 @@ pub fn shell_quote(path: &Path) -> String {
     shlex::try_quote(&path).map(Cow::into_owned).unwrap_or(path)
 }
 
-pub fn describe_restore(args: &RestoreArgs, node: &NewNode, outcome: &Restored) -> String {
+pub fn describe_restore(
+    args: &RestoreArgs,
+    node: &NewNode,
+    outcome: &Restored,
+    location: Option<&str>,
+) -> String {
     let (directory, header) = (args.data_dir.display(), &outcome.about);
     format!(
         "restored  revision {} of cluster {}, taken {}\n          into {directory}, as {} of {}\n\
@@ -354,7 +359,7 @@ pub fn describe_restore(args: &RestoreArgs, node: &NewNode, outcome: &Restored) 
         node.name,
         describe_cluster(node, outcome),
         next_revision_line(outcome),
-        start_instructions(node, &args.data_dir, &args.keys, outcome),
+        start_instructions(node, &args.data_dir, &args.keys, outcome, location),
     )
 }
 
@@ -366,17 +371,32 @@ pub fn describe_cluster(node: &NewNode, outcome: &Restored) -> String {
     }
 }
 
-/// Returns instructions for starting the node in a newly restored directory.
+/// Returns instructions for starting the node in a newly restored directory, so that it continues `location`.
 pub fn start_instructions(
     NewNode { name, .. }: &NewNode,
     directory: &Path,
     keys: &KeySource,
     outcome: &Restored,
+    location: Option<&str>,
 ) -> String {
     let key_flag = keys.flag();
+    // Returns a line of advice, and the setting between two texts.
+    let backup = |folder: &str, before: &str, after: &str| match location
+        .and_then(|it| location::setting_for(it, folder))
+    {
+        Some(setting) => (
+            "          the command below continues the backup; in a rehearsal, name another location\n",
+            format!("{before}{}{after}", shell_quote(setting.as_ref())),
+        ),
+        None => (
+            "          add the node's former settings, such as backup_to, to the command below\n",
+            String::new(),
+        ),
+    };
     if !outcome.is_eventual {
+        let (advice, backup_flag) = backup("", " --backup-to ", "");
         return format!(
-            "start it with: conure-db --node-id {name} --data-dir {}{key_flag}",
+            "{advice}start it with: conure-db --node-id {name} --data-dir {}{key_flag}{backup_flag}",
             shell_quote(directory)
         );
     }
@@ -385,8 +405,9 @@ pub fn start_instructions(
     let data_dir = directory.parent().unwrap_or(&directory);
     let expected = data_dir.join(name);
     if directory != expected && directory.ends_with(crate::serve::EVENTUAL_DIR) {
+        let (advice, backup_flag) = backup(&format!("/eventual/{name}"), " --backup-to ", "");
         return format!(
-            "start it with: conure-db --node-id {name} --data-dir {} --eventual{key_flag}",
+            "{advice}start it with: conure-db --node-id {name} --data-dir {} --eventual{key_flag}{backup_flag}",
             shell_quote(data_dir)
         );
     }
@@ -394,8 +415,10 @@ pub fn start_instructions(
         true => String::new(),
         false => format!("rename it to {}, and ", shell_quote(&expected)),
     };
+    let (advice, variable) = backup(&format!("/{name}"), "CONURE_BACKUP_TO=", " ");
+    let key_variable = keys.variable();
     format!(
-        "{rename_step}start it with `conure-db kvs FILE`, where FILE sets node_id: {name:?} and data_dir: {data_dir:?}"
+        "{advice}{rename_step}start it with `{variable}{key_variable}conure-db kvs FILE`, where FILE sets node_id: {name:?} and data_dir: {data_dir:?}"
     )
 }
 

@@ -86,6 +86,17 @@ impl KeySource {
         keys.map_err(|problem| KeyError::Invalid(format!("{source}: {problem}")))
     }
 
+    /// Returns the shell assignment that gives a node the same keys, before a space, or an empty string.
+    pub fn variable(&self) -> String {
+        match (&self.encryption_key_file, &self.encryption_key_command) {
+            (Some(path), _) => format!("CONURE_ENCRYPTION_KEY_FILE={} ", shell_quote(path)),
+            (_, Some(command)) => {
+                format!("CONURE_ENCRYPTION_KEY_COMMAND={} ", shell_quote(command.as_ref()))
+            }
+            (None, None) => String::new(),
+        }
+    }
+
     /// Returns the flag that gives a node the same keys, after a space, or an empty string.
     pub fn flag(&self) -> String {
         match (&self.encryption_key_file, &self.encryption_key_command) {

@@ -155,10 +155,11 @@ pub async fn restore(
     out: &mut dyn Write,
 ) -> Result<Verdict, Failure> {
     let archive = open(text, keys)?;
-    let catalog = archive.nonempty_catalog().await?;
+    let target = args.revision.map(Target::Revision).or(args.at).unwrap_or(Target::Newest);
+    let catalog = archive.catalog_for(target, args.timeline.as_deref()).await?;
+    let catalog = if catalog.is_empty() { archive.nonempty_catalog().await? } else { catalog };
     let (disk, node) = (open_target(&args.data_dir, &archive.keys)?, new_node(&args.node_id)?);
     let directory = NewDirectory::create(&disk, &node).map_err(Failure::cannot_open)?;
-    let target = args.revision.map(Target::Revision).or(args.at).unwrap_or(Target::Newest);
     let rebuilt = async {
         let (plan, bar) =
             (catalog.plan(target, args.timeline.as_deref())?, Progress::new("restore", Some(0)));
@@ -179,6 +180,18 @@ pub async fn restore(
     );
     warnings.iter().for_each(|warning| eprintln!("conure-db: warning: {warning}"));
     let restored = directory.fill(replay, cluster_id).map_err(Failure::cannot_open)?;
-    out.write_all(describe_restore(args, &node, &restored).as_bytes())?;
+    out.write_all(describe_restore(args, &node, &restored, Some(text)).as_bytes())?;
     Ok(Verdict::Intact)
+}
+
+/// Returns the `backup_to` with which a node writes to the location `text`, if it adds `folder` to that setting.
+pub fn setting_for(text: &str, folder: &str) -> Option<String> {
+    let (path, query) =
+        text.split_at(text.find('?').filter(|_| text.contains("://")).unwrap_or(text.len()));
+    let path = if text.contains("://") {
+        path.to_owned()
+    } else {
+        std::path::absolute(path).ok()?.display().to_string()
+    };
+    Some(format!("{}{query}", path.trim_end_matches('/').strip_suffix(folder)?))
 }

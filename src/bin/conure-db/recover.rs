@@ -110,6 +110,6 @@ fn describe_recovery(args: &Args, node: &NewNode, outcome: &Restored) -> String 
         node.name,
         describe_cluster(node, outcome),
         next_revision_line(outcome),
-        start_instructions(node, &args.into, &args.keys, outcome),
+        start_instructions(node, &args.into, &args.keys, outcome, None),
     )
 }

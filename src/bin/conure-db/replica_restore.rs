@@ -1,12 +1,13 @@
-//! `backup.restore_if_empty` for a KVS node. It restores before the node starts, and only if no seed answers: a running
-//! member has newer data than any backup.
+//! `backup.restore_if_empty` for a KVS node. It restores before the node starts, even if a seed is ready: the backup may
+//! hold writes that no member has. If the restore fails, a ready seed suffices.
 
 use std::error::Error;
 use std::time::Duration;
 
 use conuredb::actors::backup::Archive;
 use conuredb::actors::messages::archive::Target;
-use conuredb::actors::node::{Seeds, StoreOptions};
+use conuredb::actors::node::StoreOptions;
+use conuredb::os::seeds::HttpSeeds;
 use conuredb::storage::backup::restore::NewDirectory;
 use conuredb::storage::identity::{Identity, Standing};
 use futures_util::future::join_all;
@@ -21,7 +22,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 pub async fn restore_if_empty(
     name: &str,
     setup: &NodeSetup,
-    seeds: &dyn Seeds,
+    seeds: &HttpSeeds,
 ) -> Result<(), Box<dyn Error>> {
     let backup = setup.protection.backup.as_ref().filter(|it| it.settings.restore_if_empty);
     let Some((backup, eventual)) = backup.zip(setup.eventual.as_ref()) else { return Ok(()) };
@@ -32,12 +33,15 @@ pub async fn restore_if_empty(
         Archive { location: backup.location.clone(), keys: setup.protection.keys.clone() };
     let (report, reason) = watch::channel(format!("restoring {}", archive.location));
     let attempts = async {
-        while join_all(eventual.replica.seeds.iter().map(|seed| seeds.cluster(seed)))
-            .await
-            .iter()
-            .all(Result::is_err)
-        {
-            let Err(error) = restore(name, setup, &archive).await else { return };
+        while let Err(error) = restore(name, setup, &archive).await {
+            if join_all(eventual.replica.seeds.iter().map(|seed| seeds.is_ready(seed)))
+                .await
+                .contains(&true)
+            {
+                return log::warn!(
+                    "this node is empty and joins its seed without its backup: {error}"
+                );
+            }
             let reason = format!("cannot restore its backup: {error}");
             if report.send_replace(reason.clone()) != reason {
                 log::warn!("this node is empty and {reason}");
@@ -49,7 +53,7 @@ pub async fn restore_if_empty(
 }
 
 async fn restore(name: &str, setup: &NodeSetup, archive: &Archive) -> Result<(), Box<dyn Error>> {
-    let catalog = archive.catalog().await?;
+    let catalog = archive.catalog_for(Target::Newest, None).await?;
     if catalog.is_empty() {
         return Ok(());
     }

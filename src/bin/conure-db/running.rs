@@ -81,24 +81,21 @@ impl RunningNode {
         let metrics = Arc::new(Metrics::new(env!("CARGO_PKG_VERSION")));
         metrics.sample_by(process::sampler(disk.clone()));
         let consensus = Arbiter::new();
+        let seeds = Arc::new(HttpSeeds {
+            tls: setup.tls.clone(),
+            secret: config.cluster_secret.as_ref().map_or_else(Vec::new, |it| it.expose().to_vec()),
+        });
         let env = Environment {
             disk,
             network: setup.network.clone(),
             clock: Arc::new(OsClock),
             random: Arc::new(OsRandom),
-            seeds: Arc::new(HttpSeeds {
-                tls: setup.tls.clone(),
-                secret: config
-                    .cluster_secret
-                    .as_ref()
-                    .map_or_else(Vec::new, |it| it.expose().to_vec()),
-            }),
+            seeds: seeds.clone(),
             runtime: runtime_of(&consensus).await?,
             metrics: metrics.clone(),
             on_fatal: setup.on_fatal.clone(),
         };
-        let restored =
-            replica_restore::restore_if_empty(&config.node_id, &setup, &*env.seeds).await;
+        let restored = replica_restore::restore_if_empty(&config.node_id, &setup, &seeds).await;
         restored.map_err(|error| to_message(&error))?;
         let options = node_options(config, consensus.handle());
         let mut options =

@@ -211,6 +211,18 @@ pub static SETTINGS: &[Setting] = &[
         "a duration of at least 1s, such as 24h"
     ),
     setting!(
+        "backup.verify_interval",
+        backup.verify_interval,
+        |raw| value::duration(raw, SECOND..=CENTURY),
+        "a duration of at least 1s, such as 6h"
+    ),
+    setting!(
+        "backup.verify_bytes_per_second",
+        backup.verify_bytes_per_second,
+        |raw| value::size(raw, MIB / 16..=GIB),
+        "a size from 64KiB to 1GiB, such as 8MiB"
+    ),
+    setting!(
         "backup.max_log_bytes",
         backup.max_log_bytes,
         |raw| value::size(raw, MIB..=1024 * GIB),

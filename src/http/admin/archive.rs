@@ -52,7 +52,7 @@ pub async fn keys(params: Params, request: &HttpRequest, state: &State) -> Handl
     };
     let current = read_unrestricted(read, state.admission.backup()?, state).await;
     let (current, permit) = current.map_err(|error| Problem::from_node(error, request))?;
-    let source = find_source(&params, &current, state).await?;
+    let source = find_source(&params, &range, &current, state).await?;
     let (lines, mut receiver) = mpsc::channel(1);
     let revoked = access_control::backup_revocation(state);
     let reads = state.reads.clone();
@@ -76,6 +76,7 @@ pub async fn keys(params: Params, request: &HttpRequest, state: &State) -> Handl
 
 async fn find_source(
     params: &Params,
+    range: &KeyRange,
     current: &ReadView,
     state: &State,
 ) -> Result<Source, Problem> {
@@ -97,18 +98,52 @@ async fn find_source(
         }
         _ => return Err(Problem::parameter("revision, at", "give exactly one of them")),
     };
+    let oldest = current.view.oldest_revision();
+    let mut choices = None;
+    if let Target::Time(ms) = target {
+        let input = (ms, range.clone());
+        let bounds = state
+            .reads
+            .run(&current.view, &input, |view, (ms, range)| view.revisions_at(*ms, range));
+        let (first, last) = bounds.await.map_err(Problem::without_request)?;
+        if first == Some(last)
+            && let Ok(view) = current.view.at(last)
+        {
+            return Ok(Source::History(view));
+        }
+        choices = (last >= oldest).then(|| {
+            format!(
+                "give a revision from {} to {last}, which the history has",
+                first.unwrap_or(oldest)
+            )
+        });
+    }
     let Some(restorer) = &state.backups.restore else {
-        let oldest = current.view.oldest_revision();
-        let detail = format!(
-            "{target} needs a continuous backup, but backup_to is not set; give a revision from {oldest} on"
-        );
+        let detail = match choices {
+            Some(choices) => format!(
+                "the history's times are too coarse for {target}, and backup_to is not set; {choices}"
+            ),
+            None => format!(
+                "{target} needs a continuous backup, but backup_to is not set; give a revision from {oldest} on"
+            ),
+        };
         return Err(Problem::new(Code::Refused, detail));
     };
     let started = restorer.send(RestorePast { target, current: current.view.revision() }).await;
-    started
-        .unwrap_or_else(|_| Err(RequestError::closing()))
-        .map(Source::Backup)
-        .map_err(Problem::without_request)
+    started.unwrap_or_else(|_| Err(RequestError::closing())).map(Source::Backup).map_err(
+        |mut error| {
+            if let (
+                RequestError::NotReady { reason: text }
+                | RequestError::Refused { detail: text }
+                | RequestError::Storage { detail: text },
+                Some(choices),
+            ) = (&mut error, choices)
+            {
+                *text = format!("{text}; or {choices}");
+            }
+            Problem::without_request(error)
+        },
+    )
 }
 
 /// Sends progress and then the keys, and returns the line that ends the response.

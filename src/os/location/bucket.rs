@@ -6,15 +6,22 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
+use object_store::client::{HttpClient, HttpConnector, ReqwestConnector};
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
+use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
-use object_store::{ClientConfigKey, Error, ObjectStore, ObjectStoreExt, Result, RetryConfig};
+use object_store::{
+    Certificate, ClientConfigKey, ClientOptions, Error, ObjectStore, ObjectStoreExt, Result,
+    RetryConfig,
+};
 use url::Url;
 
-use crate::actors::backup::{Listed, Location, Pending};
+use super::with_text_error;
+use crate::actors::backup::{Listed, Listing, Location, LocationError, Page, Pending, Request};
+use crate::os::tls::read_certificates;
 use crate::storage::encryption::object;
 
 /// Callers set shorter timeouts, by the size of the object.
@@ -23,7 +30,58 @@ const MAX_ERROR_CHARS: usize = 600;
 
 pub struct Bucket {
     store: Arc<dyn ObjectStore>,
+    /// The same store without its prefix.
+    pages: Arc<dyn PaginatedListStore>,
+    /// Empty, or ends with a slash.
+    prefix: String,
     name: String,
+}
+
+/// Certificates that are trusted in addition to the system's.
+#[derive(Debug)]
+struct CaBundle(Vec<Certificate>);
+
+impl CaBundle {
+    fn from_env() -> Result<CaBundle> {
+        let path = std::env::var_os("AWS_CA_BUNDLE").filter(|path| !path.is_empty());
+        let certificates = path.map_or(Ok(Vec::new()), |path| read_certificates(path.as_ref()));
+        let certificates = certificates.map_err(|why| Error::Generic {
+            store: "S3",
+            source: format!("AWS_CA_BUNDLE: {why}").into(),
+        })?;
+        certificates
+            .iter()
+            .map(|der| Certificate::from_der(der))
+            .collect::<Result<_>>()
+            .map(CaBundle)
+    }
+}
+
+impl HttpConnector for CaBundle {
+    fn connect(&self, options: &ClientOptions) -> Result<HttpClient> {
+        ReqwestConnector::default().connect(
+            &self.0.iter().cloned().fold(options.clone(), ClientOptions::with_root_certificate),
+        )
+    }
+}
+
+trait Store: ObjectStore + PaginatedListStore {}
+
+impl<T: ObjectStore + PaginatedListStore> Store for T {}
+
+/// Classifies an error by its HTTP status, which the library exposes only as text.
+fn classify(error: Error) -> LocationError {
+    let (full, text) = (error.to_string(), describe(&error));
+    match full.split_once("status code: ").and_then(|(_, rest)| rest.get(..3)?.parse::<u16>().ok())
+    {
+        None => LocationError::Unreachable(text),
+        Some(408 | 429 | 500..) => LocationError::Transient(text),
+        // S3 reports these with status 400.
+        Some(_) if full.contains("Throttl") || full.contains("RequestTimeout") => {
+            LocationError::Transient(text)
+        }
+        Some(_) => LocationError::Permanent(text),
+    }
 }
 
 /// Formats an error with its root cause, on one line.
@@ -50,10 +108,19 @@ impl Bucket {
         let (bucket, timeout) = (url.host_str().unwrap_or_default(), ClientConfigKey::Timeout);
         // The default retries for three minutes, which would hide an outage.
         let retry = RetryConfig { max_retries: 1, ..RetryConfig::default() };
-        let store: Box<dyn ObjectStore> = match url.scheme() {
+        let store: Arc<dyn Store> = match url.scheme() {
             "s3" => {
-                let mut builder =
-                    AmazonS3Builder::from_env().with_bucket_name(bucket).with_retry(retry);
+                let mut builder = AmazonS3Builder::from_env()
+                    .with_bucket_name(bucket)
+                    .with_retry(retry)
+                    .with_http_connector(CaBundle::from_env()?);
+                // Object Lock requires a checksum. The signature needs this one anyway.
+                if builder.get_config_value(&AmazonS3ConfigKey::Checksum).is_none()
+                    && !std::env::var("AWS_REQUEST_CHECKSUM_CALCULATION")
+                        .is_ok_and(|it| it.eq_ignore_ascii_case("when_required"))
+                {
+                    builder = builder.with_checksum_algorithm(Checksum::SHA256);
+                }
                 if let Some(endpoint) = option("endpoint") {
                     builder = builder
                         .with_allow_http(true)
@@ -62,13 +129,13 @@ impl Bucket {
                 if let Some(region) = option("region") {
                     builder = builder.with_region(region);
                 }
-                Box::new(builder.with_config(AmazonS3ConfigKey::Client(timeout), TIMEOUT).build()?)
+                Arc::new(builder.with_config(AmazonS3ConfigKey::Client(timeout), TIMEOUT).build()?)
             }
             "gs" => {
                 let builder = GoogleCloudStorageBuilder::from_env()
                     .with_bucket_name(bucket)
                     .with_retry(retry);
-                Box::new(builder.with_config(GoogleConfigKey::Client(timeout), TIMEOUT).build()?)
+                Arc::new(builder.with_config(GoogleConfigKey::Client(timeout), TIMEOUT).build()?)
             }
             _ => {
                 let mut builder =
@@ -76,14 +143,19 @@ impl Bucket {
                 if let Some(endpoint) = option("endpoint") {
                     builder = builder.with_allow_http(true).with_endpoint(endpoint);
                 }
-                Box::new(builder.with_config(AzureConfigKey::Client(timeout), TIMEOUT).build()?)
+                Arc::new(builder.with_config(AzureConfigKey::Client(timeout), TIMEOUT).build()?)
             }
         };
         let prefix = Path::from_iter(
             Path::from_url_path(url.path())?.parts().chain(Path::from(folder).parts()),
         );
         let name = format!("{}://{bucket}/{prefix}", url.scheme());
-        Ok(Bucket { store: Arc::new(PrefixStore::new(store, prefix)), name })
+        Ok(Bucket {
+            pages: store.clone(),
+            prefix: prefix.parts().map(|part| format!("{}/", part.as_ref())).collect(),
+            store: Arc::new(PrefixStore::new(store as Arc<dyn ObjectStore>, prefix)),
+            name,
+        })
     }
 }
 
@@ -96,7 +168,7 @@ impl fmt::Display for Bucket {
 fn spawn<T: Send + 'static>(
     request: impl Future<Output = Result<T>> + Send + 'static,
 ) -> Pending<T> {
-    super::spawn(request.map_err(|error| describe(&error)))
+    with_text_error(super::spawn(request.map_err(classify)))
 }
 
 impl Location for Bucket {
@@ -106,15 +178,54 @@ impl Location for Bucket {
     }
 
     fn get(&self, name: &str) -> Pending<Option<Bytes>> {
+        with_text_error(self.read(name))
+    }
+
+    fn read(&self, name: &str) -> Request<Option<Bytes>> {
         let (store, path) = (self.store.clone(), Path::from(name));
-        super::join(spawn(async move {
+        let request = async move {
             match store.get(&path).await {
                 Err(Error::NotFound { .. }) => Ok(None),
                 // No writer makes such an object, and an empty one is reported as corrupt too.
                 Ok(found) if found.meta.size > object::MAX_BYTES as u64 => Ok(Some(Vec::new())),
                 found => found?.into_stream().try_collect().await.map(Some),
             }
-        }))
+        };
+        super::join(super::spawn(request.map_err(classify)))
+    }
+
+    fn page(&self, listing: &Listing) -> Request<Page> {
+        let (pages, prefix) = (self.pages.clone(), self.prefix.clone());
+        let folder = if listing.folder.is_empty() {
+            prefix.clone()
+        } else {
+            format!("{prefix}{}/", listing.folder)
+        };
+        let options = PaginatedListOptions {
+            offset: listing.after.as_ref().map(|after| format!("{prefix}{after}")),
+            delimiter: listing.only_folders.then_some("/".into()),
+            page_token: listing.token.clone(),
+            ..PaginatedListOptions::default()
+        };
+        super::spawn(async move {
+            let page = pages
+                .list_paginated(Some(&*folder).filter(|it| !it.is_empty()), options)
+                .await
+                .map_err(classify)?;
+            let objects = page.result.objects.iter().filter_map(|it| {
+                Some(Listed {
+                    name: it.location.as_ref().strip_prefix(&prefix)?.into(),
+                    bytes: it.size,
+                })
+            });
+            let folders =
+                page.result.common_prefixes.iter().filter_map(|it| it.filename().map(String::from));
+            Ok(Page {
+                objects: objects.collect(),
+                folders: folders.collect(),
+                next_token: page.page_token,
+            })
+        })
     }
 
     fn folders(&self) -> Pending<Vec<String>> {

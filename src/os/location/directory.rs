@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use tokio::sync::Semaphore;
 
-use crate::actors::backup::{Listed, Location, Pending};
+use super::with_text_error;
+use crate::actors::backup::{Listed, Listing, Location, LocationError, Page, Pending, Request};
 use crate::storage::encryption::object;
 
 const CHUNK_BYTES: usize = 32 * 1024;
@@ -32,7 +33,7 @@ impl Directory {
     fn call<T: Send + 'static>(
         &self,
         call: impl FnOnce(&Directory) -> io::Result<T> + Send + 'static,
-    ) -> Pending<T> {
+    ) -> Request<T> {
         let this = self.clone();
         super::spawn(async move {
             let permit = CALLS.acquire().await;
@@ -40,10 +41,15 @@ impl Directory {
                 let _permit = permit;
                 call(&this)
             });
-            result
-                .await
-                .unwrap_or_else(|error| Err(error.into()))
-                .map_err(|error| error.to_string())
+            result.await.unwrap_or_else(|error| Err(error.into())).map_err(|error| {
+                match error.kind() {
+                    io::ErrorKind::NotFound
+                    | io::ErrorKind::PermissionDenied
+                    | io::ErrorKind::NotADirectory
+                    | io::ErrorKind::IsADirectory => LocationError::Permanent(error.to_string()),
+                    _ => LocationError::Transient(error.to_string()),
+                }
+            })
         })
     }
 
@@ -70,12 +76,20 @@ impl Directory {
         self.if_present(fs::read_dir(self.base.join(folder)))?.into_iter().flatten().collect()
     }
 
-    fn walk(&self, folder: &str) -> io::Result<Vec<Listed>> {
+    fn folders_in(&self, folder: &str) -> io::Result<Vec<String>> {
+        let folders = self.entries(folder)?.into_iter().filter(|entry| entry.path().is_dir());
+        Ok(folders.filter_map(|entry| entry.file_name().into_string().ok()).collect())
+    }
+
+    fn walk(&self, folder: &str, after: &str) -> io::Result<Vec<Listed>> {
         let mut objects = Vec::new();
         for entry in self.entries(folder)? {
             let name = format!("{folder}/{}", entry.file_name().display());
+            if *name < *after && !after.starts_with(&name) {
+                continue;
+            }
             match self.if_present(entry.metadata())? {
-                Some(metadata) if metadata.is_dir() => objects.extend(self.walk(&name)?),
+                Some(metadata) if metadata.is_dir() => objects.extend(self.walk(&name, after)?),
                 // A file that was just merged stays listed, since its replacement may not be. Its reader lists again.
                 metadata => objects.push(Listed { name, bytes: metadata.map_or(0, |it| it.len()) }),
             }
@@ -93,7 +107,13 @@ impl fmt::Display for Directory {
 impl Location for Directory {
     fn put(&self, name: &str, bytes: Bytes) -> Pending<()> {
         let path = self.base.join(name);
-        self.call(move |this| {
+        // Only `begin` creates a timeline. The rest of one must not appear in a volume that was mounted meanwhile.
+        let timeline = name
+            .split_once("/log/")
+            .or(name.split_once("/snapshot/"))
+            .map(|(it, _)| self.base.join(it));
+        with_text_error(self.call(move |this| {
+            timeline.map(fs::metadata).transpose()?;
             let folder = path.parent().unwrap_or(&this.root);
             this.create_folder(folder)?;
             let mut file = tempfile::NamedTempFile::new_in(folder)?;
@@ -101,10 +121,14 @@ impl Location for Directory {
             file.as_file().sync_data()?;
             file.persist(&path)?;
             File::open(folder)?.sync_all()
-        })
+        }))
     }
 
     fn get(&self, name: &str) -> Pending<Option<Bytes>> {
+        with_text_error(self.read(name))
+    }
+
+    fn read(&self, name: &str) -> Request<Option<Bytes>> {
         let path = self.base.join(name);
         super::join(self.call(move |this| {
             let Some(mut file) = this.if_present(File::open(path))? else { return Ok(None) };
@@ -118,20 +142,28 @@ impl Location for Directory {
     }
 
     fn folders(&self) -> Pending<Vec<String>> {
-        self.call(|this| {
-            let folders = this.entries("")?.into_iter().filter(|entry| entry.path().is_dir());
-            Ok(folders.filter_map(|entry| entry.file_name().into_string().ok()).collect())
-        })
+        with_text_error(self.call(|this| this.folders_in("")))
     }
 
     fn list(&self, folder: &str, _: Option<&str>) -> Pending<Vec<Listed>> {
         let folder = folder.to_owned();
-        self.call(move |this| this.walk(&folder))
+        with_text_error(self.call(move |this| this.walk(&folder, "")))
+    }
+
+    fn page(&self, listing: &Listing) -> Request<Page> {
+        let Listing { folder, only_folders, after, .. } = listing.clone();
+        self.call(move |this| {
+            Ok(if only_folders {
+                Page { folders: this.folders_in(&folder)?, ..Page::default() }
+            } else {
+                Page { objects: this.walk(&folder, &after.unwrap_or_default())?, ..Page::default() }
+            })
+        })
     }
 
     fn delete(&self, names: &[String]) -> Pending<()> {
         let paths = Vec::from_iter(names.iter().map(|name| self.base.join(name)));
-        self.call(move |this| {
+        with_text_error(self.call(move |this| {
             for path in paths {
                 this.if_present(fs::remove_file(&path))?;
                 // This stops at the first folder that is not empty.
@@ -142,6 +174,6 @@ impl Location for Directory {
                     .try_for_each(fs::remove_dir);
             }
             Ok(())
-        })
+        }))
     }
 }

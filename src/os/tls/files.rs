@@ -265,6 +265,14 @@ pub(super) fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, St
     }
 }
 
+/// Reads the certificates of a PEM file.
+pub(crate) fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+    let bytes =
+        std::fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+    let pem = decode_text(&bytes, path).map_err(|error| error.to_string())?;
+    certificates(&pem).map_err(|why| format!("{} {why}", path.display()))
+}
+
 fn private_key(pem: &str) -> Result<PrivateKeyDer<'static>, String> {
     // OpenSSL marks both formats of encrypted keys with this word.
     if pem.contains("ENCRYPTED") {

@@ -213,6 +213,7 @@ pub fn undo(args: &mut CommandArgs) -> ParseResult {
         prefix,
         moment,
         is_exact: args.flag("--exact"),
+        is_confirmed: args.flag("--yes"),
         is_dry_run: args.flag("--dry-run"),
     }))
 }

@@ -26,6 +26,7 @@ pub const UNDO: Spec = Spec {
         option("--at", "TIME", "as they were at 2026-12-24T09:30:00Z, or '5m ago'"),
         flag("--exact", "also reset changed keys and delete newer ones"),
         flag("--dry-run", "count the keys, and write nothing"),
+        flag("--yes", "skip the confirmation of --exact with an empty prefix"),
     ],
     arguments: 0..=0,
     examples: &["undo --prefix app/ --at '5m ago'", "undo --prefix app/ --revision 41 --exact"],

@@ -112,13 +112,16 @@ impl Import {
         membership: &[u8],
         now_ms: u64,
     ) -> Result<Revision, StorageError> {
-        KvSnapshot::new(self.staging.store.snapshot()).check()?;
+        let state = KvSnapshot::new(self.staging.store.snapshot());
+        state.check()?;
+        let taken_at_ms = state.clock_ms().saturating_sub_signed(state.clock_ahead_ms()?);
+        drop(state);
         let mut txn = self.staging.store.begin();
         let mut metadata = KvMetadata::decode(txn.metadata());
         // The index is above all indexes in the state, and the term is below all future terms.
         let id = LogId { term: 0, index: metadata.applied.map_or(0, |last| last.index + 1) };
         metadata.applied = Some(id);
-        metadata.revision = first_revision(metadata.revision, now_ms);
+        metadata.revision = first_revision(&mut txn, metadata.revision, taken_at_ms, now_ms)?;
         metadata.trim_to(metadata.revision);
         metadata.change_bytes = 0;
         txn.put(kv::SYSTEM, kv::MEMBERSHIP, &[&encode_log_id(id)[..], membership].concat())?;

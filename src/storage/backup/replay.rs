@@ -1,5 +1,6 @@
 //! Applies log entries to an imported snapshot, up to a revision or a time.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use super::Import;
@@ -9,6 +10,7 @@ use super::staging::{CHECKPOINT_BYTES, StagingStore, TempFile};
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::disk::Disk;
 use crate::storage::error::StorageError;
+use crate::storage::kv::clock_steps::MIN_STEP_MS;
 use crate::storage::kv::layout::KvMetadata;
 use crate::storage::kv::{Entry, Kv, KvSnapshot, Payload};
 use crate::storage::store::StoreOptions;
@@ -22,7 +24,10 @@ pub struct Replay {
     kv: Kv,
     file: TempFile,
     last_time_ms: u64,
+    /// The log entries whose times are compared with `last_time_ms`.
+    era: Range<u64>,
     has_passed_time: bool,
+    was_time_skipped: bool,
 }
 
 impl Replay {
@@ -42,7 +47,14 @@ impl Replay {
             txn.commit()?;
         }
         let kv = Kv::from_store(file.disk.clone(), store, options, false)?;
-        Ok(Replay { kv, file, last_time_ms: u64::MAX, has_passed_time: false })
+        Ok(Replay {
+            kv,
+            file,
+            last_time_ms: u64::MAX,
+            era: 0..u64::MAX,
+            has_passed_time: false,
+            was_time_skipped: false,
+        })
     }
 
     /// Ignores the commands after the one that takes `revision`, even within a log entry.
@@ -53,6 +65,16 @@ impl Replay {
     /// Ignores everything from the first command after a wall-clock time.
     pub fn stop_after_time(&mut self, unix_ms: u64) {
         self.last_time_ms = unix_ms;
+    }
+
+    /// Applies the entries before `indexes` and ignores those after them, whatever their times: other clocks gave those.
+    pub fn limit_time_to(&mut self, indexes: Range<u64>) {
+        self.era = indexes;
+    }
+
+    /// Returns whether the clock jumped over the time to stop at, in a step that was not recorded as one.
+    pub fn was_time_skipped(&self) -> bool {
+        self.was_time_skipped
     }
 
     pub fn has_stopped(&self) -> bool {
@@ -74,10 +96,18 @@ impl Replay {
             else {
                 return false;
             };
-            if let Operation::ClockAhead { ms } = command.operation {
+            let is_late =
+                |ahead_ms| command.time_ms.saturating_sub_signed(ahead_ms) > self.last_time_ms;
+            if let Operation::ClockAhead { ms } | Operation::ClockStep { ahead_ms: ms, .. } =
+                command.operation
+            {
+                self.was_time_skipped = self.era.contains(&entry.id.index)
+                    && ms.abs_diff(ahead_ms) > MIN_STEP_MS
+                    && is_late(ms)
+                    && !is_late(ahead_ms);
                 ahead_ms = ms;
             }
-            command.time_ms.saturating_sub_signed(ahead_ms) > self.last_time_ms
+            entry.id.index >= self.era.end || entry.id.index >= self.era.start && is_late(ahead_ms)
         });
         self.has_passed_time = first_late.is_some();
         entries.truncate(first_late.unwrap_or(usize::MAX));

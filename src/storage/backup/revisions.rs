@@ -5,20 +5,23 @@
 //! write. It therefore starts far above them, and a request for an earlier revision fails as if that revision had been
 //! trimmed. Records keep their original revisions, which still identify the same writes.
 //!
-//! Two stores restored from the same backup know nothing of each other, so the wall clock separates their revisions:
-//! the first revision is at least [`REVISIONS_PER_MS`] times the milliseconds since [`EPOCH_MS`]. No store writes that
-//! fast, so none catches up with a store that is restored later. The guarantee thus depends on the wall clock at the
-//! time of the restore:
+//! Two stores restored from the same backup know nothing of each other, so the wall clock separates their revisions.
+//! A restore starts at the *ceiling*, a revision that rises by [`REVISIONS_PER_MS`]. No store writes that fast, so none
+//! catches up with a store that is restored later. A restored store records its ceiling, and the next restore continues
+//! it: restores consume revisions by the time between them, not by their number.
 //!
 //! ```text
 //! clock       guarantee
 //! correct     no revision that was ever assigned is reused, and later ones are greater
-//! behind      the same with respect to the original cluster, unless it wrote `GAP` revisions after the
-//!             backup. Two stores restored from one backup may share revisions if both clocks were behind
+//! behind      the same with respect to the original cluster, unless its writes after the backup exceed the gap.
+//!             Two stores restored from one backup may share revisions if both clocks were behind
 //! far ahead   as for "behind"; also, a store restored later with a correct clock starts lower
 //! ```
 
 use crate::planted_bugs::{PlantedBug, planted};
+use crate::storage::engine::WriteTxn;
+use crate::storage::error::StorageError;
+use crate::storage::kv::SYSTEM;
 use crate::storage::pages::page::MAX_TXN as MAX_REVISION;
 use crate::types::Revision;
 
@@ -29,21 +32,72 @@ const EPOCH_MS: u64 = 1_767_225_600_000;
 /// quorum and disks the rate is a fraction of that. Revisions have 48 bits, which last until 2061.
 const REVISIONS_PER_MS: u64 = 250;
 
-/// Allowance for the revisions that the original cluster may have written since the backup.
-const GAP: u64 = 1_000_000_000_000;
+/// Allowance for the revisions that a cluster without a ceiling may have written since the backup.
+const FIRST_GAP: u64 = 1_000_000_000_000;
 
-/// Returns the first revision of a store that is restored at `now_ms` from a backup at revision `last`.
-pub(super) fn first_revision(last: Revision, now_ms: u64) -> Revision {
+/// The same for a cluster with a ceiling, if the clock is evidently wrong. 48 bits hold over 25,000 of them.
+const GAP: u64 = 10_000_000_000;
+
+/// The key in the system tree. The value has the fields of a [`Ceiling`], little-endian.
+const KEY: &[u8] = b"revision-ceiling";
+
+/// The ceiling at a wall-clock time.
+#[derive(Clone, Copy, Debug)]
+struct Ceiling {
+    revision: Revision,
+    unix_ms: u64,
+}
+
+impl Ceiling {
+    const AT_EPOCH: Ceiling = Ceiling { revision: 0, unix_ms: EPOCH_MS };
+
+    /// Returns `None` for an earlier time, and for one at which the revisions are exhausted.
+    fn at(self, unix_ms: u64) -> Option<Ceiling> {
+        let rise = unix_ms.checked_sub(self.unix_ms)?.saturating_mul(REVISIONS_PER_MS);
+        Some(Ceiling { revision: self.revision.saturating_add(rise), unix_ms })
+            .filter(|it| it.revision < MAX_REVISION)
+    }
+}
+
+/// Returns the first revision of a store that is restored at `now_ms`, and records it. The backup has the revision
+/// `last`, and its last command is from `taken_at_ms`.
+pub(super) fn first_revision(
+    txn: &mut WriteTxn<'_>,
+    last: Revision,
+    taken_at_ms: u64,
+    now_ms: u64,
+) -> Result<Revision, StorageError> {
     if planted(PlantedBug::RestoreGoesOn) {
-        return last;
+        return Ok(last);
     }
+    let recorded = match txn.get(SYSTEM, KEY)?.unwrap_or_default().as_chunks() {
+        (&[revision, unix_ms], []) => Some(Ceiling {
+            revision: u64::from_le_bytes(revision),
+            unix_ms: u64::from_le_bytes(unix_ms),
+        }),
+        _ => None,
+    };
+    let Ceiling { revision, unix_ms } = next_ceiling(recorded, last, taken_at_ms, now_ms);
+    txn.put(SYSTEM, KEY, [revision, unix_ms].map(u64::to_le_bytes).as_flattened())?;
+    Ok(revision)
+}
+
+fn next_ceiling(
+    recorded: Option<Ceiling>,
+    last: Revision,
+    taken_at_ms: u64,
+    now_ms: u64,
+) -> Ceiling {
     // Skip at most half of the remaining revisions, so that another restore is always possible.
-    let by_gap = last + GAP.min((MAX_REVISION - last) / 2);
-    let by_clock = now_ms.saturating_sub(EPOCH_MS).saturating_mul(REVISIONS_PER_MS);
-    match by_clock < MAX_REVISION {
-        true => by_gap.max(by_clock),
-        false => by_gap,
-    }
+    let skip = |from: Revision, gap: u64| from + gap.min((MAX_REVISION - from) / 2);
+    let start = recorded.unwrap_or(Ceiling::AT_EPOCH);
+    let now = start.at(now_ms).unwrap_or(start);
+    let revision = match recorded {
+        None => now.revision.max(skip(last, FIRST_GAP)),
+        Some(_) if now.revision > last && now_ms >= taken_at_ms => now.revision,
+        Some(_) => skip(now.revision.max(last), GAP),
+    };
+    Ceiling { revision, ..now }
 }
 
 #[cfg(test)]
@@ -53,29 +107,47 @@ mod tests {
     const NOW_MS: u64 = EPOCH_MS + 30_000_000_000;
 
     #[test]
-    fn later_restore_starts_above_any_revision_of_an_earlier_one() {
-        let first = first_revision(42, NOW_MS);
-        let later = first_revision(42, NOW_MS + 60_000);
-        assert!(later - first >= 200_000 * 60, "{first}, {later}");
-        assert!(later < 1 << 53, "the revision must fit into a JavaScript number");
+    fn later_restore_of_any_generation_starts_above_all_earlier_revisions() {
+        let mut stores = vec![next_ceiling(None, 42, NOW_MS, NOW_MS)];
+        for minute in 1..100 {
+            let (source, newest) = (stores[(minute * 7 / 11) as usize], stores[stores.len() - 1]);
+            let next = next_ceiling(
+                Some(source),
+                source.revision + 1_000,
+                source.unix_ms + 10,
+                NOW_MS + minute * 60_000,
+            );
+            assert!(next.revision >= newest.revision + 200_000 * 60, "{newest:?}, {next:?}");
+            stores.push(next);
+        }
+        assert!(next_ceiling(None, 42, NOW_MS, NOW_MS + 6_000_000).revision > stores[99].revision);
     }
 
     #[test]
-    fn first_revision_exceeds_the_backup_by_the_gap_for_any_clock() {
-        for now_ms in [0, EPOCH_MS, NOW_MS, 4 * EPOCH_MS, u64::MAX] {
-            for last in [0, 42, 1 << 40, first_revision(42, NOW_MS)] {
-                let first = first_revision(last, now_ms);
-                assert!(first >= last + GAP && first < MAX_REVISION, "{last} at {now_ms}: {first}");
+    fn wrong_clock_leaves_a_gap() {
+        let restored = next_ceiling(None, 42, NOW_MS, NOW_MS);
+        for now_ms in [0, EPOCH_MS, NOW_MS + 500, 4 * EPOCH_MS, u64::MAX] {
+            for (recorded, last, gap) in [
+                (None, 42, FIRST_GAP),
+                (None, 1 << 46, FIRST_GAP),
+                (Some(restored), restored.revision + 9, GAP),
+            ] {
+                let first = next_ceiling(recorded, last, NOW_MS + 1_000, now_ms).revision;
+                assert!(first >= last + gap && first < MAX_REVISION, "{last} at {now_ms}: {first}");
             }
         }
     }
 
     #[test]
-    fn repeated_restores_leave_revisions_for_writes() {
-        let mut last = 0;
-        for _ in 0..300 {
-            last = first_revision(last, 0);
+    fn ten_thousand_restores_use_less_than_half_of_the_revisions() {
+        let clocks: [fn(u64) -> u64; 3] = [|ms| ms, |_| 0, |ms| ms * (ms / 1_000 % 2)];
+        for clock in clocks {
+            let mut store = next_ceiling(None, 42, NOW_MS, NOW_MS);
+            for ms in (1..=10_000).map(|second| NOW_MS + second * 1_000) {
+                let last = store.revision + 100;
+                store = next_ceiling(Some(store), last, ms - 1, clock(ms));
+                assert!(store.revision > last && store.revision < MAX_REVISION / 2);
+            }
         }
-        assert!(last + 100_000 < MAX_REVISION, "{last}");
     }
 }

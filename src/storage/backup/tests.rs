@@ -125,7 +125,7 @@ fn restore_keeps_the_current_state_and_starts_a_new_log() {
     assert_eq!(state.ancestors().unwrap(), [CLUSTER]);
     assert_eq!(
         state.entries(SYSTEM).count(),
-        2,
+        3,
         "the incarnations of the original cluster are dropped"
     );
 

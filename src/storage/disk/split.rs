@@ -12,9 +12,9 @@
 
 mod pairing;
 
-use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::{fs, io};
 
 use super::{Disk, DiskFile, FileDisk};
 use crate::types::IDENTITY_FILE;
@@ -109,6 +109,8 @@ pub fn open_node(data_dir: &Path, log_dir: Option<&Path>) -> io::Result<Arc<dyn 
     };
     let Some(log_dir) = log_dir? else { return Ok(state) };
     let log = Arc::new(FileDisk::open(&log_dir)?);
+    check_same_node(&*state, data_dir, &log_dir)?;
+    move_restored_identity(&*state, &*log, data_dir, &log_dir)?;
     check_log_present(&*state, &*log, data_dir, &log_dir)?;
     pairing::record_pairing(data_dir, &log_dir)?;
     Ok(Arc::new(SplitDisk::new(state, log)))
@@ -122,7 +124,64 @@ pub fn open_node(data_dir: &Path, log_dir: Option<&Path>) -> io::Result<Arc<dyn 
 pub fn open_node_read_only(data_dir: &Path) -> io::Result<Arc<dyn Disk>> {
     let state = Arc::new(FileDisk::open_read_only(data_dir)?);
     let Some(log_dir) = pairing::find_log(data_dir)? else { return Ok(state) };
+    check_same_node(&*state, data_dir, &log_dir)?;
     Ok(Arc::new(SplitDisk::new(state, Arc::new(FileDisk::open_read_only(log_dir)?))))
+}
+
+/// Returns whether a data directory is as a restore leaves it: with a state and an identity, and no log.
+fn is_restored(state: &dyn Disk) -> io::Result<bool> {
+    Ok(state.list()?.iter().filter(|name| !is_state(name)).eq([IDENTITY_FILE]))
+}
+
+/// Fails if the two directories have different identities. The log would be replayed on the state of another cluster.
+fn check_same_node(state: &dyn Disk, data_dir: &Path, log_dir: &Path) -> io::Result<()> {
+    let [Ok(own), Ok(other)] = [data_dir, log_dir].map(|it| fs::read(it.join(IDENTITY_FILE)))
+    else {
+        return Ok(());
+    };
+    // An operator who copied the log instead of moving it has left an outdated identity behind.
+    if own == other || pairing::is_linked(data_dir) && !is_restored(state)? {
+        return Ok(());
+    }
+    let (data, log) = (data_dir.display(), log_dir.display());
+    let problem = format!(
+        "{log} holds the log of another node than {data}, as after a restore; move the contents of {log} away, or \
+         set storage.log_dir to an empty directory"
+    );
+    Err(io::Error::new(io::ErrorKind::InvalidInput, problem))
+}
+
+/// Moves the identity of a restored node into an empty log directory. The next start completes an interrupted move.
+fn move_restored_identity(
+    state: &dyn Disk,
+    log: &dyn Disk,
+    data_dir: &Path,
+    log_dir: &Path,
+) -> io::Result<()> {
+    let is_part_of_move = |name: &String| {
+        name.starts_with(IDENTITY_FILE) || name.starts_with(pairing::OWNER_FILE_NAME)
+    };
+    if !is_restored(state)? {
+        return Ok(());
+    }
+    if let Some(name) = log.list()?.iter().find(|name| !is_part_of_move(name)) {
+        let (data, log) = (data_dir.display(), log_dir.display());
+        let problem = format!(
+            "{data} was restored and needs an empty log directory, but {log} contains {name}; move its contents away"
+        );
+        // With an identity, the log is this node's own: `check_same_node` has passed.
+        return if log_dir.join(IDENTITY_FILE).exists() {
+            state.remove(IDENTITY_FILE)
+        } else {
+            Err(io::Error::other(problem))
+        };
+    }
+    pairing::replace_atomically(log_dir, IDENTITY_FILE, |new| {
+        fs::copy(data_dir.join(IDENTITY_FILE), new)?;
+        fs::File::open(new)?.sync_all()
+    })?;
+    state.remove(IDENTITY_FILE)?;
+    state.sync_dir()
 }
 
 /// Fails if the node has data but the log directory has no identity file, because the node would then start as a new
@@ -159,8 +218,6 @@ fn check_log_present(
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
-
     use super::*;
 
     fn create_files(disk: &dyn Disk, names: &[&str]) {
@@ -180,6 +237,32 @@ mod tests {
         let list = |disk: io::Result<Arc<dyn Disk>>| disk.unwrap().list().unwrap();
         assert_eq!(list(open_node(&data, None)), names);
         assert_eq!(list(open_node_read_only(&data)), names);
+    }
+
+    #[test]
+    fn restored_directory_takes_only_an_empty_log_directory() {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let (data, log) = (temp_dir.path().join("data"), temp_dir.path().join("log"));
+        create_files(
+            &*open_node(&data, Some(&log)).unwrap(),
+            &["conure.db", "identity", "log-1.seg"],
+        );
+        fs::write(data.join("identity"), "restored").unwrap();
+        let error = |disk: io::Result<Arc<dyn Disk>>| disk.err().unwrap().to_string();
+        for opened in
+            [open_node(&data, Some(&log)), open_node(&data, None), open_node_read_only(&data)]
+        {
+            assert!(error(opened).contains("log of another node"));
+        }
+        fs::remove_file(log.join("identity")).unwrap();
+        assert!(error(open_node(&data, Some(&log))).contains("contains log-1.seg"));
+        fs::remove_dir_all(&log).unwrap();
+        assert_eq!(
+            open_node(&data, Some(&log)).unwrap().list().unwrap(),
+            ["conure.db", "identity"]
+        );
+        assert_eq!(fs::read(log.join("identity")).unwrap(), b"restored");
+        assert!(!data.join("identity").exists());
     }
 
     #[test]

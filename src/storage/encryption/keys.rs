@@ -119,6 +119,10 @@ impl Keyring {
         Some((self.keys.first()?, self.salts.as_ref()?()))
     }
 
+    pub fn contains(&self, id: KeyId) -> bool {
+        self.find(id).is_ok()
+    }
+
     pub(super) fn find(&self, needed: KeyId) -> Result<&Key, MissingKey> {
         let missing = || MissingKey { needed, given: self.keys.iter().map(|key| key.id).collect() };
         self.keys.iter().find(|key| key.id == needed).ok_or_else(missing)

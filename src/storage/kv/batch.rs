@@ -83,10 +83,13 @@ impl<'a> Batch<'a> {
         };
         // An eventually consistent node has no log clock. It uses the wall clock, which may be set back.
         match self.replica {
-            Some(_) => self.metadata.clock_ms = command.time_ms,
+            Some(_) => self.follow_wall_clock(command.time_ms, entry.id.index)?,
             None => self.advance_clocks(command.time_ms)?,
         }
         let operation = &command.operation;
+        if let Operation::ClockStep { ahead_ms, step_ms, is_measured } = *operation {
+            self.record_clock_step(ahead_ms, step_ms, is_measured, entry.id.index)?;
+        }
         let is_authorization_outdated = match authorization {
             Some((epoch, _)) => {
                 epoch != self.access.epoch && !planted(PlantedBug::FormerRulesCount)
@@ -161,7 +164,9 @@ impl<'a> Batch<'a> {
             Operation::Tick => Ok(Outcome::None),
             Operation::LeaseRevoke { id } => self.revoke_lease(*id),
             Operation::Raise { level } => Ok(self.raise_level(*level)),
-            Operation::ClockAhead { ms } => self.set_clock_offset(*ms),
+            Operation::ClockAhead { ms } | Operation::ClockStep { ahead_ms: ms, .. } => {
+                self.set_clock_offset(*ms)
+            }
             Operation::Replica(step) => self.step(step),
             Operation::Access(change) => self.change_access(change),
             Operation::Compact { revision } => Ok(self.compact(*revision)),

@@ -19,12 +19,13 @@ const CLOCK_OFFSET_KEY: &[u8] = b"clock-ahead";
 impl KvSnapshot {
     /// Returns how many milliseconds the log clock is ahead of wall-clock time.
     pub fn clock_ahead_ms(&self) -> Result<i64, StorageError> {
-        let Some(stored) = self.snapshot.get(SYSTEM, CLOCK_OFFSET_KEY)? else { return Ok(0) };
-        let bytes = (&stored[..]).try_into();
-        bytes
-            .map(i64::from_le_bytes)
-            .map_err(|_| bad_value(BadBytes("the clock offset has an invalid length")))
+        decode(self.snapshot.get(SYSTEM, CLOCK_OFFSET_KEY)?)
     }
+}
+
+fn decode(stored: Option<bytes::Bytes>) -> Result<i64, StorageError> {
+    let offset_ms = stored.map_or(Ok(0), |bytes| bytes[..].try_into().map(i64::from_le_bytes));
+    offset_ms.map_err(|_| bad_value(BadBytes("the clock offset has an invalid length")))
 }
 
 /// Pauses the log clock at `clock_ms` until a node becomes leader with this state.
@@ -40,6 +41,10 @@ pub(in crate::storage) fn pause_log_clock(
 }
 
 impl Batch<'_> {
+    pub(super) fn clock_offset(&mut self) -> Result<i64, StorageError> {
+        decode(self.txn.get(SYSTEM, CLOCK_OFFSET_KEY)?)
+    }
+
     pub(super) fn set_clock_offset(&mut self, ahead_ms: i64) -> Result<Outcome, StorageError> {
         self.txn.put(SYSTEM, CLOCK_OFFSET_KEY, &ahead_ms.to_le_bytes())?;
         Ok(Outcome::None)

@@ -159,6 +159,25 @@ impl KvSnapshot {
         (self.snapshot.len(CHANGES), self.metadata.change_bytes)
     }
 
+    /// Returns the bounds that the time marks give for the revision that was current at `log_ms`.
+    pub(super) fn marked_revisions_at(
+        &self,
+        log_ms: u64,
+    ) -> Result<(Revision, Revision), StorageError> {
+        let (mut first, mut last) =
+            Window::load(&self.snapshot, RECENT_KEY, RECENT_MS)?.revisions_at(log_ms);
+        let marks = self.snapshot.range(SYSTEM, KeyRange::prefix(MARK_PREFIX)).map(decode_mark);
+        for pair in marks.collect::<Result<Vec<Mark>, _>>()?.windows(2) {
+            let end = pair[1].revision.saturating_sub(1);
+            if pair[0].end_ms <= log_ms {
+                first = first.max(end);
+            } else {
+                last = last.min(end);
+            }
+        }
+        Ok((first.min(last), last))
+    }
+
     /// Returns whether an `Operation::Retain` at `now_ms` would trim history.
     pub fn needs_trimming(&self, now_ms: u64) -> Result<bool, StorageError> {
         let policy = Policy::load(&self.snapshot, Retention::default())?;

@@ -65,6 +65,24 @@ impl Window {
         first.map_or(Revision::MAX, |mark| mark.revision)
     }
 
+    /// Returns bounds of the revision that was current at `log_ms`, if every write was recorded.
+    pub fn revisions_at(&self, log_ms: u64) -> (Revision, Revision) {
+        // A mark starts with the write of its revision.
+        let start_ms = |mark: &Mark| mark.end_ms.saturating_sub(MARK_PERIOD_MS);
+        let (begun, later) =
+            self.marks.split_at(self.marks.partition_point(|mark| start_ms(mark) <= log_ms));
+        let last = later.first().map_or(Revision::MAX, |next| next.revision.saturating_sub(1));
+        match (begun.last(), later.last()) {
+            (Some(mark), _) if log_ms < mark.end_ms => (mark.revision, last),
+            (Some(_), _) => (last, last),
+            // The marks that were dropped had ended a window's length before the newest began.
+            (None, Some(newest)) if log_ms.saturating_add(self.length_ms) >= start_ms(newest) => {
+                (last, last)
+            }
+            (None, _) => (0, last),
+        }
+    }
+
     /// Records that `revision` is written at `now_ms`.
     pub fn record(
         &mut self,

@@ -1,4 +1,4 @@
-//! A backup location for one test: a directory, or an S3 server on loopback. Credentials are fixed, so no process asks a
+//! A backup location for one test: a directory, or a server on loopback. Credentials are fixed, so no process asks a
 //! metadata service.
 
 use std::collections::BTreeMap;
@@ -7,6 +7,7 @@ use std::process::{Child, Command, Stdio};
 
 use futures_util::TryStreamExt;
 use object_store::aws::AmazonS3Builder;
+use object_store::azure::MicrosoftAzureBuilder;
 use object_store::prefix::PrefixStore;
 use object_store::{ObjectStore, ObjectStoreExt};
 use rustix::process::{Pid, Signal, kill_process};
@@ -14,8 +15,13 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::harness::{Node, conure_db, new_process, until};
 use crate::tools::{Scratch, files_in, outcome};
 
-const CREDENTIALS: [(&str, &str); 2] =
-    [("AWS_ACCESS_KEY_ID", "tester"), ("AWS_SECRET_ACCESS_KEY", "test-secret")];
+const AZURE_KEY: &str = "dGVzdC1zZWNyZXQ=";
+pub const CREDENTIALS: [(&str, &str); 4] = [
+    ("AWS_ACCESS_KEY_ID", "tester"),
+    ("AWS_SECRET_ACCESS_KEY", "test-secret"),
+    ("AZURE_STORAGE_ACCOUNT_NAME", "tester"),
+    ("AZURE_STORAGE_ACCOUNT_KEY", AZURE_KEY),
+];
 
 pub struct Bucket {
     pub url: String,
@@ -71,6 +77,44 @@ impl Bucket {
             ]);
         }
         bucket.serve(command, s3_port).await
+    }
+
+    pub async fn azurite() -> Bucket {
+        let _ = conuredb::client::crypto().install_default();
+        let (mut bucket, port, mut command) =
+            (Bucket::directory(), port(), Command::new("azurite-blob"));
+        command.args([
+            "--blobHost=127.0.0.1",
+            &format!("--blobPort={port}"),
+            "--inMemoryPersistence",
+            "--disableTelemetry",
+            "--skipApiVersionCheck",
+        ]);
+        command
+            .current_dir(&bucket.url)
+            .env("AZURITE_ACCOUNTS", format!("tester:{AZURE_KEY}"))
+            .stdout(Stdio::null());
+        let endpoint = format!("http://127.0.0.1:{port}/tester");
+        let builder = MicrosoftAzureBuilder::new()
+            .with_account("tester")
+            .with_access_key(AZURE_KEY)
+            .with_container_name("bucket");
+        let store = builder.with_allow_http(true).with_endpoint(endpoint.clone()).build().unwrap();
+        bucket.server = Some((command.spawn().unwrap(), Box::new(PrefixStore::new(store, "prod"))));
+        let container =
+            format!(":azureblob,account=tester,key='{AZURE_KEY}',endpoint='{endpoint}':bucket");
+        until("the container", async || {
+            Command::new("rclone")
+                .args(["mkdir", &container])
+                .output()
+                .unwrap()
+                .status
+                .success()
+                .then_some(())
+        })
+        .await;
+        bucket.url = format!("az://bucket/prod?endpoint={endpoint}");
+        bucket
     }
 
     async fn serve(mut self, mut command: Command, port: u16) -> Bucket {

@@ -59,6 +59,7 @@ impl Store {
             | Operation::BoundHistory(_)
             | Operation::Raise { .. }
             | Operation::ClockAhead { .. }
+            | Operation::ClockStep { .. }
             | Operation::Tick
             | Operation::ExpireWithGrace { .. }
             | Operation::RewindLeaseClock { .. }

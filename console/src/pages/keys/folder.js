@@ -11,6 +11,7 @@ import { dialog } from "../../ui/dialog.js";
 import { fill, h } from "../../ui/dom.js";
 import { offer, perform } from "../../ui/last-action.js";
 import { button, empty, facts, go, href, keyLink, load, notice, toast } from "../../ui/widgets.js";
+import { offerUndo, revisionBefore } from "../backup/undo.js";
 import { drafts } from "./editor.js";
 
 /** Counting reads every key, so a larger folder is counted only before its deletion. */
@@ -68,8 +69,10 @@ async function deleteFolder(tree, prefix) {
     words: ["delete", "--prefix", prefix],
   };
   const action = async () => {
-    const deleted = session.isKvs ? await deleteEach(prefix, progress) : (await perform(call)).json().deleted;
-    toast(`Deleted ${count(deleted, "key")}`);
+    const { deleted, revision } = session.isKvs ? await deleteEach(prefix, progress) : (await perform(call)).json();
+    const text = `Deleted ${count(deleted, "key")}`;
+    if (deleted) offerUndo(text, { prefix, isOneKey: false, revision: revision - 1 });
+    else toast(text);
   };
   const consequence = h("p", {}, `This deletes ${keys} under `, h("code", {}, name), ".");
   if (!(await dialog("Delete folder", { submit: `Delete ${keys}`, confirmation: name, action }, consequence, progress)))
@@ -78,17 +81,18 @@ async function deleteFolder(tree, prefix) {
   go("keys");
 }
 
-/** Deletes keys one by one until the dialog closes: a KVS node has no range deletes. @param {string} prefix @param {HTMLElement} progress */
+/** Deletes keys one by one until the dialog closes: a KVS node has no range deletes. `revision` is that of the first. @param {string} prefix @param {HTMLElement} progress */
 async function deleteEach(prefix, progress) {
-  let deleted = 0;
+  let [deleted, revision] = [0, 0];
   for (let start = prefix; start;) {
     const { entries, next = "" } = await listKeys({ prefix, start });
     for (const { key } of entries) {
       if (!progress.closest("dialog")?.open) throw new Error(`Stopped after ${count(deleted, "key")}.`);
-      await request({ method: "DELETE", path: "kv", query: { key } });
+      const response = await request({ method: "DELETE", path: "kv", query: { key } });
+      revision ||= revisionBefore(response) + 1;
       progress.textContent = `${number(++deleted)} deleted`;
     }
     start = next;
   }
-  return deleted;
+  return { deleted, revision };
 }

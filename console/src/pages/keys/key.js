@@ -11,20 +11,8 @@ import { dialog } from "../../ui/dialog.js";
 import { fill, h, patch } from "../../ui/dom.js";
 import { offer, perform } from "../../ui/last-action.js";
 import { valueViewer } from "../../ui/value.js";
-import {
-  button,
-  download,
-  empty,
-  facts,
-  failure,
-  field,
-  go,
-  href,
-  input,
-  load,
-  notice,
-  toast,
-} from "../../ui/widgets.js";
+import { button, download, empty, facts, failure, field, go, href, input, load, notice } from "../../ui/widgets.js";
+import { offerUndo, revisionBefore } from "../backup/undo.js";
 import { drafts, editor } from "./editor.js";
 
 /**
@@ -121,10 +109,10 @@ function actions({ tree }, key, stored, edit) {
   async function remove() {
     const call = deleteAction(key, stored);
     const text = h("p", {}, "You can restore ", h("code", {}, escape(key)), " until its history is trimmed.");
-    if (!(await dialog("Delete key", { submit: "Delete", isDangerous: true, action: () => perform(call) }, text)))
-      return;
+    const action = async () =>
+      offerUndo("Deleted", { prefix: key, isOneKey: true, revision: revisionBefore(await perform(call)) });
+    if (!(await dialog("Delete key", { submit: "Delete", isDangerous: true, action }, text))) return;
     tree.remove(key, false);
-    toast("Deleted");
     go("keys", key);
   }
 

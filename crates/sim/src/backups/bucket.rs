@@ -1,12 +1,14 @@
 //! A simulated backup location, whose requests fail, hang, succeed without a response, or take effect late.
+//! It pages its listings, and may throttle, forbid overwriting, or withhold objects.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
-use conuredb::actors::backup::{Listed, Location, Pending};
+use conuredb::actors::backup::{Listed, Listing, Location, LocationError, Page, Pending, Request};
 use conuredb::env::Random;
+use futures_util::TryFutureExt;
 use tokio::time::{Duration, sleep};
 
 pub type Objects = BTreeMap<String, Bytes>;
@@ -24,6 +26,12 @@ pub struct State {
     pub is_flaky: bool,
     pub delay_ms: u64,
     pub requests: u64,
+    /// The number of requests that are still to be throttled.
+    pub throttled: u64,
+    pub is_write_once: bool,
+    pub unreadable: BTreeSet<String>,
+    /// The number of names in a page; 0 for no limit.
+    pub page_names: usize,
 }
 
 impl Bucket {
@@ -37,24 +45,32 @@ impl Bucket {
 
     fn request<T: Send + 'static>(
         &self,
-        effect: impl FnOnce(&mut Objects) -> T + Send + 'static,
-    ) -> Pending<T> {
+        effect: impl FnOnce(&mut State) -> Result<T, &'static str> + Send + 'static,
+    ) -> Request<T> {
         let mut state = self.state();
         state.requests += 1;
         let fault = state.is_flaky.then(|| self.random.below(30));
         if state.is_down || fault == Some(0) {
-            return Box::pin(async { Err("refused".into()) });
+            return Box::pin(async { Err(LocationError::Unreachable("refused".into())) });
+        }
+        if state.throttled > 0 {
+            state.throttled -= 1;
+            return Box::pin(async { Err(LocationError::Transient("slow down".into())) });
         }
         let delay_ms =
             if matches!(fault, Some(1 | 2)) { self.random.below(12_000) } else { state.delay_ms };
         let bucket = self.clone();
         let task = tokio::spawn(async move {
             sleep(Duration::from_millis(delay_ms)).await;
-            effect(&mut bucket.state().objects)
+            effect(&mut bucket.state()).map_err(|why| LocationError::Permanent(why.into()))
         });
         match fault {
-            Some(2..=4) => Box::pin(async { Err("connection reset".into()) }),
-            _ => Box::pin(async { task.await.map_err(|error| error.to_string()) }),
+            Some(2..=4) => {
+                Box::pin(async { Err(LocationError::Unreachable("connection reset".into())) })
+            }
+            _ => Box::pin(async {
+                task.await.map_err(|error| LocationError::Unreachable(error.to_string()))?
+            }),
         }
     }
 }
@@ -65,38 +81,85 @@ impl fmt::Display for Bucket {
     }
 }
 
+fn with_text_error<T: 'static>(request: Request<T>) -> Pending<T> {
+    Box::pin(request.map_err(|error| error.to_string()))
+}
+
+fn page(objects: &Objects, listing: &Listing, max_names: usize) -> Page {
+    let prefix =
+        if listing.folder.is_empty() { String::new() } else { format!("{}/", listing.folder) };
+    let after = listing.token.as_ref().or(listing.after.as_ref());
+    let (mut page, mut previous) = (Page::default(), None::<&String>);
+    for (name, bytes) in objects.range(prefix.clone()..).filter(|(name, _)| Some(*name) > after) {
+        let Some(folder) = name.strip_prefix(&prefix).and_then(|rest| rest.split('/').next())
+        else {
+            break;
+        };
+        if page.folders.last().is_none_or(|last| last != folder) {
+            if page.folders.len() + page.objects.len() == max_names && max_names > 0 {
+                page.next_token = previous.cloned();
+                break;
+            }
+            if listing.only_folders {
+                page.folders.push(folder.into());
+            } else {
+                page.objects.push(Listed { name: name.clone(), bytes: bytes.len() as u64 });
+            }
+        }
+        previous = Some(name);
+    }
+    page
+}
+
 impl Location for Bucket {
     fn put(&self, name: &str, bytes: Bytes) -> Pending<()> {
         let name = name.to_owned();
-        self.request(|objects| drop(objects.insert(name, bytes)))
+        with_text_error(self.request(|state| {
+            if state.is_write_once && state.objects.contains_key(&name) {
+                return Err("the object is locked");
+            }
+            state.objects.insert(name, bytes);
+            Ok(())
+        }))
     }
 
     fn get(&self, name: &str) -> Pending<Option<Bytes>> {
+        with_text_error(self.read(name))
+    }
+
+    fn read(&self, name: &str) -> Request<Option<Bytes>> {
         let name = name.to_owned();
-        self.request(move |objects| objects.get(&name).cloned())
+        self.request(move |state| match state.objects.get(&name) {
+            Some(_) if state.unreadable.contains(&name) => Err("the object is archived"),
+            found => Ok(found.cloned()),
+        })
     }
 
     fn folders(&self) -> Pending<Vec<String>> {
-        self.request(|objects| {
-            let folders =
-                BTreeSet::from_iter(objects.keys().filter_map(|name| name.split('/').next()));
-            folders.into_iter().map(str::to_owned).collect()
-        })
+        let mut listing = Listing::default();
+        listing.only_folders = true;
+        with_text_error(self.request(move |state| Ok(page(&state.objects, &listing, 0).folders)))
     }
 
-    fn list(&self, folder: &str, after: Option<&str>) -> Pending<Vec<Listed>> {
-        let (prefix, after) = (format!("{folder}/"), after.unwrap_or_default().to_owned());
-        self.request(move |objects| {
-            let found =
-                objects.iter().filter(|(name, _)| name.starts_with(&prefix) && **name > after);
-            found
-                .map(|(name, bytes)| Listed { name: name.clone(), bytes: bytes.len() as u64 })
-                .collect()
-        })
+    fn list(&self, folder: &str, _: Option<&str>) -> Pending<Vec<Listed>> {
+        let mut listing = Listing::default();
+        listing.folder = folder.into();
+        with_text_error(self.request(move |state| Ok(page(&state.objects, &listing, 0).objects)))
+    }
+
+    fn page(&self, listing: &Listing) -> Request<Page> {
+        let listing = listing.clone();
+        self.request(move |state| Ok(page(&state.objects, &listing, state.page_names)))
     }
 
     fn delete(&self, names: &[String]) -> Pending<()> {
         let names = names.to_vec();
-        self.request(move |objects| objects.retain(|name, _| !names.contains(name)))
+        with_text_error(self.request(move |state| {
+            if state.is_write_once {
+                return Err("the objects are locked");
+            }
+            state.objects.retain(|name, _| !names.contains(name));
+            Ok(())
+        }))
     }
 }

@@ -16,22 +16,27 @@ impl Run {
     pub(super) async fn corrupt_snapshot(&mut self) -> Result<(), String> {
         let settings = &mut self.options.settings;
         (settings.snapshot_interval, settings.retention) =
-            (Duration::from_secs(15), Duration::from_secs(6));
+            (Duration::from_secs(10), Duration::from_secs(20));
         settings.max_log_bytes = u64::MAX;
         self.start_all().await?;
-        let second_snapshot = || {
-            self.bucket.state().objects.keys().filter(|it| it.ends_with("/0000000")).nth(1).cloned()
-        };
-        let name = loop {
-            self.write_for(1).await;
-            if let Some(name) = second_snapshot() {
-                break name;
-            }
-        };
-        self.bucket.state().objects.insert(name, MARKER.into());
-        self.findings.record_fault("corrupt_snapshot");
+        // The verification reads only the newest snapshot, which is then the third.
+        self.write_for(19).await;
         let revision = self.world.state("n1").map_or(0, |state| state.revision());
-        self.write_for(9).await;
+        self.write_for(6).await;
+        let second = self
+            .bucket
+            .state()
+            .objects
+            .keys()
+            .filter(|it| it.ends_with("/0000000"))
+            .nth(1)
+            .cloned();
+        self.bucket
+            .state()
+            .objects
+            .insert(second.ok_or("there is no second snapshot")?, MARKER.into());
+        self.findings.record_fault("corrupt_snapshot");
+        self.write_for(13).await;
         self.restores().await?.check(Target::Revision(revision), None).await.map(drop)
     }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use conuredb::actors::backup::{Archive, Catalog};
+use conuredb::actors::backup::{Archive, ArchiveError, Catalog};
 use conuredb::actors::messages::View;
 use conuredb::actors::messages::archive::Target;
 use conuredb::actors::storage::PinnedView;
@@ -33,21 +33,32 @@ fn records(view: &dyn View) -> Vec<(Key, Record)> {
 impl Restores {
     /// Restores a target, checks its records, and returns its revision.
     pub async fn check(&self, target: Target, timeline: Option<&str>) -> Result<Revision, String> {
+        self.attempt(target, timeline)
+            .await?
+            .map_err(|error| format!("cannot restore {target}: {error}"))
+    }
+
+    /// Like `check`, but only a wrong state is a violation.
+    async fn attempt(
+        &self,
+        target: Target,
+        timeline: Option<&str>,
+    ) -> Result<Result<Revision, ArchiveError>, String> {
         let (disk, store): (Arc<dyn Disk>, _) = (Arc::new(MemDisk::new()), options("", &[]).store);
         let rebuilt = async {
-            self.catalog.plan(target, timeline)?.run(&self.archive, &disk, &store, &|_, _| {}).await
+            let plan = self.archive.catalog_for(target, timeline).await?.plan(target, timeline)?;
+            plan.run(&self.archive, &disk, &store, &|_, _| {}).await
         };
-        let state = rebuilt
-            .await
-            .map_err(|error| format!("cannot restore {target}: {error}"))?
-            .replay
-            .state();
+        let state = match rebuilt.await {
+            Ok(rebuilt) => rebuilt.replay.state(),
+            Err(error) => return Ok(Err(error)),
+        };
         let (revision, restored) = (state.revision(), records(&PinnedView(state)));
         let mut expected =
             self.truths.iter().filter_map(|truth| PinnedView(truth.clone()).at(revision).ok());
         let is_other = matches!(target, Target::Revision(wanted) if wanted != revision);
         match expected.any(|view| records(&*view) == restored) && !is_other {
-            true => Ok(revision),
+            true => Ok(Ok(revision)),
             false => {
                 Err(format!("{target} was restored as a state that revision {revision} never had"))
             }
@@ -65,6 +76,7 @@ impl Run {
         let truths = newest.into_iter().chain(self.world.state(COPY)).collect();
         let bucket = Bucket::new(self.world.random.clone());
         bucket.state().objects = self.bucket.state().objects.clone();
+        bucket.state().unreadable = self.bucket.state().unreadable.clone();
         let archive = Archive { location: Arc::new(bucket), keys: self.keys() };
         Ok(Restores {
             catalog: archive.catalog().await.map_err(|error| error.to_string())?,
@@ -85,9 +97,12 @@ impl Run {
             let (first, last) = (range.first_revision, range.last_revision);
             let samples = (0..SAMPLES).map(|_| first + self.below(last - first + 1));
             for revision in samples.chain([first, last]) {
-                restores
-                    .check(Target::Revision(revision), inventory.shared.then_some(&range.timeline))
-                    .await?;
+                let timeline = inventory.shared.then_some(&*range.timeline);
+                if let Err(error) = restores.attempt(Target::Revision(revision), timeline).await?
+                    && !self.has_damage.get()
+                {
+                    return Err(format!("cannot restore revision {revision}: {error}"));
+                }
                 self.findings.checked(1);
             }
         }
@@ -156,19 +171,36 @@ impl Run {
     }
 
     async fn check_times(&self, restores: &Restores, first_ms: u64) -> Result<(), String> {
-        for _ in 0..SAMPLES {
+        let was_stepped = self.clock_error_ms.get().is_some();
+        let first_ms = if was_stepped { self.wall_ms() - self.world.now_ms() } else { first_ms };
+        for _ in 0..SAMPLES * (1 + usize::from(was_stepped)) {
             let time_ms = first_ms + self.below(self.wall_ms().saturating_sub(first_ms));
-            let restored = restores.check(Target::Time(time_ms), None).await?;
-            for (revision, (sent_ms, acknowledged_ms)) in &*self.puts.borrow() {
-                let is_wrong = match *revision <= restored {
-                    true => *sent_ms > time_ms + CLOCK_TOLERANCE_MS,
-                    false => acknowledged_ms + CLOCK_TOLERANCE_MS < time_ms,
-                };
-                if is_wrong {
-                    return Err(format!(
-                        "time {time_ms} gave revision {restored}, but {revision} was put at {sent_ms}"
-                    ));
+            if let Ok((Some(first), last)) =
+                restores.truths[0].revisions_at(time_ms, &KeyRange::prefix(""))
+            {
+                self.check_time(time_ms, first, last)?;
+            }
+            match restores.attempt(Target::Time(time_ms), None).await? {
+                Ok(restored) => self.check_time(time_ms, restored, restored)?,
+                Err(error) if was_stepped && error.to_string().contains("ambiguous") => {
+                    self.findings.record_coverage("ambiguous_time")
                 }
+                Err(_) if was_stepped || self.has_damage.get() => {}
+                Err(error) => return Err(format!("cannot restore time {time_ms}: {error}")),
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that a revision from `first` to `last` was current at a time.
+    fn check_time(&self, time_ms: u64, first: Revision, last: Revision) -> Result<(), String> {
+        for (revision, (sent_ms, acknowledged_ms)) in &*self.puts.borrow() {
+            if *revision <= first && *sent_ms > time_ms + CLOCK_TOLERANCE_MS
+                || *revision > last && acknowledged_ms + CLOCK_TOLERANCE_MS < time_ms
+            {
+                return Err(format!(
+                    "time {time_ms} gave revisions {first} to {last}, but {revision} was put at {sent_ms}"
+                ));
             }
         }
         Ok(())

@@ -26,6 +26,7 @@ use crate::actors::raft::rpc::{Request, Response};
 use crate::actors::raft::types::{Metrics, PeerNode};
 use crate::actors::raft::write::propose;
 use crate::storage::kv::KvSnapshot;
+use crate::storage::kv::clock_steps::{CLOCK_STEPS_LEVEL, MIN_STEP_MS};
 use crate::types::{Level, NodeId, Operation};
 
 /// The protocol level that introduced the clock query and the recorded offset.
@@ -73,6 +74,8 @@ pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
     let mut last_query: Option<(Instant, NodeId)> = None;
     let mut step_detector = SteadyClock::new(&context);
     let mut skewed = Vec::new();
+    // Whether this node has confirmed the recorded offset since it started. Until then, an outage may precede a step.
+    let mut is_offset_confirmed = false;
     loop {
         context.next_tick(CHECK_INTERVAL).await;
         if !is_running(&context, &raft) {
@@ -82,7 +85,8 @@ pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
         // A read error needs no handling here: the store records an unreadable page as corruption.
         let Ok(ahead_ms) = state.clock_ahead_ms() else { continue };
         context.log_clock.apply(state.clock_ms(), ahead_ms);
-        let was_stepped = step_detector.detect_step(&context);
+        let was_stepped =
+            step_detector.detect_step(&context).inspect(|ms| warn_about_step(*ms)).is_some();
         let is_synchronized = context.log_clock.synchronized_ms().is_some();
         let Some((leader, node)) = context.leader(&raft) else { continue };
         let was_queried_recently = last_query
@@ -95,13 +99,36 @@ pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
         match (leader == context.own_id(), is_synchronized) {
             (true, false) => initialize(&context, &metrics, &state, can_query).await,
             (true, true) if can_query => {
-                compare_clocks(&context, &raft, &metrics, &mut skewed).await
+                if let Some(measured_ms) = compare_clocks(&context, &metrics, &mut skewed).await {
+                    is_offset_confirmed |=
+                        record_offset(&context, &raft, &state, measured_ms, is_offset_confirmed)
+                            .await;
+                }
             }
             // If the leader returned no time, retry at the next check.
             (false, _) if can_query && !follow_leader(&context, leader, &node).await => continue,
             _ => {}
         }
         last_query = Some((Instant::now(), leader));
+    }
+}
+
+/// Records the steps of a KVS node's wall clock until this Raft instance stops. Such a node has no other log clock.
+pub(crate) async fn record_steps(context: Arc<Context>, raft: Arc<RaftHandle>) {
+    let mut clock = SteadyClock::new(&context);
+    while is_running(&context, &raft) {
+        if let Some(step_ms) = clock.detect_step(&context)
+            && step_ms.unsigned_abs() > MIN_STEP_MS
+            && context.reader.snapshot().level() >= CLOCK_STEPS_LEVEL
+        {
+            propose_once(
+                &context,
+                &raft,
+                Operation::ClockStep { ahead_ms: 0, step_ms, is_measured: true },
+            )
+            .await;
+        }
+        context.next_tick(QUERY_INTERVAL).await;
     }
 }
 
@@ -137,14 +164,12 @@ async fn initialize(context: &Context, metrics: &Metrics, state: &KvSnapshot, ca
     }
 }
 
-/// Proposes the log clock's offset from the wall clocks if it has changed, and warns about voters whose wall clock is
-/// wrong.
+/// Measures the log clock's offset from the wall clocks, and warns about voters whose wall clock is wrong.
 async fn compare_clocks(
     context: &Context,
-    raft: &RaftHandle,
     metrics: &Metrics,
     skewed: &mut Vec<NodeId>,
-) {
+) -> Option<i64> {
     let local = SteadyClock::new(context);
     let (mut samples, voters) = query_voters(context, metrics, &local).await;
     // Assume that each clock was read halfway through the round trip, as NTP does.
@@ -154,11 +179,8 @@ async fn compare_clocks(
         one_way_ms <= OFFSET_TOLERANCE_MS
     });
     let behind = samples.iter().map(|sample| sample.behind_ms).collect();
-    let Some(majority) =
-        MajorityTime::from_offsets(behind, voters).filter(|majority| majority.is_certain)
-    else {
-        return;
-    };
+    let majority =
+        MajorityTime::from_offsets(behind, voters).filter(|majority| majority.is_certain)?;
     for ClockSample { node_id, name, behind_ms, .. } in &samples {
         let behind_ms = behind_ms - majority.behind_ms;
         let is_skewed = behind_ms.abs() > WARN_SKEW_MS;
@@ -172,21 +194,44 @@ async fn compare_clocks(
         skewed.retain(|known| known != node_id);
         skewed.extend(is_skewed.then_some(*node_id));
     }
-    let Some(log_ms) = context.log_clock.synchronized_ms() else { return };
+    let log_ms = context.log_clock.synchronized_ms()?;
     let wall_ms = local.now_ms().saturating_add_signed(-majority.behind_ms);
-    let ahead_ms = log_ms as i64 - wall_ms as i64;
-    if (ahead_ms - context.log_clock.ahead_ms()).abs() <= OFFSET_TOLERANCE_MS {
-        return;
+    Some(log_ms as i64 - wall_ms as i64)
+}
+
+/// Proposes an offset, unless it is already recorded. Returns whether it was. The next comparison retries a failure.
+async fn record_offset(
+    context: &Context,
+    raft: &RaftHandle,
+    state: &KvSnapshot,
+    ahead_ms: i64,
+    is_offset_confirmed: bool,
+) -> bool {
+    let recorded_ms = context.log_clock.ahead_ms();
+    let step_ms = recorded_ms - ahead_ms;
+    if step_ms.abs() <= OFFSET_TOLERANCE_MS {
+        return true;
     }
-    let offset_write = Write {
-        operation: Operation::ClockAhead { ms: ahead_ms },
-        request_id: None,
-        timeout: context.timing.election_timeout_max,
-        forward: false,
-        trace: None,
+    // An import pauses the log clock with an offset of about `-clock_ms`, which no wall clock had.
+    let was_paused = !is_offset_confirmed
+        && recorded_ms < -(state.clock_ms() as i64) / 2
+        && ahead_ms > recorded_ms / 2;
+    let operation = if step_ms.unsigned_abs() > MIN_STEP_MS
+        && state.level() >= CLOCK_STEPS_LEVEL
+        && !was_paused
+    {
+        Operation::ClockStep { ahead_ms, step_ms, is_measured: is_offset_confirmed || step_ms > 0 }
+    } else {
+        Operation::ClockAhead { ms: ahead_ms }
     };
-    // A failure is retried at the next comparison.
-    propose(context, raft, &offset_write, Instant::now() + offset_write.timeout).await;
+    propose_once(context, raft, operation).await;
+    false
+}
+
+async fn propose_once(context: &Context, raft: &RaftHandle, operation: Operation) {
+    let timeout = context.timing.election_timeout_max;
+    let write = Write { operation, request_id: None, timeout, forward: false, trace: None };
+    propose(context, raft, &write, Instant::now() + timeout).await;
 }
 
 /// A voter's response to a clock query.
@@ -275,22 +320,24 @@ impl SteadyClock {
         (self.started.elapsed().as_millis() as u64).saturating_add_signed(self.started_ms)
     }
 
-    fn detect_step(&mut self, context: &Context) -> bool {
+    fn detect_step(&mut self, context: &Context) -> Option<i64> {
         let step_ms = context.clock.unix_ms() as i64 - self.now_ms() as i64;
         if step_ms.abs() <= OFFSET_TOLERANCE_MS {
-            return false;
+            return None;
         }
         self.started_ms += step_ms;
-        if step_ms.abs() <= WARN_SKEW_MS {
-            return true;
-        }
+        Some(step_ms)
+    }
+}
+
+fn warn_about_step(step_ms: i64) {
+    if step_ms.abs() > WARN_SKEW_MS {
         log::warn!(
             "wall clock jump: this machine's clock is {} than expected, because it was set or the machine was \
              suspended. Leases and TTLs follow elapsed time and are not affected. If this recurs, check the \
              time synchronization (NTP)",
             format_skew(step_ms)
         );
-        true
     }
 }
 

@@ -98,7 +98,8 @@ impl Topology {
 
 /// Returns this member's peer URL, and those of the initial cluster.
 fn read_cluster(values: &Values, config: &Config) -> Result<(HttpAddr, Vec<HttpAddr>), String> {
-    let identity = read_identity(config.storage.log_dir.as_ref().unwrap_or(&config.data_dir));
+    let identity =
+        config.storage.log_dir.iter().chain([&config.data_dir]).find_map(|it| read_identity(it));
     let has_cluster = identity.is_some_and(|identity| identity.cluster_id.is_some());
     let own = match values.get("initial-advertise-peer-urls") {
         Some(value) => match &urls(value)?[..] {

@@ -19,6 +19,7 @@ pub fn add_to(schemas: &mut Map<String, Value>) {
         backup?: object(fields! {
             state: one_of(&["standby", "starting", "ok", "behind", "refused", "shared"]),
             revision: number(), lag_ms: number(), error: or_null(text()),
+            verified_revision: or_null(number()), verified_at_ms: or_null(number()),
         }),
     };
     add("Status", status);

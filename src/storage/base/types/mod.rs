@@ -7,6 +7,7 @@
 //! The types that clients also use (keys, records, conditions, transactions) are defined in the crate `conure-types`.
 
 mod access;
+mod command_text;
 mod etcd;
 mod lease;
 mod level;
@@ -120,61 +121,6 @@ pub struct Command {
     pub operation: Operation,
 }
 
-impl fmt::Display for Command {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.operation {
-            Operation::Put { key, value, .. } => write!(f, "put {key} ({} bytes)", value.len()),
-            Operation::Delete { key, .. } => write!(f, "delete {key}"),
-            Operation::Expire => write!(f, "expire"),
-            Operation::Retain(retention) => write!(f, "retain {retention:?}"),
-            Operation::BoundHistory(bounds) => write!(f, "set {bounds:?}"),
-            Operation::LeaseGrant { ttl_ms } => {
-                write!(f, "grant a lease with a TTL of {ttl_ms} ms")
-            }
-            Operation::LeaseGrantAs { id, ttl_ms } => {
-                write!(f, "grant lease {id} with a TTL of {ttl_ms} ms")
-            }
-            Operation::LeaseKeepAlive { id } => write!(f, "renew lease {id}"),
-            Operation::LeaseRevoke { id } => write!(f, "revoke lease {id}"),
-            Operation::LeaseKeepAliveBatch { ids } => write!(f, "renew {} leases", ids.len()),
-            Operation::ExpireWithGrace { grace_ms } => {
-                write!(f, "expire, with a grace period of {grace_ms} ms for leases")
-            }
-            Operation::RewindLeaseClock { lease_ms } => {
-                write!(f, "rewind the lease clock to {lease_ms} ms")
-            }
-            Operation::RetireName { name } => write!(f, "retire the member name {name}"),
-            Operation::Tick => write!(f, "advance the lease clock"),
-            Operation::Raise { level } => write!(f, "raise the protocol level to {level}"),
-            Operation::ClockAhead { ms } => write!(f, "record that the log clock is {ms} ms ahead"),
-            Operation::Replica(step) => {
-                write!(f, "replication step ({} bytes)", step.payload_bytes())
-            }
-            Operation::Access(_) => write!(f, "change users or roles"),
-            Operation::Judged(authorized) => {
-                write!(f, "operation by user {}", authorized.caller.user)
-            }
-            Operation::Nested(part) => write!(f, "transaction ({} bytes)", part.payload_bytes()),
-            Operation::Compact { revision } => {
-                write!(f, "compact the history before revision {revision}")
-            }
-            Operation::EtcdUrl { node_id, url } => {
-                let url = url.as_deref().unwrap_or("none");
-                write!(f, "set the etcd API URL of {node_id:016x} to {url}")
-            }
-            Operation::SetAlarm { alarm, is_on: true } => write!(f, "set {alarm:?}"),
-            Operation::SetAlarm { alarm, is_on: false } => write!(f, "clear {alarm:?}"),
-            Operation::Txn(txn) => {
-                write!(f, "transaction ({} operations)", txn.operations().count())
-            }
-            Operation::DeleteRange { range } => {
-                write!(f, "delete {} ..", range.start.escape_ascii())?;
-                range.end.iter().try_for_each(|end| write!(f, " {}", end.escape_ascii()))
-            }
-        }
-    }
-}
-
 /// The maximum TTL: a hundred years.
 pub const MAX_TTL_MS: u64 = 100 * 365 * 24 * 3_600 * 1_000;
 
@@ -274,6 +220,13 @@ pub enum Operation {
     RetireName {
         name: String,
     },
+    /// Like `ClockAhead`, and records that the wall clocks were stepped. From protocol level 10 on.
+    ClockStep {
+        ahead_ms: i64,
+        step_ms: i64,
+        /// False if the step was found after an outage, whose length is unknown.
+        is_measured: bool,
+    },
 }
 
 impl Operation {
@@ -304,6 +257,7 @@ impl Operation {
             | Operation::BoundHistory(_)
             | Operation::Raise { .. }
             | Operation::ClockAhead { .. }
+            | Operation::ClockStep { .. }
             | Operation::Replica(_)
             | Operation::EtcdUrl { .. } => false,
         }
@@ -363,6 +317,7 @@ impl Operation {
             | Operation::LeaseRevoke { .. }
             | Operation::Raise { .. }
             | Operation::ClockAhead { .. }
+            | Operation::ClockStep { .. }
             | Operation::Access(_)
             | Operation::Compact { .. }
             | Operation::EtcdUrl { .. }

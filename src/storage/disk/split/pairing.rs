@@ -65,6 +65,11 @@ pub(super) fn find_log(data_dir: &Path) -> io::Result<Option<PathBuf>> {
     Ok(Some(linked))
 }
 
+/// Returns whether a node has run on `data_dir` with a separate log directory.
+pub(super) fn is_linked(data_dir: &Path) -> bool {
+    data_dir.join(LOG_LINK_NAME).is_symlink()
+}
+
 /// Fails if `log_dir` belongs to another data directory than `data_dir`.
 pub(super) fn check_owner(data_dir: &Path, log_dir: &Path) -> io::Result<()> {
     let Some(owner) = other_owner(data_dir, log_dir) else { return Ok(()) };
@@ -117,7 +122,7 @@ fn paths_between(data: &Path, log: &Path) -> (PathBuf, PathBuf) {
 }
 
 /// Replaces `name` in `directory`, atomically and durably, with what `create` writes to a temporary path.
-fn replace_atomically(
+pub(super) fn replace_atomically(
     directory: &Path,
     name: &str,
     create: impl FnOnce(&Path) -> io::Result<()>,

@@ -150,6 +150,7 @@ impl Model {
             Operation::Retain(_)
             | Operation::Raise { .. }
             | Operation::ClockAhead { .. }
+            | Operation::ClockStep { .. }
             | Operation::Tick
             | Operation::ExpireWithGrace { .. }
             | Operation::RewindLeaseClock { .. }

@@ -59,6 +59,7 @@ impl State {
             | Operation::LeaseKeepAliveBatch { .. }
             | Operation::LeaseRevoke { .. }
             | Operation::ClockAhead { .. }
+            | Operation::ClockStep { .. }
             | Operation::Tick
             | Operation::ExpireWithGrace { .. }
             | Operation::RewindLeaseClock { .. }

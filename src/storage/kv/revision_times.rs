@@ -1,0 +1,86 @@
+//! The revisions of the history that may have been current at a wall-clock time.
+//!
+//! Changes carry no timestamp, but the time marks of the retention bound them. The answer is exact if no key of interest
+//! changed within those bounds.
+
+use super::clock_steps::{ClockStep, Reading, readings};
+use super::view::KvSnapshot;
+use super::{ChangeStep, HistoryError};
+use crate::storage::error::StorageError;
+use crate::types::{KeyRange, Revision};
+
+/// Limits the search for changes. A step reads one change, or skips a batch of them.
+const MAX_SEARCH_STEPS: usize = 256;
+/// A bound on the drift of the log clock: half a second for each full restart, of which there may be one an hour.
+const MS_PER_DRIFT_MS: u64 = 7_200;
+
+impl KvSnapshot {
+    /// Returns the first and the last revision at which `range` may be as it was at `unix_ms`. The first is `None` if
+    /// it may precede the history.
+    pub fn revisions_at(
+        &self,
+        unix_ms: u64,
+        range: &KeyRange,
+    ) -> Result<(Option<Revision>, Revision), StorageError> {
+        let (steps, mut first, mut last) = (self.clock_steps()?, Revision::MAX, 0);
+        for reading in readings(&steps, unix_ms) {
+            let (low, high) = self.revisions_of(reading, &steps)?;
+            (first, last) = (first.min(low), last.max(high));
+        }
+        // A write that was too large for the history became its oldest revision without leaving a mark.
+        if self.oldest_revision() > 1 && first <= self.oldest_revision() || last == 0 {
+            return Ok((None, last));
+        }
+        let (first, last) = self.narrow(first.max(1), last, range)?;
+        Ok((Some(first), last))
+    }
+
+    fn revisions_of(
+        &self,
+        reading: Reading,
+        steps: &[ClockStep],
+    ) -> Result<(Revision, Revision), StorageError> {
+        let (earlier, later) = steps.split_at(reading.era);
+        let start = earlier.last().map_or(0, |step| step.revision);
+        let end = later.first().map_or(self.revision(), |step| step.revision);
+        // The marks of an eventually consistent store follow the wall clock, so a step invalidates them.
+        if !later.is_empty() && self.replica()?.is_some() {
+            return Ok((start, end));
+        }
+        let shift =
+            |ms: u64, step: &ClockStep| ms.saturating_add(step.to_ms).saturating_sub(step.from_ms);
+        let ahead_ms = self.clock_ahead_ms()?;
+        let log_ms = later.iter().fold(reading.ms, shift).saturating_add_signed(ahead_ms);
+        let Some(age_ms) = self.clock_ms().checked_sub(log_ms) else { return Ok((end, end)) };
+        let drift_ms = (age_ms / MS_PER_DRIFT_MS).min(ahead_ms.unsigned_abs());
+        let (first, _) = self.marked_revisions_at(log_ms.saturating_sub(drift_ms))?;
+        let (_, last) = self.marked_revisions_at(log_ms + drift_ms)?;
+        Ok((first.max(start).min(end), last.max(start).min(end)))
+    }
+
+    /// Moves both bounds inwards past the revisions that did not change `range`.
+    fn narrow(
+        &self,
+        first: Revision,
+        last: Revision,
+        range: &KeyRange,
+    ) -> Result<(Revision, Revision), StorageError> {
+        let mut changes = match self.changes(first + 1, false) {
+            Ok(changes) => changes,
+            Err(HistoryError::Storage(error)) => return Err(error),
+            Err(_) => return Ok((first, last)),
+        };
+        let mut changed: Option<(Revision, Revision)> = None;
+        for _ in 0..MAX_SEARCH_STEPS {
+            if changes.at().revision > last {
+                return Ok(changed.unwrap_or((last, last)));
+            }
+            if let ChangeStep::Change(change) = changes.next_wanted(|key| range.contains(key))?
+                && change.revision <= last
+            {
+                changed.get_or_insert((change.revision - 1, 0)).1 = change.revision;
+            }
+        }
+        Ok((changed.map_or(first, |(before, _)| before), last))
+    }
+}

@@ -1,0 +1,127 @@
+//! `conuresh undo`.
+
+use super::bucket::Bucket;
+use super::{SECRET, quiet_time, undo, wait_for_state, write_backed_up};
+use crate::harness::{Node, conuresh, until};
+use crate::tools::{assert_exit, files_in, outcome};
+
+const SHORT_HISTORY: &str = "--set=storage.history_max_changes=1";
+
+#[tokio::test]
+async fn undo_works_from_the_history_and_skips_leases() {
+    let node = Node::start("node1", &[]).await;
+    node.put_with_retries("/kv/app/%FF?ttl=1h", vec![0, 255]).await;
+    let lease = node.post("/leases?ttl=1h", "").await.json()["id"].as_str().unwrap().to_owned();
+    node.put_with_retries(&format!("/kv/app/lock?lease={lease}"), "").await;
+    let revision = node.delete("/kv?prefix=app/").await.json()["revision"].as_u64().unwrap() - 1;
+    assert_exit(
+        undo(&node, &["--revision", &revision.to_string()]).await,
+        0,
+        "OK 1 key restored, 1 skipped",
+    );
+    until("the log line", async || {
+        node.log().contains(&format!("undo with --revision {revision}")).then_some(())
+    })
+    .await;
+    let item = &node.get("/kv?prefix=").await.json()["items"][0];
+    assert!(item["value_base64"] == "AP8=" && item["expires_at_ms"].is_u64(), "{item}");
+    assert!(undo(&node, &["--at", "1h ago"]).await.1.contains("backup_to is not set"));
+}
+
+#[tokio::test]
+async fn time_needs_no_backup_if_the_marks_are_exact() {
+    let node = Node::start("node1", &[]).await;
+    node.put_with_retries("/kv/app/k", "v").await;
+    // Other keys keep changing until the mark of that write has ended.
+    let time = until("an exact time", async || {
+        let time = quiet_time().await;
+        node.put_with_retries("/kv/other", "v").await;
+        let (code, text) = undo(&node, &["--at", &time, "--dry-run"]).await;
+        assert!(code == Some(0) || text.contains("give a revision from 1 to 2"), "{text}");
+        (code == Some(0)).then_some(time)
+    })
+    .await;
+    until("the next mark", async || {
+        node.put_with_retries("/kv/other", "v").await;
+        let revision = node.get("/status").await.json()["revision"].clone();
+        (!undo(&node, &["--at", &time, "--dry-run"])
+            .await
+            .1
+            .contains(&format!("revision {revision}:")))
+        .then_some(())
+    })
+    .await;
+    node.delete("/kv?prefix=app/").await;
+    assert_exit(undo(&node, &["--at", &time]).await, 0, "OK 1 key restored");
+}
+
+#[tokio::test]
+async fn resetting_all_keys_needs_a_confirmation() {
+    let node = Node::start("node1", &[]).await;
+    node.put_with_retries("/kv/k", "v").await;
+    let command = ["undo", "--prefix", "", "--exact", "--revision", "1", "--yes"];
+    assert_exit(outcome(conuresh(&node, &command[..6])).await, 2, "--yes");
+    assert_exit(outcome(conuresh(&node, &command)).await, 0, "1 deleted");
+}
+
+async fn delete_and_trim(nodes: &[Node], revision: u64) {
+    nodes[0].delete("/kv?prefix=app/").await;
+    for _ in 0..3 {
+        nodes[0].put_with_retries("/kv/other", "").await;
+    }
+    nodes[0].get_until(410, &format!("/kv/app/k?revision={revision}")).await;
+}
+
+#[tokio::test]
+async fn undo_reads_its_own_timeline_although_a_copy_wrote_last() {
+    let bucket = Bucket::directory();
+    let mut nodes = [bucket.node("node1", &[SHORT_HISTORY]).await];
+    write_backed_up(&nodes, "common").await;
+    nodes[0].terminate().await;
+    let copy = std::path::PathBuf::from(bucket.scratch.path("restored"));
+    for (path, bytes) in files_in(nodes[0].data_dir()) {
+        let path = copy.join(path.strip_prefix(nodes[0].data_dir()).unwrap());
+        std::fs::create_dir_all(path.parent().unwrap())
+            .and_then(|()| std::fs::write(path, bytes))
+            .unwrap();
+    }
+    nodes[0].restart().await;
+    let revision = write_backed_up(&nodes, "app/k").await;
+    delete_and_trim(&nodes, revision).await;
+    write_backed_up(
+        &[bucket.start_restored(&["--backup-to", &bucket.url]).await],
+        "app/of-the-copy",
+    )
+    .await;
+    let arguments = ["--revision", &revision.to_string()];
+    assert_exit(undo(&nodes[0], &arguments).await, 0, "OK 1 key restored");
+    assert_eq!(nodes[0].get("/kv/app/k").await.text(), SECRET);
+
+    bucket.restore(&[]).await;
+    write_backed_up(&[bucket.start_restored(&["--backup-to", &bucket.url]).await], "rehearsal")
+        .await;
+    nodes[0].terminate().await;
+    nodes[0].restart().await;
+    wait_for_state(&nodes[0], "shared").await;
+    assert_exit(undo(&nodes[0], &arguments).await, 0, "0 keys restored, 1 skipped");
+}
+
+#[tokio::test]
+async fn undo_outlasts_an_outage_of_the_location() {
+    let bucket = Bucket::directory();
+    let nodes = [bucket.node("node1", &[SHORT_HISTORY]).await];
+    let revision = write_backed_up(&nodes, "app/k").await;
+    delete_and_trim(&nodes, revision).await;
+    bucket.set_reachable(false);
+    let (notes, revision) = (bucket.scratch.path("notes"), revision.to_string());
+    let mut command =
+        conuresh(&nodes[0], &["--timeout=1s", "undo", "--prefix", "app/", "--revision", &revision]);
+    let mut child = command.stderr(std::fs::File::create(&notes).unwrap()).spawn().unwrap();
+    until("a retry", async || {
+        std::fs::read_to_string(&notes).unwrap().contains("retrying").then_some(())
+    })
+    .await;
+    bucket.set_reachable(true);
+    assert!(until("the undo", async || child.try_wait().unwrap()).await.success());
+    assert_eq!(nodes[0].get("/kv/app/k").await.text(), SECRET);
+}
