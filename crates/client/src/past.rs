@@ -31,7 +31,7 @@ impl Moment {
     pub fn seen_after(&self, delay: std::time::Duration) -> Moment {
         let Moment::At(time) = self else { return self.clone() };
         match time.rsplit_once("ago") {
-            Some((age, rest)) if delay.as_millis() > 0 => {
+            Some((age, rest)) if age.trim_end().ends_with(char::is_alphabetic) => {
                 Moment::At(format!("{age} {}ms ago{rest}", delay.as_millis()))
             }
             _ => self.clone(),

@@ -162,7 +162,7 @@ impl Archive {
         };
         // The object is at fault only if the location works otherwise.
         let probe = Listing { only_folders: true, ..Listing::default() };
-        if matches!(error, LocationError::Unreachable(_))
+        if matches!(error, LocationError::Unreachable(_) | LocationError::Throttled(_))
             || within(TIMEOUT, self.location.page(&probe)).await.is_err()
         {
             return Err(self.unavailable("read from", error));

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use super::archive::ArchiveError;
-use super::catalog::Catalog;
+use super::catalog::{Catalog, Timeline};
 use super::names::TimelineId;
 use super::session::Session;
 use super::spans::Span;
@@ -51,7 +51,11 @@ impl Session<'_> {
             }
             span => drop(span?),
         }
-        if self.has_rival(&ids).await? {
+        if let Some(rival) = self.rival(&ids).await? {
+            // Without `begin`, it is a late upload of a former leader to a location that was emptied.
+            if rival.header.problem.is_some() {
+                return Ok(Some(false));
+            }
             log::warn!(
                 "another cluster, or a copy of this one, also backs up to {}; give each its own location",
                 self.archive.location
@@ -62,11 +66,11 @@ impl Session<'_> {
         Ok((other > self.other).then_some(false))
     }
 
-    /// Returns whether there is a newer timeline although this node still leads.
-    pub async fn has_rival(&self, ids: &[TimelineId]) -> Result<bool, ArchiveError> {
+    /// Returns a newer timeline, if there is one although this node still leads.
+    pub async fn rival(&self, ids: &[TimelineId]) -> Result<Option<Timeline>, ArchiveError> {
         let rival =
             self.archive.newest_of(&ids[ids.partition_point(|id| *id <= self.id)..]).await?;
-        self.confirm_leadership().await.map(|()| rival.is_some())
+        self.confirm_leadership().await.map(|()| rival)
     }
 
     /// Lists the newest snapshot and the log after it. Returns `None` before the first snapshot.

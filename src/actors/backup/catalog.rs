@@ -91,9 +91,9 @@ impl Timeline {
 }
 
 impl Header {
-    /// Returns whether the store of `other` was in the location before this one, and is unrelated to it.
-    pub fn intrudes_on(&self, other: &Header) -> bool {
-        other.claimed_at_ms.is_some() && other.claimed_at_ms < self.claimed_at_ms
+    /// Returns whether this timeline is known to be of another store than the one with this claim.
+    pub fn is_unrelated_to(&self, claimed_at_ms: Option<u64>) -> bool {
+        self.claimed_at_ms.zip(claimed_at_ms).is_some_and(|(own, other)| own != other)
     }
 }
 
@@ -107,13 +107,13 @@ impl Catalog {
         self.newest().is_none()
     }
 
-    /// Returns whether two clusters, or two copies of one, have recently written here, or an unrelated store wrote last.
+    /// Returns whether two clusters, or two copies of one, have recently written here, or the last two are unrelated.
     pub(super) fn is_shared(&self) -> bool {
         let Some(newest) = self.newest() else { return false };
         let is_other =
             |it: &&Timeline| it.id.cluster != newest.id.cluster && it.last_index().is_some();
         let other = self.timelines.values().rfind(is_other);
         newest.header.shared_at_ms.is_some()
-            || other.is_some_and(|it| newest.header.intrudes_on(&it.header))
+            || other.is_some_and(|it| newest.header.is_unrelated_to(it.header.claimed_at_ms))
     }
 }

@@ -1,5 +1,7 @@
 //! Assigns the times in a catalog to the eras between clock steps, so that they can be ordered.
 
+use std::collections::BTreeSet;
+
 use super::archive::{Archive, ArchiveError};
 use super::catalog::Catalog;
 use super::names::{DataLabel, LogRange, Name, Point, SnapshotEnd, TimelineId};
@@ -8,6 +10,8 @@ use crate::storage::kv::clock_steps::{ClockStep, MIN_REVERSAL_MS};
 /// The number of damaged objects after which the search for a label ends.
 const MAX_LABEL_ATTEMPTS: usize = 8;
 const MAX_STEPS: usize = 64;
+/// The number of earlier clusters whose recorded steps are read.
+const MAX_CLUSTERS: usize = 16;
 /// A snapshot may be this much later than the next command, which was stamped before it committed.
 const MAX_COMMIT_DELAY_MS: u64 = 60_000;
 
@@ -20,6 +24,26 @@ impl Archive {
     ) -> Result<Catalog, ArchiveError> {
         let Some(id) = line.or(catalog.newest().map(|it| it.id)) else { return Ok(catalog) };
         let mut steps = self.recorded_steps(&catalog, id).await?;
+        // A cluster that was restored to an earlier revision does not know the later steps of its ancestor.
+        let (mut seen, end) = (
+            BTreeSet::from([id.cluster]),
+            catalog.line(id).spans().last().map(|it| it.end.revision),
+        );
+        let earlier = catalog
+            .timelines
+            .range(..id)
+            .rev()
+            .filter(|(id, it)| it.last_index().is_some() && seen.insert(id.cluster));
+        for (other, _) in earlier.take(MAX_CLUSTERS) {
+            steps.extend(
+                self.recorded_steps(&catalog, *other)
+                    .await?
+                    .into_iter()
+                    .filter(|step| end.is_none_or(|end| step.revision < end)),
+            );
+        }
+        steps.sort_by_key(|step| (step.revision, step.index));
+        steps.dedup();
         catalog.add_unrecorded_steps(&mut steps);
         for (name, _) in catalog.timelines.values_mut().flat_map(|it| &mut it.objects) {
             let index = name.index().unwrap_or(0);

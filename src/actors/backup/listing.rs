@@ -65,7 +65,7 @@ impl Archive {
         let ids = self.timelines().await?;
         let Some(newest) = self.newest_of(&ids).await? else { return Ok(Catalog::default()) };
         if let Some(other) = ids.iter().rfind(|id| id.cluster != newest.id.cluster)
-            && newest.header.intrudes_on(&self.header(*other).await?)
+            && newest.header.is_unrelated_to(self.header(*other).await?.claimed_at_ms)
         {
             return self.catalog_of(|_| true).await;
         }

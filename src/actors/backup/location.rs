@@ -72,7 +72,10 @@ pub enum LocationError {
     /// There was no response.
     #[error("{0}")]
     Unreachable(String),
-    /// The location throttled the request, or had an internal error.
+    /// The location is overloaded.
+    #[error("{0}")]
+    Throttled(String),
+    /// It had an internal error, which may concern only one object.
     #[error("{0}")]
     Transient(String),
     /// The location rejected the request, and would do so again.

@@ -2,7 +2,8 @@
 //!
 //! A location belongs to the store that *claimed* it first, and to the stores that descend from it. They inherit the
 //! time of the claim. A store that found the location empty, because a volume was mounted or a bucket was filled later,
-//! has a later claim, and gives way when it sees the earlier one.
+//! has a later claim, and gives way when it sees the earlier one. Clocks may be wrong, so the other store then reports the
+//! location as shared, and a restore asks for the timeline.
 
 use std::time::Duration;
 
@@ -23,6 +24,16 @@ const COMPARED_OBJECTS: usize = 4;
 const MAX_HEADERS: usize = 16;
 /// The time before a failed restore of a predecessor is repeated.
 const PREDECESSOR_RETRY_DELAY: Duration = Duration::from_secs(600);
+
+/// What this process last concluded about the location.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Admission {
+    #[default]
+    Unknown,
+    Admitted,
+    /// The location belongs to another cluster, which may have to refill it.
+    Refused,
+}
 
 /// The backup that a KVS node made before it lost its disk.
 pub(super) struct Predecessor {
@@ -46,7 +57,14 @@ impl Session<'_> {
             self.check_supersedes(other.id).await?;
             claim = other.header.claimed_at_ms.or(Some(0));
         }
-        self.check_keys(&related).await?;
+        if claim.is_none() && self.admission.get() == Admission::Refused {
+            return Err(ArchiveError::Refused(format!(
+                "{} held the backup of another cluster, and is now empty; restart this node if it is to take the location over",
+                self.archive.location
+            )));
+        }
+        self.check_keys(&related, claim).await?;
+        self.admission.set(Admission::Admitted);
         Ok(claim.unwrap_or(self.wall_ms()))
     }
 
@@ -64,7 +82,7 @@ impl Session<'_> {
         }
         if let Some(ancestor) = related.iter().rfind(|id| id.cluster != self.id.cluster) {
             let claim = self.archive.header(*ancestor).await?.claimed_at_ms;
-            claims.extend(claim.or(claims.is_empty().then_some(0)));
+            return Ok(claim.or(claims.into_iter().min()).or(Some(0)));
         }
         Ok(claims.into_iter().min())
     }
@@ -73,8 +91,10 @@ impl Session<'_> {
     async fn check_supersedes(&self, other: TimelineId) -> Result<(), ArchiveError> {
         let location = &self.archive.location;
         if !self.context.is_eventual() {
+            self.admission.set(Admission::Refused);
             return Err(ArchiveError::Refused(format!(
-                "{location} holds the backup of another cluster, {}; restore from it, or choose another location",
+                "{location} holds the backup of another cluster, {}; restore from it, choose another location, or move \
+                 that cluster's folders away",
                 ClusterId(other.cluster)
             )));
         }
@@ -107,20 +127,29 @@ impl Session<'_> {
     }
 
     /// Refuses a node that has none of the recent keys. Its retention would delete all that the operator's key opens.
-    async fn check_keys(&self, related: &[TimelineId]) -> Result<(), ArchiveError> {
-        let (keys, mut newest) = (&self.archive.keys, None);
+    async fn check_keys(
+        &self,
+        related: &[TimelineId],
+        claim: Option<u64>,
+    ) -> Result<(), ArchiveError> {
+        let (keys, mut newest, mut unreadable) = (&self.archive.keys, None, None);
         if keys.is_configured() && keys.current_id().is_none() {
             return Ok(());
         }
         for id in related.iter().rev().take(MAX_HEADERS) {
-            match self.archive.encryption_of(*id).await? {
-                Encryption::Off if newest.is_none() => return Ok(()),
+            match self.archive.encryption_of(*id, claim).await? {
+                Encryption::Off if newest.is_none() && unreadable.is_none() => return Ok(()),
                 Encryption::Key(key) if keys.contains(key) => return Ok(()),
                 Encryption::Key(key) => newest = newest.or(Some(key)),
+                Encryption::Unreadable(error) => unreadable = unreadable.or(Some(error)),
                 Encryption::Off | Encryption::Unknown => {}
             }
         }
-        let Some(key) = newest else { return Ok(()) };
+        let Some(key) = newest else {
+            let advice = "its key must be known before the backup continues; make it readable, or move its folder away";
+            let error = unreadable.filter(|_| self.admission.get() != Admission::Admitted);
+            return error.map_or(Ok(()), |error| Err(error.with_advice(advice)));
+        };
         let remedy = if keys.is_configured() {
             "only other keys; add that key to its key file, or choose another location"
         } else {
@@ -136,23 +165,34 @@ impl Session<'_> {
 enum Encryption {
     Off,
     Key(KeyId),
+    Unreadable(ArchiveError),
     Unknown,
 }
 
 impl Archive {
-    async fn encryption_of(&self, id: TimelineId) -> Result<Encryption, ArchiveError> {
+    async fn encryption_of(
+        &self,
+        id: TimelineId,
+        claim: Option<u64>,
+    ) -> Result<Encryption, ArchiveError> {
         let header = self.header(id).await?;
+        // A timeline with a later claim was written while the others were away, so its key was never checked.
+        if header.claimed_at_ms > claim {
+            return Ok(Encryption::Unknown);
+        }
         if header.problem.is_none() {
             return Ok(header.key_id.map_or(Encryption::Off, Encryption::Key));
         }
         let objects = self.newest_of(&[id]).await?.map(|it| it.objects).unwrap_or_default();
+        let mut found = Encryption::Unknown;
         for (_, object) in objects.iter().rev().take(COMPARED_OBJECTS) {
             match self.get(object).await.and_then(|it| Ok(it.parse()?.key_id)) {
+                Err(error @ ArchiveError::Unreadable(_)) => found = Encryption::Unreadable(error),
                 Err(error) if error.is_damage() => {}
                 key_id => return Ok(key_id?.map_or(Encryption::Off, Encryption::Key)),
             }
         }
-        Ok(Encryption::Unknown)
+        Ok(found)
     }
 
     /// Returns the newest timeline that the cluster with this log wrote, as opposed to a copy of it.

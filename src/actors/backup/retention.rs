@@ -62,7 +62,7 @@ impl Session<'_> {
             }
             result => result?,
         }
-        if !self.has_rival(&self.archive.timelines().await?).await? && !self.is_damaged() {
+        if self.rival(&self.archive.timelines().await?).await?.is_none() && !self.is_damaged() {
             for names in stages {
                 self.delete(names).await?;
             }

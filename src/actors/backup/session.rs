@@ -71,7 +71,7 @@ impl<'a> Session<'a> {
     ) -> Result<Session<'a>, ArchiveError> {
         let (context, ids) = (&shared.context, shared.archive.timelines().await?);
         let id = TimelineId {
-            number: ids.last().map_or(1, |newest| newest.number + 1),
+            number: ids.last().map_or(0, |newest| newest.number).max(shared.last_number.get()) + 1,
             term: if planted(PlantedBug::TimelineWithoutTerm) { 0 } else { leadership.term },
             cluster: leadership.cluster_id.0,
             random: context.random.next_u64() as u32,
@@ -106,7 +106,13 @@ impl<'a> Session<'a> {
                 Vec::from_iter(ids.iter().copied().filter(|other| other.cluster == id.cluster));
             let has_own =
                 newest.id.cluster == id.cluster || shared.archive.newest_of(&own).await?.is_some();
+            let claim = Some(session.begin.claimed_at_ms);
+            let has_unrelated = match session.other {
+                Some(other) => shared.archive.header(other).await?.is_unrelated_to(claim),
+                None => false,
+            };
             session.begin.shared_at_ms = match overtaken.is_some()
+                || has_unrelated
                 || has_own && newest.id.cluster != id.cluster
             {
                 true => Some(session.wall_ms()),
@@ -119,6 +125,7 @@ impl<'a> Session<'a> {
         let applied_end = *context.applied.borrow();
         let fork = session.begin.parent.as_ref().map(|(_, fork)| *fork);
         let first = fork.or_else(|| last_command(&session.log, applied_end)).unwrap_or(applied_end);
+        shared.last_number.set(id.number);
         session.next_index.set(first);
         context.space.log_hold.keep_from(first);
         Ok(session)

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::archive::{Archive, ArchiveError};
 use super::audit::Damage;
 use super::names::{Name, Point, SnapshotId};
-use super::ownership::Predecessor;
+use super::ownership::{Admission, Predecessor};
 use super::restorer::Restorer;
 use super::session::Session;
 use super::{BackupOptions, shipping};
@@ -44,6 +44,9 @@ pub(super) struct Shared {
     pub progress: RefCell<Progress>,
     pub restorer: Restorer,
     pub predecessor: Cell<Option<Predecessor>>,
+    pub admission: Cell<Admission>,
+    /// The number of the last timeline of this process. Its late uploads may reach a location that was emptied.
+    pub last_number: Cell<u64>,
     /// The time at which the retention first listed each snapshot.
     pub snapshots_seen_at: RefCell<BTreeMap<SnapshotId, Instant>>,
     is_closing: watch::Sender<bool>,
@@ -83,7 +86,8 @@ impl Uploader {
         options: BackupOptions,
         restorer: Restorer,
     ) -> Uploader {
-        let (progress, predecessor, snapshots_seen_at, is_closing) = Default::default();
+        let (progress, predecessor, admission, last_number, snapshots_seen_at, is_closing) =
+            Default::default();
         Uploader(Rc::new(Shared {
             context,
             archive,
@@ -91,6 +95,8 @@ impl Uploader {
             progress,
             restorer,
             predecessor,
+            admission,
+            last_number,
             snapshots_seen_at,
             is_closing,
         }))

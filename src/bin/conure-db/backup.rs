@@ -385,7 +385,7 @@ pub fn start_instructions(
         .and_then(|it| location::setting_for(it, folder))
     {
         Some(setting) => (
-            "          the command below continues the backup; in a rehearsal, name another location\n",
+            "          add the node's other settings to the command below; in a rehearsal, back up to another location\n",
             format!("{before}{}{after}", shell_quote(setting.as_ref())),
         ),
         None => (

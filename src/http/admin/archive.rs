@@ -111,7 +111,7 @@ async fn find_source(
         {
             return Ok(Source::History(view));
         }
-        choices = (last >= oldest).then(|| {
+        choices = (last > oldest).then(|| {
             format!(
                 "give a revision from {} to {last}, which the history has",
                 first.unwrap_or(oldest)

@@ -75,10 +75,11 @@ fn classify(error: Error) -> LocationError {
     match full.split_once("status code: ").and_then(|(_, rest)| rest.get(..3)?.parse::<u16>().ok())
     {
         None => LocationError::Unreachable(text),
-        Some(408 | 429 | 500..) => LocationError::Transient(text),
+        Some(500) => LocationError::Transient(text),
+        Some(408 | 429 | 502..) => LocationError::Throttled(text),
         // S3 reports these with status 400.
         Some(_) if full.contains("Throttl") || full.contains("RequestTimeout") => {
-            LocationError::Transient(text)
+            LocationError::Throttled(text)
         }
         Some(_) => LocationError::Permanent(text),
     }

@@ -93,7 +93,16 @@ fn next_ceiling(
     let start = recorded.unwrap_or(Ceiling::AT_EPOCH);
     let now = start.at(now_ms).unwrap_or(start);
     let revision = match recorded {
-        None => now.revision.max(skip(last, FIRST_GAP)),
+        None => {
+            // A store that release 0.4 restored is near the ceiling or above it. Rounding gives its backups the same lead.
+            let then = start.at(taken_at_ms).unwrap_or(start).revision;
+            let lead = if last < FIRST_GAP {
+                0
+            } else {
+                (last + FIRST_GAP).saturating_sub(then).next_multiple_of(FIRST_GAP)
+            };
+            skip(now.revision, lead).max(skip(last, FIRST_GAP))
+        }
         Some(_) if now.revision > last && now_ms >= taken_at_ms => now.revision,
         Some(_) => skip(now.revision.max(last), GAP),
     };
@@ -121,6 +130,15 @@ mod tests {
             stores.push(next);
         }
         assert!(next_ceiling(None, 42, NOW_MS, NOW_MS + 6_000_000).revision > stores[99].revision);
+    }
+
+    #[test]
+    fn restores_of_a_store_that_release_0_4_restored_are_ordered() {
+        let last = next_ceiling(None, 42, NOW_MS, NOW_MS).revision;
+        let [first, second] = [1, 2].map(|n| {
+            next_ceiling(None, last + n, NOW_MS + n * 1_000, NOW_MS + n * 60_000).revision
+        });
+        assert!(second >= first + 200_000 * 60, "{first}, {second}");
     }
 
     #[test]

@@ -11,8 +11,8 @@ use crate::types::{KeyRange, Revision};
 
 /// Limits the search for changes. A step reads one change, or skips a batch of them.
 const MAX_SEARCH_STEPS: usize = 256;
-/// A bound on the drift of the log clock: half a second for each full restart, of which there may be one an hour.
-const MS_PER_DRIFT_MS: u64 = 7_200;
+/// A bound on the drift of the log clock: half a second for each full restart, of which there may be one every 5 s.
+const MS_PER_DRIFT_MS: u64 = 10;
 
 impl KvSnapshot {
     /// Returns the first and the last revision at which `range` may be as it was at `unix_ms`. The first is `None` if
@@ -44,7 +44,8 @@ impl KvSnapshot {
         let start = earlier.last().map_or(0, |step| step.revision);
         let end = later.first().map_or(self.revision(), |step| step.revision);
         // The marks of an eventually consistent store follow the wall clock, so a step invalidates them.
-        if !later.is_empty() && self.replica()?.is_some() {
+        let is_eventual = self.replica()?.is_some();
+        if !later.is_empty() && is_eventual {
             return Ok((start, end));
         }
         let shift =
@@ -52,7 +53,10 @@ impl KvSnapshot {
         let ahead_ms = self.clock_ahead_ms()?;
         let log_ms = later.iter().fold(reading.ms, shift).saturating_add_signed(ahead_ms);
         let Some(age_ms) = self.clock_ms().checked_sub(log_ms) else { return Ok((end, end)) };
-        let drift_ms = (age_ms / MS_PER_DRIFT_MS).min(ahead_ms.unsigned_abs());
+        // The part of the offset that no step explains arose at unknown times.
+        let total_drift_ms =
+            steps.iter().fold(log_ms, shift).saturating_add_signed(ahead_ms).abs_diff(log_ms);
+        let drift_ms = if is_eventual { 0 } else { total_drift_ms.min(age_ms / MS_PER_DRIFT_MS) };
         let (first, _) = self.marked_revisions_at(log_ms.saturating_sub(drift_ms))?;
         let (_, last) = self.marked_revisions_at(log_ms + drift_ms)?;
         Ok((first.max(start).min(end), last.max(start).min(end)))

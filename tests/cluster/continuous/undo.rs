@@ -25,7 +25,8 @@ async fn undo_works_from_the_history_and_skips_leases() {
     .await;
     let item = &node.get("/kv?prefix=").await.json()["items"][0];
     assert!(item["value_base64"] == "AP8=" && item["expires_at_ms"].is_u64(), "{item}");
-    assert!(undo(&node, &["--at", "1h ago"]).await.1.contains("backup_to is not set"));
+    assert!(undo(&node, &["--at", "5 ago"]).await.1.contains("expected a time"));
+    assert!(undo(&node, &["--at", "1h ago"]).await.1.contains("needs a continuous backup"));
 }
 
 #[tokio::test]

@@ -54,7 +54,7 @@ export async function undoDialog(report, deletion) {
     totals.skipped = 0;
     await withRetries(async () => {
       // An age grows while the request is repeated.
-      const at = when.replace(/ago$/, ` ${Math.round(performance.now() - began)}ms ago`);
+      const at = when.replace(/(?<=[a-z] *)ago$/, ` ${Math.round(performance.now() - began)}ms ago`);
       const items = [];
       for await (const line of pastKeys(
         { prefix: start, ...(/^\d+$/.test(when) ? { revision: when } : { at }) },

@@ -55,7 +55,7 @@ impl Bucket {
         }
         if state.throttled > 0 {
             state.throttled -= 1;
-            return Box::pin(async { Err(LocationError::Transient("slow down".into())) });
+            return Box::pin(async { Err(LocationError::Throttled("slow down".into())) });
         }
         let delay_ms =
             if matches!(fault, Some(1 | 2)) { self.random.below(12_000) } else { state.delay_ms };

@@ -5,7 +5,7 @@ use conuredb::actors::messages::archive::Target;
 use conuredb::types::Operation;
 use tokio::time::{Duration, sleep};
 
-use super::{OK, REFUSED, Run};
+use super::{OK, REFUSED, Run, SHARED};
 use crate::client;
 use crate::world::World;
 
@@ -220,6 +220,12 @@ fn empty_store_gives_way_to_a_backup_that_appears_later() {
             run.until_state(REFUSED).await.unwrap();
             // The comparison is with the new store.
             assert!(run.restore(Target::Newest).await.is_err());
+            run.bucket.state().objects.clear();
+            sleep(Duration::from_secs(15)).await;
+            assert!(
+                run.bucket.state().objects.is_empty(),
+                "the owner must be able to repair its backup"
+            );
         });
     }
 }
@@ -326,5 +332,35 @@ fn listing_outlasts_slow_pages_and_throttling() {
         }
         let archive = Archive { location: run.options.location.clone(), keys: run.keys() };
         assert!(archive.catalog().await.unwrap().inventory(&archive).objects > 50);
+    });
+}
+
+#[test]
+fn empty_store_with_an_earlier_claim_is_not_restored_unasked() {
+    script(one_node, async |run| {
+        let old = std::mem::take(&mut run.bucket.state().objects);
+        run.world.crash("n1");
+        run.world.lose_disk("n1");
+        run.set_clock_error(-HOUR_MS);
+        run.start_all().await.unwrap();
+        run.mark().await;
+        run.restart_with_clock_error(-HOUR_MS).await;
+        run.mark().await;
+        run.bucket.state().objects.extend(old);
+        assert!(run.restore(Target::Newest).await.unwrap_err().contains("--timeline"));
+        run.until_state(SHARED).await.unwrap();
+    });
+}
+
+#[test]
+fn new_leader_waits_while_it_cannot_read_which_key_is_in_use() {
+    script(one_node, async |run| {
+        let objects = run.bucket.state().objects.clone();
+        run.bucket.state().unreadable = objects.keys().cloned().collect();
+        run.restart_with_clock_error(0).await;
+        run.mark().await;
+        assert!(run.bucket.state().objects == objects);
+        run.bucket.state().unreadable.clear();
+        run.until_state(OK).await.unwrap();
     });
 }

@@ -128,7 +128,7 @@ pub(crate) async fn record_steps(context: Arc<Context>, raft: Arc<RaftHandle>) {
             )
             .await;
         }
-        context.next_tick(QUERY_INTERVAL).await;
+        context.next_tick(2 * CHECK_INTERVAL).await;
     }
 }
 
