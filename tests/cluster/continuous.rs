@@ -361,3 +361,24 @@ async fn volume_that_is_mounted_late_gets_nothing_from_an_empty_store() {
     wait_for_state(&nodes[0], "refused").await;
     assert!(bucket.objects().await == objects);
 }
+
+#[tokio::test]
+async fn rehearsal_that_the_cluster_has_not_noticed_yet_is_not_restored_unasked() {
+    let bucket = Bucket::directory();
+    let mut nodes = [bucket.node("node1", &[]).await];
+    write_backed_up(&nodes, "k").await;
+    assert_exit(
+        bucket.restore(&["--at", &quiet_time().await]).await,
+        0,
+        "warning: the backup ends at",
+    );
+    write_backed_up(&[bucket.start_restored(&["--backup-to", &bucket.url]).await], "rehearsal")
+        .await;
+    until("a restore that asks for the timeline", async || {
+        nodes[0].put_with_retries("/kv/k", "later").await;
+        bucket.restore(&[]).await.1.contains("--timeline").then_some(())
+    })
+    .await;
+    nodes[0].kill();
+    assert!(!nodes[0].log().contains("also backs up"));
+}

@@ -115,7 +115,8 @@ impl Node {
         let reply = until(&what, async || {
             let headers = [("idempotency-key", key.as_str())];
             let reply = self.request(Method::PUT, target, &headers, body.clone()).await;
-            Some(self.expect_reply(reply)).filter(|reply| !matches!(reply.status, 503 | 504))
+            // A node that has finished preparing its directory closes the connections of its probe server.
+            reply.ok().filter(|reply| !matches!(reply.status, 503 | 504))
         });
         reply.await.assert_ok();
     }

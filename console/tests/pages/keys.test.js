@@ -142,6 +142,7 @@ test("short: deleting a folder needs its name, and spares its neighbours", async
   await tab.press(/^Undo/);
   await tab.see("2 keys restored, 0 skipped.");
   await tab.page.unrouteAll();
+  await tab.page.getByRole("treeitem", { name: "test/" }).waitFor();
   await tab.go("#/keys/test");
   await tab.press("Delete");
   await tab.submit("Delete");

@@ -5,7 +5,10 @@ use std::collections::BTreeMap;
 use super::location::Listed;
 use super::names::{LogRange, Name, SnapshotEnd, TimelineId};
 use crate::storage::encryption::KeyId;
-use crate::storage::kv::clock_steps::ClockStep;
+use crate::storage::kv::clock_steps::{ClockStep, MIN_STEP_MS};
+
+/// Two clusters that write for longer than this notice each other, and record that.
+const MAX_UNNOTICED_MS: u64 = 120_000;
 
 #[derive(Default)]
 pub struct Catalog {
@@ -82,6 +85,21 @@ impl Timeline {
         self.objects.iter().filter_map(|(name, _)| name.index()).max()
     }
 
+    /// Returns whether `other` went on writing after this timeline began, and ended before its leader noticed that.
+    fn overlaps(&self, other: &Timeline) -> bool {
+        let last_ms =
+            |it: &Timeline| it.logs().rev().find_map(|(range, _)| Some(range.end?.time.ms));
+        let Some((Snapshot { end: first, .. }, other_ms)) =
+            self.snapshots().next().zip(last_ms(other))
+        else {
+            return false;
+        };
+        // The log clock does not go back, even if the restored node's wall clock is behind.
+        let start_ms = first.point.time.ms.max(first.clock_ms);
+        other_ms > start_ms + MIN_STEP_MS
+            && other_ms.abs_diff(last_ms(self).unwrap_or(start_ms)) < MAX_UNNOTICED_MS
+    }
+
     /// Adds those of the objects whose names are known.
     pub fn add(&mut self, listed: Vec<Listed>) {
         self.objects
@@ -114,6 +132,8 @@ impl Catalog {
             |it: &&Timeline| it.id.cluster != newest.id.cluster && it.last_index().is_some();
         let other = self.timelines.values().rfind(is_other);
         newest.header.shared_at_ms.is_some()
-            || other.is_some_and(|it| newest.header.is_unrelated_to(it.header.claimed_at_ms))
+            || other.is_some_and(|it| {
+                newest.header.is_unrelated_to(it.header.claimed_at_ms) || newest.overlaps(it)
+            })
     }
 }

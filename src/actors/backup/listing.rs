@@ -64,12 +64,13 @@ impl Archive {
     async fn end_of_newest_line(&self) -> Result<Catalog, ArchiveError> {
         let ids = self.timelines().await?;
         let Some(newest) = self.newest_of(&ids).await? else { return Ok(Catalog::default()) };
-        if let Some(other) = ids.iter().rfind(|id| id.cluster != newest.id.cluster)
-            && newest.header.is_unrelated_to(self.header(*other).await?.claimed_at_ms)
-        {
-            return self.catalog_of(|_| true).await;
-        }
-        self.end_of_line(newest.id, 1).await
+        let mut catalog = self.end_of_line(newest.id, 1).await?;
+        // The previous cluster shows whether the location is shared, but the restore does not need it.
+        let others = Vec::from_iter(ids.into_iter().filter(|id| id.cluster != newest.id.cluster));
+        catalog
+            .timelines
+            .extend(self.newest_of(&others).await.ok().flatten().map(|it| (it.id, it)));
+        Ok(catalog)
     }
 
     /// Lists the last `snapshots` complete snapshots of a line, and the log after them.

@@ -73,6 +73,10 @@ impl Plan {
             String::from_iter(others.iter().map(|revision| format!(" or revision {revision}")));
         let choices = if self.lacks_candidate {
             format!("revision {first}{rest}, or a state that the backup lacks")
+        } else if self.clock_steps.iter().any(|step| !step.is_measured) {
+            format!(
+                "revision {first}{rest}, or another, since an outage hides the size of the change"
+            )
         } else if others.is_empty() {
             format!("revision {first} or an earlier one")
         } else {
@@ -134,8 +138,12 @@ impl Reader<'_> {
             }
             span.snapshots.retain(|it| !damaged.contains(&it.end.id));
             if span.snapshots.is_empty() {
-                warnings.push("there is no earlier snapshot".into());
-                return Err(error.with_advice(&warnings.join("; ")));
+                let others = if warnings.is_empty() {
+                    ""
+                } else {
+                    "the later snapshots are unusable too, and "
+                };
+                return Err(error.with_advice(&format!("{others}there is no earlier snapshot")));
             }
             warnings.push(error.to_string());
         };

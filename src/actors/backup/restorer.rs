@@ -1,12 +1,14 @@
 //! The actor that reads the location in a running node. It has its own thread, so that a restore delays no upload.
 
 use std::collections::BTreeMap;
+use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
 use actix::{Actor, Addr, Handler, ResponseFuture};
+use futures_util::FutureExt;
 use tokio::sync::{Semaphore, oneshot, watch};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::archive::{Archive, ArchiveError};
 use super::catalog::Catalog;
@@ -28,6 +30,8 @@ use crate::types::ClusterId;
 const SCRATCH: StoreOptions = StoreOptions { cache_bytes: 64 << 20 };
 /// The time for which a request waits until the location has its target.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(3);
+/// A plan that takes longer continues after the response has begun, because clients leave a silent server.
+const PLAN_TIMEOUT: Duration = Duration::from_secs(4);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The disk space that a scratch store leaves to the node.
 const MIN_FREE_BYTES: u64 = 128 << 20;
@@ -174,9 +178,15 @@ impl Restorer {
     }
 
     async fn restore_past(self, request: RestorePast) -> Result<PastState, RequestError> {
-        let plan = self.plan(request).await?;
-        if !self.has_room_for(plan.snapshot_bytes()) {
-            return Err(no_space());
+        let this = self.clone();
+        let mut planning = async move {
+            Some(this.plan(request).await?)
+                .filter(|plan| this.has_room_for(plan.snapshot_bytes()))
+                .ok_or_else(no_space)
+        }
+        .boxed_local();
+        if let Ok(plan) = timeout(PLAN_TIMEOUT, &mut planning).await {
+            planning = ready(Ok(plan?)).boxed_local();
         }
         let ((report, progress), (mut reply, view)) = (watch::channel((0, 0)), oneshot::channel());
         actix::spawn(async move {
@@ -184,7 +194,7 @@ impl Restorer {
                 biased;
                 () = reply.closed() => return,
                 () = self.until_disk_fills() => Err(no_space()),
-                view = self.scratch_view(plan, report) => view.map_err(RequestError::from),
+                view = async { Ok(self.scratch_view(planning.await?, report).await?) } => view,
             };
             let _ = reply.send(result);
         });

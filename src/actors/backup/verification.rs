@@ -64,7 +64,7 @@ impl Session<'_> {
 
     /// Returns the last revision that was read, and the time at which the reading began.
     async fn read_back(&self) -> Result<Option<Point>, ArchiveError> {
-        let started_ms = self.wall_ms();
+        let started_ms = self.context.clock.unix_ms();
         let Some(span) = self.restorable_span().await? else { return Ok(None) };
         let (snapshot, rate) =
             (span.newest_snapshot(), self.options.settings.verify_bytes_per_second);

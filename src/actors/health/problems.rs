@@ -142,7 +142,7 @@ impl Problems {
                 backup.error.clone().unwrap_or(format!("it is {} s behind", backup.lag_ms / 1_000))
             }
         };
-        let remedy = "Check `backup_to`, the credentials for it, and that only this cluster uses the location.";
+        let remedy = "Check `backup_to`, its credentials and keys, and that only this cluster uses it; see BACKUP.md.";
         add("backup_failing", Warning, format!("The backup is failing: {cause}"), remedy);
     }
 

@@ -178,6 +178,13 @@ pub async fn restore(
         is_unauthenticated
             .then(|| "the backup is not encrypted, so the key does not prove its origin".into()),
     );
+    if let Target::Time(ms) = target
+        && let Some(last) =
+            catalog.inventory(&archive).ranges.last().filter(|it| it.last_time_ms < ms)
+    {
+        let end = format_time(last.last_time_ms);
+        warnings.push(format!("the backup ends at {end}; if the cluster wrote between then and {target}, those writes are missing"));
+    }
     warnings.iter().for_each(|warning| eprintln!("conure-db: warning: {warning}"));
     let restored = directory.fill(replay, cluster_id).map_err(Failure::cannot_open)?;
     out.write_all(describe_restore(args, &node, &restored, Some(text)).as_bytes())?;

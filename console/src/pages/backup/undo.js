@@ -8,7 +8,7 @@ import { bytesField, escape, fromByteString, unescape, utf8 } from "../../lib/by
 import { count, size } from "../../lib/format.js";
 import { dialog } from "../../ui/dialog.js";
 import { fill, h } from "../../ui/dom.js";
-import { button, field, input, prose, toast } from "../../ui/widgets.js";
+import { button, field, go, input, prose, toast } from "../../ui/widgets.js";
 
 /** @typedef {{prefix: string, isOneKey: boolean, revision: number}} Deletion `revision` is the last before it */
 
@@ -19,11 +19,17 @@ const RETRY_MS = 1000;
 /** Returns the revision before the write that a response reports. @param {{headers: Headers}} response */
 export const revisionBefore = ({ headers }) => Number(headers.get("X-Conure-Revision")) - 1;
 
-/** @param {string} text @param {Deletion} deletion */
-export function offerUndo(text, deletion) {
+/** @param {string} text @param {Deletion} deletion @param {import("../keys/tree.js").Tree} tree */
+export function offerUndo(text, deletion, tree) {
+  const report = (/** @type {string} */ result) => {
+    toast(result);
+    if (!tree.element.isConnected) return;
+    tree.reload();
+    go(deletion.isOneKey ? "keys" : "folder", deletion.prefix);
+  };
   toast(
     text,
-    button(`Undo to revision ${deletion.revision}`, () => undoDialog((result) => toast(result), deletion)),
+    button(`Undo to revision ${deletion.revision}`, () => undoDialog(report, deletion)),
   );
 }
 

@@ -71,7 +71,7 @@ async function deleteFolder(tree, prefix) {
   const action = async () => {
     const { deleted, revision } = session.isKvs ? await deleteEach(prefix, progress) : (await perform(call)).json();
     const text = `Deleted ${count(deleted, "key")}`;
-    if (deleted) offerUndo(text, { prefix, isOneKey: false, revision: revision - 1 });
+    if (deleted) offerUndo(text, { prefix, isOneKey: false, revision: revision - 1 }, tree);
     else toast(text);
   };
   const consequence = h("p", {}, `This deletes ${keys} under `, h("code", {}, name), ".");

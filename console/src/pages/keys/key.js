@@ -110,7 +110,7 @@ function actions({ tree }, key, stored, edit) {
     const call = deleteAction(key, stored);
     const text = h("p", {}, "You can restore ", h("code", {}, escape(key)), " until its history is trimmed.");
     const action = async () =>
-      offerUndo("Deleted", { prefix: key, isOneKey: true, revision: revisionBefore(await perform(call)) });
+      offerUndo("Deleted", { prefix: key, isOneKey: true, revision: revisionBefore(await perform(call)) }, tree);
     if (!(await dialog("Delete key", { submit: "Delete", isDangerous: true, action }, text))) return;
     tree.remove(key, false);
     go("keys", key);
