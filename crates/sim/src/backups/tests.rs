@@ -364,3 +364,25 @@ fn new_leader_waits_while_it_cannot_read_which_key_is_in_use() {
         run.until_state(OK).await.unwrap();
     });
 }
+
+#[test]
+fn step_counts_although_the_newest_cluster_was_restored_to_before_it() {
+    let configure = |run: &mut Run| {
+        one_node(run);
+        run.options.settings.restore_if_empty = true;
+    };
+    script(configure, async |run| {
+        run.mark().await;
+        let early = run.bucket.state().objects.clone();
+        let [_, (_, time)] = [run.mark().await, run.mark().await];
+        run.set_clock_error(6_000);
+        run.mark().await;
+        run.world.crash("n1");
+        run.world.lose_disk("n1");
+        let all = std::mem::replace(&mut run.bucket.state().objects, early);
+        run.start_all().await.unwrap();
+        run.mark().await;
+        run.bucket.state().objects.extend(all);
+        assert!(run.restore(time).await.unwrap_err().contains("ambiguous"));
+    });
+}
