@@ -25,7 +25,7 @@ const MAX_HEADERS: usize = 16;
 /// The time before a failed restore of a predecessor is repeated.
 const PREDECESSOR_RETRY_DELAY: Duration = Duration::from_secs(600);
 
-/// What this process last concluded about the location.
+/// The result of the last ownership check of this process.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Admission {
     #[default]

@@ -86,26 +86,26 @@ impl KeySource {
         keys.map_err(|problem| KeyError::Invalid(format!("{source}: {problem}")))
     }
 
-    /// Returns the shell assignment that gives a node the same keys, before a space, or an empty string.
-    pub fn variable(&self) -> String {
-        match (&self.encryption_key_file, &self.encryption_key_command) {
-            (Some(path), _) => format!("CONURE_ENCRYPTION_KEY_FILE={} ", shell_quote(path)),
-            (_, Some(command)) => {
-                format!("CONURE_ENCRYPTION_KEY_COMMAND={} ", shell_quote(command.as_ref()))
-            }
-            (None, None) => String::new(),
-        }
-    }
-
     /// Returns the flag that gives a node the same keys, after a space, or an empty string.
     pub fn flag(&self) -> String {
-        match (&self.encryption_key_file, &self.encryption_key_command) {
-            (Some(path), _) => format!(" --encryption-key-file {}", shell_quote(path)),
-            (_, Some(command)) => {
-                format!(" --encryption-key-command {}", shell_quote(command.as_ref()))
-            }
-            (None, None) => String::new(),
-        }
+        self.setting()
+            .map(|(kind, value)| format!(" --encryption-key-{kind} {value}"))
+            .unwrap_or_default()
+    }
+
+    /// Returns the same as a shell assignment, before a space.
+    pub fn variable(&self) -> String {
+        self.setting()
+            .map(|(kind, value)| format!("CONURE_ENCRYPTION_KEY_{}={value} ", kind.to_uppercase()))
+            .unwrap_or_default()
+    }
+
+    /// Returns the last word of the setting's name, and its quoted value.
+    fn setting(&self) -> Option<(&str, String)> {
+        let file = self.encryption_key_file.as_ref().map(|path| ("file", shell_quote(path)));
+        file.or_else(|| {
+            Some(("command", shell_quote(self.encryption_key_command.as_ref()?.as_ref())))
+        })
     }
 }
 
