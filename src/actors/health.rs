@@ -11,6 +11,7 @@ mod problems;
 mod replicas;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio::sync::{Mutex, watch};
@@ -67,6 +68,10 @@ impl Diagnostics for NodeDiagnostics {
             }
             backlog => backlog,
         }
+    }
+
+    fn election_timeout(&self) -> Duration {
+        self.context.timing.election_timeout_max
     }
 
     fn storage(&self) -> StorageState {

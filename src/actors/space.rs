@@ -336,10 +336,13 @@ impl Space {
 fn grows_state(operation: &Operation) -> bool {
     match operation {
         Operation::Put { .. }
+        | Operation::PutKeepingExpiry { .. }
         | Operation::LeaseGrant { .. }
         | Operation::LeaseGrantAs { .. }
         | Operation::Raise { .. } => true,
-        Operation::Txn(txn) => txn.operations().any(TxnOp::needs_space),
+        Operation::Txn(txn) | Operation::TxnKeepingExpiry { txn, .. } => {
+            txn.operations().any(TxnOp::needs_space)
+        }
         Operation::Nested(part) => part.adds(),
         Operation::Replica(step) => step.adds(),
         Operation::Judged(judged) => grows_state(&judged.operation),

@@ -37,7 +37,7 @@ pub use self::caller::{
     AuthenticatedCaller, StreamAuth, backup_revocation, credential_revocation, revocation,
 };
 pub use self::certificate::{CertificateRefusal, ClientCertificate, check_certificate};
-pub use self::credentials::Credentials;
+pub use self::credentials::{Credentials, refresh_rules};
 pub use self::permissions::Permissions;
 
 /// The permission that a request requires.

@@ -171,7 +171,13 @@ pub async fn catch_up(state: &Frontend) -> Result<(), Refusal> {
     let timeout = state.options.barrier_timeout;
     let query = Read { consistency: Consistency::Linearizable, timeout, forward: true };
     let permit = state.admission.queue_auth_read(Instant::now() + timeout).await?;
-    let view = read_unrestricted(query, permit, state).await;
+    // The users of an eventually consistent store alongside a cluster are those of the cluster.
+    let gateway = state
+        .cluster
+        .as_ref()
+        .filter(|cluster| (cluster.state)().has_leader)
+        .unwrap_or(&state.gateway);
+    let view = wait(gateway.read.send(query), timeout, permit, unanswered_read).await;
     Ok(view.map(drop)?)
 }
 

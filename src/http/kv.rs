@@ -22,7 +22,9 @@ use super::protocol::target::{self, Params};
 use super::replay;
 use super::{State, node};
 use crate::api::write::{DeletedRange, Written};
-use crate::types::{Expiry, Key, Lifetime, NotOwner, Operation, Outcome, RequestId, Revision};
+use crate::types::{
+    Condition, Expiry, Key, Lifetime, NotOwner, Operation, Outcome, RequestId, Revision,
+};
 
 /// `GET`: returns the value, or its record as JSON.
 pub async fn get(request: &HttpRequest, in_path: Option<&str>, state: &State) -> HandlerResult {
@@ -105,7 +107,7 @@ pub async fn put(
         params.bytes("value"),
         SizeLimit::for_values(&state.options),
     )?;
-    let operation = Operation::Put { key, value, condition, lifetime };
+    let operation = put_operation(key, value, condition, lifetime);
     let outcome = execute_write(operation, request_id, forward, hold, request, state).await?;
     match outcome.unstamped() {
         Outcome::Put { revision, create_revision, version } => {
@@ -152,10 +154,23 @@ pub async fn execute_delete(
 
 /// The parsed parts of a PUT, except its key and condition.
 pub struct PutRequest {
-    pub lifetime: Lifetime,
+    /// `None` keeps the key's expiry.
+    pub lifetime: Option<Lifetime>,
     pub request_id: Option<RequestId>,
     pub body_bytes: Bytes,
     pub hold: MemoryHold,
+}
+
+pub fn put_operation(
+    key: Key,
+    value: Bytes,
+    condition: Condition,
+    lifetime: Option<Lifetime>,
+) -> Operation {
+    match lifetime {
+        Some(lifetime) => Operation::Put { key, value, condition, lifetime },
+        None => Operation::PutKeepingExpiry { key, value, condition },
+    }
 }
 
 pub async fn receive_put(

@@ -28,7 +28,8 @@
 //! As an example, for a PUT `route::serve` starts the request's metrics and dispatches to `kv::put`. That handler
 //! decodes the key, reads the body within its size limit and the byte budget (the node's memory limit for all bodies),
 //! acquires a write permit and sends the write to the node. The outcome or error becomes the response. The only state
-//! that this module keeps between requests is the pinned views of scans and the pending joins of the metaStore API.
+//! that this module keeps between requests is the pinned views of scans, the pending joins of the metaStore API and the
+//! readiness monitor of watches.
 //!
 //! Below this module is actix-http 3, which the comments call the *protocol layer*. It has limits of its own. It
 //! responds with 400 to a request header that it cannot parse or a target over 64 KiB, with 431 to more than 96 fields
@@ -91,6 +92,7 @@ pub struct State {
     frontend: Arc<Frontend>,
     pinned_views: Pins,
     pending_joins: PendingJoins,
+    outages: watch::Outages,
     served_by: HeaderValue,
     /// The state of the eventually consistent store that runs alongside the cluster, served under `/eventual`.
     eventual: Option<Box<State>>,
@@ -118,6 +120,7 @@ impl State {
         State {
             pinned_views: Pins::new(options.limits.max_pinned_scans, metrics.clone()),
             pending_joins: PendingJoins::default(),
+            outages: watch::Outages::default(),
             served_by: node_name_header(&options.node_name),
             eventual: None,
             replica_admin: None,

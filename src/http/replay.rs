@@ -83,7 +83,8 @@ pub async fn mark_if_applied_earlier(
     request: &HttpRequest,
     state: &State,
 ) -> Problem {
-    const EARLY_REFUSALS: [Code; 6] = [
+    const EARLY_REFUSALS: [Code; 7] = [
+        Code::Unauthorized,
         Code::Overloaded,
         Code::Forbidden,
         Code::ReadOnly,

@@ -28,6 +28,7 @@ use super::{
     State, client_certificate, console, host, kv, kvs, leases, metastore, replay, scan, txn, watch,
 };
 use crate::frontend::refusal::Refusal;
+use crate::frontend::trace;
 
 /// Health probes, which need no client certificate because a kubelet cannot present one.
 const PROBES: [&str; 2] = ["/livez", "/readyz"];
@@ -87,6 +88,10 @@ pub async fn serve(
         {
             Box::pin(access_control::startup::catch_up(state)).await?;
         }
+        if route == "login" && access_control::is_auth_disabled(state) {
+            // The first user may have just been created.
+            Box::pin(access_control::refresh_rules(state)).await;
+        }
         if let Err(refusal) =
             access_control::authenticate(|| extract_credentials(&request, started), required, state)
                 .await
@@ -115,11 +120,22 @@ pub async fn serve(
     };
     let reply = match context.clone().scope(handling).await {
         Ok(reply) => reply,
-        Err(problem) if is_metastore => metastore::error_reply(problem, &request),
         Err(problem) => {
-            let checked_problem =
-                context.clone().scope(replay::mark_if_applied_earlier(problem, &request, state));
-            Box::pin(checked_problem).await.with("request_id", &*context.id).into_reply()
+            let refusal = async {
+                let problem = explain_forbidden(problem, &request, state);
+                if is_metastore {
+                    return metastore::error_reply(problem, &request);
+                }
+                let problem = replay::mark_if_applied_earlier(problem, &request, state).await;
+                let result = if route == "watch" {
+                    watch::postpone(problem, &request)
+                } else {
+                    Err(problem)
+                };
+                result
+                    .unwrap_or_else(|problem| problem.with("request_id", &*context.id).into_reply())
+            };
+            Box::pin(context.clone().scope(refusal)).await
         }
     };
     body.discard().await;
@@ -138,6 +154,21 @@ pub async fn serve(
     }
     tracker.finish(response.status().as_u16(), started.elapsed());
     response
+}
+
+/// Replaces a 403 whose cause is not a missing permission, but a change of the access rules during the request.
+fn explain_forbidden(problem: Problem, request: &HttpRequest, state: &State) -> Problem {
+    if !problem.is(Code::Forbidden) {
+        return problem;
+    }
+    match access_control::StreamAuth::capture(state).lapse() {
+        None => problem,
+        // The credentials were ignored, and may be valid.
+        Some(_) if trace::permissions().is_none() && has_credentials(request) => {
+            Problem::new(Code::NotReady, "authentication has just been enabled; retry the request")
+        }
+        Some(lapse) => lapse.into(),
+    }
 }
 
 async fn check_host(request: &HttpRequest, state: &State) -> Result<(), Problem> {
@@ -160,8 +191,11 @@ fn extract_credentials(request: &HttpRequest, arrived: Instant) -> Credentials<'
 /// Returns whether a request must be authenticated against up-to-date users and roles: it presents credentials and is
 /// not a stale read.
 fn needs_current_users(request: &HttpRequest) -> bool {
-    (request.headers().contains_key(header::AUTHORIZATION) || client_certificate(request).is_some())
-        && !target::has_true_flag(request.uri().query(), "stale")
+    has_credentials(request) && !target::has_true_flag(request.uri().query(), "stale")
+}
+
+fn has_credentials(request: &HttpRequest) -> bool {
+    request.headers().contains_key(header::AUTHORIZATION) || client_certificate(request).is_some()
 }
 
 /// Returns the permission that a request requires.

@@ -76,7 +76,9 @@ pub async fn get(request: &HttpRequest, state: &State) -> HandlerResult {
     let vary = (header::VARY, HeaderValue::from_static("accept"));
     if is_ndjson {
         let revision = view.revision();
-        let revoked = Box::pin(access_control::revocation(state, plan.range.clone()));
+        let auth = access_control::StreamAuth::capture(state);
+        let revoked = access_control::revocation(state, plan.range.clone());
+        let revoked = Box::pin(async move { auth.explain(revoked.await).into() });
         // `uncached` bypasses the page cache, so that a long scan does not evict hot pages.
         let lines = NdjsonStream::new(
             state.reads.clone(),

@@ -7,6 +7,8 @@
 mod fields;
 mod response;
 
+use std::collections::BTreeSet;
+
 use actix_web::HttpRequest;
 use bytes::Bytes;
 use serde_json_borrow::Value;
@@ -24,8 +26,8 @@ use crate::api::txn::TxnDone;
 use crate::frontend::json_shape::JsonShape;
 use crate::text;
 use crate::types::{
-    Compare, Key, KeyError, KeyRange, MAX_TXN_OPS, MAX_TXN_RANGE_ITEMS, Operand, Operation,
-    Outcome, Relation, Txn, TxnOp, TxnResult,
+    Compare, Key, KeyError, KeyRange, Lifetime, MAX_TXN_OPS, MAX_TXN_RANGE_ITEMS, Operand,
+    Operation, Outcome, Relation, Txn, TxnOp, TxnResult,
 };
 
 /// The number of records that a range reads if it has no `limit`.
@@ -48,9 +50,13 @@ pub async fn post(request: &HttpRequest, body: &mut RequestBody, state: &State) 
     let (options, mut hold) = (&state.options, state.admission.hold());
     let body_limit = SizeLimit::for_transactions(options);
     let bytes = body.read(body_limit, options.timeouts.request, &mut hold).await?;
-    let txn = parse(&bytes, options.limits.max_txn_ops, SizeLimit::for_values(options))?;
+    let (txn, puts) = parse(&bytes, options.limits.max_txn_ops, SizeLimit::for_values(options))?;
     drop(bytes);
-    let operation = Operation::Txn(txn.clone());
+    let operation = if puts.is_empty() {
+        Operation::Txn(txn.clone())
+    } else {
+        Operation::TxnKeepingExpiry { txn: txn.clone(), puts }
+    };
     match execute_write(operation, request_id, forward, hold, request, state).await? {
         Outcome::Txn { succeeded, revision, mut results } => {
             let mut hold = state.admission.hold();
@@ -76,7 +82,12 @@ pub async fn post(request: &HttpRequest, body: &mut RequestBody, state: &State) 
     }
 }
 
-fn parse(bytes: &[u8], max_ops: usize, value_limit: SizeLimit) -> Result<Txn, Problem> {
+/// Returns the transaction, and the indexes of its puts that have `"ttl":"keep"`.
+fn parse(
+    bytes: &[u8],
+    max_ops: usize,
+    value_limit: SizeLimit,
+) -> Result<(Txn, BTreeSet<usize>), Problem> {
     if bytes.len() > MAX_VALUES && JsonShape::measure(bytes).values > MAX_VALUES {
         let detail = format!(
             "the body has more than {MAX_VALUES} JSON values; each list of a transaction is limited to \
@@ -99,9 +110,16 @@ fn parse(bytes: &[u8], max_ops: usize, value_limit: SizeLimit) -> Result<Txn, Pr
     }
     let [compare, success, failure] = lists;
     let compare = parse_each("compare", compare, parse_comparison)?;
-    let success = parse_each("success", success, |fields| parse_operation(fields, value_limit))?;
-    let failure = parse_each("failure", failure, |fields| parse_operation(fields, value_limit))?;
-    Txn::new(compare, success, failure).map_err(|error| bad_body(error.to_string()))
+    let (mut keeping, mut index) = (BTreeSet::new(), 0);
+    let mut parse_next = |fields| {
+        let operation = parse_operation(fields, value_limit, || keeping.extend([index]));
+        index += 1;
+        operation
+    };
+    let success = parse_each("success", success, &mut parse_next)?;
+    let failure = parse_each("failure", failure, &mut parse_next)?;
+    let txn = Txn::new(compare, success, failure).map_err(|error| bad_body(error.to_string()))?;
+    Ok((txn, keeping))
 }
 
 fn parse_lists<'a>(body: &'a Value<'a>) -> Result<[Vec<Fields<'a>>; 3], Problem> {
@@ -122,7 +140,7 @@ fn bad_body(detail: String) -> Problem {
 fn parse_each<A, B>(
     list: &str,
     items: impl IntoIterator<Item = A>,
-    parse_item: impl Fn(A) -> Result<B, Problem>,
+    mut parse_item: impl FnMut(A) -> Result<B, Problem>,
 ) -> Result<Vec<B>, Problem> {
     let parse_at =
         |(index, item)| parse_item(item).map_err(|problem| problem.at(&format!("{list}[{index}]")));
@@ -166,7 +184,11 @@ fn parse_comparison(mut fields: Fields<'_>) -> Result<Compare, Problem> {
     Ok(Compare { key: required_key(key)?, is: relation, to: operand })
 }
 
-fn parse_operation(mut fields: Fields<'_>, value_limit: SizeLimit) -> Result<TxnOp, Problem> {
+fn parse_operation(
+    mut fields: Fields<'_>,
+    value_limit: SizeLimit,
+    keep_expiry: impl FnOnce(),
+) -> Result<TxnOp, Problem> {
     let op = match fields.get("op") {
         Some(Value::Str(op)) => &**op,
         Some(_) => return Err(bad_body("must be put, get, range or delete".to_owned()).at("op")),
@@ -182,11 +204,17 @@ fn parse_operation(mut fields: Fields<'_>, value_limit: SizeLimit) -> Result<Txn
             if value.len() > value_limit.bytes {
                 return Err(value_limit.exceeded());
             }
-            let ttl = ttl.map(text::duration).transpose();
-            let ttl = ttl.map_err(|error| {
+            let ttl = ttl.map(|ttl| match ttl {
+                target::KEEP_TTL => Ok(target::Ttl::Keep),
+                ttl => text::duration(ttl).map(target::Ttl::Set),
+            });
+            let ttl = ttl.transpose().map_err(|error| {
                 bad_body(format!("must be a duration, such as 30s: {error}")).at("ttl")
             })?;
-            let lifetime = target::lifetime(ttl, lease)?;
+            let lifetime = target::lifetime(ttl, lease)?.unwrap_or_else(|| {
+                keep_expiry();
+                Lifetime::Unbounded
+            });
             Ok(TxnOp::Put { key: required_key(key)?, value, lifetime })
         }
         "get" => {

@@ -18,8 +18,9 @@
 //! `error` event whose data is a problem document.
 //!
 //! A watch holds a watcher permit, not a read permit. This module parses the request, [`stream`] is the response body,
-//! [`wire`] encodes events, and [`position`] encodes their IDs.
+//! [`wire`] encodes events, [`position`] encodes their IDs, and [`outage`] ends the streams of a node that is not ready.
 
+mod outage;
 mod position;
 mod stream;
 mod wire;
@@ -32,16 +33,18 @@ use actix_web::http::header::{HeaderName, HeaderValue};
 use actix_web::http::{Method, StatusCode};
 use bytes::Bytes;
 
+pub use self::outage::Outages;
 use self::position::Position;
-use self::stream::{EventStream, WatchPermission};
+use self::stream::EventStream;
 use super::contract::parameters;
 use super::error::{Code, HandlerResult, Problem};
+use super::protocol::headers::CLUSTER_ID;
 use super::protocol::reply::Reply;
 use super::protocol::target::Params;
 use super::{State, node, scan};
 use crate::actors::messages::Watch;
 use crate::actors::messages::replica::{Origin, OriginHistory};
-use crate::types::{Key, KeyRange, Revision};
+use crate::types::{ClusterId, Key, KeyRange, Revision};
 
 /// The idle time after which a heartbeat is sent. Proxies close connections that are idle for a minute.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);
@@ -57,6 +60,7 @@ const UNBUFFERED: (HeaderName, HeaderValue) =
 pub async fn get(request: &HttpRequest, state: &State) -> HandlerResult {
     let params = Params::parse(request.uri().query(), &[parameters::WATCH])?;
     let last_position = parse_last_event_id(request)?;
+    let watched_cluster = parse_cluster_id(request)?;
     let origin = current_origin(last_position, request, state).await?;
     let watch = Watch {
         range: parse_range(&params)?,
@@ -68,13 +72,82 @@ pub async fn get(request: &HttpRequest, state: &State) -> HandlerResult {
         return Ok(Reply::new(StatusCode::OK, MEDIA_TYPE, Bytes::new()));
     }
     let permit = state.admission.watcher()?;
-    let permission = WatchPermission::new(state, watch.range.clone());
+    let range = watch.range.clone();
     let watching = node::watch(watch, state).await;
     let watching = watching.map_err(|error| Problem::from_node(error, request))?;
-    let revision = watching.revision;
-    let events = EventStream::new(watching, origin, permission, permit, state.admission.hold());
+    let (revision, position) = (watching.revision, watching.next - 1);
+    let cluster_id = cluster_id(position, state).filter(|_| origin.is_none());
+    if let Some(last) = last_position.filter(|_| origin.is_none())
+        && !verify_store(last.revision, watched_cluster, &params, state).await?
+    {
+        return Ok(ended_stream("this node has no leader, and has not reached the position", last));
+    }
+    let events = EventStream::new(watching, origin, range, permit, state);
     let (name, value) = UNBUFFERED;
-    Ok(Reply::stream(MEDIA_TYPE, BoxBody::new(events)).header(name, value).revision(revision))
+    let reply =
+        Reply::stream(MEDIA_TYPE, BoxBody::new(events)).header(name, value).revision(revision);
+    Ok(match cluster_id {
+        Some(id) => reply.header(CLUSTER_ID, id),
+        None => reply,
+    })
+}
+
+/// Turns the refusal of a resumed watch into a stream that ends at once, if the node has no leader (see [`outage`]). It
+/// needs one to reject an expired token, and the client needs one to get a new token.
+pub fn postpone(problem: Problem, request: &HttpRequest) -> HandlerResult {
+    let needs_leader = problem.is(Code::NoLeader) || problem.is(Code::Timeout);
+    match parse_last_event_id(request) {
+        Ok(Some(last)) if needs_leader => {
+            Ok(ended_stream("this node cannot verify the credentials without a leader", last))
+        }
+        _ => Err(problem),
+    }
+}
+
+fn ended_stream(cause: &str, position: Position) -> Reply {
+    let problem =
+        Problem::new(Code::NotReady, cause).hint("resume the watch later, or on another node");
+    Reply::new(
+        StatusCode::OK,
+        MEDIA_TYPE,
+        [wire::preamble(position), wire::error(problem, position)].concat(),
+    )
+}
+
+/// Returns the ID of the cluster, unless this node can deliver nothing after `position`: it is behind and has no leader.
+fn cluster_id(position: Revision, state: &State) -> Option<HeaderValue> {
+    let node = (state.gateway.state)();
+    let is_known = node.cluster_id.is_some() && (node.has_leader || node.revision >= position);
+    HeaderValue::try_from(node.cluster_id.to_string()).ok().filter(|_| is_known)
+}
+
+/// Fails if the position `last` is from a store that this one has replaced. Returns false if the node cannot tell yet.
+async fn verify_store(
+    last: Revision,
+    watched_cluster: Option<ClusterId>,
+    params: &Params,
+    state: &State,
+) -> Result<bool, Problem> {
+    let node = (state.gateway.state)();
+    // All stores are empty at revision 1.
+    if last <= 1 || !node.cluster_id.is_some() {
+        return Ok(node.cluster_id.is_some());
+    }
+    let is_other_cluster = watched_cluster.is_some_and(|id| id != node.cluster_id);
+    // Browsers do not send the ID, and a data directory that was rolled back keeps it. But only `from_revision` can
+    // put a position ahead of its cluster.
+    let was_reached = start_revision(None, params)?.is_none_or(|from| from <= last);
+    let is_ahead = || was_reached && (state.gateway.state)().revision < last;
+    if !is_other_cluster && is_ahead() && !(node.has_leader && node::catch_up(state).await.is_ok())
+    {
+        return Ok(false);
+    }
+    if is_other_cluster || is_ahead() {
+        let detail = "Last-Event-ID: this position is from another store; the one at this address was recreated or \
+            restored. Read the keys again, and watch from the revision after that read";
+        return Err(Problem::new(Code::RevisionTrimmed, detail));
+    }
+    Ok(true)
 }
 
 /// Parses the watched key, or a range specified as in a scan.
@@ -111,6 +184,22 @@ fn parse_last_event_id(request: &HttpRequest) -> Result<Option<Position>, Proble
             "Last-Event-ID: must be the id of an event from this stream, which is a revision";
         Problem::new(Code::BadParameter, detail)
     })
+}
+
+fn parse_cluster_id(request: &HttpRequest) -> Result<Option<ClusterId>, Problem> {
+    let Some(id) = request.headers().get(CLUSTER_ID) else { return Ok(None) };
+    let id = id
+        .to_str()
+        .ok()
+        .filter(|id| id.len() == 32)
+        .and_then(|id| u128::from_str_radix(id, 16).ok());
+    let invalid = || {
+        Problem::parameter(
+            "X-Conure-Cluster-Id",
+            "must be the value from the response to this watch",
+        )
+    };
+    id.map(|id| Some(ClusterId(id))).ok_or_else(invalid)
 }
 
 /// Returns the first revision to deliver. `Last-Event-ID` takes precedence over `from_revision`, because a browser

@@ -213,7 +213,7 @@ async fn renewed_certificates_are_reloaded_and_revoked_ones_refused() {
     .await;
     let body = refused.text().await.unwrap();
     assert!(body.contains("the certificate of ada is no longer valid"), "{body}");
-    assert!(watch.text().await.expect("the watch is closed").contains("forbidden"));
+    assert!(watch.text().await.expect("the watch is closed").contains("unauthorized"));
     let revoked_client = conure_harness::http()
         .tls_certs_only(reqwest::Certificate::from_pem_bundle(&read_ada_file("ca.crt")).unwrap())
         .identity(reqwest::Identity::from_pem(&identity).unwrap());

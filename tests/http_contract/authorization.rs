@@ -335,7 +335,7 @@ async fn watch_closes_when_credentials_become_invalid() {
             received.push_str(&block.join("\n"));
         }
         assert!(
-            received.contains("event: error") && received.contains("\"forbidden\""),
+            received.contains("event: error") && received.contains("\"unauthorized\""),
             "{received}"
         );
     }
@@ -357,7 +357,7 @@ async fn streamed_range_aborts_when_user_is_removed() {
     let mut received = Vec::new();
     client.stream.read_to_end(&mut received).await.unwrap();
     let end = String::from_utf8_lossy(&received[received.len().saturating_sub(500)..]);
-    assert!(end.contains("\"error\"") && end.contains("\"forbidden\""), "{end}");
+    assert!(end.contains("\"error\"") && end.contains("\"unauthorized\""), "{end}");
     assert!(!end.ends_with("\r\n0\r\n\r\n"), "the body must be incomplete: {end}");
 }
 

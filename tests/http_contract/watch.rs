@@ -134,6 +134,7 @@ async fn previous_value_is_sent_on_request() {
 #[actix_web::test]
 async fn watch_parameters_reach_node() {
     let server = Server::start();
+    server.fake.status.lock().unwrap().revision = 41;
     let range = |start: &[u8], end: &[u8]| KeyRange {
         start: Bytes::copy_from_slice(start),
         end: Some(Bytes::copy_from_slice(end)),

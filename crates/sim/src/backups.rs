@@ -246,6 +246,7 @@ impl Run {
                     ..NestedTxn::default()
                 })))
             }
+            4 => Operation::PutKeepingExpiry { key, value, condition },
             _ => Operation::Put { key, value, condition, lifetime: Lifetime::Unbounded },
         }
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
@@ -42,6 +43,7 @@ pub(crate) struct StorageState {
 pub(crate) trait Diagnostics: Send + Sync {
     fn backlog(&self) -> Backlog;
     fn storage(&self) -> StorageState;
+    fn election_timeout(&self) -> Duration;
     fn health(self: Arc<Self>, replicas: Option<Replicas>) -> BoxFuture<'static, ClusterHealth>;
 }
 
@@ -66,6 +68,11 @@ impl Gateway {
 
     pub(crate) fn storage(&self) -> StorageState {
         self.read.diagnostics.as_ref().map(|node| node.storage()).unwrap_or_default()
+    }
+
+    /// Returns the longest election timeout, unless this is not the gateway of a node.
+    pub(crate) fn election_timeout(&self) -> Option<Duration> {
+        self.read.diagnostics.as_ref().map(|node| node.election_timeout())
     }
 
     /// Attaches the node's diagnostics. They travel with the read service, because the gateway's fields are released and

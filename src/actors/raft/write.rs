@@ -19,7 +19,7 @@ use crate::actors::messages::{RequestError, Write, request_id_for_log};
 use crate::codec::CodecError;
 use crate::metrics::InFlight;
 use crate::planted_bugs::{PlantedBug, planted};
-use crate::types::{Command, FIRST_LEVEL, NodeId, Operation, Outcome};
+use crate::types::{Command, FIRST_LEVEL, KEEP_EXPIRY_LEVEL, NodeId, Operation, Outcome};
 
 /// The result of one attempt.
 pub enum Attempt {
@@ -53,7 +53,9 @@ pub async fn write(context: &Context, write: &Write) -> Result<Outcome, RequestE
     // Wait briefly for the required protocol level: a newly bootstrapped cluster is about to reach it.
     let level = write.operation.level();
     while level > FIRST_LEVEL && context.level() < level {
-        if !context.pause(retry_deadline(started)).await {
+        // Clients have a fallback for `ttl=keep`, and a wait would slow down each of their updates during an upgrade.
+        let is_upgrading = level == KEEP_EXPIRY_LEVEL && context.level() > FIRST_LEVEL;
+        if is_upgrading || !context.pause(retry_deadline(started)).await {
             let detail = "some members run an older release that does not support this write; upgrade all members first";
             return Err(RequestError::Refused { detail: detail.to_owned() });
         }

@@ -15,6 +15,7 @@ use super::super::{Frontend, trace};
 use super::tokens::PresentedToken;
 use super::{ClientCertificate, Permissions, Principal};
 use crate::actors::messages::RequestError;
+use crate::frontend::refusal::Refusal;
 use crate::types::{Access, KeyRange};
 
 /// The interval at which a stream checks whether its client certificate was revoked.
@@ -111,6 +112,23 @@ impl StreamAuth {
         let permissions = Permissions::new(access, self.caller.clone());
         permissions.check_not_revoked()?;
         Ok(Some(permissions))
+    }
+
+    /// Returns the refusal of a caller who has to authenticate again: its credential was revoked, or authentication was
+    /// enabled, after the request had been admitted.
+    pub fn lapse(&self) -> Option<Refusal> {
+        match self.permissions() {
+            Err(revoked) => Some(Refusal::Unauthorized(revoked.to_string())),
+            Ok(Some(_)) if self.caller.who == Principal::Unauthenticated => Some(
+                Refusal::Unauthorized("authentication has just been enabled; log in".to_owned()),
+            ),
+            Ok(_) => None,
+        }
+    }
+
+    /// Replaces the refusal of a permission with a [lapse](Self::lapse), if that is the cause.
+    pub fn explain(&self, refusal: RequestError) -> Refusal {
+        self.lapse().unwrap_or(Refusal::Node(refusal))
     }
 
     /// Waits until the caller's permissions may have changed.

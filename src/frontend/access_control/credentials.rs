@@ -53,6 +53,14 @@ impl Credentials<'_> {
     }
 }
 
+/// Waits until this node has the users and passwords that were set before the call. Without a leader it keeps the ones
+/// that it has, so that status requests and stale reads stay available.
+pub async fn refresh_rules(state: &Frontend) {
+    if (state.gateway.state)().has_leader {
+        let _ = node::catch_up(state).await;
+    }
+}
+
 fn unauthorized(detail: &str) -> Refusal {
     Refusal::Unauthorized(detail.to_owned())
 }
@@ -64,6 +72,10 @@ pub async fn authenticate_caller(
 ) -> Result<Permissions, Refusal> {
     let resolve = |caller| resolve_permissions(caller, state);
     let Some(header) = credentials.authorization else {
+        let user = credentials.certificate.as_deref().and_then(ClientCertificate::user);
+        if user.is_some_and(|name| !state.security.access().users.contains_key(name)) {
+            refresh_rules(state).await;
+        }
         return authenticate_without_header(credentials.certificate, state).map(resolve);
     };
     let header = std::str::from_utf8(header).ok().filter(|text| text.is_ascii());
@@ -150,15 +162,18 @@ async fn authenticate_password(
         return Err(unauthorized("invalid Basic credentials: expected USER:PASSWORD in base64"));
     };
     trace::record_login_user(name);
-    let access = state.security.access();
-    let user = access.users.get(name);
-    let hash = user.and_then(|user| user.password.as_deref());
-    let keys = attempt_keys(name, peer);
-    match state.passwords.check(hash, password, &keys).await? {
-        true => Ok(AuthenticatedCaller {
-            who: Principal::User(name.to_owned()),
-            by: Credential::Password(hash.unwrap_or_default().to_owned()),
-        }),
-        false => Err(unauthorized(WRONG_PASSWORD)),
+    let current_hash = || state.security.access().users.get(name)?.password.clone();
+    let (keys, mut hash) = (attempt_keys(name, peer), current_hash());
+    if !state.passwords.check(hash.as_deref(), password, &keys).await? {
+        // The user or the password may be newer than this node's state.
+        refresh_rules(state).await;
+        let rejected = std::mem::replace(&mut hash, current_hash());
+        if hash == rejected || !state.passwords.check(hash.as_deref(), password, &keys).await? {
+            return Err(unauthorized(WRONG_PASSWORD));
+        }
     }
+    Ok(AuthenticatedCaller {
+        who: Principal::User(name.to_owned()),
+        by: Credential::Password(hash.unwrap_or_default()),
+    })
 }

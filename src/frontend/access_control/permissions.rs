@@ -151,7 +151,9 @@ impl Permissions {
     /// arm, so a new operation does not compile until it has a rule.
     pub fn check(&self, operation: &Operation) -> Result<(), RequestError> {
         match operation {
-            Operation::Put { key, condition, .. } | Operation::Delete { key, condition } => {
+            Operation::Put { key, condition, .. }
+            | Operation::PutKeepingExpiry { key, condition, .. }
+            | Operation::Delete { key, condition } => {
                 // The result of a condition reveals something about the key, so it needs read permission.
                 match condition {
                     Condition::None => {}
@@ -162,7 +164,7 @@ impl Permissions {
                 self.check_write_key(key)
             }
             Operation::DeleteRange { range } => self.check_write(range),
-            Operation::Txn(txn) => {
+            Operation::Txn(txn) | Operation::TxnKeepingExpiry { txn, .. } => {
                 for compare in txn.compare() {
                     self.read_key(&compare.key)?;
                 }

@@ -175,6 +175,8 @@ pub async fn change(request: &HttpRequest, body: &mut RequestBody, state: &State
         *password = hash_password(std::mem::take(password), state).await?;
     }
     propose(change, request, state).await?.map_err(|refusal| refusal_to_problem(&refusal))?;
+    // A follower responds only once the change is in force on it.
+    access_control::refresh_rules(state).await;
     Ok(Reply::ok())
 }
 

@@ -61,6 +61,11 @@ pub const PREFIX: Parameter = parameter(
     Kind::Bytes,
     "Selects the keys with this prefix. An empty prefix selects all keys.",
 );
+const KEY_TTL: Parameter = parameter(
+    "ttl",
+    Kind::Duration,
+    "The TTL of the key, from 1ms to 100 years, or `keep` for its current expiry time or lease.",
+);
 pub const START: Parameter = parameter("start", Kind::Bytes, "The start of the range (inclusive).");
 pub const END: Parameter = parameter("end", Kind::Bytes, "The end of the range (exclusive).");
 pub const LIMIT: Parameter =
@@ -114,7 +119,7 @@ pub const READ_KEY: &[Parameter] = &[
 
 pub const PUT_KEY: &[Parameter] = &[
     parameter("value", Kind::Bytes, "The value, if the request has no body."),
-    parameter("ttl", Kind::Duration, "The TTL of the key, from 1ms to 100 years."),
+    KEY_TTL,
     parameter(
         "lease",
         Kind::Lease,
@@ -129,8 +134,7 @@ pub const DELETE_KEY: &[Parameter] = &[REDIRECT];
 /// forwards requests.
 pub const KVS_GET: &[Parameter] =
     &[parameter("after", Kind::Bytes, "Waits until this node has this version or a later one.")];
-pub const KVS_PUT: &[Parameter] =
-    &[parameter("ttl", Kind::Duration, "The TTL of the key, from 1ms to 100 years.")];
+pub const KVS_PUT: &[Parameter] = &[KEY_TTL];
 pub const KVS_DELETE: &[Parameter] = &[];
 
 /// The parameters that make a request a range request, unless it also has `key`.
@@ -315,6 +319,11 @@ pub const CLUSTER_ID: Header = required_header(
     "X-Conure-Cluster-Id",
     HeaderFormat::Pattern("^[0-9a-f]{32}$"),
     "The ID of the cluster from which the backup was taken.",
+);
+pub const WATCHED_CLUSTER_ID: Header = header(
+    CLUSTER_ID.name,
+    CLUSTER_ID.format,
+    "The cluster that the positions of a watch belong to. Send it back with `Last-Event-ID`.",
 );
 pub const CONTENT_DISPOSITION: Header =
     required_header("Content-Disposition", HeaderFormat::Text, "A suggested file name.");

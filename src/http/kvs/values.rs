@@ -65,7 +65,7 @@ async fn put(
     if is_json {
         check_json(&value)?;
     }
-    let operation = Operation::Put { key, value, condition, lifetime };
+    let operation = kv::put_operation(key, value, condition, lifetime);
     match kv::execute_write(operation, request_id, true, hold, request, state).await? {
         Outcome::Stamped { stamp, .. } => {
             // `stamp.name` is the dot that identifies the version. This API presents it as a UUID.

@@ -179,11 +179,13 @@ impl Params {
         digits.and_then(|digits| digits.parse().ok()).map(Some).ok_or(())
     }
 
-    /// Parses the lifetime of a put from `ttl` or `lease`, if either is given.
-    pub fn lifetime(&self) -> Result<Lifetime, Problem> {
+    /// Parses the lifetime of a put from `ttl` or `lease`. Returns `None` for `ttl=keep`.
+    pub fn lifetime(&self) -> Result<Option<Lifetime>, Problem> {
         let lease = self.bytes("lease");
         let lease = lease.as_deref().map(String::from_utf8_lossy);
-        lifetime(self.duration("ttl")?, lease.as_deref())
+        let is_kept = self.raw("ttl").is_some_and(|ttl| ttl == KEEP_TTL);
+        let ttl = if is_kept { Some(Ttl::Keep) } else { self.duration("ttl")?.map(Ttl::Set) };
+        lifetime(ttl, lease.as_deref())
     }
 
     /// Parses a duration with its unit.
@@ -205,12 +207,22 @@ pub fn ttl_ms(ttl: Duration) -> Result<u64, Problem> {
     }
 }
 
-/// Builds the lifetime of a put from its TTL or lease, which are mutually exclusive.
-pub fn lifetime(ttl: Option<Duration>, lease: Option<&str>) -> Result<Lifetime, Problem> {
+/// The `ttl` with which a put keeps its key's expiry time or lease.
+pub const KEEP_TTL: &str = "keep";
+
+/// The `ttl` of a put.
+pub enum Ttl {
+    Keep,
+    Set(Duration),
+}
+
+/// Builds the lifetime of a put from its TTL or lease, which are mutually exclusive. `None` keeps the current one.
+pub fn lifetime(ttl: Option<Ttl>, lease: Option<&str>) -> Result<Option<Lifetime>, Problem> {
     match (ttl, lease) {
-        (None, None) => Ok(Lifetime::Unbounded),
-        (Some(ttl), None) => Ok(Lifetime::Ttl { ms: ttl_ms(ttl)? }),
-        (None, Some(lease)) => Ok(Lifetime::Lease(lease_id(lease)?)),
+        (None, None) => Ok(Some(Lifetime::Unbounded)),
+        (Some(Ttl::Keep), None) => Ok(None),
+        (Some(Ttl::Set(ttl)), None) => Ok(Some(Lifetime::Ttl { ms: ttl_ms(ttl)? })),
+        (None, Some(lease)) => Ok(Some(Lifetime::Lease(lease_id(lease)?))),
         (Some(_), Some(_)) => Err(Problem::parameter(
             "ttl, lease",
             "are mutually exclusive: a key expires either by its own TTL or with its lease",

@@ -46,7 +46,7 @@ pub struct NdjsonStream {
     has_yielded: bool,
     state: State,
     /// Resolves when the client's read permission is revoked.
-    revoked: LocalBoxFuture<'static, RequestError>,
+    revoked: LocalBoxFuture<'static, Problem>,
     _permit: Permit,
 }
 
@@ -98,7 +98,7 @@ impl NdjsonStream {
         view: Arc<dyn View>,
         plan: ScanPlan,
         limit: Option<usize>,
-        revoked: LocalBoxFuture<'static, RequestError>,
+        revoked: LocalBoxFuture<'static, Problem>,
         hold: MemoryHold,
         permit: Permit,
     ) -> NdjsonStream {
@@ -137,7 +137,7 @@ impl NdjsonStream {
         let chunk = match self.revoked.as_mut().poll(context) {
             Poll::Ready(refusal) => {
                 self.reading = None;
-                Err(Problem::without_request(refusal))
+                Err(refusal)
             }
             Poll::Pending => ready!(self.poll_chunk(context)),
         };

@@ -9,6 +9,7 @@ use std::task::{Context, Poll, ready};
 
 use actix_web::body::{BodySize, MessageBody};
 use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
 
 use super::super::admission::{MemoryHold, Permit};
 use super::super::error::Problem;
@@ -16,28 +17,12 @@ use super::position::Position;
 use super::wire;
 use crate::actors::messages::replica::Origin;
 use crate::actors::messages::{Batch, Feed, RequestError, Watching};
-use crate::frontend::Frontend;
 use crate::frontend::access_control::{self, StreamAuth};
+use crate::http::State;
 use crate::types::KeyRange;
 
 /// The size of one write to the socket, so that a large event is not copied whole into the connection's buffer.
 const SLICE_BYTES: usize = 32 * 1024;
-
-/// The client's permission to read the watched range.
-pub struct WatchPermission {
-    auth: StreamAuth,
-    range: KeyRange,
-    /// Resolves when the permission is revoked, which closes an idle watch.
-    revoked: Pin<Box<dyn Future<Output = RequestError>>>,
-}
-
-impl WatchPermission {
-    /// Tracks the permission of the current request's client.
-    pub fn new(frontend: &Frontend, range: KeyRange) -> WatchPermission {
-        let revoked = Box::pin(access_control::revocation(frontend, range.clone()));
-        WatchPermission { auth: StreamAuth::capture(frontend), range, revoked }
-    }
-}
 
 /// The server-sent event stream of one watch.
 pub struct EventStream {
@@ -49,7 +34,11 @@ pub struct EventStream {
     /// The position up to which all events have been delivered.
     position: Position,
     is_finished: bool,
-    permission: WatchPermission,
+    auth: StreamAuth,
+    range: KeyRange,
+    /// Resolves when the permission is revoked, which closes an idle watch.
+    revoked: LocalBoxFuture<'static, RequestError>,
+    outage: LocalBoxFuture<'static, RequestError>,
     /// The byte budget reserved for a batch that is not shared with other watchers.
     hold: MemoryHold,
     _permit: Permit,
@@ -60,9 +49,9 @@ impl EventStream {
     pub fn new(
         watching: Watching,
         origin: Option<Origin>,
-        permission: WatchPermission,
+        range: KeyRange,
         permit: Permit,
-        hold: MemoryHold,
+        state: &State,
     ) -> EventStream {
         let position = Position { origin, revision: watching.next - 1 };
         EventStream {
@@ -71,8 +60,11 @@ impl EventStream {
             batch: None,
             position,
             is_finished: false,
-            permission,
-            hold,
+            auth: StreamAuth::capture(state),
+            revoked: Box::pin(access_control::revocation(state, range.clone())),
+            range,
+            outage: Box::pin(state.outages.clone().next(state.frontend.clone())),
+            hold: state.admission.hold(),
             _permit: permit,
         }
     }
@@ -80,8 +72,8 @@ impl EventStream {
     fn enqueue(&mut self, batch: Arc<Batch>) {
         // The permission is checked after the batch was read, so the access rules are at least as new as the batch's
         // events.
-        if let Err(refusal) = self.permission.auth.check_read(&self.permission.range) {
-            return self.fail(Problem::without_request(refusal));
+        if let Err(refusal) = self.auth.check_read(&self.range) {
+            return self.fail(self.auth.explain(refusal).into());
         }
         // `is_own`: the batch was read for this watcher alone, so no other budget covers it.
         if batch.is_own
@@ -144,11 +136,15 @@ impl MessageBody for EventStream {
             if stream.is_finished {
                 return Poll::Ready(None);
             }
-            if let Poll::Ready(refusal) = stream.permission.revoked.as_mut().poll(cx) {
-                stream.fail(Problem::without_request(refusal));
+            if let Poll::Ready(refusal) = stream.revoked.as_mut().poll(cx) {
+                stream.fail(stream.auth.explain(refusal).into());
                 continue;
             }
-            match ready!(stream.feed.as_mut().poll_next(cx)) {
+            let next = match stream.feed.as_mut().poll_next(cx) {
+                Poll::Ready(next) => next,
+                Poll::Pending => Some(Err(ready!(stream.outage.as_mut().poll(cx)))),
+            };
+            match next {
                 Some(Ok(batch)) => stream.enqueue(batch),
                 Some(Err(error)) => {
                     stream.report_progress();

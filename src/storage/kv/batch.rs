@@ -25,8 +25,8 @@ use crate::storage::engine::{Present, WriteTxn};
 use crate::storage::error::StorageError;
 use crate::storage::store::cursor::Bounds;
 use crate::types::{
-    Access, Caller, Condition, EtcdState, Expiry, Key, KeyRange, Lifetime, Operation, Outcome,
-    Record, Revision,
+    Access, Caller, Condition, EtcdState, Expiry, Key, KeyRange, Operation, Outcome, Record,
+    Revision,
 };
 
 /// Keys that a range delete holds in memory at a time: 1 MiB with the longest keys.
@@ -137,18 +137,21 @@ impl<'a> Batch<'a> {
             Operation::Put { key, value, condition, lifetime } => {
                 match self.check_leases([(key, *lifetime)].into_iter())? {
                     Some(refusal) => Ok(refusal),
-                    None if self.replica.is_some() => {
-                        self.put_stamped(key, value, *lifetime, *condition)
-                    }
-                    None => self.put(key, value, *lifetime, *condition),
+                    None => self.put(key, value, self.expiry_for(*lifetime), *condition),
                 }
+            }
+            Operation::PutKeepingExpiry { key, value, condition } => {
+                self.put(key, value, self.current_expiry(key)?, *condition)
             }
             Operation::Delete { key, condition } => self.delete(key, *condition),
             Operation::DeleteRange { range } => {
                 let count = self.delete_range(range)?;
                 Ok(Outcome::Deleted { count, revision: self.metadata.revision })
             }
-            Operation::Txn(txn) => self.transact(txn),
+            Operation::Txn(txn) => self.transact(txn, |_| false),
+            Operation::TxnKeepingExpiry { txn, puts } => {
+                self.transact(txn, |at| puts.contains(&at))
+            }
             Operation::Expire => self.expire(0),
             Operation::ExpireWithGrace { grace_ms } => self.expire(*grace_ms),
             Operation::RewindLeaseClock { lease_ms } => self.rewind_lease_clock(*lease_ms),
@@ -229,10 +232,13 @@ impl<'a> Batch<'a> {
         &mut self,
         key: &Key,
         value: &Bytes,
-        lifetime: Lifetime,
+        expiry: Expiry,
         condition: Condition,
     ) -> Result<Outcome, StorageError> {
-        self.put_with_expiry(key, value, self.expiry_for(lifetime), condition, None)
+        match self.replica {
+            Some(_) => self.put_stamped(key, value, expiry, condition),
+            None => self.put_with_expiry(key, value, expiry, condition, None),
+        }
     }
 
     /// Stores a value with the expiry `expiry` if `condition` holds. An eventually consistent store passes the

@@ -31,7 +31,7 @@ use super::{DEADLINES, KV, LEASES, bad_value};
 use crate::storage::engine::EntryRef;
 use crate::storage::error::StorageError;
 use crate::storage::store::cursor::Bounds;
-use crate::types::{EXPIRE_BATCH_KEYS, Expiry, KeyRange, Lease, LeaseId, Lifetime, Outcome};
+use crate::types::{EXPIRE_BATCH_KEYS, Expiry, Key, KeyRange, Lease, LeaseId, Lifetime, Outcome};
 
 /// The key prefix of the second section. It sorts after every key of the first section, whose ninth byte is 0 or 1.
 pub(super) const LEASE_SECTION: &[u8] = b"\xff\xff\xff\xff\xff\xff\xff\xff\x02";
@@ -186,6 +186,12 @@ impl Batch<'_> {
             Lifetime::Ttl { ms } => Expiry::At { ms: self.metadata.clock_ms.saturating_add(ms) },
             Lifetime::Lease(id) => Expiry::WithLease(id),
         }
+    }
+
+    /// Returns when `key` expires: never, if it does not exist.
+    pub(super) fn current_expiry(&self, key: &Key) -> Result<Expiry, StorageError> {
+        let record = self.get_head(key.as_bytes())?.and_then(layout::StoredRecord::live);
+        Ok(record.map_or(Expiry::Never, |record| record.end))
     }
 
     /// Updates the indexes when the expiry of a record changes.

@@ -29,7 +29,9 @@ impl Batch<'_> {
     /// Prefetches the data for the first few of `entries` into the CPU cache.
     pub(super) fn prefetch(&self, entries: &[Entry]) -> Result<(), StorageError> {
         self.prefetch_keys(operations(entries).filter_map(|operation| match operation {
-            Operation::Put { key, .. } | Operation::Delete { key, .. } => Some(key),
+            Operation::Put { key, .. }
+            | Operation::PutKeepingExpiry { key, .. }
+            | Operation::Delete { key, .. } => Some(key),
             _ => None,
         }))
     }
@@ -65,9 +67,11 @@ fn operations(entries: &[Entry]) -> impl Iterator<Item = &Operation> {
 /// Appends the keys that applying `operation` may look up: those of both branches, and the start of each range.
 fn collect_keys<'a>(operation: &'a Operation, keys: &mut Vec<&'a [u8]>) {
     match operation {
-        Operation::Put { key, .. } | Operation::Delete { key, .. } => keys.push(key.as_bytes()),
+        Operation::Put { key, .. }
+        | Operation::PutKeepingExpiry { key, .. }
+        | Operation::Delete { key, .. } => keys.push(key.as_bytes()),
         Operation::DeleteRange { range } => keys.push(&range.start),
-        Operation::Txn(txn) => {
+        Operation::Txn(txn) | Operation::TxnKeepingExpiry { txn, .. } => {
             keys.extend(txn.compare().iter().map(|compare| compare.key.as_bytes()));
             keys.extend(txn.branch(true).iter().chain(txn.branch(false)).map(|op| match op {
                 TxnOp::Put { key, .. } | TxnOp::Get { key } => key.as_bytes(),

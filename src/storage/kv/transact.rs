@@ -29,7 +29,12 @@ struct RangeRead<'a> {
 }
 
 impl Batch<'_> {
-    pub(super) fn transact(&mut self, txn: &Txn) -> Result<Outcome, StorageError> {
+    /// Applies `txn`. `keeps_expiry` selects the puts that keep their key's expiry, by index in [`Txn::operations`].
+    pub(super) fn transact(
+        &mut self,
+        txn: &Txn,
+        keeps_expiry: impl Fn(usize) -> bool,
+    ) -> Result<Outcome, StorageError> {
         let mut succeeded = true;
         for compare in txn.compare() {
             succeeded = succeeded && self.holds(compare)?;
@@ -39,12 +44,14 @@ impl Batch<'_> {
         }
         let mut remaining_bytes = MAX_TXN_RESULT_BYTES;
         let mut results = Vec::with_capacity(txn.branch(succeeded).len());
+        let first_index = if succeeded { 0 } else { txn.branch(true).len() };
         for window in txn.branch(succeeded).chunks(PREFETCH_KEYS) {
             self.prefetch_keys(puts(window).map(|(key, _)| key))?;
             for operation in window {
+                let keeps = keeps_expiry(first_index + results.len());
                 match self.planted_bug_result(operation, results.is_empty()) {
                     Some(faked) => results.push(faked),
-                    None => results.push(self.execute(operation, &mut remaining_bytes)?),
+                    None => results.push(self.execute(operation, keeps, &mut remaining_bytes)?),
                 }
             }
         }
@@ -71,11 +78,17 @@ impl Batch<'_> {
     fn execute(
         &mut self,
         operation: &TxnOp,
+        keeps_expiry: bool,
         remaining_bytes: &mut usize,
     ) -> Result<TxnResult, StorageError> {
         match operation {
             TxnOp::Put { key, value, lifetime } => {
-                match self.put(key, value, *lifetime, Condition::None)? {
+                let expiry = if keeps_expiry {
+                    self.current_expiry(key)?
+                } else {
+                    self.expiry_for(*lifetime)
+                };
+                match self.put(key, value, expiry, Condition::None)? {
                     Outcome::Put { create_revision, version, .. } => {
                         Ok(TxnResult::Put { create_revision, version })
                     }

@@ -54,6 +54,9 @@ impl Store {
                 return self.execute(authorized.without_authorization());
             }
             Operation::Access(_) => return Outcome::None,
+            Operation::PutKeepingExpiry { .. } | Operation::TxnKeepingExpiry { .. } => {
+                unreachable!("ttl=keep is tested on real nodes")
+            }
             Operation::Expire
             | Operation::Retain(_)
             | Operation::BoundHistory(_)

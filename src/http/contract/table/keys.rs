@@ -192,12 +192,12 @@ pub static RESOURCES: &[Resource] = &[
             tag: "keys",
             summary: "Stream the changes of a key or a range as server-sent events",
             parameters: &[p::WATCH],
-            headers: &[LAST_EVENT_ID],
+            headers: &[LAST_EVENT_ID, p::WATCHED_CLUSTER_ID],
             body: None,
             responses: &[Success {
                 status: 200,
                 description: "A stream of events that continues until the client disconnects.",
-                headers: &[OPTIONAL_STORE_REVISION, UNBUFFERED],
+                headers: &[OPTIONAL_STORE_REVISION, p::WATCHED_CLUSTER_ID, UNBUFFERED],
                 content: &[Content {
                     media_type: "text/event-stream",
                     schema: "Events",

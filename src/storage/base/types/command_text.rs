@@ -7,7 +7,9 @@ use super::{Command, Operation};
 impl fmt::Display for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.operation {
-            Operation::Put { key, value, .. } => write!(f, "put {key} ({} bytes)", value.len()),
+            Operation::Put { key, value, .. } | Operation::PutKeepingExpiry { key, value, .. } => {
+                write!(f, "put {key} ({} bytes)", value.len())
+            }
             Operation::Delete { key, .. } => write!(f, "delete {key}"),
             Operation::Expire => write!(f, "expire"),
             Operation::Retain(retention) => write!(f, "retain {retention:?}"),
@@ -51,7 +53,7 @@ impl fmt::Display for Command {
             }
             Operation::SetAlarm { alarm, is_on: true } => write!(f, "set {alarm:?}"),
             Operation::SetAlarm { alarm, is_on: false } => write!(f, "clear {alarm:?}"),
-            Operation::Txn(txn) => {
+            Operation::Txn(txn) | Operation::TxnKeepingExpiry { txn, .. } => {
                 write!(f, "transaction ({} operations)", txn.operations().count())
             }
             Operation::DeleteRange { range } => {

@@ -15,6 +15,7 @@ mod nested;
 mod retention;
 mod txn;
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
@@ -227,7 +228,22 @@ pub enum Operation {
         /// False if the step was found after an outage, whose length is unknown.
         is_measured: bool,
     },
+    /// Like `Put`, but the key keeps its expiry time or lease. A new key never expires.
+    PutKeepingExpiry {
+        key: Key,
+        #[serde(deserialize_with = "shared::deserialize")]
+        value: Bytes,
+        condition: Condition,
+    },
+    /// Like `Txn`, but the puts at these indexes of [`Txn::operations`] keep the expiry time or lease of their keys.
+    TxnKeepingExpiry {
+        txn: Txn,
+        puts: BTreeSet<usize>,
+    },
 }
+
+/// The protocol level from which a write can keep a key's expiry.
+pub const KEEP_EXPIRY_LEVEL: Level = 10;
 
 impl Operation {
     /// Returns whether clients may request this operation. All others are internal.
@@ -238,6 +254,8 @@ impl Operation {
             | Operation::Delete { .. }
             | Operation::DeleteRange { .. }
             | Operation::Txn(_)
+            | Operation::PutKeepingExpiry { .. }
+            | Operation::TxnKeepingExpiry { .. }
             | Operation::LeaseGrant { .. }
             | Operation::LeaseGrantAs { .. }
             | Operation::LeaseKeepAlive { .. }
@@ -291,6 +309,9 @@ impl Operation {
             | Operation::LeaseGrantAs { .. }
             | Operation::SetAlarm { .. } => ETCD_LEVEL,
             Operation::LeaseKeepAliveBatch { .. } => LEASE_CLOCK_LEVEL,
+            Operation::PutKeepingExpiry { .. } | Operation::TxnKeepingExpiry { .. } => {
+                KEEP_EXPIRY_LEVEL
+            }
             Operation::Judged(authorized) => authorized.operation.level(),
             Operation::Replica(step) => step.level(),
             _ => FIRST_LEVEL,
@@ -300,10 +321,12 @@ impl Operation {
     /// Returns the total size of the client's keys and values in this operation.
     pub fn payload_bytes(&self) -> usize {
         match self {
-            Operation::Put { key, value, .. } => key.as_bytes().len() + value.len(),
+            Operation::Put { key, value, .. } | Operation::PutKeepingExpiry { key, value, .. } => {
+                key.as_bytes().len() + value.len()
+            }
             Operation::Delete { key, .. } => key.as_bytes().len(),
             Operation::DeleteRange { range } => range.payload_bytes(),
-            Operation::Txn(txn) => txn.payload_bytes(),
+            Operation::Txn(txn) | Operation::TxnKeepingExpiry { txn, .. } => txn.payload_bytes(),
             Operation::Expire
             | Operation::Tick
             | Operation::ExpireWithGrace { .. }

@@ -8,7 +8,7 @@ use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::error::StorageError;
 use crate::storage::kv::batch::Batch;
 use crate::storage::kv::change::ChangeKind;
-use crate::types::{Condition, Key, Lifetime, Operation, Outcome};
+use crate::types::{Condition, Expiry, Key, Lifetime, Operation, Outcome};
 
 /// Returns the key of an entry in the index of local writes, in the `REPLICA` tree.
 pub(super) fn local_write_key(revision: u64, ordinal: u16) -> [u8; 11] {
@@ -24,10 +24,9 @@ impl Batch<'_> {
         &mut self,
         key: &Key,
         value: &Bytes,
-        lifetime: Lifetime,
+        expiry: Expiry,
         condition: Condition,
     ) -> Result<Outcome, StorageError> {
-        let expiry = self.expiry_for(lifetime);
         let previous = self.raw_version_meta(key.as_bytes())?;
         let stamp = self.next_stamp(previous.as_ref());
         let outcome = self.put_with_expiry(key, value, expiry, condition, Some(&stamp))?;
@@ -74,6 +73,7 @@ impl Batch<'_> {
             Operation::Put { lifetime, .. } => matches!(lifetime, Lifetime::Lease(_)),
             Operation::DeleteRange { .. }
             | Operation::Txn(_)
+            | Operation::TxnKeepingExpiry { .. }
             | Operation::LeaseGrant { .. }
             | Operation::LeaseGrantAs { .. }
             | Operation::Nested(_) => true,

@@ -116,3 +116,30 @@ fn range_delete_exceeding_retention_keeps_deadlines_of_other_keys() {
     assert_eq!(driver.deadline_count(), 2);
     assert_eq!(driver.apply_at(10, Operation::Expire), expired(2, 704));
 }
+
+#[test]
+fn only_the_selected_puts_keep_the_expiry() {
+    use crate::types::{Compare, Operand, Relation, Txn, TxnOp};
+
+    let mut driver = Driver::new();
+    for name in ["a", "b", "c"] {
+        driver.apply_at(1_000, put_with_ttl(name, 500));
+    }
+    let put =
+        |name| TxnOp::Put { key: key(name), value: "new".into(), lifetime: Lifetime::Unbounded };
+    let is_absent = Compare { key: key("a"), is: Relation::Equal, to: Operand::Exists(false) };
+    let txn =
+        Txn::new(vec![is_absent], vec![put("a")], vec![put("a"), put("b"), put("d")]).unwrap();
+    driver.apply_at(1_100, Operation::TxnKeepingExpiry { txn, puts: [0, 2, 3].into() });
+    driver.apply_at(
+        1_200,
+        Operation::PutKeepingExpiry {
+            key: key("c"),
+            value: "new".into(),
+            condition: Condition::None,
+        },
+    );
+    let expiry = |name| driver.snapshot().get(&key(name)).unwrap().unwrap().expires_at_ms();
+    assert_eq!(["a", "b", "c", "d"].map(expiry), [None, Some(1_500), Some(1_500), None]);
+    assert_eq!(driver.apply_at(1_500, Operation::Expire), expired(2, 6));
+}

@@ -151,6 +151,8 @@ impl Model {
             | Operation::Raise { .. }
             | Operation::ClockAhead { .. }
             | Operation::ClockStep { .. }
+            | Operation::PutKeepingExpiry { .. }
+            | Operation::TxnKeepingExpiry { .. }
             | Operation::Tick
             | Operation::ExpireWithGrace { .. }
             | Operation::RewindLeaseClock { .. }

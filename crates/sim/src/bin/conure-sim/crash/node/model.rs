@@ -60,6 +60,8 @@ impl State {
             | Operation::LeaseRevoke { .. }
             | Operation::ClockAhead { .. }
             | Operation::ClockStep { .. }
+            | Operation::PutKeepingExpiry { .. }
+            | Operation::TxnKeepingExpiry { .. }
             | Operation::Tick
             | Operation::ExpireWithGrace { .. }
             | Operation::RewindLeaseClock { .. }
