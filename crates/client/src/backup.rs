@@ -79,8 +79,8 @@ impl Client {
     }
 
     async fn download(&self, call: &Call) -> Result<Backup, ClientError> {
-        let attempt = |server: String, _| async move {
-            let response = self.open_response(&server, call).await?;
+        let attempt = |server: String, deadline| async move {
+            let response = self.open_response(&server, call, deadline).await?;
             Backup::from_response(server, response).map_err(Failure::permanent)
         };
         self.call_with_retries(call, attempt).await

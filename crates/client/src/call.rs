@@ -10,8 +10,9 @@ use reqwest::header::{ETAG, HeaderMap, HeaderName, LOCATION, RETRY_AFTER};
 use reqwest::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 
-use super::error::{Applied, ClientError, Problem};
+use super::error::{Applied, ClientError, Problem, TRANSIENT_STATUSES};
 use super::servers::base_url;
+use crate::addr::HttpAddr;
 use crate::types::LeaseId;
 
 /// The maximum size of an error response body. A problem document has a few hundred bytes.
@@ -29,6 +30,14 @@ pub enum Retry {
     Never,
 }
 
+/// The set of connections that a request uses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Lane {
+    Ordinary,
+    KeepAlive,
+    Release,
+}
+
 /// A request that can be sent to any server.
 #[derive(Debug)]
 pub struct Call {
@@ -38,6 +47,7 @@ pub struct Call {
     pub headers: Vec<(HeaderName, String)>,
     pub body: Bytes,
     pub retry: Retry,
+    pub lane: Lane,
     /// A timeout per attempt that overrides the client's default.
     pub attempt_timeout: Option<Duration>,
 }
@@ -50,6 +60,7 @@ impl Call {
             headers: Vec::new(),
             body: Bytes::new(),
             retry: Retry::Always,
+            lane: Lane::Ordinary,
             attempt_timeout: None,
         }
     }
@@ -195,7 +206,10 @@ pub fn classify_error_response(
         .filter(|_| status == StatusCode::TEMPORARY_REDIRECT)
         .and_then(|location| location.strip_suffix(call.target.as_str()))
         .and_then(|base| base_url(base).ok());
-    let is_transient = redirect.is_some() || matches!(status.as_u16(), 408 | 429 | 502 | 503 | 504);
+    let is_redirect = redirect.is_some();
+    // A request that was sent with TLS is never repeated in clear.
+    let redirect = redirect.filter(|to| HttpAddr::is_https(to) || !HttpAddr::is_https(server));
+    let is_transient = is_redirect || TRANSIENT_STATUSES.contains(&status.as_u16());
     let retry_after = text(RETRY_AFTER).and_then(|text| text.parse().ok()).map(Duration::from_secs);
     let error = ClientError::Refused { problem: Box::new(problem), applied };
     Failure { error, retry_after, redirect, is_transient }

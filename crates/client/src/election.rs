@@ -38,6 +38,8 @@ pub struct Observer {
     client: Client,
     prefix: Bytes,
     watcher: Option<Watcher>,
+    /// Whether the queue has changed since it was last read. A canceled `next` must not forget that.
+    is_outdated: bool,
     /// The last result of `next`, if there has been one.
     last_reported: Option<Option<Leader>>,
 }
@@ -126,7 +128,7 @@ impl Client {
     /// Creates an observer of the election `name`. No request is sent until its `next` is called.
     pub fn observe(&self, name: &[u8]) -> Observer {
         let (client, prefix) = (self.clone(), election_prefix(name));
-        Observer { client, prefix, watcher: None, last_reported: None }
+        Observer { client, prefix, watcher: None, is_outdated: false, last_reported: None }
     }
 }
 
@@ -187,9 +189,9 @@ impl Observer {
     /// Fails with the [common errors](ClientError#common-errors).
     pub async fn next(&mut self) -> Result<Option<Leader>, ClientError> {
         loop {
-            if let Some(watcher) = &mut self.watcher {
+            if let Some(watcher) = self.watcher.as_mut().filter(|_| !self.is_outdated) {
                 match watcher.next().await {
-                    Some(Ok(_)) => {}
+                    Some(Ok(_)) => self.is_outdated = true,
                     // Read the queue again and restart the watch from that revision.
                     Some(Err(error)) if error.is_code("revision_trimmed") => self.watcher = None,
                     Some(Err(error)) => return Err(error),
@@ -197,6 +199,7 @@ impl Observer {
                 }
             }
             let (first, revision) = queue::first(&self.client, &self.prefix).await?;
+            self.is_outdated = false;
             if self.watcher.is_none() {
                 let keys = Keys::Prefix(self.prefix.clone());
                 let watch = Watch { from: Some(revision + 1), ..Watch::new(keys) };

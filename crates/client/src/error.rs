@@ -8,6 +8,9 @@ use std::time::Duration;
 
 pub use crate::api::problem::{Applied, Problem};
 
+/// The statuses after which another server or a later attempt may succeed.
+pub(super) const TRANSIENT_STATUSES: [u16; 5] = [408, 429, 502, 503, 504];
+
 /// An error from creating a client or from an operation.
 ///
 /// # Common errors
@@ -80,7 +83,11 @@ pub enum ClientError {
     },
 
     /// The connection was lost or timed out: the request was sent, but no complete response arrived.
-    #[error("no response from {server}: {}{}", root_cause(.source), unknown_outcome_note(*.applied))]
+    #[error(
+        "no response from {server}: {}{}",
+        root_cause(.source),
+        if self.was_applied() { "; the write was applied" } else { unknown_outcome_note(*.applied) }
+    )]
     Lost {
         /// The server that the request was sent to.
         server: String,
@@ -90,7 +97,7 @@ pub enum ClientError {
         applied: Applied,
     },
 
-    /// A read-only request timed out because the server stopped sending data.
+    /// A read-only request timed out because the server stopped sending data, or a request timed out before it was sent.
     #[error("timed out: {server} sent no data for {}", humantime::format_duration(*.after))]
     Silent {
         /// The server that stopped responding.
@@ -125,7 +132,59 @@ pub enum ClientError {
     },
 }
 
+/// The class of a [`ClientError`], as in the libraries for other languages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ErrorKind {
+    /// No server could serve the call before its timeout.
+    Unavailable,
+    /// The key is not as the condition requires.
+    ConditionFailed,
+    /// The revision is no longer retained, or is from a store that was replaced. Read the keys again.
+    HistoryTrimmed,
+    /// The credentials are missing or invalid, or lack a permission.
+    AccessDenied,
+    /// The lease has ended.
+    LeaseLost,
+    /// Any other failure.
+    Other,
+}
+
 impl ClientError {
+    /// Returns the class of this error.
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::Unreachable { .. } | Self::Lost { .. } | Self::Silent { .. } => {
+                ErrorKind::Unavailable
+            }
+            Self::Refused { problem, .. } => match &*problem.code {
+                "condition_failed" => ErrorKind::ConditionFailed,
+                "revision_trimmed" => ErrorKind::HistoryTrimmed,
+                "unauthorized" | "forbidden" => ErrorKind::AccessDenied,
+                "lease_not_found" => ErrorKind::LeaseLost,
+                code if code == "not_leader" || TRANSIENT_STATUSES.contains(&problem.status) => {
+                    ErrorKind::Unavailable
+                }
+                _ => ErrorKind::Other,
+            },
+            _ => ErrorKind::Other,
+        }
+    }
+
+    /// Returns whether a write certainly took effect, and only its response was cut short. [`applied`](Self::applied) is
+    /// then `Unknown`.
+    pub fn was_applied(&self) -> bool {
+        // Only the body of a successful response can fail an attempt.
+        matches!(self, Self::Lost { source, applied: Applied::Unknown, .. } if source.is_body() || source.is_decode())
+    }
+
+    /// Returns whether a write with `ttl=keep` was refused because a member is older than release 0.5.
+    #[doc(hidden)]
+    pub fn is_unsupported_keep(&self) -> bool {
+        self.applied() == Applied::No
+            && ["bad_parameter", "bad_body", "refused"].iter().any(|code| self.is_code(code))
+    }
+
     /// Returns whether the failed operation may have taken effect, considering all its attempts.
     pub fn applied(&self) -> Applied {
         match self {

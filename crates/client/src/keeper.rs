@@ -7,6 +7,7 @@
 //! Two failures cannot be detected here: a server whose clock jumps forward expires leases early, and a paused process
 //! notices the expiry late. Fencing tokens protect against both (docs/RECIPES.md).
 
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::runtime::Handle;
@@ -15,9 +16,11 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::Client;
+use super::call::{Call, Lane};
 use super::error::ClientError;
+use super::kv::key_target;
 use crate::api::write::DeletedRange;
-use crate::types::LeaseId;
+use crate::types::{Key, LeaseId};
 
 /// The number of keepalives per TTL.
 const KEEPALIVES_PER_TTL: u32 = 3;
@@ -61,6 +64,8 @@ pub struct LeaseKeeper {
     state: watch::Receiver<LeaseState>,
     task: AbortHandle,
     is_revoked: bool,
+    /// The key of a lock. Deleting it also passes the lock on, so each keepalive checks it.
+    lock_key: Arc<OnceLock<Key>>,
 }
 
 impl Client {
@@ -89,23 +94,42 @@ impl Client {
     /// # }
     /// ```
     pub async fn keep_lease(&self, ttl: Duration) -> Result<LeaseKeeper, ClientError> {
-        let sent = Instant::now();
-        let id = self.lease_grant(ttl).await?;
+        let (mut sent, granting) = (Instant::now(), self.until(self.deadline()));
+        let id = granting.lease_grant(ttl).await?;
+        // A failover or the wait for a connection may have used up the time.
+        if sent.elapsed() > ttl / KEEPALIVES_PER_TTL {
+            sent = Instant::now();
+            granting.lease_keep_alive(id).await?;
+        }
         let until = sent + safe_ttl(ttl);
         let (state, receiver) = watch::channel(LeaseState::Held { until });
-        let client = self.clone();
+        let (client, lock_key) = (self.unbounded(), Arc::<OnceLock<Key>>::default());
+        let verified_key = lock_key.clone();
         let attempt_timeout = Some((ttl / ATTEMPT_DIVISOR).max(MIN_ATTEMPT_TIMEOUT));
         let keepalive = move || {
-            let client = client.clone();
-            async move { client.keep_alive_with_timeout(id, attempt_timeout).await }
+            let (client, key) = (client.clone(), verified_key.get().cloned());
+            async move {
+                client.keep_alive_with_timeout(id, attempt_timeout).await?;
+                let Some(key) = key else { return Ok(()) };
+                let read = Call::get(key_target(key.as_bytes()));
+                client
+                    .call(&Call { lane: Lane::KeepAlive, attempt_timeout, ..read })
+                    .await
+                    .map(drop)
+            }
         };
         let task = tokio::spawn(send_keepalives(keepalive, ttl, sent, state)).abort_handle();
-        let client = self.clone();
-        Ok(LeaseKeeper { client, id, ttl, state: receiver, task, is_revoked: false })
+        let client = self.unbounded();
+        Ok(LeaseKeeper { client, id, ttl, state: receiver, task, is_revoked: false, lock_key })
     }
 }
 
 impl LeaseKeeper {
+    /// Treats the lease as lost once `key` is gone.
+    pub(super) fn require_key(&self, key: Key) {
+        self.lock_key.get_or_init(|| key);
+    }
+
     /// Returns the id of the lease.
     pub fn id(&self) -> LeaseId {
         self.id
@@ -128,7 +152,16 @@ impl LeaseKeeper {
 
     /// Returns whether the lease is still valid according to the local clock.
     pub fn is_held(&self) -> bool {
-        self.held_until().is_some_and(|until| Instant::now() < until)
+        self.loss().is_none()
+    }
+
+    pub(super) fn loss(&self) -> Option<LeaseLost> {
+        match *self.state.borrow() {
+            LeaseState::Held { until } => {
+                (until <= Instant::now()).then_some(LeaseLost::Unconfirmed)
+            }
+            LeaseState::Lost(reason) => Some(reason),
+        }
     }
 
     /// Waits until the lease is or may be lost. If keepalives stop succeeding, this returns at least a tenth of the TTL
@@ -197,7 +230,11 @@ async fn send_keepalives<F: Future<Output = Result<(), ClientError>>>(
             let sent = Instant::now();
             match timeout_at(until, keepalive()).await {
                 Ok(Ok(())) => break Ok(sent),
-                Ok(Err(error)) if error.is_code("lease_not_found") => break Err(LeaseLost::Ended),
+                Ok(Err(error))
+                    if error.is_code("lease_not_found") || error.is_code("key_not_found") =>
+                {
+                    break Err(LeaseLost::Ended);
+                }
                 Ok(Err(_)) if sent + RETRY_INTERVAL < until => {
                     sleep_until(sent + RETRY_INTERVAL).await
                 }
@@ -313,7 +350,15 @@ mod tests {
             Client::new(vec!["127.0.0.1:1".to_owned()], options).expect("the address is valid");
         let id = LeaseId::new(1).expect("the id is not 0");
         let task = tokio::spawn(pending::<()>()).abort_handle();
-        let keeper = LeaseKeeper { client, id, ttl: TTL, state, task, is_revoked: true };
+        let keeper = LeaseKeeper {
+            client,
+            id,
+            ttl: TTL,
+            state,
+            task,
+            is_revoked: true,
+            lock_key: Arc::default(),
+        };
         assert!(keeper.is_held());
         advance(SECOND).await;
         assert!(!keeper.is_held(), "the local clock alone must expire the lease");

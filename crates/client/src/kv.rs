@@ -167,6 +167,20 @@ impl Client {
         self.send_put(target, value.into(), condition).await
     }
 
+    /// Stores `value` under `key` if `condition` is met. The key keeps its expiry time or lease; a new key never expires.
+    ///
+    /// # Errors
+    ///
+    /// Refused while a member is older than release 0.5. Retries and other errors are the same as for `put`.
+    pub async fn put_keeping_expiry(
+        &self,
+        key: &[u8],
+        value: impl Into<Bytes>,
+        condition: Condition,
+    ) -> Result<Written, ClientError> {
+        self.send_put(key_target(key).param("ttl", b"keep"), value.into(), condition).await
+    }
+
     async fn send_put(
         &self,
         target: Target,
@@ -291,8 +305,11 @@ impl Client {
 
     /// Sends a write with a new idempotency key.
     pub(super) async fn write(&self, call: Call) -> Result<Reply, ClientError> {
+        let client = self.until(self.deadline());
+        client.wait_for_watches().await;
+        let _connection = client.admit(&call).await?;
         let session = self.shared.sessions.acquire();
-        self.call(&call.header(IDEMPOTENCY_KEY, session.idempotency_key())).await
+        client.call_admitted(&call.header(IDEMPOTENCY_KEY, session.idempotency_key())).await
     }
 }
 

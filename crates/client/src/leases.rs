@@ -8,7 +8,7 @@ use std::time::Duration;
 use reqwest::Method;
 
 use super::Client;
-use super::call::{Call, Retry};
+use super::call::{Call, Lane};
 use super::error::ClientError;
 use super::kv::{Target, write_call};
 use crate::api::lease::{Granted, LeaseKeys, LeasePage};
@@ -46,9 +46,9 @@ impl Client {
         id: LeaseId,
         attempt_timeout: Option<Duration>,
     ) -> Result<(), ClientError> {
-        let (method, retry) = (Method::POST, Retry::Always);
+        let (method, lane) = (Method::POST, Lane::KeepAlive);
         let target = format!("/leases/{id}/keepalive");
-        self.call(&Call { method, retry, attempt_timeout, ..Call::get(target) }).await.map(drop)
+        self.call(&Call { method, lane, attempt_timeout, ..Call::get(target) }).await.map(drop)
     }
 
     /// Revokes a lease and deletes its keys.
@@ -57,7 +57,8 @@ impl Client {
     ///
     /// Refused with `lease_not_found` if the lease has already expired or been revoked.
     pub async fn lease_revoke(&self, id: LeaseId) -> Result<DeletedRange, ClientError> {
-        self.write(write_call(Method::DELETE, format!("/leases/{id}"))).await?.json()
+        let call = write_call(Method::DELETE, format!("/leases/{id}"));
+        self.write(Call { lane: Lane::Release, ..call }).await?.json()
     }
 
     /// Returns one page of leases, ordered by id. `cursor` is the `next` of the previous page.

@@ -22,7 +22,7 @@
 //!
 //! | Task | Start with |
 //! |---|---|
-//! | Read and write keys | [`Client::get`], [`Client::put`], [`Client::delete`] |
+//! | Read and write keys | [`Client::get`], [`Client::put`], [`Client::update`], [`Client::delete`] |
 //! | Read a range | [`Client::scan`], [`Client::items`], [`Client::stream`] |
 //! | Change several keys atomically | [`Client::txn`] |
 //! | Follow changes | [`Client::watch`], [`Client::history`] |
@@ -50,6 +50,7 @@
 //!
 //! ```text
 //! put, get, scan …   kv.rs        key-value operations
+//! update             update.rs    read-modify-write
 //! items              items.rs     a whole range, page by page
 //! stream             stream.rs    a whole range as one response, split by lines.rs
 //! history            history.rs   the versions of a key
@@ -63,6 +64,7 @@
 //! backup             backup.rs    backup download
 //!      │
 //!   transport.rs     the retry loop: failover, backoff, redirects
+//!      ├── admission.rs  the limit on connections
 //!      ├── servers.rs    configured and discovered servers
 //!      ├── liveness.rs   detection of a silent server
 //!      ├── tls.rs        trusted CAs and the client certificate
@@ -85,6 +87,7 @@ use reqwest::redirect::Policy;
 
 mod access;
 pub mod addr;
+mod admission;
 mod backup;
 mod call;
 mod cluster;
@@ -108,6 +111,7 @@ mod stream;
 mod tls;
 mod transport;
 mod txn;
+mod update;
 mod watch;
 
 #[doc(inline)]
@@ -117,7 +121,7 @@ pub use access::Credentials;
 pub use backup::{Backup, BackupError};
 pub use cluster::{LogLevel, Ready};
 pub use election::{ELECTION_PREFIX, Leader, Leadership, Observer};
-pub use error::{Applied, ClientError, Problem};
+pub use error::{Applied, ClientError, ErrorKind, Problem};
 pub use items::Items;
 pub use keeper::{LeaseKeeper, LeaseLost};
 pub use kv::{Deleted, ReadOptions, Scan, Value};
@@ -130,7 +134,7 @@ pub use tls::Tls;
 #[cfg(feature = "tls")]
 pub use tls::crypto;
 pub use txn::txn_document;
-pub use watch::{Event, EventKind, Keys, Watch, Watcher};
+pub use watch::{Event, EventKind, Keys, Watch, WatchCloser, Watcher};
 
 #[doc(hidden)]
 pub use self::TxnOpResult as TxnAnswer;
@@ -220,12 +224,15 @@ pub struct Client {
     is_eventual: bool,
     /// The value of the `Authorization` header.
     authorization: Option<Arc<str>>,
+    /// The deadline of an operation that consists of several steps.
+    deadline: Option<tokio::time::Instant>,
 }
 
 struct Shared {
     http: reqwest::Client,
     servers: servers::Servers,
     probes: liveness::Probes,
+    admission: admission::Admission,
     sessions: sessions::SessionPool,
     backoff: transport::Backoff,
     options: ClientOptions,
@@ -234,7 +241,7 @@ struct Shared {
 impl Client {
     /// Creates a client with an initial list of servers, each `http://host:port`, `https://host:port` or `host:port`.
     ///
-    /// No connection is opened until the first request.
+    /// With any [`Tls`] setting, `host:port` means `https://`. No connection is opened until the first request.
     ///
     /// # Errors
     ///
@@ -271,10 +278,12 @@ impl Client {
         Ok(Client {
             is_eventual: false,
             authorization: None,
+            deadline: None,
             shared: Arc::new(Shared {
                 http,
                 servers,
                 probes: liveness::Probes::default(),
+                admission: admission::Admission::new(),
                 sessions: sessions::SessionPool::new(options.seed),
                 backoff: transport::Backoff::new(options.seed),
                 options,

@@ -77,9 +77,17 @@ impl Client {
         ttl: Duration,
         cancel: impl Future<Output = ()>,
     ) -> Result<Option<Lock>, RecipeError> {
-        let prefix = Bytes::from([LOCK_PREFIX.as_bytes(), name, b"/"].concat());
-        let joining = Waiter::join(self, prefix, Bytes::new(), ttl);
+        let joining = Waiter::join(self, lock_prefix(name), Bytes::new(), ttl);
         Ok(Waiter::wait_for_head(joining, cancel).await?.map(Lock))
+    }
+
+    /// Acquires the lock `name` if it is free, and returns `None` otherwise.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`Client::lock`].
+    pub async fn try_lock(&self, name: &[u8], ttl: Duration) -> Result<Option<Lock>, RecipeError> {
+        Ok(Waiter::try_join(self, lock_prefix(name), ttl).await?.map(Lock))
     }
 
     #[doc(hidden)]
@@ -126,9 +134,13 @@ impl Lock {
     ///
     /// # Errors
     ///
-    /// `Lost` if the lock had already been lost. `Client` if the request fails; the lock may then be held until its
+    /// `Lost` if the lock may have been lost before. `Client` if the request fails; the lock may then be held until its
     /// lease expires.
     pub async fn release(self) -> Result<(), RecipeError> {
         self.0.leave().await
     }
+}
+
+fn lock_prefix(name: &[u8]) -> Bytes {
+    [LOCK_PREFIX.as_bytes(), name, b"/"].concat().into()
 }

@@ -86,8 +86,8 @@ impl Client {
                 Moment::At(time) => target.param("at", time.as_bytes()),
             })
         };
-        let attempt = |server: String, _| async move {
-            let response = self.open_response(&server, &call()).await?;
+        let attempt = |server: String, deadline| async move {
+            let response = self.open_response(&server, &call(), deadline).await?;
             Ok(PastKeys {
                 server,
                 response,

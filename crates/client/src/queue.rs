@@ -24,9 +24,8 @@ use crate::types::{
 /// The maximum number of hexadecimal digits of a lease id, which follows the prefix in a waiter's key.
 const ID_DIGITS: usize = 16;
 
-/// The timeout for removing the key of a waiter that was cancelled while joining the queue. After it, the key expires
-/// with its lease.
-const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time for which a waiter that gives up waits for the removal of its key, which then continues in the background.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An error from a lock or election operation.
 #[derive(Debug, thiserror::Error)]
@@ -73,7 +72,25 @@ impl Waiter {
         let key = Key::new([&prefix[..], keeper.id().to_string().as_bytes()].concat())?;
         let put = client.put_with_lease(key.as_bytes(), value, keeper.id(), Condition::Absent);
         let token = put.await?.create_revision;
-        Ok(Waiter { client: client.clone(), prefix, key, token, keeper })
+        keeper.require_key(key.clone());
+        Ok(Waiter { client: client.unbounded(), prefix, key, token, keeper })
+    }
+
+    /// Becomes the head of the queue if it is empty.
+    pub async fn try_join(
+        client: &Client,
+        prefix: Bytes,
+        ttl: Duration,
+    ) -> Result<Option<Waiter>, RecipeError> {
+        let (client, mut is_taken) = (client.until(client.deadline()), false);
+        // Without this read, the keys of callers who are about to give up could keep a free lock from all of them.
+        for_each_waiter(&client, &prefix, |_| is_taken = true).await?;
+        if is_taken {
+            return Ok(None);
+        }
+        let waiter = Waiter::join(&client, prefix, Bytes::new(), ttl).await?;
+        let is_head = waiter.predecessor(&client).await.map(|it| it.is_none());
+        waiter.stay_if(is_head).await
     }
 
     /// Awaits `joining`, a call of [`Waiter::join`], and then waits to reach the head of the queue. Leaves the queue
@@ -97,15 +114,30 @@ impl Waiter {
             is_head = waiter.wait() => is_head.map(|()| true),
             () = cancel => Ok(false),
         };
-        match is_head? {
-            true => Ok(Some(waiter)),
-            // Leave explicitly instead of waiting for the lease to expire.
-            false => waiter.leave().await.map(|()| None),
-        }
+        waiter.stay_if(is_head).await
+    }
+
+    async fn stay_if(
+        self,
+        is_head: Result<bool, RecipeError>,
+    ) -> Result<Option<Waiter>, RecipeError> {
+        let result = match is_head {
+            Ok(true) => match self.keeper.loss() {
+                None => return Ok(Some(self)),
+                Some(reason) => Err(reason.into()),
+            },
+            other => other.map(|_| None),
+        };
+        self.abandon().await;
+        result
+    }
+
+    async fn abandon(self) {
+        drop(timeout(LEAVE_TIMEOUT, self.keeper.revoke()).await);
     }
 
     async fn wait(&self) -> Result<(), RecipeError> {
-        while let Some(predecessor) = self.predecessor().await? {
+        while let Some(predecessor) = self.predecessor(&self.client).await? {
             let from = Some(predecessor.revision + 1);
             let watch = Watch { from, ..Watch::new(Keys::One(predecessor.key)) };
             let mut events = self.client.watch(watch);
@@ -123,9 +155,9 @@ impl Waiter {
     }
 
     /// Returns the immediate predecessor, or `None` at the head of the queue.
-    async fn predecessor(&self) -> Result<Option<Predecessor>, RecipeError> {
+    async fn predecessor(&self, client: &Client) -> Result<Option<Predecessor>, RecipeError> {
         let (mut last, mut is_queued) = (None::<Predecessor>, false);
-        let revision = for_each_waiter(&self.client, &self.prefix, |item| {
+        let revision = for_each_waiter(client, &self.prefix, |item| {
             is_queued |= item.create_revision == self.token;
             let is_nearer = last.as_ref().is_none_or(|last| last.token < item.create_revision);
             if item.create_revision < self.token && is_nearer {
@@ -172,9 +204,14 @@ impl Waiter {
         }
     }
 
-    /// Leaves the queue by revoking the lease.
+    /// Leaves the queue by revoking the lease. Fails if the position may have been lost before.
     pub async fn leave(self) -> Result<(), RecipeError> {
+        if let Some(reason) = self.keeper.loss() {
+            self.abandon().await;
+            return Err(reason.into());
+        }
         match self.keeper.revoke().await {
+            Ok(revoked) if revoked.deleted == 0 => Err(LeaseLost::Ended.into()),
             Ok(_) => Ok(()),
             Err(error) if error.is_code("lease_not_found") => Err(LeaseLost::Ended.into()),
             Err(error) => Err(error.into()),

@@ -35,8 +35,10 @@ struct State {
 impl Servers {
     pub fn new(servers: &[String], tls: &Tls) -> Result<Servers, ClientError> {
         let mut configured: Vec<String> = Vec::new();
-        for server in servers.iter().map(|server| base_url(server)) {
-            let server = server?;
+        for server in servers {
+            let implies_tls = tls.is_set() && !server.contains("://");
+            let server = base_url(server)?;
+            let server = if implies_tls { server.replacen("http", "https", 1) } else { server };
             if !configured.contains(&server) {
                 configured.push(server);
             }
@@ -91,13 +93,15 @@ impl Servers {
     }
 
     /// Replaces the discovered servers with `urls`. An empty list, which comes from a node outside any cluster, is
-    /// ignored.
+    /// ignored. So are plain HTTP addresses, if all configured servers use TLS.
     pub fn set_discovered<'a>(&self, urls: impl Iterator<Item = &'a str>) {
         let mut urls = urls.peekable();
         if urls.peek().is_none() {
             return;
         }
-        let urls = urls.filter(|url| self.has_tls || !HttpAddr::is_https(url));
+        let allows_plain = self.configured.iter().any(|url| !HttpAddr::is_https(url));
+        let urls =
+            urls.filter(|url| if HttpAddr::is_https(url) { self.has_tls } else { allows_plain });
         let discovered = urls.filter_map(|url| base_url(url).ok()).take(MAX_DISCOVERED).collect();
         self.lock().discovered = discovered;
     }
@@ -153,14 +157,14 @@ mod tests {
     }
 
     #[test]
-    fn only_tls_clients_discover_https_servers() {
+    fn discovery_keeps_the_scheme() {
         let discovered = |configured: &str| {
             let servers = servers(&[configured]);
             servers.set_discovered(["https://b:1", "http://c:1"].into_iter());
             servers.all().split_off(1)
         };
         assert_eq!(discovered("http://a:1"), ["http://c:1"]);
-        assert_eq!(discovered("https://a:1"), ["https://b:1", "http://c:1"]);
+        assert_eq!(discovered("https://a:1"), ["https://b:1"]);
     }
 
     #[test]

@@ -245,8 +245,8 @@ impl Records {
         let call = &call.header(ACCEPT, "application/x-ndjson");
         let options = &self.client.shared.options;
         let client = &self.client;
-        let open = |server: String, _| async move {
-            let response = client.open_response(&server, call).await?;
+        let open = |server: String, deadline| async move {
+            let response = client.open_response(&server, call, deadline).await?;
             Ok((server, response))
         };
         let (server, response) = client.call_with_retries(call, open).await?;

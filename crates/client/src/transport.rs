@@ -22,7 +22,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use reqwest::header::{AUTHORIZATION, CONTENT_LENGTH};
 use reqwest::{Method, RequestBuilder, Response};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::call::{
     Call, Failure, MAX_PROBLEM_BYTES, Reply, Retry, classify_error_response, read_body,
@@ -58,15 +58,22 @@ struct Round {
     /// An informative error that preceded `error`, in this or an earlier round: an error response, or else a broken
     /// connection.
     earlier_error: Option<ClientError>,
+    /// The error of an attempt that was certainly applied. It outranks all others.
+    applied_error: Option<ClientError>,
 }
 
 fn is_attempt_timeout(error: &ClientError) -> bool {
     matches!(error, ClientError::Lost { source, .. } if source.is_timeout())
+        || matches!(error, ClientError::Silent { .. })
 }
 
 impl Round {
     fn add(&mut self, server: String, error: ClientError) {
         self.tried.push(server);
+        if error.was_applied() {
+            self.applied_error = Some(error);
+            return;
+        }
         let is_connect_error = matches!(error, ClientError::Unreachable { .. });
         if !is_connect_error || self.error.is_none() {
             self.save_informative_error();
@@ -88,7 +95,8 @@ impl Round {
 
     fn next(mut self) -> Round {
         self.save_informative_error();
-        Round { number: self.number + 1, earlier_error: self.earlier_error, ..Round::default() }
+        let Round { number, earlier_error, applied_error, .. } = self;
+        Round { number: number + 1, earlier_error, applied_error, ..Round::default() }
     }
 
     /// Returns whether no server accepted a connection in this round.
@@ -109,7 +117,8 @@ impl Round {
         // If the last attempt timed out, an earlier error is more informative.
         let timed_out = self.error.as_ref().is_some_and(is_attempt_timeout);
         let earlier_error = self.earlier_error.filter(|_| timed_out);
-        let mut error = earlier_error.or(self.error).unwrap_or(ClientError::NoServers);
+        let mut error =
+            self.applied_error.or(earlier_error).or(self.error).unwrap_or(ClientError::NoServers);
         match &mut error {
             ClientError::Unreachable { tried, applied, .. } => {
                 *tried = self.tried;
@@ -130,6 +139,12 @@ impl Round {
 
 impl Client {
     pub(super) async fn call(&self, call: &Call) -> Result<Reply, ClientError> {
+        let client = self.until(self.deadline());
+        let _connection = client.admit(call).await?;
+        client.call_admitted(call).await
+    }
+
+    pub(super) async fn call_admitted(&self, call: &Call) -> Result<Reply, ClientError> {
         self.call_with_retries(call, |server, deadline| self.attempt(server, call, deadline)).await
     }
 
@@ -141,10 +156,12 @@ impl Client {
     ) -> Result<T, ClientError> {
         let (servers, options) = (&self.shared.servers, &self.shared.options);
         let started = Instant::now();
-        let deadline = started + options.timeout;
+        let deadline = self.deadline();
         let mut server = servers.current();
         let mut round = Round::default();
         let mut overall_applied = Applied::No;
+        let mut may_log_in_again = call.retry == Retry::Always
+            && self.authorization.as_ref().is_some_and(|it| it.starts_with("Basic "));
         let mut slowest_refusal: Option<Duration> = None;
         loop {
             let sent = Instant::now();
@@ -172,12 +189,21 @@ impl Client {
                 server = location.clone();
                 continue;
             }
+            // A password that was set again during the request revokes it, and is still valid.
+            if failure
+                .error
+                .problem()
+                .is_some_and(|it| it.status == 401 && it.detail.contains("revoked"))
+                && std::mem::take(&mut may_log_in_again)
+            {
+                continue;
+            }
             if failure.error.problem().is_some() {
                 slowest_refusal = slowest_refusal.max(Some(sent.elapsed()));
             }
             let retry_after = failure.retry_after.unwrap_or_default();
             round.add(server.clone(), failure.error);
-            if !should_retry {
+            if !should_retry || Instant::now() >= deadline {
                 return Err(round.into_error(overall_applied));
             }
             let is_write_known_unapplied =
@@ -330,10 +356,13 @@ impl Client {
         &self,
         server: &str,
         call: &Call,
+        deadline: Instant,
     ) -> Result<Response, Failure> {
-        let after = self.shared.options.attempt_timeout;
-        match timeout(after, self.request(server, call).send()).await {
-            Ok(sent) => check_response(server, call, sent).await,
+        let after = self.shared.options.attempt_timeout.min(self.timeout());
+        let opening =
+            async { check_response(server, call, self.request(server, call).send().await).await };
+        match timeout_at(deadline.min(Instant::now() + after), opening).await {
+            Ok(opened) => opened,
             Err(_) => {
                 Err(Failure::transient(ClientError::Silent { server: server.to_owned(), after }))
             }

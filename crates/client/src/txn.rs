@@ -42,7 +42,34 @@ impl Client {
     /// # }
     /// ```
     pub async fn txn(&self, txn: &Txn) -> Result<TxnDone, ClientError> {
-        let (method, body) = (Method::POST, txn_document(txn).to_string().into());
+        self.txn_keeping_expiry(txn, &[]).await
+    }
+
+    /// Like [`Client::txn`], but the puts at these indexes of [`Txn::operations`] ignore their `lifetime`, and keep the
+    /// expiry time or lease of their keys.
+    ///
+    /// # Errors
+    ///
+    /// Refused while a member is older than release 0.5. Other errors are the same as for `txn`.
+    ///
+    /// # Panics
+    ///
+    /// Panics if an index is out of range.
+    pub async fn txn_keeping_expiry(
+        &self,
+        txn: &Txn,
+        puts: &[usize],
+    ) -> Result<TxnDone, ClientError> {
+        let mut document = txn_document(txn);
+        for &index in puts {
+            let put = match index.checked_sub(txn.branch(true).len()) {
+                None => &mut document["success"][index],
+                Some(index) => &mut document["failure"][index],
+            };
+            put["ttl"] = "keep".into();
+            put.as_object_mut().and_then(|fields| fields.remove("lease"));
+        }
+        let (method, body) = (Method::POST, document.to_string().into());
         let call = Call { method, body, retry: Retry::Always, ..Call::get("/txn") };
         self.write(call.header(reqwest::header::CONTENT_TYPE, "application/json")).await?.json()
     }

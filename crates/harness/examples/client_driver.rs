@@ -1,6 +1,7 @@
 //! The Rust driver of the clients' conformance suite. `clients/conformance/driver.py` describes the protocol.
 #![allow(clippy::disallowed_methods, reason = "a test program with real files and randomness")]
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use base64::Engine;
@@ -9,10 +10,10 @@ use conure_client::types::{
     Compare, Condition, Key, KeyRange, Lifetime, Operand, Relation, Txn, TxnOp,
 };
 use conure_client::{
-    Client, ClientError, ClientOptions, Credentials, Item, Keys, Leadership, LeaseKeeper, Lock,
-    ReadOptions, RecipeError, Scan, TxnOpResult, Watch,
+    Client, ClientError, ClientOptions, Credentials, Event, Item, Keys, Leadership, LeaseKeeper,
+    Lock, ReadOptions, RecipeError, Scan, TxnOpResult, Watch, Watcher,
 };
-use futures_util::future::try_join_all;
+use futures_util::future::{FutureExt, join_all, try_join_all};
 use futures_util::stream::{self, LocalBoxStream, StreamExt, TryStreamExt};
 use serde_json::{Value, json};
 
@@ -24,6 +25,7 @@ async fn main() {
         db,
         items: stream::empty().boxed_local(),
         lease: None,
+        watcher: None,
         lock: None,
         leadership: None,
     };
@@ -32,9 +34,12 @@ async fn main() {
             Ok(result) => json!({ "result": result }),
             Err(RecipeError::Client(error)) => {
                 let code = error.problem().map_or("unreachable", |problem| &problem.code);
-                json!({ "error": code, "applied": error.applied(), "message": error.to_string() })
+                let applied =
+                    if error.was_applied() { json!("yes") } else { json!(error.applied()) };
+                let kind = format!("{:?}", error.kind());
+                json!({ "error": code, "applied": applied, "type": kind, "message": error.to_string() })
             }
-            Err(_) => json!({ "error": "lease_lost", "applied": "no" }),
+            Err(_) => json!({ "error": "lease_lost", "applied": "no", "type": "LeaseLost" }),
         };
         println!("{response}");
     }
@@ -44,7 +49,10 @@ fn connect(config: &Request) -> Client {
     let timeout = config.seconds("timeout").unwrap();
     let mut options =
         ClientOptions { timeout, patience: timeout, ..ClientOptions::new(rand::random()) };
-    options.tls.ca = config.parsed::<String>("ca").map(|path| std::fs::read(path).unwrap());
+    let read = |name| config.parsed::<String>(name).map(|path| std::fs::read(path).unwrap());
+    options.tls.ca = read("ca");
+    options.tls.identity =
+        read("cert").zip(read("cert_key")).map(|(cert, key)| [cert, key].concat());
     let db =
         Client::new(serde_json::from_value(config.0["servers"].clone()).unwrap(), options).unwrap();
     match (config.parsed("user"), config.parsed("password"), config.parsed("token")) {
@@ -76,6 +84,7 @@ struct Driver {
     db: Client,
     items: LocalBoxStream<'static, Result<Value, ClientError>>,
     lease: Option<LeaseKeeper>,
+    watcher: Option<Watcher>,
     lock: Option<Lock>,
     leadership: Option<Leadership>,
 }
@@ -89,10 +98,12 @@ impl Driver {
             if request.0["absent"] == true { Condition::Absent } else { Condition::None };
         let condition = revision.map_or(unless_revision, Condition::ModRevision);
         let count = request.0["count"].as_u64().unwrap_or_default() as usize;
+        let keeps = request.0["keep"] == true;
         Ok(match request.0["op"].as_str().unwrap() {
             "get" => json!(db.get_item(&key, read).await?.as_ref().map(item)),
             "put" => {
                 let written = match (ttl, request.parsed("lease")) {
+                    _ if keeps => db.put_keeping_expiry(&key, value, condition).await?,
                     (Some(ttl), _) => db.put_with_ttl(&key, value, ttl, condition).await?,
                     (_, Some(lease)) => db.put_with_lease(&key, value, lease, condition).await?,
                     _ => db.put(&key, value, condition).await?,
@@ -104,7 +115,28 @@ impl Driver {
             "increment" => {
                 json!(try_join_all((0..count).map(|_| increment(db, &key))).await?.len())
             }
-            "txn" => self.txn(key, value, revision).await?,
+            "txn" => self.txn(key, value, revision, keeps).await?,
+            "burst" => {
+                let puts = (0..count).map(|_| db.put(&key, value.clone(), condition));
+                json!(join_all(puts).await.iter().filter(|put| put.is_err()).count())
+            }
+            "contend" => json!(contend(db, &key, ttl.unwrap(), count).await?),
+            "watch" => {
+                self.watcher = Some(
+                    db.watch(Watch { from: revision, ..Watch::new(Keys::Prefix(key.into())) }),
+                );
+                Value::Null
+            }
+            "position" => json!(self.watcher.as_ref().unwrap().position().unwrap().to_string()),
+            "close_watch" => {
+                let watcher = self.watcher.as_mut().unwrap();
+                let closer = watcher.closer();
+                tokio::spawn(
+                    tokio::time::sleep(Duration::from_millis(100)).map(move |()| closer.close()),
+                );
+                json!(watcher.next().await.transpose()?.map(|event| item(&event.item)))
+            }
+            "take" if self.watcher.is_some() => take(self.watcher.as_mut().unwrap(), count).await?,
             "take" => Value::Array(self.items.by_ref().take(count).try_collect().await?),
             "lease" => {
                 json!(self.lease.insert(db.keep_lease(ttl.unwrap()).await?).id().to_string())
@@ -120,6 +152,18 @@ impl Driver {
             }
             "proclaim" => json!(self.leadership.as_ref().unwrap().proclaim(value).await?),
             "wait_lost" => json!(self.lock.as_ref().unwrap().lost().await.to_string()),
+            "try_lock" => {
+                self.lock = db.try_lock(&key, ttl.unwrap()).await?;
+                json!(self.lock.as_ref().map(|lock| lock.fencing_token().to_string()))
+            }
+            "outlast" => {
+                let lock = db.lock(&key, ttl.unwrap()).await?;
+                lock.lost().await;
+                json!(lock.release().await?)
+            }
+            "release" if request.0["canceled"] == true => {
+                json!(self.lock.take().unwrap().release().now_or_never().is_some())
+            }
             "release" => match (self.lease.take(), self.lock.take(), self.leadership.take()) {
                 (Some(lease), ..) => json!(lease.revoke().await?),
                 (_, Some(lock), _) => json!(lock.release().await?),
@@ -136,6 +180,7 @@ impl Driver {
         read: ReadOptions,
         reverse: bool,
     ) -> Result<(), ClientError> {
+        self.watcher = None;
         self.items = match op {
             "scan" => {
                 let items = self.db.items(Scan {
@@ -149,22 +194,6 @@ impl Driver {
                     Ok(items.next().await?.map(|next| (item(&next), items)))
                 })
                 .boxed_local()
-            }
-            "watch" => {
-                let events = self
-                    .db
-                    .watch(Watch { from: read.revision, ..Watch::new(Keys::Prefix(key.into())) })
-                    .into_stream();
-                events
-                    .map_ok(|it| {
-                        record(
-                            &it.item.key,
-                            it.item.value.as_deref(),
-                            it.item.mod_revision,
-                            it.kind.name(),
-                        )
-                    })
-                    .boxed_local()
             }
             "history" => stream::iter(self.db.history(&key, read, 1_000).await?.items)
                 .map(move |it| Ok(record(&key, it.value.as_deref(), it.revision, it.kind.name())))
@@ -185,6 +214,7 @@ impl Driver {
         name: Vec<u8>,
         value: Vec<u8>,
         revision: Option<u64>,
+        keeps: bool,
     ) -> Result<Value, ClientError> {
         let key = Key::new(name.clone()).unwrap();
         let compare = match revision {
@@ -205,8 +235,12 @@ impl Driver {
                 keys_only: false,
             },
         ];
-        let done =
-            self.db.txn(&Txn::new(vec![compare], then, vec![TxnOp::Get { key }]).unwrap()).await?;
+        let txn = Txn::new(vec![compare], then, vec![TxnOp::Get { key }]).unwrap();
+        let done = if keeps {
+            self.db.txn_keeping_expiry(&txn, &[0]).await?
+        } else {
+            self.db.txn(&txn).await?
+        };
         let items = match done.results.last() {
             Some(TxnOpResult::Range { items, .. }) => items,
             Some(TxnOpResult::Get { item, .. }) => item.as_slice(),
@@ -217,17 +251,35 @@ impl Driver {
 }
 
 async fn increment(db: &Client, key: &[u8]) -> Result<(), ClientError> {
-    loop {
-        let old = db.get(key, ReadOptions::default()).await?;
-        let condition =
-            old.as_ref().map_or(Condition::Absent, |old| Condition::ModRevision(old.mod_revision));
-        let count = old.map_or(0, |old| serde_json::from_slice::<u64>(&old.bytes).unwrap());
-        match db.put(key, (count + 1).to_string(), condition).await {
-            Err(error) if error.is_code("condition_failed") => {}
-            result => return result.map(drop),
-        }
-        tokio::time::sleep(Duration::from_millis(rand::random_range(0..100))).await;
+    let count = |old: &[u8]| serde_json::from_slice::<u64>(old).unwrap();
+    db.update(key, |old| (old.map_or(0, count) + 1).to_string()).await.map(drop)
+}
+
+async fn contend(
+    db: &Client,
+    key: &[u8],
+    ttl: Duration,
+    count: usize,
+) -> Result<Option<u32>, RecipeError> {
+    let inside = Cell::new(0);
+    let hold = async || {
+        let lock = db.lock(key, ttl).await?;
+        inside.set(inside.get() + 1);
+        db.put(key, "", Condition::None).await?;
+        let holders = inside.replace(inside.get() - 1);
+        lock.release().await.map(|()| holders)
+    };
+    Ok(try_join_all((0..count).map(|_| hold())).await?.into_iter().max())
+}
+
+async fn take(watcher: &mut Watcher, count: usize) -> Result<Value, ClientError> {
+    let mut events = Vec::new();
+    while events.len() < count
+        && let Some(Event { kind, item, .. }) = watcher.next().await.transpose()?
+    {
+        events.push(record(&item.key, item.value.as_deref(), item.mod_revision, kind.name()));
     }
+    Ok(events.into())
 }
 
 fn item(item: &Item) -> Value {
