@@ -37,7 +37,8 @@ pub enum Command {
     Put {
         key: Vec<u8>,
         value: ValueSource,
-        lifetime: Lifetime,
+        /// `None` keeps the key's expiry.
+        lifetime: Option<Lifetime>,
         condition: Condition,
     },
     Get {
@@ -75,7 +76,8 @@ pub enum Command {
     TimeToLive {
         key: Vec<u8>,
     },
-    Txn(Txn),
+    /// A transaction, and the indexes of its puts that keep their key's expiry.
+    Txn(Txn, Vec<usize>),
     /// Compare-and-swap: stores `new` if the current value is `old`.
     CompareAndSwap {
         key: Vec<u8>,
@@ -89,6 +91,7 @@ pub enum Command {
         name: Vec<u8>,
         ttl: Duration,
         program: Vec<Vec<u8>>,
+        waits: bool,
     },
     Campaign {
         name: Vec<u8>,
@@ -133,6 +136,8 @@ pub enum Command {
         prefix: Vec<u8>,
         file: FileArg,
         writer: Writer,
+        /// Whether the file's name suggests a format that only `import` supports.
+        is_misnamed: bool,
     },
     Import(ImportOptions),
     /// Makes the server shrink its file, and optionally waits for it to finish.

@@ -45,7 +45,11 @@ commands![
             about: "store a value under a key; `-` reads the value from standard input (not at the prompt or in piped commands)",
             options: &[
                 option("--file", "FILE", "read the value from a file"),
-                option("--ttl", "DURATION", "expire the key after this time, such as 30s"),
+                option(
+                    "--ttl",
+                    "DURATION",
+                    "expire the key after this time, such as 30s; `keep` keeps its expiry"
+                ),
                 option(
                     "--lease",
                     "ID",
@@ -152,7 +156,7 @@ commands![
             name: "cas",
             aliases: &[],
             usage: "cas KEY OLD NEW",
-            about: "compare and swap a value; stores NEW only if the current value is OLD",
+            about: "compare and swap a value; stores NEW only if the current value is OLD, and keeps the key's expiry",
             options: &[],
             arguments: 3..=3,
             examples: &["cas state idle busy", "cas counter 41 42"],
@@ -247,10 +251,13 @@ commands![
         Spec {
             name: "lock",
             aliases: &[],
-            usage: "lock [--ttl DURATION] NAME COMMAND [ARGUMENT]…",
+            usage: "lock [--ttl DURATION] [--try] NAME COMMAND [ARGUMENT]…",
             about: "run a program while holding a distributed lock; waits for the lock, sets CONURE_FENCING_TOKEN \
                 and CONURE_LOCK_KEY for the program, and exits with the program's exit code",
-            options: &[TTL],
+            options: &[
+                TTL,
+                flag("--try", "exit with code 5 instead of waiting if the lock is taken")
+            ],
             arguments: 2..=usize::MAX,
             examples: &[
                 "lock deploy ./deploy.sh production",

@@ -18,7 +18,7 @@ Exit codes:
   2  unknown command or invalid usage
   3  no server is reachable
   4  key, lease or node not found
-  5  condition failed (--if-absent, --if-revision, cas)
+  5  condition failed (--if-absent, --if-revision, cas, lock --try)
   6  the outcome of a write is unknown
   7  the lock or the leadership was lost
   8  the cluster is degraded (doctor)

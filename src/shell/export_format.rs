@@ -27,7 +27,7 @@ use crate::text;
 use crate::types::{Key, MAX_TTL_MS};
 
 /// One line of an export. Bytes that are not text are base64-encoded.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub struct Line {
     pub key: Option<String>,
     pub key_base64: Option<String>,
@@ -109,6 +109,9 @@ impl<'de> Visitor<'de> for DocumentVisitor {
             names.push(name);
         }
         if let Some(lines) = nested_lines {
+            if line != Line::default() {
+                return Err(A::Error::custom("a record cannot also have items, kvs or header"));
+            }
             return Ok(Document { lines, has_more });
         }
         if let Some(name) = names.iter().find(|name| matches!(name.as_str(), "next" | "revision")) {

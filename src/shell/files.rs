@@ -3,6 +3,8 @@
 //! The shell does not run in the deterministic simulator, so it may open files directly instead of through the `Disk`
 //! trait. Every read here has a size limit.
 
+#[allow(clippy::disallowed_methods, reason = "the shell's user names a file to import")]
+mod input;
 #[allow(clippy::disallowed_methods, reason = "the shell's user names a file to write")]
 mod out;
 
@@ -15,6 +17,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 
 use super::exit::Failure;
+pub use input::Input;
 pub use out::OutFile;
 
 /// Maximum size of a value read from a file: the highest limit that a server can be configured with.
@@ -71,7 +74,7 @@ fn read_bounded_line(
 
 /// Maximum length of an import line: the largest value with every byte written as a six-byte JSON escape (`\u00XX`),
 /// plus its key.
-const MAX_IMPORT_LINE_BYTES: u64 = 6 * MAX_VALUE_BYTES + 64 * 1024;
+pub const MAX_IMPORT_LINE_BYTES: u64 = 6 * MAX_VALUE_BYTES + 64 * 1024;
 
 /// Buffer size for reads and writes.
 const BUFFER_BYTES: usize = 256 * 1024;
@@ -97,7 +100,6 @@ pub struct InFile {
     reader: Box<dyn BufRead + Send>,
     /// `None` for standard input.
     path: Option<PathBuf>,
-    len_bytes: Option<u64>,
     read_bytes: u64,
 }
 
@@ -105,20 +107,13 @@ impl InFile {
     pub fn open(file_arg: &FileArg) -> Result<InFile, Failure> {
         let FileArg::File(path) = file_arg else {
             let reader = Box::new(BufReader::with_capacity(BUFFER_BYTES, io::stdin()));
-            return Ok(InFile { reader, path: None, len_bytes: None, read_bytes: 0 });
+            return Ok(InFile { reader, path: None, read_bytes: 0 });
         };
         let to_failure = |source| Failure::File { doing: "read", path: path.clone(), source };
-        #[allow(clippy::disallowed_methods, reason = "the shell's user names a file to import")]
+        #[allow(clippy::disallowed_methods, reason = "the shell's user names a file to read")]
         let file = File::open(path).map_err(to_failure)?;
-        let metadata = file.metadata().map_err(to_failure)?;
-        // A named pipe has no length.
-        let len_bytes = metadata.is_file().then_some(metadata.len());
         let reader = Box::new(BufReader::with_capacity(BUFFER_BYTES, file));
-        Ok(InFile { reader, path: Some(path.clone()), len_bytes, read_bytes: 0 })
-    }
-
-    pub fn len_bytes(&self) -> Option<u64> {
-        self.len_bytes
+        Ok(InFile { reader, path: Some(path.clone()), read_bytes: 0 })
     }
 
     pub fn read_bytes(&self) -> u64 {
@@ -136,15 +131,6 @@ impl InFile {
             })?;
         self.read_bytes += line.as_ref().map_or(0, |line| line.len() as u64);
         Ok(line)
-    }
-}
-
-impl InFile {
-    /// Puts `bytes` back before the rest of the input.
-    pub fn unread(&mut self, bytes: Vec<u8>) {
-        self.read_bytes = self.read_bytes.saturating_sub(bytes.len() as u64);
-        let rest = std::mem::replace(&mut self.reader, Box::new(io::empty()));
-        self.reader = Box::new(io::Cursor::new(bytes).chain(rest));
     }
 
     /// Appends the rest of the input to `line`.

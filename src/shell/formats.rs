@@ -1,24 +1,28 @@
 //! The file formats of `import` and `export`, and their detection.
 //!
-//! JSON Lines ([`super::export_format`]) are streamed. Every other format is parsed and checked as a whole, so that a
-//! mistake or an ambiguity is reported before anything is written.
+//! Every format but JSON Lines ([`super::export_format`]) is read here, as a [`Reader`] of one key at a time. The
+//! line-based ones hold only that key in memory.
 
 mod dotenv;
+mod lines;
 mod object;
+mod properties;
+pub mod puts;
 mod rows;
+mod scan;
 pub mod table;
 #[cfg(test)]
 mod tests;
 pub mod writer;
 mod yaml;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 
 use serde_json::value::RawValue;
 
-use super::export_format::{Document, Line, Put};
-use super::files::FileArg;
-use super::lexer::quote;
+use self::lines::Lines;
+use super::export_format::{Document, Line};
+use super::files::{FileArg, Input};
 use crate::text;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,6 +33,9 @@ pub enum Format {
     Tsv,
     Env,
     Yaml,
+    Properties,
+    /// The output of `conuresh scan`.
+    Scan,
 }
 
 impl Format {
@@ -40,6 +47,8 @@ impl Format {
             "tsv" | "tab" => Format::Tsv,
             "env" | "dotenv" => Format::Env,
             "yaml" | "yml" => Format::Yaml,
+            "properties" => Format::Properties,
+            "scan" => Format::Scan,
             _ => return None,
         })
     }
@@ -53,38 +62,19 @@ impl Format {
     }
 }
 
-/// The contents of a file.
-#[derive(Debug, Default)]
-pub struct Parsed {
-    /// Each key with its line or, in JSON and YAML, its ordinal number.
-    lines: Vec<(u64, Line)>,
-    /// Notices about skipped or reinterpreted input, for the user to check.
-    pub notes: Vec<String>,
-}
+/// One pass over a file.
+pub trait Reader {
+    /// Returns the next key with its line or, in JSON and YAML, its ordinal number.
+    fn next(&mut self) -> Result<Option<(u64, Line)>, String>;
 
-impl Parsed {
-    /// Validates all lines, and drops exact repetitions. A put is `None` if its key has expired.
-    pub fn into_puts(self, prefix: &[u8], now_ms: u64) -> Result<Vec<(u64, Option<Put>)>, String> {
-        let (mut puts, mut seen) = (Vec::new(), HashMap::new());
-        for (number, line) in self.lines {
-            let put =
-                line.into_put(prefix, now_ms).map_err(|why| format!("line {number}: {why}"))?;
-            if let Some((key, value, ttl)) = put.clone()
-                && let Some(earlier) = seen.insert(key.clone(), (value.clone(), ttl))
-            {
-                if earlier == (value, ttl) {
-                    continue;
-                }
-                return Err(format!(
-                    "the key {} has two different values; remove one",
-                    quote(key.as_bytes())
-                ));
-            }
-            puts.push((number, put));
-        }
-        Ok(puts)
+    /// Returns the notices about skipped or reinterpreted input so far, for the user to check.
+    fn notes(&self) -> Vec<String> {
+        Vec::new()
     }
 }
+
+/// An interpretation of a file, which starts any number of passes.
+pub type Reading = Box<dyn Fn(&Input) -> Box<dyn Reader>>;
 
 /// Returns whether `document` is one that [`Document`] is meant to read, as opposed to an object of keys and values.
 pub fn is_record(document: &[u8]) -> bool {
@@ -97,32 +87,76 @@ pub fn is_record(document: &[u8]) -> bool {
         || ((is_from_etcd || has(["items", "kvs"])) && Document::decode(document).is_ok())
 }
 
-/// Parses a whole file. Without a `format`, exactly one must fit.
-pub fn parse(text: &str, format: Option<Format>, layout: table::Layout) -> Result<Parsed, String> {
+/// Interprets a file in the format that the user has `chosen`, or else that its name has `implied`. Without either,
+/// exactly one must fit.
+pub fn interpret(
+    input: &Input,
+    chosen: Option<Format>,
+    implied: Option<Format>,
+    layout: table::Layout,
+) -> Result<Reading, String> {
+    let reading = match chosen.or(implied) {
+        Some(format) => read_as(input, format, layout),
+        None => guess(input, layout),
+    };
+    let is_certain = chosen.is_some()
+        || layout.has_header == Some(true)
+        || matches!(implied, Some(Format::Scan | Format::Properties | Format::Env | Format::Yaml));
+    if is_certain { reading } else { scan::rule_out(input, reading) }
+}
+
+fn read_as(input: &Input, format: Format, layout: table::Layout) -> Result<Reading, String> {
     match format {
-        Some(Format::Json | Format::JsonLines) => object::flatten(&object::from_json(text)?),
-        Some(Format::Yaml) => object::flatten(&*yaml::parse(text)?),
-        Some(Format::Env) => dotenv::parse(text),
-        Some(Format::Csv) => table::parse(text, layout, &table::SEPARATORS),
-        Some(Format::Tsv) => table::parse(text, layout, &['\t']),
-        None if text.trim_start().starts_with('{') => parse(text, Some(Format::Json), layout),
-        None => parse_unknown(text, layout),
+        Format::Json | Format::JsonLines => lines::with_text(input, |text| {
+            object::flatten(object::from_json(text)?.into(), text.len())
+        }),
+        Format::Yaml => {
+            lines::with_text(input, |text| object::flatten(yaml::parse(text)?, text.len()))
+        }
+        Format::Env => Ok(Box::new(|input| Box::new(dotenv::Dotenv::new(input)))),
+        Format::Properties => {
+            Ok(Box::new(|input| Box::new(properties::Properties(Lines::new(input)))))
+        }
+        Format::Scan => Ok(Box::new(|input| Box::new(scan::Scan(Lines::new(input))))),
+        Format::Csv => table::detect(input, layout, &table::SEPARATORS),
+        Format::Tsv => table::detect(input, layout, &['\t']),
     }
 }
 
-fn parse_unknown(text: &str, layout: table::Layout) -> Result<Parsed, String> {
+fn guess(input: &Input, layout: table::Layout) -> Result<Reading, String> {
+    let (mut lines, mut first, mut may_be_yaml) = (Lines::new(input), None, None);
+    while let Some(line) = lines.next()? {
+        first = first.or(line.trim_start().chars().next());
+        may_be_yaml = may_be_yaml.or_else(|| yaml::may_start_with(&line));
+    }
+    if first == Some('{') {
+        return read_as(input, Format::Json, layout);
+    }
     let (mut fitting, mut problems) = (Vec::new(), String::new());
-    for name in ["csv", "env", "yaml"] {
-        match parse(text, Format::from_name(name), layout) {
-            Ok(parsed) => fitting.push((name, parsed)),
+    for (name, format) in [("csv", Format::Csv), ("env", Format::Env), ("yaml", Format::Yaml)] {
+        let reading = match format {
+            // The parser would hold a large file of another format in memory.
+            Format::Yaml if may_be_yaml == Some(false) => {
+                Err("it does not begin with NAME: VALUE".to_owned())
+            }
+            _ => read_as(input, format, layout),
+        };
+        match reading.and_then(|reading| exhaust(&mut *reading(input)).map(|()| reading)) {
+            Ok(reading) => fitting.push((name, reading)),
             Err(problem) => problems += &format!("\n  as {name}: {problem}"),
         }
     }
+    let ambiguous =
+        |one, other| Err(format!("it can be read as {one} or as {other}; choose with --format"));
     match &fitting[..] {
         [] => Err(format!("it fits no format{problems}")),
+        [("env", _)] if dotenv::has_escapes_of_properties(input) => ambiguous("env", "properties"),
         [_] => Ok(fitting.remove(0).1),
-        [(one, _), (other, _), ..] => {
-            Err(format!("it can be read as {one} or as {other}; choose with --format"))
-        }
+        [(one, _), (other, _), ..] => ambiguous(one, other),
     }
+}
+
+fn exhaust(reader: &mut dyn Reader) -> Result<(), String> {
+    while reader.next()?.is_some() {}
+    Ok(())
 }

@@ -1,11 +1,15 @@
 //! `import`: stores keys and values from a file in one of the [formats](super::formats).
 //!
+//! The input is read twice: to check it, and to store it.
+//!
 //! Lines are sent in transactions, each with an idempotency key. Batches are stored atomically and in order, so an
 //! interrupted import reports the line to resume from, and repeating an import from the start stores the same data
 //! again. A batch that the server rejects as too large is halved, down to single puts. For a server without
 //! transactions, the puts of a batch are sent concurrently, which is safe because their keys differ.
 
+mod records;
 mod source;
+mod survey;
 
 use std::collections::HashSet;
 use std::sync::atomic::Ordering;
@@ -14,12 +18,14 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use futures_util::{TryStreamExt, stream};
 use serde_json::json;
 
-use self::source::Source;
+use self::records::Records;
+use self::survey::Survey;
 use super::exit::Failure;
-use super::export_format::{Document, Put};
-use super::files::{FileArg, InFile};
+use super::export_format::Put;
+use super::files::{FileArg, Input};
+use super::formats::puts::Puts;
 use super::formats::table::Layout;
-use super::formats::{Format, Parsed};
+use super::formats::{Format, Reading};
 use super::lexer::escape;
 use super::output::for_terminal_or_script;
 use super::print;
@@ -27,7 +33,6 @@ use super::progress::Progress;
 use super::run::{Mode, Session};
 use crate::api::item::Entry;
 use crate::client::ClientError;
-use crate::text;
 use crate::types::{Condition, Key, Lifetime, Txn, TxnOp};
 
 /// Maximum number of puts per transaction: a server's default limit.
@@ -76,8 +81,8 @@ impl Session {
             self.exit_import_on_ctrl_c();
         }
         let (unit, result) = match source::open(options)? {
-            Source::JsonLines(file) => ("line", import.read(file).await),
-            Source::Parsed(parsed) => ("key", import.add_all(parsed).await),
+            (input, None) => ("line", import.add_records(input).await),
+            (input, Some(reading)) => ("key", import.add_all(&input, reading).await),
         };
         // After an invalid line, this stores the lines before it.
         import.flush().await?;
@@ -140,7 +145,6 @@ struct Import<'s> {
     max_puts: usize,
     stored: u64,
     skipped: u64,
-    now_ms: u64,
 }
 
 impl<'s> Import<'s> {
@@ -155,58 +159,46 @@ impl<'s> Import<'s> {
             max_puts: MAX_BATCH_PUTS,
             stored: 0,
             skipped: 0,
-            now_ms: unix_ms(),
         }
     }
 
-    async fn add_all(&mut self, mut parsed: Parsed) -> Result<(), Failure> {
-        let (options, notes) = (self.options, std::mem::take(&mut parsed.notes));
-        let puts = parsed
-            .into_puts(&options.prefix, self.now_ms)
-            .map_err(|problem| options.refusal(&problem))?;
-        notes.iter().for_each(|note| print::note(note));
-        for (number, put) in puts.into_iter().filter(|(number, _)| *number >= options.from_line) {
-            self.add_line(number, put).await?;
+    async fn add_all(&mut self, input: &Input, reading: Reading) -> Result<(), Failure> {
+        let (options, session, mut survey) = (self.options, self.session, Survey::default());
+        let pass = || Puts::new(reading(input), &options.prefix, unix_ms());
+        let mut puts = pass();
+        while let Some((number, put)) = puts.next().map_err(|problem| options.refusal(&problem))? {
+            if let Some(put) = put.filter(|_| number >= options.from_line) {
+                survey.add(number, &put, &options.prefix);
+            }
+        }
+        puts.reader.notes().iter().for_each(|note| print::note(note));
+        survey.check(&session.client, options).await?;
+        puts = pass();
+        while let Some((number, put)) =
+            puts.next().map_err(|problem| session.import_failure(Failure::Extra(problem)))?
+        {
+            if number >= options.from_line {
+                self.add_line(number, put).await?;
+            }
         }
         Ok(())
     }
 
-    /// Imports the lines of a file, starting at `from_line`. Each element of a JSON array counts as one line, as does
-    /// each key in the output of `etcdctl`.
-    async fn read(&mut self, mut file: InFile) -> Result<(), Failure> {
-        let from_line = self.options.from_line;
-        let progress = Progress::new("import", file.len_bytes());
-        let (mut line_number, mut is_incomplete) = (0, false);
-        while let Some(mut text) = file.read_line()? {
-            let start = text::strip_bom(&text).trim_ascii();
-            // An array, or an object that is indented as `jq` prints it.
-            let is_multiline = start.starts_with(b"[") || (line_number == 0 && start == b"{");
-            if is_multiline {
-                file.read_rest(&mut text)?;
-            }
-            progress.set(file.read_bytes());
-            line_number += 1;
-            if text.trim_ascii().is_empty() {
-                continue;
-            }
-            let Document { lines, has_more } = match Document::decode(&text) {
-                Ok(document) => document,
-                // Ignore an invalid line before the resume point.
-                Err(_) if line_number < from_line && !is_multiline => continue,
-                Err(problem) => return Err(Failure::BadLine { number: line_number, problem }),
-            };
-            let last = line_number + (lines.len() as u64).saturating_sub(1);
-            for (line_number, line) in (line_number..).zip(lines) {
-                if line_number >= from_line {
-                    let put = line.into_put(&self.options.prefix, self.now_ms);
-                    let put =
-                        put.map_err(|problem| Failure::BadLine { number: line_number, problem })?;
-                    self.add_line(line_number, put).await?;
-                }
-            }
-            (line_number, is_incomplete) = (last, has_more);
+    async fn add_records(&mut self, input: Input) -> Result<(), Failure> {
+        let (mut records, mut survey) =
+            (Records::new(input.lines(), self.options), Survey::default());
+        // The lines before an invalid one are stored, so it is reported in the second pass.
+        while let Ok(Some((number, put))) = records.next() {
+            put.inspect(|put| survey.add(number, put, &self.options.prefix));
         }
-        if is_incomplete {
+        survey.check(&self.session.client, self.options).await?;
+        let progress = Progress::new("import", input.len_bytes());
+        records = Records::new(input.into_lines(), self.options);
+        while let Some((number, put)) = records.next()? {
+            progress.set(records.file.read_bytes());
+            self.add_line(number, put).await?;
+        }
+        if records.has_more {
             print::note(
                 "warning: the input is only one page of a longer range, and the other pages were not \
                  imported; use `conuresh export` to save a whole range",

@@ -222,7 +222,7 @@ impl Lexer {
 }
 
 /// Parses two hexadecimal digits.
-fn parse_hex_byte(digits: &[u8]) -> Option<u8> {
+pub fn parse_hex_byte(digits: &[u8]) -> Option<u8> {
     let digits = digits.get(..2).filter(|digits| digits.iter().all(u8::is_ascii_hexdigit))?;
     u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()
 }

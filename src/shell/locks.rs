@@ -30,6 +30,9 @@ use crate::client::{Lock, RecipeError};
 /// margin is the program's grace period between SIGTERM and SIGKILL.
 const TTL_MARGIN_DIVISOR: u32 = 10;
 
+/// The exit code of `lock --try` if the lock is taken.
+const CONDITION_FAILED: u8 = 5;
+
 /// Listeners for the signals that terminate this process.
 ///
 /// Tokio never uninstalls a signal handler, so a signal that was listened for once no longer kills the process.
@@ -85,10 +88,27 @@ impl Session {
         name: &[u8],
         ttl: Duration,
         program: &[Vec<u8>],
+        waits: bool,
     ) -> Result<(), Failure> {
         let mut signals = Signals::listen(self.mode)?;
-        let lock = self.client.lock_with_cancel(name, ttl, signals.wait_for_any()).await?;
-        let lock = lock.ok_or(Failure::GivenUp)?;
+        let lock = if waits {
+            self.client
+                .lock_with_cancel(name, ttl, signals.wait_for_any())
+                .await?
+                .ok_or(Failure::GivenUp)?
+        } else {
+            let lock = tokio::select! {
+                lock = self.client.try_lock(name, ttl) => lock?,
+                () = signals.wait_for_any() => return Err(Failure::GivenUp),
+            };
+            lock.ok_or_else(|| {
+                print::note(&format!(
+                    "the lock {} is taken; omit --try to wait for it",
+                    escape(name)
+                ));
+                Failure::Program { code: CONDITION_FAILED }
+            })?
+        };
         let result = self.run_under_lock(&lock, ttl, program, &mut signals).await;
         match (result, lock.release().await) {
             (Err(failure), _) => Err(failure),

@@ -175,12 +175,13 @@ impl Session {
                 };
                 let client = &self.client;
                 let written = match lifetime {
-                    Lifetime::Unbounded => client.put(&key, value, condition).await?,
-                    Lifetime::Ttl { ms } => {
+                    None => client.put_keeping_expiry(&key, value, condition).await?,
+                    Some(Lifetime::Unbounded) => client.put(&key, value, condition).await?,
+                    Some(Lifetime::Ttl { ms }) => {
                         let ttl = Duration::from_millis(ms);
                         client.put_with_ttl(&key, value, ttl, condition).await?
                     }
-                    Lifetime::Lease(lease) => {
+                    Some(Lifetime::Lease(lease)) => {
                         client.put_with_lease(&key, value, lease, condition).await?
                     }
                 };
@@ -226,7 +227,7 @@ impl Session {
             }
             Command::Scan { scan, limit } => self.scan(scan, self.max_items(limit)).await,
             Command::TimeToLive { key } => self.time_to_live(key).await,
-            Command::Txn(txn) => self.txn(&txn).await,
+            Command::Txn(txn, keeping) => self.txn(&txn, &keeping).await,
             Command::CompareAndSwap { key, old, new } => self.compare_and_swap(key, old, new).await,
             Command::History { key, read, limit } => {
                 self.history(&key, read, self.max_items(limit)).await
@@ -234,7 +235,9 @@ impl Session {
             Command::Diff { prefix, from, to } => self.diff(prefix.into(), from, to).await,
             Command::Watch(watch) => self.watch(watch).await,
             Command::Lease(lease) => self.lease(lease).await,
-            Command::Lock { name, ttl, program } => self.lock(&name, ttl, &program).await,
+            Command::Lock { name, ttl, program, waits } => {
+                self.lock(&name, ttl, &program, waits).await
+            }
             Command::Campaign { name, value, ttl } => self.campaign(&name, value, ttl).await,
             Command::Observe { name } => self.observe(&name).await,
             Command::Status => self.status().await,
@@ -259,7 +262,14 @@ impl Session {
             }
             Command::Undo(options) => self.undo(&options).await,
             Command::Backup { file, read, is_plain } => self.backup(file, read, is_plain).await,
-            Command::Export { prefix, file, writer } => self.export(prefix, file, writer).await,
+            Command::Export { prefix, file, writer, is_misnamed } => {
+                if is_misnamed {
+                    print::note(&format!(
+                        "writing JSON Lines to {file}, despite its name; --format also offers json, csv and tsv"
+                    ));
+                }
+                self.export(prefix, file, writer).await
+            }
             Command::Import(options)
                 if options.file == FileArg::Stdio && self.mode != Mode::OneShot =>
             {

@@ -60,3 +60,48 @@ async fn files_are_imported_completely_or_not_at_all_and_exported_again() {
         assert_eq!(stored().await, expected, "{name}");
     }
 }
+
+#[tokio::test]
+async fn oversized_value_is_found_first_and_doubtful_names_are_reported() {
+    let node =
+        Node::start("node1", &[RELAXED_TIMEOUTS, &["--set=limits.max_value_bytes=2KiB"]].concat())
+            .await;
+    node.wait_until_ready().await;
+    let dir = tempfile::tempdir().unwrap();
+    let path = |name: &str| dir.path().join(name).display().to_string();
+    let output = async |args: &[&str]| combined_output(&shell(&node, args).await);
+    for (name, pattern) in [
+        ("a.csv", "app/K,V\n"),
+        ("a.env", "app/K=V\n"),
+        ("a.jsonl", "{\"key\":\"app/K\",\"value\":\"V\"}\n"),
+    ] {
+        let write = |last_bytes| {
+            let line = |n: usize| {
+                pattern
+                    .replace('K', &n.to_string())
+                    .replace('V', &"v".repeat(if n == 300 { last_bytes } else { 1 }))
+            };
+            fs::write(path(name), String::from_iter((1..=300).map(line))).unwrap();
+        };
+        write(2_049);
+        let refused = output(&["import", &path(name)]).await;
+        assert!(refused.contains("line 300: the value of app/300 has 2049 bytes"), "{refused}");
+        assert_eq!(output(&["scan"]).await, "");
+        write(2_048);
+        let stored = output(&["import", &path(name), "--prefix", "app/"]).await;
+        assert!(stored.contains("OK 300") && stored.contains("such as app/app/1;"), "{stored}");
+        output(&["delete", "--prefix", "app/", "--yes"]).await;
+    }
+    for name in ["x.yaml", "x.env"] {
+        assert!(output(&["export", &path(name)]).await.contains("JSON Lines"));
+    }
+}
+
+#[tokio::test]
+async fn line_based_input_may_exceed_the_memory() {
+    let script = r#"seq 1000 | sed "s/$/=$(printf %070000d 0)/" | (ulimit -d 60000; "$0" import - --format env --dry-run --from-line 1000)"#;
+    let mut command = tokio::process::Command::new("sh");
+    command.args(["-c", script, env!("CARGO_BIN_EXE_conuresh")]).env("TOKIO_WORKER_THREADS", "1");
+    let output = command.output().await.unwrap();
+    assert!(output.stdout.starts_with(b"1000\t000"), "{}", String::from_utf8_lossy(&output.stderr));
+}

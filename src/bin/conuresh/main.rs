@@ -157,7 +157,9 @@ fn main() -> ExitCode {
     let servers: Vec<String> =
         cli.server.into_iter().filter(|server| !server.trim().is_empty()).collect();
     let has_certificate = options.tls.identity.is_some();
-    if has_certificate && !servers.iter().any(|server| server.trim().starts_with("https://")) {
+    if has_certificate
+        && servers.iter().all(|server| server.trim().to_lowercase().starts_with("http://"))
+    {
         let message = "a client certificate requires an https:// server; give one with --server";
         return shell::fail(Failure::Extra(message.to_owned()));
     }

@@ -51,16 +51,19 @@ pub fn parse_lock(spec: &'static Spec, mut words: IntoIter<Word>) -> Result<Comm
     if program.is_empty() {
         return Err(args.usage_error("a program to run is missing".to_owned()));
     }
-    Ok(Command::Lock { name: name.bytes, ttl: args.ttl()?, program })
+    Ok(Command::Lock { name: name.bytes, ttl: args.ttl()?, program, waits: !args.flag("--try") })
 }
 
 impl CommandArgs {
-    /// Parses the lifetime of a put from `--ttl` or `--lease`.
-    pub(super) fn lifetime(&self) -> Result<Lifetime, UsageError> {
-        match (self.duration("--ttl")?, self.value("--lease")) {
-            (None, None) => Ok(Lifetime::Unbounded),
-            (Some(ttl), None) => Ok(Lifetime::Ttl { ms: ttl.as_millis() as u64 }),
-            (None, Some(id)) => Ok(Lifetime::Lease(self.lease_id(&id)?)),
+    /// Parses the lifetime of a put from `--ttl` or `--lease`. Returns `None` for `--ttl keep`.
+    pub(super) fn lifetime(&self) -> Result<Option<Lifetime>, UsageError> {
+        match (self.value("--ttl").as_deref(), self.value("--lease")) {
+            (None, None) => Ok(Some(Lifetime::Unbounded)),
+            (Some(b"keep"), None) => Ok(None),
+            (Some(_), None) => {
+                Ok(self.duration("--ttl")?.map(|ttl| Lifetime::Ttl { ms: ttl.as_millis() as u64 }))
+            }
+            (None, Some(id)) => Ok(Some(Lifetime::Lease(self.lease_id(&id)?))),
             (Some(_), Some(_)) => {
                 Err(self.usage_error("--ttl and --lease are mutually exclusive".to_owned()))
             }
@@ -133,7 +136,12 @@ mod tests {
     fn words_after_lock_name_belong_to_program() {
         let lock = |ttl, program: &[&[u8]]| {
             let program = program.iter().map(|word| word.to_vec()).collect();
-            Ok(Command::Lock { name: b"n".to_vec(), ttl: Duration::from_secs(ttl), program })
+            Ok(Command::Lock {
+                name: b"n".to_vec(),
+                ttl: Duration::from_secs(ttl),
+                program,
+                waits: true,
+            })
         };
         assert_eq!(read("lock n ls"), lock(10, &[b"ls"]));
         assert_eq!(
@@ -164,7 +172,7 @@ mod tests {
         assert_eq!(read("lease grant '1m 30s'"), Ok(Command::Lease(Lease::Grant(ttl))));
         let put = read("put k v --lease 6c2b54f1f5e20b1d");
         assert!(
-            matches!(put, Ok(Command::Put { lifetime: Lifetime::Lease(lease), .. }) if lease == id)
+            matches!(put, Ok(Command::Put { lifetime: Some(Lifetime::Lease(lease)), .. }) if lease == id)
         );
         for (line, why) in [
             ("lease", "an argument is missing"),

@@ -229,7 +229,9 @@ pub fn export(args: &mut CommandArgs) -> ParseResult {
         Some(Format::Json) => Writer::Object,
         _ => return Err(args.usage_error("export writes jsonl, json, csv or tsv".to_owned())),
     };
-    Ok(Command::Export { prefix, file, writer })
+    let is_misnamed = chosen.is_none()
+        && matches!(Format::of_file(&file), Some(Format::Yaml | Format::Env | Format::Properties));
+    Ok(Command::Export { prefix, file, writer, is_misnamed })
 }
 
 pub fn import(args: &mut CommandArgs) -> ParseResult {
@@ -264,7 +266,9 @@ pub fn import(args: &mut CommandArgs) -> ParseResult {
 fn file_format(args: &CommandArgs) -> Result<Option<Format>, UsageError> {
     let Some(name) = args.value("--format").map(|name| escape(&name)) else { return Ok(None) };
     let unknown = || {
-        args.usage_error(format!("unknown format {name}; use jsonl, json, csv, tsv, env or yaml"))
+        args.usage_error(format!(
+            "unknown format {name}; use jsonl, json, csv, tsv, env, properties, yaml or scan"
+        ))
     };
     Format::from_name(&name).map(Some).ok_or_else(unknown)
 }

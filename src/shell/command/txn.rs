@@ -4,7 +4,7 @@
 //! txn
 //!   if seat/1 absent             comparisons: all must hold for `then`
 //!   if user/7 version >= 2
-//!   then put seat/1 user/7       also with --ttl 30s or --lease ID
+//!   then put seat/1 user/7       also with --ttl 30s, --ttl keep or --lease ID
 //!   then delete waiting/7        delete --prefix P, too
 //!   else get seat/1              put, get, delete, scan PREFIX
 //! commit
@@ -58,8 +58,12 @@ pub fn parse(spec: &'static Spec, words: IntoIter<Word>) -> Result<Command, Usag
             }
         }
     }
+    let keeps = success.iter().chain(&failure).map(|(_, keeps_expiry)| *keeps_expiry);
+    let puts = keeps.enumerate().filter_map(|(index, keeps)| keeps.then_some(index)).collect();
+    let [success, failure] =
+        [success, failure].map(|branch| branch.into_iter().map(|(op, _)| op).collect());
     let txn = Txn::new(compare, success, failure);
-    txn.map(Command::Txn).map_err(|error| parser.usage_error(error.to_string()))
+    txn.map(|txn| Command::Txn(txn, puts)).map_err(|error| parser.usage_error(error.to_string()))
 }
 
 struct ClauseParser {
@@ -88,13 +92,15 @@ impl ClauseParser {
         Ok(Compare { key, is, to })
     }
 
-    fn operation(&mut self) -> Result<TxnOp, UsageError> {
+    /// Returns an operation, and whether it is a put that keeps its key's expiry.
+    fn operation(&mut self) -> Result<(TxnOp, bool), UsageError> {
         let name = escape(&self.word("put, get, delete or scan")?.bytes);
-        Ok(match spec::find(&name).map(|spec| spec.name) {
+        let operation = match spec::find(&name).map(|spec| spec.name) {
             Some("put") => {
                 let (key, value) = (self.key()?, self.word("a value")?.bytes.into());
                 let lifetime = self.lifetime()?;
-                TxnOp::Put { key, value, lifetime }
+                let put = TxnOp::Put { key, value, lifetime: lifetime.unwrap_or_default() };
+                return Ok((put, lifetime.is_none()));
             }
             Some("get") => TxnOp::Get { key: self.key()? },
             Some("delete") => {
@@ -116,7 +122,8 @@ impl ClauseParser {
                     "unknown operation {name:?}: expected put, get, delete or scan"
                 )));
             }
-        })
+        };
+        Ok((operation, false))
     }
 
     fn key(&mut self) -> Result<Key, UsageError> {
@@ -139,21 +146,22 @@ impl ClauseParser {
         })
     }
 
-    /// Parses the optional `--ttl DURATION` or `--lease ID` after a put.
-    fn lifetime(&mut self) -> Result<Lifetime, UsageError> {
+    /// Parses the optional `--ttl DURATION` or `--lease ID` after a put. Returns `None` for `--ttl keep`.
+    fn lifetime(&mut self) -> Result<Option<Lifetime>, UsageError> {
         if self.words.next_if(|word| is_bare(word, b"--ttl")).is_some() {
             let word = escape(&self.word("a duration")?.bytes);
             return match text::duration(&word) {
-                Ok(ttl) => Ok(Lifetime::Ttl { ms: ttl.as_millis() as u64 }),
+                _ if word == "keep" => Ok(None),
+                Ok(ttl) => Ok(Some(Lifetime::Ttl { ms: ttl.as_millis() as u64 })),
                 Err(why) => Err(self.usage_error(format!("invalid duration {word:?}: {why}"))),
             };
         }
         if self.words.next_if(|word| is_bare(word, b"--lease")).is_some() {
             let word = escape(&self.word("a lease ID")?.bytes);
             let id = word.parse().map_err(|why| self.usage_error(format!("{word:?}: {why}")))?;
-            return Ok(Lifetime::Lease(id));
+            return Ok(Some(Lifetime::Lease(id)));
         }
-        Ok(Lifetime::Unbounded)
+        Ok(Some(Lifetime::Unbounded))
     }
 
     fn word(&mut self, expected: &str) -> Result<Word, UsageError> {
@@ -194,7 +202,7 @@ mod tests {
             ],
             vec![TxnOp::Delete { range: KeyRange::prefix("a") }],
         );
-        assert_eq!(read(lines), Ok(Command::Txn(expected.unwrap())));
+        assert_eq!(read(lines), Ok(Command::Txn(expected.unwrap(), Vec::new())));
         assert_eq!(read(line), read(lines));
     }
 

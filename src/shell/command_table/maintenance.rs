@@ -57,12 +57,16 @@ pub const IMPORT: Spec = Spec {
     name: "import",
     aliases: &[],
     usage: "import FILE",
-    about: "import keys and values from JSON Lines, CSV, TSV, .env, JSON or YAML; `-` \
+    about: "import keys and values from JSON Lines, CSV, TSV, .env, .properties, JSON or YAML; `-` \
         reads standard input (not at the prompt or in piped commands)",
     options: &[
         option("--prefix", "PREFIX", "put this before each key"),
         flag("--dry-run", "print the keys and values, and write nothing"),
-        option("--format", "TYPE", "jsonl, json, csv, tsv, env or yaml (default: detected)"),
+        option(
+            "--format",
+            "TYPE",
+            "jsonl, json, csv, tsv, env, properties, yaml or scan (default: detected)",
+        ),
         option("--separator", "CHAR", "the separator of a table (default: detected)"),
         flag("--header", "the first row of a table names its columns"),
         flag("--no-header", "the first row of a table is data"),

@@ -2,6 +2,11 @@
 //!
 //! The `csv` crate accepts every input by design: after a missing quote it would store the rest of the file as one value.
 
+use super::lines::{Lines, check_length};
+
+/// As many as a spreadsheet has.
+const MAX_COLUMNS: usize = 16_384;
+
 pub struct Row {
     pub line: u64,
     pub cells: Vec<Cell>,
@@ -26,51 +31,83 @@ impl Cell {
     }
 }
 
-/// Appends the rows that are not blank to `rows`, up to any error.
-pub fn split(mut rest: &str, separator: char, rows: &mut Vec<Row>) -> Result<(), String> {
-    let mut line = 1;
-    while !rest.is_empty() {
-        let mut row = Row { line, cells: Vec::new() };
-        loop {
-            let cell =
-                next_cell(&mut rest, separator).map_err(|why| format!("line {line}: {why}"))?;
-            line += cell.text.matches('\n').count() as u64;
-            row.cells.push(cell);
-            let Some(after) = rest.strip_prefix(separator) else { break };
-            rest = after;
-        }
-        rest = rest.strip_prefix("\r\n").or(rest.get(1..)).unwrap_or_default();
-        line += 1;
-        if row.filled().next().is_some() {
-            rows.push(row);
-        }
-    }
-    Ok(())
+pub struct Rows {
+    lines: Lines,
+    separator: char,
+    /// The current line with its ending, and the length of the part that has been read.
+    text: String,
+    at: usize,
 }
 
-fn next_cell(rest: &mut &str, separator: char) -> Result<Cell, &'static str> {
-    let ends = [separator, '\r', '\n'];
-    let Some(mut quoted) = rest.trim_start_matches(' ').strip_prefix('"') else {
-        let (text, after) = rest.split_at(rest.find(ends).unwrap_or(rest.len()));
-        *rest = after;
-        return Ok(Cell { text: text.to_owned(), is_quoted: false });
-    };
-    let mut text = String::new();
-    loop {
-        let (part, after) = quoted.split_once('"').ok_or("a quote is never closed; close it")?;
-        text.push_str(part);
-        *rest = after.trim_start_matches(' ');
-        match after.strip_prefix('"') {
-            Some(after) => quoted = after,
-            None if rest.is_empty() || rest.starts_with(ends) => {
-                return Ok(Cell { text, is_quoted: true });
+impl Rows {
+    pub fn new(lines: Lines, separator: char) -> Rows {
+        Rows { lines, separator, text: String::new(), at: 0 }
+    }
+
+    /// Returns the next row that is not blank.
+    pub fn next(&mut self) -> Result<Option<Row>, String> {
+        while self.advance()? {
+            let mut row = Row { line: self.lines.number, cells: Vec::new() };
+            while row.cells.is_empty() || self.skip(self.separator) {
+                let line = self.lines.number;
+                row.cells.push(self.next_cell().map_err(|why| format!("line {line}: {why}"))?);
+                if row.cells.len() > MAX_COLUMNS {
+                    return Err(format!(
+                        "line {line}: more than {MAX_COLUMNS} columns; quote a value that contains the separator"
+                    ));
+                }
             }
-            None => {
-                return Err(
-                    "text follows a closing quote; quote the whole cell, and double the quotes in it",
-                );
+            if row.filled().next().is_some() {
+                return Ok(Some(row));
             }
         }
-        text.push('"');
+        Ok(None)
+    }
+
+    fn advance(&mut self) -> Result<bool, String> {
+        (self.text, self.at) = (self.lines.next_with_ending()?.unwrap_or_default(), 0);
+        Ok(!self.text.is_empty())
+    }
+
+    fn skip(&mut self, character: char) -> bool {
+        let is_next = self.text[self.at..].starts_with(character);
+        self.at += usize::from(is_next) * character.len_utf8();
+        is_next
+    }
+
+    fn take_until(&mut self, ends: &[char]) -> &str {
+        let rest = &self.text[self.at..];
+        let len = rest.find(ends).unwrap_or(rest.len());
+        self.at += len;
+        &rest[..len]
+    }
+
+    fn next_cell(&mut self) -> Result<Cell, String> {
+        let (start, ends) = (self.at, [self.separator, '\r', '\n']);
+        while self.skip(' ') {}
+        if !self.skip('"') {
+            self.at = start;
+            return Ok(Cell { text: self.take_until(&ends).to_owned(), is_quoted: false });
+        }
+        let mut text = String::new();
+        loop {
+            text.push_str(self.take_until(&['"']));
+            check_length(text.len())?;
+            if self.skip('"') {
+                if !self.skip('"') {
+                    break;
+                }
+                text.push('"');
+            } else if !self.advance()? {
+                return Err("a quote is never closed; close it".into());
+            }
+        }
+        if self.take_until(&ends).contains(|c| c != ' ') {
+            return Err(
+                "text follows a closing quote; quote the whole cell, and double the quotes in it"
+                    .into(),
+            );
+        }
+        Ok(Cell { text, is_quoted: true })
     }
 }

@@ -2,9 +2,11 @@
 
 use std::time::UNIX_EPOCH;
 
-use super::Parsed;
-use super::rows::{self, Row};
+use super::lines::Lines;
+use super::rows::{Cell, Row, Rows};
+use super::{Reader, Reading};
 use crate::shell::export_format::Line;
+use crate::shell::files::Input;
 use crate::shell::print;
 use crate::text;
 
@@ -24,28 +26,43 @@ pub struct Layout {
     pub has_header: Option<bool>,
 }
 
-pub fn parse(text: &str, layout: Layout, separators: &[char]) -> Result<Parsed, String> {
+pub fn detect(input: &Input, layout: Layout, separators: &[char]) -> Result<Reading, String> {
     // Excel's `sep=;` line.
-    let first_line = text.lines().next().unwrap_or_default().trim_matches('"');
-    let declared = first_line.strip_prefix("sep=").and_then(|rest| rest.parse().ok());
-    let text = if declared.is_some() { text.trim_start_matches(|c| c != '\n') } else { text };
+    let first_line = Lines::new(input).next()?.unwrap_or_default();
+    let declared =
+        first_line.trim_matches('"').strip_prefix("sep=").and_then(|rest| rest.parse().ok());
+    let rows = move |input: &Input, separator| {
+        let mut lines = Lines::new(input);
+        if declared.is_some() {
+            drop(lines.next());
+        }
+        Rows::new(lines, separator)
+    };
+    let reading = |separator, columns: Columns| -> Reading {
+        Box::new(move |input| {
+            Box::new(Table {
+                rows: rows(input, separator),
+                columns: columns.clone(),
+                apostrophes: 0,
+            })
+        })
+    };
     let chosen = layout.separator.or(declared);
     let separators = if chosen.is_some() { chosen.as_slice() } else { separators };
-    let mut candidates = Vec::new();
-    for &separator in separators.iter().filter(|separator| text.contains(**separator)) {
-        let mut rows = Vec::new();
-        let syntax = rows::split(text, separator, &mut rows);
-        let is_header = |row| column(row, KEY_HEADINGS).and(column(row, VALUE_HEADINGS)).is_some();
-        let header = rows.iter().take(MAX_TITLE_ROWS + 1).position(is_header);
-        if let Some(header) = header.filter(|_| layout.has_header != Some(false)) {
-            return syntax.and_then(|()| read_named(&rows, header));
+    for &separator in separators.iter().filter(|_| layout.has_header != Some(false)) {
+        if let Some(columns) = named_columns(rows(input, separator))? {
+            return Ok(reading(separator, columns));
         }
-        let pairs = rows.iter().filter(|row| row.cells.len() > 1).count();
-        candidates.push((
-            pairs,
-            separator,
-            syntax.and_then(|()| read_unnamed(&rows, layout.has_header)),
-        ));
+    }
+    let mut candidates = Vec::new();
+    for &separator in separators {
+        if occurs(input, separator)? {
+            let mut all = rows(input, separator);
+            let pairs =
+                std::iter::from_fn(|| all.next().ok()?).filter(|row| row.cells.len() > 1).count();
+            let columns = unnamed_columns(rows(input, separator), layout.has_header);
+            candidates.push((pairs, separator, columns.map(|columns| reading(separator, columns))));
+        }
     }
     candidates.sort_by_key(|(pairs, _, result)| (*pairs, result.is_ok()));
     match (candidates.pop(), candidates.pop()) {
@@ -69,6 +86,27 @@ pub fn needs_apostrophe(text: &str) -> bool {
         || text == "key"
 }
 
+/// Returns whether two cells are the headings of the key and the value.
+pub fn are_headings(one: &str, other: &str) -> bool {
+    let cells =
+        [one, other].map(|text| Cell { text: text.trim_matches('"').to_owned(), is_quoted: false });
+    is_header(&Row { line: 1, cells: cells.into() })
+}
+
+fn is_header(row: &Row) -> bool {
+    column(row, KEY_HEADINGS).and(column(row, VALUE_HEADINGS)).is_some()
+}
+
+fn occurs(input: &Input, separator: char) -> Result<bool, String> {
+    let mut lines = Lines::new(input);
+    while let Some(line) = lines.next()? {
+        if line.contains(separator) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 fn column(header: &Row, headings: &[&str]) -> Option<usize> {
     let position = |name: &&str| {
         header.cells.iter().position(|cell| text::trimmed(&cell.text).eq_ignore_ascii_case(name))
@@ -77,7 +115,7 @@ fn column(header: &Row, headings: &[&str]) -> Option<usize> {
 }
 
 /// The meaning of a table's columns.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Columns {
     key: usize,
     value: usize,
@@ -88,11 +126,27 @@ struct Columns {
     width: usize,
     /// Whether the cells are padded with spaces, as in `key, value`.
     is_padded: bool,
+    /// The rows before this line are titles and the header.
+    first_line: u64,
+    /// Concatenated files repeat their header.
+    headings: Vec<String>,
+    notes: Vec<String>,
 }
 
-fn read_named(rows: &[Row], header_index: usize) -> Result<Parsed, String> {
-    let (titles, header, body) =
-        (&rows[..header_index], &rows[header_index], &rows[header_index + 1..]);
+fn title_note(row: &Row) -> String {
+    format!("skipped line {} as a title", row.line)
+}
+
+/// Returns the columns of a table that has a header with known headings.
+fn named_columns(mut rows: Rows) -> Result<Option<Columns>, String> {
+    let mut titles = Vec::new();
+    let header = &loop {
+        match rows.next() {
+            Ok(Some(row)) if is_header(&row) => break row,
+            Ok(Some(row)) if titles.len() < MAX_TITLE_ROWS => titles.push(row),
+            _ => return Ok(None),
+        }
+    };
     if let Some(row) = titles.iter().find(|row| row.filled().count() > 1) {
         return Err(format!(
             "line {} has data, but line {} looks like the header; remove one, or use --no-header",
@@ -105,82 +159,117 @@ fn read_named(rows: &[Row], header_index: usize) -> Result<Parsed, String> {
     let (key, value) = (key.unwrap_or_default(), value.unwrap_or_default());
     let is_padded = header.cells[value].trimmed() != header.cells[value].text;
     let width = header.filled().last().unwrap_or_default() + 1;
-    // Concatenated files repeat their header.
-    let is_data = |row: &&Row| {
-        !row.cells.iter().map(rows::Cell::trimmed).eq(header.cells.iter().map(rows::Cell::trimmed))
-    };
-    let mut parsed = Columns { key, value, ttl, expires_at, encoding, width, is_padded }
-        .read(titles, body.iter().filter(is_data))?;
+    let headings = header.cells.iter().map(|cell| cell.trimmed().to_owned()).collect();
+    let (first_line, mut notes) = (header.line + 1, Vec::from_iter(titles.iter().map(title_note)));
     for index in header.filled().filter(|index| !named.contains(&Some(*index))) {
         let name = header.cells[index].trimmed();
         if column(header, &[name]).is_some_and(|first| named.contains(&Some(first))) {
             return Err(format!("two columns are named {name:?}; rename one"));
         }
-        parsed.notes.push(format!("ignored the column {name:?}"));
+        notes.push(format!("ignored the column {name:?}"));
     }
-    Ok(parsed)
+    Ok(Some(Columns {
+        key,
+        value,
+        ttl,
+        expires_at,
+        encoding,
+        width,
+        is_padded,
+        first_line,
+        headings,
+        notes,
+    }))
 }
 
-/// Reads a table of two columns whose headings, if it has any, are unknown.
-fn read_unnamed(rows: &[Row], has_header: Option<bool>) -> Result<Parsed, String> {
-    let is_title = |row: &&Row| {
+/// Checks a table of two columns whose headings, if it has any, are unknown.
+fn unnamed_columns(mut rows: Rows, has_header: Option<bool>) -> Result<Columns, String> {
+    let is_title = |row: &Row| {
         if has_header == Some(true) { row.filled().count() < 2 } else { row.cells.len() < 2 }
     };
-    let (titles, rows) =
-        rows.split_at(rows.iter().take(MAX_TITLE_ROWS).take_while(is_title).count());
-    let (first, others) = rows.split_first().ok_or("no row has two columns")?;
-    let body = if has_header == Some(true) { others } else { rows };
-    let is_padded = rows
-        .iter()
-        .filter_map(|row| row.cells.get(1))
-        .all(|cell| cell.is_quoted || cell.text.starts_with(' '));
-    let mut parsed = Columns { value: 1, width: 2, is_padded, ..Columns::default() }
-        .read(titles, body.iter())?;
+    let mut columns = Columns { value: 1, width: 2, ..Columns::default() };
+    let first = loop {
+        let row = rows.next()?.ok_or("no row has two columns")?;
+        if !is_title(&row) || columns.notes.len() == MAX_TITLE_ROWS {
+            break row;
+        }
+        columns.notes.push(title_note(&row));
+    };
+    let is_padded = |row: &Row| {
+        row.cells.get(1).is_none_or(|cell| cell.is_quoted || cell.text.starts_with(' '))
+    };
+    (columns.first_line, columns.is_padded) = (first.line, is_padded(&first));
+    if has_header == Some(true) {
+        columns.first_line += 1;
+    } else {
+        columns.read(&first, &mut 0)?;
+    }
+    let mut has_words_below = None;
+    while let Some(row) = rows.next()? {
+        columns.read(&row, &mut 0)?;
+        columns.is_padded &= is_padded(&row);
+        *has_words_below.get_or_insert(false) |= is_words(row.cells[0].trimmed());
+    }
     if has_header.is_none() {
-        if may_be_heading(first, others) {
+        if may_be_heading(&first, has_words_below) {
             return Err(format!(
                 "line {} could be a heading or data; use --header or --no-header, or name the columns key and value",
                 first.line
             ));
         }
-        parsed.notes.push(format!("found no header, so line {} is data", first.line));
+        columns.notes.push(format!("found no header, so line {} is data", first.line));
     }
-    Ok(parsed)
+    Ok(columns)
 }
 
-/// Returns whether the first row consists of words that stand out from the other rows. All have at least two cells.
-fn may_be_heading(first: &Row, others: &[Row]) -> bool {
-    let is_words = |text: &str| text.chars().all(|c| c.is_alphabetic() || " _()".contains(c));
+fn is_words(text: &str) -> bool {
+    text.chars().all(|c| c.is_alphabetic() || " _()".contains(c))
+}
+
+/// Returns whether the first row, which has at least two cells, consists of words that stand out from any other keys.
+fn may_be_heading(first: &Row, has_words_below: Option<bool>) -> bool {
     let is_capitalized = |text: &str| !text.starts_with(char::is_lowercase);
     let (key, value) = (first.cells[0].trimmed(), first.cells[1].trimmed());
     let stands_out = (is_capitalized(key) && is_capitalized(value))
         || key.to_lowercase().contains("key")
         || value.to_lowercase().contains("value")
-        || (!others.is_empty() && !others.iter().any(|row| is_words(row.cells[0].trimmed())));
+        || has_words_below == Some(false);
     (value.is_empty() && key.contains(' ')) || (is_words(key) && is_words(value) && stands_out)
 }
 
-impl Columns {
-    fn read<'a>(
-        &self,
-        titles: &[Row],
-        body: impl Iterator<Item = &'a Row>,
-    ) -> Result<Parsed, String> {
-        let mut notes = Vec::from_iter(
-            titles.iter().map(|row| format!("skipped line {} as a title", row.line)),
-        );
-        let (mut lines, mut apostrophes) = (Vec::new(), 0);
-        for row in body {
-            let line = self.read_row(row, &mut apostrophes);
-            lines.push((row.line, line.map_err(|why| format!("line {}: {why}", row.line))?));
+struct Table {
+    rows: Rows,
+    columns: Columns,
+    apostrophes: u64,
+}
+
+impl Reader for Table {
+    fn next(&mut self) -> Result<Option<(u64, Line)>, String> {
+        while let Some(row) = self.rows.next()? {
+            if row.line >= self.columns.first_line
+                && !row.cells.iter().map(Cell::trimmed).eq(&self.columns.headings)
+            {
+                return Ok(Some((row.line, self.columns.read(&row, &mut self.apostrophes)?)));
+            }
         }
-        if apostrophes > 0 {
+        Ok(None)
+    }
+
+    fn notes(&self) -> Vec<String> {
+        let mut notes = self.columns.notes.clone();
+        if self.apostrophes > 0 {
             notes.push(format!(
                 "removed the apostrophe that marks text from {}",
-                print::count(apostrophes, "cell")
+                print::count(self.apostrophes, "cell")
             ));
         }
-        Ok(Parsed { lines, notes })
+        notes
+    }
+}
+
+impl Columns {
+    fn read(&self, row: &Row, apostrophes: &mut u64) -> Result<Line, String> {
+        self.read_row(row, apostrophes).map_err(|why| format!("line {}: {why}", row.line))
     }
 
     fn read_row(&self, row: &Row, apostrophes: &mut u64) -> Result<Line, String> {

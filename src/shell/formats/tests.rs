@@ -7,10 +7,22 @@ use super::table::Layout;
 use super::writer::Writer;
 use super::*;
 use crate::client::Item;
+use crate::shell::export_format::Put;
+use crate::shell::lexer::escape;
+
+fn parse(
+    text: &str,
+    format: Option<Format>,
+    layout: Layout,
+) -> Result<Vec<(u64, Option<Put>)>, String> {
+    let input = Input::of(text);
+    let mut puts = puts::Puts::new(interpret(&input, format, None, layout)?(&input), b"", 0);
+    std::iter::from_fn(|| puts.next().transpose()).collect()
+}
 
 /// Returns the pairs as `key=value`, separated by `&`.
 fn read_with(text: &str, format: &str, layout: Layout) -> Result<String, String> {
-    let puts = parse(text, Format::from_name(format), layout)?.into_puts(b"", 0)?;
+    let puts = parse(text, Format::from_name(format), layout)?;
     let pair =
         |(key, value, _): Put| String::from_utf8([key.as_bytes(), b"=", &value].concat()).unwrap();
     Ok(Vec::from_iter(puts.into_iter().filter_map(|(_, put)| put.map(pair))).join("&"))
@@ -37,8 +49,8 @@ fn tables_are_read_as_spreadsheets_save_them() {
 
 #[test]
 fn dotenv_values_are_unquoted_but_not_expanded() {
-    let text = "# note\r\nexport A = one # note\r\nB='$HOME\\n'\nC=\"x\\n\\\"\r\ny\"\nD=\nE=a#b=c\nF=\"C:\\new\"";
-    assert_eq!(read(text, "").unwrap(), "A=one&B=$HOME\\n&C=x\n\"\ny&D=&E=a#b=c&F=C:\\new");
+    let text = "# note\r\nexport A = one # note\r\nB='$HOME\\n'\nC=\"x\\n\\\"\r\ny\"\nD=\nE=a#b=c\nF=\"C:\\Users\\new\"";
+    assert_eq!(read(text, "").unwrap(), "A=one&B=$HOME\\n&C=x\n\"\ny&D=&E=a#b=c&F=C:\\Users\\new");
 }
 
 #[test]
@@ -57,6 +69,8 @@ fn objects_become_paths_and_scalars_keep_their_spelling() {
 fn mistakes_and_ambiguities_are_refused_with_their_cause() {
     let level = |n: u32| format!("a{n}: &a{n} [*a{0}, *a{0}]\n", n - 1);
     let exponential = "a0: &a0 x\n".to_owned() + &String::from_iter((1..40).map(level));
+    let fields = Vec::from_iter((0..20_000).map(|n| format!(r#""{n}":0"#))).join(",");
+    let long_names = format!(r#"{{"{}":{{{fields}}}}}"#, "n".repeat(4_000));
     for (text, format, cause) in [
         ("A=1,2", "", "as csv or as env"),
         ("hello", "", "fits no format"),
@@ -75,11 +89,45 @@ fn mistakes_and_ambiguities_are_refused_with_their_cause() {
         (r#"{"a":1,"a":2}"#, "", "two different values"),
         ("a: 1\n---\nb: 2", "yaml", "second document"),
         ("a: !vault x", "yaml", "tag"),
+        ("a: x\0\nb: 2", "yaml", "line 1: YAML allows no NUL"),
+        ("a: [010]", "yaml", "010 has no certain meaning"),
+        ("a: [.inf]", "yaml", "no certain meaning"),
+        ("a: {b: 1}\na: {c: 2}", "yaml", "occurs twice"),
+        (&long_names, "json", "names expand"),
+        (r#"A="C:\new""#, "env", "Windows path"),
+        (r"A=$'x\n'", "env", "only a shell"),
+        ("A=x \\\nB=y", "env", "only a shell"),
+        (r"url=http\://db", "", "as env or as properties"),
+        (r"a=C:\users", "properties", r"invalid \u"),
+        (r"a=\ud83e", "properties", r"invalid \u"),
+        ("a/b\tx\\ny\n", "", "--format scan"),
+        ("KEY  VALUE\na/b  1,5\n", "", "for display"),
         (&exponential, "yaml", "aliases expand"),
         (&("[".repeat(200) + &"]".repeat(200)), "json", "nesting"),
     ] {
         let problem = read(text, format).expect_err(text);
         assert!(problem.contains(cause), "{text:?}: {problem}");
+    }
+}
+
+#[test]
+fn each_format_has_its_own_escapes_and_spellings() {
+    for (text, format, expected) in [
+        ("A=`deep #1 blue`\nB=\"Q:\\nA:\"\nC=\"1:\\n\"", "env", "A=deep #1 blue&B=Q:\nA:&C=1:\n"),
+        (
+            "! note\\\na\\ b : http\\://x #1 \r\nc \\u00e9\\\n  \\ud83e\\udd9c\\\\\nd",
+            "properties",
+            "a b=http://x #1 &c=é🦜\\&d=",
+        ),
+        (
+            "a: [False, 0x1F, +1, -.5, 1., !!int '2', !!str 3, nan]\nb: False",
+            "yaml",
+            r#"a=[false,31,1,-0.5,1.0,2,"3","nan"]&b=False"#,
+        ),
+        ("key\tvalue\na\tC:\\new", "", "a=C:\\new"),
+        ("a/b\t1\na/c\t2\n", "", "a/b=1&a/c=2"),
+    ] {
+        assert_eq!(read(text, format).as_deref(), Ok(expected), "{text:?}");
     }
 }
 
@@ -111,19 +159,27 @@ proptest! {
             }
             file.extend(writer.end());
             let text = text::decode(&file).unwrap();
-            let puts = parse(text, Some(format), Layout::default()).unwrap().into_puts(b"", 0).unwrap();
+            let puts = parse(text, Some(format), Layout::default()).unwrap();
             let puts = puts.into_iter().filter_map(|(_, put)| put).map(|(key, value, ttl)| (key.into_bytes(), value, ttl));
             prop_assert_eq!(Vec::from_iter(puts), expected);
             if format == Format::Csv {
-                let mut rows = Vec::new();
-                rows::split(text, ',', &mut rows).unwrap();
-                prop_assert!(!rows.iter().flat_map(|row| &row.cells).any(|cell| cell.text.trim().starts_with(['=', '-'])));
+                let mut rows = rows::Rows::new(Lines::new(&Input::of(text)), ',');
+                prop_assert!(!std::iter::from_fn(|| rows.next().unwrap()).flat_map(|row| row.cells).any(|cell| cell.text.trim().starts_with(['=', '-'])));
             }
         }
     }
 
     #[test]
+    fn scan_output_is_read_exactly_or_refused(pairs in prop::collection::btree_map("[ a=#:,'\"\\\\]{1,3}", AWKWARD, 1..4)) {
+        let line = |(key, value): (&String, &String)| format!("{}\t{}\n", escape(key.as_bytes()), escape(value.as_bytes()));
+        let text = String::from_iter(pairs.iter().map(line));
+        let expected = Vec::from_iter(pairs.iter().map(|(key, value)| format!("{key}={value}"))).join("&");
+        prop_assert_eq!(&read(&text, "scan").unwrap(), &expected);
+        prop_assert_eq!(read(&text, "").unwrap_or(expected.clone()), expected);
+    }
+
+    #[test]
     fn no_input_panics(text in "(key|value|sep=|<<|[-a\"',;:=#&*{}\\[\\]\\\\\r\n é]){0,24}") {
-        let _ = read(&text, "");
+        let _ = ["", "properties", "scan"].map(|format| read(&text, format));
     }
 }

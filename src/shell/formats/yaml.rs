@@ -16,7 +16,24 @@ const NODE_BYTES: usize = 64;
 /// The tags that do not change what a value means as text.
 const PLAIN_TAGS: [&str; 7] = ["str", "int", "float", "bool", "null", "map", "seq"];
 
+/// Returns whether a mapping can begin with this line, or `None` if the line is blank or a comment.
+pub fn may_start_with(line: &str) -> Option<bool> {
+    let line = line.trim();
+    let has_colon = line.ends_with(':') || line.contains(": ") || line.contains(":\t");
+    (!line.is_empty() && !line.starts_with('#'))
+        .then(|| has_colon || line.starts_with(['-', '%', '?', '&', '!', '{']))
+}
+
 pub fn parse(text: &str) -> Result<Rc<Node>, String> {
+    // The parser would take a NUL for the end of the file, and a byte-order mark for a part of a name.
+    if let Some(index) =
+        text.lines().position(|line| line.contains('\0') || line.starts_with('\u{feff}'))
+    {
+        return Err(format!(
+            "line {}: YAML allows no NUL, and no byte-order mark here; remove it",
+            index + 1
+        ));
+    }
     let mut reader = Reader {
         parser: Parser::new_from_str(text),
         anchors: HashMap::new(),
@@ -49,6 +66,14 @@ impl Reader<'_> {
         check_depth(depth)?;
         let (node, anchor) = match self.event()? {
             Event::Scalar(text, TScalarStyle::Plain, anchor, None) => (plain_scalar(text), anchor),
+            Event::Scalar(text, _, anchor, Some(tag)) if tag.suffix != "str" => {
+                match plain_scalar(text) {
+                    Node::Text(text) | Node::Word(text) => {
+                        (Node::Respelled(Box::new((text, None))), anchor)
+                    }
+                    node => (node, anchor),
+                }
+            }
             Event::Scalar(text, _, anchor, _) => (Node::Text(text), anchor),
             Event::MappingStart(anchor, _) => (self.mapping(depth + 1)?, anchor),
             Event::SequenceStart(anchor, _) => {
@@ -77,7 +102,7 @@ impl Reader<'_> {
                 Event::Scalar(.., Some(tag))
                 | Event::MappingStart(_, Some(tag))
                 | Event::SequenceStart(_, Some(tag))
-                    if !PLAIN_TAGS.contains(&&*tag.suffix) =>
+                    if tag.handle == "!" || !PLAIN_TAGS.contains(&&*tag.suffix) =>
                 {
                     return Err(format!(
                         "the tag {:?} is not supported; quote the value",
@@ -119,13 +144,16 @@ impl Reader<'_> {
         self.alias_bytes += NODE_BYTES;
         match node {
             Node::Null => {}
-            Node::Text(text) | Node::Literal(text) => self.alias_bytes += text.len(),
+            Node::Text(text) | Node::Word(text) | Node::Literal(text) => {
+                self.alias_bytes += json_bytes(text)
+            }
+            Node::Respelled(spellings) => self.alias_bytes += spellings.0.len(),
             Node::List(items) => {
                 items.iter().try_for_each(|item| self.count_alias(item, depth + 1))?
             }
             Node::Map(fields) => {
                 for (name, value) in fields {
-                    self.alias_bytes += name.len();
+                    self.alias_bytes += json_bytes(name);
                     self.count_alias(value, depth + 1)?;
                 }
             }
@@ -148,6 +176,54 @@ fn plain_scalar(text: String) -> Node {
     match &*text {
         "" | "~" | "null" | "Null" | "NULL" => Node::Null,
         _ if serde_json::from_str::<serde::de::IgnoredAny>(&text).is_ok() => Node::Literal(text),
+        "True" | "TRUE" | "False" | "FALSE" => {
+            Node::Respelled(Box::new((text.clone(), Some(text.to_lowercase()))))
+        }
+        _ if ["yes", "no", "on", "off"].iter().any(|word| word.eq_ignore_ascii_case(&text)) => {
+            Node::Word(text)
+        }
+        _ if is_number(&text) => Node::Respelled(Box::new((text.clone(), json_number(&text)))),
         _ => Node::Text(text),
     }
+}
+
+/// Returns the digits and the base of a hexadecimal or octal number.
+fn with_radix(text: &str) -> Option<(&str, u32)> {
+    let (digits, radix) =
+        text.strip_prefix("0x").zip(Some(16)).or(text.strip_prefix("0o").zip(Some(8)))?;
+    (!digits.is_empty() && digits.chars().all(|c| c.is_digit(radix))).then_some((digits, radix))
+}
+
+/// Returns whether the core schema of YAML 1.2 reads `text` as a number.
+fn is_number(text: &str) -> bool {
+    let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
+    with_radix(text).is_some()
+        || matches!(unsigned, ".inf" | ".Inf" | ".INF")
+        || matches!(text, ".nan" | ".NaN" | ".NAN")
+        || (!unsigned.starts_with(char::is_alphabetic) && text.parse::<f64>().is_ok())
+}
+
+/// Respells a number for JSON, which has no infinity. `010` is refused too: it is 8 in YAML 1.1, and 10 in 1.2.
+fn json_number(text: &str) -> Option<String> {
+    if let Some((digits, radix)) = with_radix(text) {
+        return Some(u128::from_str_radix(digits, radix).ok()?.to_string());
+    }
+    let text = text.strip_prefix('+').unwrap_or(text);
+    let zero_unless = |has_digit| if has_digit { "" } else { "0" };
+    let json = text.split_once('.').map_or(text.to_owned(), |(whole, fraction)| {
+        [
+            whole,
+            zero_unless(whole.ends_with(char::is_numeric)),
+            ".",
+            zero_unless(fraction.starts_with(char::is_numeric)),
+            fraction,
+        ]
+        .concat()
+    });
+    serde_json::from_str::<serde::de::IgnoredAny>(&json).is_ok().then_some(json)
+}
+
+/// Returns an upper bound on the length of `text` in a JSON string.
+fn json_bytes(text: &str) -> usize {
+    text.len() + 5 * text.bytes().filter(|byte| matches!(byte, ..b' ' | b'"' | b'\\')).count()
 }

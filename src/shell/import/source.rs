@@ -1,57 +1,69 @@
-//! Opening the input of an import: its encoding, and whether it is streamed or parsed as a whole.
+//! Opening the input of an import: its encoding, and its format.
+
+use std::io::BufRead;
 
 use serde::de::IgnoredAny;
 
 use super::ImportOptions;
 use crate::shell::exit::Failure;
-use crate::shell::files::InFile;
+use crate::shell::files::Input;
 use crate::shell::formats::table::Layout;
-use crate::shell::formats::{self, Format, Parsed};
+use crate::shell::formats::{self, Format, Reading};
 use crate::text::{self, NotText};
 
 /// The most lines that are searched for a record, if `--from-line` skips lines of another kind.
 const MAX_SKIPPED_LINES: u64 = 1_000;
 
-pub enum Source {
-    JsonLines(InFile),
-    Parsed(Parsed),
-}
-
-pub fn open(options: &ImportOptions) -> Result<Source, Failure> {
+/// Returns the input, and its interpretation unless it is JSON Lines.
+pub fn open(options: &ImportOptions) -> Result<(Input, Option<Reading>), Failure> {
     let not_text = |why| Failure::NotText { what: options.file.to_string(), why };
-    let mut file = InFile::open(&options.file)?;
-    let mut head = file.read_line()?.unwrap_or_default();
+    let mut input = Input::open(&options.file)?;
+    let head = head(&input)?;
     match text::decode(&head) {
         _ if head.starts_with(b"PK\x03\x04") => {
             return Err(options.refusal("it is a workbook or a ZIP archive; save the sheet as CSV"));
         }
         Err(NotText::Gzip) => return Err(not_text(NotText::Gzip)),
-        Err(NotText::Utf16) => {
-            file.read_rest(&mut head)?;
-            head = text::decode_saved(&head).map_err(not_text)?.into_owned().into();
-        }
+        Err(NotText::Utf16) if !input.transcode_utf16()? => return Err(not_text(NotText::Utf16)),
         _ => {}
     }
-    file.unread(std::mem::take(&mut head));
-    let chosen = options.format.or((options.layout != Layout::default()).then_some(Format::Csv));
-    let format = chosen.or(Format::of_file(&options.file));
+    let table = (options.layout != Layout::default()).then_some(Format::Csv);
+    let implied = table.or(Format::of_file(&options.file));
     // Records are recognized under any name, because `export` writes them to `all.json` too.
-    if format == Some(Format::JsonLines)
-        || (chosen.is_none() && has_records(&mut file, &mut head, options.from_line)?)
+    let is_detected = options.format.or(table).is_none();
+    let is_json_lines = |input: &Input| -> Result<bool, Failure> {
+        Ok(options.format.or(implied) == Some(Format::JsonLines)
+            || (is_detected && has_records(input, options.from_line)?))
+    };
+    // Only one record per line can be stored before a pipe has ended.
+    if input.len_bytes().is_none()
+        && (text::strip_bom(&head).trim_ascii().starts_with(b"[") || !is_json_lines(&input)?)
     {
-        file.unread(head);
-        return Ok(Source::JsonLines(file));
+        input.complete()?;
     }
-    file.read_rest(&mut head)?;
-    let parsed = formats::parse(text::decode(&head).map_err(not_text)?, format, options.layout);
-    parsed.map(Source::Parsed).map_err(|problem| options.refusal(&problem))
+    if is_json_lines(&input)? {
+        return Ok((input, None));
+    }
+    input.complete()?;
+    let reading = formats::interpret(&input, options.format, implied, options.layout);
+    Ok((input, Some(reading.map_err(|problem| options.refusal(&problem))?)))
 }
 
-/// Returns whether the input consists of records. Appends what it had to read to `head`.
-fn has_records(file: &mut InFile, head: &mut Vec<u8>, from_line: u64) -> Result<bool, Failure> {
+fn head(input: &Input) -> Result<Vec<u8>, Failure> {
+    input.reader().fill_buf().map(<[u8]>::to_vec).map_err(|error| input.failure(error))
+}
+
+/// Returns whether the input, as far as it has arrived, consists of records.
+fn has_records(input: &Input, from_line: u64) -> Result<bool, Failure> {
+    // With CR as the line ending, a whole table would be read as one line.
+    if from_line <= 1
+        && !matches!(text::strip_bom(&head(input)?).trim_ascii(), [] | [b'{' | b'[', ..])
+    {
+        return Ok(false);
+    }
+    let mut file = input.lines();
     let mut next_line = || -> Result<Vec<u8>, Failure> {
         while let Some(line) = file.read_line()? {
-            head.extend(&line);
             let line = text::strip_bom(&line).trim_ascii();
             if !line.is_empty() {
                 return Ok(line.to_vec());
@@ -63,7 +75,7 @@ fn has_records(file: &mut InFile, head: &mut Vec<u8>, from_line: u64) -> Result<
     let is_array = first
         .strip_prefix(b"[")
         .is_some_and(|rest| !rest.first().is_some_and(u8::is_ascii_alphabetic));
-    if first.is_empty() || is_array || formats::is_record(&first) {
+    if (first.is_empty() && input.len_bytes().is_some()) || is_array || formats::is_record(&first) {
         return Ok(true);
     }
     if first.starts_with(b"{") && serde_json::from_slice::<IgnoredAny>(&first).is_ok() {
@@ -76,6 +88,9 @@ fn has_records(file: &mut InFile, head: &mut Vec<u8>, from_line: u64) -> Result<
             }
         }
     }
-    file.read_rest(head)?;
-    Ok(formats::is_record(head))
+    let mut document = Vec::new();
+    if first.starts_with(b"{") {
+        input.lines().read_rest(&mut document)?;
+    }
+    Ok(formats::is_record(&document))
 }
