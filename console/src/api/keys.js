@@ -8,8 +8,9 @@ import { session } from "./session.js";
 
 /**
  * @import {Bytes} from "../lib/bytes.js"
- * @typedef {import("../lib/commands.js").Call & {title: string, words?: string[], server?: string}} Action
- *   a request that the user asked for, with the arguments of its conuresh command
+ * @typedef {import("../lib/commands.js").Call & {title: string, words?: string[], server?: string, fallback?: () => {}}} Action
+ *   a request that the user asked for, with the arguments of its conuresh command, and the query to use instead while a
+ *   member runs an older release
  * @typedef {{value: Bytes, revision: number, lease?: string, expiresAt?: number}} Stored
  * @typedef {{key: string, isFolder: boolean, lease?: string, expires_at_ms?: number, create_revision?: number, mod_revision?: number, version?: number}} Entry
  */
@@ -64,25 +65,25 @@ export async function countKeys(prefix, signal) {
 /**
  * @param {string} key @param {Bytes} value
  * @param {Stored | null} base the version to replace
- * @param {string} expiry a duration, "never", or "" to keep the lease or the remaining TTL, which a plain put would remove
+ * @param {string} expiry a duration, "never", or "" to keep the lease or the expiry time, which a plain put would remove
  * @returns {Action}
  */
 export function putAction(key, value, base, expiry = "") {
-  const lease = expiry ? undefined : base?.lease;
-  const remaining = base?.expiresAt && !lease ? `${Math.max(1, base.expiresAt - Date.now())}ms` : undefined;
-  const ttl = /^never$/i.test(expiry) ? undefined : utf8(expiry) || remaining;
+  const kept = base?.lease || base?.expiresAt ? "keep" : undefined;
+  const ttl = /^never$/i.test(expiry) ? undefined : utf8(expiry) || kept;
   const condition = base ? ["--if-revision", `${base.revision}`] : ["--if-absent"];
-  const lifetime = lease ? ["--lease", lease] : ttl ? ["--ttl", ttl] : [];
+  const lifetime = ttl ? ["--ttl", ttl] : [];
   const data =
     value.length > MAX_INLINE_BYTES ? ["--file", VALUE_FILE, ...operands(key)] : operands(key, toByteString(value));
   return {
     title: `Save ${escape(key)}`,
     method: "PUT",
     path: "kv",
-    query: { key, lease, ttl },
+    query: { key, ttl },
     headers: { ...(base ? ifMatch(base) : { "If-None-Match": "*" }), ...idempotencyKey() },
     body: value,
     words: ["put", ...condition, ...lifetime, ...data],
+    fallback: base && ttl === "keep" ? () => ({ key, ...remainingLifetime(base) }) : undefined,
   };
 }
 
@@ -96,6 +97,10 @@ export function deleteAction(key, base) {
 export function idempotencyKey() {
   return { "Idempotency-Key": `console-${crypto.getRandomValues(new Uint32Array(3)).join("-")}:1` };
 }
+
+/** @param {Stored} base */
+const remainingLifetime = ({ lease, expiresAt = 0 }) =>
+  lease ? { lease } : { ttl: `${Math.max(1, expiresAt - Date.now())}ms` };
 
 /** @param {Stored} base */
 const ifMatch = (base) => ({ "If-Match": `"${base.revision}"` });

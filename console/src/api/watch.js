@@ -15,6 +15,7 @@ import { every } from "./schedule.js";
  */
 
 const RETRY_MS = 1000;
+const CLUSTER_ID = "X-Conure-Cluster-Id";
 
 /** The server sends a heartbeat every 15 s. */
 const SILENCE_TIMEOUT_MS = 40_000;
@@ -25,7 +26,7 @@ const SILENCE_TIMEOUT_MS = 40_000;
  */
 export function watch(query, signal, listener) {
   const failed = new AbortController();
-  let [position, hasGap] = ["", false];
+  let [position, cluster, hasGap] = ["", "", false];
   // A watch resumes at the start of a revision, so the part of it that was delivered arrives again.
   let [delivered, received] = [0, 0];
 
@@ -42,8 +43,11 @@ export function watch(query, signal, listener) {
 
   /** @param {AbortController} stream */
   async function follow(stream) {
-    const call = { path: "watch", query, headers: position ? { "Last-Event-ID": position } : undefined };
-    const reader = (await open(call, AbortSignal.any([signal, stream.signal]))).body?.getReader();
+    const resumed = { "Last-Event-ID": position, ...(cluster && { [CLUSTER_ID]: cluster }) };
+    const call = { path: "watch", query, headers: position ? resumed : undefined };
+    const response = await open(call, AbortSignal.any([signal, stream.signal]));
+    const reader = response.body?.getReader();
+    cluster = response.headers.get(CLUSTER_ID) ?? cluster;
     listener.onState?.(true);
     if (hasGap) listener.onGap();
     [hasGap, received] = [false, 0];
