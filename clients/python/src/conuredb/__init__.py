@@ -7,17 +7,21 @@ Keys and values are bytes; text is encoded as UTF-8. Durations are seconds.
 """
 
 from . import txn
-from ._async import AsyncClient
+from ._async.client import AsyncClient
+from ._async.lease import AsyncLease, AsyncLock
+from ._async.watch import AsyncWatch
 from ._errors import AccessDenied, ConditionFailed, Error, HistoryTrimmed, LeaseLost, Unavailable
-from ._lease import AsyncLease, AsyncLock
 from ._model import Event, Item
-from ._sync import Client, Lease, Lock
+from ._sync.client import Client
+from ._sync.lease import Lease, Lock
+from ._sync.watch import Watch
 
 __all__ = [
     "AccessDenied",
     "AsyncClient",
     "AsyncLease",
     "AsyncLock",
+    "AsyncWatch",
     "Client",
     "ConditionFailed",
     "Error",
@@ -28,5 +32,6 @@ __all__ = [
     "LeaseLost",
     "Lock",
     "Unavailable",
+    "Watch",
     "txn",
 ]

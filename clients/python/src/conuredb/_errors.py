@@ -28,7 +28,7 @@ class ConditionFailed(Error):
 
 
 class HistoryTrimmed(Error):
-    """The revision is no longer retained. Read the keys again, and continue from there."""
+    """The revision is no longer retained, or its store was replaced. Read the keys again, and continue from there."""
 
 
 class AccessDenied(Error):

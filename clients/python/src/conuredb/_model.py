@@ -9,6 +9,7 @@ from urllib.parse import quote_from_bytes
 
 Data = bytes | str
 Document = dict[str, Any]
+Ttl = float | Literal["keep"] | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,8 +61,8 @@ def to_bytes(data: Data) -> bytes:
     raise TypeError(f"expected bytes or str, got {type(data).__name__}; convert it, or use put_json")
 
 
-def duration(seconds: float | None) -> str | None:
-    return None if seconds is None else f"{math.ceil(seconds * 1000)}ms"
+def duration(seconds: Ttl) -> str | None:
+    return seconds if seconds is None or isinstance(seconds, str) else f"{math.ceil(seconds * 1000)}ms"
 
 
 def target(path: str, **query: Data | int | None) -> str:

@@ -1,66 +1,86 @@
-"""Watches that resume without a gap or a duplicate."""
+"""The position of a watch, from which it resumes without a gap or a duplicate."""
 
 import json
 import time
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections import deque
+from collections.abc import Iterator
+from contextlib import suppress
 
-import httpx
-
+from ._cluster import Call, Cluster, Exchange, Scope, backoff
 from ._errors import AccessDenied, Unavailable, from_response
-from ._model import Document, Event, item_fields
-from ._transport import Call, Transport, backoff
+from ._model import Data, Document, Event, item_fields, target
+
+# The errors of a stream after which the next request logs in again, finds another server, or reports a lasting cause.
+RESUMABLE = (Unavailable, AccessDenied)
 
 # The server sends a heartbeat every 15 s.
 _IDLE_TIMEOUT = 40.0
+_CLUSTER_ID = "x-conure-cluster-id"
 
 
-async def follow(
-    transport: Transport, target: str, idle_timeout: float = _IDLE_TIMEOUT
-) -> AsyncGenerator[Event | None, None]:
-    """Yields each event, and None whenever the server only reports the position, as it does on each connection."""
-    # A watch resumes at the start of a revision, so the events that were delivered since `position` arrive again.
-    position, delivered, failures = "", 0, 0
-    while True:
-        headers = {"Last-Event-ID": position} if position else {}
-        server, response = await transport.send(Call("GET", target, None, headers, True, idle_timeout))
-        received, opened = 0, time.monotonic()
-        try:
-            with server.probed(response.extensions["network_stream"]):
-                async for block in _blocks(transport.io.chunks(response)):
-                    if block.get("event") == "error":
-                        raise from_response(server.url, 0, block["data"].encode())
-                    if "data" not in block:
-                        yield None
-                    elif (received := received + 1) > delivered:
-                        delivered += 1
-                        yield Event(**item_fields(json.loads(block["data"])), kind=block["event"])
-                    if block.get("id", position) != position:
-                        position, delivered, received = block["id"], 0, 0
-        except httpx.ReadTimeout:
-            continue
-        except (httpx.RequestError, OSError, Unavailable, AccessDenied):
-            pass  # The next request logs in again, or reports a lasting cause.
-        finally:
-            await transport.io.discard(response)
+class Cursor:
+    def __init__(self, key: Data | None, prefix: Data | None, from_revision: int | None) -> None:
+        self.events: deque[Event] = deque()
+        self._target = target("/watch", key=key, prefix=prefix, from_revision=from_revision)
+        self._next, self._last_id, self._cluster_id = from_revision, "", ""
+        # A watch resumes at the start of a revision, so the events since `_last_id` arrive again.
+        self._delivered, self._failures = 0, 0
+
+    @property
+    def position(self) -> int | None:
+        following = self._next
+        with suppress(IndexError):
+            return self.events[0].revision
+        return following
+
+    @property
+    def has_begun(self) -> bool:
+        return bool(self._last_id)
+
+    def call(self) -> Call:
+        resumed = {"Last-Event-ID": self._last_id, _CLUSTER_ID: self._cluster_id}
+        headers = {name: value for name, value in resumed.items() if value}
+        return Call("GET", self._target, None, headers, lane=None, is_stream=True, idle_timeout=_IDLE_TIMEOUT)
+
+    def connected(self, exchange: Exchange) -> None:
+        self._server, self._opened = exchange.server, time.monotonic()
+        self._cluster_id = exchange.response.headers.get(_CLUSTER_ID, self._cluster_id)
+        self._line, self._received, self.is_live = bytearray(), 0, False
+        self._block: dict[str, str] = {}
+
+    def feed(self, chunk: bytes) -> None:
+        for block in self._blocks(chunk):
+            self.is_live = True
+            if block.get("event") == "error":
+                raise from_response(self._server.url, 0, block["data"].encode())
+            if "data" in block:
+                self._received += 1
+                if self._received > self._delivered:
+                    self.events.append(Event(**item_fields(json.loads(block["data"])), kind=block["event"]))
+                    self._delivered += 1
+            if block.get("id", self._last_id) != self._last_id:
+                self._last_id, self._delivered, self._received = block["id"], 0, 0
+                self._next = int(self._last_id.rpartition(".")[2]) + 1
+
+    def pause(self, cluster: Cluster, scope: Scope) -> float:
+        """Returns the time until the next connection, which must be made within `scope`."""
+        self._failures = self._failures + 1 if time.monotonic() - self._opened < 1 else 0
+        if scope.time_left <= 0:
+            raise self._server.unreachable("the watch sent no data; does a proxy buffer it?", "no")
         # The position of a KVS node names that node, and is valid only there.
-        if "." not in position:
-            transport.leave(server)
-        failures = failures + 1 if time.monotonic() - opened < 1 else 0
-        await transport.io.sleep(backoff(failures))
+        if "." not in self._last_id:
+            cluster.leave(self._server)
+        return min(backoff(self._failures), max(0, scope.time_left / 2))
 
-
-async def _blocks(chunks: AsyncIterator[bytes]) -> AsyncIterator[Document]:
-    """Parses server-sent events. `iter_lines` of httpx would also split at the Unicode line separators in a value."""
-    line = bytearray()
-    block: Document = {}
-    async for chunk in chunks:
+    def _blocks(self, chunk: bytes) -> Iterator[Document]:
+        """Parses server-sent events. `iter_lines` of httpx would also split at Unicode line separators."""
         *ends, rest = chunk.split(b"\n")
         for end in ends:
-            if text := (line + end).decode():
+            if text := (self._line + end).decode():
                 name, _, value = text.partition(": ")
-                block[name] = value
+                self._block[name] = value
             else:
-                yield block
-                block = {}
-            line.clear()
-        line += rest
+                yield self._block
+                self._block = {}
+            self._line.clear()
+        self._line += rest

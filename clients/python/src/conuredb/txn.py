@@ -4,7 +4,7 @@ from base64 import b64encode
 from dataclasses import dataclass
 from typing import Literal, NewType
 
-from ._model import Data, Document, Item, duration, to_bytes
+from ._model import Data, Document, Item, Ttl, duration, to_bytes
 
 Compare = NewType("Compare", Document)
 Op = NewType("Op", Document)
@@ -49,7 +49,7 @@ def version(key: Data, relation: Relation, operand: int) -> Compare:
     return Compare({**_encode(key=key), "is": relation, "version": operand})
 
 
-def put(key: Data, value: Data, *, ttl: float | None = None, lease: str | None = None) -> Op:
+def put(key: Data, value: Data, *, ttl: Ttl = None, lease: str | None = None) -> Op:
     fields = {"op": "put", **_encode(key=key, value=value), "ttl": duration(ttl), "lease": lease}
     return Op({name: field for name, field in fields.items() if field is not None})
 

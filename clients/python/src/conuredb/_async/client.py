@@ -1,0 +1,173 @@
+"""The methods of the client for asyncio."""
+
+import asyncio
+import ssl
+from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
+from contextlib import suppress
+
+from .. import _calls
+from .._cluster import DEFAULT_SERVER, Cluster
+from .._lease import Election, election_prefix, lock_prefix, read_queue
+from .._model import Data, Event, Item, Ttl
+from .._watch import Cursor
+from ..txn import Compare, Op, Result
+from .lease import AsyncLease, AsyncLock, Holding
+from .transport import Transport
+from .watch import AsyncWatch, observe
+
+
+class AsyncClient:
+    """Like `Client`, for the tasks of any event loop. A write whose task is canceled may still be applied."""
+
+    def __init__(
+        self,
+        servers: str | Sequence[str] = DEFAULT_SERVER,
+        *,
+        user: str | None = None,
+        password: str = "",
+        token: str | None = None,
+        tls: ssl.SSLContext | None = None,
+        timeout: float = 15,
+    ) -> None:
+        self._transport = Transport(Cluster(servers, user, password, token, tls, timeout))
+
+    async def get(
+        self, key: Data, *, revision: int | None = None, stale: bool = False, max_stale: float | None = None
+    ) -> Item | None:
+        """Returns the key, or None if it does not exist. A stale read needs no leader."""
+        return await self._transport.run(_calls.get(key, _calls.reading(revision, stale, max_stale)))
+
+    async def put(
+        self,
+        key: Data,
+        value: Data,
+        *,
+        ttl: Ttl = None,
+        lease: str | None = None,
+        if_revision: int | None = None,
+        if_absent: bool = False,
+    ) -> int:
+        """Stores a value, and returns the revision. Without `lease` or `ttl` (or `"keep"`), the key is permanent."""
+        return await self._transport.run(_calls.put(key, value, ttl, lease, if_revision, if_absent))
+
+    async def put_json(
+        self,
+        key: Data,
+        value: object,
+        *,
+        ttl: Ttl = None,
+        lease: str | None = None,
+        if_revision: int | None = None,
+        if_absent: bool = False,
+    ) -> int:
+        """Stores a value as JSON."""
+        text = _calls.to_json(value)
+        return await self.put(key, text, ttl=ttl, lease=lease, if_revision=if_revision, if_absent=if_absent)
+
+    async def delete(self, key: Data, *, if_revision: int | None = None) -> bool:
+        """Deletes a key, and returns whether it existed."""
+        return await self._transport.run(_calls.delete(key, if_revision))
+
+    async def delete_prefix(self, prefix: Data) -> int:
+        """Deletes the keys with a prefix in one write, and returns their number."""
+        return await self._transport.run(_calls.delete_prefix(prefix))
+
+    async def update(self, key: Data, change: Callable[[bytes | None], Data]) -> bytes:
+        """Replaces a value with `change(old)` atomically, keeping its expiry. A conflict calls `change` again."""
+        update = _calls.Update(key, self._transport.cluster.timeout)
+        while True:
+            await self._transport.run(update.read(), update.scope)
+            update.apply(change)
+            if (pause := await self._transport.run(update.write(), update.scope)) is None:
+                return update.value
+            await asyncio.sleep(pause)
+
+    async def txn(
+        self, compare: Iterable[Compare] = (), then: Iterable[Op] = (), otherwise: Iterable[Op] = ()
+    ) -> Result:
+        """Runs `then` if all comparisons hold, and `otherwise` if not, as one atomic write."""
+        return await self._transport.run(_calls.txn(compare, then, otherwise))
+
+    async def revision(self, prefix: Data = "") -> int:
+        """Returns the revision of the store. `prefix` is any that the user may read."""
+        return await self._transport.run(_calls.revision(prefix))
+
+    async def scan(
+        self,
+        prefix: Data = "",
+        *,
+        start: Data | None = None,
+        end: Data | None = None,
+        reverse: bool = False,
+        keys_only: bool = False,
+        page_size: int = 1000,
+        revision: int | None = None,
+        stale: bool = False,
+        max_stale: float | None = None,
+    ) -> AsyncGenerator[Item, None]:
+        """Yields keys in order, all as of one revision. `end` is exclusive."""
+        selection = {"prefix": prefix, "start": start, "end": end, "reverse": reverse, "keys_only": keys_only}
+        pages = _calls.Scan(selection, page_size, _calls.reading(revision, stale, max_stale))
+        while pages.has_more:
+            for item in await self._transport.run(pages.page()):
+                yield item
+
+    async def history(self, key: Data) -> AsyncGenerator[Event, None]:
+        """Yields the retained versions of a key, newest first."""
+        pages = _calls.History(key)
+        while pages.has_more:
+            for item in await self._transport.run(pages.page()):
+                yield item
+
+    def watch(
+        self, key: Data | None = None, *, prefix: Data | None = None, from_revision: int | None = None
+    ) -> AsyncWatch:
+        """Yields each change of a key or prefix once, from `from_revision` or from the time at which it opens.
+
+        This client's writes wait for that, and so does `async with`.
+        """
+        return AsyncWatch(self._transport, Cursor(key, prefix, from_revision))
+
+    def lease(self, ttl: float = 10) -> Holding[AsyncLease]:
+        """Keeps a new lease alive for the duration of an `async with` block."""
+
+        async def grant() -> AsyncLease:
+            lease = AsyncLease(self._transport, ttl)
+            await self._transport.run(lease._grant())
+            lease._start_renewing()
+            return lease
+
+        return Holding(grant)
+
+    def lock(self, name: Data, *, ttl: float = 10, timeout: float | None = None) -> Holding[AsyncLock]:
+        """Holds a lock for the duration of an `async with` block. Raises `TimeoutError` after waiting for `timeout`."""
+        return Holding(lambda: AsyncLock(self._transport, ttl)._acquire(lock_prefix(name), b"", timeout))
+
+    async def try_lock(self, name: Data, *, ttl: float = 10) -> AsyncLock | None:
+        """Acquires a lock if it is free. An `async with` block on the result releases it."""
+        with suppress(TimeoutError):
+            return await AsyncLock(self._transport, ttl)._acquire(lock_prefix(name), b"", 0)
+        return None
+
+    def campaign(self, name: Data, value: Data, *, ttl: float = 10, timeout: float | None = None) -> Holding[AsyncLock]:
+        """Like `lock`, for the leadership of an election. Observers see `value`."""
+        return Holding(lambda: AsyncLock(self._transport, ttl)._acquire(election_prefix(name), value, timeout))
+
+    async def leader(self, name: Data) -> Item | None:
+        """Returns the key of an election's leader. Its `create_revision` is the fencing token."""
+        queue, _ = await self._transport.run(read_queue(election_prefix(name)))
+        return queue[0] if queue else None
+
+    def observe(self, name: Data) -> AsyncGenerator[Item | None, None]:
+        """Yields the current leader or None, and again after each change. A brief leadership may be skipped."""
+        return observe(self._transport, Election(name))
+
+    async def close(self) -> None:
+        """Closes the connections. Calls and watches fail, and leases that were not released expire."""
+        await self._transport.close()
+
+    async def __aenter__(self) -> "AsyncClient":
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()

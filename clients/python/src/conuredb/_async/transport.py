@@ -1,0 +1,162 @@
+"""I/O for asyncio. Each event loop has its own connections."""
+
+import asyncio
+import os
+import time
+from collections.abc import Coroutine
+from contextlib import nullcontext
+from dataclasses import dataclass, field
+from typing import Any, TypeVar, cast
+
+import httpx
+
+from .._calls import Plan
+from .._cluster import REQUEST_POOL, STREAM_POOL, UNBOUNDED, Attempts, Call, Cluster, Exchange, Scope
+from .._errors import Error, Unavailable
+from .._lease import LEAVE_TIMEOUT
+from .._server import Server
+
+T = TypeVar("T")
+
+_REQUEST_POLL_INTERVAL = 0.2
+_IDLE_POLL_INTERVAL = 1.0
+# The longest time for which a watch delays writes. A server may refuse watches and still accept writes.
+_MAX_OPENING_WAIT = 5.0
+
+
+@dataclass
+class _Resources:
+    idle: list[httpx.AsyncHTTPTransport] = field(default_factory=list)
+    # Each with whether `close` lets it finish.
+    tasks: dict[asyncio.Task[Any], bool] = field(default_factory=dict)
+    # The watches that have no start position yet, and the time until which writes wait for each.
+    openings: dict[asyncio.Future[None], float] = field(default_factory=dict)
+
+
+class Transport:
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        self._loops: dict[tuple[int, asyncio.AbstractEventLoop], _Resources] = {}
+
+    async def run(self, plan: Plan[T], scope: Scope = UNBOUNDED) -> T:
+        """Sends the calls of `plan`, all within one timeout."""
+        scope = scope.within(self.cluster.timeout)
+        try:
+            call = next(plan)
+            while True:
+                try:
+                    exchange = await self.send(call, scope)
+                except Error as error:
+                    call = plan.throw(error)
+                else:
+                    call = plan.send(exchange.response)
+        except StopIteration as stop:
+            return cast(T, stop.value)
+
+    async def send(self, call: Call, scope: Scope) -> Exchange:
+        if call.is_write and (openings := self._resources.openings):
+            await asyncio.wait(list(openings), timeout=min(max(openings.values()) - time.monotonic(), scope.time_left))
+        with self.cluster.process.lanes[call.lane].ticket() if call.lane else nullcontext() as ticket:
+            if ticket:
+                await self.wait(asyncio.wrap_future(ticket), scope)
+            with Attempts(self.cluster, call, scope) as attempts:
+                while True:
+                    if attempts.needs_login:
+                        await self._log_in(attempts.token, scope)
+                    exchange = attempts.begin()
+                    try:
+                        await self._attempt(exchange, scope)
+                        return exchange
+                    except Error as error:
+                        pause = attempts.pause_after(error)
+                    await asyncio.sleep(pause)
+
+    async def wait(
+        self, future: asyncio.Future[T], scope: Scope, server: Server | None = None, is_stream: bool = False
+    ) -> T:
+        """Waits for `future`, and cancels it if the wait ends first."""
+        step = _REQUEST_POLL_INTERVAL if server and not is_stream else _IDLE_POLL_INTERVAL
+        pauses = self.cluster.pauses(scope, step, server, is_stream)
+        try:
+            while not future.done():
+                await asyncio.wait([future], timeout=next(pauses))
+        finally:
+            future.cancel()
+        if future.cancelled():
+            self.cluster.check(scope)
+            # A program that shuts down may cancel all tasks but its own.
+            raise Unavailable("the request was canceled", "unreachable", "unknown")
+        return future.result()
+
+    def spawn(self, work: Coroutine[Any, Any, T], is_cleanup: bool = False) -> asyncio.Task[T]:
+        task, tasks = asyncio.create_task(work), self._resources.tasks
+        tasks[task] = is_cleanup
+
+        def forget(_: object) -> None:
+            del tasks[task]
+            if not task.cancelled():
+                task.exception()  # Otherwise asyncio logs the error of an abandoned attempt.
+
+        task.add_done_callback(forget)
+        return task
+
+    def delay_writes(self, opening: asyncio.Future[None]) -> None:
+        openings = self._resources.openings
+        openings[opening] = time.monotonic() + min(_MAX_OPENING_WAIT, self.cluster.timeout / 2)
+        opening.add_done_callback(openings.pop)
+
+    async def close(self) -> None:
+        resources = self._resources
+        try:
+            if cleanups := [task for task, is_cleanup in resources.tasks.items() if is_cleanup]:
+                await asyncio.wait(cleanups, timeout=LEAVE_TIMEOUT)
+        finally:
+            self.cluster.is_closed = True
+            canceled = [task for task, is_cleanup in resources.tasks.items() if is_cleanup or task.cancel()]
+        if canceled:
+            await asyncio.wait(canceled, timeout=LEAVE_TIMEOUT)
+        while resources.idle:
+            await resources.idle.pop().aclose()
+
+    @property
+    def _resources(self) -> _Resources:
+        loop = asyncio.get_running_loop()
+        if (key := (os.getpid(), loop)) not in self._loops:
+            for other in self._loops.copy():
+                if other[1].is_closed():
+                    self._loops.pop(other, None)
+            self._loops[key] = _Resources()
+        return self._loops[key]
+
+    async def _log_in(self, rejected: str | None, scope: Scope) -> None:
+        with self.cluster.process.lanes["login"].ticket() as ticket, self.cluster.login() as call:
+            if ticket:
+                await self.wait(asyncio.wrap_future(ticket), scope)
+            if self.cluster.token == rejected:
+                exchange = await self.send(call, scope)
+                self.cluster.token = exchange.response.json()["token"]
+
+    async def _attempt(self, exchange: Exchange, scope: Scope) -> None:
+        task = self.spawn(self._exchange(exchange))
+        try:
+            await self.wait(task, scope, exchange.server)
+        except asyncio.CancelledError:
+            if task.done() and not task.cancelled() and not task.exception():
+                self.spawn(exchange.response.aclose(), is_cleanup=True)
+            else:
+                # Otherwise, calls under a short `wait_for` would never get past a server that hangs.
+                self.cluster.leave(exchange.server)
+            raise
+
+    async def _exchange(self, exchange: Exchange) -> None:
+        idle = [] if exchange.is_stream else self._resources.idle
+        limits = STREAM_POOL if exchange.is_stream else REQUEST_POOL
+        http = idle.pop() if idle else httpx.AsyncHTTPTransport(verify=self.cluster.tls, limits=limits)
+        with exchange:
+            try:
+                if exchange.needs_body(await http.handle_async_request(exchange.request)):
+                    await exchange.response.aread()
+            except (Exception, asyncio.CancelledError):
+                await http.aclose()
+                raise
+            idle.append(http)

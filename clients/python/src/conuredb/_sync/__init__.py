@@ -1,0 +1,1 @@
+"""The blocking client. It never uses an event loop."""

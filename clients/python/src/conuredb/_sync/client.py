@@ -1,0 +1,164 @@
+"""The methods of the blocking client."""
+
+import ssl
+import time
+from collections.abc import Callable, Generator, Iterable, Sequence
+from contextlib import suppress
+
+from .. import _calls
+from .._cluster import DEFAULT_SERVER, Cluster
+from .._lease import Election, election_prefix, lock_prefix, read_queue
+from .._model import Data, Event, Item, Ttl
+from .._watch import Cursor
+from ..txn import Compare, Op, Result
+from .lease import Lease, Lock
+from .transport import Transport
+from .watch import Watch, observe
+
+
+class Client:
+    """A client that fails over between `servers`, and ends each call within `timeout`. Threads may share it.
+
+    With `user` and `password` it logs in, and again when its token expires. `tls` holds the CA and any client
+    certificate, and makes `host:port` mean `https://`.
+    """
+
+    def __init__(
+        self,
+        servers: str | Sequence[str] = DEFAULT_SERVER,
+        *,
+        user: str | None = None,
+        password: str = "",
+        token: str | None = None,
+        tls: ssl.SSLContext | None = None,
+        timeout: float = 15,
+    ) -> None:
+        self._transport = Transport(Cluster(servers, user, password, token, tls, timeout))
+
+    def get(
+        self, key: Data, *, revision: int | None = None, stale: bool = False, max_stale: float | None = None
+    ) -> Item | None:
+        """Returns the key, or None if it does not exist. A stale read needs no leader."""
+        return self._transport.run(_calls.get(key, _calls.reading(revision, stale, max_stale)))
+
+    def put(
+        self,
+        key: Data,
+        value: Data,
+        *,
+        ttl: Ttl = None,
+        lease: str | None = None,
+        if_revision: int | None = None,
+        if_absent: bool = False,
+    ) -> int:
+        """Stores a value, and returns the revision. Without `lease` or `ttl` (or `"keep"`), the key is permanent."""
+        return self._transport.run(_calls.put(key, value, ttl, lease, if_revision, if_absent))
+
+    def put_json(
+        self,
+        key: Data,
+        value: object,
+        *,
+        ttl: Ttl = None,
+        lease: str | None = None,
+        if_revision: int | None = None,
+        if_absent: bool = False,
+    ) -> int:
+        """Stores a value as JSON."""
+        text = _calls.to_json(value)
+        return self.put(key, text, ttl=ttl, lease=lease, if_revision=if_revision, if_absent=if_absent)
+
+    def delete(self, key: Data, *, if_revision: int | None = None) -> bool:
+        """Deletes a key, and returns whether it existed."""
+        return self._transport.run(_calls.delete(key, if_revision))
+
+    def delete_prefix(self, prefix: Data) -> int:
+        """Deletes the keys with a prefix in one write, and returns their number."""
+        return self._transport.run(_calls.delete_prefix(prefix))
+
+    def update(self, key: Data, change: Callable[[bytes | None], Data]) -> bytes:
+        """Replaces a value with `change(old)` atomically, keeping its expiry. A conflict calls `change` again."""
+        update = _calls.Update(key, self._transport.cluster.timeout)
+        while True:
+            self._transport.run(update.read(), update.scope)
+            update.apply(change)
+            if (pause := self._transport.run(update.write(), update.scope)) is None:
+                return update.value
+            time.sleep(pause)
+
+    def txn(self, compare: Iterable[Compare] = (), then: Iterable[Op] = (), otherwise: Iterable[Op] = ()) -> Result:
+        """Runs `then` if all comparisons hold, and `otherwise` if not, as one atomic write."""
+        return self._transport.run(_calls.txn(compare, then, otherwise))
+
+    def revision(self, prefix: Data = "") -> int:
+        """Returns the revision of the store. `prefix` is any that the user may read."""
+        return self._transport.run(_calls.revision(prefix))
+
+    def scan(
+        self,
+        prefix: Data = "",
+        *,
+        start: Data | None = None,
+        end: Data | None = None,
+        reverse: bool = False,
+        keys_only: bool = False,
+        page_size: int = 1000,
+        revision: int | None = None,
+        stale: bool = False,
+        max_stale: float | None = None,
+    ) -> Generator[Item, None, None]:
+        """Yields keys in order, all as of one revision. `end` is exclusive."""
+        selection = {"prefix": prefix, "start": start, "end": end, "reverse": reverse, "keys_only": keys_only}
+        pages = _calls.Scan(selection, page_size, _calls.reading(revision, stale, max_stale))
+        while pages.has_more:
+            yield from self._transport.run(pages.page())
+
+    def history(self, key: Data) -> Generator[Event, None, None]:
+        """Yields the retained versions of a key, newest first."""
+        pages = _calls.History(key)
+        while pages.has_more:
+            yield from self._transport.run(pages.page())
+
+    def watch(self, key: Data | None = None, *, prefix: Data | None = None, from_revision: int | None = None) -> Watch:
+        """Yields each change of a key or prefix once, from `from_revision` or from the time of this call."""
+        return Watch(self._transport, Cursor(key, prefix, from_revision))
+
+    def lease(self, ttl: float = 10) -> Lease:
+        """Grants a lease, and keeps it alive."""
+        lease = Lease(self._transport, ttl)
+        self._transport.run(lease._grant())
+        lease._start_renewing()
+        return lease
+
+    def lock(self, name: Data, *, ttl: float = 10, timeout: float | None = None) -> Lock:
+        """Acquires a lock. Raises `TimeoutError` after waiting for `timeout`."""
+        return Lock(self._transport, ttl)._acquire(lock_prefix(name), b"", timeout)
+
+    def try_lock(self, name: Data, *, ttl: float = 10) -> Lock | None:
+        """Acquires a lock if it is free."""
+        with suppress(TimeoutError):
+            return self.lock(name, ttl=ttl, timeout=0)
+        return None
+
+    def campaign(self, name: Data, value: Data, *, ttl: float = 10, timeout: float | None = None) -> Lock:
+        """Like `lock`, for the leadership of an election. Observers see `value`."""
+        return Lock(self._transport, ttl)._acquire(election_prefix(name), value, timeout)
+
+    def leader(self, name: Data) -> Item | None:
+        """Returns the key of an election's leader. Its `create_revision` is the fencing token."""
+        queue, _ = self._transport.run(read_queue(election_prefix(name)))
+        return queue[0] if queue else None
+
+    def observe(self, name: Data) -> Generator[Item | None, None, None]:
+        """Yields the current leader or None, and again after each change. A brief leadership may be skipped."""
+        return observe(self._transport, Election(name))
+
+    def close(self) -> None:
+        """Closes the connections. Calls and watches fail, and leases that were not released expire."""
+        self._transport.close()
+
+    def __enter__(self) -> "Client":
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
