@@ -30,9 +30,9 @@ type Config struct {
 	// With User and Password, the client logs in, and again when its token expires.
 	User, Password string
 	Token          string
-	// TLS holds the CA and any client certificate.
+	// TLS holds the CA and any client certificate. With it, a server without a scheme means https.
 	TLS *tls.Config
-	// Timeout is the time for which a call is retried. The default is 15 s.
+	// Timeout ends a call, including all waits and retries. The default is 15 s.
 	Timeout time.Duration
 }
 
@@ -43,7 +43,7 @@ type Client struct {
 	servers int
 	current atomic.Pointer[server]
 	token   atomic.Pointer[string]
-	login   chan struct{} // held during a login
+	lanes   [len(laneWidths)]chan struct{}
 
 	mu       sync.Mutex
 	sessions []session // idle ones
@@ -54,10 +54,14 @@ func New(config Config) (*Client, error) {
 	if len(config.Servers) == 0 {
 		return nil, errors.New("conuredb: no servers; give at least one URL, such as http://127.0.0.1:8081")
 	}
+	scheme := "http://"
+	if config.TLS != nil {
+		scheme = "https://"
+	}
 	servers := make([]server, len(config.Servers))
 	for i, address := range config.Servers {
 		if address = strings.TrimSpace(address); !strings.Contains(address, "://") {
-			address = "http://" + address
+			address = scheme + address
 		}
 		u, err := url.Parse(address)
 		if err != nil || u.Host == "" || u.User != nil || u.RawQuery != "" || (u.Scheme != "http" && u.Scheme != "https") {
@@ -66,7 +70,10 @@ func New(config Config) (*Client, error) {
 		servers[i].url, servers[i].next = strings.TrimRight(address, "/"), &servers[(i+1)%len(servers)]
 	}
 	config.Timeout = cmp.Or(config.Timeout, defaultTimeout)
-	c := &Client{config: config, servers: len(servers), login: make(chan struct{}, 1)}
+	c := &Client{config: config, servers: len(servers)}
+	for lane, width := range laneWidths {
+		c.lanes[lane] = make(chan struct{}, width)
+	}
 	c.http = &http.Transport{
 		DialContext:         (&net.Dialer{Timeout: connectTimeout}).DialContext,
 		TLSClientConfig:     config.TLS,

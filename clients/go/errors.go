@@ -15,6 +15,7 @@ var (
 	ErrHistoryTrimmed  = errors.New("conuredb: the revision is no longer retained")
 	ErrAccessDenied    = errors.New("conuredb: access denied")
 	ErrLeaseLost       = errors.New("conuredb: the lease has ended, or may have")
+	ErrLocked          = errors.New("conuredb: the lock is taken")
 )
 
 // Applied tells whether any attempt of a failed write took effect.
@@ -29,7 +30,7 @@ const (
 
 // Error is a failed call. It wraps the error of the network or of the context, if there is one.
 type Error struct {
-	// Code is the server's error code, or "unreachable", "aborted", "bad_response" or "lease_lost".
+	// Code is the server's error code, or "unreachable", "aborted", "bad_response", "lease_lost" or "locked".
 	Code    string
 	Detail  string
 	Applied Applied
@@ -81,4 +82,14 @@ func responseError(server string, status int, body []byte) *Error {
 
 func aborted(cause error) *Error {
 	return &Error{Code: "aborted", Detail: cause.Error(), Applied: AppliedNo, cause: cause}
+}
+
+func unavailable(detail string) *Error {
+	return &Error{Code: "unreachable", Detail: detail, Applied: AppliedNo, kind: ErrUnavailable}
+}
+
+// wasRefused reports whether err has one of these codes, and certainly had no effect.
+func wasRefused(err error, codes ...string) bool {
+	var e *Error
+	return errors.As(err, &e) && e.Applied == AppliedNo && slices.Contains(codes, e.Code)
 }

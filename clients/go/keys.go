@@ -26,10 +26,11 @@ func (c *Client) Get(ctx context.Context, key string, options ...Option) (Item, 
 	return item, nil
 }
 
-// Put stores a value, and returns the revision. Without [WithTTL] or [WithLease] the key becomes permanent.
+// Put stores a value, and returns the revision. Without [WithTTL], [KeepTTL] or [WithLease] the key becomes permanent.
 func (c *Client) Put(ctx context.Context, key string, value []byte, options ...Option) (uint64, error) {
 	r := newCall(http.MethodPut, "/kv", url.Values{"key": {key}}, nil, options...)
-	r.body = value
+	// net/http may still read the body after a failed call has returned.
+	r.body = slices.Clone(value)
 	if err := c.write(ctx, r); err != nil {
 		return 0, err
 	}
@@ -59,35 +60,51 @@ func (c *Client) DeletePrefix(ctx context.Context, prefix string) (int, error) {
 	return result.Deleted, err
 }
 
-// Update replaces a value with the result of change atomically, keeping its lease or TTL. The old value is nil if the
+// Update replaces a value with the result of change atomically, keeping its expiry. The old value is nil if the
 // key does not exist. A conflict calls change again.
 func (c *Client) Update(ctx context.Context, key string, change func(old []byte) ([]byte, error)) ([]byte, error) {
+	deadline := c.deadline(ctx)
 	for conflicts := 0; ; conflicts++ {
-		old, err := c.Get(ctx, key)
-		options := []Option{IfRevision(old.Revision)}
-		switch {
-		case errors.Is(err, ErrNotFound):
-			options[0] = IfAbsent()
-		case err != nil:
+		started := time.Now()
+		old, err := c.Get(withDeadline(ctx, deadline), key)
+		if err != nil && !errors.Is(err, ErrNotFound) {
 			return nil, err
-		case old.Lease != "":
-			options = append(options, WithLease(old.Lease))
-		case old.TTL > 0:
-			options = append(options, WithTTL(old.TTL))
 		}
+		readAt := time.Now()
 		value, err := change(old.Value)
 		if err != nil {
 			return nil, err
 		}
-		if _, err = c.Put(ctx, key, value, options...); err == nil {
+		changeTime, pause := time.Since(readAt), backoff(conflicts, 5*time.Millisecond)
+		deadline = deadline.Add(changeTime)
+		if _, err = c.replace(withDeadline(ctx, deadline), key, value, old, readAt); err == nil {
 			return value, nil
 		}
-		var e *Error
-		if !errors.As(err, &e) || e.Applied != AppliedNo || (e.kind != ErrConditionFailed && e.kind != ErrLeaseLost) {
+		// A round that the deadline cuts off would have an unknown outcome.
+		hasTime := pause+2*(time.Since(started)-changeTime) < time.Until(deadline)
+		if !hasTime || !wasRefused(err, "condition_failed", "lease_not_found") {
 			return nil, err
 		}
-		sleep(ctx, backoff(conflicts, 5*time.Millisecond))
+		sleep(ctx, pause)
 	}
+}
+
+func (c *Client) replace(ctx context.Context, key string, value []byte, old Item, readAt time.Time) (uint64, error) {
+	condition := IfRevision(old.Revision)
+	if old.Revision == 0 {
+		condition = IfAbsent()
+	}
+	if old.Lease == "" && old.TTL == 0 {
+		return c.Put(ctx, key, value, condition)
+	}
+	// These two codes mean that a member is older than release 0.5.
+	if revision, err := c.Put(ctx, key, value, condition, KeepTTL()); !wasRefused(err, "bad_parameter", "refused") {
+		return revision, err
+	}
+	if old.Lease != "" {
+		return c.Put(ctx, key, value, condition, WithLease(old.Lease))
+	}
+	return c.Put(ctx, key, value, condition, WithTTL(max(old.TTL-time.Since(readAt), time.Millisecond)))
 }
 
 // Revision returns the revision of the store. The prefix is any that the user may read.

@@ -5,36 +5,51 @@ import (
 	"errors"
 	"net/http"
 	"net/url"
+	"sync"
 	"sync/atomic"
 	"time"
 )
+
+// leaveTimeout is how long a caller that gives up waits for its release, which then continues in the background.
+const leaveTimeout = 500 * time.Millisecond
 
 // Lease is a lease that is renewed in the background until it is released or lost.
 type Lease struct {
 	ID string
 
-	client     *Client
-	ttl        time.Duration
-	ctx        context.Context
-	cancel     context.CancelCauseFunc
-	renewed    atomic.Pointer[time.Time] // when the last successful renewal was sent; the server starts counting later
-	lockKey    atomic.Pointer[string]
-	isReleased atomic.Bool
+	client  *Client
+	ttl     time.Duration
+	ctx     context.Context
+	cancel  context.CancelCauseFunc
+	renewed atomic.Pointer[time.Time] // when the last successful renewal was sent; the server starts counting later
+	lockKey atomic.Pointer[string]
+
+	mu         sync.Mutex
+	revocation *revocation // the latest
+}
+
+// revocation is one attempt to release a lease. The fields below done are final once it is closed.
+type revocation struct {
+	wasHeld      bool // until the first attempt
+	done         chan struct{}
+	err          error
+	mayBeRevoked bool // by this attempt or an earlier one
 }
 
 // Lease grants a lease, and keeps it alive. The context applies only to the grant.
 func (c *Client) Lease(ctx context.Context, ttl time.Duration) (*Lease, error) {
 	l, sent := &Lease{client: c, ttl: ttl}, time.Now()
+	ctx = withDeadline(ctx, c.deadline(ctx))
 	l.renewed.Store(&sent)
 	err := c.write(ctx, newCall(http.MethodPost, "/leases", url.Values{}, l, WithTTL(ttl)))
-	// A failover may have used up the time.
+	// A failover or the wait for a connection may have used up the time.
 	if err == nil && time.Since(sent) > ttl/3 {
 		err = l.renew(ctx)
 	}
 	if err != nil {
 		return nil, err
 	}
-	l.ctx, l.cancel = context.WithCancelCause(context.WithoutCancel(ctx))
+	l.ctx, l.cancel = context.WithCancelCause(detached(ctx))
 	go l.keepAlive()
 	return l, nil
 }
@@ -51,17 +66,70 @@ func (l *Lease) Held() bool {
 }
 
 // Release revokes the lease, which deletes its keys. It returns [ErrLeaseLost] if the lease may have ended earlier.
-// The context must not be that of the lease.
+// After any other error, the call can be repeated. The context ends only the wait, and is ignored if it has already ended.
 func (l *Lease) Release(ctx context.Context) error {
-	if l.isReleased.Swap(true) {
-		return nil
+	r, canceled := l.startRelease(), ctx.Done()
+	if !r.wasHeld {
+		r.waitBriefly()
+		return l.lost()
 	}
-	wasHeld := l.Held()
-	l.end()
-	if err := l.client.write(ctx, newCall(http.MethodDelete, "/leases/"+l.ID, nil, nil)); wasHeld {
+	if ctx.Err() != nil {
+		canceled = nil
+	}
+	select {
+	case <-r.done:
+		return r.err
+	case <-canceled:
+		err := aborted(ctx.Err())
+		err.Applied = AppliedUnknown
 		return err
 	}
-	return l.lost()
+}
+
+func (l *Lease) startRelease() *revocation {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	r := &revocation{wasHeld: l.Held(), done: make(chan struct{})}
+	if last := l.revocation; last != nil {
+		if !last.hasFailed() {
+			return last
+		}
+		r.wasHeld, r.mayBeRevoked = last.wasHeld, last.mayBeRevoked
+	}
+	l.end()
+	l.revocation = r
+	go l.revoke(r)
+	return r
+}
+
+func (l *Lease) revoke(r *revocation) {
+	defer close(r.done)
+	var result struct{ Deleted int }
+	request := newCall(http.MethodDelete, "/leases/"+l.ID, nil, &result)
+	request.lane = releaseLane
+	r.err = l.client.write(detached(l.ctx), request)
+	if r.err == nil && l.lockKey.Load() != nil && result.Deleted == 0 {
+		r.err = l.lost()
+	} else if r.mayBeRevoked && errors.Is(r.err, ErrLeaseLost) {
+		r.err = nil
+	}
+	r.mayBeRevoked = r.mayBeRevoked || request.applied != AppliedNo
+}
+
+func (r *revocation) hasFailed() bool {
+	select {
+	case <-r.done:
+		return r.err != nil && !errors.Is(r.err, ErrLeaseLost)
+	default:
+		return false
+	}
+}
+
+func (r *revocation) waitBriefly() {
+	select {
+	case <-r.done:
+	case <-time.After(leaveTimeout):
+	}
 }
 
 // timeLeft ends early, to allow for clock drift and for the time that the holder needs to stop.
@@ -86,12 +154,11 @@ func (l *Lease) keepAlive() {
 }
 
 func (l *Lease) renew(ctx context.Context) error {
-	r, sent := newCall(http.MethodPost, "/leases/"+l.ID+"/keepalive", nil, nil), time.Now()
-	r.timeout = l.ttl / 4
-	err := l.client.send(ctx, r)
+	sent, urgent := time.Now(), func(r *call) { r.lane, r.timeout = keepAliveLane, l.ttl/4 }
+	err := l.client.send(ctx, newCall(http.MethodPost, "/leases/"+l.ID+"/keepalive", nil, nil, urgent))
 	// Deleting the key of a lock also passes the lock on.
 	if key := l.lockKey.Load(); err == nil && key != nil {
-		_, err = l.client.Get(ctx, *key)
+		_, err = l.client.Get(ctx, *key, urgent)
 	}
 	if err == nil {
 		l.renewed.Store(&sent)

@@ -11,9 +11,6 @@ import (
 	"time"
 )
 
-// leaveTimeout is the time after which the key of a waiter that gave up is left to expire.
-const leaveTimeout = 2 * time.Second
-
 var leaseID = regexp.MustCompile(`^-?[0-9a-fA-F]{1,16}$`)
 
 // Lock is a lock or a leadership: the head of a queue that docs/RECIPES.md describes.
@@ -26,12 +23,42 @@ type Lock struct {
 
 // Lock waits for a lock. The context ends only the wait. A holder that has crashed blocks the others for ttl.
 func (c *Client) Lock(ctx context.Context, name string, ttl time.Duration) (*Lock, error) {
-	return c.acquire(ctx, "lock/"+name+"/", nil, ttl)
+	return c.acquire(ctx, lockPrefix(name), nil, ttl, true)
+}
+
+// TryLock acquires a lock if it is free, and returns [ErrLocked] otherwise.
+func (c *Client) TryLock(ctx context.Context, name string, ttl time.Duration) (*Lock, error) {
+	ctx = withDeadline(ctx, c.deadline(ctx))
+	// Without this read, the keys of callers who are about to give up could keep a free lock from all of them.
+	if queue, _, err := c.readQueue(ctx, lockPrefix(name)); err != nil || len(queue) > 0 {
+		return nil, cmp.Or(err, locked())
+	}
+	return c.acquire(ctx, lockPrefix(name), nil, ttl, false)
+}
+
+// WithLock runs work under a lock, with a context that also ends if the lock may be lost. The error then includes
+// [ErrLeaseLost].
+func (c *Client) WithLock(ctx context.Context, name string, ttl time.Duration, work func(context.Context, *Lock) error) (err error) {
+	l, err := c.Lock(ctx, name, ttl)
+	if err != nil {
+		return err
+	}
+	defer func() {
+		if err != nil && ctx.Err() != nil && l.Held() {
+			l.startRelease().waitBriefly()
+		} else if failure := l.Release(ctx); failure != nil {
+			err = errors.Join(err, failure)
+		}
+	}()
+	held, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	defer context.AfterFunc(l.ctx, func() { cancel(l.lost()) })()
+	return work(held, l)
 }
 
 // Campaign is like [Client.Lock], for the leadership of an election. Observers see the value.
 func (c *Client) Campaign(ctx context.Context, name string, value []byte, ttl time.Duration) (*Lock, error) {
-	return c.acquire(ctx, electionPrefix(name), value, ttl)
+	return c.acquire(ctx, electionPrefix(name), value, ttl, true)
 }
 
 // Leader returns the key of an election's leader, or nil. Its CreateRevision is the fencing token.
@@ -79,25 +106,23 @@ func (l *Lock) Proclaim(ctx context.Context, value []byte) error {
 	return err
 }
 
-func (c *Client) acquire(ctx context.Context, prefix string, value []byte, ttl time.Duration) (*Lock, error) {
+func (c *Client) acquire(ctx context.Context, prefix string, value []byte, ttl time.Duration, waits bool) (*Lock, error) {
 	lease, err := c.Lease(ctx, ttl)
 	if err != nil {
 		return nil, err
 	}
 	l := &Lock{Lease: lease, Key: prefix + lease.ID}
-	if err = l.wait(ctx, prefix, value); !l.Held() {
+	if err = l.wait(ctx, prefix, value, waits); !l.Held() {
 		err = l.lost()
 	}
 	if err == nil {
 		return l, nil
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), leaveTimeout)
-	defer cancel()
-	_ = l.Release(ctx)
+	l.startRelease().waitBriefly()
 	return nil, err
 }
 
-func (l *Lock) wait(ctx context.Context, prefix string, value []byte) (err error) {
+func (l *Lock) wait(ctx context.Context, prefix string, value []byte, waits bool) (err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(l.ctx, cancel)()
@@ -114,6 +139,9 @@ func (l *Lock) wait(ctx context.Context, prefix string, value []byte) (err error
 		if place < 0 {
 			return l.lost()
 		}
+		if !waits {
+			return locked()
+		}
 		if err := awaitChange(l.client.Watch(ctx, queue[place-1].Key, next)); err != nil {
 			return err
 		}
@@ -122,6 +150,7 @@ func (l *Lock) wait(ctx context.Context, prefix string, value []byte) (err error
 
 // readQueue returns the holder and the waiters in order, and the option with which a watch misses no change of them.
 func (c *Client) readQueue(ctx context.Context, prefix string) (queue []Item, next Option, err error) {
+	ctx = withDeadline(ctx, c.deadline(ctx))
 	revision, err := c.Revision(ctx, prefix)
 	if err != nil {
 		return nil, nil, err
@@ -147,5 +176,9 @@ func awaitChange(events iter.Seq2[Event, error]) error {
 	}
 	return nil
 }
+
+func locked() error { return &Error{"locked", "the lock is taken", AppliedNo, ErrLocked, nil} }
+
+func lockPrefix(name string) string { return "lock/" + name + "/" }
 
 func electionPrefix(name string) string { return "election/" + name + "/" }

@@ -11,6 +11,9 @@ type Option func(*call)
 // WithTTL makes the key of a put expire.
 func WithTTL(ttl time.Duration) Option { return parameter("ttl", milliseconds(ttl)) }
 
+// KeepTTL makes a put keep the expiry time or the lease of its key.
+func KeepTTL() Option { return parameter("ttl", "keep") }
+
 // WithLease attaches the key of a put to a lease.
 func WithLease(id string) Option { return parameter("lease", id) }
 

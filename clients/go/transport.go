@@ -37,6 +37,8 @@ type call struct {
 	timeout      time.Duration // of one attempt
 	result       any           // receives the JSON response
 	isStream     bool
+	isWrite      bool
+	lane         lane
 
 	applied  Applied
 	server   *server
@@ -62,6 +64,12 @@ func newCall(method, path string, query url.Values, result any, options ...Optio
 }
 
 func (c *Client) write(ctx context.Context, r *call) error {
+	r.isWrite, r.timeout = true, attemptTimeout+time.Duration(len(r.body))*timePerByte
+	return c.send(ctx, r)
+}
+
+// number gives a write its idempotency key, and returns the function that frees the session.
+func (c *Client) number(r *call) func() {
 	var s session
 	c.mu.Lock()
 	if last := len(c.sessions) - 1; last >= 0 {
@@ -72,16 +80,24 @@ func (c *Client) write(ctx context.Context, r *call) error {
 	c.mu.Unlock()
 	s.sequence++
 	r.header[idempotencyKey] = []string{s.id + ":" + strconv.FormatUint(s.sequence, 10)}
-	r.timeout = attemptTimeout + time.Duration(len(r.body))*timePerByte
-	err := c.send(ctx, r)
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.sessions = append(c.sessions, s)
-	return err
+	return func() {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.sessions = append(c.sessions, s)
+	}
 }
 
 func (c *Client) send(ctx context.Context, r *call) error {
-	deadline := time.Now().Add(c.config.Timeout)
+	deadline := c.deadline(ctx)
+	if !r.isStream {
+		if err := c.enter(ctx, r.lane, deadline); err != nil {
+			return err
+		}
+		defer c.exit(r.lane)
+	}
+	if r.isWrite {
+		defer c.number(r)()
+	}
 	var err *Error
 	token := c.token.Load()
 	for logsIn := c.config.User != "" && token == nil; ; logsIn = true {
@@ -101,7 +117,7 @@ func (c *Client) send(ctx context.Context, r *call) error {
 		}
 	}
 	// A failed condition is certain: had an earlier attempt been applied, the server would have returned that result.
-	if r.header[idempotencyKey] == nil {
+	if !r.isWrite {
 		err.Applied = AppliedNo
 	} else if err.kind != ErrConditionFailed {
 		err.Applied = r.applied
@@ -110,12 +126,10 @@ func (c *Client) send(ctx context.Context, r *call) error {
 }
 
 func (c *Client) logIn(ctx context.Context, rejected *string, deadline time.Time) *Error {
-	select {
-	case c.login <- struct{}{}:
-		defer func() { <-c.login }()
-	case <-ctx.Done():
-		return aborted(ctx.Err())
+	if err := c.enter(ctx, loginLane, deadline); err != nil {
+		return err
 	}
+	defer c.exit(loginLane)
 	if c.token.Load() != rejected {
 		return nil
 	}

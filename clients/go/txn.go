@@ -88,7 +88,7 @@ func CompareVersion(key, relation string, version uint64) Compare {
 	return compare(key, relation, "version", version)
 }
 
-// OpPut stores a value. The server refuses options other than [WithTTL] and [WithLease].
+// OpPut stores a value. The server refuses options other than [WithTTL], [KeepTTL] and [WithLease].
 func OpPut(key string, value []byte, options ...Option) Op {
 	op := Op{"op": "put", "key_base64": encode(key), "value_base64": encode(value)}
 	r := newCall("", "", url.Values{}, nil, options...)

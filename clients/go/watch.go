@@ -1,110 +1,114 @@
 package conuredb
 
 import (
-	"bufio"
 	"context"
-	"encoding/json"
+	"errors"
 	"iter"
 	"net/http"
 	"net/url"
-	"strings"
-	"time"
+	"sync"
+	"sync/atomic"
 )
 
-// idleTimeout is longer than two of the server's heartbeat intervals.
-const idleTimeout = 40 * time.Second
+var errClosed = errors.New("the watch is closed")
 
-// Watch yields each change of a key once, from [FromRevision] or from the start of the iteration. The sequence ends
-// only with an error, such as [ErrHistoryTrimmed] or that of the context.
+// Watch yields each change of a key once, from [FromRevision] or from the time of this call, which then waits for a
+// server. The sequence ends only with an error, such as [ErrHistoryTrimmed] or that of the context.
 func (c *Client) Watch(ctx context.Context, key string, options ...Option) iter.Seq2[Event, error] {
-	return c.watch(ctx, "key", key, options)
+	return sequence(func() *Watcher { return c.newWatcher(ctx, "key", key, options) })
 }
 
 // WatchPrefix is like [Client.Watch], for all keys with a prefix.
 func (c *Client) WatchPrefix(ctx context.Context, prefix string, options ...Option) iter.Seq2[Event, error] {
-	return c.watch(ctx, "prefix", prefix, options)
+	return sequence(func() *Watcher { return c.newWatcher(ctx, "prefix", prefix, options) })
 }
 
-func (c *Client) watch(ctx context.Context, selector, keys string, options []Option) iter.Seq2[Event, error] {
+// OpenWatch is like [Client.Watch], but returns a handle. Close it, or end its context.
+func (c *Client) OpenWatch(ctx context.Context, key string, options ...Option) (*Watcher, error) {
+	return c.newWatcher(ctx, "key", key, options).open()
+}
+
+// OpenWatchPrefix is like [Client.OpenWatch], for all keys with a prefix.
+func (c *Client) OpenWatchPrefix(ctx context.Context, prefix string, options ...Option) (*Watcher, error) {
+	return c.newWatcher(ctx, "prefix", prefix, options).open()
+}
+
+// Watcher is an open watch. It is safe for concurrent use.
+type Watcher struct {
+	ctx    context.Context
+	cancel context.CancelCauseFunc
+
+	mu     sync.Mutex
+	cursor cursor
+	err    error // the failure that has ended the watch
+}
+
+// Events yields the changes that were not delivered yet. The sequence ends only with an error, or after [Watcher.Close].
+func (w *Watcher) Events() iter.Seq2[Event, error] {
 	return func(yield func(Event, error) bool) {
-		w := watcher{client: c, call: newCall(http.MethodGet, "/watch", url.Values{selector: {keys}}, nil, options...)}
-		w.call.isStream = true
-		for failures := 0; ; failures++ {
-			if err := c.send(ctx, w.call); err != nil {
-				yield(Event{}, err)
+		for {
+			event, err := w.step()
+			if err != nil {
+				if context.Cause(w.ctx) != errClosed {
+					yield(Event{}, err)
+				}
 				return
 			}
-			opened := time.Now()
-			if !w.deliver(yield) {
+			if event != nil && !yield(*event, nil) {
 				return
 			}
-			// The position of a KVS node names that node, and is valid only there.
-			if ctx.Err() == nil && !strings.Contains(w.position, ".") {
-				c.leave(w.call.server)
-			}
-			if time.Since(opened) > time.Second {
-				failures = 0
-			}
-			sleep(ctx, backoff(failures, initialBackoff))
 		}
 	}
 }
 
-type watcher struct {
-	client   *Client
-	call     *call
-	position string
-	// delivered counts the events since position. A watch resumes at the start of a revision, so they arrive again.
-	delivered int
+// Position returns the first revision that has not been fully delivered. A new watch resumes there with [FromRevision].
+func (w *Watcher) Position() uint64 { return w.cursor.position.Load() }
+
+// Close ends the watch, also while another goroutine waits for it.
+func (w *Watcher) Close() { w.cancel(errClosed) }
+
+func (c *Client) newWatcher(ctx context.Context, selector, keys string, options []Option) *Watcher {
+	r := newCall(http.MethodGet, "/watch", url.Values{selector: {keys}}, nil, options...)
+	r.isStream = true
+	w := &Watcher{cursor: cursor{client: c, call: r}}
+	w.ctx, w.cancel = context.WithCancelCause(ctx)
+	return w
 }
 
-func (w *watcher) Read(p []byte) (int, error) {
-	defer w.client.supervise(w.call.server, true, idleTimeout, w.call.cancel)()
-	return w.call.response.Body.Read(p)
+// open reads the first block of the stream, which is its position.
+func (w *Watcher) open() (*Watcher, error) {
+	if _, err := w.step(); err != nil {
+		return nil, err
+	}
+	return w, nil
 }
 
-// deliver yields the events of one connection, and reports whether the watch goes on.
-func (w *watcher) deliver(yield func(Event, error) bool) bool {
-	defer w.call.response.Body.Close()
-	defer w.call.cancel(nil)
-	reader, received := bufio.NewReaderSize(w, 64<<10), 0
-	for block := readBlock(reader); block != nil; block = readBlock(reader) {
-		if data := []byte(block["data"]); len(data) > 0 {
-			var change record
-			if block["event"] == "error" || json.Unmarshal(data, &change) != nil {
-				err := responseError(w.call.server.url, http.StatusOK, data)
-				// The next request logs in again, or reports a lasting cause.
-				if err.kind == ErrUnavailable || err.kind == ErrAccessDenied {
-					return true
-				}
-				yield(Event{}, err)
-				return false
-			}
-			if received++; received > w.delivered {
-				if w.delivered++; !yield(Event{change.item(), EventKind(block["event"])}, nil) {
-					return false
-				}
-			}
-		}
-		if id := block["id"]; id != "" && id != w.position {
-			w.position, w.delivered, received = id, 0, 0
-			w.call.header.Set("Last-Event-ID", id)
+func (w *Watcher) step() (event *Event, _ error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.err == nil {
+		if event, w.err = w.cursor.next(w.ctx); w.err != nil {
+			w.cancel(w.err)
 		}
 	}
-	return true
+	return event, w.err
 }
 
-// readBlock returns the fields of the next server-sent event, or nil if the stream has ended.
-func readBlock(reader *bufio.Reader) map[string]string {
-	for block := map[string]string{}; ; {
-		line, err := reader.ReadString('\n')
-		if err != nil {
-			return nil
+// sequence opens a watch at once if it has no start revision. Each further iteration opens another.
+func sequence(create func() *Watcher) iter.Seq2[Event, error] {
+	var first atomic.Pointer[Watcher]
+	if w := create(); w.cursor.call.query.Has("from_revision") {
+		w.Close()
+	} else {
+		_, _ = w.open() // The iteration reports the error.
+		first.Store(w)
+	}
+	return func(yield func(Event, error) bool) {
+		w := first.Swap(nil)
+		if w == nil {
+			w = create()
 		}
-		if line == "\n" {
-			return block
-		}
-		name, value, _ := strings.Cut(line[:len(line)-1], ": ")
-		block[name] = value
+		defer w.Close()
+		w.Events()(yield)
 	}
 }

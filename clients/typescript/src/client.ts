@@ -1,6 +1,7 @@
 import { Keys } from "./keys.js";
 import { Lease, Lock, nextChange, readQueue } from "./lease.js";
-import { type Data, type Item, type Options, concat } from "./model.js";
+import { DEADLINE, type Data, type Item, type Options, concat } from "./model.js";
+import { closable } from "./watch.js";
 
 export interface LockOptions extends Options {
   /** The seconds for which a holder that has crashed blocks the others. Default: 10. */
@@ -9,31 +10,42 @@ export interface LockOptions extends Options {
 
 const DEFAULT_TTL = 10;
 
+const lockPrefix = (name: Data): Uint8Array => concat("lock/", name, "/");
 const electionPrefix = (name: Data): Uint8Array => concat("election/", name, "/");
 
 /** A client that fails over between its servers, and applies each write once however often it is retried. */
 export class Client extends Keys {
   /** Grants a lease of `ttl` seconds, and keeps it alive. */
   lease(ttl = DEFAULT_TTL, { signal }: Options = {}): Promise<Lease> {
-    return new Lease(this, ttl).start(ttl, signal);
+    return new Lease(this, ttl).start(ttl, { signal });
   }
 
   /** Waits for a lock. `signal` ends only the wait. */
   async lock(name: Data, options: LockOptions = {}): Promise<Lock> {
-    return this.#acquire(concat("lock/", name, "/"), "", options);
+    return this.#acquire(lockPrefix(name), "", options);
+  }
+
+  /** Acquires a lock if it is free. */
+  async tryLock(name: Data, { ttl = DEFAULT_TTL, signal }: LockOptions = {}): Promise<Lock | null> {
+    const [prefix, options] = [lockPrefix(name), { signal, [DEADLINE]: this.transport.deadline }];
+    // Without this read, the keys of callers who are about to give up could keep a free lock from all of them.
+    if ((await readQueue(this, prefix, options)).queue.length) return null;
+    const lock = await new Lock(this, ttl).start(ttl, options);
+    return (await lock.acquire(prefix, "", false, options)) ? lock : null;
   }
 
   /** Runs `work` under a lock. Throws `LeaseLost` if the lock may have been lost before the end. */
   async withLock<T>(name: Data, work: (lock: Lock) => T | Promise<T>, options?: LockOptions): Promise<T> {
     const lock = await this.lock(name, options);
+    let result: T;
     try {
-      const result = await work(lock);
-      await lock.release();
-      return result;
+      result = await work(lock);
     } catch (error) {
       await lock.release().catch(() => {});
       throw error;
     }
+    await lock.release();
+    return result;
   }
 
   /** Like `lock`, for the leadership of an election. Observers see `value`. */
@@ -43,14 +55,18 @@ export class Client extends Keys {
 
   /** Returns the key of an election's leader. Its `createRevision` is the fencing token. */
   async leader(name: Data, { signal }: Options = {}): Promise<Item | null> {
-    return (await readQueue(this, electionPrefix(name), signal)).queue[0] ?? null;
+    return (await readQueue(this, electionPrefix(name), { signal })).queue[0] ?? null;
   }
 
   /** Yields the current leader or null, and again after each change. A brief leadership may be skipped. */
-  async *observe(name: Data, { signal }: Options = {}): AsyncGenerator<Item | null, void> {
+  observe(name: Data, { signal }: Options = {}): AsyncGenerator<Item | null, void> {
+    return closable(signal, (ended) => this.#leaders(name, ended));
+  }
+
+  async *#leaders(name: Data, signal: AbortSignal): AsyncGenerator<Item | null, void> {
     const prefix = electionPrefix(name);
     for (let last: bigint | undefined = -1n; ;) {
-      const { queue, fromRevision } = await readQueue(this, prefix, signal);
+      const { queue, fromRevision } = await readQueue(this, prefix, { signal });
       if (queue[0]?.revision !== last) yield queue[0] ?? null;
       last = queue[0]?.revision;
       await nextChange(this, { prefix, fromRevision, signal });
@@ -58,6 +74,8 @@ export class Client extends Keys {
   }
 
   async #acquire(prefix: Uint8Array, value: Data, { ttl = DEFAULT_TTL, signal }: LockOptions): Promise<Lock> {
-    return (await new Lock(this, ttl).start(ttl, signal)).acquire(prefix, value, signal);
+    const lock = await new Lock(this, ttl).start(ttl, { signal });
+    await lock.acquire(prefix, value, true, { signal });
+    return lock;
   }
 }

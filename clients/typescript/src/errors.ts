@@ -6,7 +6,7 @@ export class ConureError extends Error {
 
   constructor(
     message: string,
-    /** The server's error code, or `unreachable`, `aborted`, `bad_response` or `lease_lost`. */
+    /** The server's error code, or `unreachable`, `aborted`, `closed`, `bad_response`, `lease_lost` or `too_many_connections`. */
     readonly code: string,
     /** Whether any attempt of a write took effect. */
     public applied: Applied = "no",
@@ -22,7 +22,7 @@ export class Unavailable extends ConureError {}
 /** The key is not as `ifRevision` or `ifAbsent` requires. */
 export class ConditionFailed extends ConureError {}
 
-/** The revision is no longer retained. Read the keys again, and continue from there. */
+/** The revision is no longer retained, or its store was replaced. Read the keys again, and continue from there. */
 export class HistoryTrimmed extends ConureError {}
 
 /** The credentials are missing or invalid, or lack a permission. */

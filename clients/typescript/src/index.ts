@@ -7,3 +7,4 @@ export type { Lease, Lock } from "./lease.js";
 export type { Change, Data, Item, Options } from "./model.js";
 export type { ClientOptions } from "./transport.js";
 export * as txn from "./txn.js";
+export type { Watch } from "./watch.js";

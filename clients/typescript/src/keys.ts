@@ -3,12 +3,15 @@
 import { hasCode } from "./errors.js";
 import {
   type Change,
+  DEADLINE,
   type Data,
   Item,
+  type Lifetime,
   type Options,
   type Wire,
   base64,
   duration,
+  lifetime,
   parse,
   stringify,
   target,
@@ -18,7 +21,7 @@ import {
 import { type ClientOptions, Transport } from "./transport.js";
 import type { Compare, Op, Result } from "./txn.js";
 import { backoffMs, sleep } from "./waiting.js";
-import { follow } from "./watch.js";
+import { type Watch, openWatch } from "./watch.js";
 
 export interface ReadOptions extends Options {
   revision?: bigint;
@@ -28,10 +31,7 @@ export interface ReadOptions extends Options {
   maxStale?: number;
 }
 
-export interface PutOptions extends Options {
-  /** The seconds after which the key expires. */
-  ttl?: number;
-  lease?: string;
+export interface PutOptions extends Options, Lifetime {
   ifRevision?: bigint;
   ifAbsent?: boolean;
 }
@@ -75,6 +75,7 @@ export class Keys {
         target: target("/kv", { key, ...reading(options) }),
         headers: { Accept: "application/json" },
         signal: options.signal,
+        deadline: options[DEADLINE],
       };
       const { text, response } = await this.transport.send(call);
       const ttl = response.headers.get("x-conure-ttl");
@@ -85,17 +86,17 @@ export class Keys {
     }
   }
 
-  /** Stores a value, and returns the revision. Without `ttl` or `lease` the key becomes permanent. */
+  /** Stores a value, and returns the revision. Without `ttl`, `lease` or `keepTtl` the key becomes permanent. */
   async put(key: Data, value: Data, options: PutOptions = {}): Promise<bigint> {
-    const { ttl, lease, signal } = options;
     // The copy keeps a retry identical if the caller reuses its buffer.
     const body = typeof value === "string" ? value : toBytes(value).slice();
     const { response } = await this.transport.write({
       method: "PUT",
-      target: target("/kv", { key, ttl: duration(ttl), lease }),
+      target: target("/kv", { key, ...lifetime(options) }),
       body,
       headers: condition(options),
-      signal,
+      signal: options.signal,
+      deadline: options[DEADLINE],
     });
     return BigInt(response.headers.get("x-conure-revision") ?? 0);
   }
@@ -122,23 +123,29 @@ export class Keys {
     ).deleted;
   }
 
-  /** Replaces a value with `change(old)` atomically, keeping its lease or TTL. A conflict calls `change` again. */
+  /** Replaces a value with `change(old)` atomically, keeping its expiry. A conflict calls `change` again. */
   async update<T extends Data>(
     key: Data,
     change: (old: Item | null) => T | Promise<T>,
     { signal }: Options = {},
   ): Promise<T> {
+    let { deadline } = this.transport;
     for (let conflicts = 0; ; conflicts++) {
-      const old = await this.get(key, { signal });
+      const started = performance.now();
+      const old = await this.get(key, { signal, [DEADLINE]: deadline });
+      const readAt = performance.now();
       const value = await change(old);
-      const ttl = old?.ttl === undefined || old.lease ? undefined : Math.max(old.ttl, 0.001);
+      const [changeMs, pauseMs] = [performance.now() - readAt, backoffMs(conflicts, 5)];
+      deadline += changeMs;
       try {
-        await this.put(key, value, { ifRevision: old?.revision, ifAbsent: !old, lease: old?.lease, ttl, signal });
+        await this.#replace(key, value, old, readAt, { signal, [DEADLINE]: deadline });
         return value;
       } catch (error) {
         if (!hasCode(error, "condition_failed", "lease_not_found") || error.applied !== "no") throw error;
+        // A round that the deadline cuts off would have an unknown outcome.
+        if (performance.now() + pauseMs + 2 * (performance.now() - started - changeMs) >= deadline) throw error;
       }
-      await sleep(backoffMs(conflicts, 5), signal);
+      await sleep(pauseMs, [signal, this.transport.closed]);
     }
   }
 
@@ -162,17 +169,17 @@ export class Keys {
   }
 
   /** Returns the revision of the store. `prefix` is any that the user may read. */
-  async revision(prefix: Data = "", { signal }: Options = {}): Promise<bigint> {
-    return BigInt((await this.#page({ prefix, keys_only: true, limit: 1 }, signal)).revision);
+  async revision(prefix: Data = "", options: Options = {}): Promise<bigint> {
+    return BigInt((await this.#page({ prefix, keys_only: true, limit: 1 }, options)).revision);
   }
 
   /** Yields keys in order, all as of one revision. */
   async *scan(options: ScanOptions = {}): AsyncGenerator<Item, void> {
     if (typeof options !== "object" || ArrayBuffer.isView(options))
       throw new TypeError('scan takes options, such as { prefix: "app/" }');
-    const { prefix = "", start, end, reverse, keysOnly, pageSize = 1000, signal } = options;
+    const { prefix = "", start, end, reverse, keysOnly, pageSize = 1000 } = options;
     for (let query: object = { prefix, start, end, reverse, keys_only: keysOnly }; ;) {
-      const { items, next } = await this.#page({ ...reading(options), ...query, limit: pageSize }, signal);
+      const { items, next } = await this.#page({ ...reading(options), ...query, limit: pageSize }, options);
       for (const item of items) yield new Item(item);
       if (!next) return;
       query = { cursor: next, revision: undefined };
@@ -182,19 +189,45 @@ export class Keys {
   /** Yields the retained versions of a key, newest first. */
   async *history(key: Data, { signal }: Options = {}): AsyncGenerator<Change, void> {
     for (let revision: string | null | undefined; revision !== null;) {
-      const page = await this.#page({ key, history: true, revision }, signal);
+      const page = await this.#page({ key, history: true, revision }, { signal });
       for (const item of page.items) yield toChange({ ...item, key_base64: base64(key) });
       revision = page.next;
     }
   }
 
-  /** Yields each change of a key or prefix once, from `fromRevision` or from the start of the iteration. */
-  watch({ key, prefix, fromRevision, signal }: WatchOptions): AsyncGenerator<Change, void> {
-    return follow(this.transport, target("/watch", { key, prefix, from_revision: fromRevision }), signal);
+  /**
+   * Yields each change of a key or prefix once, from `fromRevision` or from the time at which it opens. This client's
+   * writes wait for that, and so does `ready`.
+   */
+  watch({ key, prefix, fromRevision, signal }: WatchOptions): Watch {
+    const cursor = { target: target("/watch", { key, prefix, from_revision: fromRevision }), position: fromRevision };
+    return openWatch(this.transport, cursor, signal);
   }
 
-  async #page(query: Parameters<typeof target>[1], signal?: AbortSignal): Promise<Page> {
-    return parse((await this.transport.send({ target: target("/kv", query), signal })).text);
+  /** Ends all calls and watches with the error `closed`. Leases that were not released expire. */
+  close(): void {
+    this.transport.close();
+  }
+
+  async #replace(key: Data, value: Data, old: Item | null, readAt: number, options: Options): Promise<bigint> {
+    const put = (kept: Lifetime) =>
+      this.put(key, value, { ...options, ...kept, ifRevision: old?.revision, ifAbsent: !old });
+    if (!old || (old.ttl === undefined && !old.lease)) return put({});
+    try {
+      return await put({ keepTtl: true });
+    } catch (error) {
+      // These two codes mean that a member is older than release 0.5.
+      if (!hasCode(error, "bad_parameter", "refused") || error.applied !== "no") throw error;
+    }
+    return put(
+      old.ttl === undefined
+        ? { lease: old.lease }
+        : { ttl: Math.max(old.ttl - (performance.now() - readAt) / 1000, 0.001) },
+    );
+  }
+
+  async #page(query: Parameters<typeof target>[1], { signal, [DEADLINE]: deadline }: Options): Promise<Page> {
+    return parse((await this.transport.send({ target: target("/kv", query), signal, deadline })).text);
   }
 }
 

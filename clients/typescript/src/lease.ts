@@ -1,13 +1,16 @@
 // Leases that renew themselves, and the queue of locks and elections (docs/RECIPES.md).
 
-import { HistoryTrimmed, LeaseLost, hasCode } from "./errors.js";
+import { ConureError, HistoryTrimmed, LeaseLost, aborted, hasCode } from "./errors.js";
 import type { Keys, WatchOptions } from "./keys.js";
-import { type Data, type Item, type Options, concat, duration, target } from "./model.js";
+import { DEADLINE, type Data, type Item, type Options, concat, duration, target } from "./model.js";
 import { type Compare, createRevision, put } from "./txn.js";
 import { MAX_TIMER_MS, backoffMs, onAbort, sleep } from "./waiting.js";
 
 /** The holder gives up early, to allow for clock drift and for the time that it needs to stop. */
 const TRUSTED_SHARE = 0.9;
+
+/** The time for which a caller that gives up waits for its release, which then continues in the background. */
+const LEAVE_TIMEOUT_MS = 500;
 
 /** A lease that is renewed in the background until it is released or lost. Until then, Node.js does not exit. */
 export class Lease {
@@ -20,7 +23,13 @@ export class Lease {
   readonly #ttlMs: number;
   /** When the last successful renewal was sent. The server starts counting later. */
   #renewed = performance.now();
-  #isReleased = false;
+  /** Whether the lease was held until its first release. */
+  #wasHeld?: boolean;
+  #mayBeRevoked = false;
+  /** Unset again if it fails, so that it can be repeated. */
+  #revocation?: Promise<void>;
+  /** Deleting the key of a lock also passes the lock on. @internal */
+  protected lockKey?: Uint8Array;
 
   /** @internal */
   constructor(keys: Keys, ttl: number) {
@@ -30,31 +39,35 @@ export class Lease {
 
   /** Whether the lease is certainly alive, unless someone has revoked it since its last renewal. */
   get held(): boolean {
-    if (this.#leftMs <= 0) this.end();
+    if (this.#leftMs <= 0 || this.keys.transport.closed.aborted) this.end();
     return !this.signal.aborted;
   }
 
-  /** Revokes the lease, which deletes its keys. Throws `LeaseLost` if it may have ended earlier. */
+  /**
+   * Revokes the lease, which deletes its keys. Throws `LeaseLost` if it may have ended earlier; after any other error, the
+   * call can be repeated. `signal` ends only the wait, and is ignored if it is already aborted.
+   */
   async release({ signal }: Options = {}): Promise<void> {
-    if (this.#isReleased) return;
-    this.#isReleased = true;
-    const [wasHeld, lost] = [this.held, this.end()];
-    await this.keys.transport.write({ method: "DELETE", target: `/leases/${this.id}`, signal }).catch((error) => {
-      if (wasHeld) throw error;
-    });
-    if (!wasHeld) throw lost;
+    this.#wasHeld ??= this.held;
+    const lost = this.end();
+    const [revocation, cancel] = [(this.#revocation ??= this.#revoke()), signal?.aborted ? undefined : signal];
+    await sleep(this.#wasHeld ? Infinity : LEAVE_TIMEOUT_MS, [cancel], revocation);
+    if (!this.#wasHeld) throw lost;
+    if (cancel?.aborted) throw Object.assign(aborted(cancel), { applied: "unknown" });
+    return revocation;
   }
 
   /** @internal */
-  async start(ttl: number, signal?: AbortSignal): Promise<this> {
+  async start(ttl: number, { signal, [DEADLINE]: deadline = this.keys.transport.deadline }: Options): Promise<this> {
     const { text } = await this.keys.transport.write({
       method: "POST",
       target: target("/leases", { ttl: duration(ttl) }),
       signal,
+      deadline,
     });
     this.id = JSON.parse(text).id;
-    // A failover may have used up the time.
-    if (performance.now() - this.#renewed > this.#ttlMs / 3) await this.#renew(signal);
+    // A failover or the wait for a connection may have used up the time.
+    if (performance.now() - this.#renewed > this.#ttlMs / 3) await this.#renew(signal, deadline);
     void this.#keepAlive();
     void this.#expire();
     return this;
@@ -66,34 +79,45 @@ export class Lease {
     return this.signal.reason;
   }
 
-  /** @internal */
-  protected async verify(): Promise<void> {}
+  async #revoke(): Promise<void> {
+    try {
+      const { text } = await this.keys.transport.write({
+        method: "DELETE",
+        target: `/leases/${this.id}`,
+        lane: "release",
+      });
+      if (this.lockKey && !JSON.parse(text).deleted) this.#wasHeld = false;
+    } catch (error) {
+      if (hasCode(error, "lease_not_found")) this.#wasHeld &&= this.#mayBeRevoked;
+      else {
+        this.#mayBeRevoked ||= error instanceof ConureError && error.applied !== "no";
+        this.#revocation = undefined;
+        throw error;
+      }
+    }
+  }
 
   get #leftMs(): number {
     return this.#renewed + TRUSTED_SHARE * this.#ttlMs - performance.now();
   }
 
-  async #renew(signal?: AbortSignal): Promise<void> {
-    const sent = performance.now();
-    await this.keys.transport.send({
-      method: "POST",
-      target: `/leases/${this.id}/keepalive`,
-      attemptMs: this.#ttlMs / 4,
-      signal,
-    });
-    await this.verify();
+  async #renew(signal?: AbortSignal, deadline?: number): Promise<void> {
+    const [sent, { transport }] = [performance.now(), this.keys];
+    const call = { lane: "keepalive", attemptMs: this.#ttlMs / 4, signal, deadline } as const;
+    await transport.send({ ...call, method: "POST", target: `/leases/${this.id}/keepalive` });
+    if (this.lockKey) await transport.send({ ...call, target: target("/kv", { key: this.lockKey }) });
     this.#renewed = sent;
   }
 
   async #keepAlive(): Promise<void> {
     while (this.held) {
-      await sleep(Math.max(this.#renewed + this.#ttlMs / 3 - performance.now(), backoffMs(1)), this.signal);
-      await this.#renew(this.signal).catch((error) => hasCode(error, "lease_not_found") && this.end());
+      await sleep(Math.max(this.#renewed + this.#ttlMs / 3 - performance.now(), backoffMs(1)), [this.signal]);
+      await this.#renew(this.signal).catch((error) => hasCode(error, "lease_not_found", "key_not_found") && this.end());
     }
   }
 
   async #expire(): Promise<void> {
-    while (this.held) await sleep(this.#leftMs, this.signal);
+    while (this.held) await sleep(this.#leftMs, [this.signal, this.keys.transport.closed]);
   }
 }
 
@@ -114,48 +138,48 @@ export class Lock extends Lease {
     if (!succeeded) throw this.end();
   }
 
-  /** @internal */
-  async acquire(prefix: Uint8Array, value: Data, cancel?: AbortSignal): Promise<this> {
+  /** Joins the queue, and returns whether it has reached the head. Leaves the queue otherwise. @internal */
+  async acquire(
+    prefix: Uint8Array,
+    value: Data,
+    waits: boolean,
+    { signal: cancel, [DEADLINE]: deadline }: Options,
+  ): Promise<boolean> {
     const controller = new AbortController();
-    const subscriptions = [cancel, this.signal].map((it) => onAbort(it, () => controller.abort(it?.reason)));
-    const { signal } = controller;
+    const unsubscribe = onAbort([cancel, this.signal], () => controller.abort(cancel?.reason));
+    const options = { signal: controller.signal, [DEADLINE]: deadline };
+    let isHead = false;
     try {
       this.key = concat(prefix, this.id);
-      this.fencingToken = await this.keys.put(this.key, value, { lease: this.id, ifAbsent: true, signal });
+      this.fencingToken = await this.keys.put(this.key, value, { lease: this.id, ifAbsent: true, ...options });
+      this.lockKey = this.key;
       for (;;) {
-        const { queue, fromRevision } = await readQueue(this.keys, prefix, signal);
+        const { queue, fromRevision } = await readQueue(this.keys, prefix, options);
         const place = queue.findIndex((it) => it.createRevision === this.fencingToken);
         if (place < 0 || !this.held) throw this.end();
-        if (place === 0) return this;
-        await nextChange(this.keys, { key: queue[place - 1].key, fromRevision, signal });
+        isHead = place === 0;
+        if (isHead || !waits) return isHead;
+        await nextChange(this.keys, { key: queue[place - 1].key, fromRevision, ...options });
       }
     } catch (error) {
-      const cause = this.held ? error : this.end();
-      await this.release({ signal: AbortSignal.timeout(LEAVE_TIMEOUT_MS) }).catch(() => {});
-      throw cause;
+      throw this.held || hasCode(error, "closed") ? error : this.end();
     } finally {
-      for (const unsubscribe of subscriptions) unsubscribe();
+      unsubscribe();
+      if (!isHead) await sleep(LEAVE_TIMEOUT_MS, [], this.release());
     }
-  }
-
-  /** Deleting the key also passes the lock on. @internal */
-  protected override async verify(): Promise<void> {
-    if (this.fencingToken && !(await this.keys.get(this.key, { signal: this.signal }))) this.end();
   }
 }
 
-/** After this, the key of a waiter that gave up is left to expire. */
-const LEAVE_TIMEOUT_MS = 2000;
-
-/** Returns the holder and the waiters in order, and a revision from which a watch misses no change of them. */
+/** Returns the holder and the waiters in order, and a revision from which a watch misses no change of them. @internal */
 export async function readQueue(
   keys: Keys,
   prefix: Uint8Array,
-  signal?: AbortSignal,
+  { signal, [DEADLINE]: deadline = keys.transport.deadline }: Options,
 ): Promise<{ queue: Item[]; fromRevision: bigint }> {
-  const fromRevision = (await keys.revision(prefix, { signal })) + 1n;
+  const options = { signal, [DEADLINE]: deadline };
+  const fromRevision = (await keys.revision(prefix, options)) + 1n;
   const queue = [];
-  for await (const item of keys.scan({ prefix, signal })) {
+  for await (const item of keys.scan({ prefix, ...options })) {
     if (/^-?[\da-f]{1,16}$/i.test(String.fromCharCode(...item.key.subarray(prefix.length)))) queue.push(item);
   }
   return { queue: queue.sort((a, b) => Number(a.createRevision - b.createRevision)), fromRevision };

@@ -3,8 +3,13 @@
 /** Bytes, or text that is encoded as UTF-8. */
 export type Data = Uint8Array | string;
 
+/** @internal */
+export const DEADLINE = Symbol("deadline");
+
 export interface Options {
   signal?: AbortSignal;
+  /** The end of an operation that consists of several calls, as `performance.now()`. @internal */
+  [DEADLINE]?: number;
 }
 
 export type Wire = Partial<
@@ -74,6 +79,21 @@ export const stringify = (document: object): string =>
 
 export const duration = (seconds?: number): string | undefined =>
   seconds === undefined ? undefined : `${Math.ceil(seconds * 1000)}ms`;
+
+/** Without any of these, a put makes its key permanent. */
+export interface Lifetime {
+  /** The seconds after which the key expires. */
+  ttl?: number;
+  lease?: string;
+  /** Keeps the key's expiry time or lease. */
+  keepTtl?: boolean;
+}
+
+export function lifetime({ ttl, lease, keepTtl }: Lifetime): { ttl?: string; lease?: string } {
+  if (keepTtl && ttl !== undefined) throw new TypeError("ttl and keepTtl are mutually exclusive");
+  // Without a type checker, `ttl` may be written as in the HTTP API.
+  return { ttl: keepTtl || `${ttl}` === "keep" ? "keep" : duration(ttl), lease };
+}
 
 export function toBytes(data: Data): Uint8Array {
   if (typeof data === "string") return encoder.encode(data);

@@ -1,5 +1,6 @@
 // Failover, exactly-once retries and login.
 
+import { BROWSER_LIMIT, IS_BROWSER, type Lanes, countStream, createLanes, hasRoomForStream } from "./connections.js";
 import {
   type Applied,
   ConditionFailed,
@@ -10,21 +11,24 @@ import {
   fromResponse,
   hasCode,
 } from "./errors.js";
-import { type Data, type Options, base64 } from "./model.js";
-import { backoffMs, onAbort, sleep } from "./waiting.js";
+import { type Data, base64 } from "./model.js";
+import { type Signals, backoffMs, onAbort, sleep } from "./waiting.js";
 
 export interface ClientOptions {
   /** With a password, the client logs in, and again when its token expires. */
   user?: string;
   password?: string;
   token?: string;
-  /** The seconds for which a call is retried. Default: 15. */
+  /** The seconds after which a call fails, including all waits and retries. Default: 15. */
   timeout?: number;
   /** Replaces the global `fetch`, for example to present a client certificate. */
   fetch?: (url: string, init: RequestInit) => Promise<Response>;
 }
 
-export interface Call extends Options {
+export interface Call {
+  signal?: AbortSignal;
+  deadline?: number;
+  lane?: keyof Lanes;
   method?: string;
   target: string;
   body?: Data;
@@ -39,6 +43,8 @@ export interface Reply {
   server: string;
   response: Response;
   text: string;
+  /** Ends a stream. */
+  close: () => void;
 }
 
 /** Longer than a node takes to refuse a write for lack of a quorum. */
@@ -46,6 +52,8 @@ const ATTEMPT_MS = 7000;
 const PROBE_INTERVAL_MS = 1000;
 const STREAM_PROBE_INTERVAL_MS = 3000;
 const PROBE_TIMEOUT_MS = 1500;
+/** The longest time for which a watch delays writes. A server may refuse watches and still accept writes. */
+const MAX_OPENING_WAIT_MS = 5000;
 
 type Health = "ready" | "not ready" | "silent";
 
@@ -55,34 +63,95 @@ export class Transport {
   readonly #fetch: NonNullable<ClientOptions["fetch"]>;
   readonly #sessions: { id: string; sequence: number }[] = [];
   readonly #probes = new Map<string, { at: number; health: Promise<Health> }>();
+  readonly #lanes: Lanes;
+  readonly #openings = new Set<Promise<void>>();
+  readonly #closing = new AbortController();
+  readonly closed: AbortSignal = this.#closing.signal;
   #current: string;
   #token?: string;
   #login?: Promise<void>;
 
   constructor(servers: string | readonly string[], options: ClientOptions) {
-    this.#servers = [...new Set((typeof servers === "string" ? servers.split(",") : servers).map(baseUrl))];
+    this.#servers = [
+      ...new Set((typeof servers === "string" ? servers.split(",") : servers).map((it) => baseUrl(it, options))),
+    ];
     if (!this.#servers.length) throw new TypeError("no servers; give at least one URL, such as http://127.0.0.1:8081");
     this.#current = this.#servers[0];
     this.#options = options;
+    this.#lanes = createLanes(this.#servers);
     this.#token = options.token?.trim();
     if (/[^ -~]/.test(this.#token ?? ""))
       throw new TypeError("the token has characters other than printable ASCII; copy it again");
     this.#fetch = (url, init) => (options.fetch ?? fetch)(url, init);
   }
 
+  get timeoutMs(): number {
+    return 1000 * (this.#options.timeout ?? 15);
+  }
+
+  /** The deadline of an operation that starts now. */
+  get deadline(): number {
+    return performance.now() + this.timeoutMs;
+  }
+
   /** Sends a write under an idempotency key. A session has one write in flight, so each write borrows one. */
   async write(call: Call): Promise<Reply> {
-    const session = this.#sessions.pop() ?? { id: crypto.getRandomValues(new Uint32Array(4)).join("-"), sequence: 0 };
-    (call.headers ??= {})["Idempotency-Key"] = `${session.id}:${++session.sequence}`;
+    const deadline = call.deadline ?? this.deadline;
+    if (this.#openings.size)
+      await sleep(deadline - performance.now(), this.#signals(call), Promise.all(this.#openings));
+    return this.#inLane(call, deadline, async () => {
+      const session = this.#sessions.pop() ?? { id: crypto.getRandomValues(new Uint32Array(4)).join("-"), sequence: 0 };
+      (call.headers ??= {})["Idempotency-Key"] = `${session.id}:${++session.sequence}`;
+      try {
+        return await this.#authenticated(call, deadline);
+      } finally {
+        this.#sessions.push(session);
+      }
+    });
+  }
+
+  send(call: Call): Promise<Reply> {
+    const deadline = call.deadline ?? this.deadline;
+    const send = () => this.#authenticated(call, deadline);
+    return call.isStream ? send() : this.#inLane(call, deadline, send);
+  }
+
+  /** Delays the writes that start from now on until a watch has its start position. */
+  delayWrites(opening: Promise<unknown>): void {
+    const wait = sleep(Math.min(MAX_OPENING_WAIT_MS, this.timeoutMs / 2), [], opening);
+    this.#openings.add(wait);
+    void wait.then(() => this.#openings.delete(wait));
+  }
+
+  close(): void {
+    this.#closing.abort();
+  }
+
+  throwIfEnded(signal?: AbortSignal): void {
+    if (this.closed.aborted) throw new ConureError("the client is closed", "closed");
+    if (signal?.aborted) throw aborted(signal);
+  }
+
+  #signals({ signal }: Call): Signals {
+    return [signal, this.closed];
+  }
+
+  async #inLane(call: Call, deadline: number, send: () => Promise<Reply>): Promise<Reply> {
+    const lane = this.#lanes[call.lane ?? "ordinary"];
+    const isAdmitted = await lane.enter(deadline, this.#signals(call));
     try {
-      return await this.send(call);
+      this.throwIfEnded(call.signal);
+      if (isAdmitted && performance.now() < deadline) return await send();
+      throw new Unavailable(
+        "timed out before a connection was free; make fewer calls at once, or raise the timeout",
+        "unreachable",
+      );
     } finally {
-      this.#sessions.push(session);
+      if (isAdmitted) lane.leave();
     }
   }
 
-  async send(call: Call): Promise<Reply> {
-    const deadline = performance.now() + 1000 * (this.#options.timeout ?? 15);
+  async #authenticated(call: Call, deadline: number): Promise<Reply> {
     const headers = (call.headers ??= {});
     let token = this.#token;
     for (let logsIn = Boolean(this.#options.user) && token === undefined; ; logsIn = true) {
@@ -112,7 +181,7 @@ export class Transport {
   /**
    * Calls `giveUp` after `timeoutMs`, or earlier if the server is silent, until the returned function is called. A timeout
    * alone cannot tell a hung server from one that waits for an election or has no events, so `/readyz` is probed. A
-   * stream also leaves a server that is not ready: cut off from its leader, it would never send another event.
+   * stream also leaves a server that is not ready: before release 0.5, it would not end the stream.
    */
   supervise(server: string, wait: "request" | "stream", timeoutMs: number, giveUp: () => void): () => void {
     const probeIntervalMs = wait === "stream" ? STREAM_PROBE_INTERVAL_MS : PROBE_INTERVAL_MS;
@@ -147,13 +216,19 @@ export class Transport {
   }
 
   /** Waits for the login that all calls share. Each gets its own error, because `applied` differs between them. */
-  #awaitLogin(deadline: number, signal?: AbortSignal): Promise<void> {
-    const login = (this.#login ??= this.#logIn(deadline).finally(() => (this.#login = undefined)));
-    return new Promise((resolve, reject) => {
-      const copy = (error: ConureError) =>
-        reject(new (error.constructor as typeof ConureError)(error.message, error.code));
-      void login.then(resolve, copy).finally(onAbort(signal, resolve));
-    });
+  async #awaitLogin(deadline: number, signal?: AbortSignal): Promise<void> {
+    const login = (this.#login ??= this.#logIn(this.deadline).finally(() => (this.#login = undefined)));
+    let failure: ConureError | undefined = new Unavailable("timed out waiting for the login", "unreachable");
+    await sleep(
+      deadline - performance.now(),
+      [signal],
+      login.then(
+        () => (failure = undefined),
+        (error) => (failure = error),
+      ),
+    );
+    this.throwIfEnded(signal);
+    if (failure) throw new (failure.constructor as typeof ConureError)(failure.message, failure.code);
   }
 
   async #logIn(deadline: number): Promise<void> {
@@ -169,7 +244,8 @@ export class Transport {
   async #retry(call: Call, deadline: number): Promise<Reply> {
     let [server, slowestRefusalMs] = [this.#current, 0];
     let refusal: ConureError | undefined;
-    for (let failures = 1; !call.signal?.aborted; failures++) {
+    for (let failures = 1; ; failures++) {
+      this.throwIfEnded(call.signal);
       const sent = performance.now();
       const result = await this.#attempt(server, call, Math.max(1, deadline - sent));
       if (!(result instanceof ConureError)) return result;
@@ -177,26 +253,32 @@ export class Transport {
       if (!(result instanceof Unavailable)) throw result;
       // Otherwise, calls with a short timeout would never get past a server that hangs.
       if (call.signal?.reason?.name === "TimeoutError") this.leave(server);
-      if (call.signal?.aborted) break;
+      this.throwIfEnded(call.signal);
       if (result.code !== "unreachable")
         [refusal, slowestRefusalMs] = [result, Math.max(slowestRefusalMs, performance.now() - sent)];
       server = this.leave(server);
       const pauseMs = failures % this.#servers.length ? 0 : backoffMs(failures / this.#servers.length - 1);
       // An attempt that the deadline cuts off would turn "not applied" into "unknown".
       if (performance.now() + pauseMs + 1.25 * slowestRefusalMs + 50 >= deadline) throw refusal ?? result;
-      await sleep(pauseMs, call.signal);
+      await sleep(pauseMs, this.#signals(call));
     }
-    throw aborted(call.signal);
   }
 
   async #attempt(server: string, call: Call, leftMs: number): Promise<Reply | ConureError> {
+    if (call.isStream && !hasRoomForStream(server))
+      return new (this.#servers.some(hasRoomForStream) ? Unavailable : ConureError)(
+        `${server}: ${BROWSER_LIMIT}`,
+        "too_many_connections",
+      );
     const controller = new AbortController();
-    const giveUp = () => controller.abort(new Error("no response"));
+    if (call.isStream) countStream(server, controller.signal);
+    const giveUp = () =>
+      controller.abort(new Error(IS_BROWSER ? `no response; note that ${BROWSER_LIMIT}` : "no response"));
     // Only a write needs a limit of its own, to try a second server in time. A large body on a slow link gets 100 kB/s.
     const attemptMs = call.attemptMs ?? (call.method ? ATTEMPT_MS + (call.body?.length ?? 0) / 100 : leftMs);
     const [stop, unsubscribe] = [
       this.supervise(server, "request", Math.min(leftMs, attemptMs), giveUp),
-      onAbort(call.signal, giveUp),
+      onAbort(this.#signals(call), giveUp),
     ];
     // The store below /eventual has the users of its cluster.
     const base = call.target === "/login" ? server.replace(/\/eventual$/, "") : server;
@@ -209,20 +291,32 @@ export class Transport {
         redirect: "manual",
         cache: call.method ? undefined : "no-store",
         signal: controller.signal,
+        ...(IS_BROWSER && { priority: call.lane ? "high" : "low" }),
       });
       isSuccess = response.ok && response.headers.has("x-conure-served-by");
       const text = isSuccess && call.isStream ? "" : await response.text();
-      return isSuccess ? { server, response, text } : fromResponse(server, response.status, text);
+      return isSuccess ? { server, response, text, close: giveUp } : fromResponse(server, response.status, text);
     } catch (error) {
       return Object.assign(fromNetwork(server, error), isSuccess && { applied: "yes" });
     } finally {
       stop();
       unsubscribe();
+      if (call.isStream && !isSuccess) giveUp();
     }
   }
 }
 
-function baseUrl(address: string): string {
+function baseUrl(address: string, options: ClientOptions): string {
+  // These settings configure TLS, but have other uses too, so they cannot choose the scheme.
+  const { process } = globalThis as { process?: { env?: Record<string, string> } };
+  if (
+    !address.includes("://") &&
+    (options.user || options.token) &&
+    (options.fetch || process?.env?.NODE_EXTRA_CA_CERTS)
+  )
+    throw new TypeError(
+      "a server address has no scheme, so credentials might be sent in clear; write https:// or http://",
+    );
   const url = (address.includes("://") ? "" : "http://") + address.trim();
   if (/^https?:\/\/[^@?#]+$/i.test(url) && URL.canParse(url)) return url.replace(/\/+$/, "");
   throw new TypeError("invalid server address; give a URL such as http://node1:8081");

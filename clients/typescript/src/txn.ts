@@ -1,6 +1,6 @@
 // The comparisons, operations and results of `Client.txn`.
 
-import { type Data, type Item, base64, duration } from "./model.js";
+import { type Data, type Item, type Lifetime, base64, lifetime } from "./model.js";
 
 export type Relation = "=" | "!=" | "<" | "<=" | ">" | ">=";
 export type Compare = Readonly<{ is: Relation; [field: string]: unknown }>;
@@ -25,8 +25,8 @@ export const createRevision = (key: Data, is: Relation, operand: bigint): Compar
   compare(key, is, { create_revision: `${operand}` });
 export const version = (key: Data, is: Relation, operand: number): Compare => compare(key, is, { version: operand });
 
-export function put(key: Data, data: Data, { ttl, lease }: { ttl?: number; lease?: string } = {}): Op {
-  return { op: "put", key_base64: base64(key), value_base64: base64(data), ttl: duration(ttl), lease };
+export function put(key: Data, data: Data, options: Lifetime = {}): Op {
+  return { op: "put", key_base64: base64(key), value_base64: base64(data), ...lifetime(options) };
 }
 
 export const get = (key: Data): Op => ({ op: "get", key_base64: base64(key) });
