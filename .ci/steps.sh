@@ -282,7 +282,10 @@ test_clients() {
 
 step_short_clients() { test_clients -m 'not long'; }
 
-step_clients() { test_clients; }
+step_clients() {
+    needs nginx
+    test_clients
+}
 
 step_containers() {
     [[ $(id -u) == 0 ]] || skip 'building the base image needs root'

@@ -5,7 +5,7 @@
 #   tests/clients.sh DIR speed           each library against its bare HTTP library
 #
 # DIR contains conure-db, conuresh and, for the suite, examples/client_driver; `cargo test --workspace --no-run` builds them in
-# target/debug. Needs Python, Node.js, Go, etcdctl and Chromium.
+# target/debug. Needs Python, Node.js, Go, etcdctl, nginx and Chromium.
 set -euo pipefail
 
 CONURE_BIN=$(realpath "${1:?pass the directory of the binaries}")
@@ -30,12 +30,14 @@ mypy --strict --no-error-summary "$CLIENTS/python/src"
 
 (cd "$CLIENTS/typescript" && npm ci --ignore-scripts && npm run --silent lint)
 echo '{}' >package.json
-npm install "./$(npm pack --silent "$CLIENTS/typescript")"
+npm install "./$(npm pack --silent "$CLIENTS/typescript")" undici@6.21.3
 cp "$CLIENTS/conformance/drivers/typescript.mjs" .
 
 diff /dev/null <(gofmt -l "$CLIENTS"/{go,conformance})
 go vet -C "$CLIENTS/conformance/drivers/go" . conuredb
-go build -C "$CLIENTS/conformance/drivers/go" -o "$PWD/go-driver"
+race=true
+[[ ${1:-} != speed ]] || race=false
+CGO_ENABLED=1 go build -C "$CLIENTS/conformance/drivers/go" -race="$race" -o "$PWD/go-driver"
 go mod init example 2>/dev/null
 go mod edit -require conuredb@v0.5.0 -replace conuredb="$CLIENTS/go"
 

@@ -4,7 +4,7 @@ import itertools
 import pytest
 
 from driver import COMMANDS, Driver, Failure
-from nodes import running
+from nodes import nginx, running
 
 names = itertools.count()
 
@@ -15,13 +15,27 @@ def fails(code=None, kind=None, applied="no"):
         yield
     error = raised.value.args[0]
     assert code in (None, error["error"]) and error["applied"] == applied, error
-    # The errors of the Rust library have codes instead of types.
-    assert kind in (None, error.get("type", kind)), error
+    assert kind in (None, error["type"]), error
 
 
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory):
-    with running(tmp_path_factory.mktemp("cluster")) as nodes:
+def pytest_collection_modifyitems(items):
+    items[:] = [it for it in items if not it.get_closest_marker("direct") or it.callspec.params["cluster"] == "direct"]
+
+
+ROUTES = ["direct", *(pytest.param(it, marks=pytest.mark.long) for it in ("nginx", "certificates"))]
+
+
+@pytest.fixture(scope="module", params=ROUTES)
+def cluster(request, tmp_path_factory):
+    with (
+        running(tmp_path_factory.mktemp("cluster"), secure=request.param == "certificates") as nodes,
+        contextlib.ExitStack() as stack,
+    ):
+        if request.param == "nginx":
+            nodes.entrances = [stack.enter_context(nginx(nodes))]
+        if request.param == "certificates":
+            nodes.change_access(set_user={"name": "ada", "roles": ["admin"]})
+            nodes.entrances = [f"https://{node.https}" for node in nodes]
         yield nodes
 
 
@@ -31,9 +45,12 @@ def library(request):
 
 
 @pytest.fixture
-def connect():
+def connect(request):
+    tls = {}
+    if "cluster" in request.fixturenames and (nodes := request.getfixturevalue("cluster")).urls[0].startswith("https"):
+        tls = nodes.identity("ada")
     with contextlib.ExitStack() as stack:
-        yield lambda *args, **config: stack.enter_context(contextlib.closing(Driver(*args, **config)))
+        yield lambda *args, **config: stack.enter_context(contextlib.closing(Driver(*args, **tls, **config)))
 
 
 @pytest.fixture

@@ -5,10 +5,14 @@ answers each request with `result`, or with `error`, `applied` and `type`. Keys 
 are decimal strings. Most operations are those of the library. The others are:
 
 * `scan` (in pages of three), `watch`, `history` and `observe` open an iterator, and `take` reads `count` items of it.
-* `increment` runs `count` updates of a counter concurrently.
+* `increment` runs `count` updates of a counter concurrently, and `burst` as many puts. It returns how many failed.
+* `contend` makes `count` threads or tasks take one lock, and returns how many held it at once.
+* `outlast` holds a scoped lock until it is lost.
+* `position` and `close_watch` apply to the last watch opened with `handle`. The latter closes it during a wait.
 * `txn` compares the key's `revision`, or else the guard of the lock. It then puts the key, deletes those below it and
   scans it as a prefix; otherwise it gets the key.
-* `proclaim`, `wait_lost` and `release` apply to the last lease, lock or campaign.
+* `proclaim`, `wait_lost` and `release` apply to the last lease, lock or campaign. With `canceled`, the caller of
+  `release` has been canceled.
 """
 
 import json
@@ -46,11 +50,11 @@ def decode(it):
 
 
 class Driver:
-    def __init__(self, library, servers, timeout=60, **config):
+    def __init__(self, library, servers, timeout=60, command=None, **config):
         self.library = library
-        env = {"PATH": os.environ["PATH"], "NODE_EXTRA_CA_CERTS": config.get("ca", "")}
+        env = {"GORACE": "halt_on_error=1", "PATH": os.environ["PATH"], "NODE_EXTRA_CA_CERTS": config.get("ca", "")}
         self.process = subprocess.Popen(
-            COMMANDS[library], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, env=env
+            command or COMMANDS[library], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, env=env
         )
         print(json.dumps({"servers": servers, "timeout": timeout, **config}), file=self.process.stdin)
 
@@ -79,3 +83,4 @@ class Driver:
     def close(self):
         self.process.kill()
         self.process.communicate()
+        assert self.process.returncode != 66, "Go's race detector has found a data race"

@@ -1,7 +1,8 @@
-"""Real nodes, and a proxy that breaks connections."""
+"""Real nodes, nginx, and a proxy that breaks connections."""
 
 import contextlib
 import os
+import signal
 import socket
 import subprocess
 import threading
@@ -57,6 +58,14 @@ class Node:
         self.process.kill()
         self.process.wait()
 
+    @contextlib.contextmanager
+    def paused(self):
+        self.process.send_signal(signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            self.process.send_signal(signal.SIGCONT)
+
     def call(self, method, target, **options):
         return HTTP.request(method, self.url + target, **options).raise_for_status()
 
@@ -65,9 +74,21 @@ class Node:
 
 
 class Cluster(list):
+    entrances = None
+
     @property
     def urls(self):
-        return [node.url for node in self]
+        return self.entrances or [node.url for node in self]
+
+    def change_access(self, **change):
+        until(lambda: self[0].call("POST", "/access", json=change))
+
+    def identity(self, user):
+        """Returns the TLS settings of a driver that presents a certificate."""
+        certs = self[0].directory / "certs"
+        if not (certs / user).exists():
+            subprocess.run([BIN / "conure-db", "cert", "user", user], cwd=certs.parent, check=True, capture_output=True)
+        return {"ca": f"{certs}/ca.crt", "cert": f"{certs}/{user}/tls.crt", "cert_key": f"{certs}/{user}/tls.key"}
 
     def leader(self):
         return until(lambda: next((node for node in self if node.get("/status")["is_leader"]), None))
@@ -111,12 +132,35 @@ def running(directory, size=3, secure=False, kvs=False):
         yield nodes
 
 
-class Proxy:
-    """Forwards to a node, but closes the next `cuts` connections at the point where the node sends `marker`."""
+@contextlib.contextmanager
+def nginx(nodes):
+    """Yields the URL of nginx, which accepts large requests, never shuns a node, and hides the members' addresses."""
+    address, directory = free_address(), nodes[0].directory
+    temp_paths = "".join(f"{it}_temp_path {it};" for it in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
+    (directory / "nginx.conf").write_text(f"""
+        daemon off; master_process off; pid nginx.pid; events {{}}
+        http {{
+            access_log off; client_max_body_size 0; large_client_header_buffers 4 32k; {temp_paths}
+            upstream nodes {{ {"".join(f"server {node.http} max_fails=0;" for node in nodes)} }}
+            server {{ listen {address}; location / {{ proxy_pass http://nodes; }} location /raft/ {{ return 404; }} }}
+        }}""")
+    with subprocess.Popen(["nginx", "-p", directory, "-e", "nginx.log", "-c", "nginx.conf"]) as process:
+        try:
+            until(lambda: HTTP.get(f"http://{address}/readyz").is_success)
+            yield f"http://{address}"
+        finally:
+            process.kill()
 
-    def __init__(self, node, marker, cuts=1):
-        self.node, self.marker, self.cuts = node, marker, cuts
-        self.listener = socket.create_server(("127.0.0.1", 0))
+
+class Proxy:
+    """Forwards to a node, but closes the next `cuts` connections at the point where the node sends `marker`.
+
+    `before` is called with each piece of a request, and may hold it back. The members stay hidden from the client.
+    """
+
+    def __init__(self, node, marker=b"", cuts=1, before=None):
+        self.node, self.marker, self.cuts, self.before, self.connections = node, marker, marker and cuts, before, 0
+        self.listener = socket.create_server(("127.0.0.1", 0), backlog=1024)
         self.url = f"http://127.0.0.1:{self.listener.getsockname()[1]}"
         threading.Thread(target=self.accept, daemon=True).start()
 
@@ -124,12 +168,17 @@ class Proxy:
         with contextlib.suppress(OSError):
             while True:
                 client, server = self.listener.accept()[0], socket.create_connection(self.node.http.split(":"))
+                self.connections += 1
                 for args in (client, server, False), (server, client, True):
                     threading.Thread(target=self.copy, args=args, daemon=True).start()
 
     def copy(self, source, sink, is_response):
         with contextlib.suppress(OSError):
             while data := source.recv(1 << 16):
+                if not is_response:
+                    data = data.replace(b"GET /raft/config", b"GET /hidden")
+                    if self.before:
+                        self.before(data)
                 if is_response and self.cuts and self.marker in data:
                     self.cuts -= 1
                     sink.sendall(data[: data.index(self.marker)])

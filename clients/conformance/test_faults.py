@@ -12,6 +12,7 @@ from driver import COMMANDS
 from nodes import Proxy, free_address, running, until
 
 
+@pytest.mark.direct
 def test_write_whose_response_is_lost_is_applied_once(connect, library, cluster, key):
     proxy = Proxy(cluster[0], b"HTTP/1.1 200")
     db = connect(library, [f"http://{free_address()}", proxy.url, cluster[1].url])
@@ -19,6 +20,7 @@ def test_write_whose_response_is_lost_is_applied_once(connect, library, cluster,
     assert proxy.cuts == 0 and [it.revision for it in db.read("history", key)] == [revision]
 
 
+@pytest.mark.direct
 def test_watch_resumes_in_the_middle_of_a_revision(connect, library, cluster, key):
     puts = [{"op": "put", "key": key.decode() + name, "value": name * 3} for name in "zyxw"]
     revision = cluster[0].call("POST", "/txn", json={"success": puts}).json()["revision"]
@@ -31,14 +33,14 @@ def test_watch_resumes_in_the_middle_of_a_revision(connect, library, cluster, ke
 
 
 @pytest.mark.long
+@pytest.mark.direct
 def test_error_tells_whether_the_write_was_applied(connect, library, cluster, key):
     with fails("unreachable", "Unavailable", "no"):
         connect(library, [f"http://{free_address()}"], timeout=1).put(key)
     with fails("unreachable", "Unavailable", "unknown"):
         connect(library, [Proxy(cluster[0], b"HTTP", 1000).url, f"http://{free_address()}"], timeout=1).put(key)
-    if library != "rust":  # It has no such outcome.
-        with fails("unreachable", "Unavailable", "yes"):
-            connect(library, [Proxy(cluster[0], b'"deleted"', 1000).url], timeout=1).delete_prefix(key)
+    with fails("unreachable", "Unavailable", "yes"):
+        connect(library, [Proxy(cluster[0], b'"deleted"', 1000).url], timeout=1).delete_prefix(key)
 
 
 def under_leader_kills(cluster, drivers, rounds, step):
@@ -90,6 +92,7 @@ def test_languages_never_hold_one_lock_together(connect, cluster, key):
 
 
 @pytest.mark.long
+@pytest.mark.direct
 def test_hung_server_is_left(connect, library, cluster, key):
     writer, watcher, holder = (connect(library, cluster.urls) for _ in range(3))
     watcher.read("watch", key, revision=writer.put(key), count=1)
@@ -127,14 +130,14 @@ def test_lost_quorum(connect, tmp_path):
 
 
 @pytest.mark.long
+@pytest.mark.direct
 def test_watch_leaves_a_node_that_is_cut_off(connect, cluster, key, tmp_path):
     """The survivor of another cluster stands in for that node: it responds, but has no leader and no events."""
     with running(tmp_path, size=2) as (survivor, other):
         other.kill()
         until(lambda: not survivor.get("/status")["leader_id"])
         revision = connect("rust", cluster.urls).put(key)
-        # The Rust library leaves only a node that does not respond.
-        drivers = [connect(library, [survivor.url, *cluster.urls]) for library in COMMANDS if library != "rust"]
+        drivers = [connect(library, [survivor.url, *cluster.urls]) for library in COMMANDS]
         for db in drivers:
             db.watch(key, revision=revision)
             db.send("take", count=1)

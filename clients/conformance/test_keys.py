@@ -9,7 +9,7 @@ import pytest
 
 from conftest import fails
 from driver import Item
-from nodes import ADMIN_TOKEN, HTTP, running, until
+from nodes import HTTP, running, until
 
 ODD = [
     b" a+b%2F&c=d#?;",
@@ -68,16 +68,21 @@ def test_history_and_expiry(db, key):
     assert (expiry.kind, puts) == ("expire", [Item(key, b"", it) for it in reversed(revisions)])
 
 
-def test_update_keeps_the_lifetime(db, key, cluster):
-    if db.library == "rust":
-        pytest.skip("the Rust library has no update")
-    for field, lifetime in ("expires_at_ms", {"ttl": 600}), ("lease", {"lease": db.lease(ttl=600)}):
-        db.put(key, b"1", **lifetime)
-        db.increment(key, count=3)
+def test_update_keeps_the_expiry_exactly(db, key, cluster):
+    def stored():
         [item] = cluster[0].get(f"/kv?prefix={key.decode()}")["items"]
-        assert item["value"] == "4" and field in item
+        return item["value"], item.get("expires_at_ms"), item.get("lease")
+
+    for lifetime in {"keep": True}, {"ttl": 600}, {"lease": db.lease(ttl=600)}:
+        db.put(key, b"0", **lifetime)
+        _, *expiry = stored()
+        assert any(expiry) != ("keep" in lifetime)
+        db.txn(key, b"2", revision=db.put(key, b"1", keep=True), keep=True)
+        db.increment(key, count=3)
+        assert stored() == ("5", *expiry)
 
 
+@pytest.mark.direct
 def test_trimmed_history_is_an_error(db, key, cluster):
     first, *_, last = (db.put(key) for _ in range(4))
     HTTP.post(f"http://{cluster[0].etcd}/v3/kv/compaction", json={"revision": last}).raise_for_status()
@@ -86,6 +91,7 @@ def test_trimmed_history_is_an_error(db, key, cluster):
         db.read("watch", key, revision=first, count=1)
 
 
+@pytest.mark.direct
 def test_lease_id_from_etcd_keeps_all_bits(db, key, cluster):
     lease = 2**63 - 1 - int(key[1:])
     HTTP.post(f"http://{cluster[0].etcd}/v3/lease/grant", json={"ID": str(lease), "TTL": 600}).raise_for_status()
@@ -120,51 +126,8 @@ def test_kvs_node(connect, library, tmp_path):
         nodes[0].kill()
         nodes[0].start()
         db.increment(item.key, count=1)
+        assert "expires_at_ms" in nodes[0].get("/kv?prefix=")["items"][0]
         assert db.delete(item.key)
         assert [(it.kind, it.value) for it in db.take(count=2)] == [("put", b"2"), ("delete", b"")]
         with fails("not_found"):
             db.txn(b"k", revision="1")
-
-
-@pytest.fixture(scope="module")
-def secure(tmp_path_factory):
-    with running(tmp_path_factory.mktemp("secure"), secure=True) as nodes:
-        for change in (
-            {"set_user": {"name": "ada", "roles": ["admin"]}},
-            {"set_role": {"name": "app", "read": ["k", "lock/k"], "write": ["k", "lock/k"]}},
-        ):
-            until(lambda change=change: nodes[0].call("POST", "/access", json=change))
-        yield nodes
-
-
-def test_tls_users_and_token_refresh(connect, library, secure, key):
-    urls, ca, password = (
-        [f"https://{node.https}" for node in secure],
-        f"{secure[0].directory}/certs/ca.crt",
-        "pass:wörd!",
-    )
-
-    def revoke_tokens():
-        until(
-            lambda: secure[0].call(
-                "POST", "/access", json={"set_user": {"name": library, "roles": ["app"], "password": password}}
-            )
-        )
-        for node in secure:
-            node.get("/leases")  # Waits until the node has applied the change.
-
-    revoke_tokens()
-    db = connect(library, urls, ca=ca, user=library, password=password)
-    db.read("watch", key, revision=db.put(key), count=1)
-    revoke_tokens()
-    db.put(key, b"again")
-    if library != "rust":  # It does not reopen a watch whose credentials were revoked.
-        assert db.take(count=1)[0].value == b"again"
-    assert db.lock(key, ttl=60)
-    assert connect(library, urls, ca=ca, token=ADMIN_TOKEN).get(key).value == b"again"
-    with fails("forbidden", "AccessDenied"):
-        db.put(b"other")
-    with fails("unauthorized", "AccessDenied"):
-        connect(library, urls, ca=ca, user=library, password="wrong").put(key)
-    with fails("unreachable", "Unavailable"):
-        connect(library, urls, token=ADMIN_TOKEN, timeout=0.5).get(key)

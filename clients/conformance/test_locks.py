@@ -5,7 +5,7 @@ import subprocess
 import pytest
 
 from conftest import fails
-from nodes import BIN, until
+from nodes import BIN, Proxy, until
 
 
 def queue(cluster, name):
@@ -14,6 +14,7 @@ def queue(cluster, name):
 
 
 @pytest.mark.parametrize("tool", ["conuresh", "etcdctl"])
+@pytest.mark.direct
 def test_lock_is_shared_with(tool, db, key, cluster):
     command = {
         "conuresh": [BIN / "conuresh", "--server", cluster[0].url, "lock", "--ttl", "60s", key],
@@ -81,8 +82,6 @@ def test_lease_outlives_its_ttl_until_released(db, key):
 @pytest.mark.long
 @pytest.mark.parametrize("target", ["/leases/{lease}", "/kv/{key}"])
 def test_holder_learns_that_its_lock_was_taken(target, db, key, cluster):
-    if db.library == "rust" and target.startswith("/kv"):
-        pytest.skip("the Rust library watches only the lease")
     db.lock(key, ttl=3)
     assert db.txn(key)[0]
     cluster[0].call("DELETE", target.format(**queue(cluster, key)[0]))
@@ -90,3 +89,62 @@ def test_holder_learns_that_its_lock_was_taken(target, db, key, cluster):
     assert not db.txn(key)[0]
     with fails("lease_lost", "LeaseLost"):
         db.release()
+
+
+def test_threads_of_one_client_exclude_each_other(db, key):
+    assert db.contend(key, ttl=60, count=4) == 1
+
+
+def test_try_lock(connect, db, key, cluster):
+    rival = connect("rust", cluster.urls)
+    first = rival.try_lock(key, ttl=60)
+    assert db.try_lock(key, ttl=60) is None and len(queue(cluster, key)) == 1
+    rival.release()
+    assert int(db.try_lock(key, ttl=60)) > int(first) and db.txn(key)[0]
+
+
+@pytest.mark.direct
+def test_shell_tries_a_lock(cluster, key):
+    lock = [BIN / "conuresh", "--server", cluster[0].url, "lock", "--try", "--ttl", "60s", key]
+    assert [subprocess.call([*lock, "true"]), subprocess.call([*lock, *lock, "true"])] == [0, 5]
+
+
+def test_canceled_caller_releases(db, key, cluster):
+    db.lock(key, ttl=3600)
+    db.release(canceled=True)
+    until(lambda: not queue(cluster, key))
+
+
+@pytest.mark.parametrize("target", ["/leases/{lease}", "/kv/{key}"])
+def test_release_reports_a_loss_since_the_last_renewal(target, db, key, cluster):
+    db.lock(key, ttl=3600)
+    cluster[0].call("DELETE", target.format(**queue(cluster, key)[0]))
+    with fails(kind="LeaseLost"):
+        db.release()
+
+
+@pytest.mark.long
+@pytest.mark.direct
+def test_failed_release_is_not_a_success(connect, library, key, cluster):
+    is_down = True
+
+    def refuse(data):
+        if is_down and data.startswith(b"DELETE"):
+            raise OSError
+
+    db = connect(library, [Proxy(cluster[0], before=refuse).url], timeout=1)
+    db.lock(key, ttl=3600)
+    with fails("unreachable", applied="unknown"):
+        db.release()
+    is_down = False
+    if library != "rust":  # Its release consumes the lock, so it cannot be repeated.
+        db.release()
+        assert not queue(cluster, key)
+
+
+@pytest.mark.long
+def test_scoped_lock_that_was_lost_fails(db, key, cluster):
+    db.send("outlast", key, ttl=3)
+    cluster[0].call("DELETE", "/leases/" + until(lambda: queue(cluster, key))[0]["lease"])
+    with fails("lease_lost", "LeaseLost"):
+        db.receive()

@@ -1,11 +1,10 @@
-"""The installed packages: the programs of docs/CLIENTS.md, a browser, and a forked process."""
+"""The installed packages: the programs of docs/CLIENTS.md, CommonJS, Jest and a browser."""
 
 import os
 import queue
 import re
 import signal
 import subprocess
-import sys
 import threading
 from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
@@ -28,6 +27,7 @@ COMMANDS = {
 
 
 @pytest.mark.parametrize("language, source", EXAMPLES, ids=[language for language, _ in EXAMPLES])
+@pytest.mark.direct
 def test_documented_program_survives_a_killed_leader(language, source, cluster):
     leader, (name, command) = cluster.leader(), COMMANDS[language]
     follower = next(node for node in cluster if node is not leader)
@@ -42,17 +42,30 @@ def test_documented_program_survives_a_killed_leader(language, source, cluster):
     assert output.splitlines() == re.findall(r"(?:#|//) prints (.*)", source) != []
 
 
-def test_forked_python_process_has_its_own_sessions(cluster):
-    program = f"""
-import os, conuredb
-db = conuredb.Client({cluster.urls})
-db.put("fork", "v")
-if is_parent := os.fork():
-    os.wait()
-db.put("fork", "v")
-assert db.get("fork").version == (3 if is_parent else 2)
+COMMON_JS = """
+const { Client } = require("conuredb");
+const assert = require("node:assert");
+async function main() {
+  const db = new Client(process.env.SERVER);
+  const [lease, watch] = [await db.lease(3600), db.watch({ key: "cjs" })];
+  await db.put("cjs", Buffer.from("v"));
+  assert.equal((await watch.next()).value.text, "v");
+  const waiting = [watch.next(), db.observe("cjs").next()];
+  db.close();
+  await Promise.all([...waiting, db.get("cjs")].map((call) => assert.rejects(call, { code: "closed" })));
+  assert(!lease.held);
+}
+globalThis.test ? test("client", main, 60000) : main();
 """
-    subprocess.run([sys.executable, "-c", program], check=True)
+
+
+@pytest.mark.direct
+@pytest.mark.parametrize("runner", ["node", pytest.param("npx --yes jest@29.7.0", marks=pytest.mark.long)])
+def test_common_js_program_exits_after_close(runner, cluster):
+    (INSTALLED / "client.test.js").write_text(COMMON_JS)
+    (INSTALLED / "types.cts").write_text('import db = require("conuredb"); new db.Client().close();')
+    command = f"'{TSC}' --strict --module node16 types.cts && SERVER={cluster[0].url} {runner} client.test.js"
+    subprocess.run(command, shell=True, cwd=INSTALLED, check=True)
 
 
 @pytest.mark.long
@@ -80,7 +93,10 @@ def test_typescript_in_a_browser(tmp_path):
                 await db.update("k", (old) => old.text + "!");
                 for await (const it of db.watch({{ key: "k", fromRevision }})) if (it.version > 1) return it.text;
             }}).catch(String);
-            fetch("/" + result, {{ method: "POST" }});
+            const watches = Array.from({{ length: 6 }}, () => db.watch({{ key: "k" }}).ready());
+            const limit = await Promise.all(watches).catch((error) => error.code);
+            await db.put("k", "");
+            fetch("/" + result + limit, {{ method: "POST" }});
         </script>""")
         flags = [
             "--headless",
@@ -92,7 +108,7 @@ def test_typescript_in_a_browser(tmp_path):
         ]
         with subprocess.Popen(["chromium", *flags, origin], start_new_session=True) as browser:
             try:
-                assert reports.get() == "/[1]!"
+                assert reports.get() == "/[1]!too_many_connections"
             finally:
                 os.killpg(browser.pid, signal.SIGKILL)
                 site.shutdown()

@@ -8,6 +8,7 @@ import ssl
 import sys
 import time
 from base64 import b64decode, b64encode
+from concurrent.futures import ThreadPoolExecutor
 
 import httpx
 from conuredb import AsyncClient, Client, Error, Item, txn
@@ -17,6 +18,25 @@ IS_ASYNC = sys.argv[1:] == ["asyncio"]
 
 async def done(result):
     return await result if inspect.isawaitable(result) else result
+
+
+async def concurrently(count, work):
+    """Runs `work` in tasks, or for the blocking client in threads."""
+    if IS_ASYNC:
+        return await asyncio.gather(*(work() for _ in range(count)))
+    with ThreadPoolExecutor(count) as pool:
+        return list(pool.map(lambda _: run_blocking(work()), range(count)))
+
+
+def run_blocking(coroutine):
+    try:
+        coroutine.send(None)
+    except StopIteration as stop:
+        return stop.value
+
+
+async def enter(stack, manager):
+    return await done((stack.enter_async_context if IS_ASYNC else stack.enter_context)(manager))
 
 
 def encode(item):
@@ -32,19 +52,21 @@ def encode(item):
 
 
 class Driver:
-    def __init__(self, servers, ca=None, **options):
-        self.db = (AsyncClient if IS_ASYNC else Client)(
-            servers, tls=ca and ssl.create_default_context(cafile=ca), **options
-        )
+    def __init__(self, servers, ca=None, cert=None, cert_key=None, **options):
+        tls = ca and ssl.create_default_context(cafile=ca)
+        if cert:
+            tls.load_cert_chain(cert, cert_key)
+        self.db = (AsyncClient if IS_ASYNC else Client)(servers, tls=tls, **options)
         self.bare, self.server = (httpx.AsyncClient if IS_ASYNC else httpx.Client)(), servers[0]
         self.stack = contextlib.AsyncExitStack()
 
     async def hold(self, manager):
-        self.held = await done((self.stack.enter_async_context if IS_ASYNC else self.stack.enter_context)(manager))
+        self.held = await enter(self.stack, manager)
         return self.held
 
     async def execute(self, op, key="", value="", revision=None, ttl=None, lease=None, count=0, wait=None, **flags):
         db, key, value, revision = self.db, b64decode(key), b64decode(value), revision and int(revision)
+        ttl = "keep" if "keep" in flags else ttl
         match op:
             case "get":
                 return await done(db.get(key, revision=revision, **flags))
@@ -67,7 +89,9 @@ class Driver:
                 compare = self.held.guard if revision is None else txn.revision(key, "=", revision)
                 result = await done(
                     db.txn(
-                        [compare], [txn.put(key, value), txn.delete_prefix(key + b"/"), txn.scan(key)], [txn.get(key)]
+                        [compare],
+                        [txn.put(key, value, ttl=ttl), txn.delete_prefix(key + b"/"), txn.scan(key)],
+                        [txn.get(key)],
                     )
                 )
                 return result.succeeded, result.results[-1].items
@@ -91,8 +115,45 @@ class Driver:
                 await done(self.held.proclaim(value))
             case "wait_lost":
                 await done(self.held.wait_lost())
+            case "release" if "canceled" in flags and IS_ASYNC:
+                task = asyncio.create_task(self.stack.aclose())
+                await asyncio.sleep(0)
+                task.cancel()
+            case "release" if "canceled" in flags:
+                self.held.__exit__(KeyboardInterrupt, KeyboardInterrupt(), None)
             case "release":
                 await self.stack.aclose()
+                await done(self.held.release())
+            case "try_lock":
+                lock = await done(db.try_lock(key, ttl=ttl))
+                return lock and str((await self.hold(lock)).fencing_token)
+            case "outlast":
+                async with contextlib.AsyncExitStack() as stack:
+                    await done((await enter(stack, db.lock(key, ttl=ttl))).wait_lost())
+            case "contend":
+                inside = []
+
+                async def hold():
+                    async with contextlib.AsyncExitStack() as stack:
+                        inside.append(await enter(stack, db.lock(key, ttl=ttl)))
+                        stack.callback(inside.pop)
+                        await done(db.put(key, value))
+                        return len(inside)
+
+                return max(await concurrently(count, hold))
+            case "burst":
+
+                async def fails():
+                    with contextlib.suppress(Error):
+                        return not await done(db.put(key, value))
+                    return True
+
+                return sum(await concurrently(count, fails))
+            case "position":
+                return str(self.items.position)
+            case "close_watch":
+                asyncio.get_running_loop().call_later(0.1, self.items.close)
+                return await (anext(self.items, None) if IS_ASYNC else asyncio.to_thread(next, self.items, None))
             case "time_puts":
                 started = time.perf_counter()
                 for _ in range(count):

@@ -1,5 +1,6 @@
 // ../driver.py describes the protocol.
 
+import { readFileSync } from "node:fs";
 import { createInterface } from "node:readline";
 import { Client, ConureError, txn } from "conuredb";
 
@@ -12,16 +13,29 @@ function encode(_, it) {
   return it?.key instanceof Uint8Array ? { kind: "put", ...it, key: base64(it.key), value: base64(it.value) } : it;
 }
 
+const lost = (lease) => lease.held && new Promise((resolve) => (lease.signal.onabort = () => resolve()));
+
+async function connect({ servers, cert, cert_key, ...options }) {
+  if (!cert) return new Client(servers, options);
+  const { Agent, fetch } = await import("undici");
+  const dispatcher = new Agent({ connect: { cert: readFileSync(cert), key: readFileSync(cert_key) } });
+  return new Client(servers, { ...options, fetch: (url, init) => fetch(url, { ...init, dispatcher }) });
+}
+
 const operations = {
   get: ({ key, revision, stale }) => db.get(key, { revision, stale }),
-  put: ({ key, value, ttl, lease, revision, absent }) =>
-    db.put(key, value, { ttl, lease, ifRevision: revision, ifAbsent: absent }),
+  put: ({ key, value, ttl, lease, revision, absent, keep }) =>
+    db.put(key, value, { ttl, lease, ifRevision: revision, ifAbsent: absent, keepTtl: keep }),
   delete: ({ key, revision }) => db.delete(key, { ifRevision: revision }),
   delete_prefix: ({ key }) => db.deletePrefix(key),
   increment: ({ key, count }) =>
     Promise.all(Array.from({ length: count }, () => db.update(key, (old) => `${(old?.json() ?? 0) + 1}`))),
-  async txn({ key, value, revision }) {
-    const then = [txn.put(key, value), txn.deletePrefix(Buffer.concat([key, Buffer.from("/")])), txn.scan(key)];
+  async txn({ key, value, revision, keep }) {
+    const then = [
+      txn.put(key, value, { keepTtl: keep }),
+      txn.deletePrefix(Buffer.concat([key, Buffer.from("/")])),
+      txn.scan(key),
+    ];
     const { succeeded, results } = await db.txn(
       [revision === undefined ? held.guard : txn.revision(key, "=", revision)],
       then,
@@ -46,8 +60,27 @@ const operations = {
     ),
   campaign: async ({ key, value, ttl }) => (held = await db.campaign(key, value, { ttl })).fencingToken,
   proclaim: ({ value }) => held.proclaim(value),
-  wait_lost: () => held.held && new Promise((resolve) => (held.signal.onabort = () => resolve())),
-  release: () => held.release(),
+  wait_lost: () => lost(held),
+  release: ({ canceled }) => held.release({ signal: canceled && AbortSignal.abort() }),
+  try_lock: async ({ key, ttl }) => (held = await db.tryLock(key, { ttl }))?.fencingToken,
+  outlast: ({ key, ttl }) => db.withLock(key, lost, { ttl }),
+  async contend({ key, value, ttl, count }) {
+    let inside = 0;
+    const hold = async () => {
+      inside++;
+      await db.put(key, value);
+      return inside--;
+    };
+    return Math.max(...(await Promise.all(Array.from({ length: count }, () => db.withLock(key, hold, { ttl })))));
+  },
+  burst: async ({ key, value, count }) =>
+    (await Promise.allSettled(Array.from({ length: count }, () => db.put(key, value)))).filter((it) => it.reason)
+      .length,
+  position: () => items.position,
+  async close_watch() {
+    setTimeout(items.close, 100);
+    return (await items.next()).value;
+  },
   async time_puts({ value, count, bare }) {
     const started = performance.now();
     while (count--)
@@ -62,7 +95,7 @@ for await (const line of createInterface({ input: process.stdin })) {
   const request = JSON.parse(line, (name, it) =>
     name === "revision" ? BigInt(it) : ["key", "value"].includes(name) ? Buffer.from(it, "base64") : it,
   );
-  if (!db) [config, db] = [request, new Client(request.servers, request)];
+  if (!db) [config, db] = [request, await connect(request)];
   else {
     try {
       console.log(JSON.stringify({ result: await operations[request.op](request) }, encode));

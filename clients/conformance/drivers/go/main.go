@@ -15,19 +15,21 @@ import (
 	"net/http"
 	"os"
 	"strconv"
+	"sync/atomic"
 	"time"
 
 	"conuredb"
 )
 
 type request struct {
-	Op, Lease, User, Password, Token, CA string
-	Servers                              []string
-	Key, Value                           []byte
-	Revision                             uint64 `json:",string"`
-	TTL, Wait, Timeout                   float64
-	Count                                int
-	Stale, Absent, Reverse, Bare         bool
+	Op, Lease, User, Password, Token, CA, Cert           string
+	CertKey                                              string `json:"cert_key"`
+	Servers                                              []string
+	Key, Value                                           []byte
+	Revision                                             uint64 `json:",string"`
+	TTL, Wait, Timeout                                   float64
+	Count                                                int
+	Stale, Absent, Reverse, Bare, Keep, Canceled, Handle bool
 }
 
 type object = map[string]any
@@ -38,6 +40,7 @@ var (
 	db     *conuredb.Client
 	next   func() (object, error, bool)
 	held   *conuredb.Lock
+	watch  *conuredb.Watcher
 	kinds  = map[string]error{
 		"Unavailable":     conuredb.ErrUnavailable,
 		"ConditionFailed": conuredb.ErrConditionFailed,
@@ -54,15 +57,20 @@ func main() {
 	if config.CA != "" {
 		roots.AppendCertsFromPEM(must(os.ReadFile(config.CA)))
 	}
+	settings := &tls.Config{RootCAs: roots}
+	if config.Cert != "" {
+		settings.Certificates = []tls.Certificate{must(tls.LoadX509KeyPair(config.Cert, config.CertKey))}
+	}
 	db = must(conuredb.New(conuredb.Config{
 		Servers: config.Servers, User: config.User, Password: config.Password, Token: config.Token,
-		TLS: &tls.Config{RootCAs: roots}, Timeout: seconds(config.Timeout),
+		TLS: settings, Timeout: seconds(config.Timeout),
 	}))
 	for r := (request{}); input.Decode(&r) == nil; r = (request{}) {
 		result, err := execute(r)
 		response := object{"result": result}
 		if err != nil {
-			e := err.(*conuredb.Error)
+			var e *conuredb.Error
+			errors.As(err, &e)
 			response = object{"error": e.Code, "applied": e.Applied, "message": e.Error(), "type": "Error"}
 			for name, kind := range kinds {
 				if errors.Is(err, kind) {
@@ -96,7 +104,19 @@ func execute(r request) (result any, err error) {
 		return txn(key, r)
 	case "scan":
 		open(db.Scan(ctx, key, append(r.options(conuredb.AtRevision), conuredb.PageSize(3))...), item)
+	case "position":
+		result = fmt.Sprint(watch.Position())
+	case "close_watch":
+		time.AfterFunc(100*time.Millisecond, watch.Close)
+		for event, err := range watch.Events() {
+			return event.Key, err
+		}
 	case "watch":
+		if r.Handle {
+			watch = must(db.OpenWatchPrefix(ctx, key, r.options(conuredb.FromRevision)...))
+			open(watch.Events(), event)
+			break
+		}
 		open(db.WatchPrefix(ctx, key, r.options(conuredb.FromRevision)...), event)
 	case "history":
 		open(db.History(ctx, key), event)
@@ -133,7 +153,30 @@ func execute(r request) (result any, err error) {
 	case "wait_lost":
 		<-held.Context().Done()
 	case "release":
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+		if r.Canceled {
+			cancel()
+		}
 		err = held.Release(ctx)
+	case "try_lock":
+		if held, err = db.TryLock(ctx, key, seconds(r.TTL)); err == nil {
+			result = fmt.Sprint(held.FencingToken)
+		} else if errors.Is(err, conuredb.ErrLocked) {
+			err = nil
+		}
+	case "outlast":
+		err = db.WithLock(ctx, key, seconds(r.TTL), func(ctx context.Context, _ *conuredb.Lock) error {
+			<-ctx.Done()
+			return nil
+		})
+	case "contend":
+		return contend(key, r)
+	case "burst":
+		result = len(concurrently(r.Count, func() error {
+			_, err := db.Put(ctx, key, r.Value)
+			return err
+		}))
 	case "time_puts":
 		result = timePuts(r).Seconds()
 	default:
@@ -152,26 +195,46 @@ func (r request) options(withRevision func(uint64) conuredb.Option) (options []c
 	add(r.TTL > 0, conuredb.WithTTL(seconds(r.TTL)))
 	add(r.Lease != "", conuredb.WithLease(r.Lease))
 	add(r.Stale, conuredb.Stale())
+	add(r.Keep, conuredb.KeepTTL())
 	add(r.Absent, conuredb.IfAbsent())
 	add(r.Reverse, conuredb.Reverse())
 	return options
 }
 
-func increment(key string, count int) (err error) {
+func concurrently(count int, work func() error) (failures []error) {
 	results := make(chan error)
 	for range count {
-		go func() {
-			_, err := db.Update(ctx, key, func(old []byte) ([]byte, error) {
-				number, err := strconv.Atoi(cmp.Or(string(old), "0"))
-				return fmt.Append(nil, number+1), err
-			})
-			results <- err
-		}()
+		go func() { results <- work() }()
 	}
 	for range count {
-		err = cmp.Or(err, <-results)
+		if err := <-results; err != nil {
+			failures = append(failures, err)
+		}
 	}
-	return err
+	return failures
+}
+
+func increment(key string, count int) error {
+	return errors.Join(concurrently(count, func() error {
+		_, err := db.Update(ctx, key, func(old []byte) ([]byte, error) {
+			number, err := strconv.Atoi(cmp.Or(string(old), "0"))
+			return fmt.Append(nil, number+1), err
+		})
+		return err
+	})...)
+}
+
+func contend(key string, r request) (int32, error) {
+	var inside, overlaps atomic.Int32
+	failures := concurrently(r.Count, func() error {
+		return db.WithLock(ctx, key, seconds(r.TTL), func(ctx context.Context, _ *conuredb.Lock) error {
+			overlaps.Add(inside.Add(1) - 1)
+			defer inside.Add(-1)
+			_, err := db.Put(ctx, key, r.Value)
+			return err
+		})
+	})
+	return 1 + overlaps.Load(), errors.Join(failures...)
 }
 
 func txn(key string, r request) (any, error) {
@@ -181,7 +244,7 @@ func txn(key string, r request) (any, error) {
 	}
 	done, err := db.Txn(ctx, conuredb.Txn{
 		If:   []conuredb.Compare{compare},
-		Then: []conuredb.Op{conuredb.OpPut(key, r.Value), conuredb.OpDeletePrefix(key + "/"), conuredb.OpScan(key)},
+		Then: []conuredb.Op{conuredb.OpPut(key, r.Value, request{Keep: r.Keep}.options(conuredb.IfRevision)...), conuredb.OpDeletePrefix(key + "/"), conuredb.OpScan(key)},
 		Else: []conuredb.Op{conuredb.OpGet(key)},
 	})
 	items := []object{}

@@ -1,0 +1,107 @@
+"""The Python library among threads, forks, event loops and the garbage collector."""
+
+import asyncio
+import gc
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+import uvloop
+from conuredb import AsyncClient, Client, Error
+
+from nodes import until
+
+pytestmark = pytest.mark.direct
+each_loop = pytest.mark.parametrize("run", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
+
+
+@pytest.fixture
+def db(cluster):
+    with Client(cluster.urls, timeout=60) as client:
+        yield client
+
+
+def run_program(cluster, program):
+    prologue = f"import atexit, os, sys, conuredb\ndb = conuredb.Client({cluster.urls}, timeout=60)\n"
+    subprocess.run([sys.executable, "-c", prologue + program], check=True)
+
+
+def test_lock_object_is_entered_once(db, key):
+    with db.lock(key, ttl=60) as lock, ThreadPoolExecutor() as pool:
+        assert isinstance(pool.submit(lock.__enter__).exception(), RuntimeError)
+    with pytest.raises(RuntimeError), lock:
+        pass
+
+
+@each_loop
+def test_async_lock_object_serves_one_block_at_a_time(run, cluster, key):
+    async def main():
+        async with AsyncClient(cluster.urls, timeout=60) as db:
+            lock = db.lock(key, ttl=60)
+            async with lock as first:
+                with pytest.raises(RuntimeError):
+                    await asyncio.create_task(lock.__aenter__())
+            async with lock as second:
+                assert second.fencing_token > first.fencing_token
+
+    run(main())
+
+
+def test_forked_child_shares_no_session_lock_or_watch(cluster):
+    program = """
+with db.lock("fork", ttl=60) as lock, db.watch("fork") as watch:
+    db.put("fork", "v")
+    if not os.fork():
+        db.put("fork", "v")
+        sys.exit(lock.held or next(watch).version != 1)
+    assert os.wait()[1] == 0 and db.txn([lock.guard]).succeeded
+    db.put("fork", "v")
+    assert [next(watch).version for _ in range(3)] == [1, 2, 3]
+"""
+    run_program(cluster, program)
+
+
+def test_exit_handler_releases(db, cluster):
+    run_program(cluster, 'watch = db.watch("k"); atexit.register(db.lock("exit", ttl=60).release)')
+    assert not list(db.scan("lock/exit/"))
+
+
+@each_loop
+def test_collected_watch_closes_its_connection(run, db, cluster, key):
+    def has_no_watchers():
+        gc.collect()
+        return all("\nconuredb_watchers 0\n" in node.call("GET", "/metrics").text for node in cluster)
+
+    async def main():
+        async with AsyncClient(cluster.urls, timeout=60) as other:
+            cycle = [db.watch(key), await other.watch(key).__aenter__()]
+            cycle.append(cycle)
+            del cycle
+            assert await asyncio.to_thread(until, has_no_watchers)
+
+    run(main())
+
+
+@each_loop
+def test_watches_outlive_a_canceled_wait_and_their_event_loop(run, db, cluster, key):
+    other = AsyncClient(cluster.urls, timeout=60)
+
+    async def begin():
+        watch, leaders = await other.watch(key).__aenter__(), other.observe(key)
+        assert await anext(leaders) is None
+        for feed in watch, leaders:
+            with pytest.raises(asyncio.TimeoutError):
+                await asyncio.wait_for(anext(feed), 0.05)
+        return watch, leaders, db.watch(key)
+
+    async def resume():
+        assert await other.put(key, "v") == (await anext(watch)).revision == next(blocking).revision
+        async with other.campaign(key, "me", ttl=60):
+            assert (await anext(leaders)).text == "me"
+        await other.close()
+        with pytest.raises(Error, match="closed"):
+            await anext(watch)
+
+    watch, leaders, blocking = run(begin())
+    run(resume())
