@@ -118,6 +118,7 @@ def test_canceled_caller_releases(db, key, cluster):
 @pytest.mark.parametrize("target", ["/leases/{lease}", "/kv/{key}"])
 def test_release_reports_a_loss_since_the_last_renewal(target, db, key, cluster):
     db.lock(key, ttl=3600)
+    db.put(key, lease=queue(cluster, key)[0]["lease"])
     cluster[0].call("DELETE", target.format(**queue(cluster, key)[0]))
     with fails(kind="LeaseLost"):
         db.release()

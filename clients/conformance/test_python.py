@@ -105,3 +105,36 @@ def test_watches_outlive_a_canceled_wait_and_their_event_loop(run, db, cluster, 
 
     watch, leaders, blocking = run(begin())
     run(resume())
+
+
+def test_closing_the_client_finishes_releases(db, cluster, key):
+    async def main():
+        async with AsyncClient(cluster.urls, timeout=60) as other:
+
+            async def hold():
+                async with other.lock(key, ttl=3600):
+                    await asyncio.Future()
+
+            tasks = [asyncio.create_task(hold()) for _ in range(2)]
+            await asyncio.to_thread(until, lambda: len(list(db.scan(b"lock/" + key))) == 2)
+            for task in tasks:
+                task.cancel()
+        await asyncio.wait(tasks)
+        assert await asyncio.to_thread(until, lambda: not list(db.scan(b"lock/" + key)))
+
+    asyncio.run(main())
+
+
+def test_stopped_loop_blocks_no_other(cluster, key):
+    other, loop = AsyncClient(cluster.urls, timeout=60), asyncio.new_event_loop()
+    stalled = [loop.create_task(other.get(key)) for _ in range(40)]
+    loop.run_until_complete(asyncio.sleep(0))
+    watch = other.watch(key)
+
+    async def main():
+        async with other:
+            assert await other.put(key, "v") == (await anext(watch)).revision
+
+    asyncio.run(main())
+    loop.run_until_complete(asyncio.gather(*stalled, return_exceptions=True))
+    loop.close()

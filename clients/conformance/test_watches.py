@@ -1,7 +1,9 @@
 """A watch delivers or fails."""
 
 import shutil
+import signal
 import subprocess
+import threading
 import time
 
 import httpx
@@ -41,15 +43,22 @@ def test_replaced_store_is_an_error(replacement, connect, tmp_path):
         node.start()
         revision = drivers[0].put(b"k")
         for db in drivers:
-            db.read("watch", b"k", revision=revision, count=1)
-        node.kill()
+            db.watch(b"k", revision=str(int(revision) + 1))
+            db.send("take", count=1)
+        until(lambda: f"\nconuredb_watchers {len(drivers)}\n" in node.call("GET", "/metrics").text)
+        node.process.terminate()
+        node.process.wait()
         node.args[node.args.index("--data-dir") + 1] = replacement
+        for db in drivers:
+            db.process.send_signal(signal.SIGSTOP)
         node.start()
         for _ in range(3 if replacement == "another cluster" else 0):
-            drivers[0].put(b"k")
+            until(lambda: node.call("PUT", "/kv/k", content=""))
+        for db in drivers:
+            db.process.send_signal(signal.SIGCONT)
         for db in drivers:
             with fails("revision_trimmed", "HistoryTrimmed"):
-                db.take(count=1)
+                db.receive()
 
 
 def test_node_without_a_leader_ends_watches_behind_one_address(connect, tmp_path):
@@ -95,3 +104,21 @@ def test_outage_beyond_the_timeout_is_survived_with_an_expired_token(connect, tm
 def test_stream_that_never_has_data_is_an_error(connect, library, cluster, key):
     with fails("unreachable", "Unavailable"):
         connect(library, [Proxy(cluster[0], b"retry:", 1000).url], timeout=1).read("watch", key, count=1)
+
+
+@pytest.mark.long
+def test_load_balancer_that_hangs_during_an_outage_is_survived(connect, tmp_path):
+    with running(tmp_path, size=2) as nodes:
+        is_open = threading.Event()
+        is_open.set()
+        url, revision = Proxy(nodes[0], before=lambda _: is_open.wait()).url, connect("rust", nodes.urls).put(b"k")
+        drivers = [connect(library, [url], timeout=2) for library in COMMANDS]
+        for db in drivers:
+            db.read("watch", b"k", revision=revision, count=1)
+            db.send("take", count=1)
+        is_open.clear()
+        with nodes[1].paused():
+            time.sleep(12)
+        is_open.set()
+        revision = connect("rust", nodes.urls).put(b"k")
+        assert {db.receive()[0].revision for db in drivers} == {revision}

@@ -14,7 +14,9 @@ import (
 const (
 	// idleTimeout is longer than two of the server's heartbeat intervals.
 	idleTimeout = 40 * time.Second
-	clusterID   = "X-Conure-Cluster-Id"
+	// After a node has reported an outage, a load balancer may refuse the watch, or pass it to nodes that hang.
+	outageTimeout = 2 * time.Minute
+	clusterID     = "X-Conure-Cluster-Id"
 )
 
 // cursor is the position of a watch, and the connection that advances it.
@@ -42,6 +44,9 @@ func (c *cursor) next(ctx context.Context) (*Event, error) {
 		}
 		if block := readBlock(c.reader); block != nil {
 			c.deadline = time.Time{}
+			if block["event"] == "error" && strings.Contains(block["data"], `"outage":true`) {
+				c.deadline = time.Now().Add(max(outageTimeout, c.client.config.Timeout))
+			}
 			event, err := c.accept(block)
 			if err == nil {
 				return event, nil

@@ -104,12 +104,17 @@ func (l *Lease) startRelease() *revocation {
 
 func (l *Lease) revoke(r *revocation) {
 	defer close(r.done)
-	var result struct{ Deleted int }
+	var result struct{ Deleted, Revision uint64 }
 	request := newCall(http.MethodDelete, "/leases/"+l.ID, nil, &result)
 	request.lane = releaseLane
-	r.err = l.client.write(detached(l.ctx), request)
-	if r.err == nil && l.lockKey.Load() != nil && result.Deleted == 0 {
-		r.err = l.lost()
+	ctx := withDeadline(detached(l.ctx), l.client.deadline(l.ctx))
+	r.err = l.client.write(ctx, request)
+	if key := l.lockKey.Load(); r.err == nil && key != nil {
+		// The count alone does not tell whether the key was there, because the lease may have others.
+		_, err := l.client.Get(ctx, *key, AtRevision(result.Revision-1), func(r *call) { r.lane = releaseLane })
+		if result.Deleted == 0 || errors.Is(err, ErrNotFound) {
+			r.err = l.lost()
+		}
 	} else if r.mayBeRevoked && errors.Is(r.err, ErrLeaseLost) {
 		r.err = nil
 	}

@@ -69,7 +69,7 @@ func (w *Watcher) Close() { w.cancel(errClosed) }
 
 func (c *Client) newWatcher(ctx context.Context, selector, keys string, options []Option) *Watcher {
 	r := newCall(http.MethodGet, "/watch", url.Values{selector: {keys}}, nil, options...)
-	r.isStream = true
+	r.isStream, r.timeout = true, attemptTimeout
 	w := &Watcher{cursor: cursor{client: c, call: r}}
 	w.ctx, w.cancel = context.WithCancelCause(ctx)
 	return w
@@ -94,21 +94,29 @@ func (w *Watcher) step() (event *Event, _ error) {
 	return event, w.err
 }
 
-// sequence opens a watch at once if it has no start revision. Each further iteration opens another.
+// sequence starts each iteration at the start revision. Without one, it opens the watch at once, and an iteration
+// continues after one that its caller has left.
 func sequence(create func() *Watcher) iter.Seq2[Event, error] {
-	var first atomic.Pointer[Watcher]
-	if w := create(); w.cursor.call.query.Has("from_revision") {
-		w.Close()
+	var opened, left atomic.Pointer[Watcher]
+	first := create()
+	hasStart := first.cursor.call.query.Has("from_revision")
+	if hasStart {
+		first.Close()
 	} else {
-		_, _ = w.open() // The iteration reports the error.
-		first.Store(w)
+		_, _ = first.open() // The iteration reports the error.
+		opened.Store(first)
 	}
 	return func(yield func(Event, error) bool) {
-		w := first.Swap(nil)
+		w := opened.Swap(nil)
 		if w == nil {
 			w = create()
+			if last := left.Swap(nil); last != nil {
+				w.cursor.call.header, w.cursor.lastID, w.cursor.delivered = last.cursor.call.header, last.cursor.lastID, last.cursor.delivered
+			}
 		}
 		defer w.Close()
-		w.Events()(yield)
+		if w.Events()(yield); w.err == nil && !hasStart {
+			left.Store(w)
+		}
 	}
 }

@@ -76,12 +76,12 @@ pub async fn get(request: &HttpRequest, state: &State) -> HandlerResult {
     let watching = node::watch(watch, state).await;
     let watching = watching.map_err(|error| Problem::from_node(error, request))?;
     let (revision, position) = (watching.revision, watching.next - 1);
-    let cluster_id = cluster_id(position, state).filter(|_| origin.is_none());
     if let Some(last) = last_position.filter(|_| origin.is_none())
         && !verify_store(last.revision, watched_cluster, &params, state).await?
     {
         return Ok(ended_stream("this node has no leader, and has not reached the position", last));
     }
+    let cluster_id = if origin.is_none() { cluster_id(position, state).await } else { None };
     let events = EventStream::new(watching, origin, range, permit, state);
     let (name, value) = UNBUFFERED;
     let reply =
@@ -105,8 +105,7 @@ pub fn postpone(problem: Problem, request: &HttpRequest) -> HandlerResult {
 }
 
 fn ended_stream(cause: &str, position: Position) -> Reply {
-    let problem =
-        Problem::new(Code::NotReady, cause).hint("resume the watch later, or on another node");
+    let problem = outage::problem(cause);
     Reply::new(
         StatusCode::OK,
         MEDIA_TYPE,
@@ -114,11 +113,19 @@ fn ended_stream(cause: &str, position: Position) -> Reply {
     )
 }
 
-/// Returns the ID of the cluster, unless this node can deliver nothing after `position`: it is behind and has no leader.
-fn cluster_id(position: Revision, state: &State) -> Option<HeaderValue> {
+/// Returns the ID of the cluster if it has reached `position`. A client that sends the ID back thereby says so.
+async fn cluster_id(position: Revision, state: &State) -> Option<HeaderValue> {
+    let is_reached = has_reached(position, state).await?;
+    let id = (state.gateway.state)().cluster_id;
+    HeaderValue::try_from(id.to_string()).ok().filter(|_| is_reached && id.is_some())
+}
+
+/// Returns whether the cluster has reached `revision`, or `None` if this node would need a leader to tell.
+async fn has_reached(revision: Revision, state: &State) -> Option<bool> {
     let node = (state.gateway.state)();
-    let is_known = node.cluster_id.is_some() && (node.has_leader || node.revision >= position);
-    HeaderValue::try_from(node.cluster_id.to_string()).ok().filter(|_| is_known)
+    let is_certain =
+        node.revision >= revision || (node.has_leader && node::catch_up(state).await.is_ok());
+    is_certain.then(|| (state.gateway.state)().revision >= revision)
 }
 
 /// Fails if the position `last` is from a store that this one has replaced. Returns false if the node cannot tell yet.
@@ -136,18 +143,19 @@ async fn verify_store(
     let is_other_cluster = watched_cluster.is_some_and(|id| id != node.cluster_id);
     // Browsers do not send the ID, and a data directory that was rolled back keeps it. But only `from_revision` can
     // put a position ahead of its cluster.
-    let was_reached = start_revision(None, params)?.is_none_or(|from| from <= last);
-    let is_ahead = || was_reached && (state.gateway.state)().revision < last;
-    if !is_other_cluster && is_ahead() && !(node.has_leader && node::catch_up(state).await.is_ok())
-    {
-        return Ok(false);
-    }
-    if is_other_cluster || is_ahead() {
+    let was_reached =
+        watched_cluster.is_some() || start_revision(None, params)?.is_none_or(|from| from <= last);
+    let is_same = if is_other_cluster || !was_reached {
+        Some(!is_other_cluster)
+    } else {
+        has_reached(last, state).await
+    };
+    if is_same == Some(false) {
         let detail = "Last-Event-ID: this position is from another store; the one at this address was recreated or \
             restored. Read the keys again, and watch from the revision after that read";
         return Err(Problem::new(Code::RevisionTrimmed, detail));
     }
-    Ok(true)
+    Ok(is_same.is_some())
 }
 
 /// Parses the watched key, or a range specified as in a scan.

@@ -149,7 +149,9 @@ fn hint_for_code(code: &str) -> Option<&'static str> {
         }
         "value_too_large" => "the maximum value size is set by limits.max_value_bytes on the nodes",
         "revision_in_future" => "`status` shows the current revision",
-        "revision_trimmed" => "request a later revision; `status` shows the current one",
+        "revision_trimmed" => {
+            "request a revision that the store has; `status` shows the current one"
+        }
         "too_stale" => "omit --stale, or use another server",
         _ => return None,
     })

@@ -115,7 +115,7 @@ fn read_as(input: &Input, format: Format, layout: table::Layout) -> Result<Readi
         }
         Format::Env => Ok(Box::new(|input| Box::new(dotenv::Dotenv::new(input)))),
         Format::Properties => {
-            Ok(Box::new(|input| Box::new(properties::Properties(Lines::new(input)))))
+            Ok(Box::new(|input| Box::new(properties::Properties::new(Lines::new(input)))))
         }
         Format::Scan => Ok(Box::new(|input| Box::new(scan::Scan(Lines::new(input))))),
         Format::Csv => table::detect(input, layout, &table::SEPARATORS),

@@ -2,7 +2,7 @@
 
 import { ConureError, HistoryTrimmed, LeaseLost, aborted, hasCode } from "./errors.js";
 import type { Keys, WatchOptions } from "./keys.js";
-import { DEADLINE, type Data, type Item, type Options, concat, duration, target } from "./model.js";
+import { DEADLINE, type Data, type Item, type Options, concat, duration, parse, target } from "./model.js";
 import { type Compare, createRevision, put } from "./txn.js";
 import { MAX_TIMER_MS, backoffMs, onAbort, sleep } from "./waiting.js";
 
@@ -81,12 +81,16 @@ export class Lease {
 
   async #revoke(): Promise<void> {
     try {
-      const { text } = await this.keys.transport.write({
-        method: "DELETE",
-        target: `/leases/${this.id}`,
-        lane: "release",
-      });
-      if (this.lockKey && !JSON.parse(text).deleted) this.#wasHeld = false;
+      const { transport } = this.keys;
+      const call = { lane: "release", deadline: transport.deadline } as const;
+      const { text } = await transport.write({ ...call, method: "DELETE", target: `/leases/${this.id}` });
+      if (!this.lockKey) return;
+      // The count alone does not tell whether the key was there, because the lease may have others.
+      const { deleted, revision } = parse<{ deleted: number; revision: string }>(text);
+      const read = await transport
+        .send({ ...call, target: target("/kv", { key: this.lockKey, revision: BigInt(revision) - 1n }) })
+        .catch((error) => error);
+      if (!deleted || hasCode(read, "key_not_found")) this.#wasHeld = false;
     } catch (error) {
       if (hasCode(error, "lease_not_found")) this.#wasHeld &&= this.#mayBeRevoked;
       else {

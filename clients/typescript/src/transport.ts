@@ -132,15 +132,20 @@ export class Transport {
     if (signal?.aborted) throw aborted(signal);
   }
 
-  #signals({ signal }: Call): Signals {
-    return [signal, this.closed];
+  /** A release outlives the client, or others would wait for the lease to expire. */
+  #signals({ signal, lane }: Call): Signals {
+    return lane === "release" ? [] : [signal, this.closed];
+  }
+
+  #check({ signal, lane }: Call): void {
+    if (lane !== "release") this.throwIfEnded(signal);
   }
 
   async #inLane(call: Call, deadline: number, send: () => Promise<Reply>): Promise<Reply> {
     const lane = this.#lanes[call.lane ?? "ordinary"];
     const isAdmitted = await lane.enter(deadline, this.#signals(call));
     try {
-      this.throwIfEnded(call.signal);
+      this.#check(call);
       if (isAdmitted && performance.now() < deadline) return await send();
       throw new Unavailable(
         "timed out before a connection was free; make fewer calls at once, or raise the timeout",
@@ -245,7 +250,7 @@ export class Transport {
     let [server, slowestRefusalMs] = [this.#current, 0];
     let refusal: ConureError | undefined;
     for (let failures = 1; ; failures++) {
-      this.throwIfEnded(call.signal);
+      this.#check(call);
       const sent = performance.now();
       const result = await this.#attempt(server, call, Math.max(1, deadline - sent));
       if (!(result instanceof ConureError)) return result;
@@ -253,7 +258,7 @@ export class Transport {
       if (!(result instanceof Unavailable)) throw result;
       // Otherwise, calls with a short timeout would never get past a server that hangs.
       if (call.signal?.reason?.name === "TimeoutError") this.leave(server);
-      this.throwIfEnded(call.signal);
+      this.#check(call);
       if (result.code !== "unreachable")
         [refusal, slowestRefusalMs] = [result, Math.max(slowestRefusalMs, performance.now() - sent)];
       server = this.leave(server);
@@ -274,8 +279,9 @@ export class Transport {
     if (call.isStream) countStream(server, controller.signal);
     const giveUp = () =>
       controller.abort(new Error(IS_BROWSER ? `no response; note that ${BROWSER_LIMIT}` : "no response"));
-    // Only a write needs a limit of its own, to try a second server in time. A large body on a slow link gets 100 kB/s.
-    const attemptMs = call.attemptMs ?? (call.method ? ATTEMPT_MS + (call.body?.length ?? 0) / 100 : leftMs);
+    // The limit leaves time for a second server. A read, whose size is unknown, has none; a large write gets 100 kB/s.
+    const attemptMs =
+      call.attemptMs ?? (call.method || call.isStream ? ATTEMPT_MS + (call.body?.length ?? 0) / 100 : leftMs);
     const [stop, unsubscribe] = [
       this.supervise(server, "request", Math.min(leftMs, attemptMs), giveUp),
       onAbort(this.#signals(call), giveUp),

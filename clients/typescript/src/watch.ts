@@ -7,10 +7,12 @@ import { backoffMs, onAbort, sleep } from "./waiting.js";
 
 /** The server sends a heartbeat every 15 s. */
 const IDLE_TIMEOUT_MS = 40_000;
+/** After a node has reported an outage, a load balancer may refuse the watch, or pass it to nodes that hang. */
+const OUTAGE_TIMEOUT_MS = 120_000;
 
 const CLUSTER_ID = "X-Conure-Cluster-Id";
 
-/** The changes of a key or prefix. The iteration ends only with an error, or when it is closed. */
+/** The changes of a key or prefix. The iteration ends only with an error, or when it is closed, as `break` does. */
 export interface Watch extends AsyncGenerator<Change, void> {
   /** The first revision that has not been fully delivered. A new watch resumes with it as `fromRevision`. */
   readonly position: bigint | undefined;
@@ -87,11 +89,12 @@ async function* follow(
     const reply = await transport.send({ target: cursor.target, signal, deadline, isStream: true, headers });
     clusterId = reply.response.headers.get(CLUSTER_ID) ?? clusterId;
     const opened = performance.now();
-    let [received, isLive] = [0, false];
+    let [received, isLive, { timeoutMs }] = [0, false, transport];
     for await (const { event, data, id } of blocks(transport, reply, deadline, signal)) {
       transport.throwIfEnded(signal);
       isLive = true;
       if (event === "error") {
+        if (data.includes('"outage":true')) timeoutMs = Math.max(timeoutMs, OUTAGE_TIMEOUT_MS);
         const error = fromResponse(reply.server, 500, data);
         // The next request logs in again, or reports a lasting cause.
         if ([Unavailable, AccessDenied].some((Class) => error instanceof Class)) break;
@@ -110,7 +113,7 @@ async function* follow(
     if (!lastId.includes(".")) transport.leave(reply.server);
     failures = performance.now() - opened < 1000 ? failures + 1 : 0;
     const pauseMs = backoffMs(failures);
-    if (isLive) deadline = transport.deadline + pauseMs;
+    if (isLive) deadline = performance.now() + pauseMs + timeoutMs;
     else if (performance.now() + pauseMs >= deadline)
       throw new Unavailable(`${reply.server}: the watch sent no data; does a proxy buffer it?`, "unreachable");
     await sleep(pauseMs, [signal, transport.closed]);

@@ -210,9 +210,18 @@ impl Waiter {
             self.abandon().await;
             return Err(reason.into());
         }
+        let client = self.client.until(self.client.deadline());
         match self.keeper.revoke().await {
-            Ok(revoked) if revoked.deleted == 0 => Err(LeaseLost::Ended.into()),
-            Ok(_) => Ok(()),
+            Ok(revoked) => {
+                // The count alone does not tell, because the lease may have other keys.
+                let before = ReadOptions {
+                    revision: revoked.revision.checked_sub(1),
+                    ..ReadOptions::default()
+                };
+                let was_gone = revoked.deleted == 0
+                    || matches!(client.get(self.key.as_bytes(), before).await, Ok(None));
+                if was_gone { Err(LeaseLost::Ended.into()) } else { Ok(()) }
+            }
             Err(error) if error.is_code("lease_not_found") => Err(LeaseLost::Ended.into()),
             Err(error) => Err(error.into()),
         }

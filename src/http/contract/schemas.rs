@@ -138,6 +138,7 @@ fn problem() -> Value {
         leader?: text(), leader_http?: text(),
         revision?: number(), current_revision?: or_null(number()), oldest_revision?: number(),
         last_sequence?: number(), resume_from?: number(), age_ms?: number(), max_ms?: number(),
+        outage?: flag(),
         max_bytes?: number(), max_ops?: number(), reasons?: list(text()),
     })
 }

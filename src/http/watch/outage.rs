@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use tokio::sync::watch::{Receiver, Sender};
 
-use crate::actors::messages::RequestError;
 use crate::frontend::{Frontend, node};
+use crate::http::error::{Code, Problem};
 
 /// The number of election timeouts for which a node must be unready. An ordinary election is shorter.
 const MAX_MISSED_ELECTIONS: u32 = 3;
@@ -20,7 +20,7 @@ pub struct Outages(Arc<Mutex<Weak<Sender<String>>>>);
 
 impl Outages {
     /// Resolves when the watches must end. A node of an eventually consistent store has no leader to lose.
-    pub async fn next(self, frontend: Arc<Frontend>) -> RequestError {
+    pub async fn next(self, frontend: Arc<Frontend>) -> Problem {
         let gateway = &frontend.gateway;
         let Some(interval) = gateway.election_timeout().filter(|_| gateway.replica.is_none())
         else {
@@ -31,10 +31,7 @@ impl Outages {
             // This fails if the monitor was just stopping.
             if causes.changed().await.is_ok() {
                 let causes = &*causes.borrow();
-                let reason = format!(
-                    "this node may be missing changes ({causes}); resume the watch on another node"
-                );
-                return RequestError::NotReady { reason };
+                return problem(&format!("this node may be missing changes ({causes})"));
             }
         }
     }
@@ -50,6 +47,13 @@ impl Outages {
         tokio::spawn(monitor(frontend.clone(), interval, sender));
         receiver
     }
+}
+
+/// Returns the error that ends a stream. `outage` makes the client libraries try for longer than their timeout.
+pub fn problem(cause: &str) -> Problem {
+    Problem::new(Code::NotReady, cause)
+        .hint("resume the watch, preferably on another node")
+        .with("outage", true)
 }
 
 async fn monitor(frontend: Arc<Frontend>, interval: Duration, watches: Arc<Sender<String>>) {

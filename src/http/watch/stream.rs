@@ -38,7 +38,7 @@ pub struct EventStream {
     range: KeyRange,
     /// Resolves when the permission is revoked, which closes an idle watch.
     revoked: LocalBoxFuture<'static, RequestError>,
-    outage: LocalBoxFuture<'static, RequestError>,
+    outage: LocalBoxFuture<'static, Problem>,
     /// The byte budget reserved for a batch that is not shared with other watchers.
     hold: MemoryHold,
     _permit: Permit,
@@ -141,14 +141,14 @@ impl MessageBody for EventStream {
                 continue;
             }
             let next = match stream.feed.as_mut().poll_next(cx) {
-                Poll::Ready(next) => next,
+                Poll::Ready(next) => next.map(|batch| batch.map_err(Problem::without_request)),
                 Poll::Pending => Some(Err(ready!(stream.outage.as_mut().poll(cx)))),
             };
             match next {
                 Some(Ok(batch)) => stream.enqueue(batch),
-                Some(Err(error)) => {
+                Some(Err(problem)) => {
                     stream.report_progress();
-                    stream.fail(Problem::without_request(error));
+                    stream.fail(problem);
                 }
                 None => stream.is_finished = true,
             }

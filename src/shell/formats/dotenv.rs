@@ -47,7 +47,7 @@ impl Reader for Dotenv {
     }
 
     fn notes(&self) -> Vec<String> {
-        Vec::from_iter(self.unexpanded.map(|number| format!("variables and commands such as that in line {number} are stored as written, not expanded")))
+        Vec::from_iter(self.unexpanded.map(|number| format!("variables and commands such as that in line {number} are stored as written, not expanded, and enclosing backticks count as quotes")))
     }
 }
 
@@ -83,6 +83,10 @@ impl Dotenv {
                     return Err(
                         "only a shell continues a line after a backslash; quote the value".into()
                     );
+                }
+                let has_second = value.split_whitespace().skip(1).any(|word| word.contains('='));
+                if line.starts_with("export ") && (has_second || value.ends_with(';')) {
+                    return Err("a shell would end the value earlier; quote it, and write one variable per line".into());
                 }
                 let is_escape =
                     |rest: &str| rest.chars().next().is_none_or(|c| ":=#! fnrtu".contains(c));
@@ -124,17 +128,25 @@ impl Dotenv {
     }
 }
 
-/// Returns whether the text after an opening double quote is a path such as `C:\Users\tom`, which has no escapes.
+/// Returns whether the text after an opening double quote is a path such as `C:\Users\tom`, which has no escapes. It
+/// may also begin with `\\host`, `%NAME%`, `.` or `..`.
 fn is_windows_path(text: &str) -> Result<bool, &'static str> {
-    let Some(path) = text
-        .strip_prefix(|c: char| c.is_ascii_alphabetic())
-        .and_then(|rest| rest.strip_prefix(":\\"))
-    else {
-        return Ok(false);
+    let unc = text.strip_prefix(r"\\");
+    let Some((root, path)) = unc.unwrap_or(text).split_once('\\') else { return Ok(false) };
+    let is_name = |name: &[u8]| {
+        !name.is_empty()
+            && name.iter().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(byte))
+    };
+    let is_root = match root.as_bytes() {
+        host if unc.is_some() => is_name(host),
+        [drive, b':'] => drive.is_ascii_alphabetic(),
+        [b'%', name @ .., b'%'] => is_name(name),
+        other => matches!(other, b"." | b".."),
     };
     let path = path.split('"').next().unwrap_or_default();
     // A semicolon separates the paths of a list.
-    if path.starts_with('\\')
+    if !is_root
+        || path.starts_with('\\')
         || path.split(';').next().is_some_and(|first| first.contains([':', '?', '<', '>', '|']))
     {
         return Ok(false);

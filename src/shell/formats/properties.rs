@@ -9,30 +9,46 @@ use crate::shell::export_format::Line;
 
 const BLANKS: [char; 3] = [' ', '\t', '\x0c'];
 
-pub struct Properties(pub Lines);
+pub struct Properties {
+    lines: Lines,
+    /// The first line whose value is in quotes.
+    quoted: Option<u64>,
+}
 
 impl Reader for Properties {
     fn next(&mut self) -> Result<Option<(u64, Line)>, String> {
-        while let Some(line) = self.0.next()? {
+        while let Some(line) = self.lines.next()? {
             let (number, line) =
-                (self.0.number, line.trim_start_matches('\u{feff}').trim_start_matches(BLANKS));
+                (self.lines.number, line.trim_start_matches('\u{feff}').trim_start_matches(BLANKS));
             if !line.is_empty() && !line.starts_with(['#', '!']) {
                 let entry = self.join(line).and_then(|text| parse_entry(&text));
-                return Ok(Some((number, entry.map_err(|why| format!("line {number}: {why}"))?)));
+                let entry = entry.map_err(|why| format!("line {number}: {why}"))?;
+                if entry.value.as_ref().is_some_and(|value| value.starts_with(['"', '\''])) {
+                    self.quoted.get_or_insert(number);
+                }
+                return Ok(Some((number, entry)));
             }
         }
         Ok(None)
     }
+
+    fn notes(&self) -> Vec<String> {
+        Vec::from_iter(self.quoted.map(|number| format!("quotes such as those in line {number} are part of the value, as in Java; --format env removes them")))
+    }
 }
 
 impl Properties {
+    pub fn new(lines: Lines) -> Properties {
+        Properties { lines, quoted: None }
+    }
+
     /// Appends the lines that continue `first`.
     fn join(&mut self, first: &str) -> Result<String, String> {
         let (mut text, mut start) = (first.to_owned(), 0);
         while text[start..].bytes().rev().take_while(|byte| *byte == b'\\').count() % 2 == 1 {
             text.pop();
             start = text.len();
-            text.push_str(self.0.next()?.unwrap_or_default().trim_start_matches(BLANKS));
+            text.push_str(self.lines.next()?.unwrap_or_default().trim_start_matches(BLANKS));
             check_length(text.len())?;
         }
         Ok(text)

@@ -52,7 +52,9 @@ pub fn rule_out(input: &Input, reading: Result<Reading, String>) -> Result<Readi
     }
     let has_header =
         first.split_once('\t').is_some_and(|(one, other)| table::are_headings(one, other));
-    if has_header || exhaust(&mut Scan(Lines::new(input))).is_err() {
+    if exhaust(&mut Scan(Lines::new(input))).is_err()
+        || (has_header && !is_sorted_with_escapes(input)?)
+    {
         return reading;
     }
     let with_hint =
@@ -67,6 +69,19 @@ pub fn rule_out(input: &Input, reading: Result<Reading, String>) -> Result<Readi
         }
     }
     Ok(reading)
+}
+
+/// Returns whether even a first line that looks like a header may be a key of a scan.
+fn is_sorted_with_escapes(input: &Input) -> Result<bool, String> {
+    let (mut lines, mut last, mut has_escapes) = (Lines::new(input), String::new(), false);
+    while let Some(line) = lines.next()? {
+        if line < last {
+            return Ok(false);
+        }
+        has_escapes |= line.contains('\\');
+        last = line;
+    }
+    Ok(has_escapes)
 }
 
 fn unescape(text: &str) -> Option<Vec<u8>> {

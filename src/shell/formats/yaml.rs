@@ -1,8 +1,9 @@
 //! YAML, read from the parser's events because its document model would turn `1.10` into `1.1`.
 
 use std::collections::{HashMap, HashSet};
+use std::iter::Chain;
 use std::rc::Rc;
-use std::str::Chars;
+use std::str::{Chars, Lines};
 
 use yaml_rust2::parser::{Event, Parser};
 use yaml_rust2::scanner::TScalarStyle;
@@ -35,7 +36,13 @@ pub fn parse(text: &str) -> Result<Rc<Node>, String> {
         ));
     }
     let mut reader = Reader {
-        parser: Parser::new_from_str(text),
+        // Without the marker, an empty block scalar at the end would get a line break.
+        parser: Parser::new(
+            text.chars().chain(if text.ends_with('\n') { "..." } else { "" }.chars()),
+        ),
+        unterminated: (1..).zip(text.lines()).last().filter(|_| !text.ends_with('\n')),
+        source: Source { lines: text.lines(), rest: "".chars(), at: (0, 0) },
+        column: 0,
         anchors: HashMap::new(),
         alias_bytes: 0,
         line: 1,
@@ -44,10 +51,41 @@ pub fn parse(text: &str) -> Result<Rc<Node>, String> {
 }
 
 struct Reader<'a> {
-    parser: Parser<Chars<'a>>,
+    parser: Parser<Chain<Chars<'a>, Chars<'a>>>,
+    /// The last line and its number, if it has no line break.
+    unterminated: Option<(usize, &'a str)>,
+    source: Source<'a>,
     anchors: HashMap<usize, Rc<Node>>,
     alias_bytes: usize,
     line: usize,
+    column: usize,
+}
+
+/// Finds the characters at positions that only advance.
+struct Source<'a> {
+    lines: Lines<'a>,
+    rest: Chars<'a>,
+    at: (usize, usize),
+}
+
+impl Source<'_> {
+    /// Returns whether only blanks and comments separate the current character from a closing brace.
+    fn is_before_brace(&self) -> bool {
+        let following = self.rest.as_str().get(1..).into_iter().chain(self.lines.clone());
+        following.filter_map(|text| text.trim_start().chars().next()).find(|c| *c != '#')
+            == Some('}')
+    }
+
+    fn char_at(&mut self, line: usize, column: usize) -> Option<char> {
+        if line > self.at.0 {
+            (self.rest, self.at) = (self.lines.nth(line - self.at.0 - 1)?.chars(), (line, 0));
+        }
+        while self.at < (line, column) {
+            self.rest.next();
+            self.at.1 += 1;
+        }
+        self.rest.clone().next().filter(|_| self.at == (line, column))
+    }
 }
 
 impl Reader<'_> {
@@ -74,6 +112,9 @@ impl Reader<'_> {
                     node => (node, anchor),
                 }
             }
+            Event::Scalar(text, TScalarStyle::Literal | TScalarStyle::Folded, anchor, _) => {
+                (Node::Text(self.block_scalar(text)), anchor)
+            }
             Event::Scalar(text, _, anchor, _) => (Node::Text(text), anchor),
             Event::MappingStart(anchor, _) => (self.mapping(depth + 1)?, anchor),
             Event::SequenceStart(anchor, _) => {
@@ -91,12 +132,23 @@ impl Reader<'_> {
         Ok(Some(node))
     }
 
+    /// Removes the line break that the parser adds if the file ends without one.
+    fn block_scalar(&mut self, mut text: String) -> String {
+        if let Some((number, line)) = self.unterminated
+            && !line.trim().is_empty()
+            && self.parser.peek().is_ok_and(|(_, next)| next.line() > number)
+            && text.strip_suffix('\n').is_some_and(|text| text.ends_with(line.trim_start()))
+        {
+            text.pop();
+        }
+        text
+    }
+
     fn event(&mut self) -> Result<Event, String> {
         loop {
             let next = self.parser.next_token();
-            self.line = next
-                .as_ref()
-                .map_or_else(|error| error.marker().line(), |(_, marker)| marker.line());
+            let marker = next.as_ref().map_or_else(|error| error.marker(), |(_, marker)| marker);
+            (self.line, self.column) = (marker.line(), marker.col());
             match next.map_err(|error| format!("invalid YAML: {}", error.info()))?.0 {
                 Event::StreamStart | Event::DocumentStart | Event::DocumentEnd => {}
                 Event::Scalar(.., Some(tag))
@@ -116,9 +168,28 @@ impl Reader<'_> {
 
     fn mapping(&mut self, depth: usize) -> Result<Node, String> {
         let (mut fields, mut merged) = (Vec::new(), Vec::new());
+        let has_braces = self.source.char_at(self.line, self.column) == Some('{');
         loop {
             let (name, style) = match self.event()? {
-                Event::Scalar(name, style, ..) => (name, style),
+                Event::Scalar(name, style, anchor, _) => {
+                    if anchor > 0 {
+                        let node = if style == TScalarStyle::Plain {
+                            plain_scalar(name.clone())
+                        } else {
+                            Node::Text(name.clone())
+                        };
+                        self.anchors.insert(anchor, node.into());
+                    }
+                    (name, style)
+                }
+                // The parser ends the inner mapping of `[a: {b, c}]` at its first comma.
+                Event::MappingEnd
+                    if has_braces
+                        && self.source.char_at(self.line, self.column) == Some(',')
+                        && !self.source.is_before_brace() =>
+                {
+                    return Err("put each pair of this list in braces".to_owned());
+                }
                 Event::MappingEnd => break,
                 _ => return Err("a key must be text; quote it".to_owned()),
             };

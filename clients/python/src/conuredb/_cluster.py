@@ -29,6 +29,8 @@ LaneName = Literal["ordinary", "keepalive", "release", "login"]
 _LANE_WIDTHS: dict[LaneName, int] = {"ordinary": 32, "keepalive": 16, "release": 16, "login": 1}
 
 _CONNECT_TIMEOUT = 2.0
+# Longer than a node takes to refuse a write for lack of a quorum.
+_ATTEMPT_TIMEOUT = 7.0
 # Lets the timeouts of httpx fire first, because they tell whether the request was sent.
 _TIMEOUT_MARGIN = 0.05
 
@@ -42,8 +44,7 @@ class Call:
     lane: LaneName | None = "ordinary"
     is_write: bool = False
     is_stream: bool = False
-    # Longer than a node takes to refuse a write for lack of a quorum.
-    idle_timeout: float = 7.0
+    idle_timeout: float = _ATTEMPT_TIMEOUT
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,16 +53,23 @@ class Scope:
 
     deadline: float = math.inf
     check: Callable[[], None] | None = None
+    outlives_client: bool = False
 
     @property
     def time_left(self) -> float:
         return self.deadline - time.monotonic()
 
     def within(self, seconds: float) -> "Scope":
-        return Scope(min(self.deadline, time.monotonic() + seconds), self.check)
+        return Scope(min(self.deadline, time.monotonic() + seconds), self.check, self.outlives_client)
 
 
 UNBOUNDED = Scope()
+# A release outlives the client, or others would wait for the lease to expire.
+RELEASE = Scope(outlives_client=True)
+
+
+def create_lanes() -> dict[LaneName, Lane]:
+    return {name: Lane(width) for name, width in _LANE_WIDTHS.items()}
 
 
 def backoff(failures: int, initial: float = 0.05) -> float:
@@ -75,7 +83,7 @@ class _Process:
         self.pid = os.getpid()
         self.servers = [Server(url, tls) for url in urls]
         self.current = self.servers[0]
-        self.lanes = {name: Lane(width) for name, width in _LANE_WIDTHS.items()}
+        self.lanes = create_lanes()
         self.sessions: list[tuple[str, int]] = []
 
 
@@ -117,7 +125,7 @@ class Cluster:
         return following
 
     def check(self, scope: Scope) -> None:
-        if self.is_closed:
+        if self.is_closed and not scope.outlives_client:
             raise Error("the client is closed", "closed")
         if scope.check:
             scope.check()
@@ -219,6 +227,9 @@ class Exchange:
         self.request = httpx.Request(
             call.method, base + call.target, headers=headers, content=call.body, extensions={"timeout": timeouts}
         )
+
+    def limit(self, scope: Scope) -> Scope:
+        return scope.within(_ATTEMPT_TIMEOUT) if self.is_stream else scope
 
     def needs_body(self, response: httpx.Response) -> bool:
         self.response, self._is_success = response, response.is_success and "x-conure-served-by" in response.headers

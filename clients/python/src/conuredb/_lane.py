@@ -8,7 +8,7 @@ from contextlib import contextmanager
 
 
 class Lane:
-    """A semaphore that serves threads and the tasks of any event loop in order of arrival."""
+    """A semaphore that serves threads or tasks in order of arrival."""
 
     def __init__(self, width: int) -> None:
         self._free = width

@@ -13,7 +13,7 @@ from . import _calls, txn
 from ._calls import Plan
 from ._cluster import UNBOUNDED, Call, Scope, backoff
 from ._errors import Error, LeaseLost, Unavailable
-from ._model import Data, Item, duration, target, to_bytes
+from ._model import Data, Document, Item, duration, target, to_bytes
 from ._watch import Cursor
 
 # The time for which a caller that gives up waits for its release, which then continues in the background.
@@ -94,7 +94,7 @@ class LeaseState:
         try:
             if not self._is_revoked:
                 response = yield Call("DELETE", f"/leases/{self.id}", lane="release", is_write=True)
-                if self._lock_key and not response.json()["deleted"]:
+                if self._lock_key and not (yield from _was_deleted(self._lock_key, response.json())):
                     self._was_held = False
         except LeaseLost:
             self._was_held = self._was_held and self._may_be_revoked
@@ -179,6 +179,16 @@ class Wait:
         if self.is_try and (yield from read_queue(prefix))[0]:
             self.check()
         yield from lock._grant()
+
+
+def _was_deleted(key: bytes, revocation: Document) -> Plan[bool]:
+    """Returns whether a revocation deleted `key`. Its count does not tell, because the lease may have other keys."""
+    try:
+        yield Call("GET", target("/kv", key=key, revision=revocation["revision"] - 1), lane="release")
+    except Error as error:
+        if error.code == "key_not_found":
+            return False
+    return bool(revocation["deleted"])
 
 
 def lock_prefix(name: Data) -> bytes:

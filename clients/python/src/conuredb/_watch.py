@@ -15,6 +15,8 @@ RESUMABLE = (Unavailable, AccessDenied)
 
 # The server sends a heartbeat every 15 s.
 _IDLE_TIMEOUT = 40.0
+# After a node has reported an outage, a load balancer may refuse the watch, or pass it to nodes that hang.
+_OUTAGE_TIMEOUT = 120.0
 _CLUSTER_ID = "x-conure-cluster-id"
 
 
@@ -47,11 +49,13 @@ class Cursor:
         self._cluster_id = exchange.response.headers.get(_CLUSTER_ID, self._cluster_id)
         self._line, self._received, self.is_live = bytearray(), 0, False
         self._block: dict[str, str] = {}
+        self.min_timeout = 0.0
 
     def feed(self, chunk: bytes) -> None:
         for block in self._blocks(chunk):
             self.is_live = True
             if block.get("event") == "error":
+                self.min_timeout = _OUTAGE_TIMEOUT if '"outage":true' in block["data"] else 0
                 raise from_response(self._server.url, 0, block["data"].encode())
             if "data" in block:
                 self._received += 1

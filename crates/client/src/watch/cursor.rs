@@ -1,6 +1,7 @@
 //! The position of a watch, and the connections that advance it.
 
 use std::error::Error;
+use std::time::Duration;
 
 use bytes::Bytes;
 use reqwest::header::HeaderName;
@@ -21,6 +22,9 @@ use crate::types::Revision;
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 const CLUSTER_ID: HeaderName = HeaderName::from_static("x-conure-cluster-id");
 
+/// After a node has reported an outage, a load balancer may refuse the watch, or pass it to nodes that hang.
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(120);
+
 pub struct Cursor {
     client: Client,
     watch: Watch,
@@ -34,6 +38,8 @@ pub struct Cursor {
     duplicates: usize,
     /// The number of consecutive connections that delivered no new event.
     empty_connections: u32,
+    /// Whether the last block reported an outage.
+    is_in_outage: bool,
     /// The attempts to connect. They outlive a canceled wait, or a series of short waits would never see them fail.
     connecting: JoinSet<Result<(Connection, Instant), ClientError>>,
     /// An event that has been received but not yet returned to the caller.
@@ -94,6 +100,7 @@ impl Cursor {
             delivered: 0,
             duplicates: 0,
             empty_connections: 0,
+            is_in_outage: false,
             connecting: JoinSet::new(),
             pending: None,
         }
@@ -128,7 +135,8 @@ impl Cursor {
         let invalid =
             |what| ClientError::BadReply { server: server.clone(), what, applied: Applied::No };
         let block = connection.events.next_block();
-        if let Ok(Some(_)) = block {
+        if let Ok(Some(block)) = &block {
+            self.is_in_outage = block.event == "error" && block.data.contains(r#""outage":true"#);
             self.deadline = None;
         }
         match block {
@@ -216,7 +224,10 @@ impl Cursor {
         let resumed =
             [(LAST_EVENT_ID, self.last_id.clone()), (CLUSTER_ID, self.cluster_id.clone())];
         call.headers.extend(resumed.into_iter().filter(|(_, value)| !value.is_empty()));
-        let (client, failures) = (self.client.clone(), self.empty_connections);
+        let (mut client, failures) = (self.client.clone(), self.empty_connections);
+        if self.is_in_outage {
+            client = client.until(client.deadline().max(Instant::now() + OUTAGE_TIMEOUT));
+        }
         let delayed_writes = self.position.is_none().then(|| client.delay_writes());
         self.empty_connections += 1;
         self.connecting.spawn(async move {
@@ -248,9 +259,7 @@ impl Cursor {
             Keys::Range(start, None) => target.param("start", start),
             Keys::Range(start, Some(end)) => target.param("start", start).param("end", end),
         };
-        // A node that names its cluster compares the position with the start, to notice a store that was rolled back.
-        let from = if self.cluster_id.is_empty() { self.position } else { self.watch.from };
-        if let Some(from) = from {
+        if let Some(from) = self.position {
             target = target.param("from_revision", from.to_string().as_bytes());
         }
         match self.watch.previous {

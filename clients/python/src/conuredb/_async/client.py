@@ -7,7 +7,7 @@ from contextlib import suppress
 
 from .. import _calls
 from .._cluster import DEFAULT_SERVER, Cluster
-from .._lease import Election, election_prefix, lock_prefix, read_queue
+from .._lease import LEAVE_TIMEOUT, Election, election_prefix, lock_prefix, read_queue
 from .._model import Data, Event, Item, Ttl
 from .._watch import Cursor
 from ..txn import Compare, Op, Result
@@ -163,11 +163,11 @@ class AsyncClient:
         return observe(self._transport, Election(name))
 
     async def close(self) -> None:
-        """Closes the connections. Calls and watches fail, and leases that were not released expire."""
-        await self._transport.close()
+        """Finishes releases and closes the connections. Calls and watches fail, and other leases expire."""
+        await self._transport.close(self._transport.cluster.timeout)
 
     async def __aenter__(self) -> "AsyncClient":
         return self
 
-    async def __aexit__(self, *_: object) -> None:
-        await self.close()
+    async def __aexit__(self, error_class: object = None, *_: object) -> None:
+        await (self._transport.close(LEAVE_TIMEOUT) if error_class else self.close())

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from typing import Any, Generic, ParamSpec, TypeVar
 
-from .._cluster import UNBOUNDED
+from .._cluster import RELEASE, UNBOUNDED
 from .._errors import Error
 from .._lease import LEAVE_TIMEOUT, LeaseState, LockState, Wait
 from .._model import Data
@@ -75,7 +75,7 @@ class AsyncLease(LeaseState):
         self._stop_holding()
         self._ended.set()
         if not self._revocation or self._revocation.done():
-            self._revocation = self._transport.spawn(self._transport.run(self._revoke()), is_cleanup=True)
+            self._revocation = self._transport.spawn(self._transport.run(self._revoke(), RELEASE), is_cleanup=True)
         return self._revocation
 
 

@@ -3,7 +3,8 @@
 import asyncio
 import os
 import time
-from collections.abc import Coroutine
+import weakref
+from collections.abc import Callable, Coroutine
 from contextlib import nullcontext
 from dataclasses import dataclass, field
 from typing import Any, TypeVar, cast
@@ -11,9 +12,20 @@ from typing import Any, TypeVar, cast
 import httpx
 
 from .._calls import Plan
-from .._cluster import REQUEST_POOL, STREAM_POOL, UNBOUNDED, Attempts, Call, Cluster, Exchange, Scope
+from .._cluster import (
+    REQUEST_POOL,
+    STREAM_POOL,
+    UNBOUNDED,
+    Attempts,
+    Call,
+    Cluster,
+    Exchange,
+    LaneName,
+    Scope,
+    create_lanes,
+)
 from .._errors import Error, Unavailable
-from .._lease import LEAVE_TIMEOUT
+from .._lane import Lane
 from .._server import Server
 
 T = TypeVar("T")
@@ -26,6 +38,7 @@ _MAX_OPENING_WAIT = 5.0
 
 @dataclass
 class _Resources:
+    lanes: dict[LaneName, Lane] = field(default_factory=create_lanes)
     idle: list[httpx.AsyncHTTPTransport] = field(default_factory=list)
     # Each with whether `close` lets it finish.
     tasks: dict[asyncio.Task[Any], bool] = field(default_factory=dict)
@@ -36,6 +49,8 @@ class _Resources:
 class Transport:
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
+        # These open the watches that were created outside of an event loop.
+        self.unopened: list[weakref.WeakMethod[Callable[[], None]]] = []
         self._loops: dict[tuple[int, asyncio.AbstractEventLoop], _Resources] = {}
 
     async def run(self, plan: Plan[T], scope: Scope = UNBOUNDED) -> T:
@@ -54,9 +69,12 @@ class Transport:
             return cast(T, stop.value)
 
     async def send(self, call: Call, scope: Scope) -> Exchange:
+        while self.unopened:
+            if open_watch := self.unopened.pop()():
+                open_watch()
         if call.is_write and (openings := self._resources.openings):
             await asyncio.wait(list(openings), timeout=min(max(openings.values()) - time.monotonic(), scope.time_left))
-        with self.cluster.process.lanes[call.lane].ticket() if call.lane else nullcontext() as ticket:
+        with self._resources.lanes[call.lane].ticket() if call.lane else nullcontext() as ticket:
             if ticket:
                 await self.wait(asyncio.wrap_future(ticket), scope)
             with Attempts(self.cluster, call, scope) as attempts:
@@ -103,18 +121,21 @@ class Transport:
     def delay_writes(self, opening: asyncio.Future[None]) -> None:
         openings = self._resources.openings
         openings[opening] = time.monotonic() + min(_MAX_OPENING_WAIT, self.cluster.timeout / 2)
-        opening.add_done_callback(openings.pop)
+        opening.add_done_callback(lambda _: openings.pop(opening, None))
 
-    async def close(self) -> None:
-        resources = self._resources
+    async def close(self, timeout: float) -> None:
+        """Waits up to `timeout` for releases, including those that closing causes. They continue after that."""
+        resources, scope = self._resources, UNBOUNDED.within(timeout)
         try:
-            if cleanups := [task for task, is_cleanup in resources.tasks.items() if is_cleanup]:
-                await asyncio.wait(cleanups, timeout=LEAVE_TIMEOUT)
+            await asyncio.sleep(0)  # Holders that were just canceled start their releases.
         finally:
             self.cluster.is_closed = True
-            canceled = [task for task, is_cleanup in resources.tasks.items() if is_cleanup or task.cancel()]
-        if canceled:
-            await asyncio.wait(canceled, timeout=LEAVE_TIMEOUT)
+            for task, is_cleanup in resources.tasks.items():
+                if not is_cleanup:
+                    task.cancel()
+        while resources.tasks and scope.time_left > 0:
+            await asyncio.wait(list(resources.tasks), timeout=scope.time_left)
+            await asyncio.sleep(0)
         while resources.idle:
             await resources.idle.pop().aclose()
 
@@ -129,7 +150,7 @@ class Transport:
         return self._loops[key]
 
     async def _log_in(self, rejected: str | None, scope: Scope) -> None:
-        with self.cluster.process.lanes["login"].ticket() as ticket, self.cluster.login() as call:
+        with self._resources.lanes["login"].ticket() as ticket, self.cluster.login() as call:
             if ticket:
                 await self.wait(asyncio.wrap_future(ticket), scope)
             if self.cluster.token == rejected:
@@ -137,9 +158,9 @@ class Transport:
                 self.cluster.token = exchange.response.json()["token"]
 
     async def _attempt(self, exchange: Exchange, scope: Scope) -> None:
-        task = self.spawn(self._exchange(exchange))
+        task = self.spawn(self._exchange(exchange), scope.outlives_client)
         try:
-            await self.wait(task, scope, exchange.server)
+            await self.wait(task, exchange.limit(scope), exchange.server)
         except asyncio.CancelledError:
             if task.done() and not task.cancelled() and not task.exception():
                 self.spawn(exchange.response.aclose(), is_cleanup=True)
@@ -160,3 +181,5 @@ class Transport:
                 await http.aclose()
                 raise
             idle.append(http)
+            if self.cluster.is_closed:
+                await http.aclose()

@@ -1,6 +1,7 @@
 """Watches and observers for asyncio."""
 
 import asyncio
+import weakref
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import aclosing, suppress
@@ -101,11 +102,15 @@ class AsyncWatch(Feed[Event]):
 
     def __init__(self, transport: Transport, cursor: Cursor) -> None:
         super().__init__(transport, cursor.events, partial(_follow, transport, cursor, UNBOUNDED))
-        self._cursor = cursor
-        # This fails outside of an event loop.
-        with suppress(RuntimeError):
-            if cursor.position is None:
-                transport.delay_writes(self._pump.step())
+        self._transport, self._cursor = transport, cursor
+        try:
+            self._open()
+        except RuntimeError:  # No event loop is running.
+            transport.unopened.append(weakref.WeakMethod(self._open))
+
+    def _open(self) -> None:
+        if self._cursor.position is None and not (self._is_closed or self._pump.task):
+            self._transport.delay_writes(self._pump.step())
 
     @property
     def position(self) -> int | None:
@@ -160,7 +165,7 @@ async def _follow(transport: Transport, cursor: Cursor, scope: Scope) -> Steps:
             await asyncio.shield(transport.spawn(_discard(exchange.response, read), is_cleanup=True))
         if cursor.is_live:
             yield
-            opening = scope.within(transport.cluster.timeout)
+            opening = scope.within(max(transport.cluster.timeout, cursor.min_timeout))
         await asyncio.sleep(cursor.pause(transport.cluster, opening))
 
 

@@ -6,7 +6,7 @@ from concurrent import futures
 from contextlib import suppress
 from typing import TypeVar
 
-from .._cluster import UNBOUNDED
+from .._cluster import RELEASE, UNBOUNDED
 from .._errors import Error
 from .._lease import LEAVE_TIMEOUT, LeaseState, LockState, Wait
 from .._model import Data
@@ -79,7 +79,7 @@ class Lease(LeaseState):
             self._stop_holding()
             self._ended.set()
             if not self._revocation or self._revocation.done():
-                self._revocation = submit(lambda: self._transport.run(self._revoke()))
+                self._revocation = submit(lambda: self._transport.run(self._revoke(), RELEASE))
             return self._revocation
 
 

@@ -82,7 +82,7 @@ class Transport:
     def _attempt(self, exchange: Exchange, scope: Scope) -> None:
         future = submit(lambda: self._exchange(exchange))
         try:
-            self.wait(future, scope, exchange.server)
+            self.wait(future, exchange.limit(scope), exchange.server)
         except BaseException:
             future.add_done_callback(lambda done: None if done.exception() else exchange.response.close())
             raise

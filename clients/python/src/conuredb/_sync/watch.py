@@ -137,7 +137,7 @@ def _follow(transport: Transport, cursor: Cursor, scope: Scope) -> Steps:
                 yield
         if cursor.is_live:
             yield
-            opening = scope.within(transport.cluster.timeout)
+            opening = scope.within(max(transport.cluster.timeout, cursor.min_timeout))
         time.sleep(cursor.pause(transport.cluster, opening))
 
 
