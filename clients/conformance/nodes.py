@@ -184,4 +184,5 @@ class Proxy:
                     sink.sendall(data[: data.index(self.marker)])
                     break
                 sink.sendall(data)
+        with contextlib.suppress(OSError):
             sink.shutdown(socket.SHUT_RDWR)
