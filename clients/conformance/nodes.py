@@ -35,12 +35,14 @@ def free_address():
 
 
 def until(check):
-    """Waits for a true result. The test's timeout ends the wait."""
-    while True:
+    """Waits for a true result. It has its own limit, because a test's timeout cannot end a thread."""
+    deadline = time.monotonic() + 240
+    while time.monotonic() < deadline:
         with contextlib.suppress(httpx.HTTPError):
             if result := check():
                 return result
         time.sleep(0.02)
+    raise TimeoutError
 
 
 class Node:

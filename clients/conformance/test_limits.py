@@ -12,7 +12,9 @@ pytestmark = pytest.mark.direct
 
 
 def test_burst_uses_few_connections(connect, library, cluster, key):
-    proxy = Proxy(cluster[0])
+    # The first calls are slow, so that all threads have started before any ends.
+    opens = time.monotonic() + 2.5
+    proxy = Proxy(cluster[0], before=lambda _: time.sleep(max(0, opens - time.monotonic())))
     assert connect(library, [proxy.url], timeout=120).burst(key, count=600) == 0
     assert proxy.connections < 300
 
