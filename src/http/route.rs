@@ -122,7 +122,7 @@ pub async fn serve(
         Ok(reply) => reply,
         Err(problem) => {
             let refusal = async {
-                let problem = explain_forbidden(problem, &request, state);
+                let problem = explain_forbidden(problem, required, &request, state);
                 if is_metastore {
                     return metastore::error_reply(problem, &request);
                 }
@@ -157,8 +157,13 @@ pub async fn serve(
 }
 
 /// Replaces a 403 whose cause is not a missing permission, but a change of the access rules during the request.
-fn explain_forbidden(problem: Problem, request: &HttpRequest, state: &State) -> Problem {
-    if !problem.is(Code::Forbidden) {
+fn explain_forbidden(
+    problem: Problem,
+    required: RequiredPermission,
+    request: &HttpRequest,
+    state: &State,
+) -> Problem {
+    if !problem.is(Code::Forbidden) || required == RequiredPermission::Nothing {
         return problem;
     }
     match access_control::StreamAuth::capture(state).lapse() {
