@@ -1,4 +1,4 @@
-//! What a call waits for before it is sent: a free connection, and for a write the watches that are being opened.
+//! Admission control: a call waits for a free connection, and a write also for the watches that are being opened.
 //!
 //! The wait counts against the call's timeout. Each [`Lane`](super::call::Lane) has connections of its own, so a burst of calls cannot delay
 //! a keepalive. A stream has its own connection.

@@ -15,7 +15,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use super::{BUFFER_BYTES, FileArg, InFile, MAX_IMPORT_LINE_BYTES};
 use crate::shell::exit::Failure;
 
-/// How much of a pipe is copied at first. JSON Lines may be endless, so an import starts to store them after this.
+/// The limits on reading ahead in a pipe. JSON Lines may be endless, so an import then starts to store them.
 const LOOKAHEAD_TIME: Duration = Duration::from_secs(5);
 const LOOKAHEAD_BYTES: u64 = 128 << 20;
 

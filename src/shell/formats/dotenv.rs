@@ -6,7 +6,7 @@ use super::{Reader, exhaust};
 use crate::shell::export_format::Line;
 use crate::shell::files::Input;
 
-/// What follows the backslash of an escape in double quotes.
+/// The characters that a backslash escapes in double quotes.
 const ESCAPED: [char; 7] = ['n', 'r', 't', '"', '\\', '$', '`'];
 
 pub struct Dotenv {

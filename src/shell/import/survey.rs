@@ -1,4 +1,4 @@
-//! What an import checks in a first pass, before it writes anything.
+//! The checks of an import's first pass, before it writes anything.
 
 use super::ImportOptions;
 use crate::client::Client;

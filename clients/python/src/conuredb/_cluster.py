@@ -49,7 +49,7 @@ class Call:
 
 @dataclass(frozen=True, slots=True)
 class Scope:
-    """What ends the calls of one operation early. `check` is polled during waits, and raises to end them."""
+    """The limits on the calls of one operation. `check` is polled during waits, and raises to end them."""
 
     deadline: float = math.inf
     check: Callable[[], None] | None = None
