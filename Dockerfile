@@ -63,8 +63,9 @@ EXPOSE 8081 7001 2379
 STOPSIGNAL SIGTERM
 
 # Checks liveness (GET /livez), which needs no credentials, and not readiness: a restart does not help a node without a
-# quorum. The plain HTTP port stays open when TLS is enabled. If you move it, set CONURE_SERVER.
+# quorum. The plain HTTP port stays open when TLS is enabled. If you move it, set CONURE_SERVER. etcd mode has no such
+# port, and answers --probe instead.
 HEALTHCHECK --interval=5s --timeout=5s --start-period=30s --retries=3 \
-    CMD ["conuresh", "--timeout", "3s", "health", "--live"]
+    CMD ["sh", "-c", "conure-db etcd --probe 2>/dev/null || conuresh --timeout 3s health --live"]
 
 ENTRYPOINT ["conure-db"]

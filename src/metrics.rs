@@ -11,12 +11,13 @@
 //! This module reads no clock and no file. Callers measure durations with tokio's clock, so a simulated node measures
 //! simulated time, and process statistics come from the sampler set with [`Metrics::sample_by`].
 //!
-//! The format is OpenMetrics 1.0 ([`CONTENT_TYPE`]), which Prometheus supports since 2.5. Following its naming rules,
+//! The format is OpenMetrics 1.0 ([`CONTENT_TYPE`]), which `format` converts on request. Following its naming rules,
 //! counters end in `_total` and durations are in seconds. `docs/METRICS.md` lists all metrics, and a test keeps it in
 //! sync with this module.
 
 mod backup;
 mod etcd;
+mod format;
 mod grpc;
 mod http;
 mod kinds;
@@ -32,6 +33,7 @@ use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 
 pub(crate) use self::backup::{BackupState, BackupStatus};
+pub(crate) use self::format::Format;
 pub(crate) use self::grpc::{GrpcCall, GrpcMetrics, MethodKind};
 use self::http::HttpMetrics;
 pub use self::kinds::InFlight;

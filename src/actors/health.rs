@@ -10,6 +10,7 @@ mod cluster;
 mod problems;
 mod replicas;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,8 +22,10 @@ use super::messages::diagnostics::{Backlog, Diagnostics, StorageState};
 use super::messages::replica::Replicas;
 use super::raft::context::Context;
 use super::raft::survey::Survey;
+use crate::actors::messages::RequestError;
 use crate::api::health::{ClusterHealth, Verdict};
 use crate::storage::identity::Standing;
+use crate::types::{MEMBER_ATTRIBUTES_LEVEL, MemberAttributes, NodeId};
 
 /// The diagnostics of a running node.
 pub(super) struct NodeDiagnostics {
@@ -68,6 +71,12 @@ impl Diagnostics for NodeDiagnostics {
             }
             backlog => backlog,
         }
+    }
+
+    fn member_attributes(
+        &self,
+    ) -> Option<Result<BTreeMap<NodeId, MemberAttributes>, RequestError>> {
+        (self.context.level() >= MEMBER_ATTRIBUTES_LEVEL).then(|| self.context.member_attributes())
     }
 
     fn election_timeout(&self) -> Duration {

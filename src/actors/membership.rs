@@ -24,6 +24,7 @@
 //! Failure detection is only advisory: membership changes only through the log.
 
 mod admission;
+mod attributes;
 pub mod autopilot;
 mod changes;
 mod commit_rate;
@@ -33,6 +34,7 @@ mod join_requests;
 mod quorum;
 mod rejoin;
 mod removal;
+pub mod rendezvous;
 mod replacement;
 mod reservations;
 pub mod seeds;
@@ -51,6 +53,7 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
 pub(crate) use self::admission::AdmitWithoutSecret;
+pub(crate) use self::attributes::ListAs;
 use self::autopilot::Rules;
 use self::discovery::DiscoveryTargets;
 use self::join_requests::contact_seeds;
@@ -126,6 +129,8 @@ struct Shared {
     info: Arc<dyn Fn() -> PeerInfo + Send + Sync>,
     rules: Rules,
     etcd_url: Option<String>,
+    /// This node's name in etcd's member list, if it runs in etcd mode.
+    listed_name: Option<String>,
     /// The time at which this node, as leader, started monitoring each member.
     monitored_since: Arc<std::sync::Mutex<BTreeMap<NodeId, Instant>>>,
     /// The time of the last request to each learner to connect back to this leader, and the number of such requests.
@@ -158,6 +163,7 @@ impl MembershipActor {
             targets: Arc::new(options.others),
             seeds,
             access: None,
+            listed_name: None,
             removal,
             change_lock: Arc::default(),
             info,
@@ -244,6 +250,9 @@ impl Shared {
         }
         self.run_autopilot().await;
         self.announce_new_address().await;
+        if let Err(error) = self.reconcile_attributes().await {
+            log::debug!("failed to update the member attributes, will retry: {error}");
+        }
         self.admin.publish_etcd_url(self.etcd_url.as_ref()).await;
         self.check_if_removed().await;
         self.admin.check_leader_reachable().await;

@@ -360,6 +360,7 @@ fn grows_state(operation: &Operation) -> bool {
         | Operation::ExpireWithGrace { .. }
         | Operation::RewindLeaseClock { .. }
         | Operation::RetireName { .. }
+        | Operation::SetMemberAttribute { .. }
         | Operation::Access(_)
         | Operation::Compact { .. }
         | Operation::EtcdUrl { .. }

@@ -14,6 +14,7 @@ use super::proto::{
     LeaseTimeToLiveResponse,
 };
 use super::rpc::call::Call;
+use crate::frontend::access_control::lease_filter;
 use crate::types::{ETCD_MAX_TTL_S, Lease, LeaseId, Operation, Outcome};
 
 /// The minimum TTL. Shorter ones are raised to it, as in etcd.
@@ -93,21 +94,31 @@ pub async fn time_to_live(
             call.reserve(len_bytes)?;
             response.keys.push(key);
         }
+        // The view omits the keys that the caller may not read.
+        if call.etcd.policy.is_etcd_mode && response.keys.len() < lease.keys as usize {
+            return Err(EtcdError::PermissionDenied.into());
+        }
     }
     Ok(response)
 }
 
+/// Lists the leases whose keys the caller may read. etcd mode refuses the call if there are others, as etcd does.
 pub async fn leases(_: LeaseLeasesRequest, call: Arc<Call>) -> Result<LeaseLeasesResponse, Status> {
     let (state, _permit) = call.read(false).await?;
+    let is_visible = lease_filter(call.frontend(), &*state.view);
     let (mut leases, mut last) = (Vec::new(), None);
     loop {
-        let before = leases.len();
+        let before = last;
         for lease in state.view.leases(last).take(BATCH_LEASES) {
-            let Lease { id, .. } = lease.map_err(from_node_error)?;
-            leases.push(LeaseStatus { id: id.number() as i64 });
-            last = Some(id);
+            let lease = lease.map_err(from_node_error)?;
+            if is_visible(&lease).map_err(from_node_error)? {
+                leases.push(LeaseStatus { id: lease.id.number() as i64 });
+            } else if call.etcd.policy.is_etcd_mode {
+                return Err(EtcdError::PermissionDenied.into());
+            }
+            last = Some(lease.id);
         }
-        if leases.len() == before {
+        if last == before {
             return Ok(LeaseLeasesResponse { header: call.header(state.view.revision()), leases });
         }
         call.reserve(leases.len() * LIST_ENTRY_BYTES)?;

@@ -21,6 +21,10 @@ pub struct Policy {
     pub has_json_gateway: bool,
     /// Whether the common name of a client certificate authenticates a user.
     pub certificates_name_users: bool,
+    /// Whether etcd's checks apply where they differ from those of an ordinary node (docs/ETCD.md).
+    pub is_etcd_mode: bool,
+    /// This member's name in the member list, if not that of its node.
+    pub member_name: Option<String>,
 }
 
 impl Default for Policy {
@@ -33,6 +37,8 @@ impl Default for Policy {
             has_open_metrics: false,
             has_json_gateway: true,
             certificates_name_users: true,
+            is_etcd_mode: false,
+            member_name: None,
         }
     }
 }
@@ -43,6 +49,8 @@ impl Default for Policy {
 pub struct PortPolicy {
     /// Whether the port speaks TLS. If `None`, a server with a certificate accepts both, but plaintext only from loopback.
     pub is_tls: Option<bool>,
+    /// Whether a port that accepts both also serves plaintext to other hosts.
+    pub allows_remote_plaintext: bool,
     /// Whether the port serves only metrics, probes and the version.
     pub is_for_monitoring: bool,
 }

@@ -11,6 +11,7 @@ mod cluster;
 mod concurrency;
 mod kv;
 mod lease;
+pub(super) mod snapshot;
 pub(super) mod status;
 mod watch;
 

@@ -39,6 +39,7 @@ pub use self::caller::{
 pub use self::certificate::{CertificateRefusal, ClientCertificate, check_certificate};
 pub use self::credentials::{Credentials, refresh_rules};
 pub use self::permissions::Permissions;
+pub(crate) use self::view::lease_filter;
 
 /// The permission that a request requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -19,8 +19,7 @@ use tokio::task::yield_now;
 use super::admission::MemoryHold;
 use super::contract::parameters;
 use super::error::{Code, HandlerResult, Problem};
-use super::kv::item;
-use super::kv::{execute_delete, execute_write, outcome_to_problem};
+use super::kv::{execute_delete, execute_write, item, outcome_to_problem};
 use super::protocol::body::{RequestBody, SizeLimit};
 use super::protocol::headers;
 use super::protocol::reply::Reply;
@@ -30,6 +29,7 @@ use super::{State, node};
 use crate::actors::messages::RequestError;
 use crate::api::item::Entry;
 use crate::api::lease as api;
+use crate::frontend::access_control::lease_filter;
 use crate::text;
 use crate::types::{Key, Lease, LeaseId, MIN_LEASE_TTL_MS, Operation, Outcome};
 
@@ -110,7 +110,7 @@ pub async fn revoke(request: &HttpRequest, id: &str, state: &State) -> HandlerRe
         .revision(deleted.revision))
 }
 
-/// `GET /leases`: returns a page of leases.
+/// `GET /leases`: returns a page of the leases whose keys the caller may read.
 pub async fn list(request: &HttpRequest, state: &State) -> HandlerResult {
     let params = read_params(request)?;
     let after = params
@@ -119,7 +119,10 @@ pub async fn list(request: &HttpRequest, state: &State) -> HandlerResult {
         .transpose()?;
     let (view, _permit) = node::read(node::read_request(&params, state)?, request, state).await?;
     let mut hold = state.admission.hold();
-    let entries = view.view.leases(after).map(|lease| Ok(to_api_lease(lease?, view.now_ms)));
+    let is_visible = lease_filter(state, &*view.view);
+    let entries = view.view.leases(after).map(|lease| {
+        lease.and_then(|it| Ok(is_visible(&it)?.then(|| to_api_lease(it, view.now_ms))))
+    });
     let list = ListPage::collect(entries, limit(&params, state)?, &mut hold).await;
     let ListPage { items, last } = list.map_err(|error| error.into_problem(request))?;
     let next = last.map(|last| last.info.id.to_string());
@@ -140,7 +143,7 @@ pub async fn show(request: &HttpRequest, id: &str, state: &State) -> HandlerResu
     let lease = lease.ok_or_else(|| outcome_to_problem(Outcome::NoLease(id)))?;
     let mut hold = state.admission.hold();
     let list = ListPage::collect(
-        view.view.lease_keys(id, after.as_ref()),
+        view.view.lease_keys(id, after.as_ref()).map(|key| key.map(Some)),
         limit(&params, state)?,
         &mut hold,
     )
@@ -221,15 +224,19 @@ struct ListPage<T> {
 
 impl<T: ListEntry> ListPage<T> {
     /// Collects at most `limit` entries, stopping earlier at `MAX_PAGE_BYTES` or when the byte budget is exhausted.
+    /// `None` stands for an entry that the caller may not see.
     async fn collect(
-        entries: impl Iterator<Item = Result<T, RequestError>>,
+        entries: impl Iterator<Item = Result<Option<T>, RequestError>>,
         limit: usize,
         hold: &mut MemoryHold,
     ) -> Result<ListPage<T>, PageError> {
         let mut list = ListPage { items: vec![b'['], last: None };
         let mut count = 0;
-        for entry in entries {
-            let entry = entry.map_err(PageError::Node)?;
+        for (number, entry) in (1_usize..).zip(entries) {
+            if number.is_multiple_of(ENTRIES_PER_YIELD) {
+                yield_now().await;
+            }
+            let Some(entry) = entry.map_err(PageError::Node)? else { continue };
             let len_bytes = list.items.len() + item::max_json_bytes(entry.len_bytes());
             if count == 0 {
                 hold.grow(len_bytes)?;
@@ -238,9 +245,6 @@ impl<T: ListEntry> ListPage<T> {
             }
             append(&mut list.items, &entry.to_json());
             (count, list.last) = (count + 1, Some(entry));
-            if count.is_multiple_of(ENTRIES_PER_YIELD) {
-                yield_now().await;
-            }
         }
         list.last = None;
         Ok(list)

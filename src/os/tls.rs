@@ -98,7 +98,9 @@ impl Tls {
     /// Loads separate files. With `peer_host`, the certificate is for the peer port, and must be trusted for that host.
     #[doc(hidden)]
     pub fn open_files(source: TlsSource, peer_host: Option<&str>) -> Result<Arc<Tls>, TlsError> {
-        let names = peer_host.map(|host| Names { hosts: vec![host.into()], node: String::new() });
+        let names = peer_host
+            .filter(|_| !source.trusts_anyone)
+            .map(|host| Names { hosts: vec![host.into()], node: String::new() });
         Tls::load(source, names, NodeCertificates::Rejected)
     }
 

@@ -23,6 +23,21 @@ pub mod write;
 pub use self::MAX_KEY_OFFSET as KEY_AT_MOST;
 pub use message::{KeyValue, Lease, MAX_KEY_OFFSET, locate_key};
 
+/// The buckets that ConureDB adds, and the entry of the first (docs/FORMAT.md). etcd ignores them.
+pub(crate) const EXTENSION_BUCKET: &str = "conuredb";
+pub(crate) const DEADLINES_BUCKET: &str = "conuredb_deadlines";
+pub(crate) const EXTENSION_KEY: &str = "v1";
+
+/// The state that etcd's buckets cannot hold.
+#[derive(serde::Serialize, serde::Deserialize)]
+pub(crate) struct Extension {
+    pub revision: crate::types::Revision,
+    /// The log clock, to which the deadlines of keys and tokens refer, and its lead over the wall clock.
+    pub clock_ms: u64,
+    pub clock_ahead_ms: i64,
+    pub access: crate::types::Access,
+}
+
 /// Returns whether `bytes` are the start of a bbolt file.
 pub fn has_magic(bytes: &[u8]) -> bool {
     let meta = bytes.get(size_of::<page::Header>()..);

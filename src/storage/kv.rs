@@ -56,6 +56,7 @@ pub mod layout;
 mod lease_clock;
 mod leases;
 mod level;
+mod member_attributes;
 mod nested;
 mod outcome;
 mod prefetch;

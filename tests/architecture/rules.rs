@@ -135,8 +135,8 @@ const CONFINED_CRATES: &[ConfinedCrate] = &[
     },
     ConfinedCrate {
         prefix: "prost",
-        modules: &["etcd", "storage::bolt"],
-        reason: "only etcd's wire messages and file format use protobuf",
+        modules: &["etcd", "storage::bolt", "bin::conure-db::etcd::wal"],
+        reason: "only etcd's wire messages and file formats use protobuf",
     },
     ConfinedCrate {
         prefix: "rocksdb",

@@ -69,3 +69,16 @@ async fn peer_traffic_and_failures_are_labelled_by_member_id() {
     nodes[2].kill().unwrap();
     wait_until_positive(&nodes[0], &series("sent_failures_total", "To")).await;
 }
+
+#[tokio::test]
+async fn both_ports_serve_the_accepted_format() {
+    let node = start_node("node1", &[]).await;
+    for url in [node.url(), format!("http://{}", node.etcd_addr().unwrap())] {
+        for (accept, is_open) in [("text/plain", false), ("application/openmetrics-text", true)] {
+            let request = conure_harness::http().build().unwrap().get(format!("{url}/metrics"));
+            let response = request.header("accept", accept).send().await.unwrap();
+            assert!(response.headers()["content-type"].to_str().unwrap().starts_with(accept));
+            assert_eq!(response.text().await.unwrap().contains(" info\n"), is_open);
+        }
+    }
+}

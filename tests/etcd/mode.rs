@@ -1,6 +1,8 @@
 //! etcd mode: the binary under the name `etcd`, with etcd's flags.
 
+mod recovery;
 mod security;
+mod settings;
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -15,6 +17,7 @@ use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
 use crate::client::{Client, get, put};
+use crate::etcdctl::{Etcdctl, text};
 use crate::members::{add_member, members, promote, remove, wait_until_started};
 use crate::txn::{read, txn_if};
 
@@ -58,10 +61,27 @@ impl Process {
         fs::read_to_string(self.home.path().join("log")).unwrap()
     }
 
-    async fn ready(&self) -> Client {
-        let is_ready = async || self.log().contains("ready to serve client requests").then_some(());
-        let result = until("readiness", DEFAULT_TIMEOUT, is_ready).await;
+    async fn wait_for_log(&self, text: &str) {
+        let result =
+            until(text, DEFAULT_TIMEOUT, async || self.log().contains(text).then_some(())).await;
         result.unwrap_or_else(|error| panic!("{error}\n{}", self.log()));
+    }
+
+    /// Runs `etcdctl`, which must succeed, and returns its output.
+    async fn ctl(&self, line: &str) -> String {
+        let output = Etcdctl { endpoint: self.client.clone() }
+            .run(&format!("--dial-timeout=30s --command-timeout=30s {line}"))
+            .await;
+        assert!(output.status.success(), "{line}: {}\n{}", text(&output.stderr), self.log());
+        text(&output.stdout)
+    }
+
+    async fn kill(&mut self) {
+        self.child.take().unwrap().kill().await.unwrap();
+    }
+
+    async fn ready(&self) -> Client {
+        self.wait_for_log("ready to serve client requests").await;
         Client::connect(&self.client).await
     }
 
@@ -96,6 +116,13 @@ async fn wait_for_voters(client: &mut Client, count: usize) -> Vec<Member> {
     until("all voters", DEFAULT_TIMEOUT, async || members(client).await.ok().filter(is_complete))
         .await
         .unwrap()
+}
+
+/// Starts a new cluster, and returns its members once all vote.
+async fn start_cluster(all: &mut [Process], flags: &str) -> Vec<Member> {
+    let flags = format!("{} {flags}", initial_cluster(&*all));
+    all.iter_mut().for_each(|process| process.spawn(&flags));
+    wait_for_voters(&mut all[0].ready().await, all.len()).await
 }
 
 async fn status_of(url: String) -> u16 {
@@ -145,7 +172,7 @@ async fn cluster_forms_and_replaces_a_member() {
     let before = wait_for_voters(&mut client, 3).await;
     client.put(put("k", "v")).await;
 
-    all[1].child.take().unwrap().kill().await.unwrap();
+    all[1].kill().await;
     all[1].spawn("--initial-advertise-peer-urls= --initial-cluster=gone=http://gone:1");
     all[1].ready().await;
     let remembered = format!("listening for peers at {}", &all[1].peer["http://".len()..]);
@@ -218,8 +245,13 @@ async fn bad_input_is_explained_and_changes_no_file() {
         ),
         ("--client-cert-auth", "listen on an https URL"),
         ("--data-dir=old", "restore --from-etcd"),
-        ("--force-new-cluster", "conure-db recover"),
-        ("--name=a/b", "--name: node_id"),
+        ("--auth-token=jwt,pub-key=a.pem", "signed elsewhere"),
+        ("--peer-cert-allowed-cn=a", "listen on an https URL"),
+        (
+            &format!("{https} --auto-tls --client-cert-allowed-hostname=a"),
+            "needs --trusted-ca-file",
+        ),
+        ("--name=a\u{1b}", "without control characters"),
         ("--election-timeout=100", "(--election-timeout)"),
         ("--set=seeds=http://a:1", "seeds cannot be set in etcd mode"),
         ("--config-file=missing.yml", "cannot read missing.yml"),
@@ -251,7 +283,7 @@ async fn doctor_works_on_the_etcd_port_and_a_restart_never_lowers_the_revision()
     wait_for_exit_code(0).await;
 
     for process in &mut all {
-        process.child.take().unwrap().kill().await.unwrap();
+        process.kill().await;
     }
     fs::write(all[0].home.path().join("a.etcd/commit"), "").unwrap();
     all[0].spawn(&list);

@@ -70,6 +70,7 @@ async fn merged_chunks_equal_range_response() {
         (RangeRequest { limit: 599, ..full_range() }, 599, true),
         (RangeRequest { limit: 1, ..full_range() }, 599, false),
         (RangeRequest { limit: 1, count_only: true, ..full_range() }, 599, false),
+        (RangeRequest { sort_target: 3, ..full_range() }, 599, false),
         (get("s000"), 1, false),
         (get("s"), 0, false),
         (RangeRequest { range_end: "s".into(), ..get("t") }, 0, false),
@@ -117,7 +118,7 @@ async fn other_orders_and_filters_are_not_implemented() {
     client.put(put("s", "1")).await;
     for request in [
         RangeRequest { sort_order: 2, ..full_range() },
-        RangeRequest { sort_target: 2, ..full_range() },
+        RangeRequest { sort_target: 2, sort_order: 1, ..full_range() },
         RangeRequest { min_mod_revision: 1, ..full_range() },
         RangeRequest { max_create_revision: 9, ..full_range() },
     ] {

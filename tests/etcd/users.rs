@@ -101,6 +101,18 @@ async fn lease_lists_only_readable_keys() {
     }
     assert_eq!(time_to_live(&mut root, lease).await.keys, ["mine", "other"]);
     assert_eq!(time_to_live(&mut bob, lease).await.keys, ["mine"]);
+
+    let own = grant(&mut bob).await;
+    bob.put(PutRequest { lease: own, ..put("mine", "v") }).await;
+    for (client, count) in [(&mut root, 2), (&mut bob, 1)] {
+        let list: LeaseLeasesResponse =
+            client.unary("/etcdserverpb.Lease/LeaseLeases", LeaseLeasesRequest {}).await.unwrap();
+        assert!(list.leases.len() == count && list.leases.contains(&LeaseStatus { id: own }));
+        let request = conure_harness::http().build().unwrap().get(format!("{}/leases", node.url()));
+        let page =
+            request.bearer_auth(&client.metadata[0].1).send().await.unwrap().text().await.unwrap();
+        assert_eq!(page.matches("expires_at_ms").count(), count, "{page}");
+    }
 }
 
 #[tokio::test]

@@ -14,8 +14,21 @@ fn instruction(name: &str) -> String {
     joined.lines().find_map(|line| line.strip_prefix(name)).unwrap().to_owned()
 }
 
+/// Returns the image's health check, as it runs in the container with this host name.
+fn health_check(http: u16, host: &Path) -> std::process::Command {
+    let check: Vec<String> =
+        serde_json::from_str(instruction("HEALTHCHECK ").split_once("CMD").unwrap().1).unwrap();
+    let mut command = clean_command(&Path::new("/bin").join(&check[0]));
+    command
+        .args(&check[1..])
+        .env("PATH", Path::new(env!("CARGO_BIN_EXE_conuresh")).parent().unwrap())
+        .env("HOSTNAME", host);
+    command.env("CONURE_SERVER", format!("127.0.0.1:{http}")).env("CONURE_TOKEN", "expired");
+    command
+}
+
 #[tokio::test]
-async fn health_check_passes_without_credentials() {
+async fn health_check_passes_without_credentials_in_both_modes() {
     let dir = tempfile::tempdir().unwrap();
     let (raft, http) = (port(), port());
     let mut node = conure_db(dir.path(), "--node-id=node1 --bootstrap --etcd-addr=none");
@@ -41,14 +54,21 @@ async fn health_check_passes_without_credentials() {
     };
     let (status, output) = run(conuresh(&["status".to_owned()])).await;
     assert!(status == 1 && output.contains("unauthorized"), "{output}");
-    let check = instruction("HEALTHCHECK ");
-    let check = check.split_once("CMD").unwrap().1;
-    let check: Vec<String> = serde_json::from_str(check).unwrap();
-    assert_eq!(check[0], "conuresh");
-    let (status, output) = run(conuresh(&check[1..])).await;
+    let (status, output) = run(health_check(http, dir.path())).await;
     assert_eq!(status, 0, "{output}");
     drop(node);
-    assert_ne!(run(conuresh(&check[1..])).await.0, 0);
+    assert_ne!(run(health_check(http, dir.path())).await.0, 0);
+
+    let client = port();
+    let command = format!(
+        "/usr/local/bin/etcd --listen-client-urls=http://127.0.0.1:{client} --listen-peer-urls=http://127.0.0.1:0"
+    );
+    let mut command = conure_db(dir.path(), &command);
+    command.env("HOSTNAME", dir.path());
+    let mut member = Process::spawn(command);
+    member.request("GET", client, "/readyz", "").await;
+    let (status, output) = run(health_check(http, dir.path())).await;
+    assert_eq!(status, 0, "{output}");
 }
 
 #[tokio::test]

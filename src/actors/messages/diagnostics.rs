@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
-use super::Gateway;
 use super::replica::Replicas;
+use super::{Gateway, RequestError};
 use crate::api::health::ClusterHealth;
 use crate::metrics::BackupStatus;
-use crate::types::NodeId;
+use crate::types::{MemberAttributes, NodeId};
 
 /// The part of the cluster's state that a node may lack until it has caught up with a leader once.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -44,6 +44,8 @@ pub(crate) trait Diagnostics: Send + Sync {
     fn backlog(&self) -> Backlog;
     fn storage(&self) -> StorageState;
     fn election_timeout(&self) -> Duration;
+    fn member_attributes(&self)
+    -> Option<Result<BTreeMap<NodeId, MemberAttributes>, RequestError>>;
     fn health(self: Arc<Self>, replicas: Option<Replicas>) -> BoxFuture<'static, ClusterHealth>;
 }
 
@@ -68,6 +70,13 @@ impl Gateway {
 
     pub(crate) fn storage(&self) -> StorageState {
         self.read.diagnostics.as_ref().map(|node| node.storage()).unwrap_or_default()
+    }
+
+    /// Returns the attributes of the members, or `None` if the cluster's protocol level has none.
+    pub(crate) fn member_attributes(
+        &self,
+    ) -> Result<Option<BTreeMap<NodeId, MemberAttributes>>, RequestError> {
+        self.read.diagnostics.as_ref().and_then(|node| node.member_attributes()).transpose()
     }
 
     /// Returns the longest election timeout, unless this is not the gateway of a node.

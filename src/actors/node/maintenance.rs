@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::Node;
 use super::arbiters::start_actor;
-use crate::actors::membership::AdmitWithoutSecret;
+use crate::actors::membership::{AdmitWithoutSecret, ListAs};
 use crate::actors::scrub::ScrubActor;
 
 const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
@@ -38,6 +38,12 @@ impl Node {
     #[doc(hidden)]
     pub fn admit_nodes_without_secret(&self) {
         self.membership.do_send(AdmitWithoutSecret(self.gateway.security.access.clone()));
+    }
+
+    /// Sets this node's name in etcd's member list. Only a node without an HTTP address publishes it.
+    #[doc(hidden)]
+    pub fn list_as(&self, name: String) {
+        self.membership.do_send(ListAs(name));
     }
 
     /// Starts the scrub, which verifies data on disk in the background at up to `bytes_per_second`. Does nothing if

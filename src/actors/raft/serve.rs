@@ -10,7 +10,6 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use tokio::time::timeout;
 
-use super::check_in;
 use super::context::Context;
 use super::leadership::takeover;
 use super::members::assigned_id::AssignId;
@@ -18,13 +17,12 @@ use super::members::callers;
 use super::members::removal::{NoteLogRegression, NoteRemoval};
 use super::read::quorum::{self, TermReport};
 use super::read::rounds::{Round, confirm};
-use super::relay;
 use super::replication::peers::Lane;
 use super::replication::transfer;
 use super::rpc::{MemberStanding, Request, Response};
 use super::tracker::ProposalTag;
 use super::types::TypeConfig;
-use super::write;
+use super::{check_in, relay, write};
 use crate::actors::messages::{Join, Remove, RequestError, Transfer, Write};
 use crate::actors::peer::handshake::{PeerInfo, Purpose};
 use crate::actors::peer::listener::Serve;
@@ -344,7 +342,7 @@ fn log_snapshot_failure(from: &PeerInfo, error: &RequestError) {
 }
 
 /// Encodes a response. If that fails, encodes an error response instead.
-fn encode_response(response: &Response) -> Bytes {
+pub(crate) fn encode_response(response: &Response) -> Bytes {
     codec::encode(response)
         .or_else(|error| {
             let detail = format!("failed to encode the response: {error}");

@@ -7,6 +7,11 @@
 //! settings    translates the remaining flags into a node's settings
 //! security    certificates and TLS options
 //! ports       binds the listen URLs
+//! tokens      the lifetime of tokens
+//! restored    the folder that `etcdutl snapshot restore` creates; `wal` reads its log
+//! recovery    imports that folder, or forces a new cluster
+//! data_dir    replaces the node in a data directory; `files` makes each step durable
+//! liveness    the health check of the container image
 //! compaction  automatic compaction by revision
 //! service     the destination of the log, and readiness for systemd
 //! ```
@@ -14,28 +19,43 @@
 //! Everything is validated, and every port is bound, before the data directory is opened.
 
 mod compaction;
+mod data_dir;
+mod files;
 mod flags;
+mod liveness;
 mod ports;
+mod recovery;
+mod restored;
 mod security;
 mod service;
 mod settings;
+mod tokens;
 mod topology;
 mod values;
+mod wal;
 
 use std::ffi::OsString;
+use std::io;
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 
 use conuredb::actors::node::Protection;
+use conuredb::actors::peer::net::Network;
 use conuredb::config::Config;
 use conuredb::etcd::{Policy, VERSION};
 use conuredb::logs::LogSwitch;
 use conuredb::os::tls::Tls;
+use tokio::sync::watch;
 
+use self::data_dir::DataDir;
+use self::recovery::Recovery;
+use self::restored::Restored;
 use self::security::Certificates;
 use self::topology::Topology;
 use self::values::Values;
+use crate::listen::Listeners;
+use crate::preparation::answering_probes;
 use crate::running::{NodeSetup, RunningNode};
 use crate::serve::{self, Directories};
 
@@ -54,10 +74,14 @@ pub struct Args {
     words: Vec<String>,
 }
 
-/// Returns the process arguments, with the subcommand inserted if the binary is named `etcd`.
+/// Returns the process arguments, with the subcommand inserted if the binary is named `etcd`. A path to `etcd` stands for
+/// the subcommand too: the image's entry point receives that from a container's `command`.
 pub fn insert_subcommand(mut args: Vec<OsString>) -> Vec<OsString> {
-    if args.first().and_then(|it| Path::new(it).file_name()).is_some_and(|it| it == NAME) {
-        args.insert(1, NAME.into());
+    let is_etcd = |arg: &OsString| Path::new(arg).file_name().is_some_and(|it| it == NAME);
+    match &mut args[..] {
+        [program, ..] if is_etcd(program) => args.insert(1, NAME.into()),
+        [_, command, ..] if is_etcd(command) => *command = NAME.into(),
+        _ => {}
     }
     args
 }
@@ -66,6 +90,9 @@ pub fn run(args: &Args) -> ExitCode {
     let has = |name| args.words.iter().any(|word| values::flag_name(word) == Some(name));
     if has("help") || has("h") {
         return service::print(&flags::help());
+    }
+    if has("probe") {
+        return liveness::probe();
     }
     if has("version") {
         let own = env!("CARGO_PKG_VERSION");
@@ -84,7 +111,10 @@ pub fn run(args: &Args) -> ExitCode {
 
 /// The part of the configuration that a node's settings cannot express.
 struct Member {
-    directories: Directories,
+    directory: DataDir,
+    /// The snapshot that is yet to be imported.
+    restored: Option<Restored>,
+    forces_new_cluster: bool,
     topology: Topology,
     certificates: Certificates,
     policy: Policy,
@@ -98,24 +128,44 @@ impl Member {
         let environment = std::env::vars_os().map(|(name, value)| (lossy(name), lossy(value)));
         let values = Values::read(words, environment)?;
         let mut config = settings::config(&values)?;
-        let directories = Directories::check(&config, false)?;
-        let topology = Topology::read(&values, &config)?;
-        topology.apply(&mut config);
+        let policy = settings::policy(&values, &mut config)?;
+        let (directory, is_forced) = (DataDir::of(&config), values.is_on("force-new-cluster"));
+        let mut restored = Restored::find(&directory, &config.node_id)?;
+        match &mut restored {
+            None => drop(Directories::check(&config, false)?),
+            // A single member takes its name from the flags: `etcdutl` is often run without one.
+            Some(restored) if is_forced || restored.members.len() == 1 => {
+                restored.keep_only(&config.node_id)
+            }
+            Some(_) => {}
+        }
+        let identity = directory.identity();
+        let has_cluster = identity.as_ref().is_some_and(|it| it.cluster_id.is_some());
+        let topology = Topology::read(&values, &config, has_cluster, restored.as_ref())?;
+        let known_name =
+            identity.map(|it| it.name).or(restored.as_ref().map(|it| it.own().name.clone()));
+        config.node_id = known_name.unwrap_or(config.node_id);
+        if is_forced {
+            config.warnings.push("--force-new-cluster drops all other members at every start; remove it before you add any".into());
+        }
         let member = Member {
-            certificates: Certificates::load(&values, &topology, &mut config.warnings)?,
-            policy: settings::policy(&values, &config)?,
             kept_revisions: settings::kept_revisions(&values)?,
+            certificates: Certificates::load(&values, &topology, &mut config)?,
             ineffective_flags: values.ineffective(),
-            directories,
+            restored: restored.filter(|_| !directory.holds_node()),
+            forces_new_cluster: is_forced && has_cluster,
+            policy,
+            directory,
             topology,
         };
+        member.topology.apply(&mut config);
         service::redirect_log(&values, &mut config.warnings)?;
         Ok((config, member))
     }
 
     async fn serve(
-        self,
-        config: Config,
+        mut self,
+        mut config: Config,
         log: LogSwitch,
         protection: Protection,
     ) -> Result<(), String> {
@@ -125,10 +175,20 @@ impl Member {
                 self.ineffective_flags.join(", ")
             );
         }
+        let listeners =
+            ports::for_clients(&mut self.topology, &self.certificates, self.policy.clone())?;
+        let network = ports::for_peers(&mut self.topology, &self.certificates).await?;
+        // Any port 0 is resolved now.
+        self.topology.apply(&mut config);
+        let hangup = serve::catch_hangup()?;
+        actix::spawn(liveness::serve());
+        self.recover(&config, &protection, &listeners, network.clone())
+            .await
+            .map_err(|error| error.to_string())?;
         let setup = NodeSetup {
-            listeners: ports::for_clients(&self.topology, &self.certificates, self.policy)?,
-            network: ports::for_peers(&self.topology, &self.certificates).await?,
-            disk: self.directories.open()?,
+            listeners,
+            network,
+            disk: Directories::check(&config, false)?.open()?,
             log,
             protection,
             tls: None,
@@ -136,10 +196,10 @@ impl Member {
             companion_disk: None,
             on_fatal: Arc::new(serve::exit_after_fatal_error),
         };
-        let hangup = serve::catch_hangup()?;
         let running = RunningNode::start(&config, setup).await?;
         self.topology.remember_peer_url(&config);
-        let Certificates { client, peer } = self.certificates;
+        running.node.list_as(self.policy.member_name.unwrap_or_default());
+        let Certificates { client, peer, .. } = self.certificates;
         let certificates = client.into_iter().chain(peer).collect();
         actix::spawn(Tls::follow_all(certificates, running.metrics.clone()));
         if let Some(kept) = self.kept_revisions {
@@ -147,5 +207,37 @@ impl Member {
         }
         actix::spawn(service::announce_readiness(running.node.gateway()));
         serve::serve_until_shutdown(running, &config, hangup).await
+    }
+
+    /// Imports a restored snapshot or forces a new cluster, and answers probes meanwhile.
+    async fn recover(
+        &mut self,
+        config: &Config,
+        protection: &Protection,
+        listeners: &Listeners,
+        network: Arc<dyn Network>,
+    ) -> io::Result<()> {
+        self.directory.lock().and_then(|_lock| self.directory.settle())?;
+        let (progress, reason) = watch::channel("reading the data directory".to_owned());
+        let recovery =
+            Recovery { directory: self.directory.clone(), keys: protection.keys.clone(), progress };
+        let context = |action: &str, error| {
+            io::Error::other(format!("{action} in {}: {error}", config.data_dir.display()))
+        };
+        if let Some(mut restored) = self.restored.take() {
+            if let [only] = &mut restored.members[..] {
+                only.url = self.topology.peer_url.clone();
+            }
+            let work = recovery.restore(restored, config, network);
+            answering_probes(&ports::for_probes(listeners)?, reason, work)
+                .await?
+                .map_err(|error| context("cannot start on the restored snapshot", error))?;
+        } else if self.forces_new_cluster {
+            let work = tokio::task::spawn_blocking(|| recovery.force_new_cluster());
+            answering_probes(&ports::for_probes(listeners)?, reason, work)
+                .await??
+                .map_err(|error| context("--force-new-cluster failed", error))?;
+        }
+        Ok(())
     }
 }

@@ -87,7 +87,7 @@ fn find_database(source: &Path) -> Result<PathBuf, String> {
 }
 
 /// Opens and locks the file. A running etcd holds an exclusive lock on its database.
-fn open(path: &Path) -> Result<File, String> {
+pub fn open(path: &Path) -> Result<File, String> {
     if path == "-" || path.metadata().is_ok_and(|it| !it.is_file()) {
         return Err("cannot read an etcd snapshot from a pipe; save it to a file first".to_owned());
     }

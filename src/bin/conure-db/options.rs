@@ -66,10 +66,7 @@ pub fn node_options(config: &Config, consensus: ArbiterHandle) -> NodeOptions {
         seeds: config.seeds.iter().map(ToString::to_string).collect(),
         is_eventual: false,
         cluster: config.cluster.iter().map(ToString::to_string).collect(),
-        secret: match &config.former_cluster_secret {
-            Some(previous) => secret(config.cluster_secret.as_ref()).after(secret(Some(previous))),
-            None => secret(config.cluster_secret.as_ref()),
-        },
+        secret: peer_secret(config),
         newest_level: NEWEST_LEVEL,
         timing: RaftTiming {
             heartbeat_interval: config.raft.heartbeat_interval,
@@ -115,6 +112,13 @@ pub fn apply_size_limits(node: &Node, config: &Config) {
         is_set("storage.history_max_changes"),
         is_set("storage.history_max_bytes"),
     );
+}
+
+pub fn peer_secret(config: &Config) -> Secret {
+    match &config.former_cluster_secret {
+        Some(previous) => secret(config.cluster_secret.as_ref()).after(secret(Some(previous))),
+        None => secret(config.cluster_secret.as_ref()),
+    }
 }
 
 fn secret(configured_secret: Option<&config::Secret>) -> Secret {

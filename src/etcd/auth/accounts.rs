@@ -30,13 +30,15 @@ const READ_WRITE: i32 = 2;
 type RpcResult<T> = Result<T, Status>;
 
 /// Enables authentication. The user `root` may lack a password only if the calling client has a certificate, so that
-/// nobody locks themselves out of a cluster without TLS.
+/// nobody locks themselves out of a cluster without TLS. etcd mode has no such condition.
 pub async fn enable(_: AuthRequest, call: Arc<Call>) -> RpcResult<AuthResponse> {
     let write = |change| call.write(Operation::Access(Box::new(change)));
     let mut outcome = write(AccessChange::Account(AccountChange::Enable)).await?;
     let has_certificate =
         trace::with_certificate(|certificate| certificate.user().is_some()) == Some(true);
-    if has_certificate && outcome == Outcome::AccessRefused(AccessRefusal::NoRootPassword) {
+    if (has_certificate || call.etcd.policy.is_etcd_mode)
+        && outcome == Outcome::AccessRefused(AccessRefusal::NoRootPassword)
+    {
         // `Enable` was refused because `root` has no password. `SetUser` has no such check, and enables authentication
         // as a side effect. Without roles or a password, it changes nothing else.
         let name = ROOT.to_owned();

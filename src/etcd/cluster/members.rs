@@ -56,23 +56,43 @@ pub async fn local_membership(call: &Call) -> Result<Members, Status> {
 pub async fn list_members(call: &Call) -> Result<Vec<Member>, Status> {
     let members = local_membership(call).await?.members;
     let (options, own_id) = (&call.etcd.options, call.state().node_id);
-    let scheme = if options.peers_have_tls { "https" } else { "http" };
+    let mut table = call
+        .frontend()
+        .gateway
+        .member_attributes()
+        .map_err(error::from_node_error)?
+        .unwrap_or_default();
     let etcd_state = call.frontend().gateway.etcd.borrow().clone();
     let split = |urls: Option<&String>| {
         urls.iter().flat_map(|it| it.split(',')).map(String::from).collect()
     };
-    let converted = members.into_iter().map(|member| Member {
-        id: member.node_id,
-        // etcd's clients recognize a member that has not started by its empty name.
-        name: if member.reservation().is_some() { String::new() } else { member.name },
-        peer_urls: vec![format!("{scheme}://{}", member.raft_addr)],
-        // This node knows its own URL before it has published it to the cluster.
-        client_urls: split(if member.node_id == own_id {
-            Some(&options.url)
-        } else {
-            etcd_state.urls.get(&member.node_id)
-        }),
-        is_learner: !member.voter,
+    // This node knows its own name and URLs before it has published them to the cluster.
+    if let Some(name) = &call.etcd.policy.member_name {
+        table.entry(own_id).or_default().name = Some(name.clone());
+    }
+    let converted = members.into_iter().map(|member| {
+        let attributes = table.remove(&member.node_id).unwrap_or_default();
+        let (is_https, address) = attributes
+            .updated_url(&member.raft_addr)
+            .map_or((options.peers_have_tls, &member.raft_addr), |url| {
+                (url.is_https, &url.address)
+            });
+        Member {
+            id: member.node_id,
+            peer_urls: vec![format!("{}://{address}", if is_https { "https" } else { "http" })],
+            // etcd's clients recognize a member that has not started by its empty name.
+            name: if member.reservation().is_some() {
+                String::new()
+            } else {
+                attributes.name.unwrap_or(member.name)
+            },
+            client_urls: split(if member.node_id == own_id {
+                Some(&options.url)
+            } else {
+                etcd_state.urls.get(&member.node_id)
+            }),
+            is_learner: !member.voter,
+        }
     });
     Ok(converted.collect())
 }

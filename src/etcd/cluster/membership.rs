@@ -20,7 +20,10 @@ use crate::frontend::access_control::{self, RequiredPermission};
 use crate::frontend::admission::Permit;
 use crate::frontend::node::{self, outcome_unknown};
 use crate::frontend::trace;
-use crate::types::{AskedBy, NodeId};
+use crate::types::{AskedBy, MemberAttribute, NodeId, Operation, UpdatedPeerUrl};
+
+/// The maximum length of a DNS name.
+const MAX_HOST_BYTES: usize = 253;
 
 /// The timeout of a change and its admission permit. The timeout is shorter than the call's, to leave time for the
 /// response.
@@ -69,7 +72,7 @@ fn parse_peer_address(urls: &[String]) -> Result<String, Status> {
     let is_address = |address: &&str| {
         let parts = address.rsplit_once(':');
         parts.is_some_and(|(host, port)| {
-            !host.is_empty()
+            (1..=MAX_HOST_BYTES).contains(&host.len())
                 && !host.contains('/')
                 && port.parse::<u16>().is_ok_and(|number| number > 0)
         })
@@ -91,6 +94,23 @@ async fn find_member(id: NodeId, call: &Call) -> Result<messages::Member, Status
     found.ok_or_else(|| EtcdError::MemberNotFound.into())
 }
 
+/// Fails if a member other than `owner` has this address, or is about to move there.
+async fn refuse_used_address(
+    address: &str,
+    owner: Option<NodeId>,
+    call: &Call,
+) -> Result<(), Status> {
+    let current = current_members(call).await?.into_iter().map(|it| (it.node_id, it.raft_addr));
+    let listed = list_members(call)
+        .await?
+        .into_iter()
+        .filter_map(|it| Some((it.id, parse_peer_address(&it.peer_urls).ok()?)));
+    if current.chain(listed).any(|(id, other)| Some(id) != owner && other == address) {
+        return Err(EtcdError::PeerUrlExists.into());
+    }
+    Ok(())
+}
+
 /// Lists the members after a change that has succeeded. A failure is reported as an unknown outcome, never as a
 /// refusal.
 async fn members_after_change(call: &Call) -> Result<Vec<Member>, Status> {
@@ -100,10 +120,7 @@ async fn members_after_change(call: &Call) -> Result<Vec<Member>, Status> {
 
 pub async fn add(request: MemberAddRequest, call: Arc<Call>) -> Result<MemberAddResponse, Status> {
     let address = parse_peer_address(&request.peer_urls)?;
-    let has_same_address = |member: &messages::Member| member.raft_addr == address;
-    if current_members(&call).await?.iter().any(has_same_address) {
-        return Err(EtcdError::PeerUrlExists.into());
-    }
+    refuse_used_address(&address, None, &call).await?;
     let joined =
         join(String::new(), address.clone(), !request.is_learner, admit_change(&call)?, &call)
             .await;
@@ -118,8 +135,10 @@ pub async fn add(request: MemberAddRequest, call: Arc<Call>) -> Result<MemberAdd
     let member = members.iter().find(is_new).cloned();
     // The response must contain the new member, because clients dereference that field. The member is missing from the
     // list if this node lost contact with the leader before it received the change.
-    let member = Some(member.ok_or(EtcdError::LeaderFailed)?);
-    Ok(MemberAddResponse { header: call.header(0), member, members })
+    let mut member = member.ok_or(EtcdError::LeaderFailed)?;
+    // Tools read this field to learn whether they must promote the member, which a new voter does not need.
+    member.is_learner &= request.is_learner || !call.etcd.policy.is_etcd_mode;
+    Ok(MemberAddResponse { header: call.header(0), member: Some(member), members })
 }
 
 pub async fn remove(
@@ -175,21 +194,52 @@ pub async fn promote(
     Ok(MembersResponse { header: call.header(0), members })
 }
 
-/// Succeeds only if the member already has the given URL. A node that has moved announces its new address itself, so
-/// this call changes nothing.
+/// Sets the URL to which a member is about to move (`actors::membership::attributes`).
 pub async fn update(
     request: MemberUpdateRequest,
     call: Arc<Call>,
 ) -> Result<MembersResponse, Status> {
     let address = parse_peer_address(&request.peer_urls)?;
+    // Without a quorum, even a URL that seems unchanged may be outdated.
+    drop(call.read(false).await?);
     let member = find_member(request.id, &call).await?;
-    if member.raft_addr != address {
+    let is_updated = |all: &[Member]| {
+        all.iter().any(|it| it.id == request.id && it.peer_urls == request.peer_urls)
+    };
+    let members = list_members(&call).await?;
+    if is_updated(&members) {
+        return Ok(MembersResponse { header: call.header(0), members });
+    }
+    let attributes = call.frontend().gateway.member_attributes().map_err(error::from_node_error)?;
+    if attributes.is_none() || !call.etcd.policy.is_etcd_mode {
         return Err(failed_precondition(
-            "a member announces its own peer address; to change it, restart that node with the new \
-             --raft-advertise-addr or --initial-advertise-peer-urls. Remove a member that has not started, and add it again",
+            "outside etcd mode, and until all members run release 0.5, a member announces its own peer URL; restart that node \
+             with the new --raft-advertise-addr or --initial-advertise-peer-urls. Remove a member that has not started, and add it again",
         ));
     }
-    Ok(MembersResponse { header: call.header(0), members: list_members(&call).await? })
+    refuse_used_address(&address, Some(request.id), &call).await?;
+    let is_https = request.peer_urls[0].starts_with("https:");
+    if is_https != call.etcd.options.peers_have_tls {
+        log::warn!(
+            "the peer URL of {} changes its scheme; while the schemes differ, members with https need --peer-tls-mixed",
+            member.name
+        );
+    }
+    trace::record_subject(&member.name);
+    let attribute = MemberAttribute::PeerUrl(Some(UpdatedPeerUrl {
+        is_https,
+        address,
+        replaces: member.raft_addr,
+    }));
+    call.write(Operation::SetMemberAttribute { node_id: request.id, attribute: attribute.into() })
+        .await?;
+    let members = members_after_change(&call).await?;
+    if !is_updated(&members) {
+        return Err(Status::unavailable(
+            "etcdserver: the member changed during the update; check `etcdctl member list`",
+        ));
+    }
+    Ok(MembersResponse { header: call.header(0), members })
 }
 
 pub async fn move_leader(

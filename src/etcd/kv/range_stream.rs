@@ -32,6 +32,12 @@ pub async fn range_stream(
     let Some(request) = requests.next().await.transpose()? else { return Ok(()) };
     let query = RangeQuery::from_request(&request)?;
     if !query.is_unfiltered_ascending() {
+        // etcd accepts a sort target that has no sort order. Sorting needs all keys, so they are one chunk.
+        if request.sort_order == 0 && !query.is_filtered() {
+            let range_response = Some(super::range(request, call).await?);
+            let _ = responses.send(Ok(RangeStreamResponse { range_response })).await;
+            return Ok(());
+        }
         let message = "RangeStream supports only ascending key order without filters; use Range to sort or filter";
         return Err(Status::unimplemented(format!("etcdserver: {message}")));
     }

@@ -121,7 +121,7 @@ impl RangeQuery {
         self.limit < usize::MAX && !self.count_only && self.is_in_key_order() && !self.is_filtered()
     }
 
-    fn is_filtered(&self) -> bool {
+    pub fn is_filtered(&self) -> bool {
         [self.created, self.modified] != [RevisionBounds::default(); 2]
     }
 

@@ -1,9 +1,10 @@
-//! The plain HTTP endpoints on the etcd port: `/version`, `/health`, `/cluster/health`, `/metrics` and the probes.
+//! The plain HTTP endpoints on the etcd port: `/version`, `/health`, `/cluster/health`, `/metrics`, `/debug/vars` and the probes.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use http::header::{self, HeaderName, HeaderValue};
+use http::request::Parts;
 use http::{Method, Response, StatusCode};
 use http_body_util::Full;
 use serde_json::json;
@@ -27,15 +28,12 @@ const COMMON_HEADERS: [(HeaderName, &str); 4] = [
     (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
 ];
 
-pub async fn serve(
-    method: &Method,
-    path: &str,
-    query: Option<&str>,
-    call: Arc<Call>,
-) -> Response<Body> {
+pub async fn serve(request: &Parts, call: Arc<Call>) -> Response<Body> {
+    let (method, path, query) = (&request.method, request.uri.path(), request.uri.query());
     let (checks, query) = (probes::checks_for_path(path), query.unwrap_or_default());
-    let is_known_path = matches!(path, "/version" | "/health" | "/metrics" | "/cluster/health")
-        || !checks.is_empty();
+    let is_known_path =
+        matches!(path, "/version" | "/health" | "/metrics" | "/cluster/health" | "/debug/vars")
+            || !checks.is_empty();
     if is_known_path && !matches!(*method, Method::GET | Method::HEAD) {
         let mut refusal = text(StatusCode::METHOD_NOT_ALLOWED, "method not allowed; use GET");
         refusal.headers_mut().insert(header::ALLOW, HeaderValue::from_static("GET, HEAD"));
@@ -61,9 +59,25 @@ pub async fn serve(
             let health = node::cluster_health(call.frontend()).await;
             reply(StatusCode::OK, JSON, full_body(json!(health).to_string()))
         }
+        "/debug/vars" => match node::status(call.frontend()).await {
+            Ok(status) => {
+                let [id, lead] = [call.state().node_id, status.leader.map_or(0, |it| it.node_id)]
+                    .map(|id| format!("{id:x}"));
+                let (term, commit, applied) =
+                    (status.term, status.commit_index, status.applied_index);
+                let raft = json!({ "id": id, "lead": lead, "term": term, "commit": commit, "applied": applied });
+                reply(StatusCode::OK, JSON, full_body(json!({ "raft.status": raft }).to_string()))
+            }
+            Err(error) => text(StatusCode::SERVICE_UNAVAILABLE, &error.to_string()),
+        },
         "/metrics" => {
+            let accept =
+                request.headers.get_all(header::ACCEPT).iter().flat_map(HeaderValue::to_str);
+            let format = metrics::Format::negotiate(accept, metrics::Format::Classic);
             match call.frontend().metrics.encode_for_etcd(&call.etcd.grpc_metrics, VERSION) {
-                Ok(metrics) => reply(StatusCode::OK, metrics::CONTENT_TYPE, full_body(metrics)),
+                Ok(metrics) => {
+                    reply(StatusCode::OK, format.content_type(), full_body(format.convert(metrics)))
+                }
                 Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),
             }
         }

@@ -13,8 +13,10 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use crate::actors::messages::{Consistency, EtcdFile, Read};
+use crate::etcd::cluster::members::CLUSTER_VERSION;
 use crate::etcd::error::{self, EtcdError, from_node_error};
-use crate::etcd::proto::{SnapshotRequest, SnapshotResponse};
+use crate::etcd::proto::SnapshotRequest;
+use crate::etcd::proto::snapshot::SnapshotResponse;
 use crate::etcd::rpc::call::Call;
 use crate::etcd::rpc::stream::{RequestStream, ResponseSender};
 use crate::frontend::{access_control, node};
@@ -75,7 +77,11 @@ fn read_chunks(file: EtcdFile, sender: &mpsc::Sender<SnapshotResponse>) -> Resul
     // `file` is a function that scans the store for the file's length, and returns that length and the chunks.
     let (mut remaining_bytes, chunks) = file().map_err(log_error)?;
     let mut hasher = Sha256::new();
-    let response = |remaining_bytes, blob| SnapshotResponse { header: None, remaining_bytes, blob };
+    let response = |remaining_bytes, blob| SnapshotResponse {
+        remaining_bytes,
+        blob,
+        version: CLUSTER_VERSION.into(),
+    };
     for chunk in chunks {
         let mut chunk = chunk.map_err(log_error)?;
         hasher.update(&chunk);

@@ -5,6 +5,7 @@ use std::time::Duration;
 use http::Version;
 
 use super::gateway;
+use crate::etcd::Policy;
 use crate::frontend::access_control::{RequiredPermission, passwords};
 use crate::frontend::options::Options;
 use crate::metrics::MethodKind;
@@ -166,7 +167,7 @@ impl Endpoint {
             );
         }
         match path {
-            "/metrics" => Endpoint::Metrics,
+            "/metrics" | "/debug/vars" => Endpoint::Metrics,
             "/cluster/health" => Endpoint::ClusterHealth,
             "/version" | "/health" | "/livez" | "/readyz" => Endpoint::Plain,
             // These paths must not be treated as unknown gRPC methods. That error has the HTTP status 200, which a
@@ -197,7 +198,10 @@ impl Endpoint {
         self.row().1
     }
 
-    pub fn required_permission(self) -> RequiredPermission {
+    pub fn required_permission(self, policy: &Policy) -> RequiredPermission {
+        if self == Endpoint::AuthStatus && policy.is_etcd_mode {
+            return RequiredPermission::Nothing;
+        }
         self.row().3
     }
 

@@ -80,7 +80,7 @@ pub async fn serve(
             key: || LogField::from_bytes(call.key.get().map_or(&[], |key| &key[..])),
             key_field: "key",
             client: Some(client.address),
-            required: endpoint.required_permission(),
+            required: endpoint.required_permission(&call.etcd.policy),
             is_access_control: endpoint.is_auth_call(),
         },
     );
@@ -228,10 +228,9 @@ fn dispatch(
         Endpoint::Defragment => unary(request, call, defragment::defragment),
         Endpoint::Health => unary(request, call, members::health),
         Endpoint::HealthWatch => streaming(request, call, probes::watch_health),
-        Endpoint::Plain | Endpoint::Metrics | Endpoint::ClusterHealth => Box::pin(async move {
-            let (uri, method) = (request.uri(), request.method());
-            http_endpoints::serve(method, uri.path(), uri.query(), call).await
-        }),
+        Endpoint::Plain | Endpoint::Metrics | Endpoint::ClusterHealth => {
+            Box::pin(async move { http_endpoints::serve(&request.into_parts().0, call).await })
+        }
         Endpoint::Unknown => {
             let path = request.uri().path();
             let message =
@@ -256,17 +255,14 @@ async fn admit(
 ) -> Result<(), Status> {
     check_browser_request(request, endpoint, client, call).await.map_err(error::from_refusal)?;
     let headers = request.headers();
+    let required = endpoint.required_permission(&call.etcd.policy);
     if client.lacks_required_tls && endpoint != Endpoint::Plain {
         let message = "this node requires TLS: connect with https:// and the certificate of its CA";
         return Err(Status::failed_precondition(message));
     }
     if !matches!(endpoint, Endpoint::Plain | Endpoint::Health | Endpoint::HealthWatch) {
         let certificate = client.certificate.as_ref();
-        let checked = access_control::check_certificate(
-            certificate,
-            endpoint.required_permission(),
-            call.frontend(),
-        );
+        let checked = access_control::check_certificate(certificate, required, call.frontend());
         checked.map_err(|refusal| match refusal {
             // The client retries on a new connection, with its renewed certificate.
             CertificateRefusal::Expired(_) => Status::unavailable(refusal.to_string()),
@@ -290,16 +286,14 @@ async fn admit(
         arrived: call.arrived,
     };
     if (credential.is_some() || client.certificate.is_some())
-        && access_control::startup::must_catch_up(endpoint.required_permission(), call.frontend())
+        && access_control::startup::must_catch_up(required, call.frontend())
     {
         let message = "this node has just started and cannot verify credentials until it has reached a leader; retry, or \
             use another node";
         let caught_up = Box::pin(access_control::startup::catch_up(call.frontend())).await;
         caught_up.map_err(|_| not_caught_up(message.to_owned(), headers))?;
     }
-    let authorized =
-        access_control::authenticate(credentials, endpoint.required_permission(), call.frontend())
-            .await;
+    let authorized = access_control::authenticate(credentials, required, call.frontend()).await;
     authorized.map_err(|refusal| error::from_auth_failure(refusal, credential.as_deref()))?;
     let needs_missing_leader = requires_leader(headers) && !call.state().has_leader;
     match needs_missing_leader && !Box::pin(wait_for_leader(call)).await {

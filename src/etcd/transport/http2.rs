@@ -15,6 +15,7 @@ use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::stream::FuturesUnordered;
@@ -57,6 +58,9 @@ const READ_BYTES_PER_ROUND: usize = 64 * 1024;
 
 /// Frames up to this size are copied into a shared buffer; larger ones are queued without a copy.
 const MAX_COPIED_BYTES: usize = 4 * 1024;
+
+/// The time for which the rest of a request is discarded after its response.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Serves a connection until it ends. Requests that are in progress then are dropped.
 ///
@@ -132,7 +136,7 @@ async fn until_unresponsive(mut pings: PingPong, options: &Options) {
     }
 }
 
-/// Runs one request until its response is sent or the client resets the stream.
+/// Runs one request until its response is sent or the client resets the stream. Only gRPC has `metrics`.
 async fn serve_request(
     handler: Pin<Box<impl Future<Output = Response<Body>>>>,
     mut forwarder: FrameForwarder,
@@ -153,6 +157,14 @@ async fn serve_request(
         responding.as_mut().poll(cx)
     })
     .await;
+    // Dropping an unfinished request resets its stream. gRPC expects that, but curl then discards the response.
+    if metrics.is_none() {
+        let drained = poll_fn(|cx| {
+            forwarder.poll(cx, None);
+            if forwarder.frames.is_none() { Poll::Ready(()) } else { Poll::Pending }
+        });
+        let _ = Box::pin(timeout(DRAIN_TIMEOUT, drained)).await;
+    }
 }
 
 async fn send(

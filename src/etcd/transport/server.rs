@@ -129,7 +129,8 @@ impl Port {
         // connection, so the permit is still free afterwards.
         drop(self.permits.acquire().await);
         let (stream, from) = self.listener.accept().await?;
-        Ok((stream, from, self.permits.clone().acquire_owned().await.map_err(io::Error::other)?))
+        // No await may follow: even a free semaphore yields under load, and cancellation would then drop the connection.
+        Ok((stream, from, self.permits.clone().try_acquire_owned().map_err(io::Error::other)?))
     }
 }
 
@@ -188,11 +189,11 @@ async fn serve(
     let _in_flight = InFlight::new(&etcd.frontend.metrics.http_connections);
     // Responses are small and latency-sensitive. If the connection is already closed, that is detected below.
     let _ = stream.set_nodelay(true);
-    let client = |certificate, is_remote_plaintext| {
+    let client = |certificate, lacks_required_tls| {
         Arc::new(Client {
             address,
             certificate,
-            lacks_required_tls: is_remote_plaintext,
+            lacks_required_tls,
             is_for_monitoring: policy.is_for_monitoring,
             disconnect: Notify::new(),
         })
@@ -206,8 +207,9 @@ async fn serve(
         return;
     }
     if first[0] != TLS_HANDSHAKE && policy.is_tls.is_none() {
-        let is_remote_plaintext = !address.ip().to_canonical().is_loopback();
-        return serve_requests(stream, client(None, is_remote_plaintext), shutdown_watcher, &etcd)
+        let lacks_required_tls =
+            !policy.allows_remote_plaintext && !address.ip().to_canonical().is_loopback();
+        return serve_requests(stream, client(None, lacks_required_tls), shutdown_watcher, &etcd)
             .await;
     }
     match timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
@@ -286,5 +288,34 @@ async fn drain_requested(client: &Client, etcd: &Etcd) {
     tokio::select! {
         _ = closing.wait_for(|is_closing| *is_closing) => {}
         () = invalidated => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+    use tokio::task::coop::consume_budget;
+    use tokio::task::yield_now;
+
+    use super::*;
+
+    #[tokio::test]
+    #[allow(clippy::disallowed_methods)] // A port is a real socket.
+    async fn cancelled_accept_loses_no_connection() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let port =
+            Port { listener, policy: PortPolicy::default(), permits: Arc::new(Semaphore::new(1)) };
+        // A task has a budget of 128 operations. This exhausts it at every point of the call.
+        for spent in 120..=128 {
+            let _client = TcpStream::connect(address).await.unwrap();
+            yield_now().await;
+            for _ in 0..spent {
+                consume_budget().await;
+            }
+            if port.accept().now_or_never().is_none() {
+                drop(timeout(Duration::from_secs(30), port.accept()).await.unwrap().unwrap());
+            }
+        }
     }
 }

@@ -363,7 +363,10 @@ impl Watches {
         }
         let from = Revision::try_from(request.start_revision);
         let from = from.map_err(|_| text(EtcdError::Compacted.into()))?;
-        auth.check_read(&range).map_err(|error| text(from_node_error(error)))?;
+        // etcd reports this refusal as Go prints a status, and its clients compare the whole text.
+        let with_code =
+            |it: Status| format!("rpc error: code = {:?} desc = {}", it.code(), it.message());
+        auth.check_read(&range).map_err(|error| with_code(from_node_error(error)))?;
         let admission = &self.call.frontend().admission;
         let permit = admission.watcher().map_err(|refusal| text(from_refusal(refusal)))?;
         let id = if request.watch_id == 0 { self.allocate_id() } else { request.watch_id };

@@ -192,7 +192,7 @@ impl Permissions {
                 let is_allowed = self.granted().may_operate();
                 self.require(is_allowed, || "compact the history".to_owned())
             }
-            Operation::SetAlarm { .. } => {
+            Operation::SetAlarm { .. } | Operation::SetMemberAttribute { .. } => {
                 let is_allowed = self.granted().may_operate();
                 self.require(is_allowed, || "set or clear alarms".to_owned())
             }

@@ -7,6 +7,7 @@ use crate::actors::messages::{
     ChangeId, History, LeaseKeys, Leases, NotKept, RequestError, Scan, View,
 };
 use crate::eventual::Stamp;
+use crate::frontend::Frontend;
 use crate::types::{Key, KeyRange, Lease, LeaseId, Record, Revision};
 
 /// A view that refuses reads of keys that its caller may not read.
@@ -73,7 +74,7 @@ impl View for RestrictedView {
         self.view.leases(after)
     }
 
-    /// Returns only the keys that the caller may read. Any authenticated user can see a lease, but not the names of
+    /// Returns only the keys that the caller may read. A user who knows its id can see a lease, but not the names of
     /// other users' keys.
     fn lease_keys(&self, id: LeaseId, after: Option<&Key>) -> LeaseKeys {
         let permissions = self.permissions.clone();
@@ -81,5 +82,19 @@ impl View for RestrictedView {
             key.as_ref().map_or(true, |key| permissions.read_key(key).is_ok())
         };
         Box::new(self.view.lease_keys(id, after).filter(is_visible))
+    }
+}
+
+/// Returns a test of whether the caller may read all keys of a lease. `view` must be restricted to the caller.
+pub(crate) fn lease_filter(
+    state: &Frontend,
+    view: &dyn View,
+) -> impl Fn(&Lease) -> Result<bool, RequestError> {
+    let may_read_all =
+        Permissions::current(state).is_none_or(|it| it.read(&KeyRange::prefix("")).is_ok());
+    move |lease| {
+        let readable_keys =
+            || view.lease_keys(lease.id, None).try_fold(0, |count, key| key.map(|_| count + 1));
+        Ok(may_read_all || lease.keys == 0 || readable_keys()? == lease.keys)
     }
 }

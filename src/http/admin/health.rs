@@ -12,13 +12,12 @@ use crate::actors::messages::RequestError;
 use crate::actors::messages::relay::NodeRequest;
 use crate::api::cluster::Health;
 use crate::frontend::Frontend;
-use crate::http::State;
 use crate::http::contract::openapi;
 use crate::http::error::{Code, HandlerResult, Problem};
-use crate::http::node;
 use crate::http::protocol::reply::Reply;
 use crate::http::protocol::target::Params;
-use crate::metrics::CONTENT_TYPE;
+use crate::http::{State, node};
+use crate::metrics::Format;
 
 /// `GET /livez`: contacts no actor, so it fails only if the HTTP workers do.
 pub fn livez() -> Reply {
@@ -68,9 +67,11 @@ pub async fn cluster(state: &State) -> HandlerResult {
 }
 
 /// `GET /metrics`
-pub async fn metrics(params: Params, state: &State) -> HandlerResult {
+pub async fn metrics(params: Params, request: &HttpRequest, state: &State) -> HandlerResult {
     let text = relay::execute(NodeRequest::Metrics, &params, state).await?;
-    Ok(Reply::new(StatusCode::OK, CONTENT_TYPE, text))
+    let accept = request.headers().get_all("accept").flat_map(|value| value.to_str());
+    let format = Format::negotiate(accept, Format::OpenMetrics);
+    Ok(Reply::new(StatusCode::OK, format.content_type(), format.convert(text)))
 }
 
 /// `GET /openapi.json`

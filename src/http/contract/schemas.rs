@@ -189,7 +189,10 @@ pub fn all() -> Map<String, Value> {
     add("Previous", require_one_encoding(object(record()), "value"));
     add("Event", event());
     add("EventData", json!({ "anyOf": [reference("Event"), reference("Problem")] }));
-    add("Metrics", json!({ "type": "string", "description": "OpenMetrics 1.0." }));
+    add(
+        "Metrics",
+        json!({ "type": "string", "description": "OpenMetrics 1.0, or Prometheus text 0.0.4." }),
+    );
     add("LogFilter", json!({ "type": "string", "examples": ["info,conuredb::http=debug"] }));
     add("LogLevel", object(fields! { filter: text() }));
     add("OpenApi", json!({ "type": "object", "required": ["openapi", "info", "paths"] }));

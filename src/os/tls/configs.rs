@@ -155,6 +155,9 @@ impl Verifier {
         intermediates: &[CertificateDer<'_>],
         host: Option<&str>,
     ) -> Result<(), Refusal> {
+        if self.tls.source.trusts_anyone {
+            return Ok(());
+        }
         let chain: Vec<CertificateDer<'_>> =
             [leaf].into_iter().chain(intermediates).cloned().collect();
         let files = self.tls.files.load();
@@ -163,6 +166,7 @@ impl Verifier {
             CertRole::Node => CertRole::Node,
         };
         files.trust.check(&chain, role)?;
+        files.trust.check_allowed(&chain, &self.tls.source)?;
         host.map_or(Ok(()), |host| files.trust.check_host(&chain, host))
     }
 
@@ -248,7 +252,7 @@ impl ServerCertVerifier for Verifier {
 
 impl ClientCertVerifier for Verifier {
     fn offer_client_auth(&self) -> bool {
-        self.tls.source.ca.is_some()
+        self.tls.source.ca.is_some() || matches!(self.role, CertRole::Node)
     }
 
     fn client_auth_mandatory(&self) -> bool {

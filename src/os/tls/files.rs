@@ -11,12 +11,12 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use x509_parser::extensions::GeneralName;
-use x509_parser::parse_x509_certificate;
+use x509_parser::{parse_x509_certificate, parse_x509_crl};
 
 use super::provider;
 use super::source::TlsSource;
 use super::trust::{CertRole, Refusal, Trust};
-use super::user::identity_pem;
+use super::user::{encode_pem, identity_pem};
 use crate::text::{self, NotText};
 
 /// The reason why certificate files cannot be used.
@@ -97,6 +97,11 @@ impl Files {
         let (_, certified_key) = parse_key_pair((&source.certificate, chain), (&source.key, key))?;
         let (expires_at, first_to_expire) =
             first_expiry(&certified_key.cert, &trusted).unwrap_or_default();
+        let trust = match (&source.dir, &source.ca) {
+            (Some(_), _) => trust,
+            (None, Some(_)) => trust.with_pinned(trusted),
+            (None, None) => trust.with_pinned(certified_key.cert[..1].to_vec()),
+        };
         Ok(Files {
             source: source.clone(),
             texts,
@@ -215,9 +220,13 @@ fn short_wildcard(certificate: &CertificateDer<'_>, host: &str) -> Option<String
     is_listed.then_some(wildcard)
 }
 
+/// Reads a PEM file. A revocation list in DER is converted.
 fn read(files: &TlsSource, path: &Path) -> Result<String, TlsError> {
     let path = path.to_owned();
     match std::fs::read(&path) {
+        Ok(bytes) if parse_x509_crl(&bytes).is_ok_and(|(rest, _)| rest.is_empty()) => {
+            Ok(encode_pem("X509 CRL", &bytes))
+        }
         Ok(bytes) => decode_text(&bytes, &path),
         Err(source) if files.dir.is_some() => Err(TlsError::Unreadable { path, source }),
         Err(error) => {

@@ -136,7 +136,8 @@ async fn open(stream: TcpStream, tls: Arc<Tls>, is_mixed: bool) -> io::Result<Op
         (true, true) => return Ok(Opened::plain(Box::new(stream))),
         (true, false) => {
             return Err(io::Error::other(
-                "the peer does not use TLS; set tls_dir on it, and tls_mixed on both nodes while the cluster migrates",
+                "the peer does not use TLS; set tls_dir on it, and tls_mixed on both nodes while the cluster migrates (in etcd \
+                 mode, --peer-tls-mixed on this member)",
             ));
         }
         (false, _) => {}
@@ -175,6 +176,9 @@ struct PeerCertificate {
 
 impl Certificate for PeerCertificate {
     fn check(&self, name: &str, address: &str) -> Result<(), String> {
+        if self.tls.source.trusts_anyone {
+            return Ok(());
+        }
         let host = host_of(address).map_err(|error| error.to_string())?;
         let verified = self.tls.files.load().trust.check_host(&self.chain, &host);
         verified

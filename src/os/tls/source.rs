@@ -8,9 +8,15 @@ use std::path::{Path, PathBuf};
 pub struct TlsSource {
     pub certificate: PathBuf,
     pub key: PathBuf,
-    /// Without a CA, no certificate is trusted.
+    /// Without a CA, only `certificate` itself is trusted.
     pub ca: Option<PathBuf>,
     pub crl: Option<PathBuf>,
+    /// Whether every certificate of a peer is accepted, so that TLS only encrypts.
+    pub trusts_anyone: bool,
+    /// If not empty, the other side's certificate must have one of these common names.
+    pub allowed_common_names: Vec<String>,
+    /// If not empty, it must be valid for one of these hosts.
+    pub allowed_hosts: Vec<String>,
     /// The allowed cipher suites, or all if empty. A protocol version without any is disabled.
     pub cipher_suites: Vec<rustls::CipherSuite>,
     /// The `tls_dir`, if the files are in one. Only then may the revocation list be missing.
@@ -25,8 +31,8 @@ impl TlsSource {
             key: dir.join("tls.key"),
             ca: Some(dir.join("ca.crt")),
             crl: Some(dir.join("crl.pem")),
-            cipher_suites: Vec::new(),
             dir: Some(dir.to_owned()),
+            ..TlsSource::default()
         }
     }
 

@@ -5,6 +5,7 @@
 //! if the same CA signed both. This also lets nodes use public CAs, which issue no client certificates.
 
 use std::fmt;
+use std::time::Duration;
 
 use rustls::CertificateError;
 use rustls::pki_types::{
@@ -12,12 +13,14 @@ use rustls::pki_types::{
 };
 use webpki::{
     CertRevocationList, EndEntityCert, Error, KeyUsage, OwnedCertRevocationList,
-    RevocationCheckDepth, RevocationOptionsBuilder, UnknownStatusPolicy, anchor_from_trusted_cert,
+    RequiredEkuNotFoundContext, RevocationCheckDepth, RevocationOptionsBuilder,
+    UnknownStatusPolicy, anchor_from_trusted_cert,
 };
 use x509_parser::extensions::GeneralName;
 use x509_parser::parse_x509_certificate;
+use x509_parser::time::ASN1Time;
 
-use super::provider;
+use super::{TlsSource, provider};
 
 /// The prefix of the URI that names a node in a certificate.
 pub const NODE_URN: &str = "urn:conuredb:node:";
@@ -29,6 +32,15 @@ pub enum CertRole {
     Node,
     /// A client of a node.
     Client,
+}
+
+impl CertRole {
+    fn key_usage(self) -> KeyUsage {
+        match self {
+            CertRole::Node => KeyUsage::server_auth(),
+            CertRole::Client => KeyUsage::client_auth(),
+        }
+    }
 }
 
 /// The reason why a certificate is rejected. The text continues "the certificate …".
@@ -107,6 +119,8 @@ impl From<Error> for Refusal {
 /// The trust anchors and revocation lists.
 pub struct Trust {
     anchors: Vec<TrustAnchor<'static>>,
+    /// Certificates that need no chain, even if they are those of a CA.
+    pinned: Vec<CertificateDer<'static>>,
     revocation_lists: Vec<CertRevocationList<'static>>,
 }
 
@@ -115,7 +129,12 @@ impl Trust {
     pub fn with_anchors(signers: &[CertificateDer<'_>]) -> Result<Trust, Refusal> {
         let anchor = |it| anchor_from_trusted_cert(it).map(|anchor| anchor.to_owned());
         let anchors = signers.iter().map(anchor).collect::<Result<_, _>>()?;
-        Ok(Trust { anchors, revocation_lists: Vec::new() })
+        Ok(Trust { anchors, pinned: Vec::new(), revocation_lists: Vec::new() })
+    }
+
+    /// Trusts these exact certificates, as Go does with those in a CA file.
+    pub fn with_pinned(self, pinned: Vec<CertificateDer<'static>>) -> Trust {
+        Trust { pinned, ..self }
     }
 
     /// Sets the revocation lists.
@@ -156,10 +175,10 @@ impl Trust {
         role: CertRole,
         at: UnixTime,
     ) -> Result<(), Error> {
-        let usage = match role {
-            CertRole::Node => KeyUsage::server_auth(),
-            CertRole::Client => KeyUsage::client_auth(),
-        };
+        if self.pinned.contains(leaf) {
+            return self.verify_pinned(leaf, role, at);
+        }
+        let usage = role.key_usage();
         let lists: Vec<&CertRevocationList<'_>> = self.revocation_lists.iter().collect();
         let revocation = RevocationOptionsBuilder::new(&lists).ok().map(|options| {
             // A list covers one CA, so certificates of other CAs have an unknown status.
@@ -172,6 +191,71 @@ impl Trust {
         certificate
             .verify_for_usage(algorithms, anchors, intermediates, at, usage, revocation, None)
             .map(drop)
+    }
+
+    /// Checks the validity period, purpose and revocation of a pinned certificate.
+    fn verify_pinned(
+        &self,
+        leaf: &CertificateDer<'_>,
+        role: CertRole,
+        time: UnixTime,
+    ) -> Result<(), Error> {
+        let (_, leaf) = parse_x509_certificate(leaf).map_err(|_| Error::BadDer)?;
+        let unix = |it: ASN1Time| {
+            UnixTime::since_unix_epoch(Duration::from_secs(it.timestamp().max(0) as u64))
+        };
+        let (not_before, not_after) =
+            (unix(leaf.validity().not_before), unix(leaf.validity().not_after));
+        if time < not_before {
+            return Err(Error::CertNotValidYet { time, not_before });
+        }
+        if time > not_after {
+            return Err(Error::CertExpired { time, not_after });
+        }
+        for list in self
+            .revocation_lists
+            .iter()
+            .filter(|list| leaf.issuer().as_raw().ends_with(list.issuer()))
+        {
+            if list.find_serial(leaf.raw_serial())?.is_some() {
+                return Err(Error::CertRevoked);
+            }
+        }
+        let Some(usage) = leaf.extended_key_usage().map_err(|_| Error::BadDer)? else {
+            return Ok(());
+        };
+        let has_purpose = match role {
+            CertRole::Node => usage.value.server_auth,
+            CertRole::Client => usage.value.client_auth,
+        };
+        if has_purpose || usage.value.any {
+            return Ok(());
+        }
+        Err(Error::RequiredEkuNotFoundContext(RequiredEkuNotFoundContext {
+            required: role.key_usage(),
+            present: Vec::new(),
+        }))
+    }
+
+    /// Checks that the leaf certificate has one of the names that `source` allows.
+    pub fn check_allowed(
+        &self,
+        chain: &[CertificateDer<'_>],
+        source: &TlsSource,
+    ) -> Result<(), Refusal> {
+        let (names, hosts) = (&source.allowed_common_names, &source.allowed_hosts);
+        let reason = if !names.is_empty()
+            && !chain.first().and_then(only_common_name).is_some_and(|it| names.contains(&it))
+        {
+            format!("has none of the allowed common names ({})", names.join(", "))
+        } else if !hosts.is_empty()
+            && !hosts.iter().any(|host| self.check_host(chain, host).is_ok())
+        {
+            format!("is for none of the allowed hosts ({})", hosts.join(", "))
+        } else {
+            return Ok(());
+        };
+        Err(Refusal { reason, cause: CertificateError::NotValidForName })
     }
 
     /// Checks that the leaf certificate is valid for `host`.
@@ -210,6 +294,12 @@ pub fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
     let (_, certificate) = parse_x509_certificate(certificate).ok()?;
     let name = certificate.subject().iter_common_name().next()?;
     name.as_str().ok().map(str::to_owned)
+}
+
+/// Returns the common name of a certificate's subject, unless it has several.
+fn only_common_name(certificate: &CertificateDer<'_>) -> Option<String> {
+    let (_, parsed) = parse_x509_certificate(certificate).ok()?;
+    common_name(certificate).filter(|_| parsed.subject().iter_common_name().count() == 1)
 }
 
 /// Returns the node names in a certificate. A certificate without any is valid for every node at its host.

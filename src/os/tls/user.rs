@@ -54,6 +54,6 @@ fn encode_certificates(certificates: &[CertificateDer<'_>]) -> String {
     certificates.iter().map(|certificate| encode_pem("CERTIFICATE", certificate)).collect()
 }
 
-fn encode_pem(label: &str, der: &[u8]) -> String {
+pub(super) fn encode_pem(label: &str, der: &[u8]) -> String {
     format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", STANDARD.encode(der))
 }

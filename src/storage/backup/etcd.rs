@@ -6,6 +6,7 @@
 //! meta    the compacted revision                   with the last change, gives the store's revision
 //! lease   leases and their granted TTLs            leases restart with their full TTL
 //! auth…   users, roles, and whether they apply     see `accounts`
+//! conure… ConureDB's own users and key deadlines   see `extension`
 //! ```
 //!
 //! Members and alarms are not imported. etcd orders changes by revision and the store is filled in key
@@ -15,6 +16,8 @@
 //! when the node starts, however much time has passed since the restore (`pause_log_clock`).
 
 mod accounts;
+mod extension;
+mod fingerprint;
 mod limits;
 
 use std::collections::BTreeMap;
@@ -24,6 +27,8 @@ use std::sync::Arc;
 #[doc(hidden)]
 pub use self::LimitViolations as Misfits;
 pub use self::accounts::Accounts;
+#[doc(hidden)]
+pub use self::fingerprint::fingerprint;
 pub use self::limits::LimitViolations;
 use self::limits::{LongKeys, describe_large_value};
 use super::external_sort::{ExternalSorter, SortedEntries, ValueLocation};
@@ -39,12 +44,15 @@ use crate::storage::kv::{self, DEADLINES, KV, KvSnapshot, LEASE_KEYS, LEASES, pa
 use crate::storage::store::StoreOptions;
 use crate::types::{
     DEFAULT_MAX_VALUE_BYTES, ETCD_MAX_TTL_S, Expiry, FIRST_LEVEL, Lease, LeaseId, LogId,
-    MAX_KEY_BYTES, MAX_LEASE_KEYS, MAX_LEASES, NEWEST_LEVEL, Record, Revision,
+    MAX_KEY_BYTES, MAX_LEASE_KEYS, MAX_LEASES, NEWEST_LEVEL, NodeId, Record, Revision,
 };
 
 /// Batch sizes: bytes of records per commit, and leases per commit.
 const COMMIT_BYTES: usize = 256 * 1024;
 const COMMIT_LEASES: usize = 4_096;
+
+/// The largest value that any node can have stored.
+const MAX_OWN_VALUE_BYTES: usize = 64 << 20;
 
 /// Maximum size of an encoded [`KeyValue`] without its value: the key, and the numbers with their tags.
 const MAX_RECORD_OVERHEAD_BYTES: usize = MAX_KEY_BYTES + 64;
@@ -102,6 +110,19 @@ pub fn import_etcd(
     disk: &Arc<dyn Disk>,
     options: StoreOptions,
     node: &NewNode,
+    snapshot: impl Read + Seek,
+    with_accounts: bool,
+) -> Result<(FromEtcd, Accounts), RestoreError> {
+    import_etcd_for(disk, options, node, &[], snapshot, with_accounts)
+}
+
+/// Like [`import_etcd`], for a cluster whose first membership lists `members`.
+#[doc(hidden)]
+pub fn import_etcd_for(
+    disk: &Arc<dyn Disk>,
+    options: StoreOptions,
+    node: &NewNode,
+    members: &[NodeId],
     mut snapshot: impl Read + Seek,
     with_accounts: bool,
 ) -> Result<(FromEtcd, Accounts), RestoreError> {
@@ -113,10 +134,18 @@ pub fn import_etcd(
     let mut file = BoltFile::open(snapshot)?;
     let has_checksum = file.verify_checksum()?;
     initialize_directory(disk, node, || {
-        let sorted = sort_keys(disk, &mut file)?;
-        let had_users = is_auth_enabled(&mut file)?;
-        let accounts =
-            if with_accounts { Accounts::read(&mut file, had_users)? } else { Accounts::default() };
+        let own = extension::read(&mut file)?;
+        let sorted = sort_keys(disk, &mut file, own.as_ref().map_or(0, |own| own.revision))?;
+        let had_users =
+            is_auth_enabled(&mut file)? || own.as_ref().is_some_and(|own| !own.access.is_open());
+        let accounts = match &own {
+            _ if !with_accounts => Accounts::default(),
+            Some(own) => Accounts { access: own.access.clone(), notes: Vec::new() },
+            None => Accounts::read(&mut file, had_users)?,
+        };
+        let clock_ms = own.as_ref().map_or(node.now_ms, |own| {
+            node.now_ms.saturating_add_signed(own.clock_ahead_ms).max(own.clock_ms)
+        });
         let mut importer = Importer {
             leases: read_leases(&mut file)?,
             staging: StagingStore::begin(disk, options, 0)?,
@@ -124,10 +153,18 @@ pub fn import_etcd(
             revision: sorted.revision,
             keys: 0,
             violations: sorted.violations,
+            max_value_bytes: if own.is_some() {
+                MAX_OWN_VALUE_BYTES
+            } else {
+                DEFAULT_MAX_VALUE_BYTES
+            },
         };
         importer.import_keys(sorted.keys)?;
-        importer.import_leases(node.now_ms)?;
-        importer.finish(node, &accounts)?;
+        importer.import_leases(clock_ms)?;
+        if own.is_some() {
+            importer.import_deadlines()?;
+        }
+        importer.finish(node, members, clock_ms, &accounts)?;
         let Importer { staging, leases, revision, keys, .. } = importer;
         staging.move_into_place()?;
         let is_eventual = false;
@@ -156,24 +193,29 @@ fn split_revision_key(revision_key: &[u8]) -> Option<(Revision, u32, &[u8])> {
     Some((u64::from_be_bytes(*revision), ordinal, rest))
 }
 
-/// Finds the last change of each key, and the revision of the store.
+/// Finds the last change of each key, and the revision of the store. `saved_revision` is that of the snapshot, if known.
 fn sort_keys<F: Read + Seek>(
     disk: &Arc<dyn Disk>,
     file: &mut BoltFile<F>,
+    saved_revision: Revision,
 ) -> Result<SortedKeys, RestoreError> {
     let mut sorter = ExternalSorter::new(disk)?;
     let mut long_keys = LongKeys::default();
     // The revision of an empty etcd.
     let mut revision = 1;
+    let mut previous = 0;
     let mut changes = file.bucket(b"key")?.ok_or(BoltError::Foreign)?;
     while let Some(change) = changes.next()? {
         let span = change.value;
         let (change_revision, ordinal, kind) =
             split_revision_key(&change.key).ok_or(corrupt(span, "a change has no revision"))?;
+        let step =
+            change_revision.saturating_sub(std::mem::replace(&mut previous, change_revision));
         revision = revision.max(change_revision);
         // `etcdutl snapshot restore --bump-revision` writes a change with an empty value, which only raises the
-        // revision.
+        // revision. It counts from the previous change, and ConureDB's snapshots omit deletes.
         if span.bytes == 0 {
+            revision = revision.max(saved_revision.saturating_add(step));
             continue;
         }
         let prefix = Span { bytes: span.bytes.min(MAX_KEY_OFFSET as u32), ..span };
@@ -245,6 +287,7 @@ struct Importer<F> {
     revision: Revision,
     keys: u64,
     leases: BTreeMap<LeaseId, Lease>,
+    max_value_bytes: usize,
     violations: LimitViolations,
 }
 
@@ -261,7 +304,7 @@ impl<F: Read + Seek> Importer<F> {
                 let Some((key, location)) = keys.next()? else { break };
                 bytes += key.len() + location.bytes as usize;
                 let span = Span { offset: location.offset, bytes: location.bytes };
-                if location.bytes as usize > DEFAULT_MAX_VALUE_BYTES + MAX_RECORD_OVERHEAD_BYTES {
+                if location.bytes as usize > self.max_value_bytes + MAX_RECORD_OVERHEAD_BYTES {
                     self.violations.add(describe_large_value(&key, location.bytes as usize));
                     continue;
                 }
@@ -269,7 +312,7 @@ impl<F: Read + Seek> Importer<F> {
                 let record = decoded.filter(|decoded| decoded.key == key);
                 let record = record.and_then(|decoded| convert_record(&decoded, self.revision));
                 let mut record = record.ok_or(corrupt(span, "a record cannot be decoded"))?;
-                if record.value.len() > DEFAULT_MAX_VALUE_BYTES {
+                if record.value.len() > self.max_value_bytes {
                     self.violations.add(describe_large_value(&key, record.value.len()));
                     continue;
                 }
@@ -331,12 +374,18 @@ impl<F: Read + Seek> Importer<F> {
     }
 
     /// Writes the metadata and makes the store durable.
-    fn finish(&mut self, node: &NewNode, accounts: &Accounts) -> Result<(), StorageError> {
+    fn finish(
+        &mut self,
+        node: &NewNode,
+        members: &[NodeId],
+        clock_ms: u64,
+        accounts: &Accounts,
+    ) -> Result<(), StorageError> {
         let mut metadata = KvMetadata {
             applied: Some(BOOTSTRAP_LOG_ID),
             raised: NEWEST_LEVEL - FIRST_LEVEL,
             revision: self.revision,
-            clock_ms: node.now_ms,
+            clock_ms,
             ..KvMetadata::default()
         };
         metadata.trim_to(self.revision);
@@ -344,7 +393,8 @@ impl<F: Read + Seek> Importer<F> {
         let membership = [&layout::encode_log_id(BOOTSTRAP_LOG_ID)[..], &node.membership].concat();
         txn.put(kv::SYSTEM, kv::MEMBERSHIP, &membership)?;
         kv::store_access(&mut txn, &accounts.access)?;
-        pause_log_clock(&mut txn, node.now_ms)?;
+        kv::incarnations::record_membership(&mut txn, members)?;
+        pause_log_clock(&mut txn, clock_ms)?;
         metadata.put(&mut txn);
         txn.commit()?;
         KvSnapshot::new(self.staging.store.snapshot()).check()?;

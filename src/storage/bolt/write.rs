@@ -19,15 +19,18 @@ mod tree;
 
 use std::slice;
 
+use bytes::Bytes;
 use zerocopy::IntoBytes;
 
 use self::tree::{Pages, Tree};
 use super::KeyValue;
 use super::page::{Bucket, FREE_LIST, IS_BUCKET, MAGIC, META, Meta, VERSION};
+use crate::codec;
 use crate::storage::bolt;
 use crate::storage::error::StorageError;
-use crate::storage::kv::KvSnapshot;
 use crate::storage::kv::by_change::{ByChange, MeasuredRecord};
+use crate::storage::kv::layout::{self, Due};
+use crate::storage::kv::{DEADLINES, KvSnapshot};
 use crate::types::{Lease, LogId};
 
 pub const PAGE_BYTES: usize = 4096;
@@ -45,15 +48,20 @@ enum BucketContents {
     Leases,
     /// The applied log position and the compacted revision.
     Metadata,
+    Extension,
+    /// The deadlines of keys without a lease.
+    Deadlines,
 }
 
 /// All buckets, sorted by name.
-const BUCKETS: [(&str, BucketContents); 10] = [
+const BUCKETS: [(&str, BucketContents); 12] = [
     ("alarm", BucketContents::Empty),
     ("auth", BucketContents::Empty),
     ("authRoles", BucketContents::Empty),
     ("authUsers", BucketContents::Empty),
     ("cluster", BucketContents::Empty),
+    (bolt::EXTENSION_BUCKET, BucketContents::Extension),
+    (bolt::DEADLINES_BUCKET, BucketContents::Deadlines),
     ("key", BucketContents::Records),
     ("lease", BucketContents::Leases),
     ("members", BucketContents::Empty),
@@ -153,6 +161,7 @@ struct TreeBuilder {
 
 enum Entries {
     Records(Box<ByChange>),
+    Deadlines(Box<dyn Iterator<Item = Result<Bytes, StorageError>> + Send>),
     Leases(Box<dyn Iterator<Item = Result<Lease, StorageError>> + Send>),
     Fixed(std::vec::IntoIter<(&'static str, Vec<u8>)>),
 }
@@ -167,7 +176,7 @@ impl TreeBuilder {
     /// Processes one entry. Returns whether there is more to do.
     fn step(&mut self) -> Result<bool, StorageError> {
         let Some((_, tree, entries)) = &mut self.current else {
-            return Ok(self.open_next_bucket());
+            return self.open_next_bucket();
         };
         let is_writing = self.pages.is_writing();
         let pages = &mut self.pages;
@@ -195,6 +204,14 @@ impl TreeBuilder {
                     return Ok(true);
                 }
             }
+            Entries::Deadlines(deadlines) => {
+                if let Some(key) = deadlines.next().transpose()? {
+                    if matches!(layout::split_deadline(&key), Ok((_, Due::Record(_)))) {
+                        tree.put(pages, 0, &key, 0);
+                    }
+                    return Ok(true);
+                }
+            }
             Entries::Fixed(fixed) => {
                 if let Some((name, value)) = fixed.next() {
                     tree.put(pages, 0, name.as_bytes(), value.len()).extend(value);
@@ -207,21 +224,27 @@ impl TreeBuilder {
     }
 
     /// Starts the next bucket, or finishes the file and returns `false`.
-    fn open_next_bucket(&mut self) -> bool {
+    fn open_next_bucket(&mut self) -> Result<bool, StorageError> {
         let Some((name, contents)) = self.buckets.next() else {
             std::mem::take(&mut self.root).finish(&mut self.pages);
-            return false;
+            return Ok(false);
         };
         let entries = match contents {
             BucketContents::Empty => Entries::Fixed(Vec::new().into_iter()),
             BucketContents::Metadata => Entries::Fixed(meta_entries(&self.state).into_iter()),
+            BucketContents::Extension => {
+                Entries::Fixed(vec![(bolt::EXTENSION_KEY, extension(&self.state)?)].into_iter())
+            }
+            BucketContents::Deadlines => {
+                Entries::Deadlines(Box::new(self.state.entries(DEADLINES).keys()))
+            }
             BucketContents::Leases => Entries::Leases(Box::new(self.state.leases(None))),
             BucketContents::Records => {
                 Entries::Records(Box::new(self.state.by_change(KeyValue::len_bytes)))
             }
         };
         self.current = Some((name, Tree::default(), entries));
-        true
+        Ok(true)
     }
 
     fn finish_bucket(&mut self) {
@@ -250,4 +273,15 @@ fn meta_entries(state: &KvSnapshot) -> Vec<(&'static str, Vec<u8>)> {
         ("scheduledCompactRev", compacted),
         ("term", term.to_be_bytes().to_vec()),
     ]
+}
+
+fn extension(state: &KvSnapshot) -> Result<Vec<u8>, StorageError> {
+    let extension = bolt::Extension {
+        revision: state.revision(),
+        clock_ms: state.clock_ms(),
+        clock_ahead_ms: state.clock_ahead_ms()?,
+        access: (*state.access()?).clone(),
+    };
+    codec::encode(&extension)
+        .map_err(|_| StorageError::BadValue { what: "the access table cannot be encoded" })
 }

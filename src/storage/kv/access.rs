@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::batch::Batch;
 use super::layout::{self, BadBytes};
-use super::{Kv, LEASE_KEYS, SYSTEM, bad_value, leases};
+use super::{Kv, KvSnapshot, LEASE_KEYS, SYSTEM, bad_value, leases};
 use crate::codec;
 use crate::storage::engine::{Snapshot, WriteTxn};
 use crate::storage::error::StorageError;
@@ -37,6 +37,12 @@ pub(in crate::storage) fn store_access(
 
 fn owner_key(id: LeaseId) -> Vec<u8> {
     [OWNER_PREFIX, &layout::encode_lease_id(id)].concat()
+}
+
+impl KvSnapshot {
+    pub(in crate::storage) fn access(&self) -> Result<Arc<Access>, StorageError> {
+        load(&self.snapshot)
+    }
 }
 
 impl Kv {

@@ -155,6 +155,9 @@ impl<'a> Batch<'a> {
             Operation::Expire => self.expire(0),
             Operation::ExpireWithGrace { grace_ms } => self.expire(*grace_ms),
             Operation::RewindLeaseClock { lease_ms } => self.rewind_lease_clock(*lease_ms),
+            Operation::SetMemberAttribute { node_id, attribute } => {
+                self.set_member_attribute(*node_id, attribute)
+            }
             Operation::RetireName { name } => {
                 incarnations::retire_name(&mut self.txn, name).map(|()| Outcome::None)
             }

@@ -37,7 +37,7 @@ struct Incarnation {
 }
 
 /// Records that the membership now consists of exactly `members`.
-pub(super) fn record_membership(
+pub(in crate::storage) fn record_membership(
     txn: &mut WriteTxn<'_>,
     members: &[NodeId],
 ) -> Result<(), StorageError> {

@@ -1,12 +1,13 @@
 //! Certificates and logins in etcd mode.
 
+use std::fs;
 use std::path::Path;
 
 use conure_harness::node::clean_command;
 use tempfile::TempDir;
 use tokio::process::Command;
 
-use super::{Process, free_address, initial_cluster, status_of, wait_for_voters};
+use super::{Process, free_address, initial_cluster, start_cluster, status_of, wait_for_voters};
 use crate::etcdctl::{Etcdctl, text};
 
 /// A CA, with certificates for the nodes `a` and `b` and for the user `root`.
@@ -102,4 +103,105 @@ async fn certificate_without_a_ca_only_encrypts_with_the_listed_suites() {
     ] {
         assert_eq!(authority.read(&url, flags).await, status, "{flags}");
     }
+}
+
+#[tokio::test]
+#[ignore = "needs curl"]
+async fn only_allowed_names_connect() {
+    let authority = Authority::new();
+    let mut all = ["a", "b"].map(Process::new);
+    all.iter_mut().for_each(|process| process.peer = process.peer.replace("http", "https"));
+    let (list, url) = (initial_cluster(&all), format!("https://{}", free_address()));
+    all[1].spawn(&format!("{list} {}", authority.flags("peer-", "b")));
+    let tls = format!(
+        "{list} {} {} --listen-client-http-urls={url}",
+        authority.flags("", "a"),
+        authority.flags("peer-", "a")
+    );
+    for (flags, logged, status) in [
+        (
+            "--peer-cert-allowed-cn=a --client-cert-allowed-hostname=root",
+            "none of the allowed common names",
+            "000",
+        ),
+        (
+            "--peer-cert-allowed-hostname=x --client-cert-allowed-cn=x",
+            "none of the allowed hosts",
+            "000",
+        ),
+        (
+            "--peer-cert-allowed-hostname=x,127.0.0.1 --client-cert-allowed-cn=x,root",
+            "promoted to voter",
+            "200",
+        ),
+    ] {
+        all[0].spawn(&format!("{tls} {flags}"));
+        all[0].wait_for_log(logged).await;
+        assert_eq!(authority.read(&url, &authority.as_root()).await, status, "{flags}");
+        all[0].kill().await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs curl"]
+async fn one_self_signed_certificate_serves_everything_until_it_is_revoked() {
+    let (authority, key) = (Authority::new(), rcgen::KeyPair::generate().unwrap());
+    let mut params = rcgen::CertificateParams::new(["127.0.0.1".into()]).unwrap();
+    (params.is_ca, params.serial_number) =
+        (rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained), Some(200.into()));
+    let pem = params.self_signed(&key).unwrap().pem();
+    for (name, text) in
+        [("ca.crt", &pem), ("root/tls.crt", &pem), ("root/tls.key", &key.serialize_pem())]
+    {
+        fs::write(authority.file(name), text).unwrap();
+    }
+    let (this_update, next_update) = (params.not_before, params.not_after);
+    let revoked = rcgen::RevokedCertParams {
+        serial_number: 200.into(),
+        revocation_time: this_update,
+        reason_code: None,
+        invalidity_date: None,
+    };
+    let list = rcgen::CertificateRevocationListParams {
+        this_update,
+        next_update,
+        crl_number: 1.into(),
+        issuing_distribution_point: None,
+        revoked_certs: vec![revoked],
+        key_identifier_method: rcgen::KeyIdMethod::Sha256,
+    };
+    fs::write(
+        authority.file("crl.der"),
+        list.signed_by(&rcgen::Issuer::new(params, key)).unwrap().der(),
+    )
+    .unwrap();
+
+    let mut all = ["a", "b"].map(Process::new);
+    all.iter_mut().for_each(|process| process.peer = process.peer.replace("http", "https"));
+    let tls = [authority.flags("", "root"), authority.flags("peer-", "root")].join(" ");
+    start_cluster(&mut all, &tls).await;
+    // This port serves both schemes.
+    let url = format!("https://{}", all[1].client);
+    for (crl, status) in [(String::new(), "200"), (authority.file("crl.der"), "000")] {
+        all[1].kill().await;
+        all[1].spawn(&format!("{tls} --listen-client-http-urls={url} --client-crl-file={crl}"));
+        wait_for_voters(&mut all[1].ready().await, 2).await;
+        assert_eq!(authority.read(&url, &authority.as_root()).await, status);
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs curl"]
+async fn generated_certificate_can_be_pinned_across_restarts() {
+    let (authority, mut process) = (Authority::new(), Process::new("a"));
+    let url = format!("https://{}", free_address());
+    let flags = format!("--auto-tls --listen-client-http-urls={url}");
+    process.spawn(&flags);
+    process.ready().await;
+    fs::copy(process.home.path().join("a.etcd/fixtures/client/cert.pem"), authority.file("ca.crt"))
+        .unwrap();
+    process.kill().await;
+    process.spawn(&flags);
+    process.ready().await;
+    assert_eq!(authority.read(&url, "").await, "200");
 }

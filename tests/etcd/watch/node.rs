@@ -339,7 +339,8 @@ async fn watch_requires_read_permission_throughout() {
     stream.send(create(prefix_watch("other/")));
     let denied = "etcdserver: permission denied";
     let refused = stream.next().await;
-    assert_eq!((refused.created, refused.canceled, &*refused.cancel_reason), (true, true, denied));
+    let reason = format!("rpc error: code = PermissionDenied desc = {denied}");
+    assert_eq!((refused.created, refused.canceled, refused.cancel_reason), (true, true, reason));
 
     ada.set_role("app", role("other/")).await;
     let cancellation = stream.next().await;

@@ -67,6 +67,7 @@ impl Store {
             | Operation::ExpireWithGrace { .. }
             | Operation::RewindLeaseClock { .. }
             | Operation::RetireName { .. }
+            | Operation::SetMemberAttribute { .. }
             | Operation::LeaseKeepAliveBatch { .. }
             | Operation::Replica(_)
             | Operation::Nested(_)

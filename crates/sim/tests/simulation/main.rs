@@ -25,6 +25,7 @@ mod relay;
 mod removal;
 mod reservations;
 mod restarts;
+mod restored_members;
 mod rival_clusters;
 mod rollback;
 mod slow_disk;

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use conure_simulation::client::{
-    get, join_request, members, remove, send_join, status, wait_for_voters,
+    get, join_request, members, remove, send_join, status, wait_for_voters, write,
 };
 use conure_simulation::environment::{options, raft_addr};
 use conure_simulation::world::World;
 use conuredb::actors::messages::Join;
 use conuredb::actors::node::NodeOptions;
-use conuredb::types::AskedBy;
+use conuredb::types::{AskedBy, MemberAttribute, Operation, UpdatedPeerUrl};
 use tokio::time::sleep;
 
 use super::reservations::{add, member_at};
@@ -146,5 +146,41 @@ fn member_that_the_autopilot_removed_stays_out_although_it_is_wiped() {
         start("n4").await;
         sleep(Duration::from_secs(10)).await;
         assert_eq!(members(&world, "n1").await.unwrap().len(), 3);
+    });
+}
+
+#[test]
+fn updated_urls_cost_no_quorum_and_are_dialed_after_the_move() {
+    World::run(9, |world| async move {
+        start_cluster(&world).await;
+        for member in members(&world, "n1").await.unwrap() {
+            let url = UpdatedPeerUrl {
+                is_https: false,
+                address: raft_addr(&format!("new-{}", member.name)),
+                replaces: member.raft_addr,
+            };
+            let attribute = MemberAttribute::PeerUrl(Some(url)).into();
+            write(
+                &world,
+                "n1",
+                Operation::SetMemberAttribute { node_id: member.node_id, attribute },
+                None,
+            )
+            .await
+            .unwrap();
+        }
+        for name in NAMES {
+            world.kill(name);
+            let machine = format!("new-{name}");
+            world.set_up(&machine, world.disk(name).unwrap());
+            let options = NodeOptions {
+                raft_addr: raft_addr(&machine),
+                raft_advertise_addr: Some(raft_addr(name)),
+                ..listed_options(name, true)
+            };
+            world.try_start(&machine, options).await.unwrap();
+            put_eventually(&world, &machine, "k", name.as_bytes()).await;
+            assert_eq!(get(&world, &machine, "k").await.unwrap().unwrap(), name);
+        }
     });
 }

@@ -2,17 +2,30 @@
 //!
 //! This waits for the required protocol level, because older members could not decode the entry.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::admin::Admin;
-use crate::actors::messages::Write;
+use crate::actors::messages::{RequestError, Write};
+use crate::actors::raft::context::Context;
 use crate::actors::raft::write::write;
-use crate::types::{ETCD_LEVEL, Operation};
+use crate::types::{ETCD_LEVEL, MemberAttributes, NodeId, Operation};
 
 /// The timeout for catching up, and again for the write. A failure is retried at the next tick.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Context {
+    pub(crate) fn member_attributes(
+        &self,
+    ) -> Result<BTreeMap<NodeId, MemberAttributes>, RequestError> {
+        self.reader
+            .snapshot()
+            .member_attributes()
+            .map_err(|error| RequestError::Storage { detail: error.to_string() })
+    }
+}
 
 impl Admin {
     /// Publishes `url` if it differs from the replicated value. The comparison reads only memory.

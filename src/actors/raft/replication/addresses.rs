@@ -18,6 +18,8 @@ pub struct Addresses {
     registered: BTreeMap<NodeId, String>,
     /// The addresses advertised in handshakes, where they differ from the membership.
     advertised: BTreeMap<NodeId, String>,
+    /// The addresses that an operator has announced. Each stands in for an advertised one.
+    pub(super) expected: BTreeMap<NodeId, String>,
     /// The members that are dialed at their advertised address, because the one in the membership failed.
     moved: BTreeSet<NodeId>,
 }
@@ -25,7 +27,8 @@ pub struct Addresses {
 impl Addresses {
     /// Returns the address at which to dial a node, if one is known.
     pub fn get(&self, node_id: NodeId) -> Option<&str> {
-        let advertised = self.advertised.get(&node_id).filter(|_| self.moved.contains(&node_id));
+        let advertised = self.advertised.get(&node_id).or(self.expected.get(&node_id));
+        let advertised = advertised.filter(|_| self.moved.contains(&node_id));
         advertised.or_else(|| self.registered.get(&node_id)).map(String::as_str)
     }
 
@@ -36,14 +39,14 @@ impl Addresses {
 
     /// Records a new membership. Discards a member's advertised address if its address in the membership has changed.
     pub fn remember(&mut self, members: BTreeMap<NodeId, String>) {
-        let Addresses { registered, advertised, moved } = self;
+        let Addresses { registered, advertised, expected, moved } = self;
         advertised.retain(|node_id, advertised| {
             let address = members.get(node_id);
             let has_changed =
                 registered.get(node_id).is_some_and(|registered| Some(registered) != address);
             address.is_some_and(|address| address != advertised) && !has_changed
         });
-        moved.retain(|node_id| advertised.contains_key(node_id));
+        moved.retain(|node_id| advertised.contains_key(node_id) || expected.contains_key(node_id));
         *registered = members;
     }
 
@@ -53,8 +56,9 @@ impl Addresses {
         let may_be_member = self.registered.is_empty() && self.advertised.len() < MAX_ADVERTISED;
         match self.registered.get(&node_id) {
             Some(registered) if registered == address => {
-                self.advertised.remove(&node_id);
-                self.moved.remove(&node_id);
+                if self.advertised.remove(&node_id).is_some() {
+                    self.moved.remove(&node_id);
+                }
             }
             None if !may_be_member => {}
             _ => drop(self.advertised.insert(node_id, address.to_owned())),
@@ -69,7 +73,7 @@ impl Addresses {
     /// Records that a node is unreachable at `address`, so that the next attempt uses its other address, if any.
     /// Returns the advertised address if this call switches to it.
     pub fn note_unreachable(&mut self, node_id: NodeId, address: &str) -> Option<&str> {
-        let advertised = self.advertised.get(&node_id)?;
+        let advertised = self.advertised.get(&node_id).or(self.expected.get(&node_id))?;
         if advertised == address {
             self.moved.remove(&node_id);
             return None;

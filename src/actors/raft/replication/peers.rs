@@ -165,6 +165,11 @@ impl Peers {
         self.addresses().remember(members);
     }
 
+    /// Records the addresses to which members are about to move.
+    pub(crate) fn expect_moves(&self, addresses: BTreeMap<NodeId, String>) {
+        self.addresses().expected = addresses;
+    }
+
     /// Records the address that a member advertised in its handshake.
     pub fn note_advertised(&self, info: &PeerInfo) {
         self.addresses().note_advertised(info.node_id, &info.raft_addr);

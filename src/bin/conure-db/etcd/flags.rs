@@ -45,13 +45,15 @@ const TABLE: &[(&str, Treatment)] = &[
     (
         "config-file listen-client-urls listen-client-http-urls advertise-client-urls listen-metrics-urls \
          listen-peer-urls initial-advertise-peer-urls initial-cluster initial-cluster-state auto-compaction-mode \
-         max-txn-ops watch-progress-notify-interval log-outputs log-output debug? http-addr set",
+         max-txn-ops watch-progress-notify-interval log-outputs log-output debug? force-new-cluster? http-addr set \
+         peer-tls-mixed?",
         Applied,
     ),
     (
         "cert-file key-file trusted-ca-file client-cert-auth? client-crl-file peer-cert-file peer-key-file \
          peer-trusted-ca-file peer-client-cert-auth? peer-crl-file tls-min-version tls-max-version cipher-suites \
-         auth-token-ttl enable-grpc-gateway?",
+         auth-token auth-token-ttl enable-grpc-gateway? auto-tls? peer-auto-tls? client-cert-allowed-cn \
+         client-cert-allowed-hostname peer-cert-allowed-cn peer-cert-allowed-hostname",
         Security,
     ),
     (
@@ -75,24 +77,6 @@ const TABLE: &[(&str, Treatment)] = &[
         NoEffect,
     ),
     (
-        "force-new-cluster?",
-        unsupported(
-            "false",
-            "run `conure-db recover` on the data directory, then start without it",
-        ),
-    ),
-    (
-        "auto-tls? peer-auto-tls?",
-        unsupported("false", "create certificates with `conure-db cert`, and pass their files"),
-    ),
-    (
-        "client-cert-allowed-cn client-cert-allowed-hostname peer-cert-allowed-cn peer-cert-allowed-hostname",
-        unsupported(
-            "",
-            "every certificate of the trusted CA would be accepted; use a dedicated CA",
-        ),
-    ),
-    (
         "peer-client-cert-file peer-client-key-file",
         unsupported("", "a member presents --peer-cert-file in both directions; remove the flag"),
     ),
@@ -102,13 +86,6 @@ const TABLE: &[(&str, Treatment)] = &[
         unsupported("*", "the Host header of remote clients is not checked; use TLS"),
     ),
     (
-        "auth-token",
-        unsupported(
-            "simple",
-            "ConureDB signs its own tokens; remove the flag, and use --auth-token-ttl",
-        ),
-    ),
-    (
         "discovery discovery-srv discovery-token discovery-endpoints discovery-config",
         unsupported("", "list the members in --initial-cluster"),
     ),
@@ -116,6 +93,9 @@ const TABLE: &[(&str, Treatment)] = &[
     ("enable-v2v3", unsupported("", "only the v3 API is served")),
     ("proxy", unsupported("off", "connect the clients to the members directly")),
 ];
+
+/// The unsupported flags that etcd 3.7 no longer has. Like etcd, the node ignores them as variables and in the file.
+pub const OBSOLETE: [&str; 5] = ["enable-v2", "enable-v2v3", "proxy", "ca-file", "peer-ca-file"];
 
 fn all() -> impl Iterator<Item = Flag> {
     TABLE.iter().flat_map(|&(names, treatment)| {
@@ -152,8 +132,9 @@ pub fn help() -> String {
     format!(
         "Run a ConureDB node in place of etcd.\n\n\
          Usage: conure-db etcd [FLAG]...\n\n\
-         The flags have etcd's meaning, and can be given as ETCD_* variables or in a --config-file. Two are additions:\n\
-         --http-addr HOST:PORT serves the HTTP API and the web console, and --set KEY=VALUE changes a node setting.\n\
+         The flags have etcd's meaning, and can be given as ETCD_* variables or in a --config-file. Four are additions:\n\
+         --http-addr HOST:PORT serves the HTTP API and the web console, --set KEY=VALUE changes a node setting,\n\
+         --peer-tls-mixed also allows peers without TLS, and --probe checks that a member runs in this container.\n\
          docs/ETCD.md describes the differences.\n\n{}",
         all().map(line).collect::<String>()
     )

@@ -1,7 +1,7 @@
 //! The sockets for etcd's lists of listen URLs.
 
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use conuredb::actors::peer::net::{Incoming, Listener, Network, Stream};
 use conuredb::config::{HostPort, HttpAddr};
@@ -11,15 +11,15 @@ use conuredb::http::Socket;
 use conuredb::os::net::TcpNetwork;
 use conuredb::os::tls::TlsNetwork;
 use futures_util::future::{BoxFuture, select_all};
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 
 use super::security::Certificates;
 use super::topology::Topology;
 use crate::listen::{EtcdApi, Listeners, bind, client_tls};
 
-/// Binds the ports for clients and for monitoring.
+/// Binds the ports for clients and for monitoring. An advertised port 0 becomes the bound one.
 pub fn for_clients(
-    topology: &Topology,
+    topology: &mut Topology,
     certificates: &Certificates,
     policy: Policy,
 ) -> Result<Listeners, String> {
@@ -29,9 +29,26 @@ pub fn for_clients(
         ("--listen-metrics-urls", &topology.metrics_listeners, true),
     ] {
         for url in urls {
+            // An address that is listed with both schemes has one socket.
+            let has_both = url.at.port != 0
+                && urls.iter().any(|it| it.at == url.at && it.is_https != url.is_https);
+            if has_both && url.is_https {
+                continue;
+            }
             let mut port = PortPolicy::default();
-            (port.is_tls, port.is_for_monitoring) = (Some(url.is_https), is_for_monitoring);
-            sockets.push((bind(flag, &listen_address(url))?, port));
+            (port.is_tls, port.allows_remote_plaintext) =
+                ((!has_both).then_some(url.is_https), has_both);
+            port.is_for_monitoring = is_for_monitoring;
+            let socket = bind(flag, &listen_address(url))?;
+            let bound = socket.local_addr().map_err(|error| format!("{flag}: {error}"))?.port();
+            if let Some(advertised) = topology
+                .client_urls
+                .iter_mut()
+                .find(|it| url.at.port == 0 && it.at.port == 0 && it.is_https == url.is_https)
+            {
+                advertised.at.port = bound;
+            }
+            sockets.push((socket, port));
         }
     }
     let tls = certificates
@@ -45,13 +62,24 @@ pub fn for_clients(
     Ok(Listeners { http, bare_addr: None, advertises_http: false, etcd: Some((sockets, api)) })
 }
 
+/// Returns copies of all client sockets, for the time before the node starts.
+pub fn for_probes(listeners: &Listeners) -> io::Result<Vec<Socket>> {
+    let etcd = listeners.etcd.iter().flat_map(|(sockets, api)| {
+        sockets
+            .iter()
+            .map(|(socket, port)| (socket, api.tls.clone().filter(|_| port.is_tls == Some(true))))
+    });
+    let all = listeners.http.iter().map(|it| (&it.listener, it.tls.clone())).chain(etcd);
+    all.map(|(socket, tls)| Ok(Socket { listener: socket.try_clone()?, tls })).collect()
+}
+
 /// Binds the ports for peers, and returns a network whose listener accepts on all of them.
 pub async fn for_peers(
-    topology: &Topology,
+    topology: &mut Topology,
     certificates: &Certificates,
 ) -> Result<Arc<dyn Network>, String> {
     let network: Box<dyn Network> = match &certificates.peer {
-        Some(tls) => Box::new(TlsNetwork::new(tls, false)),
+        Some(tls) => Box::new(TlsNetwork::new(tls, certificates.is_mixed)),
         None => Box::new(TcpNetwork),
     };
     let mut listeners = Vec::new();
@@ -61,9 +89,15 @@ pub async fn for_peers(
             format!("--listen-peer-urls: cannot listen on {url}: {error}; choose a free address")
         })?);
     }
+    if let Ok(bound) = listeners[0].local_address().parse::<HostPort>() {
+        topology.resolve_peer_port(bound.port);
+    }
     Ok(Arc::new(BoundNetwork {
         network,
-        listener: Mutex::new(Some(Box::new(MergedListener(listeners)))),
+        listener: MergedListener {
+            address: listeners[0].local_address(),
+            sockets: Arc::new(Mutex::new(listeners)),
+        },
     }))
 }
 
@@ -77,10 +111,10 @@ fn listen_address(url: &HttpAddr) -> HostPort {
     HostPort { host: host.to_owned(), port: url.at.port }
 }
 
-/// A network whose only listener is bound already.
+/// A network whose only listener is bound already. It stays bound from the rendezvous of a restore to the node.
 struct BoundNetwork {
     network: Box<dyn Network>,
-    listener: Mutex<Option<Box<dyn Listener>>>,
+    listener: MergedListener,
 }
 
 impl Network for BoundNetwork {
@@ -93,8 +127,8 @@ impl Network for BoundNetwork {
     }
 
     fn listen(&self, _: &str) -> BoxFuture<'static, io::Result<Box<dyn Listener>>> {
-        let listener = self.listener.lock().ok().and_then(|mut listener| listener.take());
-        Box::pin(async { listener.ok_or(io::ErrorKind::AddrInUse.into()) })
+        let listener: Box<dyn Listener> = Box::new(self.listener.clone());
+        Box::pin(async { Ok(listener) })
     }
 
     fn renewals(&self) -> watch::Receiver<u64> {
@@ -102,14 +136,22 @@ impl Network for BoundNetwork {
     }
 }
 
-struct MergedListener(Vec<Box<dyn Listener>>);
+#[derive(Clone)]
+struct MergedListener {
+    address: String,
+    sockets: Arc<Mutex<Vec<Box<dyn Listener>>>>,
+}
 
 impl Listener for MergedListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Incoming>> {
-        Box::pin(async { select_all(self.0.iter_mut().map(|listener| listener.accept())).await.0 })
+        Box::pin(async {
+            select_all(self.sockets.lock().await.iter_mut().map(|listener| listener.accept()))
+                .await
+                .0
+        })
     }
 
     fn local_address(&self) -> String {
-        self.0[0].local_address()
+        self.address.clone()
     }
 }

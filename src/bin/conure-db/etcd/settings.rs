@@ -5,9 +5,10 @@ use std::time::Duration;
 use conuredb::config::{Cli, Config, ConfigError};
 use conuredb::etcd::Policy;
 use conuredb::storage::engine::IS_ROCKSDB;
-use conuredb::types::MAX_TTL_MS;
+use conuredb::types::{MAX_TTL_MS, is_node_name};
 
 use super::flags::Treatment;
+use super::tokens;
 use super::values::{Value, Values};
 
 const DEFAULTS: [(&str, &str); 6] = [
@@ -28,6 +29,9 @@ const UNAVAILABLE: &str = "raft_advertise_addr http_advertise_addr etcd_advertis
     cluster seeds bootstrap join eventual follower_mode";
 
 const MIB: u64 = 1 << 20;
+
+/// Four times the longest host name.
+const MAX_NAME_BYTES: usize = 1_024;
 
 /// The range of `limits.max_value_bytes`.
 const MIN_REQUEST_BYTES: u64 = 1 << 10;
@@ -55,6 +59,14 @@ pub fn config(values: &Values) -> Result<Config, String> {
         return Err(format!("{origin}: {key} cannot be set in etcd mode; use etcd's flags"));
     }
     config.warnings.extend(values.warnings.clone());
+    config.quota_bytes =
+        values.get("quota-backend-bytes").and_then(small_quota).unwrap_or(config.quota_bytes);
+    if let Some(value) = values.get("auto-compaction-retention")
+        && compacts_by_revision(values)?
+        && value.number().is_err()
+    {
+        config.warnings.push(format!("{} is a duration, so as in etcd nothing is compacted by revision; give a number, or use the periodic mode", value.origin));
+    }
     if values
         .get("max-request-bytes")
         .is_some_and(|it| it.number().is_ok_and(|it| it > MAX_REQUEST_BYTES))
@@ -65,19 +77,20 @@ pub fn config(values: &Values) -> Result<Config, String> {
 }
 
 /// Returns the options of the etcd API.
-pub fn policy(values: &Values, config: &Config) -> Result<Policy, String> {
+pub fn policy(values: &Values, config: &mut Config) -> Result<Policy, String> {
     let mut policy = Policy::default();
     policy.max_write_bytes = config.limits.max_value_bytes;
     policy.has_open_metrics = true;
+    policy.is_etcd_mode = true;
+    policy.member_name = Some(values.text("name").unwrap_or(&config.node_id).to_owned());
     policy.has_json_gateway = values.text("enable-grpc-gateway") != Some("false");
     policy.certificates_name_users = values.is_on("client-cert-auth");
     if let Some(value) = values.get("max-txn-ops") {
         policy.max_txn_ops = value.number()? as usize;
     }
     let longest = Duration::from_millis(MAX_TTL_MS);
-    if let Some(seconds @ 1..) = values.get("auth-token-ttl").map(Value::number).transpose()? {
-        policy.token_ttl = Duration::from_secs(seconds).min(longest);
-    }
+    policy.token_ttl =
+        tokens::ttl(values, &mut config.warnings)?.unwrap_or(policy.token_ttl).min(longest);
     let interval = values.get("watch-progress-notify-interval").map(Value::duration).transpose()?;
     if let Some(interval) = interval.filter(|interval| !interval.is_zero()) {
         policy.progress_interval = interval.clamp(MIN_PROGRESS_INTERVAL, longest);
@@ -89,7 +102,24 @@ pub fn policy(values: &Values, config: &Config) -> Result<Policy, String> {
 pub fn kept_revisions(values: &Values) -> Result<Option<u64>, String> {
     let is_by_revision = compacts_by_revision(values)?;
     let retention = values.get("auto-compaction-retention").filter(|_| is_by_revision);
-    Ok(retention.map(Value::number).transpose()?.filter(|count| *count > 0))
+    // etcd takes the nanoseconds of a duration as the number.
+    let count =
+        |value: &Value| value.duration().map(|it| it.as_nanos() as u64).or_else(|_| value.number());
+    Ok(retention.map(count).transpose()?.filter(|count| *count > 0))
+}
+
+/// Returns `name` if a node may have it, and otherwise its beginning with a hash of the whole.
+pub fn node_name(name: &str) -> String {
+    if is_node_name(name) {
+        return name.to_owned();
+    }
+    let stem = name.replace(|it: char| !it.is_ascii_alphanumeric(), "-");
+    format!("{stem:.47}-{:.16}", blake3::hash(name.as_bytes()).to_hex().as_str())
+}
+
+/// Returns a quota that is below the minimum of `quota_bytes`.
+fn small_quota(value: &Value) -> Option<u64> {
+    value.number().ok().filter(|bytes| (1..MIB).contains(bytes))
 }
 
 fn compacts_by_revision(values: &Values) -> Result<bool, String> {
@@ -123,6 +153,13 @@ fn request_bytes(value: &Value) -> Result<u64, String> {
 fn convert(value: &Value, values: &Values) -> Result<Option<String>, String> {
     let text = &*value.text;
     Ok(Some(match (value.flag.name, text) {
+        ("name", _) if text.len() > MAX_NAME_BYTES || text.contains(char::is_control) => {
+            return Err(value.invalid(format_args!(
+                "at most {MAX_NAME_BYTES} bytes, without control characters"
+            )));
+        }
+        ("name", _) => node_name(text),
+        ("quota-backend-bytes", _) if small_quota(value).is_some() => return Ok(None),
         ("heartbeat-interval" | "election-timeout", _) => format!("{}ms", value.number()?),
         ("quota-backend-bytes" | "max-request-bytes", "0") => return Ok(None),
         ("quota-backend-bytes", _) if text.parse::<i64>().is_ok_and(i64::is_negative) => "0".into(),

@@ -4,14 +4,14 @@
 //! missing afterwards, so the advertised peer URL is remembered in the data directory.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
 use std::net::ToSocketAddrs;
 
 use conuredb::config::{Config, HostPort, HttpAddr};
 
+use super::files;
+use super::restored::Restored;
 use super::values::{Value, Values};
-use crate::directory_checks::read_identity;
 
 const PEER_URL_FILE: &str = "peer-url";
 
@@ -33,11 +33,25 @@ pub struct Topology {
 }
 
 impl Topology {
-    pub fn read(values: &Values, config: &Config) -> Result<Topology, String> {
+    pub fn read(
+        values: &Values,
+        config: &Config,
+        has_cluster: bool,
+        restored: Option<&Restored>,
+    ) -> Result<Topology, String> {
         let urls_or = |name, default: Vec<HttpAddr>| values.get(name).map_or(Ok(default), urls);
         let client_listeners = urls_or("listen-client-urls", vec![localhost(CLIENT_PORT)])?;
         let reachable = client_listeners.iter().cloned().map(without_wildcard).collect();
-        let (peer_url, members) = read_cluster(values, config)?;
+        let known_url = remembered_peer_url(config)
+            .filter(|_| has_cluster)
+            .or(restored.map(|it| it.own().url.clone()));
+        let name = values.text("name").unwrap_or(&config.node_id);
+        let (peer_url, listed) =
+            read_cluster(values, name, known_url, has_cluster || restored.is_some())?;
+        // As in etcd, the list that a snapshot was restored with takes the place of the flags.
+        let restored = restored.filter(|it| it.members.len() > 1);
+        let members =
+            restored.map_or(listed, |it| it.members.iter().map(|it| it.url.clone()).collect());
         let address = |value: &Value| value.text.parse().map_err(|_| value.invalid("HOST:PORT"));
         let topology = Topology {
             client_urls: urls_or("advertise-client-urls", reachable)?,
@@ -47,7 +61,7 @@ impl Topology {
             peer_listeners: urls_or("listen-peer-urls", vec![localhost(PEER_PORT)])?,
             http_listener: values.get("http-addr").map(address).transpose()?,
             is_new: match values.get("initial-cluster-state") {
-                Some(state) if state.text == "existing" => false,
+                Some(state) if state.text == "existing" => restored.is_some(),
                 Some(state) if state.text != "new" => return Err(state.invalid("new or existing")),
                 _ => true,
             },
@@ -58,6 +72,16 @@ impl Topology {
         Ok(topology)
     }
 
+    /// Replaces port 0 in this member's peer URL with the bound port.
+    pub fn resolve_peer_port(&mut self, port: u16) {
+        let own = self.peer_url.clone();
+        for url in self.members.iter_mut().chain([&mut self.peer_url]) {
+            if *url == own && own.at.port == 0 {
+                url.at.port = port;
+            }
+        }
+    }
+
     /// Sets the addresses in a node's settings.
     pub fn apply(&self, config: &mut Config) {
         config.raft_addr = self.peer_listeners[0].at.clone();
@@ -65,7 +89,11 @@ impl Topology {
         let most_exposed = self.client_listeners.iter().min_by_key(|url| url.at.is_loopback());
         config.etcd_addr = most_exposed.map(|url| url.at.clone());
         config.http_addr = self.http_listener.clone().unwrap_or(localhost(0).at);
-        config.http_hosts.extend(self.client_urls.iter().filter_map(|it| it.at.host.parse().ok()));
+        for host in self.client_urls.iter().filter_map(|it| it.at.host.parse().ok()) {
+            if !config.http_hosts.contains(&host) {
+                config.http_hosts.push(host);
+            }
+        }
         config.join = !self.is_new;
         if self.is_new {
             config.cluster = self.members.iter().map(|url| url.at.clone()).collect();
@@ -78,15 +106,8 @@ impl Topology {
     /// Stores the advertised peer URL. A failure is only logged, since a node must be able to start on a full disk.
     pub fn remember_peer_url(&self, config: &Config) {
         let path = config.data_dir.join(PEER_URL_FILE);
-        let write = || -> io::Result<()> {
-            let mut file = File::create(path.with_extension("new"))?;
-            writeln!(file, "{}", self.peer_url)?;
-            file.sync_all()?;
-            fs::rename(path.with_extension("new"), &path)?;
-            File::open(&config.data_dir)?.sync_all()
-        };
         if remembered_peer_url(config).as_ref() != Some(&self.peer_url)
-            && let Err(error) = write()
+            && let Err(error) = files::replace(&path, format!("{}\n", self.peer_url).as_bytes())
         {
             log::warn!(
                 "cannot write {}: {error}; keep --initial-advertise-peer-urls set",
@@ -97,19 +118,21 @@ impl Topology {
 }
 
 /// Returns this member's peer URL, and those of the initial cluster.
-fn read_cluster(values: &Values, config: &Config) -> Result<(HttpAddr, Vec<HttpAddr>), String> {
-    let identity =
-        config.storage.log_dir.iter().chain([&config.data_dir]).find_map(|it| read_identity(it));
-    let has_cluster = identity.is_some_and(|identity| identity.cluster_id.is_some());
+fn read_cluster(
+    values: &Values,
+    name: &str,
+    known_url: Option<HttpAddr>,
+    has_cluster: bool,
+) -> Result<(HttpAddr, Vec<HttpAddr>), String> {
     let own = match values.get("initial-advertise-peer-urls") {
         Some(value) => match &urls(value)?[..] {
             [url] => without_wildcard(url.clone()),
             _ => return Err(value.invalid("one URL: a member has a single peer URL in ConureDB")),
         },
-        None => remembered_peer_url(config).filter(|_| has_cluster).unwrap_or(localhost(PEER_PORT)),
+        None => known_url.unwrap_or(localhost(PEER_PORT)),
     };
     let Some(list) = values.get("initial-cluster") else { return Ok((own, Vec::new())) };
-    match parse_cluster(list, &config.node_id, &own) {
+    match parse_cluster(list, name, &own) {
         Err(_) if has_cluster => Ok((own, Vec::new())),
         parsed => parsed,
     }
@@ -176,14 +199,20 @@ fn urls(value: &Value) -> Result<Vec<HttpAddr>, String> {
 }
 
 fn url(value: &Value, text: &str) -> Result<HttpAddr, String> {
-    let parsed = match text.split_once("://") {
-        Some((scheme @ ("http" | "https"), rest)) => {
-            let at = rest.trim_end_matches('/').parse::<HostPort>().map_err(|it| it.to_string());
-            at.map(|at| HttpAddr { is_https: scheme == "https", at })
-        }
-        _ => Err("the scheme must be http or https".to_owned()),
+    parse_url(text).map_err(|why| format!("{}: invalid URL {text:?}: {why}", value.origin))
+}
+
+pub fn parse_url(text: &str) -> Result<HttpAddr, String> {
+    let Some((scheme @ ("http" | "https"), rest)) = text.trim_end_matches('/').split_once("://")
+    else {
+        return Err("the scheme must be http or https".to_owned());
     };
-    parsed.map_err(|why| format!("{}: invalid URL {text:?}: {why}", value.origin))
+    let at = match rest.strip_suffix(":0") {
+        // The parser of a node's settings refuses port 0.
+        Some(host) => format!("{host}:1").parse().map(|at| HostPort { port: 0, ..at }),
+        None => rest.parse(),
+    };
+    at.map(|at| HttpAddr { is_https: scheme == "https", at }).map_err(|why| why.to_string())
 }
 
 fn localhost(port: u16) -> HttpAddr {
@@ -191,7 +220,7 @@ fn localhost(port: u16) -> HttpAddr {
 }
 
 /// Replaces a wildcard host with loopback, which is where a connection to it leads.
-fn without_wildcard(mut url: HttpAddr) -> HttpAddr {
+pub fn without_wildcard(mut url: HttpAddr) -> HttpAddr {
     if url.at.is_wildcard() {
         url.at.host = "127.0.0.1".into();
     }

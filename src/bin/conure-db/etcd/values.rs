@@ -1,6 +1,6 @@
 //! The values of etcd's flags, from the command line and the `ETCD_*` variables, or from a configuration file.
 //!
-//! An empty value means that the flag is not set. A flag that is not supported is refused here, whatever its source.
+//! An empty value means that the flag is not set. A flag that is not supported is refused here.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -92,6 +92,12 @@ impl Values {
         let mut value = Value { flag, text: text::unquoted(text).to_owned(), origin };
         if value.text.is_empty() {
             self.by_name.remove(flag.name);
+            return Ok(());
+        }
+        if flags::OBSOLETE.contains(&flag.name) && !value.origin.starts_with("--") {
+            self.warnings.extend(
+                refusal(&value).map(|reason| format!("{reason}. It is ignored, as in etcd 3.7")),
+            );
             return Ok(());
         }
         if flag.is_switch {
@@ -293,13 +299,14 @@ pub mod tests {
     #[test]
     fn restrictions_are_never_dropped() {
         for (values, expected) in [
-            (read("ETCD_PEER_CERT_ALLOWED_CN=a"), "ETCD_PEER_CERT_ALLOWED_CN is not supported"),
+            (read("ETCD_HOST_WHITELIST=a"), "ETCD_HOST_WHITELIST is not supported"),
+            (read("--enable-v2"), "--enable-v2 is not supported"),
             (read("--client-cert-auth=ture"), "expected true or false"),
             (read("--client-cert-auth true"), "unexpected argument"),
             (read("--client-cert-aut"), "did you mean --client-cert-auth?"),
             (read("--name --client-cert-auth"), "--name needs a value"),
             (read_file("name: a", "--client-cert-auth"), "move it into that file"),
-            (read_file("client-transport-security: {allowed-cn: [a]}", ""), "not supported"),
+            (read_file("name: a", "ETCD_PEER_CERT_ALLOWED_CN=a"), "move it into that file"),
             (read_file("client-transport-security: {trusted-ca: a}", ""), "unknown key"),
             (read_file("client-security: {cert-file: a}", ""), "unknown section"),
         ] {

@@ -9,8 +9,9 @@ use super::{
 use crate::actors::messages::relay::NodeRequest;
 use crate::http::access_control::RequiredPermission;
 use crate::http::admin::{health, log_level, relay};
-use crate::http::contract::parameters as p;
-use crate::http::contract::{Body, Endpoint, Operation, Path, Resource, Success, Verb};
+use crate::http::contract::{
+    Body, Endpoint, Operation, Path, Resource, Success, Verb, parameters as p,
+};
 use crate::metrics;
 
 const LOG_LEVEL_RESPONSES: &[Success] = &[document(
@@ -94,12 +95,18 @@ pub static RESOURCES: &[Resource] = &[
         path: Path::Exact("/metrics"),
         label: "metrics",
         operations: &[relayed_operation(
-            Endpoint::Plain(RequiredPermission::Monitor, |params, _, state| {
-                Box::pin(health::metrics(params, state))
+            Endpoint::Plain(RequiredPermission::Monitor, |params, request, state| {
+                Box::pin(health::metrics(params, request, state))
             }),
             "metrics",
             "Get this node's Prometheus metrics",
-            &[document("OpenMetrics text.", &[content(metrics::CONTENT_TYPE, "Metrics")])],
+            &[document(
+                "OpenMetrics or, if `Accept` prefers it, Prometheus's classic text.",
+                &[
+                    content(metrics::CONTENT_TYPE, "Metrics"),
+                    content(metrics::Format::Classic.content_type(), "Metrics"),
+                ],
+            )],
         )],
     },
     Resource {

@@ -37,8 +37,19 @@ fn delete(revision: u64, key: &[u8]) -> (Vec<u8>, Vec<u8>) {
 
 /// Imports a snapshot that has these changes and one lease, and was last compacted at `compacted`.
 fn import(changes: &Pairs, compacted: u64) -> (MemDisk, Result<FromEtcd, RestoreError>) {
+    import_with(changes, compacted, Vec::new(), Vec::new())
+}
+
+fn import_with(
+    changes: &Pairs,
+    compacted: u64,
+    auth: Pairs,
+    extension: Pairs,
+) -> (MemDisk, Result<FromEtcd, RestoreError>) {
     let lease = bolt::Lease { id: LEASE, ttl: 60 }.write();
     let buckets = [
+        (&b"auth"[..], auth),
+        (b"conuredb", extension),
         (&b"key"[..], changes.clone()),
         (b"lease", vec![(LEASE.to_be_bytes().to_vec(), lease)]),
         (b"meta", vec![(b"finishedCompactRev".to_vec(), change(compacted, 0))]),
@@ -135,4 +146,21 @@ fn only_long_keys_that_are_live_are_refused() {
     changes.extend([put(6, 0, &long(1), b"", 0), put(7, 0, &long(2), b"", 0), delete(8, &long(2))]);
     let refused = import(&changes, 1).1.expect_err("one is live").to_string();
     assert!(refused.contains("of 4097 bytes"), "{refused}");
+}
+
+#[test]
+fn bump_counts_from_the_saved_revision_unless_etcd_has_run_on_the_file() {
+    let own = bolt::Extension {
+        revision: 500,
+        clock_ms: 0,
+        clock_ahead_ms: 0,
+        access: Default::default(),
+    };
+    let own = vec![(b"v1".to_vec(), crate::codec::encode(&own).unwrap())];
+    let changes = vec![put(2, 0, b"k", b"v", 0), (change(1_002, 0), Vec::new())];
+    for (auth, revision) in
+        [(Vec::new(), 1_500), (vec![(b"authRevision".to_vec(), vec![0; 8])], 1_002)]
+    {
+        assert_eq!(import_with(&changes, 500, auth, own.clone()).1.unwrap().revision, revision);
+    }
 }

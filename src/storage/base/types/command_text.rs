@@ -30,6 +30,9 @@ impl fmt::Display for Command {
                 write!(f, "rewind the lease clock to {lease_ms} ms")
             }
             Operation::RetireName { name } => write!(f, "retire the member name {name}"),
+            Operation::SetMemberAttribute { node_id, attribute } => {
+                write!(f, "set {attribute:?} of member {node_id:016x}")
+            }
             Operation::Tick => write!(f, "advance the lease clock"),
             Operation::Raise { level } => write!(f, "raise the protocol level to {level}"),
             Operation::ClockAhead { ms } => write!(f, "record that the log clock is {ms} ms ahead"),

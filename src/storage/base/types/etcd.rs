@@ -1,4 +1,4 @@
-//! Replicated state that only the etcd API needs: the client URLs of the members, and alarms.
+//! Replicated state that only the etcd API needs: the URLs and names of the members, and alarms.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,5 +44,42 @@ impl EtcdState {
     /// Returns whether a `NoSpace` alarm is active.
     pub fn has_no_space(&self) -> bool {
         self.alarms.iter().any(|alarm| alarm.kind == AlarmKind::NoSpace)
+    }
+}
+
+/// The protocol level that introduced [`MemberAttributes`].
+#[doc(hidden)]
+pub const MEMBER_ATTRIBUTES_LEVEL: Level = 10;
+
+/// The differences between a member's entry in etcd's member list and that in the Raft membership.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemberAttributes {
+    pub name: Option<String>,
+    pub peer_url: Option<UpdatedPeerUrl>,
+}
+
+/// A new value for one field of [`MemberAttributes`].
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MemberAttribute {
+    Name(Option<String>),
+    PeerUrl(Option<UpdatedPeerUrl>),
+}
+
+/// A peer URL that an operator has set, and that the member has not announced yet.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UpdatedPeerUrl {
+    pub is_https: bool,
+    pub address: String,
+    /// The member's Raft address at the time of the update.
+    pub replaces: String,
+}
+
+impl MemberAttributes {
+    /// Returns the updated URL, unless the member, now at `raft_addr`, has moved since.
+    pub fn updated_url(&self, raft_addr: &str) -> Option<&UpdatedPeerUrl> {
+        self.peer_url.as_ref().filter(|url| url.replaces == raft_addr)
     }
 }

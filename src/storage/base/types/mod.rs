@@ -240,6 +240,11 @@ pub enum Operation {
         txn: Txn,
         puts: BTreeSet<usize>,
     },
+    /// Sets or clears an attribute of a member. From protocol level 10 on.
+    SetMemberAttribute {
+        node_id: NodeId,
+        attribute: Box<MemberAttribute>,
+    },
 }
 
 /// The protocol level from which a write can keep a key's expiry.
@@ -271,6 +276,7 @@ impl Operation {
             | Operation::ExpireWithGrace { .. }
             | Operation::RewindLeaseClock { .. }
             | Operation::RetireName { .. }
+            | Operation::SetMemberAttribute { .. }
             | Operation::Retain(_)
             | Operation::BoundHistory(_)
             | Operation::Raise { .. }
@@ -332,6 +338,7 @@ impl Operation {
             | Operation::ExpireWithGrace { .. }
             | Operation::RewindLeaseClock { .. }
             | Operation::RetireName { .. }
+            | Operation::SetMemberAttribute { .. }
             | Operation::Retain(_)
             | Operation::BoundHistory(_)
             | Operation::LeaseGrant { .. }

@@ -157,6 +157,7 @@ impl Model {
             | Operation::ExpireWithGrace { .. }
             | Operation::RewindLeaseClock { .. }
             | Operation::RetireName { .. }
+            | Operation::SetMemberAttribute { .. }
             | Operation::LeaseKeepAliveBatch { .. }
             | Operation::Replica(_)
             | Operation::Access(_)

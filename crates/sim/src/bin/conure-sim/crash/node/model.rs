@@ -66,6 +66,7 @@ impl State {
             | Operation::ExpireWithGrace { .. }
             | Operation::RewindLeaseClock { .. }
             | Operation::RetireName { .. }
+            | Operation::SetMemberAttribute { .. }
             | Operation::Replica(_)
             | Operation::Access(_)
             | Operation::Judged(_)

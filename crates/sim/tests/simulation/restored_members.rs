@@ -1,0 +1,149 @@
+//! Members that have each restored an etcd snapshot.
+
+use std::io::Cursor;
+use std::sync::Arc;
+use std::time::Duration;
+
+use conure_simulation::client::{get, key_of, wait_for_voters, write};
+use conure_simulation::environment::raft_addr;
+use conure_simulation::world::World;
+use conuredb::actors::membership::rendezvous::{Mismatch, Outcome, Rendezvous};
+use conuredb::actors::peer::net::Network;
+use conuredb::actors::raft::members::bootstrap::membership_of;
+use conuredb::env::Clock;
+use conuredb::storage::backup::etcd::import_etcd_for;
+use conuredb::storage::backup::restore::NewNode;
+use conuredb::storage::bolt::write::File;
+use conuredb::storage::disk::{Disk, MemDisk};
+use conuredb::storage::identity::{Identity, Standing};
+use conuredb::types::{Condition, Lifetime, Operation};
+use futures_util::future::join_all;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use super::{NAMES, isolate, listed_options, put_eventually};
+
+const TTL: Duration = Duration::from_secs(60);
+
+/// Returns a snapshot with the keys `k` and `expiring`.
+async fn save(world: &World) -> Vec<u8> {
+    world.start("source", &[]).await;
+    put_eventually(world, "source", "k", b"saved").await;
+    let lifetime = Lifetime::Ttl { ms: TTL.as_millis() as u64 };
+    let put = Operation::Put {
+        key: key_of("expiring"),
+        value: "v".into(),
+        condition: Condition::default(),
+        lifetime,
+    };
+    write(world, "source", put, None).await.unwrap();
+    let mut file = File::new(&world.state("source").unwrap()).unwrap();
+    let bytes = std::iter::from_fn(|| file.next_chunk().unwrap()).flatten().collect();
+    world.kill("source");
+    bytes
+}
+
+/// Starts a member on a new disk with the restored snapshot.
+async fn start(
+    world: &World,
+    own: usize,
+    snapshot: &[u8],
+    fingerprint: u64,
+) -> Result<(), Mismatch> {
+    let (name, node_id, disk) = (NAMES[own], world.random.next_u64(), MemDisk::new());
+    world.kill(name);
+    let (clock, options) = (world.set_up(name, disk.clone()), listed_options(name, true));
+    let (network, disk): (_, Arc<dyn Disk>) = (world.network.host(name), Arc::new(disk));
+    let listener = network.listen(&raft_addr(name)).await.unwrap();
+    let members = NAMES.map(|name| (name.to_owned(), raft_addr(name))).to_vec();
+    let (secret, random, progress) =
+        (options.secret.clone(), world.random.clone(), watch::Sender::default());
+    let store = async |outcome| match outcome {
+        Outcome::Adopt(cluster_id) => Identity {
+            name: name.into(),
+            node_id,
+            cluster_id,
+            standing: Standing::Invited,
+            is_eventual: false,
+        }
+        .store(&disk)
+        .unwrap(),
+        Outcome::Import(cluster_id, voters) => {
+            sleep(Duration::from_millis(world.random.below(10_000))).await;
+            let (membership, ids) = (
+                membership_of(&voters).unwrap(),
+                Vec::from_iter(voters.iter().map(|it| it.node_id)),
+            );
+            let node = NewNode {
+                name: name.into(),
+                node_id,
+                cluster_id,
+                membership,
+                now_ms: clock.unix_ms(),
+            };
+            import_etcd_for(&disk, options.store.clone(), &node, &ids, Cursor::new(snapshot), true)
+                .unwrap();
+        }
+    };
+    Rendezvous { members, own, node_id, fingerprint, network, secret, random, progress }
+        .run(listener, store)
+        .await?;
+    world.network.kill(name);
+    world.try_start(name, options).await.unwrap();
+    Ok(())
+}
+
+async fn start_each(world: &World, members: &[usize], snapshot: &[u8], max_delay_ms: u64) {
+    let start = async |own: &usize| {
+        sleep(Duration::from_millis(world.random.below(max_delay_ms))).await;
+        start(world, *own, snapshot, 1).await.unwrap();
+    };
+    timeout(TTL, join_all(members.iter().map(start))).await.unwrap();
+}
+
+#[test]
+fn one_cluster_forms_in_any_start_order_and_deadlines_hold() {
+    for seed in 0..12 {
+        World::run(seed, |world| async move {
+            start_each(&world, &[0, 1, 2], &save(&world).await, 15_000).await;
+            wait_for_voters(&world, &NAMES, 3).await;
+            for name in NAMES {
+                assert_eq!(get(&world, name, "expiring").await.unwrap().unwrap(), "v");
+            }
+            if seed == 0 {
+                sleep(TTL + Duration::from_secs(8) - world.elapsed()).await;
+                assert_eq!(get(&world, "n1", "expiring").await.unwrap(), None);
+            }
+        });
+    }
+}
+
+#[test]
+fn second_restore_of_a_snapshot_never_mixes_with_the_first() {
+    World::run(1, |world| async move {
+        let snapshot = save(&world).await;
+        start_each(&world, &[0, 1, 2], &snapshot, 1).await;
+        put_eventually(&world, "n1", "k", b"later").await;
+        wait_for_voters(&world, &NAMES, 3).await;
+        assert!(timeout(TTL / 3, start(&world, 1, &snapshot, 1)).await.is_err());
+
+        start_each(&world, &[1, 2], &snapshot, 1).await;
+        put_eventually(&world, "n2", "other", b"v").await;
+        assert_eq!(get(&world, "n3", "k").await.unwrap().unwrap(), "saved");
+        assert!(get(&world, "n1", "k").await.is_err());
+        assert!(start(&world, 0, &snapshot, 2).await.is_err());
+        start_each(&world, &[0], &snapshot, 1).await;
+        wait_for_voters(&world, &NAMES, 3).await;
+    });
+}
+
+#[test]
+fn only_one_of_two_importers_serves() {
+    World::run(2, |world| async move {
+        isolate(&world, "n1", &["n2"]);
+        start_each(&world, &[0, 1, 2], &save(&world).await, 1).await;
+        put_eventually(&world, "n3", "k", b"later").await;
+        let values = [get(&world, "n1", "k").await, get(&world, "n2", "k").await];
+        assert_eq!(Vec::from_iter(values.into_iter().flatten().flatten()), ["later"]);
+    });
+}

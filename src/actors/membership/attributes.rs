@@ -1,0 +1,93 @@
+//! Names and peer URLs in etcd mode, where both may differ from the Raft membership.
+//!
+//! A node's name is part of its identity, so a `--name` that is new or too long is only published for the member list.
+//!
+//! `MemberUpdate` precedes a member's move. Its URL is listed at once, and is dialed whenever the address in the
+//! membership fails, so a mistake never costs the quorum. It ends when the member announces another address. A member
+//! that has not started cannot announce one, so the leader changes its address.
+
+use actix::prelude::*;
+use tokio::time::Instant;
+
+use super::{CHANGE_TIMEOUT, MembershipActor, Shared};
+use crate::actors::messages::{Member, RequestError, Write};
+use crate::actors::raft::members::admin::MemberChange;
+use crate::actors::raft::write::write;
+use crate::types::{MEMBER_ATTRIBUTES_LEVEL, MemberAttribute, NodeId, Operation};
+
+/// See `Node::list_as`.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(crate) struct ListAs(pub String);
+
+impl Handler<ListAs> for MembershipActor {
+    type Result = ();
+
+    fn handle(&mut self, ListAs(name): ListAs, _: &mut Self::Context) {
+        self.shared.listed_name = Some(name);
+    }
+}
+
+impl Shared {
+    /// Publishes this node's name, and acts on updated URLs. Every step is idempotent.
+    pub(super) async fn reconcile_attributes(&self) -> Result<(), RequestError> {
+        let context = self.admin.context();
+        if !(self.info)().http_addr.is_empty() || context.level() < MEMBER_ATTRIBUTES_LEVEL {
+            return Ok(());
+        }
+        let (table, members) = (context.member_attributes()?, self.members());
+        let updated = |it: &Member| {
+            Some(table.get(&it.node_id)?.updated_url(&it.raft_addr)?.address.clone())
+                .filter(|new| *new != it.raft_addr)
+        };
+        context.peers.expect_moves(
+            members.iter().filter_map(|it| Some((it.node_id, updated(it)?))).collect(),
+        );
+        let Some(own) = self.own_member().filter(|_| self.admin.leader().is_some()) else {
+            return Ok(());
+        };
+        let published = table.get(&own.node_id).cloned().unwrap_or_default();
+        let name = self.listed_name.clone().filter(|name| *name != own.name);
+        if self.listed_name.is_some() && published.name != name {
+            self.set_attribute(own.node_id, MemberAttribute::Name(name)).await?;
+        }
+        // An outdated URL would apply again if this member moved back.
+        if published.peer_url.is_some() && published.updated_url(&own.raft_addr).is_none() {
+            self.admin.catch_up(Instant::now() + CHANGE_TIMEOUT).await?;
+            if context.member_attributes()? == table {
+                self.set_attribute(own.node_id, MemberAttribute::PeerUrl(None)).await?;
+            }
+        }
+        let unstarted =
+            self.reservations().find_map(|it| Some(Member { raft_addr: updated(&it)?, ..it }));
+        if let Some(member) = unstarted
+            && self.admin.leads()
+            && let Ok(_guard) = self.change_lock.try_lock()
+        {
+            let wants_vote = self.awaits_promotion(member.node_id);
+            self.admin
+                .change(
+                    MemberChange::Readdress { member, wants_vote },
+                    Instant::now() + CHANGE_TIMEOUT,
+                )
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn set_attribute(
+        &self,
+        node_id: NodeId,
+        attribute: MemberAttribute,
+    ) -> Result<(), RequestError> {
+        let operation = Operation::SetMemberAttribute { node_id, attribute: attribute.into() };
+        let request = Write {
+            operation,
+            request_id: None,
+            timeout: CHANGE_TIMEOUT,
+            forward: true,
+            trace: None,
+        };
+        write(self.admin.context(), &request).await.map(drop)
+    }
+}

@@ -1,0 +1,293 @@
+//! The rendezvous of members that have each restored the same snapshot, before any of them starts its node.
+//!
+//! etcd derives all ids from the member list, so two restores of a cluster cannot be told apart and their logs may mix.
+//! Here all ids are random, and the members learn them from each other:
+//!
+//! 1. Each member presents its incarnation, and a cluster id that has the snapshot's fingerprint in its upper half.
+//! 2. The first of a majority with equal fingerprints claims the import, by filling in the lower half. It withdraws if
+//!    the next round shows another claim.
+//! 3. It imports the snapshot with all listed members as voters, and starts its node. An absent member gets a
+//!    placeholder id, which nobody ever takes.
+//! 4. The others find their incarnation in its member list, adopt its cluster id, and start empty. They elect it and
+//!    receive its store. A member that finds its placeholder rejoins like one that has lost its disk.
+//!
+//! An incarnation adopts one cluster, and a cluster needs a majority of the list. Whatever the timing, at most one
+//! cluster of a restore can therefore elect a leader.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use crate::actors::messages::{Member, RequestError};
+use crate::actors::peer::Spawner;
+use crate::actors::peer::dial::Dialer;
+use crate::actors::peer::handshake::{PeerInfo, Purpose, Secret};
+use crate::actors::peer::link::Link;
+use crate::actors::peer::listener::PeerServer;
+use crate::actors::peer::net::{Listener, Network};
+use crate::actors::peer::versions::Versions;
+use crate::actors::raft::replication::peers::ask;
+use crate::actors::raft::rpc::{Request, Response};
+use crate::actors::raft::serve::encode_response;
+use crate::env::Random;
+use crate::metrics::Metrics;
+use crate::types::{ClusterId, NEWEST_LEVEL, NodeId};
+
+const ROUND_INTERVAL: Duration = Duration::from_millis(200);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The time for which a majority waits for the other members. It also covers the moment in which the importing member
+/// starts its node and does not answer.
+const GRACE: Duration = Duration::from_secs(5);
+
+/// One member's part in a rendezvous.
+pub struct Rendezvous {
+    /// The names and Raft addresses of all members, in the same order on each.
+    pub members: Vec<(String, String)>,
+    /// This member's position in `members`.
+    pub own: usize,
+    /// An incarnation that has never run. It must survive a restart until the outcome is stored.
+    pub node_id: NodeId,
+    /// A hash of the snapshot and of `members`.
+    pub fingerprint: u64,
+    pub network: Arc<dyn Network>,
+    pub secret: Secret,
+    pub random: Arc<dyn Random>,
+    /// Receives the reason for waiting.
+    pub progress: watch::Sender<String>,
+}
+
+/// The state with which a member starts its node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Outcome {
+    /// The imported snapshot, with these voters.
+    Import(ClusterId, Vec<Member>),
+    /// An empty store.
+    Adopt(ClusterId),
+}
+
+/// The reason why a member cannot take part.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "this member was restored from a different snapshot, or with a different --initial-cluster or --bump-revision, than {0}; \
+     restore the same file with the same options on all members"
+)]
+pub struct Mismatch(String);
+
+/// A member's state, as this one sees it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Answer {
+    /// It waits with the same snapshot.
+    Waiting(NodeId),
+    /// It waits with another snapshot.
+    Different,
+    /// It has claimed the import, or is yet to receive the store.
+    Importing,
+    /// It runs a cluster that has a place for this member.
+    Expects(ClusterId),
+    /// It does not count, for this reason.
+    Absent(String),
+}
+
+impl Rendezvous {
+    /// Waits for the outcome and passes it to `store`. Peers are answered until that returns.
+    pub async fn run<T>(
+        &self,
+        listener: Box<dyn Listener>,
+        store: impl AsyncFnOnce(Outcome) -> T,
+    ) -> Result<T, Mismatch> {
+        let (name, raft_addr) = self.members[self.own].clone();
+        let info = watch::Sender::new(PeerInfo {
+            cluster_id: self.cluster_id(0),
+            node_id: self.node_id,
+            name,
+            raft_addr,
+            http_addr: String::new(),
+        });
+        let (_tasks, spawner) = Spawner::new(tokio::runtime::Handle::current());
+        let presented = info.subscribe();
+        let dialer = Dialer {
+            network: self.network.clone(),
+            spawner,
+            secret: self.secret.clone(),
+            versions: Versions::new(NEWEST_LEVEL, watch::channel(NEWEST_LEVEL).1),
+            random: self.random.clone(),
+            metrics: Arc::new(Metrics::new("")),
+            info: Arc::new(move || presented.borrow().clone()),
+        };
+        let work = async { Ok(store(self.decide(&dialer, &info).await?).await) };
+        tokio::select! {
+            biased;
+            result = work => result,
+            () = server(&dialer, info.subscribe()).run(listener) => unreachable!("a peer server never stops by itself"),
+        }
+    }
+
+    async fn decide(
+        &self,
+        dialer: &Dialer,
+        info: &watch::Sender<PeerInfo>,
+    ) -> Result<Outcome, Mismatch> {
+        let (started, quorum) = (Instant::now(), self.members.len() / 2 + 1);
+        let (mut claim, mut first_since) = (None, None);
+        loop {
+            let answers =
+                join_all((0..self.members.len()).map(|index| self.probe(dialer, index))).await;
+            if let Some(cluster_id) = self.find_cluster(&answers, quorum)? {
+                return Ok(Outcome::Adopt(cluster_id));
+            }
+            let waiting = Vec::from_iter(
+                (0..answers.len()).filter(|index| matches!(answers[*index], Answer::Waiting(_))),
+            );
+            let is_first = waiting.len() >= quorum
+                && waiting[0] == self.own
+                && !answers.contains(&Answer::Importing);
+            first_since = is_first.then(|| first_since.unwrap_or_else(Instant::now));
+            let is_due = first_since
+                .is_some_and(|since| waiting.len() == answers.len() || since.elapsed() >= GRACE);
+            if is_due && let Some(cluster_id) = claim {
+                return Ok(Outcome::Import(cluster_id, self.voters(cluster_id, &answers)));
+            }
+            claim = is_due.then(|| self.cluster_id(self.random.next_u64().max(1)));
+            info.send_modify(|info| info.cluster_id = claim.unwrap_or(self.cluster_id(0)));
+            if !is_due {
+                self.report(&answers, started.elapsed() >= GRACE);
+                sleep(ROUND_INTERVAL).await;
+            }
+        }
+    }
+
+    /// Returns the cluster to adopt, if it runs already. Fails if a majority cannot have this member's snapshot.
+    fn find_cluster(
+        &self,
+        answers: &[Answer],
+        quorum: usize,
+    ) -> Result<Option<ClusterId>, Mismatch> {
+        let mut different = Vec::new();
+        for ((name, _), answer) in self.members.iter().zip(answers) {
+            match answer {
+                Answer::Expects(id) if self.is_same_snapshot(*id) => return Ok(Some(*id)),
+                Answer::Expects(_) => return Err(Mismatch(name.clone())),
+                Answer::Different => different.push(&**name),
+                _ => {}
+            }
+        }
+        if answers.len() - different.len() < quorum {
+            Err(Mismatch(different.join(" and ")))
+        } else {
+            Ok(None)
+        }
+    }
+
+    async fn probe(&self, dialer: &Dialer, index: usize) -> Answer {
+        if index == self.own {
+            return Answer::Waiting(self.node_id);
+        }
+        let (name, address) = &self.members[index];
+        let peer = match dialer.dial(address, Purpose::Introduction).await {
+            Ok(dialed) => dialed.info,
+            Err(error) => return Answer::Absent(format!("is unreachable at {address}: {error}")),
+        };
+        match peer.cluster_id {
+            ClusterId::NONE => Answer::Absent("has no restored data directory".into()),
+            id if id.0 as u64 != 0 => self.probe_cluster(dialer, address, id).await,
+            id if !self.is_same_snapshot(id) => Answer::Different,
+            _ if peer.name != *name => {
+                Answer::Absent(format!("was restored with --name {}", peer.name))
+            }
+            _ => Answer::Waiting(peer.node_id),
+        }
+    }
+
+    async fn probe_cluster(&self, dialer: &Dialer, address: &str, cluster_id: ClusterId) -> Answer {
+        let link = Link::open(dialer.clone(), address, Purpose::Introduction);
+        let members = match ask(&link, &Request::Members, REQUEST_TIMEOUT).await {
+            Ok(Response::Members(Some(list))) => list.members,
+            _ => Vec::new(),
+        };
+        let own_ids = [self.node_id, placeholder(cluster_id, &self.members[self.own].0)];
+        if members.iter().any(|member| own_ids.contains(&member.node_id)) {
+            Answer::Expects(cluster_id)
+        } else if members.is_empty() && self.is_same_snapshot(cluster_id) {
+            Answer::Importing
+        } else {
+            Answer::Absent(format!("runs cluster {cluster_id}, which is not from this restore"))
+        }
+    }
+
+    fn voters(&self, cluster_id: ClusterId, answers: &[Answer]) -> Vec<Member> {
+        let voter = |((name, raft_addr), answer): ((String, String), &Answer)| {
+            let node_id = match answer {
+                Answer::Waiting(node_id) => *node_id,
+                _ => placeholder(cluster_id, &name),
+            };
+            Member { node_id, name, raft_addr, http_addr: String::new(), voter: true }
+        };
+        self.members.iter().cloned().zip(answers).map(voter).collect()
+    }
+
+    /// Publishes and logs the reason for waiting, if it has changed.
+    fn report(&self, answers: &[Answer], is_late: bool) {
+        let states = self.members.iter().zip(answers).map(|((name, _), answer)| match answer {
+            Answer::Waiting(_) | Answer::Expects(_) => format!("{name} is ready"),
+            Answer::Different => {
+                format!("{name} was restored from a different snapshot or with different options")
+            }
+            Answer::Importing => format!("{name} is importing"),
+            Answer::Absent(reason) => format!("{name} {reason}"),
+        });
+        let mut reason =
+            format!("waiting for the restored members: {}", Vec::from_iter(states).join("; "));
+        let needs_operator = is_late && !answers.contains(&Answer::Importing);
+        if needs_operator {
+            reason += ". Restore the same snapshot on all members and start them. To rejoin a running cluster instead, \
+                       empty this member's data directory";
+        }
+        if self.progress.send_replace(reason.clone()) != reason {
+            log::log!(if needs_operator { log::Level::Warn } else { log::Level::Info }, "{reason}");
+        }
+    }
+
+    fn cluster_id(&self, claim: u64) -> ClusterId {
+        ClusterId(u128::from(self.fingerprint) << 64 | u128::from(claim))
+    }
+
+    fn is_same_snapshot(&self, id: ClusterId) -> bool {
+        id.0 >> 64 == u128::from(self.fingerprint)
+    }
+}
+
+/// Returns the id of a voter that was absent when its cluster formed.
+fn placeholder(cluster_id: ClusterId, name: &str) -> NodeId {
+    let mut id = [0; 8];
+    blake3::Hasher::new()
+        .update(&cluster_id.0.to_le_bytes())
+        .update(name.as_bytes())
+        .finalize_xof()
+        .fill(&mut id);
+    NodeId::from_le_bytes(id)
+}
+
+/// Returns a server that completes handshakes and refuses all requests.
+fn server(dialer: &Dialer, info: watch::Receiver<PeerInfo>) -> PeerServer {
+    let Dialer { network, spawner, secret, versions, random, metrics, .. } = dialer.clone();
+    let reason =
+        "that member was restored from a snapshot, and waits for the other restored members".into();
+    let refusal = encode_response(&Response::Failed(RequestError::NotReady { reason }));
+    PeerServer {
+        spawner,
+        secret,
+        versions,
+        renewals: network.renewals(),
+        random,
+        info,
+        serve: Arc::new(move |_, _, _| Box::pin(std::future::ready(refusal.clone()))),
+        met: Arc::new(|_| {}),
+        parted: Arc::new(|_| {}),
+        astray: Arc::new(|_| {}),
+        metrics,
+    }
+}

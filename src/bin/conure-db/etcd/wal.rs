@@ -1,0 +1,105 @@
+//! The write-ahead log that `etcdutl snapshot restore` creates. It alone names the members in every release, and shows
+//! whether etcd has run since.
+//!
+//! ```text
+//! restored   checksum · metadata · snapshot · one entry for each member · hard state · snapshot · zeros
+//! ```
+//!
+//! A new etcd writes no second snapshot record there, and a restored one appends to the log.
+
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::path::Path;
+
+use prost::Message;
+use serde::Deserialize;
+
+const FIRST_FILE: &str = "0000000000000000-0000000000000000.wal";
+
+/// Room for thousands of members.
+const MAX_BYTES: u64 = 1 << 20;
+
+/// The kinds of records.
+const METADATA: i64 = 1;
+const ENTRY: i64 = 2;
+const HARD_STATE: i64 = 3;
+const CHECKSUM: i64 = 4;
+const SNAPSHOT: i64 = 5;
+
+/// The cluster that a snapshot was restored for.
+pub struct InitialCluster {
+    pub own_id: u64,
+    pub members: Vec<Member>,
+}
+
+#[derive(Deserialize)]
+pub struct Member {
+    pub id: u64,
+    pub name: String,
+    #[serde(rename = "peerURLs")]
+    pub peer_urls: Vec<String>,
+}
+
+#[derive(Message)]
+struct Record {
+    #[prost(int64, tag = "1")]
+    kind: i64,
+    #[prost(bytes = "vec", tag = "3")]
+    data: Vec<u8>,
+}
+
+#[derive(Message)]
+struct Metadata {
+    #[prost(uint64, tag = "1")]
+    node_id: u64,
+}
+
+/// An entry, or the configuration change in it. Both have their payload in this field.
+#[derive(Message)]
+struct Envelope {
+    #[prost(bytes = "vec", tag = "4")]
+    payload: Vec<u8>,
+}
+
+/// Returns `None` unless the log in `directory` is exactly as a restore leaves it.
+pub fn read(directory: &Path) -> io::Result<Option<InitialCluster>> {
+    let file = match File::open(directory.join(FIRST_FILE)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        file => file?,
+    };
+    let mut bytes = Vec::new();
+    file.take(MAX_BYTES).read_to_end(&mut bytes)?;
+    let logs = fs::read_dir(directory)?
+        .flatten()
+        .filter(|it| it.path().extension().is_some_and(|it| it == "wal"));
+    Ok(parse(&bytes).filter(|_| logs.count() == 1))
+}
+
+fn parse(bytes: &[u8]) -> Option<InitialCluster> {
+    let records = split(bytes)?;
+    let [checksum, metadata, first, entries @ .., state, last] = &records[..] else { return None };
+    if [checksum, metadata, first, state, last].map(|it| it.kind)
+        != [CHECKSUM, METADATA, SNAPSHOT, HARD_STATE, SNAPSHOT]
+    {
+        return None;
+    }
+    let member = |record: &Record| {
+        let entry = Envelope::decode(&*record.data).ok().filter(|_| record.kind == ENTRY)?;
+        serde_json::from_slice(&Envelope::decode(&*entry.payload).ok()?.payload).ok()
+    };
+    Some(InitialCluster {
+        own_id: Metadata::decode(&*metadata.data).ok()?.node_id,
+        members: entries.iter().map(member).collect::<Option<_>>()?,
+    })
+}
+
+/// Splits the log into records. Each follows a word with its length in the lower 56 bits, and is padded to whole words.
+fn split(mut bytes: &[u8]) -> Option<Vec<Record>> {
+    let mut records = Vec::new();
+    while let Some((word, rest)) = bytes.split_first_chunk().filter(|(word, _)| **word != [0; 8]) {
+        let len = usize::try_from(u64::from_le_bytes(*word) << 8 >> 8).ok()?;
+        records.push(Record::decode(rest.get(..len)?).ok()?);
+        bytes = rest.get(len.next_multiple_of(8)..)?;
+    }
+    Some(records)
+}

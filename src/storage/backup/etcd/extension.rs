@@ -1,0 +1,65 @@
+//! Import of the buckets that ConureDB adds to its own snapshots.
+//!
+//! An etcd that runs on such a snapshot keeps these buckets without updating them, and includes them in its snapshots.
+//! They therefore count only while the bucket `auth` is empty, which etcd fills at its first start.
+
+use std::io::{Read, Seek};
+
+use super::{COMMIT_BYTES, Importer, corrupt};
+use crate::codec;
+use crate::storage::backup::restore::RestoreError;
+use crate::storage::bolt::read::{BoltError, BoltFile};
+use crate::storage::bolt::{DEADLINES_BUCKET, EXTENSION_BUCKET, EXTENSION_KEY, Extension};
+use crate::storage::kv::layout::{self, Due};
+use crate::storage::kv::{DEADLINES, KV};
+use crate::types::Expiry;
+
+/// Returns the extension, if ConureDB wrote the file and no etcd has run on it since.
+pub(super) fn read<F: Read + Seek>(file: &mut BoltFile<F>) -> Result<Option<Extension>, BoltError> {
+    if let Some(mut auth) = file.bucket(b"auth")?
+        && auth.next()?.is_some()
+    {
+        return Ok(None);
+    }
+    let Some(mut entries) = file.bucket(EXTENSION_BUCKET.as_bytes())? else { return Ok(None) };
+    let Some(entry) = entries.next()? else { return Ok(None) };
+    let decoded = codec::decode(entries.file().read(entry.value)?)
+        .ok()
+        .filter(|_| entry.key == EXTENSION_KEY.as_bytes());
+    decoded
+        .map(Some)
+        .ok_or(corrupt(entry.value, "the users cannot be decoded, or are from a newer release"))
+}
+
+impl<F: Read + Seek> Importer<F> {
+    /// Gives the imported records their deadlines.
+    pub(super) fn import_deadlines(&mut self) -> Result<(), RestoreError> {
+        let Some(mut entries) = self.file.bucket(DEADLINES_BUCKET.as_bytes())? else {
+            return Ok(());
+        };
+        loop {
+            let (mut txn, mut bytes) = (self.staging.store.begin(), 0);
+            while bytes < COMMIT_BYTES
+                && let Some(entry) = entries.next()?
+            {
+                let invalid = || corrupt(entry.value, "a deadline belongs to no permanent key");
+                let Ok((ms, Due::Record(key))) = layout::split_deadline(&entry.key) else {
+                    return Err(invalid().into());
+                };
+                let stored = txn.get_stored(KV, key)?.and_then(|it| layout::decode_record(it).ok());
+                let mut stored =
+                    stored.filter(|it| it.record.end == Expiry::Never).ok_or_else(invalid)?;
+                stored.record.end = Expiry::At { ms };
+                let (head, len) = layout::encode_record_head(&stored);
+                txn.put_parts(KV, key, &head[..len], &stored.record.value)?;
+                txn.put(DEADLINES, &entry.key, &[])?;
+                bytes += entry.key.len() + stored.record.value.len();
+            }
+            txn.commit()?;
+            self.staging.checkpoint_if_needed()?;
+            if bytes == 0 {
+                return Ok(());
+            }
+        }
+    }
+}
