@@ -241,6 +241,13 @@ step_conformance() {
     tests/conformance/run.sh full "$RELEASE"
 }
 
+step_etcd_suites() {
+    needs go ip curl
+    needs_namespaces
+    build_release
+    tests/conformance/run.sh upstream "$RELEASE"
+}
+
 # Runs the console's unit tests, and the browser tests whose names match PATTERN.
 test_console() {
     needs chromium

@@ -4,6 +4,7 @@
 #   run.sh short BINDIR [FLAG...]       the scenarios, the storage tests and a fault run, small and with a fixed seed
 #   run.sh full BINDIR [FLAG...]        the same in full size, with a random seed, and against etcd as a reference
 #   run.sh apiserver BINDIR [FLAG...]   restarts kube-apiserver with 300 Secrets of 1 MB; use a release build
+#   run.sh upstream BINDIR [FLAG...]    etcd's own suites and linearizability validator; use a release build
 #   run.sh lint                         gofmt and go vet
 #
 # BINDIR holds conure-db. The flags are passed to `go test`, such as `-v -run TestMutex`.
@@ -17,7 +18,7 @@ fail() {
 }
 
 usage() {
-    echo "usage: $0 short|full|apiserver BINDIR [GO TEST FLAG...], or $0 lint" >&2
+    echo "usage: $0 short|full|apiserver|upstream BINDIR [GO TEST FLAG...], or $0 lint" >&2
     exit 2
 }
 
@@ -43,7 +44,7 @@ kube_apiserver() {
 mode=${1:-}
 case $mode in
     lint) (($# == 1)) || usage ;;
-    short | full | apiserver)
+    short | full | apiserver | upstream)
         (($# >= 2)) || usage
         [[ -x $2/conure-db ]] || fail "$2/conure-db is missing. Build it with cargo build, and pass its directory as BINDIR."
         CONFORMANCE_CONURE_DB=$(cd "$2" && pwd)/conure-db
@@ -79,6 +80,10 @@ case $mode in
         export CONFORMANCE_KUBE_APISERVER
         flags+=(-v)
         packages=(./apiserver)
+        ;;
+    upstream)
+        flags+=(-v)
+        packages=(./upstream)
         ;;
 esac
 exec go test "${flags[@]}" "${packages[@]}" "$@"
