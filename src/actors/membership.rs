@@ -54,6 +54,7 @@ use tokio::time::Instant;
 
 pub(crate) use self::admission::AdmitWithoutSecret;
 pub(crate) use self::attributes::ListAs;
+pub use self::attributes::node_name;
 use self::autopilot::Rules;
 use self::discovery::DiscoveryTargets;
 use self::join_requests::contact_seeds;

@@ -179,7 +179,9 @@ async fn every_documented_success_is_reachable() {
                     ("read", "application/x-ndjson") => {
                         valid.clone().target("/kv?prefix=").header("Accept: application/x-ndjson")
                     }
-                    (_, "application/json") => valid.clone().header("Accept: application/json"),
+                    (_, "application/json") | ("metrics", _) => {
+                        valid.clone().header(&format!("Accept: {media_type}"))
+                    }
                     _ => valid.clone(),
                 };
                 let reply = valid.send(&server).await;

@@ -13,7 +13,16 @@ use super::{CHANGE_TIMEOUT, MembershipActor, Shared};
 use crate::actors::messages::{Member, RequestError, Write};
 use crate::actors::raft::members::admin::MemberChange;
 use crate::actors::raft::write::write;
-use crate::types::{MEMBER_ATTRIBUTES_LEVEL, MemberAttribute, NodeId, Operation};
+use crate::types::{MEMBER_ATTRIBUTES_LEVEL, MemberAttribute, NodeId, Operation, is_node_name};
+
+/// Returns `name` if a node may have it, and otherwise its beginning with a hash of the whole.
+pub fn node_name(name: &str) -> String {
+    if is_node_name(name) {
+        return name.to_owned();
+    }
+    let stem = name.replace(|it: char| !it.is_ascii_alphanumeric(), "-");
+    format!("{stem:.47}-{:.16}", blake3::hash(name.as_bytes()).to_hex().as_str())
+}
 
 /// See `Node::list_as`.
 #[derive(Message)]
@@ -71,6 +80,40 @@ impl Shared {
                     Instant::now() + CHANGE_TIMEOUT,
                 )
                 .await?;
+        }
+        Ok(())
+    }
+
+    /// Prepares the join of a new incarnation, which replaces any member of its name. A renamed member is to be replaced
+    /// under its listed name, and not by a newcomer that has taken its first one. The caller holds the change lock.
+    pub(super) async fn match_renamed_members(
+        &self,
+        joining: &Member,
+        deadline: Instant,
+    ) -> Result<(), RequestError> {
+        if !joining.http_addr.is_empty() {
+            return Ok(());
+        }
+        let (table, members) = (self.admin.context().member_attributes()?, self.members());
+        for member in &members {
+            let listed = table.get(&member.node_id).and_then(|it| it.name.as_ref());
+            let Some(listed) = listed.filter(|it| node_name(it) != member.name) else { continue };
+            let is_same_place = member.raft_addr == joining.raft_addr;
+            if !is_same_place && member.name == joining.name {
+                let detail = format!(
+                    "{} is the first name of member {listed}; give the node at {} another name",
+                    member.name, joining.raft_addr
+                );
+                return Err(RequestError::NodeConflict { detail });
+            }
+            if is_same_place
+                && node_name(listed) == joining.name
+                && members.iter().all(|it| it.name != joining.name)
+            {
+                let wants_vote = member.voter || self.awaits_promotion(member.node_id);
+                let member = Member { name: joining.name.clone(), ..member.clone() };
+                self.admin.change(MemberChange::Readdress { member, wants_vote }, deadline).await?;
+            }
         }
         Ok(())
     }

@@ -156,6 +156,8 @@ impl Shared {
             let wants_vote = join.voter && join.asked_by == AskedBy::Operator;
             return self.update_member(existing, member, wants_vote, deadline).await;
         }
+        self.match_renamed_members(&member, deadline).await?;
+        let members = self.members();
         refuse_if_address_is_in_use(&members, &member)?;
         if self.admin.was_removed(member.node_id, deadline).await? {
             // The node may not know of its removal, and would then refuse to discard its data when invited.

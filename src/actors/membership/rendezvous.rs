@@ -4,12 +4,13 @@
 //! Here all ids are random, and the members learn them from each other:
 //!
 //! 1. Each member presents its incarnation, and a cluster id that has the snapshot's fingerprint in its upper half.
-//! 2. The first of a majority with equal fingerprints claims the import, by filling in the lower half. It withdraws if
-//!    the next round shows another claim.
+//! 2. The first of a majority with equal fingerprints claims the cluster, by filling in the lower half with the time and
+//!    a hash of that majority's incarnations. It withdraws if the next round shows another claim.
 //! 3. It imports the snapshot with all listed members as voters, and starts its node. An absent member gets a
 //!    placeholder id, which nobody ever takes.
-//! 4. The others find their incarnation in its member list, adopt its cluster id, and start empty. They elect it and
-//!    receive its store. A member that finds its placeholder rejoins like one that has lost its disk.
+//! 4. The others find their incarnation in its member list. If the hash shows that the list is still the first one and
+//!    the release is the same, they import with that list and time, which gives the same store. Otherwise they start
+//!    empty and receive the store. A member that finds its placeholder rejoins like one that has lost its disk.
 //!
 //! An incarnation adopts one cluster, and a cluster needs a majority of the list. Whatever the timing, at most one
 //! cluster of a restore can therefore elect a leader.
@@ -32,7 +33,7 @@ use crate::actors::peer::versions::Versions;
 use crate::actors::raft::replication::peers::ask;
 use crate::actors::raft::rpc::{Request, Response};
 use crate::actors::raft::serve::encode_response;
-use crate::env::Random;
+use crate::env::{Clock, Random};
 use crate::metrics::Metrics;
 use crate::types::{ClusterId, NEWEST_LEVEL, NodeId};
 
@@ -42,6 +43,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time for which a majority waits for the other members. It also covers the moment in which the importing member
 /// starts its node and does not answer.
 const GRACE: Duration = Duration::from_secs(5);
+
+/// The time after which waiting for another member's import is logged as a warning.
+const USUAL_IMPORT: Duration = Duration::from_secs(60);
 
 /// One member's part in a rendezvous.
 pub struct Rendezvous {
@@ -56,6 +60,7 @@ pub struct Rendezvous {
     pub network: Arc<dyn Network>,
     pub secret: Secret,
     pub random: Arc<dyn Random>,
+    pub clock: Arc<dyn Clock>,
     /// Receives the reason for waiting.
     pub progress: watch::Sender<String>,
 }
@@ -63,8 +68,8 @@ pub struct Rendezvous {
 /// The state with which a member starts its node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// The imported snapshot, with these voters.
-    Import(ClusterId, Vec<Member>),
+    /// The snapshot, imported with these voters and as of this time.
+    Import { cluster_id: ClusterId, voters: Vec<Member>, now_ms: u64 },
     /// An empty store.
     Adopt(ClusterId),
 }
@@ -72,8 +77,8 @@ pub enum Outcome {
 /// The reason why a member cannot take part.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "this member was restored from a different snapshot, or with a different --initial-cluster or --bump-revision, than {0}; \
-     restore the same file with the same options on all members"
+    "this member was restored from a different snapshot, or with other options, than {0}; stop all members, and \
+     restore the same file with the same --initial-cluster, --initial-cluster-token and --bump-revision on each"
 )]
 pub struct Mismatch(String);
 
@@ -87,7 +92,7 @@ enum Answer {
     /// It has claimed the import, or is yet to receive the store.
     Importing,
     /// It runs a cluster that has a place for this member.
-    Expects(ClusterId),
+    Expects(ClusterId, Vec<Member>),
     /// It does not count, for this reason.
     Absent(String),
 }
@@ -136,25 +141,31 @@ impl Rendezvous {
         loop {
             let answers =
                 join_all((0..self.members.len()).map(|index| self.probe(dialer, index))).await;
-            if let Some(cluster_id) = self.find_cluster(&answers, quorum)? {
-                return Ok(Outcome::Adopt(cluster_id));
+            if let Some((cluster_id, members)) = self.find_cluster(&answers, quorum)? {
+                info.send_modify(|info| info.cluster_id = cluster_id);
+                return Ok(self.follow(cluster_id, &members));
             }
-            let waiting = Vec::from_iter(
-                (0..answers.len()).filter(|index| matches!(answers[*index], Answer::Waiting(_))),
-            );
-            let is_first = waiting.len() >= quorum
-                && waiting[0] == self.own
+            let present =
+                Vec::from_iter(answers.iter().map(|it| {
+                    if let Answer::Waiting(node_id) = it { Some(*node_id) } else { None }
+                }));
+            let count = present.iter().flatten().count();
+            let is_first = count >= quorum
+                && present.iter().position(Option::is_some) == Some(self.own)
                 && !answers.contains(&Answer::Importing);
             first_since = is_first.then(|| first_since.unwrap_or_else(Instant::now));
-            let is_due = first_since
-                .is_some_and(|since| waiting.len() == answers.len() || since.elapsed() >= GRACE);
-            if is_due && let Some(cluster_id) = claim {
-                return Ok(Outcome::Import(cluster_id, self.voters(cluster_id, &answers)));
+            let is_due =
+                first_since.is_some_and(|since| count == answers.len() || since.elapsed() >= GRACE);
+            if is_due
+                && let Some(outcome) =
+                    claim.and_then(|cluster_id| self.import(cluster_id, &present))
+            {
+                return Ok(outcome);
             }
-            claim = is_due.then(|| self.cluster_id(self.random.next_u64().max(1)));
+            claim = is_due.then(|| self.claim((self.clock.unix_ms() / 1_000) as u32, &present));
             info.send_modify(|info| info.cluster_id = claim.unwrap_or(self.cluster_id(0)));
             if !is_due {
-                self.report(&answers, started.elapsed() >= GRACE);
+                self.report(&answers, started.elapsed());
                 sleep(ROUND_INTERVAL).await;
             }
         }
@@ -165,12 +176,14 @@ impl Rendezvous {
         &self,
         answers: &[Answer],
         quorum: usize,
-    ) -> Result<Option<ClusterId>, Mismatch> {
+    ) -> Result<Option<(ClusterId, Vec<Member>)>, Mismatch> {
         let mut different = Vec::new();
         for ((name, _), answer) in self.members.iter().zip(answers) {
             match answer {
-                Answer::Expects(id) if self.is_same_snapshot(*id) => return Ok(Some(*id)),
-                Answer::Expects(_) => return Err(Mismatch(name.clone())),
+                Answer::Expects(id, members) if self.is_same_snapshot(*id) => {
+                    return Ok(Some((*id, members.clone())));
+                }
+                Answer::Expects(..) => return Err(Mismatch(name.clone())),
                 Answer::Different => different.push(&**name),
                 _ => {}
             }
@@ -210,7 +223,7 @@ impl Rendezvous {
         };
         let own_ids = [self.node_id, placeholder(cluster_id, &self.members[self.own].0)];
         if members.iter().any(|member| own_ids.contains(&member.node_id)) {
-            Answer::Expects(cluster_id)
+            Answer::Expects(cluster_id, members)
         } else if members.is_empty() && self.is_same_snapshot(cluster_id) {
             Answer::Importing
         } else {
@@ -218,33 +231,55 @@ impl Rendezvous {
         }
     }
 
-    fn voters(&self, cluster_id: ClusterId, answers: &[Answer]) -> Vec<Member> {
-        let voter = |((name, raft_addr), answer): ((String, String), &Answer)| {
-            let node_id = match answer {
-                Answer::Waiting(node_id) => *node_id,
-                _ => placeholder(cluster_id, &name),
-            };
-            Member { node_id, name, raft_addr, http_addr: String::new(), voter: true }
-        };
-        self.members.iter().cloned().zip(answers).map(voter).collect()
+    /// Returns the id of a cluster that the `present` incarnations form at this time.
+    fn claim(&self, unix_s: u32, present: &[Option<NodeId>]) -> ClusterId {
+        let hash = crc32fast::hash(format!("{} {present:?}", env!("CARGO_PKG_VERSION")).as_bytes());
+        self.cluster_id(u64::from(unix_s) << 32 | u64::from(hash.max(1)))
+    }
+
+    /// Returns the first state of a cluster, if it was claimed for exactly the `present` incarnations.
+    fn import(&self, cluster_id: ClusterId, present: &[Option<NodeId>]) -> Option<Outcome> {
+        let voters =
+            self.members.iter().cloned().zip(present).map(|((name, raft_addr), node_id)| {
+                let node_id = node_id.unwrap_or_else(|| placeholder(cluster_id, &name));
+                Member { node_id, name, raft_addr, http_addr: String::new(), voter: true }
+            });
+        let unix_s = (cluster_id.0 >> 32) as u32;
+        (self.claim(unix_s, present) == cluster_id).then(|| Outcome::Import {
+            cluster_id,
+            voters: voters.collect(),
+            now_ms: u64::from(unix_s) * 1_000,
+        })
+    }
+
+    /// Returns the state with which this member enters a running cluster.
+    fn follow(&self, cluster_id: ClusterId, members: &[Member]) -> Outcome {
+        let present = Vec::from_iter(self.members.iter().map(|(name, _)| {
+            let member = members.iter().find(|it| it.name == *name)?;
+            Some(member.node_id).filter(|id| *id != placeholder(cluster_id, name))
+        }));
+        let import =
+            self.import(cluster_id, &present).filter(|_| present[self.own] == Some(self.node_id));
+        import.unwrap_or(Outcome::Adopt(cluster_id))
     }
 
     /// Publishes and logs the reason for waiting, if it has changed.
-    fn report(&self, answers: &[Answer], is_late: bool) {
+    fn report(&self, answers: &[Answer], waited: Duration) {
         let states = self.members.iter().zip(answers).map(|((name, _), answer)| match answer {
-            Answer::Waiting(_) | Answer::Expects(_) => format!("{name} is ready"),
+            Answer::Waiting(_) | Answer::Expects(..) => format!("{name} is ready"),
             Answer::Different => {
                 format!("{name} was restored from a different snapshot or with different options")
             }
-            Answer::Importing => format!("{name} is importing"),
+            Answer::Importing => format!("{name} is importing or receiving the snapshot"),
             Answer::Absent(reason) => format!("{name} {reason}"),
         });
         let mut reason =
             format!("waiting for the restored members: {}", Vec::from_iter(states).join("; "));
-        let needs_operator = is_late && !answers.contains(&Answer::Importing);
+        let needs_operator =
+            waited >= if answers.contains(&Answer::Importing) { USUAL_IMPORT } else { GRACE };
         if needs_operator {
-            reason += ". Restore the same snapshot on all members and start them. To rejoin a running cluster instead, \
-                       empty this member's data directory";
+            reason += ". If this persists, restore the same snapshot on all members and start them. To rejoin a running \
+                       cluster instead, empty this member's data directory";
         }
         if self.progress.send_replace(reason.clone()) != reason {
             log::log!(if needs_operator { log::Level::Warn } else { log::Level::Info }, "{reason}");

@@ -122,6 +122,7 @@ impl Shared {
                 format!("the node at {raft_addr} is named {name}, which is a member already");
             return Err(RequestError::NodeConflict { detail });
         }
+        self.match_renamed_members(&member, deadline).await?;
         self.refuse_if_name_is_in_use(&others, &member).await?;
         if info.node_id != node_id {
             let claimant = self.admin.invite(&member.raft_addr, own.cluster_id, None).await?;

@@ -8,7 +8,7 @@
 //! security    certificates and TLS options
 //! ports       binds the listen URLs
 //! tokens      the lifetime of tokens
-//! restored    the folder that `etcdutl snapshot restore` creates; `wal` reads its log
+//! restored    the folder that `etcdutl snapshot restore` creates; `wal` reads its log, and `stamp` recognizes it
 //! recovery    imports that folder, or forces a new cluster
 //! data_dir    replaces the node in a data directory; `files` makes each step durable
 //! liveness    the health check of the container image
@@ -29,6 +29,7 @@ mod restored;
 mod security;
 mod service;
 mod settings;
+mod stamp;
 mod tokens;
 mod topology;
 mod values;
@@ -46,12 +47,14 @@ use conuredb::config::Config;
 use conuredb::etcd::{Policy, VERSION};
 use conuredb::logs::LogSwitch;
 use conuredb::os::tls::Tls;
+use conuredb::storage::identity::Standing;
 use tokio::sync::watch;
 
 use self::data_dir::DataDir;
 use self::recovery::Recovery;
 use self::restored::Restored;
 use self::security::Certificates;
+use self::stamp::Stamp;
 use self::topology::Topology;
 use self::values::Values;
 use crate::listen::Listeners;
@@ -131,15 +134,17 @@ impl Member {
         let policy = settings::policy(&values, &mut config)?;
         let (directory, is_forced) = (DataDir::of(&config), values.is_on("force-new-cluster"));
         let mut restored = Restored::find(&directory, &config.node_id)?;
+        let identity = directory.identity();
+        // A store that was imported has the members. Only a node that started empty needs the list again.
+        let has_members = identity.as_ref().is_some_and(|it| it.standing != Standing::Invited);
         match &mut restored {
             None => drop(Directories::check(&config, false)?),
             // A single member takes its name from the flags: `etcdutl` is often run without one.
-            Some(restored) if is_forced || restored.members.len() == 1 => {
+            Some(restored) if is_forced || has_members || restored.members.len() == 1 => {
                 restored.keep_only(&config.node_id)
             }
             Some(_) => {}
         }
-        let identity = directory.identity();
         let has_cluster = identity.as_ref().is_some_and(|it| it.cluster_id.is_some());
         let topology = Topology::read(&values, &config, has_cluster, restored.as_ref())?;
         let known_name =
@@ -218,6 +223,7 @@ impl Member {
         network: Arc<dyn Network>,
     ) -> io::Result<()> {
         self.directory.lock().and_then(|_lock| self.directory.settle())?;
+        Stamp::prune(&self.directory)?;
         let (progress, reason) = watch::channel("reading the data directory".to_owned());
         let recovery =
             Recovery { directory: self.directory.clone(), keys: protection.keys.clone(), progress };

@@ -19,6 +19,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::directory_checks::{check_not_etcd, check_not_other_kind};
 use crate::eventual::EventualSettings;
+use crate::from_etcd::is_etcd_directory;
 use crate::keys::{KeyError, KeySource};
 use crate::listen::{etcd_connections, listen, open_tls, warn_about_exposure};
 use crate::options::backup_options;
@@ -148,6 +149,12 @@ async fn serve(
         protection.backup = backup_options(&config, &config.node_id)?;
     }
     let directories = Directories::check(&config, is_eventual)?;
+    if is_etcd_directory(&directories.data) {
+        log::warn!(
+            "ignoring etcd's files in {}; `conure-db restore --from-etcd` imports them into a new directory",
+            directories.data.display()
+        );
+    }
     let companion = Directories { data: directories.data.join(EVENTUAL_DIR), log: None };
     let tls = open_tls(&config, is_eventual)?;
     let setup = NodeSetup {

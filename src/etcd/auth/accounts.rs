@@ -43,6 +43,11 @@ pub async fn enable(_: AuthRequest, call: Arc<Call>) -> RpcResult<AuthResponse> 
         // as a side effect. Without roles or a password, it changes nothing else.
         let name = ROOT.to_owned();
         outcome = write(AccessChange::SetUser { name, roles: None, password: None }).await?;
+        if !has_certificate {
+            log::warn!(
+                "root has no password, so it can log in only with a client certificate under --client-cert-auth"
+            );
+        }
     }
     match outcome {
         Outcome::None => Ok(AuthResponse { header: call.current_header() }),

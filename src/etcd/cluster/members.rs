@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tonic::Status;
 
@@ -35,6 +36,9 @@ const CORRUPT: i32 = 2;
 
 const SERVING: i32 = 1;
 
+const ADDRESS_POLLS: usize = 40;
+const ADDRESS_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
 pub async fn member_list(
     request: MemberListRequest,
     call: Arc<Call>,
@@ -54,7 +58,15 @@ pub async fn local_membership(call: &Call) -> Result<Members, Status> {
 
 /// Returns the members in etcd's format.
 pub async fn list_members(call: &Call) -> Result<Vec<Member>, Status> {
-    let members = local_membership(call).await?.members;
+    let mut members = local_membership(call).await?.members;
+    // A node that was restored or recovered announces its address a moment after its first election.
+    for _ in 0..ADDRESS_POLLS {
+        if members.iter().all(|member| !member.raft_addr.is_empty()) {
+            break;
+        }
+        tokio::time::sleep(ADDRESS_POLL_INTERVAL).await;
+        members = local_membership(call).await?.members;
+    }
     let (options, own_id) = (&call.etcd.options, call.state().node_id);
     let mut table = call
         .frontend()

@@ -194,7 +194,7 @@ impl Permissions {
             }
             Operation::SetAlarm { .. } | Operation::SetMemberAttribute { .. } => {
                 let is_allowed = self.granted().may_operate();
-                self.require(is_allowed, || "set or clear alarms".to_owned())
+                self.require(is_allowed, || "set or clear alarms, or update members".to_owned())
             }
             Operation::Expire
             | Operation::Retain(_)

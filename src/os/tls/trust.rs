@@ -64,7 +64,7 @@ impl Refusal {
                 "is not valid for this purpose (extended key usage)"
             }
             CertificateError::UnknownIssuer => {
-                "is not signed by any CA in ca.crt, or an intermediate certificate is missing"
+                "is not signed by any CA in ca.crt (or the trusted CA file), or an intermediate certificate is missing"
             }
             CertificateError::BadSignature => {
                 "has an invalid signature, or uses an unsupported algorithm: supported are RSA with 2048 to 8192 bits, \
@@ -143,7 +143,7 @@ impl Trust {
         lists: &[CertificateRevocationListDer<'_>],
     ) -> Result<Trust, Refusal> {
         let list = |it: &CertificateRevocationListDer<'_>| {
-            OwnedCertRevocationList::from_der(it).map(CertRevocationList::from)
+            OwnedCertRevocationList::from_der(it).map(CertRevocationList::from).map_err(|error| Refusal::malformed(format!("cannot be used: {error:?}; it must be a version 2 list, for which `openssl ca` needs crlnumber")))
         };
         let revocation_lists = lists.iter().map(list).collect::<Result<_, _>>()?;
         Ok(Trust { revocation_lists, ..self })

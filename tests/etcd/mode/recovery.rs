@@ -129,6 +129,8 @@ async fn member_with_another_snapshot_is_refused() {
     all[0].restore(&files[1], &list).await;
     all[0].assert_refuses("restored from a different snapshot").await;
     all[1].ready().await;
+    all[0].restore(&files[0], &format!("{list} --initial-cluster-token=second")).await;
+    all[0].assert_refuses("--initial-cluster-token").await;
     all[0].restore(&files[0], &list).await;
     all[0].spawn("");
     let mut client = all[0].ready().await;
@@ -170,6 +172,27 @@ async fn new_member_folder_is_never_ignored() {
         client.put(put("k", "later")).await;
         process.kill().await;
     }
+
+    let home = process.home.path().to_owned();
+    let shell = async |line| {
+        assert!(
+            Command::new("sh")
+                .args(["-ec", line])
+                .current_dir(&home)
+                .status()
+                .await
+                .unwrap()
+                .success()
+        )
+    };
+    for line in ["mv a.etcd moved; cp -a moved a.etcd", "rm -r a.etcd/member"] {
+        shell(line).await;
+        process.spawn("");
+        assert_eq!(process.ready().await.get("k").await.unwrap().value, "later");
+        process.kill().await;
+    }
+    shell("cp -a moved/member a.etcd").await;
+    process.assert_refuses("To serve the snapshot instead").await;
 }
 
 #[tokio::test]
@@ -202,7 +225,7 @@ async fn forced_cluster_keeps_the_data_and_is_formed_once() {
         let flags = format!("{} --wal-dir=wal --force-new-cluster", initial_cluster(&all));
         all[1].spawn(&flags);
         let mut client = all[1].ready().await;
-        wait_for_voters(&mut client, 1).await;
+        assert_eq!(wait_for_voters(&mut client, 1).await[0].peer_urls, [&*all[1].peer]);
         assert_eq!(client.get("k").await.unwrap().value, "v");
         headers.extend(client.put(put("other", "v")).await.header);
     }

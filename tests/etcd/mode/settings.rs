@@ -38,6 +38,34 @@ async fn member_has_a_long_name_and_returns_under_another_name_and_url() {
 }
 
 #[tokio::test]
+async fn renamed_member_is_replaced_only_under_its_listed_name() {
+    let mut all = ["a", "b", "c"].map(Process::new);
+    start_cluster(&mut all, "").await;
+    let mut client = all[0].ready().await;
+    all[2].kill().await;
+    all[2].spawn("--name=x --data-dir=c.etcd");
+    until("the new name", DEFAULT_TIMEOUT, async || {
+        members(&mut client).await.ok().filter(|it| it[2].name == "x")
+    })
+    .await
+    .unwrap();
+    all[2].kill().await;
+
+    let mut newcomer = Process::new("c");
+    newcomer.spawn(&format!(
+        "{} --initial-cluster-state=existing",
+        initial_cluster([&all[0], &newcomer])
+    ));
+    newcomer.wait_for_log("c is the first name of member x").await;
+    newcomer.kill().await;
+
+    all[2].name = "x";
+    let list = initial_cluster(&all);
+    all[2].spawn(&list);
+    assert_eq!(wait_for_voters(&mut all[2].ready().await, 3).await[2].name, "x");
+}
+
+#[tokio::test]
 async fn unstarted_member_joins_at_its_updated_url() {
     let mut all = ["a", "b"].map(Process::new);
     all[0].spawn("");

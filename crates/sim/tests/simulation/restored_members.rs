@@ -10,7 +10,7 @@ use conure_simulation::world::World;
 use conuredb::actors::membership::rendezvous::{Mismatch, Outcome, Rendezvous};
 use conuredb::actors::peer::net::Network;
 use conuredb::actors::raft::members::bootstrap::membership_of;
-use conuredb::env::Clock;
+use conuredb::storage::backup::Export;
 use conuredb::storage::backup::etcd::import_etcd_for;
 use conuredb::storage::backup::restore::NewNode;
 use conuredb::storage::bolt::write::File;
@@ -68,24 +68,18 @@ async fn start(
         }
         .store(&disk)
         .unwrap(),
-        Outcome::Import(cluster_id, voters) => {
+        Outcome::Import { cluster_id, voters, now_ms } => {
             sleep(Duration::from_millis(world.random.below(10_000))).await;
             let (membership, ids) = (
                 membership_of(&voters).unwrap(),
                 Vec::from_iter(voters.iter().map(|it| it.node_id)),
             );
-            let node = NewNode {
-                name: name.into(),
-                node_id,
-                cluster_id,
-                membership,
-                now_ms: clock.unix_ms(),
-            };
+            let node = NewNode { name: name.into(), node_id, cluster_id, membership, now_ms };
             import_etcd_for(&disk, options.store.clone(), &node, &ids, Cursor::new(snapshot), true)
                 .unwrap();
         }
     };
-    Rendezvous { members, own, node_id, fingerprint, network, secret, random, progress }
+    Rendezvous { members, own, node_id, fingerprint, network, secret, random, clock, progress }
         .run(listener, store)
         .await?;
     world.network.kill(name);
@@ -145,5 +139,25 @@ fn only_one_of_two_importers_serves() {
         put_eventually(&world, "n3", "k", b"later").await;
         let values = [get(&world, "n1", "k").await, get(&world, "n2", "k").await];
         assert_eq!(Vec::from_iter(values.into_iter().flatten().flatten()), ["later"]);
+    });
+}
+
+#[test]
+fn members_import_the_same_store_and_outlive_the_first() {
+    World::run(3, |world| async move {
+        let snapshot = save(&world).await;
+        let import = async |own| {
+            start(&world, own, &snapshot, 1).await.unwrap();
+            let mut export = Export::new(world.state(NAMES[own]).unwrap());
+            let chunks = Vec::from_iter(std::iter::from_fn(|| export.next_chunk().unwrap()));
+            if own == 0 {
+                sleep(Duration::from_millis(500)).await;
+                world.kill("n1");
+            }
+            chunks
+        };
+        let stores = timeout(TTL, join_all([0, 1, 2].map(import))).await.unwrap();
+        assert!(stores[0] == stores[1] && stores[0] == stores[2]);
+        put_eventually(&world, "n2", "other", b"v").await;
     });
 }

@@ -24,9 +24,9 @@ use super::files;
 use crate::directory_checks::read_identity;
 use crate::from_etcd::holds_node;
 
-/// The names of a node's own files begin like this.
-const NODE_FILES: [&str; 7] =
-    ["identity", "conure.db", "rocks", "incoming-", "log-", "commit", "reserve"];
+/// Patterns for the names of a node's own files.
+const NODE_FILES: &str = "identity identity.new conure.db conure.db.new incoming-*.db log-*.seg log-*.spare log.part commit \
+    reserve rocks rocks-[0-9]*";
 
 /// The directories of a member.
 #[derive(Clone)]
@@ -52,15 +52,6 @@ impl DataDir {
 
     pub fn lock(&self) -> io::Result<FileDisk> {
         FileDisk::open(&self.path)
-    }
-
-    /// Returns the stamp of the restored database that the node began with.
-    pub fn imported_stamp(&self) -> Option<String> {
-        fs::read_to_string(self.entry("imported")).ok()
-    }
-
-    pub fn set_imported_stamp(&self, stamp: &str) -> io::Result<()> {
-        files::replace(&self.entry("imported"), stamp.as_bytes())
     }
 
     /// Returns the incarnation for the next node. It stays the same until a node is installed.
@@ -119,7 +110,7 @@ impl DataDir {
             .chain([self.path.clone()])
     }
 
-    fn entry(&self, name: &str) -> PathBuf {
+    pub fn entry(&self, name: &str) -> PathBuf {
         self.path.join("etcd-mode").join(name)
     }
 }
@@ -127,7 +118,11 @@ impl DataDir {
 fn move_node(from: &Path, to: &Path) -> io::Result<()> {
     for entry in fs::read_dir(from)?.collect::<io::Result<Vec<_>>>()? {
         let name = entry.file_name();
-        if NODE_FILES.iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
+        if NODE_FILES
+            .split(' ')
+            .flat_map(glob::Pattern::new)
+            .any(|it| it.matches(&name.to_string_lossy()))
+        {
             files::rename(&entry.path(), &to.join(name))?;
         }
     }
@@ -166,7 +161,7 @@ mod tests {
                 .unwrap();
                 fs::write(path(folder).join("conure.db"), [node_id as u8]).unwrap();
             }
-            fs::write(path("snapshot.db"), [3]).unwrap();
+            fs::write(path("identity.crt"), [3]).unwrap();
             moves[..done]
                 .iter()
                 .for_each(|(from, to)| files::rename(&path(from), &path(to)).unwrap());
@@ -175,7 +170,7 @@ mod tests {
             directory.settle().unwrap();
             assert_eq!(read_identity(home.path()).unwrap().node_id, 2);
             assert_eq!(
-                [moves[0].1, "conure.db", "snapshot.db"].map(|it| fs::read(path(it)).unwrap()[0]),
+                [moves[0].1, "conure.db", "identity.crt"].map(|it| fs::read(path(it)).unwrap()[0]),
                 [1, 2, 3]
             );
         }

@@ -53,18 +53,19 @@ impl Recovery {
         let data = spawn_blocking(|| fingerprint(file)).await?.map_err(Error::other)?;
         let listener = network.listen(&config.raft_addr.to_string()).await?;
         let rendezvous = Rendezvous {
-            fingerprint: combine(&data, &members),
+            fingerprint: combine(&data, restored.etcd_cluster_id, &members),
             members,
             own: restored.own,
             node_id,
             network,
             secret: peer_secret(config),
             random: Arc::new(OsRandom),
+            clock: Arc::new(OsClock),
             progress: self.progress.clone(),
         };
         let store = move |outcome| {
             self.progress.send_replace("importing the restored snapshot".into());
-            self.directory.set_imported_stamp(&restored.stamp)?;
+            restored.stamp.record(&self.directory)?;
             self.directory.replace_node(&self.keys, |disk| {
                 create_node(disk, name, node_id, &database, outcome)
             })
@@ -102,9 +103,10 @@ impl Recovery {
     }
 }
 
-/// Hashes the data together with the member list.
-fn combine(data: &[u8; 32], members: &[(String, String)]) -> u64 {
+/// Hashes the data together with the options of the restore.
+fn combine(data: &[u8; 32], etcd_cluster_id: u64, members: &[(String, String)]) -> u64 {
     let (mut hasher, mut hash) = (blake3::Hasher::new_keyed(data), [0; 8]);
+    hasher.update(&etcd_cluster_id.to_le_bytes());
     for (name, address) in members {
         hasher.update(format!("{name}={address},").as_bytes());
     }
@@ -119,8 +121,8 @@ fn create_node(
     database: &File,
     outcome: Outcome,
 ) -> io::Result<()> {
-    let (cluster_id, voters) = match outcome {
-        Outcome::Import(cluster_id, voters) => (cluster_id, voters),
+    let (cluster_id, voters, now_ms) = match outcome {
+        Outcome::Import { cluster_id, voters, now_ms } => (cluster_id, voters, now_ms),
         Outcome::Adopt(cluster_id) => {
             log::info!("joining cluster {cluster_id}, which has imported the same snapshot");
             let identity = Identity {
@@ -138,19 +140,23 @@ fn create_node(
         format_count(voters.len(), "member")
     );
     let membership = membership_of(&voters).map_err(Error::other)?;
-    let node = NewNode { name, node_id, cluster_id, membership, now_ms: OsClock.unix_ms() };
+    let node = NewNode { name, node_id, cluster_id, membership, now_ms };
     let ids = Vec::from_iter(voters.iter().map(|voter| voter.node_id));
     let (summary, accounts) =
         import_etcd_for(disk, StoreOptions::default(), &node, &ids, database, true)
             .map_err(Error::other)?;
     accounts.notes.iter().for_each(|note| log::warn!("{note}"));
     log::info!(
-        "imported {}, {} and {} at revision {}; authentication is {}",
+        "imported {}, {} and {} at revision {}",
         format_count(summary.keys, "key"),
         format_count(summary.leases, "lease"),
         format_count(accounts.access.users.len(), "user"),
-        summary.revision,
-        if summary.had_users { "enabled" } else { "disabled" }
+        summary.revision
     );
+    if !summary.had_users {
+        log::warn!(
+            "authentication is disabled in the snapshot, as in any of release 0.4, so the store needs no login"
+        );
+    }
     Ok(())
 }

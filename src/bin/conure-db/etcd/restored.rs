@@ -1,14 +1,14 @@
 //! The folder `member` that `etcdutl snapshot restore` has put into the data directory. It is only ever read.
 
-use std::fs;
-use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
+use conuredb::actors::membership::node_name;
 use conuredb::config::HttpAddr;
 
 use super::data_dir::DataDir;
+use super::stamp::Stamp;
 use super::topology::{parse_url, without_wildcard};
-use super::{settings, wal};
+use super::wal;
 use crate::backup::shell_quote;
 use crate::from_etcd;
 
@@ -16,8 +16,9 @@ use crate::from_etcd;
 #[derive(Clone)]
 pub struct Restored {
     pub database: PathBuf,
-    /// The size and modification time of the database. Unlike its contents, they differ for each restore.
-    pub stamp: String,
+    pub stamp: Stamp,
+    /// The id that etcd derives from the peer URLs and `--initial-cluster-token`.
+    pub etcd_cluster_id: u64,
     /// Sorted by name.
     pub members: Vec<Member>,
     /// This member's position in `members`.
@@ -39,14 +40,13 @@ impl Restored {
     pub fn find(directory: &DataDir, name: &str) -> Result<Option<Restored>, String> {
         let (folder, holds_node) = (directory.path.join("member"), directory.holds_node());
         let database = folder.join("snap/db");
-        let stamp = match stamp(&database) {
+        let stamp = match Stamp::of(&database) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             stamp => {
                 stamp.map_err(|error| format!("cannot read {}: {error}", database.display()))?
             }
         };
-        // Archives may drop the fraction of a second.
-        if holds_node && !directory.imported_stamp().is_some_and(|it| it.starts_with(&stamp)) {
+        if holds_node && !stamp.is_recorded(directory) {
             return Err(conflict(directory));
         }
         let log = Some(folder.join("wal"))
@@ -59,7 +59,7 @@ impl Restored {
             let refusal = from_etcd::reject_etcd_directory(&directory.path).map(|()| None);
             return refusal.map_err(|error| format!(
                 "{error}. Only a directory from `etcdutl snapshot restore` on which etcd has not run is imported \
-                 automatically, and the log in {} does not show that", log.display()));
+                 automatically, and the log in {} does not show that. If the restore had --wal-dir, pass it here too", log.display()));
         };
         cluster.members.sort_by(|one, other| one.name.cmp(&other.name));
         let members = cluster.members.iter().map(Member::convert).collect::<Result<Vec<_>, _>>()?;
@@ -70,7 +70,7 @@ impl Restored {
         let own = own.ok_or_else(|| {
             format!("{} does not list this member; restore the snapshot again", log.display())
         })?;
-        Ok(Some(Restored { database, stamp, members, own }))
+        Ok(Some(Restored { database, stamp, etcd_cluster_id: cluster.cluster_id, members, own }))
     }
 
     /// Drops the other members, and renames this one.
@@ -96,19 +96,20 @@ impl Member {
                 peer_urls.join(",")
             )
         })?;
-        Ok(Member { name: settings::node_name(name), url: without_wildcard(url) })
+        Ok(Member { name: node_name(name), url: without_wildcard(url) })
     }
-}
-
-fn stamp(database: &Path) -> std::io::Result<String> {
-    let file = fs::metadata(database)?;
-    Ok(format!("{} {}.{:09}", file.len(), file.mtime(), file.mtime_nsec())
-        .trim_end_matches('0')
-        .to_owned())
 }
 
 fn conflict(directory: &DataDir) -> String {
     let path = shell_quote(&directory.path);
+    if let Some(log) = &directory.log
+        && !from_etcd::holds_node(&directory.path)
+    {
+        return format!(
+            "{path} was restored, but {} has the log from before the restore; move all but the *.wal files out of it",
+            log.display()
+        );
+    }
     let log = directory
         .log
         .as_ref()

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use conuredb::actors::membership::node_name;
 use conuredb::config::{Cli, Config, ConfigError};
 use conuredb::etcd::Policy;
 use conuredb::storage::engine::IS_ROCKSDB;
-use conuredb::types::{MAX_TTL_MS, is_node_name};
+use conuredb::types::MAX_TTL_MS;
 
 use super::flags::Treatment;
 use super::tokens;
@@ -106,15 +107,6 @@ pub fn kept_revisions(values: &Values) -> Result<Option<u64>, String> {
     let count =
         |value: &Value| value.duration().map(|it| it.as_nanos() as u64).or_else(|_| value.number());
     Ok(retention.map(count).transpose()?.filter(|count| *count > 0))
-}
-
-/// Returns `name` if a node may have it, and otherwise its beginning with a hash of the whole.
-pub fn node_name(name: &str) -> String {
-    if is_node_name(name) {
-        return name.to_owned();
-    }
-    let stem = name.replace(|it: char| !it.is_ascii_alphanumeric(), "-");
-    format!("{stem:.47}-{:.16}", blake3::hash(name.as_bytes()).to_hex().as_str())
 }
 
 /// Returns a quota that is below the minimum of `quota_bytes`.

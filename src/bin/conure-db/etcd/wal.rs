@@ -29,6 +29,7 @@ const SNAPSHOT: i64 = 5;
 /// The cluster that a snapshot was restored for.
 pub struct InitialCluster {
     pub own_id: u64,
+    pub cluster_id: u64,
     pub members: Vec<Member>,
 }
 
@@ -52,6 +53,8 @@ struct Record {
 struct Metadata {
     #[prost(uint64, tag = "1")]
     node_id: u64,
+    #[prost(uint64, tag = "2")]
+    cluster_id: u64,
 }
 
 /// An entry, or the configuration change in it. Both have their payload in this field.
@@ -87,8 +90,10 @@ fn parse(bytes: &[u8]) -> Option<InitialCluster> {
         let entry = Envelope::decode(&*record.data).ok().filter(|_| record.kind == ENTRY)?;
         serde_json::from_slice(&Envelope::decode(&*entry.payload).ok()?.payload).ok()
     };
+    let Metadata { node_id, cluster_id } = Metadata::decode(&*metadata.data).ok()?;
     Some(InitialCluster {
-        own_id: Metadata::decode(&*metadata.data).ok()?.node_id,
+        own_id: node_id,
+        cluster_id,
         members: entries.iter().map(member).collect::<Option<_>>()?,
     })
 }
