@@ -20,8 +20,12 @@ async fn member_has_a_long_name_and_returns_under_another_name_and_url() {
     let long = &*"b".repeat(100).leak();
     let mut all = ["a", long].map(Process::new);
     let before = start_cluster(&mut all, "--data-dir=data").await;
-    assert_eq!(before[1].name, long);
     let (mut client, url) = (all[0].ready().await, format!("http://{}", free_address()));
+    until("the long name", DEFAULT_TIMEOUT, async || {
+        members(&mut client).await.ok().filter(|it| it[1].name == long)
+    })
+    .await
+    .unwrap();
     let taken = update(&mut client, before[1].id, &all[0].peer).await.unwrap_err();
     assert_eq!(taken.message(), "etcdserver: Peer URLs already exists");
     assert_eq!(update(&mut client, before[1].id, &url).await.unwrap(), [&*url]);
