@@ -1,13 +1,13 @@
 //! The `Watch` service: one bidirectional stream that multiplexes many watches.
 //!
 //! ```text
-//!   client ── create, cancel, progress ──▶ Watches ──▶ responses, one at a time
+//!   client ── create, cancel, progress ──▶ Watches ──▶ responses, in batches
 //!                                             ▲
 //!   node ── feeds, one for each watch ────────┘
 //! ```
 //!
 //! One task serves all watches of a stream. Each watch has a *feed*, the stream of event batches that the node delivers
-//! to it. The task builds the next response only when the connection has accepted the previous one, so events that a
+//! to it. The task builds the next responses only when the connection has accepted the previous ones, so events that a
 //! client does not read stay in the feeds, which are bounded. etcd clients do not expect a watch to be canceled for
 //! being slow, so a feed that overflows is replaced by one that reads the missed events from history.
 //!
@@ -20,8 +20,11 @@ mod watches;
 
 use std::future::poll_fn;
 use std::sync::Arc;
+use std::task::Poll;
 
 use futures_util::StreamExt;
+use prost::Message;
+use tokio::sync::mpsc::PermitIterator;
 use tonic::Status;
 
 use self::watches::Watches;
@@ -29,6 +32,9 @@ use super::proto::{WatchRequest, WatchResponse};
 use super::rpc::call::Call;
 use super::rpc::stream::{RequestStream, ResponseSender};
 use crate::frontend::access_control::StreamAuth;
+
+/// The size at which a batch of responses ends. Queued responses are outside the node's memory budgets.
+const MAX_BATCH_BYTES: usize = 16 * 1024;
 
 /// Serves the watches of one stream until the client disconnects.
 pub async fn watch(
@@ -40,7 +46,7 @@ pub async fn watch(
         (StreamAuth::capture(call.frontend()), StreamAuth::capture(call.frontend()));
     let mut watches = Watches::new(call);
     let mut is_half_closed = false;
-    while let Ok(slot) = responses.reserve().await {
+    while let Ok(slots) = responses.reserve_many(responses.max_capacity()).await {
         let response = tokio::select! {
             request = requests.next(), if !is_half_closed && watches.accepts_requests() => {
                 match request {
@@ -56,16 +62,35 @@ pub async fn watch(
                 continue;
             }
         };
-        match response {
-            Ok(response) => slot.send(Ok(response)),
-            Err(error) => {
-                drop(slot);
-                for progress in watches.final_progress(&auth) {
-                    let Ok(slot) = responses.reserve().await else { break };
-                    slot.send(Ok(progress));
-                }
-                return Err(error);
+        if let Err(error) = send_batch(response, slots, &mut watches, &auth).await {
+            for progress in watches.final_progress(&auth) {
+                let Ok(slot) = responses.reserve().await else { break };
+                slot.send(Ok(progress));
             }
+            return Err(error);
+        }
+    }
+    Ok(())
+}
+
+/// Queues `first` and the responses that are ready after it, without waiting. They then share one write to the socket.
+async fn send_batch(
+    first: Result<WatchResponse, Status>,
+    slots: PermitIterator<'_, Result<WatchResponse, Status>>,
+    watches: &mut Watches,
+    auth: &StreamAuth,
+) -> Result<(), Status> {
+    let (mut first, mut bytes) = (Some(first), 0);
+    for slot in slots {
+        let polled = match first.take() {
+            Some(first) => Poll::Ready(first),
+            None => poll_fn(|cx| Poll::Ready(watches.poll_next(auth, cx))).await,
+        };
+        let Poll::Ready(response) = polled? else { break };
+        bytes += response.encoded_len();
+        slot.send(Ok(response));
+        if bytes >= MAX_BATCH_BYTES {
+            break;
         }
     }
     Ok(())

@@ -38,6 +38,9 @@ const MAX_REQUEST_BYTES: usize = 2 * 1024 * 1024;
 /// connection has taken the previous response.
 const RESPONSE_QUEUE_CAPACITY: usize = 1;
 
+/// The capacity for a watch stream, which reserves all slots at once and fills them with small responses.
+const WATCH_QUEUE_CAPACITY: usize = 128;
+
 /// The number of election timeouts without a leader after which streams that require one are closed.
 const MAX_MISSED_ELECTIONS: u32 = 3;
 
@@ -151,7 +154,8 @@ where
     F: Future<Output = Result<(), Status>> + Send + 'static,
 {
     fn spawn(&self, requests: RequestStream<Q>) -> ResponseStream<A> {
-        let (sender, mut receiver) = mpsc::channel(RESPONSE_QUEUE_CAPACITY);
+        let capacity = if self.is_watch { WATCH_QUEUE_CAPACITY } else { RESPONSE_QUEUE_CAPACITY };
+        let (sender, mut receiver) = mpsc::channel(capacity);
         let mut closing = self.call.etcd.closing.subscribe();
         let mut is_leaderless = self.call.etcd.is_leaderless.subscribe();
         let (requires_leader, is_watch) = (self.requires_leader, self.is_watch);
