@@ -281,9 +281,11 @@ fn more_clients_than_keys_are_refused() {
 #[test]
 #[ignore = "long: starts three clusters"]
 fn cluster_is_measured_through_etcd_api() {
-    for op in ["put", "get", "txn"] {
+    for op in ["put", "get", "txn", "count", "watch", "keep-alive"] {
         let dir = tempfile::tempdir().unwrap();
-        let load = ["--via=grpc", "--op", op, "--ops=300", "--keys=200", "--clients=20"];
+        let [ops, clients] =
+            if op == "watch" { ["--ops=3", "--clients=1"] } else { ["--ops=300", "--clients=20"] };
+        let load = ["--via=grpc", "--op", op, ops, "--keys=200", clients];
         let output = cluster(dir.path(), &load).output().expect("the binary should start");
         assert!(output.status.success(), "{op}: {}", text(&output.stderr));
         assert!(text(&output.stdout).contains("throughput"), "{op}: {}", text(&output.stdout));

@@ -150,7 +150,7 @@ impl ClusterArgs {
     pub fn spread(&self) -> Spread {
         self.spread.unwrap_or(match self.op {
             Op::GetStale => Spread::Follower,
-            Op::Put | Op::Get | Op::Mixed | Op::Scan | Op::Txn => Spread::Leader,
+            _ => Spread::Leader,
         })
     }
 }
@@ -169,6 +169,12 @@ pub enum Op {
     Scan,
     /// Transactions that put --batch keys each
     Txn,
+    /// Linearizable counts of all keys; needs --via grpc
+    Count,
+    /// Puts that end when 1,000 watchers on ten streams have the event; needs --via grpc
+    Watch,
+    /// Renewals of one lease per client; needs --via grpc
+    KeepAlive,
 }
 
 impl Op {
@@ -180,11 +186,18 @@ impl Op {
             Op::Mixed => "mixed",
             Op::Scan => "scan",
             Op::Txn => "txn",
+            Op::Count => "count",
+            Op::Watch => "watch",
+            Op::KeepAlive => "keep-alive",
         }
     }
 
     pub fn reads(self) -> bool {
-        !matches!(self, Op::Put | Op::Txn)
+        !matches!(self, Op::Put | Op::Txn | Op::Watch | Op::KeepAlive)
+    }
+
+    pub fn needs_grpc(self) -> bool {
+        matches!(self, Op::Count | Op::Watch | Op::KeepAlive)
     }
 }
 

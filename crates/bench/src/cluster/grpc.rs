@@ -4,6 +4,7 @@
 //! streams of one connection share system calls.
 
 use std::io;
+use std::marker::PhantomData;
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -117,30 +118,36 @@ impl Connection {
     /// Starts a watch on a new stream, and waits until the server has created it.
     pub async fn watch(&self, create: WatchCreateRequest) -> Result<Watcher, ClientError> {
         let request = WatchRequest { create_request: Some(create), ..Default::default() };
-        let (response, request_stream) =
-            self.send("/etcdserverpb.Watch/Watch", &request, false).await?;
+        let mut watcher = self.stream("/etcdserverpb.Watch/Watch", &request).await?;
+        watcher.wait_until_created().await?;
+        Ok(watcher)
+    }
+
+    /// Starts a bidirectional call with its first request.
+    pub async fn stream<A>(
+        &self,
+        method: &'static str,
+        request: &impl Message,
+    ) -> Result<Stream<A>, ClientError> {
+        let (response, requests) = self.send(method, request, false).await?;
         let (parts, body) = response.await.map_err(|error| self.http2_error(error))?.into_parts();
         if parts.headers.contains_key("grpc-status") {
             self.check_status(&parts.headers)?;
         }
-        let connection = self.clone();
-        let mut watcher = Watcher {
-            connection,
+        Ok(Stream {
+            connection: self.clone(),
             body,
             received: BytesMut::new(),
-            _request_stream: request_stream,
-        };
-        match watcher.next().await? {
-            WatchResponse { created: true, canceled: false, .. } => Ok(watcher),
-            refused => Err(self.protocol_error(format!("the watch was not created: {refused:?}"))),
-        }
+            requests,
+            response: PhantomData,
+        })
     }
 
     fn http2_error(&self, source: h2::Error) -> ClientError {
         ClientError::Http2 { address: self.address.to_string(), source }
     }
 
-    fn protocol_error(&self, reason: impl ToString) -> ClientError {
+    pub fn protocol_error(&self, reason: impl ToString) -> ClientError {
         ClientError::InvalidGrpc { address: self.address.to_string(), reason: reason.to_string() }
     }
 
@@ -151,10 +158,6 @@ impl Connection {
         message: &impl Message,
         is_last: bool,
     ) -> Result<(ResponseFuture, SendStream<Bytes>), ClientError> {
-        let mut frame = BytesMut::with_capacity(PREFIX_BYTES + message.encoded_len());
-        frame.put_u8(0);
-        frame.put_u32(message.encoded_len() as u32);
-        message.encode(&mut frame).map_err(|error| self.protocol_error(error))?;
         let uri = Uri::builder().scheme(Scheme::HTTP).authority(self.authority.clone());
         let uri = uri.path_and_query(PathAndQuery::from_static(method)).build();
         let request = http::Request::post(uri.map_err(|error| self.protocol_error(error))?)
@@ -166,12 +169,12 @@ impl Connection {
             self.sender.clone().ready().await.map_err(|error| self.http2_error(error))?;
         let (response, mut stream) =
             sender.send_request(request, false).map_err(|error| self.http2_error(error))?;
-        stream.send_data(frame.freeze(), is_last).map_err(|error| self.http2_error(error))?;
+        stream.send_data(frame(message), is_last).map_err(|error| self.http2_error(error))?;
         Ok((response, stream))
     }
 
     /// Performs a unary call.
-    async fn call<A: Message + Default>(
+    pub async fn call<A: Message + Default>(
         &self,
         method: &'static str,
         message: &impl Message,
@@ -218,18 +221,46 @@ impl Connection {
     }
 }
 
-/// An active watch.
-pub struct Watcher {
+fn frame(message: &impl Message) -> Bytes {
+    let mut frame = BytesMut::with_capacity(PREFIX_BYTES + message.encoded_len());
+    frame.put_u8(0);
+    frame.put_u32(message.encoded_len() as u32);
+    message.encode_raw(&mut frame);
+    frame.freeze()
+}
+
+/// A stream of watches.
+pub type Watcher = Stream<WatchResponse>;
+
+/// A bidirectional call.
+pub struct Stream<A> {
     connection: Connection,
     body: RecvStream,
     received: BytesMut,
-    /// The request stream, kept open because dropping it would end the watch.
-    _request_stream: SendStream<Bytes>,
+    requests: SendStream<Bytes>,
+    response: PhantomData<A>,
 }
 
 impl Watcher {
+    pub async fn wait_until_created(&mut self) -> Result<(), ClientError> {
+        match self.next().await? {
+            WatchResponse { created: true, canceled: false, .. } => Ok(()),
+            refused => Err(self
+                .connection
+                .protocol_error(format!("the watch was not created: {refused:?}"))),
+        }
+    }
+}
+
+impl<A: Message + Default> Stream<A> {
+    pub fn send(&mut self, request: &impl Message) -> Result<(), ClientError> {
+        self.requests
+            .send_data(frame(request), false)
+            .map_err(|error| self.connection.http2_error(error))
+    }
+
     /// Waits for the next response. The end of the stream is an error.
-    pub async fn next(&mut self) -> Result<WatchResponse, ClientError> {
+    pub async fn next(&mut self) -> Result<A, ClientError> {
         loop {
             if let Some(mut prefix) = self.received.get(1..PREFIX_BYTES)
                 && let len_bytes = prefix.get_u32() as usize
@@ -237,14 +268,13 @@ impl Watcher {
             {
                 self.received.advance(PREFIX_BYTES);
                 let message = self.received.split_to(len_bytes);
-                return WatchResponse::decode(message)
-                    .map_err(|error| self.connection.protocol_error(error));
+                return A::decode(message).map_err(|error| self.connection.protocol_error(error));
             }
             if !self.connection.receive(&mut self.body, &mut self.received).await? {
                 let trailers = self.body.trailers().await;
                 let trailers = trailers.map_err(|error| self.connection.http2_error(error))?;
                 self.connection.check_status(&trailers.unwrap_or_default())?;
-                return Err(self.connection.protocol_error("the watch stream ended"));
+                return Err(self.connection.protocol_error("the stream ended"));
             }
         }
     }

@@ -39,6 +39,7 @@ pub mod conure;
 mod delay;
 pub mod error;
 pub mod etcd;
+mod etcd_ops;
 pub mod floor;
 pub mod grpc;
 mod guessers;
@@ -77,6 +78,11 @@ pub fn run(args: &ClusterArgs) -> Result<(), ClusterError> {
     {
         let reason = "--via grpc supports only --vs etcd or --vs twin; the other systems are measured over HTTP";
         return Err(ClusterError::Usage { reason });
+    }
+    if args.op.needs_grpc() && args.via != Via::Grpc {
+        return Err(ClusterError::Usage {
+            reason: "--op count, watch and keep-alive require --via grpc",
+        });
     }
     if args.twin.is_some() && args.vs != Some(Peer::Twin) {
         return Err(ClusterError::Usage { reason: "--twin requires --vs twin" });

@@ -9,11 +9,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep};
 
 use super::args::{ClusterArgs, Op, Spread, System};
 use super::client::{Client, RunningSystem};
 use super::error::{ClientError, ClusterError};
+use super::etcd_ops;
 use super::keys::{KeyPicker, Keys};
 use super::process::mean_resident_bytes;
 use super::window::{Measurement, Window, join_until};
@@ -81,7 +82,7 @@ pub async fn run_with(
     let puts = match args.op {
         Op::Put => 1,
         Op::Txn => u64::from(args.batch),
-        Op::Get | Op::GetStale | Op::Mixed | Op::Scan => 0,
+        _ => 0,
     };
     let pair_bytes = Keys::name(0).len() as u64 + u64::from(args.value_bytes);
     let processes = running.processes();
@@ -99,10 +100,21 @@ async fn run_client(
     mut client: Client,
     mut picker: KeyPicker,
 ) -> Result<(), ClusterError> {
-    while let Some(started) = shared.window.begin() {
-        if shared.window.is_open_loop() && started > Instant::now() {
-            sleep_until(started).await;
-        }
+    if let Client::Grpc(connection) = &client
+        && shared.op.needs_grpc()
+    {
+        let result =
+            etcd_ops::run(shared.op, connection, &shared.keys, picker.next(), &shared.window).await;
+        let (system, operation) = (shared.system, shared.op.name());
+        shared.finished.borrow_mut().push(client);
+        return result.map_err(|source| ClusterError::Request {
+            system,
+            operation,
+            key: None,
+            source,
+        });
+    }
+    while let Some(started) = shared.window.next_arrival().await {
         let number = picker.next();
         let is_write = shared.op == Op::Put || shared.op == Op::Mixed && picker.flip_coin();
         let (keys, system) = (&shared.keys, shared.system);

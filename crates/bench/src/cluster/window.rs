@@ -105,6 +105,15 @@ impl Window {
         Some(started)
     }
 
+    /// Works like [`Window::begin`], and waits for the intended time.
+    pub async fn next_arrival(&self) -> Option<Instant> {
+        let started = self.begin()?;
+        if self.is_open_loop() && started > Instant::now() {
+            tokio::time::sleep_until(started).await;
+        }
+        Some(started)
+    }
+
     /// Returns whether `started` is within the window.
     pub fn contains(&self, started: Instant) -> bool {
         started >= self.starts_at && self.ends_at.is_none_or(|end| started < end)

@@ -1,0 +1,104 @@
+//! The operations that are measured only through etcd's API: counts, watches and keep-alives.
+
+use bytes::Bytes;
+use conuredb::etcd::proto::{
+    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
+    RangeRequest, WatchCreateRequest, WatchRequest,
+};
+
+use super::args::Op;
+use super::error::ClientError;
+use super::grpc::{Connection, Stream, Watcher};
+use super::keys::Keys;
+use super::window::Window;
+
+const WATCH_STREAMS: usize = 10;
+const WATCHES_PER_STREAM: usize = 100;
+const LEASE_TTL_S: i64 = 600;
+
+/// Runs one client until the window closes, and verifies every response. The client owns the key `number`.
+pub async fn run(
+    op: Op,
+    connection: &Connection,
+    keys: &Keys,
+    number: usize,
+    window: &Window,
+) -> Result<(), ClientError> {
+    match op {
+        Op::Watch => watch(connection, keys, number, window).await,
+        Op::KeepAlive => keep_alive(connection, window).await,
+        _ => count(connection, keys, window).await,
+    }
+}
+
+async fn count(connection: &Connection, keys: &Keys, window: &Window) -> Result<(), ClientError> {
+    let [key, range_end] = [0, keys.len()].map(|number| Bytes::from(Keys::name(number)));
+    let request = RangeRequest { key, range_end, count_only: true, ..Default::default() };
+    while let Some(started) = window.next_arrival().await {
+        let count = connection.range(&request).await?.count;
+        if count != keys.len() as i64 {
+            return Err(
+                connection.protocol_error(format!("counted {count} of {} keys", keys.len()))
+            );
+        }
+        window.end(started);
+    }
+    Ok(())
+}
+
+async fn watch(
+    connection: &Connection,
+    keys: &Keys,
+    number: usize,
+    window: &Window,
+) -> Result<(), ClientError> {
+    let key = Keys::name(number);
+    let mut streams = Vec::new();
+    for _ in 0..WATCH_STREAMS {
+        streams.push(create_watches(connection, &key).await?);
+    }
+    while let Some(started) = window.next_arrival().await {
+        let value = keys.next_value(number);
+        connection.put(&key, value.clone()).await?;
+        keys.record_write(number);
+        for stream in &mut streams {
+            for _ in 0..WATCHES_PER_STREAM {
+                let events = stream.next().await?.events;
+                if !events.iter().map(|it| Some(&it.kv.as_ref()?.value)).eq([Some(&value)]) {
+                    return Err(connection.protocol_error(format!("wrong events for {key}")));
+                }
+            }
+        }
+        window.end(started);
+    }
+    Ok(())
+}
+
+async fn create_watches(connection: &Connection, key: &str) -> Result<Watcher, ClientError> {
+    let create = WatchCreateRequest { key: key.to_owned().into(), ..Default::default() };
+    let mut stream = connection.watch(create.clone()).await?;
+    let request = WatchRequest { create_request: Some(create), ..Default::default() };
+    for _ in 1..WATCHES_PER_STREAM {
+        stream.send(&request)?;
+        stream.wait_until_created().await?;
+    }
+    Ok(stream)
+}
+
+async fn keep_alive(connection: &Connection, window: &Window) -> Result<(), ClientError> {
+    let grant = LeaseGrantRequest { ttl: LEASE_TTL_S, ..Default::default() };
+    let lease: LeaseGrantResponse =
+        connection.call("/etcdserverpb.Lease/LeaseGrant", &grant).await?;
+    let request = LeaseKeepAliveRequest { id: lease.id };
+    let mut stream: Stream<LeaseKeepAliveResponse> =
+        connection.stream("/etcdserverpb.Lease/LeaseKeepAlive", &request).await?;
+    stream.next().await?;
+    while let Some(started) = window.next_arrival().await {
+        stream.send(&request)?;
+        if stream.next().await?.ttl != LEASE_TTL_S {
+            return Err(connection.protocol_error("the lease was not renewed"));
+        }
+        window.end(started);
+    }
+    Ok(())
+}
